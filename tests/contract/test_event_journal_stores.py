@@ -1,10 +1,13 @@
-"""What every store of event journals does, in memory and in a SQLite file. (Apache Cassandra: tests/peers.)"""
+"""The event journal store contract, run on the memory and SQLite stores. Apache Cassandra is in tests/peers.
+
+The pointer cases cover kafka-journal #464: pointers are looked up by topic and partition.
+"""
 
 import pytest
 
 pytest.register_assert_rewrite("exactlog.testing.journal_store_contract")
 
-from exactlog.testing.journal_store_contract import JournalStoreContract  # noqa: E402  rewritten first
+from exactlog.testing.journal_store_contract import JournalStoreContract  # noqa: E402  must follow register_assert_rewrite
 from tests.support.opened_stores import open_memory, sqlite_opener  # noqa: E402
 
 

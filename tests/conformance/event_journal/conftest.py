@@ -1,4 +1,4 @@
-"""One broker in memory for all cases: each has a topic of its own."""
+"""One in-memory broker per module. Each test uses its own topic."""
 
 from itertools import count
 

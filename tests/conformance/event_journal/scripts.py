@@ -1,9 +1,10 @@
-"""Logs in few words, written as kafka-journal writes them, and the ways in which a reader can come to them.
+"""A short notation for logs in kafka-journal's format, and the read paths on which each log is checked.
 
-A script is actions of one journal in the order of the log: "a1-3" appends events 1 to 3, "d2" deletes up to 2, "p"
-purges, "m" marks; "o1" appends event 1 to another journal. No action has an expectation.
+A script lists the actions of one journal in log order: "a1-3" appends events 1 to 3, "d2" deletes up to 2, "p" purges
+and "m" marks. "o1" appends event 1 to another journal. No action has an expectation.
 
-An answer is the events that are read and the pointer: "2 3 | 3", "- | none". "2@1" is event 2 of the action in place 1.
+A result lists the events read and the pointer: "2 3 | 3", or "- | none". "2@1" is event 2 as written by the action at
+index 1 of the script.
 """
 
 import re
@@ -25,11 +26,11 @@ KEY_ID, OTHER_ID = "entity", "other"
 TIMESTAMP_MS = 1_576_059_010_000  # 2019-12-11T10:10:10Z
 
 PARITY = {"barrier": ReadBarrier.MARK, "pointer_ms": 50}
-"""As kafka-journal reads: with a mark record."""
+"""Settings that read like kafka-journal, with a mark record as the barrier."""
 
 
 class Way(NamedTuple):
-    """How much of a log is replicated, in which polls, and how the reader is set."""
+    """A read path: the fraction of the log that is replicated, how it was polled, and the reader's settings."""
 
     name: str
     share: float = 0
@@ -39,7 +40,7 @@ class Way(NamedTuple):
     settings: JournalSettings = JournalSettings(head_cache=False, **PARITY)
 
     def polls(self, size):
-        """The places of each poll."""
+        """Return the script indexes that each poll covers."""
         done = int(size * self.share)
         cuts = [range(done)] if self.is_one_poll else [range(at, at + 1) for at in range(done)]
         return [poll for poll in cuts * (1 + self.is_told_twice) if poll]
@@ -61,7 +62,7 @@ WAYS = (
 
 
 class Log:
-    """A topic with one script in it."""
+    """A topic that holds one script."""
 
     def __init__(self, topic, log_url):
         self.topic, self.log_url = topic, log_url
@@ -69,7 +70,7 @@ class Log:
         self.offsets = []
 
     async def write(self, script):
-        """Further actions."""
+        """Append the script's actions to the topic."""
         async with connect(self.log_url) as client:
             for token in script.split():
                 key_id, action = action_of(token, len(self.offsets))
@@ -78,7 +79,7 @@ class Log:
                 self.offsets.append(produced.offset)
 
     async def store_after(self, way):
-        """A store into which so much was replicated."""
+        """Return a new store, replicated as far as `way` specifies."""
         store = MemoryJournalStore(segment_size=way.segment_size)
         partition = store.topic(self.topic).partition(0)
         actions = await self.actions()
@@ -92,7 +93,7 @@ class Log:
         return store
 
     async def actions(self):
-        """Those of the script."""
+        """Read the script's actions back from the topic."""
         if not self.offsets:
             return []
         async with connect(self.log_url) as client:
@@ -101,12 +102,11 @@ class Log:
         return [by_offset[offset] for offset in self.offsets]
 
     def journals(self, store, settings):
-        """Journals on this log."""
         return Journals.open(self.log_url, store=store, settings=settings)
 
 
 def action_of(token, at):
-    """The journal and the action of one word of a script."""
+    """Return the journal id and the action for one token of a script."""
     kind, first, last = re.fullmatch(r"([admpo])(\d+|max)?(?:-(\d+))?", token).groups()
     first = SEQ_NR_MAX if first == "max" else int(first or 0)
     match kind:
@@ -122,7 +122,7 @@ def action_of(token, at):
 
 
 async def answer(journal, *, has_places=False):
-    """What a journal answers, as a script's table says it."""
+    """Return the journal's events and pointer in the result notation."""
     records = [record async for record in journal.read()]
     assert all(record.event.partition("@")[0] == str(record.seq_nr) for record in records)
     told = [record.event if has_places else str(record.seq_nr) for record in records]
@@ -131,7 +131,10 @@ async def answer(journal, *, has_places=False):
 
 
 async def check_in_all_ways(log, script, expected, *, has_places=False):
-    """Write a script; the answer is the expected one, and a store that has all of it keeps no row that is not read."""
+    """Write a script and check its result on every read path.
+
+    A fully replicated store must also hold no row that a read does not return.
+    """
     await log.write(script)
     for way in WAYS:
         store = await log.store_after(way)

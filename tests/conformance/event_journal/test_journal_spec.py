@@ -1,7 +1,7 @@
-"""JournalSpec: whatever is replicated, however it was appended, doubled or not, the answers are the same.
+"""Cases modeled on kafka-journal's JournalSpec: reads do not depend on replication, batching or duplicates.
 
-kafka-journal asks the same of 13 states of the store and 32 ways to append five events. Here too every case is asked
-twice: with the last action in the log only, and with all of it replicated since.
+The matrix has 13 states of the store and 32 ways to append up to five events. Each case is checked twice: while the
+last action is only in the log, and after the whole log is replicated.
 """
 
 import random
@@ -15,7 +15,7 @@ from tests.conformance.event_journal.worlds import KEY_ID, REPLICATIONS, SPLITS,
 SAMPLE = random.Random(3).sample(WORLDS, 30)
 
 
-def test_the_matrix_is_whole():
+def test_matrix_has_all_combinations():
     assert (len(REPLICATIONS), len(SPLITS), len(WORLDS)) == (13, 32, 13 * 32 * 4)
     assert len(set(map(str, WORLDS))) == len(WORLDS)
 
@@ -27,7 +27,7 @@ async def read(journal, first=1, last=None):
 
 
 async def check_reads(journal, *, first, last):
-    """The events of a journal are `first` to `last`, all others are gone; `last` 0: it was never there."""
+    """Check that the journal holds exactly the events `first` to `last`. If `last` is 0, it must not exist."""
     everything = list(range(first, last + 1))
     assert await read(journal) == everything
     assert await journal.pointer() == (last or None)
@@ -67,7 +67,7 @@ async def delete_first(journal, topic, client, last):
     if last == 0:
         assert deleted is None
         return 1, 0
-    assert deleted.offset == before[-1].offset + 2  # a mark, and the delete
+    assert deleted.offset == before[-1].offset + 2  # a mark, then the delete
     return 2, last
 
 
@@ -121,14 +121,14 @@ async def check(broker, log_url, world, *, steps=STEPS, store=None):
 
 
 @pytest.mark.parametrize("world", SAMPLE, ids=str)
-async def test_the_answers_are_the_same_in_every_world(broker, log_url, world):
+async def test_reads_are_correct_in_a_sample_of_the_matrix(broker, log_url, world):
     await check(broker, log_url, world)
 
 
 @pytest.mark.same_on_either
 @pytest.mark.long
 @pytest.mark.parametrize("split", SPLITS, ids=lambda split: "+".join(str(len(group)) for group in split) or "none")
-async def test_the_answers_are_the_same_in_the_whole_matrix(broker, log_url, split):
+async def test_reads_are_correct_in_the_whole_matrix(broker, log_url, split):
     for world in WORLDS:
         if world.split == split:
             await check(broker, log_url, world)
@@ -136,7 +136,7 @@ async def test_the_answers_are_the_same_in_the_whole_matrix(broker, log_url, spl
 
 @pytest.mark.parametrize("has_cache", [False, True])
 @pytest.mark.parametrize("replication", REPLICATIONS, ids=lambda replication: replication.name)
-async def test_deletes_between_appends(broker, log_url, replication, has_cache):
+async def test_deletes_between_appends_apply_in_log_order(broker, log_url, replication, has_cache):
     world = World(((1,),), replication, is_doubled=False, has_cache=has_cache)
     async with world_with(broker, log_url, world) as (journal, topic, client):
         await journal.delete(3)
@@ -154,8 +154,8 @@ async def test_deletes_between_appends(broker, log_url, replication, has_cache):
         assert await journal.pointer() is None
 
 
-async def test_a_purge_in_the_head_hides_what_the_store_still_has(broker, log_url):
-    """The store has events 1 to 10; the log ahead of it has a purge, and events 1 and 2 of a new life."""
+async def test_unreplicated_purge_hides_stored_events(broker, log_url):
+    """The store has events 1 to 10. The log also has a purge, then events 1 and 2 of a new incarnation."""
     world = World((tuple(range(1, 11)),), REPLICATIONS[2], is_doubled=False, has_cache=False)
     async with world_with(broker, log_url, world) as (journal, topic, client):
         await journal.purge()
@@ -165,7 +165,7 @@ async def test_a_purge_in_the_head_hides_what_the_store_still_has(broker, log_ur
         assert await journal.pointer() == 2
 
 
-async def test_a_range_that_is_none_is_refused(broker, log_url):
+async def test_invalid_range_is_rejected(broker, log_url):
     async with world_with(broker, log_url, WORLDS[0]) as (journal, _, _):
         for first, last in ((0, None), (-1, 4), (3, 2), (1, 2**63), (2**63, None)):
             with pytest.raises(JournalInputError):
@@ -193,7 +193,7 @@ WHERE = [
 
 
 @pytest.mark.parametrize(("replicated", "is_doubled", "has_cache"), WHERE)
-async def test_a_thousand_events_wherever_they_are(broker, log_url, replicated, is_doubled, has_cache):
+async def test_thousand_events_are_read_from_log_store_or_both(broker, log_url, replicated, is_doubled, has_cache):
     world = World(THOUSAND, REPLICATIONS[0], is_doubled=is_doubled, has_cache=has_cache)
     async with world_with(broker, log_url, world) as (journal, topic, client):
         await topic.replicate(client, behind=(1000 - replicated) * (1 + is_doubled))

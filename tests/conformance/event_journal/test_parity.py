@@ -111,7 +111,7 @@ BATCH_ANSWERS = """
 
 
 def batch_scripts():
-    """The polls of its optimiser, and what is left to read after each."""
+    """Turn the batch optimizer's cases into scripts with their expected results."""
     polls = [line.partition("->")[0] for line in BATCHES.strip().splitlines()]
     scripts = [" ".join(re.sub(r"@\d+", "", poll).split()) for poll in polls]
     return [f"{script} -> {told}" for script, told in zip(scripts, BATCH_ANSWERS.strip().splitlines(), strict=True)]
@@ -122,7 +122,7 @@ def told(first, last, pointer):
 
 
 def eventual_journal():
-    """Appends of some size from some number on, and every delete of them."""
+    """Yield scripts that append events of several sizes and start numbers, then delete up to each event."""
     for first, size in itertools.product((1, 2, 5), (1, 3, 5)):
         last = first + size - 1
         yield f"a{first}-{last} -> {told(first, last, last)}"
@@ -147,7 +147,7 @@ async def test_script_gives_same_result_on_every_read_path(log, script):
     await check_in_all_ways(log, actions, expected)
 
 
-# --- what actions cost ------------------------------------------------------------------------------------------------
+# --- records written by each call -------------------------------------------------------------------------------------
 
 
 @pytest.mark.parametrize(
@@ -180,12 +180,12 @@ async def test_each_call_writes_same_records_as_kafka_journal(log, do, on_nothin
         assert [type(record.action) for record in written] == expected
 
 
-# --- which part of the log is read ------------------------------------------------------------------------------------
+# --- the offset range that a read scans -------------------------------------------------------------------------------
 
 
 @pytest.mark.parametrize("replicated", range(4))
 async def test_log_is_read_from_pointer_to_mark(log, replicated):
-    """Events 11 to 13 of which so many are replicated; what is behind the mark is nobody's business."""
+    """`replicated` of the events 11 to 13 are in the store. An event written after the read's mark is not returned."""
     await log.write("a11 a12 a13")
     way = Way("some", replicated / 3 + 0.01)
     store = await log.store_after(way)
@@ -198,7 +198,7 @@ async def test_log_is_read_from_pointer_to_mark(log, replicated):
     assert decoded == 3 - replicated
 
 
-# --- rows of one number -----------------------------------------------------------------------------------------------
+# --- duplicate sequence numbers ---------------------------------------------------------------------------------------
 
 
 @pytest.mark.parametrize("has_other_life", [False, True])
@@ -226,7 +226,7 @@ async def test_duplicate_seq_nr_is_error_only_within_one_incarnation(log, has_ot
 
 
 async def test_ids_are_case_sensitive(log):
-    """Their head rows are in one segment."""
+    """The head rows of "id" and "ID" are in the same segment."""
     for way in (WAYS[0], Way("all", 1)):
         store = MemoryJournalStore()
         async with log.journals(store, way.settings) as journals:
@@ -260,7 +260,7 @@ TODAY, TOMORROW = date(2019, 12, 11), date(2019, 12, 12)
 )
 @pytest.mark.parametrize("is_one_poll", [True, False])
 async def test_last_append_sets_expiry(log, given, due, is_one_poll):
-    """Each is written on 2019-12-11 at 10:10:10 UTC."""
+    """Every append has the timestamp 2019-12-11T10:10:10Z."""
     key = JournalKey(log.topic, KEY_ID)
     async with connect(log.log_url) as client:
         for number, expire_after in enumerate(given, start=1):
@@ -284,7 +284,7 @@ PARTITIONS = 2
 
 @pytest.mark.parametrize("records_max", [1, 1_000])
 async def test_two_partitions_are_replicated_in_one_poll_or_in_many(broker, log_url, records_max):
-    """Appends of 1, 1 to 2, 2 and 3 in each; offsets are committed and pointers moved to behind the last."""
+    """Each partition has four appends, so its pointer reaches 3 and its committed offset 4."""
     topic, store = f"two-partitions-{records_max}", MemoryJournalStore()
     broker.create_topic(topic, partitions=PARTITIONS)
     journals_of = {partition: (f"p{partition}-a", f"p{partition}-b") for partition in range(PARTITIONS)}
@@ -320,7 +320,7 @@ async def test_marks_alone_move_the_pointer(log):
     assert [key_id async for key_id in store.ids(log.topic)] == []
 
 
-# --- all of it together -----------------------------------------------------------------------------------------------
+# --- a whole lifecycle ------------------------------------------------------------------------------------------------
 
 
 @pytest.mark.parametrize("replication", ["off", "on", "late", "then off"])
@@ -364,7 +364,7 @@ async def test_journal_lifecycle_is_independent_of_replication_timing(log, repli
         assert (sorted(events, key=int), pointer) == ([str(n) for n in range(1, 30)], 29)
         await settle(await journal.delete(15))
         assert [record.seq_nr async for record in journal.read()] == list(range(16, 30))
-        assert await told_by(journals[log.topic, OTHER_ID]) == ([], None)  # in a lengthy topic of another journal
+        assert await told_by(journals[log.topic, OTHER_ID]) == ([], None)  # the topic holds only another journal
 
 
 async def told_by(journal):

@@ -1,4 +1,7 @@
-"""Inputs that trigger known faults of kafka-journal, and the correct result of each."""
+"""Inputs that trigger known faults of kafka-journal, and the correct result of each.
+
+Report numbers refer to https://github.com/evolution-gaming/kafka-journal/issues.
+"""
 
 import asyncio
 from datetime import date, timedelta
@@ -28,11 +31,17 @@ SCRIPTS = {
 
 @pytest.mark.parametrize("script", [script for scripts in SCRIPTS.values() for script in scripts])
 async def test_script_gives_the_same_result_on_every_read_path(log, script):
+    """Covers these kafka-journal reports, by group of `SCRIPTS`.
+
+    Append before delete: #676. Append after delete: #687. Append after purge: #656, #665. Reused numbers: #40, #52,
+    #62, #69, #963.
+    """
     actions, _, expected = script.partition(" -> ")
     await check_in_all_ways(log, actions, expected, has_places=True)
 
 
 async def test_malformed_record_fails_only_its_journal_and_cache_keeps_working(log):
+    """Covers kafka-journal #922, where a malformed header stalls the head cache and every read."""
     await log.write("a1 o1")
     async with log.journals(MemoryJournalStore(), CACHED) as journals, connect(log.log_url) as client:
         bad, other = journals[log.topic, KEY_ID], journals[log.topic, OTHER_ID]
@@ -43,7 +52,7 @@ async def test_malformed_record_fails_only_its_journal_and_cache_keeps_working(l
             await other.append([f"{n}@"])
             spared, scans = journals.metrics.spared[Spared.SCAN].value, journals.metrics.scans.value
             assert await answer(other) == " ".join(map(str, range(1, n + 1))) + f" | {n}"
-            assert journals.metrics.spared[Spared.SCAN].value == spared + 2  # a read, and a pointer
+            assert journals.metrics.spared[Spared.SCAN].value == spared + 2  # one read and one pointer call
             assert journals.metrics.scans.value == scans
             with pytest.raises(DecodeError, match=f"offset {produced.offset}"):
                 await answer(bad)
@@ -53,7 +62,7 @@ async def test_malformed_record_fails_only_its_journal_and_cache_keeps_working(l
 
 
 class CountingStore(MemoryJournalStore):
-    """Counts what it is asked to carry out, and is away for one journal."""
+    """Counts writes, and rejects those of the journal `refused` while `is_refusing` is set."""
 
     def __init__(self, refused=None):
         super().__init__()
@@ -67,7 +76,7 @@ class CountingStore(MemoryJournalStore):
 
 
 async def test_failing_journal_does_not_delay_others(log):
-    """All of them in one poll."""
+    """Covers kafka-journal #956. All journals arrive in one poll."""
     store, keys = CountingStore(), [f"e{n}" for n in range(300)]
     async with log.journals(store, CACHED) as journals, connect(log.log_url) as client:
         poison = NewRecord(b"x", key=b"bad", headers=[(ACTION_HEADER, b"no json")])
@@ -81,10 +90,11 @@ async def test_failing_journal_does_not_delay_others(log):
             await until(are_all_there)
             assert [parked.key_id for parked in replicator.quarantined] == ["bad"]
             assert replicator.metrics.restarts.value == 0
-    assert store.carried_out <= len(keys) + 10  # once each; a group that begins may be told something twice
+    assert store.carried_out <= len(keys) + 10  # once each, plus redeliveries while the group forms
 
 
 async def test_journal_rejected_by_store_blocks_no_other_journal(broker, log_url):
+    """Covers kafka-journal #957 and #960, where one failing journal cancels the writes of others."""
     topic, store = "refused", CountingStore("e0")
     broker.create_topic(topic, partitions=3)
     keys = [f"e{n}" for n in range(12)]
@@ -122,7 +132,7 @@ async def test_unreplicated_append_prevents_expiry_purge(log):
         async with replicating(log.log_url, store, log.topic):
             await pointer_at(store, log.topic, (await journal.mark("x")).offset)
         assert await answer(journal) == "1 2 | 2"
-        assert await journals.purge_expired([log.topic], today=date.max) == 0  # the second append took the time away
+        assert await journals.purge_expired([log.topic], today=date.max) == 0  # the second append removed the expiry
 
 
 async def test_expiry_job_catches_up_after_missed_days(log):

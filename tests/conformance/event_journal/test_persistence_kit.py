@@ -15,13 +15,13 @@ MEGABYTES = 10
 
 
 class Moved(msgspec.Struct, tag="moved"):
-    """An event, and a state, of a program's own."""
+    """A user-defined type, used as an event and as a snapshot state."""
 
     by: int
 
 
 class Kit:
-    """A topic with its journals, as far replicated as the case says."""
+    """A topic and its journals. `share` is the fraction of the log that is replicated."""
 
     def __init__(self, topic, journals, share, clock):
         self.topic, self.journals, self.share, self.clock = topic, journals, share, clock
@@ -76,7 +76,7 @@ ALL = [1, 2, 3, 4, 5]
         pytest.param((6,), None, [], id="replays none behind the last"),
     ],
 )
-async def test_replays(kit, bounds, count, expected):
+async def test_replay_honors_bounds_and_count(kit, bounds, count, expected):
     assert await kit.read(*bounds, count=count) == expected
 
 
@@ -147,6 +147,7 @@ async def test_replay_skips_deleted_range(kit, bounds, expected):
 
 
 async def test_unencodable_event_rejects_whole_append(kit):
+    """Covers kafka-journal #924 and #935, where such an event also fails the writer's later appends."""
     with pytest.raises(JournalInputError):
         await kit.journal.append(["fine", object(), "fine"])
     assert await kit.read() == ALL
@@ -212,18 +213,18 @@ async def test_snapshot_is_selected_by_seq_nr_and_time(snapshots):
     assert await state(snapshots, to_timestamp=third - 1) == "s-2"
 
 
-async def test_one_snapshot_is_deleted_and_no_other(snapshots):
+async def test_snapshot_delete_of_one_seq_nr_keeps_the_others(snapshots):
     await snapshots.journal.delete_snapshots(3, first=3)
     assert [await state(snapshots, to_seq) for to_seq in range(1, 6)] == ["s-1", "s-2", "s-2", "s-4", "s-5"]
 
 
-async def test_snapshots_are_deleted_up_to_a_number_and_a_time(snapshots):
+async def test_snapshot_delete_honors_seq_nr_and_time(snapshots):
     await snapshots.journal.delete_snapshots(4, to_timestamp=await taken_at(snapshots, 3))
     assert await state(snapshots, 3) is None
     assert [await state(snapshots, to_seq) for to_seq in (4, 5)] == ["s-4", "s-5"]
 
 
-async def test_snapshots_that_were_taken_later_are_not_deleted(snapshots):
+async def test_snapshot_delete_keeps_snapshots_after_the_timestamp(snapshots):
     await snapshots.journal.delete_snapshots(4, first=4, to_timestamp=await taken_at(snapshots, 4) - 1)
     assert [await state(snapshots, to_seq) for to_seq in (3, 4)] == ["s-3", "s-4"]
 
@@ -235,7 +236,7 @@ async def test_invalid_snapshot_range_is_rejected(snapshots):
     assert await state(snapshots) == "s-5"
 
 
-async def test_snapshots_are_deleted_up_to_a_number_and_no_others(snapshots):
+async def test_snapshot_delete_keeps_later_snapshots_and_all_events(snapshots):
     await snapshots.journal.delete_snapshots(4)
     assert await state(snapshots, 4) is None
     assert await state(snapshots) == "s-5"
@@ -249,7 +250,7 @@ async def test_snapshot_with_same_seq_nr_replaces_previous(snapshots):
     assert await state(snapshots) == "again"
 
 
-async def test_a_snapshot_may_be_large(kit):
+async def test_large_snapshot_round_trips(kit):
     large = "x" * (MEGABYTES * 1024 * 1024)
     await kit.journal.snapshot(large)
     assert await state(kit) == large
@@ -270,7 +271,7 @@ async def test_unencodable_snapshot_is_rejected(kit):
         await kit.journal.snapshot(object())
 
 
-async def test_the_store_keeps_snapshots_under_the_journal(snapshots):
+async def test_snapshot_is_stored_under_the_journal_key(snapshots):
     key = JournalKey(snapshots.topic.name, "persistence-1")
     record_id = (await snapshots.journals.parts.views.load(key)).state.record_id
     assert (await snapshots.topic.store.latest_snapshot(key, record_id=record_id)).seq_nr == SIZE

@@ -1,4 +1,4 @@
-"""A journal of which more or less is replicated: the worlds in which the cases of JournalSpec are asked."""
+"""The test matrix for the JournalSpec cases: journals at different stages of replication."""
 
 from contextlib import asynccontextmanager
 from itertools import combinations, count
@@ -17,12 +17,16 @@ from exactlog.journal.stores.memory_store import MemoryJournalStore
 
 KEY_ID = "entity"
 FOR_EVER = {"retention.ms": -1}
-"""Of topics whose records are years old."""
+"""The tests write timestamps that are years old, so retention must be off."""
 _numbers = count()
 
 
 class Replication(NamedTuple):
-    """How far the store is: `actions` behind (None: it is empty), the pointer `offsets` further behind that."""
+    """The lag of the store.
+
+    The last `actions` actions are not replicated; None means that the store is empty. The pointer lags by another
+    `offsets` offsets, and `marks` marks follow in the log.
+    """
 
     name: str
     actions: int | None = 0
@@ -47,11 +51,11 @@ SPLITS = tuple(
     for at in range(max(1, size))
     for cuts in combinations(range(1, size), at)
 )
-"""All ways in which events 1 to n, for n from 0 to 5, can be appended in groups."""
+"""Every way to split events 1 to n into appends, for n from 0 to 5."""
 
 
 class World(NamedTuple):
-    """How a case is told apart from all others."""
+    """One combination of the matrix. `is_doubled` writes every append twice."""
 
     split: tuple[tuple[int, ...], ...]
     replication: Replication
@@ -78,7 +82,7 @@ WORLDS = tuple(
 
 
 async def actions_in(client, place):
-    """All actions that are in a partition, in order."""
+    """Return all actions of a partition, in order."""
     end = (await client.list_offsets({place: LATEST}))[place].offset
     if not end:
         return []
@@ -87,7 +91,7 @@ async def actions_in(client, place):
 
 
 class Topic:
-    """A topic of one partition, the store, and how to replicate as much as a case wants."""
+    """A single-partition topic and its store, with replication controlled by the test."""
 
     def __init__(self, broker, store):
         self.name = f"spec-{next(_numbers)}"
@@ -96,18 +100,17 @@ class Topic:
         broker.create_topic(self.name, partitions=1, config=FOR_EVER)
 
     async def write(self, client, key_id, seq_nrs):
-        """One append, as kafka-journal writes it: it expects nothing."""
+        """Write an append without an expectation, as kafka-journal does, and return its offset."""
         events = [NewEvent(TextPayload(str(seq_nr)), seq_nr=seq_nr) for seq_nr in seq_nrs]
         record = encode_action(JournalKey(self.name, key_id), new_append(events, last_seq_nr=0), timestamp_ms=1_000)
         (produced,) = await client.produce(self.name, [record], partition=0)
         return produced.offset
 
     async def actions(self, client):
-        """All that is in the log."""
         return await actions_in(client, self.place)
 
     async def replicate(self, client, *, behind=0, pointer_behind=0):
-        """All actions but the last ones, and a pointer that is further back."""
+        """Replicate all but the last `behind` actions, and set the pointer `pointer_behind` offsets further back."""
         actions = await self.actions(client)
         done = actions[: max(0, len(actions) - behind)]
         partition = self.store.topic(self.name).partition(0)
@@ -121,7 +124,7 @@ class Topic:
 
 @asynccontextmanager
 async def world_with(broker, log_url, world, *, store=None):
-    """The journal of a world, its topic, and a client of the log."""
+    """Set up `world`, and yield its journal, its topic and a client."""
     topic = Topic(broker, store or MemoryJournalStore(segment_size=2))
     settings = JournalSettings(head_cache=world.has_cache, pointer_ms=50)
     async with (

@@ -1,4 +1,4 @@
-"""A broker that runs beside the tests of the persistence module."""
+"""A broker for the tests of the eventsourcing persistence module."""
 
 import pytest
 

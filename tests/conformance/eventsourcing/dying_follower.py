@@ -1,9 +1,9 @@
-"""A program that records events with the position they come from, and dies where it is told to.
+"""A follower that records events with their upstream position, and kills itself at a chosen step.
 
-    python -m tests.conformance.eventsourcing.dying_follower LAST STEP
+Usage: python -m tests.conformance.eventsourcing.dying_follower LAST STEP
 
-It goes on behind the last position recorded, as followers do, up to LAST. Position N gives an event to each of three
-aggregates. While LAST is recorded it kills itself at STEP: `before_produce_K`, `before_commit`, `after_commit`.
+It resumes after the last recorded position and continues to LAST. Each position adds one event to each of three
+aggregates. While recording LAST, it kills itself at STEP: `before_produce_K`, `before_commit` or `after_commit`.
 """
 
 import os

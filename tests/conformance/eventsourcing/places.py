@@ -1,4 +1,4 @@
-"""Where the library's own test classes run: on a log in this program, and on a broker that others can use too."""
+"""Mixins that run the eventsourcing library's test classes on an embedded log or on a broker."""
 
 from collections.abc import Mapping
 
@@ -13,7 +13,7 @@ MODULE = "exactlog.journal.eventsourcing"
 
 
 class Placed:
-    """A test with an environment that says where its own log is, which is closed when it ends."""
+    """Points the environment at a separate log for each test, and closes the log afterwards."""
 
     env: Environment
     env_of_class: Mapping[str, str] = {}
@@ -29,7 +29,7 @@ class Placed:
             }
         )
         for name, value in self.env.items():
-            monkeypatch.setenv(name, value)  # applications look there
+            monkeypatch.setenv(name, value)  # applications read os.environ
         yield
         close_open_logs()
 

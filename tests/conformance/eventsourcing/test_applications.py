@@ -1,4 +1,4 @@
-"""The library's own test classes for applications and projections, as they are."""
+"""The eventsourcing library's test classes for applications and projections, run unchanged."""
 
 from typing import ClassVar
 
@@ -12,7 +12,7 @@ from tests.conformance.eventsourcing.places import Embedded, OnABroker
 
 
 class EventCounters(JournalTrackingRecorder, projection.EventCountersView):
-    """A view that counts events, each count being the length of a journal beside the tracking record."""
+    """A view that counts events. Each count is the length of a journal, written with the tracking record."""
 
     def get_created_event_counter(self) -> int:
         return self.recorded.last_number("$view/created") or 0
@@ -32,7 +32,7 @@ class EventCounters(JournalTrackingRecorder, projection.EventCountersView):
 
 
 class Patient:
-    """A recorder for machines that are busy: where a test would wait for a second, it waits for some."""
+    """Multiplies a recorder's wait timeout by five, so that the tests pass on a loaded machine."""
 
     def wait(self, application_name, notification_id, timeout=1.0, interrupt=None):
         super().wait(application_name, notification_id, timeout=5 * timeout, interrupt=interrupt)

@@ -1,4 +1,4 @@
-"""A follower is killed while it records: events and the position they come from are both there, or neither is."""
+"""A follower that is killed while recording stores both the events and their upstream position, or neither."""
 
 import os
 import signal
@@ -13,7 +13,7 @@ from exactlog.testing import Broker
 from tests.conformance.eventsourcing.dying_follower import AGGREGATES
 from tests.conformance.eventsourcing.places import MODULE
 
-# Three partitions: the records of one transaction are produced in up to three steps, each durable on its own.
+# With three partitions, a transaction needs up to three produce requests, each of which is durable on its own.
 PARTITIONS = 3
 STEPS = ["before_produce_0", "before_produce_1", "before_produce_2", "before_commit", "after_commit"]
 
@@ -46,7 +46,7 @@ def assert_events_stand_with_their_position(env, *, at_least, at_most):
 
 
 @pytest.mark.parametrize("step", STEPS)
-def test_a_follower_that_dies_has_recorded_events_and_position_or_neither(step, tmp_path):
+def test_killed_follower_on_a_broker_records_events_and_position_atomically(step, tmp_path):
     with Broker(tmp_path / "broker") as broker:
         broker.create_topic("follower", partitions=PARTITIONS)
         env = {
@@ -64,7 +64,7 @@ def test_a_follower_that_dies_has_recorded_events_and_position_or_neither(step, 
 
 
 @pytest.mark.parametrize("step", ["before_produce_0", "before_commit", "after_commit"])
-def test_a_follower_that_dies_with_its_own_log_finds_events_and_position_or_neither(step, tmp_path):
+def test_killed_follower_on_embedded_log_records_events_and_position_atomically(step, tmp_path):
     env = {
         "PERSISTENCE_MODULE": MODULE,
         "EXACTLOG_URL": f"embedded:{tmp_path / 'log'}",

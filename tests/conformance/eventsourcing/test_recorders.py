@@ -1,4 +1,4 @@
-"""The library's own test classes for recorders and factories, as they are."""
+"""The eventsourcing library's test classes for recorders and factories, run unchanged."""
 
 from eventsourcing.tests import persistence
 
@@ -48,7 +48,7 @@ class AFollower(OfAFollower):
 
 
 class View(JournalTrackingRecorder):
-    """A tracking recorder of somebody's own."""
+    """A user-defined tracking recorder."""
 
 
 class OfTheFactory:

@@ -81,16 +81,16 @@ def broker():
 
 @pytest.fixture
 def programs(broker, tmp_path):
-    """Environments of two programs on one broker: they share nothing but the log."""
+    """Return the environments of two processes that share a broker but not a store."""
     url = f"kafka://{broker.bootstrap_servers}"
     return [env_of(url, EXACTLOG_STORE_URL=f"sqlite:{tmp_path / name}.db") for name in ("one", "other")]
 
 
-# --- one winner -------------------------------------------------------------------------------------------------------
+# --- concurrent writers -----------------------------------------------------------------------------------------------
 
 
 def outcomes_of_a_race(*recorders):
-    """What became of the same version of the same aggregate, inserted by each of them at the same time."""
+    """Insert one aggregate version through all recorders concurrently. Return the outcomes and the winner."""
     originator_id = uuid4()
     started = threading.Barrier(len(recorders))
 
@@ -140,7 +140,7 @@ def test_concurrent_processes_get_unique_notification_ids(programs):
         assert [notification.id for notification in recorder.select_notifications(1, 100)] == list(range(1, 61))
 
 
-def test_a_reader_sees_notifications_without_gaps_while_they_are_written(env):
+def test_notifications_have_no_gaps_during_concurrent_writes(env):
     recorder = factory_of(env).application_recorder()
     done = threading.Event()
 
@@ -148,7 +148,7 @@ def test_a_reader_sees_notifications_without_gaps_while_they_are_written(env):
         try:
             for number in range(30):
                 recorder.insert_events([event(uuid4(), 1), event(uuid4(), 1)])
-                if number % 3 == 0:  # what is refused leaves no gap either
+                if number % 3 == 0:  # a rejected insert must not leave a gap either
                     with pytest.raises(IntegrityError):
                         recorder.insert_events([event(uuid4(), 1), *[event("taken", 1)] * 2])
         finally:
@@ -167,7 +167,7 @@ def test_a_reader_sees_notifications_without_gaps_while_they_are_written(env):
     assert recorder.max_notification_id() == 60
 
 
-# --- all or nothing ---------------------------------------------------------------------------------------------------
+# --- atomicity --------------------------------------------------------------------------------------------------------
 
 
 def test_insert_with_one_stale_aggregate_records_nothing(env):
@@ -184,7 +184,7 @@ def test_insert_with_one_stale_aggregate_records_nothing(env):
     assert recorder.insert_events([event("b", 1)], tracking=Tracking("upstream", 2)) == [2]
 
 
-def test_an_insert_may_be_larger_than_a_record_of_the_log(env):
+def test_insert_may_exceed_the_record_size_limit(env):
     recorder = factory_of(env).application_recorder()
     events = [event("large", number, state=bytes([number]) * 200_000) for number in range(1, 16)]
 
@@ -227,7 +227,7 @@ def test_originator_ids_keep_their_type(env):
         assert recorded.originator_id == originator_id
 
 
-def test_snapshots_are_kept_apart_from_events_and_their_versions_rise(env):
+def test_snapshots_are_separate_from_events_and_need_rising_versions(env):
     factory = factory_of(env)
     events, snapshots = factory.application_recorder(), factory.aggregate_recorder("snapshots")
     events.insert_events([event("a", version) for version in range(1, 6)])
@@ -242,7 +242,7 @@ def test_snapshots_are_kept_apart_from_events_and_their_versions_rise(env):
     assert len(events.select_events("a")) == events.max_notification_id() == 5
 
 
-# --- like the library's own -------------------------------------------------------------------------------------------
+# --- comparison with the library's recorder ---------------------------------------------------------------------------
 
 RECORDED = [
     event("a", 0, "t1"),
@@ -258,7 +258,7 @@ BOUNDS = st.none() | st.integers(-2, 45)
 
 @pytest.fixture(scope="class")
 def alike():
-    """Two recorders with the same events, ours and the library's in memory."""
+    """Return our recorder and the library's in-memory recorder, filled with the same events."""
     ours, theirs = factory_of(env_of("memory:")).application_recorder(), POPOApplicationRecorder()
     for recorder in (ours, theirs):
         for one in RECORDED:
@@ -269,7 +269,7 @@ def alike():
 class TestAlike:
     @pytest.fixture(autouse=True)
     def _nothing_stays_open(self):
-        """The recorders of this class are for all of its tests."""
+        """Override the module's cleanup, because the tests of this class share their recorders."""
 
     @given(
         originator_id=st.sampled_from(["a", "b", "c"]),
@@ -277,7 +277,7 @@ class TestAlike:
             {"gt": BOUNDS, "lte": BOUNDS, "desc": st.booleans(), "limit": st.none() | st.integers(1, 8)}
         ),
     )
-    def test_events_are_selected_as_by_the_library(self, alike, originator_id, query):
+    def test_event_selection_matches_the_library(self, alike, originator_id, query):
         ours, theirs = (recorder.select_events(originator_id, **query) for recorder in alike)
         assert ours == theirs
 
@@ -292,7 +292,7 @@ class TestAlike:
             }
         )
     )
-    def test_notifications_are_selected_as_by_the_library(self, alike, query):
+    def test_notification_selection_matches_the_library(self, alike, query):
         ours, theirs = (recorder.select_notifications(**query) for recorder in alike)
         assert ours == theirs
 
@@ -316,7 +316,7 @@ def test_events_survive_reopening(tmp_path, store, replicated):
     assert recorder.max_tracking_id("up") == 2
 
 
-def test_factories_of_one_directory_share_the_log_until_the_last_is_closed(tmp_path):
+def test_shared_log_stays_open_until_the_last_factory_closes(tmp_path):
     env = env_of(f"embedded:{tmp_path / 'log'}")
     one, other = factory_of(env), factory_of(env)
     written, read = one.application_recorder(), other.application_recorder()
@@ -330,7 +330,7 @@ def test_factories_of_one_directory_share_the_log_until_the_last_is_closed(tmp_p
     other.close()
     with pytest.raises(InterfaceError):
         read.max_notification_id()
-    with Broker(tmp_path / "log"):  # the directory is free again
+    with Broker(tmp_path / "log"):  # the directory lock was released
         pass
 
 
@@ -365,14 +365,14 @@ def test_process_exits_cleanly_without_closing(tmp_path):
 def test_log_closes_when_recorders_are_garbage_collected(tmp_path):
     recorder = factory_of(env_of(f"embedded:{tmp_path / 'log'}")).application_recorder()
     gc.collect()
-    assert recorder.insert_events([event("a", 1)]) == [1]  # the factory is forgotten, the recorder is not
+    assert recorder.insert_events([event("a", 1)]) == [1]  # the recorder outlives its factory
 
     del recorder
     gc.collect()
     for thread in threading.enumerate():
         if thread.name == "exactlog-recorders-close":
             thread.join()
-    with Broker(tmp_path / "log"):  # the directory is free again
+    with Broker(tmp_path / "log"):  # the directory lock was released
         pass
 
 
@@ -435,7 +435,7 @@ def test_each_application_has_its_own_topic_without_expiry(broker):
     assert (settings["retention.ms"], settings["retention.bytes"]) == ("-1", "-1")
 
 
-# --- following --------------------------------------------------------------------------------------------------------
+# --- subscriptions and tracking ---------------------------------------------------------------------------------------
 
 
 def test_subscription_sees_events_of_other_processes(programs):
@@ -447,7 +447,7 @@ def test_subscription_sees_events_of_other_processes(programs):
         assert [next(subscription).id, next(subscription).id] == [2, 3]
 
 
-def test_a_subscription_to_a_rare_topic_reads_each_notification_once(env, monkeypatch):
+def test_filtered_subscription_reads_each_notification_once(env, monkeypatch):
     recorder = factory_of(env).application_recorder()
     select, starts = recorder.select_notifications, []
 
@@ -481,7 +481,7 @@ def test_old_tracking_records_are_pruned_and_last_is_kept(env, monkeypatch):
         recorder.insert_tracking(Tracking("upstream", 24))
 
 
-def test_the_environment_of_an_application_does_not_disturb_a_broker():
+def test_application_variables_do_not_break_broker_config():
     from exactlog.node.config import load_config
 
     named = {name: "x" for name in vars(Factory) if name.startswith("EXACTLOG_")}
@@ -489,7 +489,7 @@ def test_the_environment_of_an_application_does_not_disturb_a_broker():
     load_config(environment={**os.environ, **named})
 
 
-# --- the layout of a notification -------------------------------------------------------------------------------------
+# --- the notification format ------------------------------------------------------------------------------------------
 
 
 @given(st.uuids() | st.text(), st.integers(0, 2**63 - 1), st.binary())

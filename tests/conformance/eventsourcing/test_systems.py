@@ -1,4 +1,4 @@
-"""A system of the library: an application, one that follows it, and one that follows that, each with its own topic."""
+"""An eventsourcing system of one application and two chained followers, each with its own topic."""
 
 import time
 from functools import singledispatchmethod
@@ -42,7 +42,7 @@ class Parcel(Aggregate):
 class Shipping(ProcessApplication[UUID]):
     @singledispatchmethod
     def policy(self, domain_event, processing_event):
-        """Pack what was placed."""
+        """Pack a parcel for each placed order."""
 
     @policy.register
     def _(self, domain_event: Order.Placed, processing_event):
@@ -66,7 +66,7 @@ class Total(Aggregate):
 class Totals(ProcessApplication[UUID]):
     @singledispatchmethod
     def policy(self, domain_event, processing_event):
-        """Count what was packed."""
+        """Add each parcel's count to the total."""
 
     @policy.register
     def _(self, domain_event: Parcel.Packed, processing_event):
@@ -85,7 +85,7 @@ class Totals(ProcessApplication[UUID]):
 
 
 @pytest.mark.parametrize("runner_class", [SingleThreadedRunner, MultiThreadedRunner])
-def test_a_system_of_followers_counts_everything_once_over_two_runs(runner_class, tmp_path):
+def test_followers_count_each_event_once_across_two_runs(runner_class, tmp_path):
     env = {
         "PERSISTENCE_MODULE": MODULE,
         "EXACTLOG_URL": f"embedded:{tmp_path / 'log'}",

@@ -1,4 +1,4 @@
-"""A broker for the tests of journals, topics of their own, and journals on both."""
+"""Fixtures for the event journal tests: a broker, a topic per test, and open journals."""
 
 import itertools
 

@@ -1,9 +1,9 @@
-"""Reads a whole journal in a process of its own, and tells how much memory that took: run by a test.
+"""A subprocess that reads a whole journal and reports its memory use.
 
-    python -m tests.unit.journal.long_reader LOG STORE TOPIC log|cache
+Usage: python -m tests.unit.journal.long_reader LOG STORE TOPIC log|cache
 
-Event n of journal "e" has to say "n". The last line is JSON: how many events there were, by which path they came, and
-by how many bytes the process was larger at its largest than before it read.
+Event n of journal "e" must be "n". The last line of output is JSON with the event count, the read paths used, and the
+growth of peak memory in bytes.
 """
 
 import asyncio
@@ -25,7 +25,7 @@ SETTINGS = {
 async def main(log_url, store_url, topic, settings):
     async with Journals.open(log_url, store=store_url, settings=SETTINGS[settings]) as journals:
         journal = journals[topic, "e"]
-        _ = await journals[f"{topic}-quiet", "nobody"].pointer()  # connected, everything is imported
+        _ = await journals[f"{topic}-quiet", "nobody"].pointer()  # connect and finish imports first
         gc.collect()
         before, count = peak_bytes(), 0
         async for record in journal.read():

@@ -1,4 +1,4 @@
-"""Replicators that run beside a test."""
+"""Helpers that run a replicator during a test and wait for its progress."""
 
 import asyncio
 from contextlib import asynccontextmanager
@@ -31,7 +31,7 @@ async def replicating(log_url, store, topic, *, settings=QUICK, skipped=()):
 
 async def until(condition):
     """Wait until an asynchronous condition holds."""
-    while not await condition():  # noqa: ASYNC110  what is waited for tells nobody
+    while not await condition():  # noqa: ASYNC110  no event to wait on
         await asyncio.sleep(0.01)
 
 

@@ -59,7 +59,7 @@ async def test_numbers_may_leave_gaps(journal):
     assert (await journal.append([Envelope("d", seq_nr=20)], 8)).seq_nr == 20
 
 
-async def test_no_stream_is_for_a_new_journal_only(journal):
+async def test_no_stream_requires_a_new_journal(journal):
     await journal.append(["a"], NO_STREAM)
 
     with pytest.raises(Conflict) as refused:
@@ -79,7 +79,7 @@ async def test_exists_requires_existing_journal(journal):
     assert (await journal.append(["b"], EXISTS)).seq_nr == 2
 
 
-async def test_an_expected_number_has_to_be_the_last_one(journal):
+async def test_expected_seq_nr_must_match_last_event(journal):
     await journal.append(["a", "b", "c"])
 
     with pytest.raises(Conflict) as refused:
@@ -107,7 +107,7 @@ async def test_many_writers_with_same_expectation_have_one_winner(log_url, store
     assert {tuple(record.event for record in loser.events) for loser in losers} == {(winner,)}
 
 
-async def test_writers_that_expect_nothing_lose_nothing(log_url, store, topic):
+async def test_concurrent_unconditional_appends_lose_nothing(log_url, store, topic):
     async with Journals.open(log_url, store=store) as one, Journals.open(log_url, store=store) as other:
         writes = [
             journals[topic, "e"].append([f"{name}-{n}"])

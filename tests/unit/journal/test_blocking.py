@@ -1,4 +1,4 @@
-"""The twin for code that waits: the same answers, without an event loop of the caller's."""
+"""The blocking API, which needs no event loop in the caller."""
 
 import pytest
 
@@ -11,7 +11,7 @@ def journals(log_url):
         yield journals
 
 
-def test_everything_waits(journals, topic):
+def test_blocking_api_supports_every_operation(journals, topic):
     journal = journals[topic, "e"]
     told = journal.append([str(n) for n in range(1, 251)], NO_STREAM)
 
@@ -37,14 +37,14 @@ def test_everything_waits(journals, topic):
     assert journal.pointer() is None
 
 
-def test_a_block_that_fails_does_nothing(journals, topic):
-    with pytest.raises(RuntimeError), journals.transaction() as transaction:  # noqa: PT012  the block is what is tested
+def test_exception_in_transaction_block_writes_nothing(journals, topic):
+    with pytest.raises(RuntimeError), journals.transaction() as transaction:  # noqa: PT012  the block is under test
         transaction.append(journals[topic, "e"], ["x"])
         raise RuntimeError
     assert journals[topic, "e"].pointer() is None
 
 
-def test_a_log_of_ones_own_and_a_store_in_a_file(tmp_path):
+def test_embedded_log_and_sqlite_store_survive_reopening(tmp_path):
     log, store = f"embedded:{tmp_path / 'log'}", f"sqlite:///{tmp_path / 'journals.db'}"
     with Journals.open_sync(log, store=store, replicate=("",)) as journals:
         journals["orders", "order-7"].append(["placed", b"\x00", {"paid": 3}])
@@ -53,6 +53,6 @@ def test_a_log_of_ones_own_and_a_store_in_a_file(tmp_path):
     assert [record.event for record in records] == ["placed", b"\x00", {"paid": 3}]
 
 
-async def test_a_log_in_memory(topic):
+async def test_in_memory_log_accepts_appends(topic):
     async with Journals.open("memory:") as journals:
         assert (await journals["orders", "order-7"].append(["placed"])).seq_nr == 1

@@ -362,7 +362,7 @@ async def test_subscription_omits_purged_events_but_not_those_of_a_failed_purge(
     await subscription.aclose()
 
 
-# --- a dead writer ----------------------------------------------------------------------------------------------------
+# --- abandoned transactions -------------------------------------------------------------------------------------------
 
 
 @pytest.mark.parametrize("barrier", list(ReadBarrier))

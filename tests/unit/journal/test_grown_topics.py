@@ -45,7 +45,7 @@ async def ends(log_url, topic, partition_count):
 
 @pytest.mark.parametrize(("before", "after"), [(1, 2), (1, 3), (2, 3), (2, 4), (3, 7), (1, 20)])
 async def test_new_process_detects_added_partitions(broker, log_url, before, after):
-    """Nothing of it is replicated, so that no head row could tell."""
+    """Covers kafka-journal #30. Nothing is replicated, so no head row can reveal the change."""
     topic = new_topic(broker, before)
     await written(log_url, topic)
     await grow(log_url, topic, after)
@@ -65,7 +65,7 @@ async def test_new_process_detects_added_partitions(broker, log_url, before, aft
             ):
                 with pytest.raises(Repartitioned, match=f" {after} partitions"):
                     await ask
-    assert await ends(log_url, topic, after) == was  # nothing was written where it does not belong
+    assert await ends(log_url, topic, after) == was  # nothing was written
 
 
 async def test_running_process_detects_added_partitions_after_metadata_refresh(broker, log_url):
@@ -79,7 +79,7 @@ async def test_running_process_detects_added_partitions_after_metadata_refresh(b
 
 
 async def test_trimmed_topic_is_checked_by_head_rows(broker, log_url):
-    """What is left of its journals is in the store, and each head row says where it was."""
+    """The journals remain only in the store, where each head row records its partition."""
     topic, store = new_topic(broker, 1), MemoryJournalStore()
     await written(log_url, topic)
     async with replicating(log_url, store, topic):

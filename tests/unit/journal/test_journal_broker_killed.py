@@ -1,4 +1,4 @@
-"""The broker is killed while journals are written to and replicated: what was answered is there, once."""
+"""Acknowledged events survive exactly once when the broker is killed during writes and replication."""
 
 import asyncio
 
@@ -16,13 +16,13 @@ EACH = 20
 
 
 async def write(journals, topic, key_id, first, answered):
-    """One event after another, each with its number and id; asked again until there is an answer."""
+    """Append events one at a time with an expectation and an id, retrying each until it is acknowledged."""
     journal = journals[topic, key_id]
     for n in range(first, first + EACH):
         while True:
             try:
                 told = await journal.append([n], n - 1 or NO_STREAM, event_ids=[f"{key_id}-{n}"])
-            except Conflict:  # it is retried with its id: that is no conflict
+            except Conflict:  # a retry with the same id must not conflict
                 raise
             except ExactlogError:
                 await asyncio.sleep(0.05)
@@ -32,7 +32,7 @@ async def write(journals, topic, key_id, first, answered):
 
 
 @pytest.mark.slow
-async def test_what_was_answered_is_there_once_however_often_the_broker_dies(tmp_path):
+async def test_acknowledged_events_survive_broker_kills_exactly_once(tmp_path):
     store, topic, answered = MemoryJournalStore(), "killed", []
     keys = ["a", "b", "c"]
     async with AsyncBroker(tmp_path, config={"flush.mode": "commit"}) as broker:
@@ -45,7 +45,7 @@ async def test_what_was_answered_is_there_once_however_often_the_broker_dies(tmp
                     writing = asyncio.gather(
                         *(write(journals, topic, key_id, number * EACH + 1, answered) for key_id in keys)
                     )
-                    while len(answered) < number * EACH * len(keys) + 5:  # noqa: ASYNC110  nobody tells
+                    while len(answered) < number * EACH * len(keys) + 5:  # noqa: ASYNC110  no event to wait on
                         await asyncio.sleep(0.001)
                     await broker.kill()
                     await broker.restart()

@@ -55,7 +55,7 @@ def test_appended_events_are_read(run, topic):
     assert run("read", topic, "order-7", "-o", "table")[1].splitlines()[1].endswith('{"placed":3}')
 
 
-def test_a_conflict_ends_with_its_exit_code(run, topic):
+def test_conflict_exits_with_code_4(run, topic):
     value(run("append", topic, "a", "--text", stdin=b"x\n"))
     code, _, err = run("append", topic, "a", "--text", "--expect", "none", stdin=b"y\n")
     assert code == 4
@@ -87,7 +87,7 @@ def test_invalid_json_line_rejects_whole_append(run, topic):
     assert value(run("pointer", topic, "a"))["seq_nr"] is None
 
 
-def test_deleting_purging_and_snapshots(run, topic):
+def test_snapshot_delete_and_purge_commands_take_effect(run, topic):
     value(run("append", topic, "a", "--text", stdin=b"1\n2\n3\n"))
     assert value(run("snapshot", topic, "a", "--take", "--seq-nr", 2, stdin=b'{"sum":3}'))["seq_nr"] == 2
     assert value(run("snapshot", topic, "a")) == {"seq_nr": 2, "state": {"sum": 3}}

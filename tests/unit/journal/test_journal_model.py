@@ -1,7 +1,7 @@
-"""Random histories against a naive journal: many writers, a store that follows by fits and starts, crashes.
+"""Random histories compared with a naive model, with several writers, intermittent replication and crashes.
 
-A writer dies in the middle of an append, and another one repeats it; a replicator dies between two steps; the broker
-dies under all of them.
+A writer may be cancelled during an append, which another writer then retries. The replicator may crash between two
+steps, and the broker may be killed.
 """
 
 import asyncio
@@ -35,7 +35,7 @@ from exactlog.testing import Broker
 STEPS = 150
 STEPS_LONG = 10_000
 STEPS_PER_BROKER = 40
-"""After about so many the broker is killed, where the log is on a disk."""
+"""The mean number of steps between broker kills, in the tests that use a disk."""
 SETTINGS = (
     JournalSettings(pointer_ms=20),
     JournalSettings(pointer_ms=2, cache_steps_max=4),
@@ -45,7 +45,7 @@ SETTINGS = (
 
 
 class NaiveJournal:
-    """What a journal is, said as plainly as can be."""
+    """The reference model of a journal."""
 
     def __init__(self):
         self.events, self.last = {}, None
@@ -63,7 +63,7 @@ class NaiveJournal:
 
 
 class CrashingStore(MemoryJournalStore):
-    """Dies between two steps of a plan when it is told to."""
+    """Fails between two steps of a plan once `steps_left` reaches zero."""
 
     steps_left = None
 
@@ -80,7 +80,7 @@ class World:
     def __init__(self, seed, topic, client, store, writers, *, broker=None):
         self.random = random.Random(seed)
         self.topic, self.client, self.store, self.writers = topic, client, store, writers
-        self.broker = broker  # None: it does not die
+        self.broker = broker  # None: the broker is never killed
         self.appended = 0
         self.place = TopicPartition(topic, 0)
         self.naive = {f"e{n}": NaiveJournal() for n in range(3)}
@@ -124,7 +124,7 @@ class World:
                 await self.append_in_spite_of(self.kill_writer, key_id)
 
     async def append_in_spite_of(self, crash, key_id):
-        """An append in whose middle somebody dies; another writer repeats it, and it is there once."""
+        """Run `crash` during an append, retry the append from another writer, and expect it to apply once."""
         naive, dying, other = self.naive[key_id], *self.random.sample(self.writers, 2)
         events = [self.random.randrange(100) for _ in range(self.random.randint(1, 3))]
         self.appended += 1
@@ -152,7 +152,7 @@ class World:
             await appending
 
     async def fail(self, journal, naive):
-        """What must change nothing."""
+        """Make appends that must fail and change nothing."""
         if naive.last is None:
             with pytest.raises(Conflict):
                 await journal.append(["x"], 5)
@@ -166,7 +166,7 @@ class World:
             await journal.append([Envelope("x", seq_nr=naive.last)])
 
     async def write_again(self):
-        """Writes the last record of the log again: one that says it expects nothing is a fork, others fail."""
+        """Duplicate the last record. An unconditional append becomes a fork; a conditional one fails."""
         end = await self.end()
         records = await self.records(max(0, end - 1), end)
         if records and decode_action(self.place, records[-1]).action.__class__.__name__ in {"Append", "Mark"}:
@@ -184,7 +184,7 @@ class World:
         return [one.record async for one in found]
 
     async def replicate(self, *, is_pointer_moved=True):
-        """Some of the log, in polls of any size, perhaps once more from further back."""
+        """Replicate a random part of the log in polls of random size, sometimes replaying earlier records."""
         start = max(0, self.replicated_to - self.random.choice([0, 0, 3]))
         records = await self.records(start, await self.end())
         records = records[: self.random.choice([len(records), self.random.randint(0, len(records))])]
@@ -243,7 +243,7 @@ async def check_history(log_url, topic, store, *, seed, steps, broker=None):
 
 @pytest.mark.parametrize("kind", ["memory", "sqlite"])
 @pytest.mark.parametrize("seed", range(3))
-async def test_random_histories_read_as_a_naive_journal_does(log_url, topic, tmp_path, seed, kind):
+async def test_random_histories_match_the_model(log_url, topic, tmp_path, seed, kind):
     await check_history(log_url, topic, a_store(kind, tmp_path), seed=seed, steps=STEPS)
 
 
@@ -251,7 +251,7 @@ async def test_random_histories_read_as_a_naive_journal_does(log_url, topic, tmp
 @pytest.mark.parametrize(
     ("seed", "steps"), [(3, STEPS), *(pytest.param(seed, STEPS_LONG, marks=pytest.mark.long) for seed in range(4, 8))]
 )
-async def test_random_histories_on_a_broker_that_dies_read_as_a_naive_journal_does(tmp_path, seed, steps, kind):
+async def test_random_histories_with_broker_kills_match_the_model(tmp_path, seed, steps, kind):
     with Broker(tmp_path / "log", config={"flush.mode": "commit"}) as broker:
         broker.create_topic("model", partitions=1)
         log_url = f"kafka://{broker.bootstrap_servers}"

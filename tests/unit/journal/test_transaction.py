@@ -1,4 +1,4 @@
-"""Transactions over several journals: all of it counts, or nothing."""
+"""Atomic transactions over several journals."""
 
 import asyncio
 
@@ -30,7 +30,7 @@ async def events(journal):
     return [record.event async for record in journal.read()]
 
 
-async def test_all_appends_of_a_transaction_count(journals, topic):
+async def test_commit_applies_all_appends(journals, topic):
     keys = [journals[topic, f"e{n}"] for n in range(6)]
     await keys[0].append(["before"])
     async with journals.transaction() as transaction:
@@ -44,11 +44,11 @@ async def test_all_appends_of_a_transaction_count(journals, topic):
     assert (await keys[5].append(["d"])).seq_nr == 4
 
 
-async def test_one_conflict_leaves_nothing_of_all(journals, topic):
+async def test_one_conflict_aborts_all_appends(journals, topic):
     first, second = journals[topic, "a"], journals[topic, "b"]
     await second.append(["there"])
 
-    with pytest.raises(Conflict) as refused:  # noqa: PT012  the block is what is tested
+    with pytest.raises(Conflict) as refused:  # noqa: PT012  the block is under test
         async with journals.transaction() as transaction:
             transaction.append(first, ["x"])
             transaction.append(second, ["y"], NO_STREAM)
@@ -59,8 +59,8 @@ async def test_one_conflict_leaves_nothing_of_all(journals, topic):
     assert await events(second) == ["there"]
 
 
-async def test_an_exception_in_the_block_writes_nothing(journals, topic):
-    with pytest.raises(RuntimeError):  # noqa: PT012  the block is what is tested
+async def test_exception_in_block_writes_nothing(journals, topic):
+    with pytest.raises(RuntimeError):  # noqa: PT012  the block is under test
         async with journals.transaction() as transaction:
             transaction.append(journals[topic, "a"], ["x"])
             raise RuntimeError
@@ -68,30 +68,30 @@ async def test_an_exception_in_the_block_writes_nothing(journals, topic):
     assert await events(journals[topic, "a"]) == []
 
 
-async def test_numbers_that_were_given_fail_the_transaction(journals, topic):
+async def test_reused_seq_nr_aborts_transaction(journals, topic):
     await journals[topic, "a"].append(["x", "y"])
-    with pytest.raises(ForkedJournalError):  # noqa: PT012  the block is what is tested
+    with pytest.raises(ForkedJournalError):  # noqa: PT012  the block is under test
         async with journals.transaction() as transaction:
             transaction.append(journals[topic, "b"], ["z"])
             transaction.append(journals[topic, "a"], [Envelope("x", seq_nr=2)])
     assert await events(journals[topic, "b"]) == []
 
 
-async def test_offsets_of_consumers_are_part_of_it(journals, topic, log_url):
+async def test_consumer_offsets_commit_and_abort_with_transaction(journals, topic, log_url):
     place = TopicPartition(topic, 1)
     async with connect(log_url) as client:
         async with journals.transaction() as transaction:
             transaction.append(journals[topic, "a"], ["x"])
             transaction.commit_offsets("readers", {place: 5})
         assert (await client.list_committed_offsets("readers"))[place].offset == 5
-        with pytest.raises(Conflict):  # noqa: PT012  the block is what is tested
+        with pytest.raises(Conflict):  # noqa: PT012  the block is under test
             async with journals.transaction() as transaction:
                 transaction.append(journals[topic, "a"], ["x"], NO_STREAM)
                 transaction.commit_offsets("readers", {place: 9})
         assert (await client.list_committed_offsets("readers"))[place].offset == 5
 
 
-async def test_transactions_and_appends_beside_each_other_lose_and_double_nothing(log_url, store, topic):
+async def test_concurrent_transactions_and_appends_apply_exactly_once(log_url, store, topic):
     async with Journals.open(log_url, store=store) as one, Journals.open(log_url, store=store) as other:
 
         async def transact(journals, name, keys):
@@ -115,7 +115,7 @@ async def test_transactions_and_appends_beside_each_other_lose_and_double_nothin
         assert sorted(found[key_id]) == sorted(expected)
 
 
-async def test_the_writer_that_came_later_fences_the_one_before(log_url, store, topic):
+async def test_newer_writer_fences_older_one(log_url, store, topic):
     async with Journals.open(log_url, store=store) as old, Journals.open(log_url, store=store) as new:
         for journals in (old, new):
             async with journals.transaction("same") as transaction:
@@ -126,7 +126,7 @@ async def test_the_writer_that_came_later_fences_the_one_before(log_url, store, 
         assert await events(new[topic, "a"]) == ["x", "x"]
 
 
-async def test_a_transaction_of_others_is_waited_for_no_longer_than_allowed(log_url, store, topic):
+async def test_wait_for_foreign_transaction_is_bounded(log_url, store, topic):
     settings = JournalSettings(no_progress_ms=200, head_cache=False)
     async with (
         Journals.open(log_url, store=store) as patient,

@@ -1,4 +1,4 @@
-"""Events as objects: what goes in comes back, and what cannot is told."""
+"""Encoding and decoding events as Python objects."""
 
 from dataclasses import dataclass, field
 from datetime import UTC, datetime
@@ -31,7 +31,7 @@ class Point:
 
 
 class Model:
-    """Has what models of pydantic have."""
+    """A stand-in with the interface of a pydantic model."""
 
     def __init__(self, amount):
         self.amount = amount
@@ -48,7 +48,7 @@ class Model:
     @classmethod
     def model_validate(cls, value):
         if not isinstance(value.get("amount"), int):
-            raise ValueError("amount is a number")  # noqa: TRY004  as pydantic
+            raise ValueError("amount is a number")  # noqa: TRY004  pydantic raises ValueError
         return cls(value["amount"])
 
 
@@ -78,16 +78,16 @@ JSON = st.recursive(
         b"",
     ],
 )
-def test_what_goes_in_comes_back(event):
+def test_event_round_trips(event):
     assert CODEC.decode(CODEC.encode(event)) == event
 
 
 @given(st.lists(JSON) | st.dictionaries(st.text(), JSON) | st.text() | st.binary())
-def test_json_text_and_bytes_come_back(event):
+def test_json_text_and_bytes_round_trip(event):
     assert TypedEvents().decode(TypedEvents().encode(event)) == event
 
 
-def test_each_kind_of_object_has_its_kind_of_payload():
+def test_payload_type_follows_event_type():
     assert CODEC.encode("a") == TextPayload("a")
     assert CODEC.encode(bytearray(b"a")) == BinaryPayload(b"a")
     assert CODEC.encode(Point(1)) == JsonPayload('{"type":"Point","x":1,"y":0}')
@@ -95,7 +95,7 @@ def test_each_kind_of_object_has_its_kind_of_payload():
     assert CODEC.encode(JsonPayload("1")) == JsonPayload("1")
 
 
-def test_a_type_that_was_not_named_comes_back_as_a_dict():
+def test_unregistered_type_decodes_as_dict():
     assert TypedEvents().decode(CODEC.encode(Point(1))) == {"type": "Point", "x": 1, "y": 0}
 
 
@@ -105,18 +105,18 @@ class Typed:
 
 
 @pytest.mark.parametrize("event", [object(), {1, object()}, Typed("a"), {"a": object()}])
-def test_what_has_no_form_is_refused(event):
+def test_unencodable_event_is_rejected(event):
     with pytest.raises(JournalInputError):
         CODEC.encode(event)
 
 
 @pytest.mark.parametrize("text", ['{"type":"Point","x":"no number"}', '{"type":"Model"}', '{"kind":"tagged-event"}'])
-def test_what_is_not_what_it_says_is_told(text):
+def test_payload_that_does_not_match_its_type_raises(text):
     with pytest.raises(DecodeError):
         CODEC.decode(JsonPayload(text))
 
 
-def test_two_types_of_one_name_are_refused():
+def test_duplicate_or_unsupported_event_type_is_rejected():
     other = type("Point", (msgspec.Struct,), {})
     with pytest.raises(JournalInputError, match="Point"):
         TypedEvents([Point, other])

@@ -40,7 +40,7 @@ async def test_for_writing_appends_only_if_journal_is_unchanged(journals, topic)
         assert account.appended is not None
 
     assert [record.event.amount async for record in journal.read()] == [1, 2, 4]
-    with pytest.raises(Conflict) as refused:  # noqa: PT012  the block is what is tested
+    with pytest.raises(Conflict) as refused:  # noqa: PT012  the block is under test
         async with journal.for_writing(Account, evolve) as account:
             await journal.append([Added(10)])
             account.append(Added(account.state.balance))
@@ -59,8 +59,8 @@ async def test_load_starts_from_snapshot(journals, topic):
     assert account.appended is None
 
 
-async def test_a_block_that_fails_appends_nothing(journals, topic):
-    with pytest.raises(RuntimeError):  # noqa: PT012  the block is what is tested
+async def test_exception_in_for_writing_block_appends_nothing(journals, topic):
+    with pytest.raises(RuntimeError):  # noqa: PT012  the block is under test
         async with journals[topic, "account"].for_writing(Account, evolve) as account:
             account.append(Added(1))
             raise RuntimeError
@@ -89,7 +89,7 @@ async def test_subscription_delivers_effective_events_in_order(journals, topic):
     assert await taken(journals, topic, tags=["big", "other"]) == everything[2:3]
 
 
-async def test_a_subscription_follows(journals, topic):
+async def test_subscription_delivers_new_events(journals, topic):
     await journals[topic, "a"].append([Added(1)])
     subscription = journals.subscribe(topic)
     assert (await anext(subscription)).record.event == Added(1)

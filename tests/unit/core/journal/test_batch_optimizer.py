@@ -1,4 +1,4 @@
-"""Which batches the actions of a poll become; the rows are kafka-journal's, in short."""
+"""Merging the actions of a poll into batches. The cases are modeled on kafka-journal's."""
 
 import re
 
@@ -9,8 +9,8 @@ from exactlog.core.journal.batches import AppendBatch, DeleteBatch, PurgeBatch
 from exactlog.core.journal.expectation import EXISTS, NO_STREAM
 from tests.support.event_journals import append, delete, mark, purge, seq
 
-# "a1-3@0": append of events 1 to 3 at offset 0; "d2@4": delete to 2 at offset 4; "p@5": purge; "m@6": mark.
-# Batches: "[a1@0 a2@1]": one of two appends; "d2@4": a delete to 2, which the action at offset 4 asked for; "p@5".
+# Actions: "a1-3@0" appends events 1 to 3 at offset 0, "d2@4" deletes up to 2, "p@5" purges, "m@6" marks.
+# Batches: "[a1@0 a2@1]" holds two appends; "d2@4" deletes up to 2, as requested at offset 4; "p@5" purges.
 CASES = """
 m@0                                         ->
 m@0 m@1                                     ->
@@ -89,7 +89,7 @@ def text_of(batch):
 
 
 @pytest.mark.parametrize("case", CASES.strip().splitlines(), ids=lambda case: case.partition("->")[0].strip())
-def test_actions_are_drawn_together(case):
+def test_actions_are_merged_into_batches(case):
     actions, _, batches = case.partition("->")
 
     assert " ".join(map(text_of, optimize_actions(actions_of(actions)))) == batches.strip()
@@ -99,12 +99,12 @@ def test_actions_are_drawn_together(case):
     ("actions", "offsets"),
     [("a1@1 a2@5", [5]), ("d2@2 d1@3", [3]), ("a1@0 d1@1 m@2", [0, 1]), ("a1@0 a2@1 d1@2 d2@3", [1, 3])],
 )
-def test_a_batch_reaches_to_its_last_action(actions, offsets):
-    """So a head row comes to the same offset, however the actions were drawn together."""
+def test_batch_offset_is_that_of_its_last_action(actions, offsets):
+    """The head row therefore ends at the same offset, however the actions were merged."""
     assert [batch.offset for batch in optimize_actions(actions_of(actions))] == offsets
 
 
-def test_batches_remember_where_what_they_leave_out_began():
+def test_batches_record_the_range_of_dropped_actions():
     first, second = optimize_actions(actions_of("a3@7 a4@8 d4@9"))
 
     assert (first.first_offset, first.first_seq_nr, len(first.records)) == (7, 3, 1)
@@ -113,7 +113,7 @@ def test_batches_remember_where_what_they_leave_out_began():
     assert optimize_actions(actions_of("d3@2 p@3"))[0].dropped_to == 0
 
 
-def test_nothing_is_drawn_together_over_an_action_with_an_expectation():
+def test_conditional_action_is_not_merged():
     batches = optimize_actions(
         [append(0, 1), append(1, 2, expect=seq(1)), append(2, 3), delete(3, 3, expect=EXISTS), delete(4, 3)]
     )
@@ -122,7 +122,7 @@ def test_nothing_is_drawn_together_over_an_action_with_an_expectation():
     assert [batch.expect.is_any for batch in batches] == [True, False, True, False, True]
 
 
-def test_a_purge_with_an_expectation_takes_nothing_with_it_and_a_plain_one_takes_everything():
+def test_only_unconditional_purge_drops_earlier_actions():
     on_terms, plain = purge(1, expect=NO_STREAM), purge(3)
 
     assert [batch.offset for batch in optimize_actions([append(0, 1), on_terms, append(2, 2)])] == [0, 1, 2]

@@ -141,7 +141,7 @@ def test_malformed_header_is_error(header):
 # --- records ----------------------------------------------------------------------------------------------------------
 
 
-def test_a_record_is_keyed_by_the_id_and_carries_its_action_first():
+def test_record_key_is_the_id_and_action_header_is_first():
     action = Append(
         range=SeqRange(1, 1), payload_type=PayloadType.JSON, payload=b"events", headers={"trace": "é", "b": ""}
     )
@@ -155,7 +155,7 @@ def test_a_record_is_keyed_by_the_id_and_carries_its_action_first():
 
 
 @pytest.mark.parametrize("action", [Mark(id="m"), Delete(to=3), Purge()])
-def test_only_an_append_has_a_value(action):
+def test_only_append_has_a_value(action):
     written = encode_action(KEY, action, timestamp_ms=7)
 
     assert (written.value, len(written.headers)) == (None, 1)
@@ -255,12 +255,12 @@ def test_events_that_contradict_header_are_rejected():
         ),
     ],
 )
-def test_the_metadata_column_holds_both_parts(metadata, column):
+def test_metadata_column_holds_header_and_payload_metadata(metadata, column):
     assert encode_row_metadata(metadata) == column
     assert decode_row_metadata(column) == metadata
 
 
-def test_older_rows_hold_the_metadata_of_the_header_alone():
+def test_old_metadata_column_holds_only_header_metadata():
     assert decode_row_metadata('{"data":{"a":1}}') == RecordMetadata('{"a":1}')
     assert decode_row_metadata("{}") == decode_row_metadata("") == decode_row_metadata(None) == RecordMetadata()
 
@@ -271,7 +271,7 @@ def test_malformed_metadata_column_is_error():
             decode_row_metadata(column)
 
 
-# --- any action, and the page -----------------------------------------------------------------------------------------
+# --- arbitrary actions and documented examples ------------------------------------------------------------------------
 
 texts = st.text(st.characters(exclude_categories=["Cs"]), max_size=6)
 expectations = st.builds(

@@ -54,13 +54,13 @@ def hexadecimal(value):
 # --- binary -----------------------------------------------------------------------------------------------------------
 
 
-def test_the_worked_example_of_the_binary_form_is_read():
+def test_binary_example_is_decoded():
     payload = decode_payload(BINARY, hexadecimal(WORKED_EXAMPLE))
 
     assert payload == AppendPayload((Event(7, TextPayload("hi"), frozenset({"a"})),))
 
 
-def test_one_event_with_bytes_makes_the_whole_append_binary():
+def test_binary_event_makes_the_whole_append_binary():
     text, blob = Event(7, TextPayload("hi"), frozenset({"a"})), Event(8, BinaryPayload(b"\x00\xff"))
 
     payload_type, value = encode_payload(AppendPayload((text, blob)))
@@ -71,7 +71,7 @@ def test_one_event_with_bytes_makes_the_whole_append_binary():
     assert value == hexadecimal("01 00000002") + of_text + of_blob + b"{}"
 
 
-def test_the_metadata_of_the_binary_form_is_json_to_the_end():
+def test_binary_form_ends_with_json_metadata():
     _, value = encode_payload(AppendPayload((Event(1, BinaryPayload(b"")),), '{"by":"a"}', DAY))
 
     assert value.endswith(b'{"expireAfter":"1 day","data":{"by":"a"}}')
@@ -79,7 +79,7 @@ def test_the_metadata_of_the_binary_form_is_json_to_the_end():
 
 
 @pytest.mark.parametrize("first", ["00", "02", "07", "ff"])
-def test_any_other_first_byte_is_read_as_a_version_without_metadata(first):
+def test_other_version_byte_means_no_metadata(first):
     value = hexadecimal(first) + hexadecimal(WORKED_EXAMPLE)[1:]
 
     assert decode_payload(BINARY, value) == AppendPayload((Event(7, TextPayload("hi"), frozenset({"a"})),))
@@ -94,7 +94,7 @@ def test_any_other_first_byte_is_read_as_a_version_without_metadata(first):
         ("01 00000001", "claims 1 events"),
         ("01 7fffffff 00000018", "claims 2147483647 events"),
         ("01 ffffffff 00000018", "claims -1 events"),
-        (WORKED_EXAMPLE[:-12], "claims"),  # cut inside the payload
+        (WORKED_EXAMPLE[:-12], "claims"),  # truncated inside the payload
         (WORKED_EXAMPLE.replace("00000018", "00000088"), "claims"),
         (WORKED_EXAMPLE.replace("00000018", "fffffff8"), "claims"),
         (WORKED_EXAMPLE.replace("0000000000000007", "0000000000000000"), "number 0"),
@@ -119,7 +119,7 @@ def test_arbitrary_bytes_decode_or_raise_decode_error(value):
 # --- JSON -------------------------------------------------------------------------------------------------------------
 
 
-def test_the_json_form_names_the_type_of_a_payload_and_always_the_tags():
+def test_json_form_has_payload_types_and_tags():
     written = (
         Event(1, JsonPayload('{"total":12.50}'), frozenset({"b", "a"})),
         Event(2, TextPayload("ten")),
@@ -136,7 +136,7 @@ def test_the_json_form_names_the_type_of_a_payload_and_always_the_tags():
     )
 
 
-def test_a_payload_without_a_type_is_json_and_older_records_have_no_metadata():
+def test_payload_type_defaults_to_json_and_metadata_is_optional():
     payload = decode_payload(JSON, b'{"events":[{"seqNr":5,"payload":{"a":1.0}}]}')
 
     assert payload == AppendPayload((Event(5, JsonPayload('{"a":1.0}')),))
@@ -178,7 +178,7 @@ def test_value_without_json_form_is_rejected():
     assert JsonPayload.of({"total": 1}).value() == {"total": 1}
 
 
-# --- both -------------------------------------------------------------------------------------------------------------
+# --- both forms -------------------------------------------------------------------------------------------------------
 
 
 @given(append_payloads)
@@ -187,7 +187,7 @@ def test_payload_round_trips(payload):
 
 
 @given(append_payloads)
-def test_the_json_form_is_json(payload):
+def test_json_form_is_valid_json(payload):
     payload_type, value = encode_payload(payload)
 
     if payload_type is JSON:

@@ -85,7 +85,7 @@ def test_duration_round_trips(expire_after):
         (ExpireAfter(2**63 - 1), "9900-01-01T00:00:00", date.max),
     ],
 )
-def test_a_journal_expires_on_the_utc_day_on_which_its_time_ends(expire_after, at, day):
+def test_expiry_date_is_the_utc_day_when_time_to_live_ends(expire_after, at, day):
     assert expiry_of(expire_after, timestamp_ms=ms(at)) == Expiry(expire_after, day)
 
 

@@ -18,7 +18,7 @@ def after(*records, before=None):
     return state and (state.seq_nr, state.delete_to)
 
 
-# --- the cases of kafka-journal ---------------------------------------------------------------------------------------
+# --- cases modeled on kafka-journal's ---------------------------------------------------------------------------------
 
 
 @pytest.mark.parametrize(
@@ -52,7 +52,7 @@ def test_marks_leave_summary_empty():
     assert (summary.start, summary.end, summary.last_offset, summary.begins_at) == (0, 6, None, None)
 
 
-# --- over a journal that is in the store ------------------------------------------------------------------------------
+# --- applying a summary to a stored journal ---------------------------------------------------------------------------
 
 STORED = JournalState(5, 2, record_id=life_at(99))
 
@@ -78,10 +78,10 @@ def test_append_after_purge_starts_new_incarnation():
     assert state == JournalState(1, 0, record_id=life_at(2))
 
 
-# --- what may be told of it -------------------------------------------------------------------------------------------
+# --- size and settling ------------------------------------------------------------------------------------------------
 
 
-def test_appends_and_deletes_without_expectations_are_one_step_however_many():
+def test_unconditional_actions_collapse_into_one_step():
     summary = summary_of(*(record for at in range(0, 200, 2) for record in (append(at, at + 1), delete(at + 1, at))))
 
     assert summary.size == 1
@@ -149,7 +149,7 @@ def test_settled_range_joins_earlier_range():
     assert (quiet.begins_at, quiet.last_offset, quiet.state_after(None).seq_nr) == (0, 0, 6)
 
 
-# --- from the middle on -----------------------------------------------------------------------------------------------
+# --- the part of a summary after an offset ----------------------------------------------------------------------------
 
 
 def test_since_last_action_is_empty():
@@ -171,7 +171,7 @@ def test_since_reapplies_harmless_run():
 
 
 def test_since_rejects_run_whose_delete_covers_later_append():
-    """Applied to a journal that holds event 6 already, the delete to 9 would take it."""
+    """Applied to a journal that already holds event 6, the delete to 9 would remove that event."""
     summary = summary_of(delete(3, 9), append(4, 6), append(5, 7))
 
     assert summary.since(4) is None

@@ -30,7 +30,7 @@ EVERYTHING = SeqRange(1, SEQ_NR_MAX)
 
 
 def a_store(*records, segment_size=5):
-    """A store after these actions, one poll each."""
+    """Return a store that has applied these actions, one per poll."""
     store = StepStore()
     for record in records:
         terms = PlanContext(topic_partition=TOPIC_PARTITION, now_ms=7, segment_size=segment_size)
@@ -39,16 +39,16 @@ def a_store(*records, segment_size=5):
 
 
 def rows(store):
-    """E(seq_nr, segment) of the table."""
+    """Return (seq_nr, segment) for each event row."""
     return sorted((number, segment) for segment, number in store.rows)
 
 
 def head(store):
-    """A(seq_nr, delete_to, segment_size) of the table."""
+    """Return (seq_nr, delete_to, segment_size) of the head row."""
     return store.head and (store.head.seq_nr, store.head.delete_to, store.head.segment_size)
 
 
-# --- Cases on how records can be stored -------------------------------------------------------------------------------
+# --- stored rows ------------------------------------------------------------------------------------------------------
 
 
 @pytest.mark.parametrize(
@@ -67,29 +67,29 @@ def test_aggregate_has_expected_stored_state(records, segment_size, a, events):
     assert (head(store), rows(store)) == (a, events)
 
 
-# --- Expected action behaviour ----------------------------------------------------------------------------------------
+# --- the effect of each action ----------------------------------------------------------------------------------------
 
 
-def test_mark_is_no_op_for_changes_in_storage():
+def test_mark_does_not_change_the_store():
     assert a_store(mark(0)).head is None
     before, after = a_store(append(0, 1)), a_store(append(0, 1), mark(1))
     assert (after.head, after.rows) == (before.head, before.rows)
 
 
-def test_append_without_an_entry_creates_one_with_the_number_of_the_last_event():
+def test_first_append_creates_head_row_with_last_seq_nr():
     store = a_store(append(0, 1, 3))
 
     assert (head(store), [number for number, _ in rows(store)]) == ((3, None, 5), [1, 2, 3])
 
 
-def test_append_with_an_entry_updates_the_number_and_appends():
+def test_later_append_adds_rows_and_advances_head_row():
     store = a_store(append(0, 1, 3), append(1, 4))
 
     assert (head(store), [number for number, _ in rows(store)]) == ((4, None, 5), [1, 2, 3, 4])
 
 
-def test_delete_without_an_entry_creates_one_with_both_numbers_set_to_it():
-    """(allows to "reset" journal)"""
+def test_delete_of_missing_journal_sets_seq_nr_and_delete_to():
+    """This resets the journal: numbering continues after the deleted range."""
     store = a_store(delete(0, 7))
     assert (head(store), rows(store)) == ((7, 7, 5), [])
 
@@ -99,19 +99,19 @@ def test_delete_without_an_entry_creates_one_with_both_numbers_set_to_it():
     )
 
 
-def test_delete_with_an_entry_updates_delete_to_and_deletes_the_events_up_to_it():
+def test_delete_advances_delete_to_and_removes_events():
     store = a_store(append(0, 1, 5), delete(1, 2), delete(2, 4))
 
     assert (head(store), [number for number, _ in rows(store)]) == ((5, 4, 5), [5])
 
 
-def test_purge_without_an_entry_does_nothing():
+def test_purge_of_missing_journal_does_nothing():
     assert not plan_batches(
         None, optimize_actions([purge(0)]), PlanContext(topic_partition=TOPIC_PARTITION, now_ms=7)
     ).steps
 
 
-def test_purge_with_an_entry_deletes_all_events_and_the_entry():
+def test_purge_removes_events_and_head_row():
     store = a_store(append(0, 1, 5), delete(1, 2), purge(2))
 
     assert (store.head, store.rows, store.dropped_snapshots) == (None, {}, [2])
@@ -122,51 +122,50 @@ def test_append_and_delete_update_partition_and_offset():
     assert a_store(append(3, 1), delete(8, 1)).head.place == Place(0, 8)
 
 
-# --- Actions ----------------------------------------------------------------------------------------------------------
+# --- sequences of actions ---------------------------------------------------------------------------------------------
 
 
 def test_delete_does_not_delete_future_events():
-    """Indicates attempt to delete all existing events up to passed seqNr. It will not delete future events."""
     records = [append(0, 1, 2), delete(1, 9), append(2, 3)]
 
     assert a_store(*records).visible() == {3: "3@2"}
     assert naive(records).events == {3: "3@2"}
 
 
-def test_purge_leaves_no_data_behind_and_the_next_append_creates_a_new_journal():
+def test_append_after_purge_starts_a_new_incarnation_without_old_rows():
     store = a_store(append(0, 1, 7), purge(1), append(2, 1))
 
     assert (store.visible(), len(store.rows)) == ({1: "1@2"}, 1)
     assert store.head.record_id == life_at(2)
 
 
-def test_a_list_of_events_is_saved_atomically():
-    """All events of an append, or none: one record, one place, one judgement."""
+def test_events_of_one_append_are_stored_atomically():
+    """An append is a single record, so its events share one offset and one outcome."""
     made = append(0, 1, 3)
 
     assert a_store(made).visible() == {1: "1@0", 2: "2@0", 3: "3@0"}
     assert {row.place for row in a_store(made).rows.values()} == {made.place}
 
 
-# --- Most important aspects -------------------------------------------------------------------------------------------
+# --- numbering, segments and expiry -----------------------------------------------------------------------------------
 
 
 def test_numbering_begins_at_one():
     assert SEQ_NR_MIN == 1
 
 
-def test_a_journal_that_is_deleted_below_its_last_number_recovers_from_what_is_left():
+def test_partial_delete_keeps_later_events():
     assert a_store(append(0, 1, 5), delete(1, 3)).visible() == {4: "4@0", 5: "5@0"}
 
 
-def test_a_journal_that_is_deleted_to_its_last_number_starts_with_zero_state_there():
+def test_full_delete_keeps_last_seq_nr():
     store = a_store(append(0, 1, 5), delete(1, 5))
 
     assert (store.visible(), store.head.seq_nr) == ({}, 5)
     assert head(a_store(append(0, 1, 5), delete(1, 5), append(2, 6))) == (6, 5, 5)
 
 
-def test_a_purged_journal_starts_from_the_very_beginning():
+def test_purge_restarts_numbering_at_one():
     assert head(a_store(append(0, 1, 5), purge(1), append(2, 1))) == (1, None, 5)
 
 
@@ -176,7 +175,7 @@ def test_numbers_may_be_skipped():
     assert (store.visible(), rows(store)) == ({1: "1@0", 4: "4@0", 9: "9@1"}, [(1, 0), (4, 1), (9, 4)])
 
 
-def test_aggregates_may_have_different_segment_sizes_and_keep_theirs():
+def test_journal_keeps_its_segment_size_when_the_default_changes():
     first = a_store(append(0, 1), segment_size=2)
     terms = PlanContext(topic_partition=TOPIC_PARTITION, now_ms=8, segment_size=100)
     first.do_all(plan_batches(first.head, optimize_actions([append(1, 2, 3)]), terms))
@@ -184,7 +183,7 @@ def test_aggregates_may_have_different_segment_sizes_and_keep_theirs():
     assert (head(first), rows(first)) == ((3, None, 2), [(1, 0), (2, 0), (3, 1)])
 
 
-def test_the_time_to_live_is_that_of_the_last_append():
+def test_last_append_sets_time_to_live():
     day = ExpireAfter.of_ms(86_400_000)
 
     assert a_store(append(0, 1), append(1, 2, expire_after=day)).head.expiry.after == day
@@ -192,7 +191,7 @@ def test_the_time_to_live_is_that_of_the_last_append():
 
 
 def test_segments_are_numbered_from_zero():
-    """math.abs(hashCode.toLong % segments), of the id in lower case; (seqNr - 1) / segmentSize."""
+    """A head row's segment is abs(Java hash of the lower-case id) % segments. An event's is (seq_nr - 1) // size."""
     assert [head_segment(key_id, segments=100) for key_id in ("ID", "user-42")] == [55, 56]
     assert head_segment("polygenelubricants", segments=100) == abs(java_hash("polygenelubricants")) % 100 == 48
     assert [event_segment(number, 3) for number in (1, 3, 4)] == [0, 0, 1]
@@ -201,15 +200,15 @@ def test_segments_are_numbered_from_zero():
 @pytest.mark.parametrize(
     ("key_id", "murmur2"), [("id", -1_152_384_481), ("user-42", 1_459_644_460), ("abc", 479_470_107)]
 )
-def test_a_journal_is_in_the_partition_that_every_client_finds(key_id, murmur2):
+def test_journal_partition_matches_kafka_murmur2(key_id, murmur2):
     assert partition_of_key(key_id.encode(), partition_count=12) == (murmur2 & 0x7FFFFFFF) % 12
 
 
-# --- Reading flow, and its optimisations ------------------------------------------------------------------------------
+# --- reads and their optimizations ------------------------------------------------------------------------------------
 
 
 def test_no_event_is_streamed_before_unreplicated_deletes_are_known():
-    """There is no plan without a summary of the head, and its deletes are in it."""
+    """A read plan needs a summary of the unreplicated tail, which includes its deletes."""
     store = a_store(append(0, 1, 5))
     in_the_head = [append(1, 6), delete(2, 4), mark(3)]
 
@@ -226,7 +225,7 @@ def test_replicated_mark_avoids_log_read():
 
 
 def test_scanned_tail_is_not_read_twice():
-    """What was buffered of it is taken like what is streamed."""
+    """The log reader accepts buffered records in the same way as streamed ones."""
     store, buffered = a_store(append(0, 1, 2)), [append(1, 3), append(2, 4)]
     summary = summarize(TOPIC_PARTITION, buffered, start=1, end=4)
     planned = plan_read(KEY, EVERYTHING, head=store.head, summary=summary)
@@ -257,7 +256,7 @@ def test_cache_summarizes_tail_without_scan():
 
 
 def test_unrelated_records_are_not_decoded():
-    """Where a journal stands is in the headers: a payload that cannot even be read changes nothing."""
+    """A summary needs only the action headers, so an undecodable payload does not affect it."""
     unreadable = replace(append(0, 1, 3), action=replace(append(0, 1, 3).action, payload=b"\xff"))
 
     assert summarize(TOPIC_PARTITION, [unreadable], start=0, end=1).state_after(None).seq_nr == 3

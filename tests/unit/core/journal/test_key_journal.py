@@ -36,7 +36,7 @@ def kinds(planned):
 # --- append -----------------------------------------------------------------------------------------------------------
 
 
-def test_a_first_append_writes_rows_and_then_a_head():
+def test_first_append_writes_rows_before_head_row():
     planned = plan(None, append(3, 1, 2, origin="host"))
 
     rows, head = planned.steps
@@ -52,11 +52,11 @@ def test_a_first_append_writes_rows_and_then_a_head():
 
 
 def test_journal_starting_above_one_is_deleted_up_to_its_start():
-    """kafka-journal's readers walk the segments from there: without it they would stop in an empty one."""
+    """Readers of kafka-journal scan segments from `delete_to`, and would otherwise stop at an empty one."""
     assert plan(None, append(3, 5, 7)).head.delete_to == 4
 
 
-def test_appends_that_follow_each_other_share_their_steps():
+def test_consecutive_appends_share_steps():
     planned = plan(HEAD, append(11, 6), append(12, 7, expect=seq(6)), append(13, 8), append(14, 9, expect=seq(8)))
 
     assert kinds(planned) == ["WriteRows", "PutHead"]
@@ -84,7 +84,7 @@ def test_journal_without_record_id_gets_rows_without_one():
     assert [row.record_id for row in planned.steps[0].rows] == [None]
 
 
-def test_the_segment_size_is_that_of_the_journal():
+def test_existing_journal_keeps_its_segment_size():
     planned = plan(HEAD, append(11, 6), segment_size=100)
 
     assert (planned.steps[0].segment_size, planned.head.segment_size) == (3, 3)
@@ -107,7 +107,7 @@ def test_last_append_sets_expiry():
     assert never.head.expiry is None
 
 
-def test_a_delete_leaves_the_expiry_as_it_is():
+def test_delete_keeps_expiry():
     head = replace(HEAD, expiry=Expiry(DAY, date(2019, 12, 13)))
 
     assert plan(head, delete(11, 3)).head.expiry == head.expiry
@@ -116,7 +116,7 @@ def test_a_delete_leaves_the_expiry_as_it_is():
 # --- delete -----------------------------------------------------------------------------------------------------------
 
 
-def test_a_delete_without_a_journal_resets_it():
+def test_delete_of_missing_journal_resets_it():
     planned = plan(None, delete(3, 4))
 
     assert kinds(planned) == ["PutHead"]
@@ -124,7 +124,7 @@ def test_a_delete_without_a_journal_resets_it():
     assert planned.head.record_id == life_at(3)
 
 
-def test_a_delete_drops_rows_and_then_moves_the_head():
+def test_delete_removes_rows_before_updating_head_row():
     planned = plan(HEAD, delete(11, 4, origin="host"))
 
     assert planned.steps == (DeleteRows(SeqRange(3, 4), 3), PutHead(planned.head))
@@ -132,11 +132,11 @@ def test_a_delete_drops_rows_and_then_moves_the_head():
 
 
 @pytest.mark.parametrize(("to", "delete_to"), [(1, 2), (2, 2), (5, 5), (6, 5), (2**63 - 1, 5)])
-def test_a_delete_goes_neither_back_nor_beyond_the_last_event(to, delete_to):
+def test_delete_to_never_decreases_or_passes_last_event(to, delete_to):
     assert plan(HEAD, delete(11, to)).head.delete_to == delete_to
 
 
-def test_a_second_delete_moves_the_offset_alone():
+def test_repeated_delete_only_advances_the_offset():
     planned = plan(HEAD, delete(11, 2))
 
     assert planned.steps == (PutHead(replace(HEAD, place=Place(0, 11), updated_ms=7)),)
@@ -153,7 +153,7 @@ def test_appends_before_a_delete_are_written_before_it():
 
 
 def test_head_deleted_past_last_event_accepts_next_events():
-    """Others have written such rows: last event 300, deleted to 400."""
+    """Other writers have stored such head rows: last event 300, deleted up to 400."""
     head = replace(HEAD, seq_nr=300, delete_to=400)
 
     state = plan(head, append(11, 301)).head.state
@@ -165,14 +165,14 @@ def test_head_deleted_past_last_event_accepts_next_events():
 # --- purge ------------------------------------------------------------------------------------------------------------
 
 
-def test_a_purge_takes_rows_snapshots_and_head_in_this_order():
+def test_purge_removes_rows_then_snapshots_then_head_row():
     planned = plan(HEAD, purge(11))
 
     assert planned.steps == (DeleteRows(SeqRange(3, 5), 3), DropSnapshots(Place(0, 11)), DropHead())
     assert planned.head is None
 
 
-def test_a_purge_without_a_journal_does_nothing():
+def test_purge_of_missing_journal_does_nothing():
     assert not plan(None, purge(3)).is_changed
 
 
@@ -193,7 +193,7 @@ def test_append_after_purge_starts_new_incarnation():
     assert (planned.head.seq_nr, planned.head.record_id, planned.head.created_ms) == (1, life_at(12), 7)
 
 
-# --- whatever comes again, comes second, is not as expected -----------------------------------------------------------
+# --- replays, forks and failed expectations ---------------------------------------------------------------------------
 
 
 @pytest.mark.parametrize("again", [append(10, 6), append(9, 6), delete(10, 4), delete(3, 4), purge(9), mark(11)])
@@ -203,7 +203,7 @@ def test_replayed_batches_change_nothing(again):
     )
 
 
-def test_a_second_append_of_the_same_numbers_is_a_fork():
+def test_append_of_used_seq_nrs_is_a_fork():
     planned = plan(HEAD, append(11, 5, 6), append(12, 4, 6))
 
     assert planned.forks == (Fork(11, SeqRange(5, 6), 5), Fork(12, SeqRange(4, 6), 6))

@@ -44,7 +44,7 @@ def test_events_are_numbered_after_last_event():
     assert payload_of(record(0, made)).events == (Event(6, TextPayload("a")), Event(7, TextPayload("b")))
 
 
-def test_an_event_may_leave_a_gap_before_it():
+def test_event_may_skip_seq_nrs():
     made = new_append([NewEvent(), NewEvent(seq_nr=9), NewEvent()], last_seq_nr=5)
 
     assert [event.seq_nr for event in payload_of(record(0, made)).events] == [6, 9, 10]
@@ -105,7 +105,7 @@ def test_expiry_purge_loses_to_earlier_append():
     assert apply_actions(None, begun_anew) == JournalState(2, 0, record_id=life_at(4))
 
 
-# --- the answer -------------------------------------------------------------------------------------------------------
+# --- outcomes ---------------------------------------------------------------------------------------------------------
 
 
 def test_successful_append_returns_seq_nr_and_position():
@@ -140,7 +140,7 @@ def test_transaction_appends_are_evaluated_in_order():
 @pytest.mark.parametrize("count", [1, 3])
 @pytest.mark.parametrize("expect", [NO_STREAM, seq(5)], ids=["no stream", "a number"])
 def test_retry_returns_original_result(count, expect):
-    """Same ids, same expectation: same answer, for one event and for many."""
+    """A retry has the same event ids and the same expectation as the original append."""
     first = 1 if expect is NO_STREAM else 6
     ids = tuple(f"e{number}" for number in range(count))
     done = append(9, first, first + count - 1, expect=expect, event_ids=ids)
@@ -153,7 +153,7 @@ def test_retry_returns_original_result(count, expect):
 
 
 @pytest.mark.parametrize("ids", [(), ("a",), ("b", "a"), ("a", "b", "c"), ("x", "y")])
-def test_other_ids_or_none_are_a_conflict(ids):
+def test_retry_with_other_or_no_event_ids_is_a_conflict(ids):
     done = rows_of(append(9, 6, 7, event_ids=("a", "b")))
     other = append(12, 6, 5 + max(len(ids), 1), event_ids=ids)
 

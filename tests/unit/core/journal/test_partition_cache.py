@@ -31,7 +31,7 @@ def a_cache(*records, start=0, end=None, **bounds):
 
 
 def told(cache, key_id, end):
-    """The last number of the journal, or in a word why there is none."""
+    """Return the journal's last sequence number, or the reason why the cache has none."""
     match cache.get(key_id, end=end):
         case Found(summary):
             state = summary.state_after(None)
@@ -42,7 +42,7 @@ def told(cache, key_id, end):
             return type(answer)
 
 
-# --- how far it is ----------------------------------------------------------------------------------------------------
+# --- the covered offset range -----------------------------------------------------------------------------------------
 
 
 def test_empty_cache_is_behind():
@@ -145,13 +145,13 @@ def test_evicted_journal_that_returns_is_not_treated_as_complete():
     assert summary.since(-1) is None, "there is an action before it that it does not know"
 
 
-def test_the_newest_journal_is_kept_however_small_the_cache():
+def test_newest_journal_is_never_evicted():
     cache = a_cache(at(0, "a"), at(1, "b"), steps_max=1, evicted_fraction=1.0)
 
     assert (told(cache, "a", 2), told(cache, "b", 2)) == ("limited", 2)
 
 
-def test_too_many_undecided_actions_of_one_journal_are_not_kept():
+def test_journal_with_too_many_undecided_actions_is_not_cached():
     records = [at(offset, "a", offset + 1, expect=seq(offset or 1)) for offset in range(STEPS_PER_JOURNAL_MAX + 5)]
     cache = a_cache(*records)
 
@@ -162,7 +162,7 @@ def test_too_many_undecided_actions_of_one_journal_are_not_kept():
     assert isinstance(cache.get("a", end=len(records) + 1), Found)
 
 
-# --- what cannot be read ----------------------------------------------------------------------------------------------
+# --- malformed records ------------------------------------------------------------------------------------------------
 
 
 def test_malformed_record_makes_only_its_journal_unknown():
@@ -179,7 +179,7 @@ def test_malformed_record_makes_only_its_journal_unknown():
     assert told(cache, "a", 6) == 6
 
 
-# --- whether a journal is as it was -----------------------------------------------------------------------------------
+# --- checking for actions between two offsets -------------------------------------------------------------------------
 
 
 @pytest.mark.parametrize(
@@ -227,7 +227,8 @@ def test_is_untouched_is_never_true_across_an_action(data):
         if kind == 0 and end:
             pointer = data.draw(st.integers(pointer, end + 1))
             cache.remove(pointer)
-            seen.extend((one, offset) for one in "abcdef" for offset in range(end, pointer + 1))  # whatever it was
+            # Offsets that the cache skipped may hold an action of any journal.
+            seen.extend((one, offset) for one in "abcdef" for offset in range(end, pointer + 1))
             end = max(end, pointer + 1)
         elif kind == 1:
             cache.add_unreadable(key_id, offset=end)

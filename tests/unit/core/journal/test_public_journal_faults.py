@@ -31,13 +31,14 @@ def replicate(store, *records):
 
 
 def all_cuts(records):
-    """Every way to read these records in several polls."""
+    """Yield every way to split these records into polls."""
     for cuts in product([False, True], repeat=len(records) - 1):
         bounds = [0, *(at for at, is_cut in enumerate(cuts, start=1) if is_cut), len(records)]
         yield [records[start:end] for start, end in pairwise(bounds)]
 
 
 def test_malformed_record_does_not_disable_cache():
+    """Covers kafka-journal #922."""
     cache = PartitionCache(TOPIC_PARTITION, start=0)
     cache.add([append(0, 1), append(1, 1, key=JournalKey("orders", "other"))], end=2)
     cache.add_unreadable(KEY.id, offset=2)
@@ -49,6 +50,7 @@ def test_malformed_record_does_not_disable_cache():
 
 
 def test_unencodable_event_rejects_only_its_append():
+    """Covers kafka-journal #924 and #935."""
     with pytest.raises(JournalInputError):
         new_append([NewEvent(TextPayload("fine")), NewEvent(JsonPayload("NaN"))], last_seq_nr=0)
 
@@ -56,6 +58,7 @@ def test_unencodable_event_rejects_only_its_append():
 
 
 def test_head_has_last_event_after_delete_in_any_polls():
+    """Covers kafka-journal #676, where an append before a delete is dropped from the poll."""
     records = [append(1_797_039, 574), append(1_801_629, 575), mark(1_801_632), delete(1_801_642, 575)]
     before = HeadRow(
         place=Place(0, 1), segment_size=3, seq_nr=573, delete_to=384, created_ms=1, updated_ms=1, record_id=life_at(0)
@@ -70,6 +73,7 @@ def test_head_has_last_event_after_delete_in_any_polls():
 
 
 def test_no_unreadable_row_is_left_behind():
+    """Covers kafka-journal #687, where rows written after a delete are never read or removed."""
     for polls in all_cuts([delete(0, 2), append(1, 1), append(2, 2)]):
         store = StepStore()
         for poll in polls:
@@ -81,10 +85,10 @@ def test_no_unreadable_row_is_left_behind():
 
 
 def test_purged_events_do_not_appear_in_next_incarnation():
-    """Even where a purge was cut short: its rows are of another life."""
+    """Covers kafka-journal #656 and #665. Rows left by an interrupted purge belong to the old incarnation."""
     store = StepStore()
     replicate(store, append(0, 1, 7))
-    store.head = None  # as a purge leaves it that dies in the middle
+    store.head = None  # as after a crash during a purge
 
     replicate(store, append(2, 1, 2))
 
@@ -92,6 +96,7 @@ def test_purged_events_do_not_appear_in_next_incarnation():
 
 
 def test_interrupted_purge_is_completed():
+    """Covers kafka-journal #656 and #665."""
     for steps_done in range(4):
         store = StepStore()
         replicate(store, append(0, 1, 7))
@@ -103,7 +108,7 @@ def test_interrupted_purge_is_completed():
         assert (store.head, store.rows) == (None, {})
 
 
-def test_purged_events_do_not_come_back_while_the_purge_is_not_replicated():
+def test_unreplicated_purge_hides_stored_events():
     store = StepStore()
     replicate(store, append(0, 1, 7))
 
@@ -114,6 +119,7 @@ def test_purged_events_do_not_come_back_while_the_purge_is_not_replicated():
 
 
 def test_journal_in_changed_partition_is_rejected():
+    """Covers kafka-journal #30."""
     store = StepStore()
     replicate(store, append(0, 1))
     elsewhere = PlanContext(topic_partition=TopicPartition("orders", 4), now_ms=7)
@@ -145,12 +151,12 @@ def test_append_works_after_delete_past_last_event(to):
 @pytest.mark.parametrize(
     ("records", "expected"),
     [
-        ([delete(0, 10), append(1, 1, 2)], (2, 0)),  # the new events are seen
+        ([delete(0, 10), append(1, 1, 2)], (2, 0)),  # the new events are visible
         ([append(0, 1, 2), delete(1, 10), append(2, 3)], (3, 2)),
-        ([append(0, 1, 5), delete(1, 4), delete(2, 2)], (5, 4)),  # a delete never goes back
+        ([append(0, 1, 5), delete(1, 4), delete(2, 2)], (5, 4)),  # delete_to never decreases
     ],
 )
-def test_the_head_is_the_same_in_whatever_polls_it_is_read(records, expected):
+def test_summary_is_independent_of_poll_boundaries(records, expected):
     for polls in all_cuts(records):
         summary = None
         for poll in polls:
@@ -163,7 +169,7 @@ def test_the_head_is_the_same_in_whatever_polls_it_is_read(records, expected):
 
 
 def test_expiry_purge_keeps_earlier_append():
-    """The job saw the journal as due; the client wrote once more; then the purge came into the log."""
+    """The expiry job finds the journal due, a client appends, and then the purge reaches the log."""
     day = ExpireAfter.of_ms(86_400_000)
     store = StepStore()
     replicate(store, append(0, 1, expire_after=day))

@@ -39,12 +39,12 @@ def test_poll_is_split_before_conditional_purge_of_changed_journal(records, expe
 
 
 def test_replay_without_split_would_recreate_purged_journal():
-    """The pointer stands behind event 3; the rest was carried out, and then the replicator died."""
+    """The pointer is at event 3. The replicator applies later actions and crashes before it moves the pointer."""
     begun, rest = [append(3, 1, 3)], [append(4, 4), purge(9, expect=ON_TERMS), append(10, 1, 2)]
     terms = PlanContext(topic_partition=TOPIC_PARTITION, now_ms=7)
 
     def after_a_crash(stretches):
-        """Dead before the next pointer: the last stretch comes again, after its purge and nothing else was done."""
+        """Apply the ranges without the final append, then replay the last range as a restart would."""
         store = StepStore()
         store.do_all(plan_batches(store.head, optimize_actions(begun), terms))
         for offsets in stretches:

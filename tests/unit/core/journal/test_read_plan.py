@@ -42,12 +42,12 @@ def plan(head, *records, wanted=EVERYTHING, start=11, end=20):
 
 
 def streamed(planned, *records, next_seq_nr=1, times=1):
-    """The events of the part from the log, each action delivered so many times."""
+    """Return the events read from the log when each action is delivered `times` times."""
     reader = LogReader(planned, planned.log, next_seq_nr=next_seq_nr)
     return [row.event.payload.content for each in records for _ in range(times) for row in reader.take(each)]
 
 
-# --- which stretch of the log is needed -------------------------------------------------------------------------------
+# --- the offset range to read -----------------------------------------------------------------------------------------
 
 
 @pytest.mark.parametrize(
@@ -80,7 +80,7 @@ def test_replicated_records_may_be_deleted_from_log():
 @pytest.mark.parametrize(
     ("pointer", "head", "expected"), [(None, None, -1), (7, None, 7), (7, HEAD, 10), (12, HEAD, 12), (None, HEAD, 10)]
 )
-def test_a_head_row_holds_everything_up_to_the_pointer_or_its_own_offset(pointer, head, expected):
+def test_stored_offset_is_the_greater_of_pointer_and_head_row_offset(pointer, head, expected):
     assert stored_offset(TOPIC_PARTITION, pointer=pointer, head=head) == expected
 
 
@@ -89,7 +89,7 @@ def test_head_row_of_other_partition_is_rejected():
         stored_offset(TOPIC_PARTITION, pointer=7, head=replace(HEAD, place=Place(3, 10)))
 
 
-# --- from where -------------------------------------------------------------------------------------------------------
+# --- store or log -----------------------------------------------------------------------------------------------------
 
 
 def test_replicated_events_come_from_store():
@@ -106,7 +106,7 @@ def test_unreplicated_events_come_from_log_starting_at_first_action():
     assert planned.log == LogPart(offsets=OffsetRange(14, 20), before=HEAD.state)
 
 
-def test_a_journal_of_which_nothing_is_replicated_comes_from_the_log():
+def test_unreplicated_journal_is_read_from_log():
     planned = plan(None, append(14, 1, 3), delete(15, 1), start=0)
 
     assert (planned.path, planned.wanted) == (ReadPath.LOG, SeqRange(2, 3))
@@ -147,7 +147,7 @@ def test_only_requested_range_is_read(wanted, path, numbers):
     assert planned.state.seq_nr == 7
 
 
-def test_a_journal_that_was_reset_has_no_rows():
+def test_reset_journal_reads_no_rows_from_store():
     reset = replace(HEAD, seq_nr=9, delete_to=9, is_reset=True)
 
     planned = plan(reset, append(14, 1, 2))
@@ -155,14 +155,14 @@ def test_a_journal_that_was_reset_has_no_rows():
     assert (planned.path, planned.wanted) == (ReadPath.LOG, SeqRange(1, 2))
 
 
-def test_once_the_store_has_caught_up_no_second_consumer_is_needed():
+def test_store_that_caught_up_needs_no_second_consumer():
     planned = plan(HEAD, append(14, 6))
 
     assert planned.log_after(6) is None
     assert planned.log_after(5) is planned.log_after(None) is planned.log
 
 
-# --- from the log -----------------------------------------------------------------------------------------------------
+# --- reading the log --------------------------------------------------------------------------------------------------
 
 
 def test_log_supplies_only_events_missing_from_store():
@@ -175,9 +175,9 @@ def test_log_supplies_only_events_missing_from_store():
 
 def test_log_reader_agrees_with_fold():
     records = [
-        append(12, 6, expect=seq(4)),  # another one was faster
+        append(12, 6, expect=seq(4)),  # loses to another writer
         append(13, 6, expect=seq(5)),
-        append(14, 5, 7),  # a fork: 7 alone is new
+        append(14, 5, 7),  # a fork: only 7 is new
         append(15, 8, expect=NO_STREAM),
         append(16, 8, expect=seq(7)),
     ]
@@ -200,8 +200,8 @@ def test_unwanted_records_are_not_decoded():
     planned = plan(HEAD, append(14, 7), append(15, 8), wanted=SeqRange(7, 7))
     reader = LogReader(planned, planned.log, next_seq_nr=7)
 
-    assert list(reader.take(record(13, broken))) == []  # before it
-    assert list(reader.take(record(25, broken))) == []  # behind it
+    assert list(reader.take(record(13, broken))) == []  # before the offset range
+    assert list(reader.take(record(25, broken))) == []  # after the offset range
     assert [row.record_id for row in reader.take(append(14, 7))] == [HEAD.record_id]
     assert reader.is_done
     assert list(reader.take(record(15, replace(broken, range=SeqRange(8, 8))))) == []
@@ -216,7 +216,7 @@ def test_malformed_wanted_event_is_error():
 
 
 def test_log_reader_stops_at_end_of_range():
-    """Also where the last event that is wanted does not come in it."""
+    """The reader stops even if the last requested event did not appear in the range."""
     planned = plan(HEAD, append(14, 6))
     reader = LogReader(planned, planned.log)
 
@@ -226,11 +226,14 @@ def test_log_reader_stops_at_end_of_range():
     assert reader.is_done
 
 
-# --- what happens meanwhile -------------------------------------------------------------------------------------------
+# --- replication during a read ----------------------------------------------------------------------------------------
 
 
 def test_ambiguous_purge_raises_retriable():
-    """It leaves no head that could tell. Without it the append that expected no journal would seem to hold."""
+    """A replicated purge leaves no head row.
+
+    Without that row, the append that expected no journal would seem to have succeeded.
+    """
     records = [append(12, 1, expect=NO_STREAM), purge(13, expect=Expectation(seq_nr=5, record_id=life_at(4)))]
 
     assert plan(HEAD, *records).state is None
@@ -248,7 +251,7 @@ def test_purge_of_unreplicated_incarnation_is_unambiguous():
 
 
 def test_record_id_from_kafka_journal_is_honored():
-    """kafka-journal's replicator draws ids at random, and is in the middle of a poll: the pointer has not moved yet."""
+    """The replicator of kafka-journal uses random record ids. Here it is mid-poll and has not moved the pointer."""
     records = [purge(11), append(12, 1), append(14, 2)]
     by_another = replace(HEAD, place=Place(0, 12), seq_nr=1, delete_to=None, record_id=life_at(777))
     summary = summarize(TOPIC_PARTITION, records, start=11, end=20).since(12)

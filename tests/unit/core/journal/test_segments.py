@@ -30,7 +30,7 @@ INT_MAX = 2**31 - 1
         ("😀", 0xD83D * 31 + 0xDE00),  # two UTF-16 code units
     ],
 )
-def test_the_hash_is_javas(text, expected):
+def test_hash_matches_java_string_hash_code(text, expected):
     assert java_hash(text) == expected
 
 
@@ -48,16 +48,16 @@ def test_the_hash_is_javas(text, expected):
         ("persistence-1", 10_000, 5005),
         ("polygenelubricants", 100, 48),
         ("polygenelubricants", 10_000, 3648),
-        ("polygenelubricants", INT_MAX, 1),  # in 32 bits the sign would stay
+        ("polygenelubricants", INT_MAX, 1),  # a 32-bit abs() would stay negative
         ("", 100, 0),
     ],
 )
-def test_the_segment_of_a_head_row(key_id, segments, expected):
+def test_head_segment_matches_known_values(key_id, segments, expected):
     assert head_segment(key_id, segments=segments) == expected
 
 
 @given(st.text(st.characters(exclude_categories=["Cs"]), max_size=20), st.integers(1, INT_MAX))
-def test_a_head_row_is_in_one_of_the_segments(key_id, segments):
+def test_head_segment_is_in_range(key_id, segments):
     assert 0 <= head_segment(key_id, segments=segments) < segments
     assert -(2**31) <= java_hash(key_id) < 2**31
 
@@ -71,7 +71,7 @@ def test_head_row_is_searched_in_new_and_old_bucket():
     ("seq_nr", "segment_size", "expected"),
     [(1, 2, 0), (2, 2, 0), (3, 2, 1), (10_000, 10_000, 0), (10_001, 10_000, 1), (2**63 - 1, 2, 2**62 - 1)],
 )
-def test_the_segment_of_an_event(seq_nr, segment_size, expected):
+def test_event_segment_matches_known_values(seq_nr, segment_size, expected):
     assert event_segment(seq_nr, segment_size) == expected
 
 
@@ -96,7 +96,7 @@ def test_segments_of_range_ascend():
         (150, [120], [20]),
     ],
 )
-def test_workers_share_the_segments_by_their_partitions(partitions, of_partitions, expected):
+def test_segments_are_divided_among_partitions(partitions, of_partitions, expected):
     found = [
         segment
         for partition in of_partitions
@@ -107,7 +107,7 @@ def test_workers_share_the_segments_by_their_partitions(partitions, of_partition
 
 
 @given(st.integers(1, 250), st.integers(1, 250))
-def test_no_segment_is_left_out(partitions, segments):
+def test_every_segment_belongs_to_a_partition(partitions, segments):
     found = {
         segment
         for partition in range(partitions)

@@ -24,7 +24,7 @@ RESET = JournalState(7, 7, is_reset=True, record_id=OLD)
 JOURNAL = JournalState(5, 2, record_id=OLD)
 
 
-# --- the table --------------------------------------------------------------------------------------------------------
+# --- state transitions ------------------------------------------------------------------------------------------------
 
 
 @pytest.mark.parametrize(
@@ -40,7 +40,7 @@ JOURNAL = JournalState(5, 2, record_id=OLD)
         (JOURNAL, 4, 5, JOURNAL),
     ],
 )
-def test_an_append_moves_the_last_number_and_never_back(before, first, last, after):
+def test_append_advances_seq_nr_and_never_decreases_it(before, first, last, after):
     assert states.append(before, first=first, last=last, record_id=NEW) == after
 
 
@@ -150,6 +150,6 @@ def test_record_id_depends_on_position_of_first_action():
     here = record_id_of(TopicPartition("orders", 0), 12)
 
     assert here == record_id_of(TopicPartition("orders", 0), 12)
-    assert str(here) == "01e20c9a-2bc6-5a0a-a30b-5c4b2acc43b1"  # in stores: it may never change
+    assert str(here) == "01e20c9a-2bc6-5a0a-a30b-5c4b2acc43b1"  # stores hold this value, so it must not change
     others = [("orders", 1, 12), ("orders", 0, 13), ("other", 0, 12), ("12:orders", 0, 1)]
     assert here not in {record_id_of(TopicPartition(topic, partition), offset) for topic, partition, offset in others}

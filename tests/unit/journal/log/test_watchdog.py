@@ -1,4 +1,4 @@
-"""The watchdog ends the same waits in the same way as `asyncio.timeout` around each, on a loop whose time is moved."""
+"""The watchdog ends each wait exactly as `asyncio.timeout` would. The tests use a loop with a manual clock."""
 
 import asyncio
 from contextlib import asynccontextmanager, closing
@@ -27,7 +27,7 @@ class MovedLoop(asyncio.SelectorEventLoop):
 
     async def advance(self, seconds):
         self.now_s += seconds
-        for _ in range(5):  # for a timer, the task that it cancels, and that one's end
+        for _ in range(5):  # lets a timer fire, cancel its task, and the task finish
             await asyncio.sleep(0)
 
 
@@ -37,7 +37,7 @@ def run(work):
 
 
 async def ending_of(loop, limit, *, pause_s, wait_s, is_cancelled):
-    """Of one wait in a task of its own, which somebody else may cancel in the instant in which it is over."""
+    """Run one wait in a task and return how it ended. With `is_cancelled`, the task is cancelled after `wait_s`."""
     arrived = asyncio.Event()
 
     async def wait():
@@ -58,7 +58,7 @@ async def ending_of(loop, limit, *, pause_s, wait_s, is_cancelled):
 
 @given(st.lists(st.tuples(SECONDS, SECONDS, st.booleans()), max_size=8))
 @example([(0, 9, False), (0, 9, False), (20, 9, False), (0, 10, False), (0, 10, True), (0, 0, False)])
-def test_every_wait_ends_as_under_a_timeout_of_its_own(waits):
+def test_watchdog_ends_waits_like_asyncio_timeout(waits):
     async def endings(loop, limit):
         return [await ending_of(loop, limit, pause_s=a, wait_s=b, is_cancelled=c) for a, b, c in waits]
 
@@ -75,7 +75,7 @@ def test_every_wait_ends_as_under_a_timeout_of_its_own(waits):
     assert run(watched) == run(lambda loop: endings(loop, lambda: asyncio.timeout(LIMIT_S)))
 
 
-def test_a_thousand_waits_take_one_timer_and_leave_none():
+def test_watchdog_uses_one_timer_for_many_waits_and_cancels_it():
     async def wait_often(loop):
         with closing(Watchdog(1000 * LIMIT_S)) as watchdog:
             for _ in range(1_000):
@@ -86,7 +86,7 @@ def test_a_thousand_waits_take_one_timer_and_leave_none():
     assert run(wait_often) == [True]
 
 
-def test_who_dwells_on_what_has_come_is_left_alone():
+def test_watchdog_does_not_cancel_task_between_waits():
     async def dwell(loop):
         with Watchdog(1000 * LIMIT_S):
             pass

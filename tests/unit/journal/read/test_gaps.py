@@ -40,9 +40,7 @@ async def numbers(journal, *bounds):
 
 @pytest.mark.parametrize("is_replicated", [False, True])
 @pytest.mark.parametrize("head_cache", [False, True])
-async def test_a_journal_with_gaps_as_wide_as_can_be_is_read_deleted_and_purged(
-    log_url, store, topic, is_replicated, head_cache
-):
+async def test_journal_with_huge_gaps_is_read_deleted_and_purged(log_url, store, topic, is_replicated, head_cache):
     async with Journals.open(log_url, store=store, settings=JournalSettings(head_cache=head_cache)) as journals:
         journal = journals[topic, "e"]
 

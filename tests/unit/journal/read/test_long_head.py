@@ -1,6 +1,6 @@
-"""Replication was off for long: what is in the log alone is read in little memory, and then the store catches up.
+"""A long unreplicated tail is read in bounded memory, and the store catches up afterwards.
 
-`make test` asks it of a hundred thousand events, `--long` of five million.
+The test uses 100,000 events, and five million with `--long`.
 """
 
 import asyncio
@@ -30,11 +30,11 @@ PER_APPEND = 100
 PRODUCED_TOGETHER = 20
 FEW_AT_A_TIME = replace(QUICK, poll_records_max=100)
 GROWN_BYTES_MAX = 12 * 1024 * 1024
-"""A few answers to Fetches, and what is made of them; however many events there are."""
+"""Room for a few Fetch responses and their decoded events, independent of the event count."""
 
 
 async def fill(log_url, topic, size):
-    """Event n of the journal says "n"; the answer is the offset of the last append."""
+    """Append `size` events, where event n is "n", and return the offset of the last append."""
     key = JournalKey(topic, "e")
     async with connect(log_url) as client:
         records = []
@@ -50,13 +50,13 @@ async def fill(log_url, topic, size):
 
 
 class Reader:
-    """Programs that read the journal and end."""
+    """Reads the journal in subprocesses."""
 
     def __init__(self, log_url, store_url, topic, size):
         self._arguments, self._size = (log_url, store_url, topic), size
 
     async def check(self, settings, path):
-        """One tells every event once and in order, and has never had more than so much of it in memory."""
+        """Check that a new process reads every event once, in order, and within the memory limit."""
         program = await asyncio.create_subprocess_exec(
             sys.executable,
             "-m",
@@ -83,9 +83,7 @@ def rows_of(path):
 
 @pytest.mark.slow
 @pytest.mark.parametrize("size", [EVENTS, pytest.param(EVENTS_LONG, marks=pytest.mark.long)])
-async def test_a_long_head_is_read_in_little_memory_and_then_the_store_catches_up(
-    broker, log_url, topic, tmp_path, size
-):
+async def test_long_tail_is_read_in_bounded_memory_and_then_replicated(broker, log_url, topic, tmp_path, size):
     path = tmp_path / "journals.db"
     broker.create_topic(f"{topic}-quiet", partitions=1)
     last_offset = await fill(log_url, topic, size)
@@ -94,7 +92,7 @@ async def test_a_long_head_is_read_in_little_memory_and_then_the_store_catches_u
         await reader.check("log", ReadPath.LOG)
         await reader.check("cache", ReadPath.LOG)
         for until, read in ((last_offset // 2, ReadPath.STORE_THEN_LOG), (last_offset, ReadPath.STORE)):
-            # The first replicator ends on the way, the second one goes on where that has come to.
+            # The first replicator stops partway, and the second resumes from its pointer.
             async with replicating(log_url, store, topic, settings=FEW_AT_A_TIME) as replicator:
                 await pointer_at(store, topic, until)
                 assert (replicator.metrics.forks.value, replicator.quarantined) == (0, ())

@@ -26,7 +26,7 @@ async def numbers(journal):
 
 
 class Counts:
-    """What a read has spared and done since."""
+    """The change in each read metric since this object was created."""
 
     def __init__(self, journals):
         self._metrics = journals.metrics
@@ -47,7 +47,7 @@ class Counts:
 
 
 class WaitingStore(MemoryJournalStore):
-    """Tells readers its pointer only once that is at `wanted`."""
+    """Blocks pointer reads until the pointer reaches `wanted`."""
 
     wanted = -1
 
@@ -67,7 +67,7 @@ async def test_replicated_mark_avoids_log_read(log_url, topic):
         async with replicating(log_url, store, topic):
             await pointer_at(store, topic, told.offset)
             counts = Counts(journals)
-            store.wanted = told.offset + 1  # the mark of the read
+            store.wanted = told.offset + 1  # the read's mark
             assert await numbers(journal) == [1, 2]
     assert (counts[Spared.LOG], counts["scans"], counts["log_reads"]) == (1, 0, 0)
 
@@ -97,7 +97,7 @@ async def test_store_is_read_while_mark_is_in_flight(uncached, topic, store, mon
         return await head(key)
 
     async def slow_write(*arguments):
-        await asyncio.wait_for(is_asked.wait(), 10)  # never comes where the mark is waited for first
+        await asyncio.wait_for(is_asked.wait(), 10)  # times out if the read awaits the mark first
         await asyncio.sleep(0)
         return await write(*arguments)
 
@@ -132,7 +132,7 @@ async def test_scan_over_buffer_limit_is_fetched_again(log_url, store, topic, li
 
 
 class CatchingUpStore(MemoryJournalStore):
-    """Once told to, lets the replicator catch up while rows are read."""
+    """Runs `catch_up` once, during the next read of rows."""
 
     catch_up = None
 
@@ -182,12 +182,12 @@ async def test_head_cache_evicts_replicated_journals(log_url, store, topic):
     async with Journals.open(log_url, store=store, settings=JournalSettings(pointer_ms=20)) as journals:
         for n in range(5):
             told = await journals[topic, f"e{n}"].append(["a"])
-        assert await numbers(journals[topic, "e4"]) == [1]  # the cache has come so far
+        assert await numbers(journals[topic, "e4"]) == [1]  # waits for the cache to catch up
         follower = journals.parts.views._cache._followers[TopicPartition(topic, 0)]
         assert follower.cache.steps == 5
         async with replicating(log_url, store, topic):
             await pointer_at(store, topic, told.offset)
-        while follower.cache.steps:  # noqa: ASYNC110  nobody tells
+        while follower.cache.steps:  # noqa: ASYNC110  no event to wait on
             await asyncio.sleep(0.01)
         assert await numbers(journals[topic, "e0"]) == [1]
 
@@ -222,13 +222,13 @@ async def test_records_of_other_journals_are_not_decoded(uncached, topic):
     counts = Counts(uncached)
 
     assert await numbers(uncached[topic, "e"]) == [1]
-    assert counts["decoded"] == 2  # the append, and the mark before it; that of the read is where it ends
-    assert counts[Spared.DECODING] == 20  # of each a mark and an append
+    assert counts["decoded"] == 2  # the append and the mark before it, not the read's mark
+    assert counts[Spared.DECODING] == 20  # a mark and an append for each other journal
 
 
 @pytest.mark.parametrize("is_replicated", [False, True])
 async def test_concurrent_appends_do_not_fetch_each_other(log_url, store, topic, is_replicated):
-    """Each has to know that nothing of its own journal came between; the cache knows, or the store."""
+    """Each append checks the cache or the store for other writes to its journal, instead of scanning the log."""
     count = 120
     async with AsyncExitStack() as stack:
         journals = await stack.enter_async_context(Journals.open(log_url, store=store))
@@ -238,7 +238,7 @@ async def test_concurrent_appends_do_not_fetch_each_other(log_url, store, topic,
         for seq_nr in (1, 2):
             told = await asyncio.gather(*(journals[topic, f"e{n}"].append([seq_nr]) for n in range(count)))
             assert {one.seq_nr for one in told} == {seq_nr}
-        assert counts[Spared.DECODING] < count * count / 2  # each all others, twice, is four times that
+        assert counts[Spared.DECODING] < count * count / 2  # full scans would skip four times as many
         for n in range(count):
             assert await numbers(journals[topic, f"e{n}"]) == [1, 2]
 
@@ -250,14 +250,14 @@ async def test_idle_partition_is_no_longer_followed(log_url, store, topic):
         assert await numbers(journals[topic, "e"]) == [1]
         followers = journals.parts.views._cache._followers
         first = followers[TopicPartition(topic, 0)]
-        while not first.is_stopped:  # noqa: ASYNC110  nobody tells
+        while not first.is_stopped:  # noqa: ASYNC110  no event to wait on
             await asyncio.sleep(0.005)
         assert await numbers(journals[topic, "e"]) == [1]
         assert followers[TopicPartition(topic, 0)] is not first
 
 
 class PointerlessStore(MemoryJournalStore):
-    """Does not tell the head cache its pointer."""
+    """Fails the head cache's pointer reads."""
 
     is_asked_by_cache = False
 

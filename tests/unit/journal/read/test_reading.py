@@ -29,7 +29,7 @@ async def numbers(journal, *bounds):
     return [record.seq_nr async for record in journal.read(*bounds)]
 
 
-async def test_a_journal_that_was_never_written_to_is_empty(journal):
+async def test_unwritten_journal_is_empty(journal):
     assert await numbers(journal) == []
     assert await journal.pointer() is None
     assert await journal.delete(3) is None
@@ -127,7 +127,7 @@ async def test_deleted_unreplicated_records_raise_head_lost(log_url, store, topi
         await client.delete_records({TopicPartition(topic, 0): Offset(told.offset + 1)})
         with pytest.raises(HeadLost):
             await numbers(journals[topic, "e"])
-        if not has_cache:  # a cache had seen that there is nothing of others
+        if not has_cache:  # a cache has already seen that no other journal was written
             with pytest.raises(HeadLost):
                 await journals[topic, "other"].pointer()
 
@@ -170,7 +170,7 @@ async def test_malformed_action_fails_only_its_journal(journals, topic, log_url)
 
 
 class PagingStore(MemoryJournalStore):
-    """Reads two numbers at a time, and lets something happen after the first row."""
+    """Reads two sequence numbers at a time, and runs `happen` after the first row."""
 
     happen = None
 
@@ -223,7 +223,7 @@ async def test_read_replicated_raises_when_store_lags(journal, log_url, store, t
     assert [record.event async for record in journal.read_replicated(2)] == ["b"]
 
 
-async def test_a_reader_may_stop_at_any_time(journal):
+async def test_read_can_be_abandoned_midway(journal):
     await journal.append([str(n) for n in range(100)])
     async for record in journal.read():
         if record.seq_nr == 3:

@@ -18,26 +18,26 @@ from exactlog.journal.read import head_cache as head_cache_module
 from tests.unit.journal.replicating import pointer_at, replicating
 
 ENTITIES = 40
-"""More than are read at once in place of asking the cache."""
+"""More records than a reader scans directly instead of using the cache."""
 STEADY = JournalSettings(pointer_ms=3_600_000)
-"""The cache reads what it is asked for, and nothing by itself."""
+"""The cache fetches only on demand, never periodically."""
 
 
 @pytest.fixture
 def fetches(broker):
-    """How many Fetches the broker has had."""
+    """Return a function that counts the broker's Fetch requests."""
     return lambda: broker.metrics().get('exactlog_requests_total{api="Fetch"}', 0)
 
 
 @asynccontextmanager
 async def programs(log_url, count):
-    """So many programs, as they come: each with journals of its own."""
+    """Open `count` independent `Journals`, as separate processes would."""
     async with AsyncExitStack() as stack:
         yield [await stack.enter_async_context(Journals.open(log_url, settings=STEADY)) for _ in range(count)]
 
 
 class Entities:
-    """Journals of one topic, each appended to on the expectation that it is as it was left here."""
+    """Journals of one topic. Each append expects the sequence number that the previous one returned."""
 
     def __init__(self, topic):
         self.topic, self.last = topic, dict.fromkeys(range(ENTITIES))
@@ -54,7 +54,7 @@ async def test_sole_writer_fetches_nothing(log_url, topic, fetches, at_once):
     entities = Entities(topic)
     async with programs(log_url, 1) as (journals,):
         await entities.append(journals, 0)
-        await entities.append(journals, 1)  # the cache has begun
+        await entities.append(journals, 1)  # the cache is now running
         before = fetches()
         for _ in range(3):
             if at_once:
@@ -66,11 +66,11 @@ async def test_sole_writer_fetches_nothing(log_url, topic, fetches, at_once):
         assert await journals[topic, "e2"].pointer() == 3
         assert fetches() == before
         assert [record.seq_nr async for record in journals[topic, "e2"].read()] == [2, 3]
-        assert fetches() == before + 1  # the events themselves
+        assert fetches() == before + 1  # reading the events needs one Fetch
 
 
 async def test_replicated_records_are_not_fetched_again(log_url, topic, store):
-    """The cache has let go of it, and knows where the last action of each journal stood."""
+    """After eviction, the cache still knows the offset of each journal's last action."""
     entities, scans = Entities(topic), []
     async with Journals.open(log_url, store=store, settings=JournalSettings(pointer_ms=5)) as journals:
         for _ in range(3):
@@ -81,18 +81,18 @@ async def test_replicated_records_are_not_fetched_again(log_url, topic, store):
             async with replicating(log_url, store, topic):
                 await pointer_at(store, topic, last)
             follower = journals.parts.views._cache._followers[TopicPartition(topic, 0)]
-            while follower.cache.start <= last:  # noqa: ASYNC110  nobody tells
+            while follower.cache.start <= last:  # noqa: ASYNC110  no event to wait on
                 await asyncio.sleep(0.005)
             assert follower.cache.steps == 0
     assert scans == [scans[0]] * 3
 
 
 async def test_two_writers_fetch_at_most_once_per_append(log_url, topic, fetches):
-    """What the other one has written meanwhile has to be seen: by one Fetch, through the cache or beside it."""
+    """One Fetch, by the cache or by a scan, is enough to see the other writer's records."""
     entities, rounds = Entities(topic), 3
     async with programs(log_url, 2) as both:
         for entity in range(4):
-            await entities.append(both[entity % 2], entity)  # the caches have begun
+            await entities.append(both[entity % 2], entity)  # both caches are now running
         before = fetches()
         for _ in range(rounds):
             for entity in range(ENTITIES):
@@ -103,7 +103,7 @@ async def test_two_writers_fetch_at_most_once_per_append(log_url, topic, fetches
 
 
 async def test_interleaved_write_of_other_process_is_seen(log_url, topic):
-    """The own append before it and the one behind it are known without being read; what lies between is not."""
+    """A writer knows its own appends without fetching them, but must fetch the records between them."""
     key = JournalKey(topic, "e0")
     async with programs(log_url, 1) as (journals,), connect(log_url) as client:
         journal = journals[topic, "e0"]
@@ -117,7 +117,7 @@ async def test_interleaved_write_of_other_process_is_seen(log_url, topic):
 
 
 async def test_own_record_enters_cache_only_after_earlier_offsets(log_url, topic):
-    """Many records of others lie between the own ones: none is taken for the next, and all are judged."""
+    """Foreign records separate the writer's own records, so the cache must fetch each gap first."""
     async with programs(log_url, 1) as (journals,), connect(log_url) as client:
         entities = Entities(topic)
         for _ in range(3):
@@ -152,12 +152,12 @@ async def test_follower_fetches_periodically_without_readers(log_url, topic):
         assert await journals[topic, "e"].pointer() == 1
         follower = journals.parts.views._cache._followers[TopicPartition(topic, 0)]
         (last,) = await client.produce(topic, [NewRecord(b"x", key=b"nobody")], partition=0)
-        while follower.end <= last.offset:  # noqa: ASYNC110  nobody tells
+        while follower.end <= last.offset:  # noqa: ASYNC110  no event to wait on
             await asyncio.sleep(0.005)
 
 
 class SlowTopic:
-    """A client that does not say where one topic ends until it is told to."""
+    """A client that blocks offset lookups for one topic until `may_answer` is set."""
 
     def __init__(self, client, topic):
         self._client, self._topic = client, topic

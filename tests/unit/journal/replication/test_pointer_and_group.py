@@ -15,11 +15,11 @@ from exactlog.testing import Broker
 from tests.unit.journal.replicating import QUICK, pointer_at, replicating, until
 
 EAGER = replace(QUICK, member=MemberSettings(heartbeat_interval_ms=50, session_timeout_ms=6_000, commit_interval_ms=50))
-"""Commits what it has read twenty times a second."""
+"""Commits the consumed offsets every 50 ms."""
 
 
 class SameStore(MemoryJournalStore):
-    """Another program's way to a store; it can be held up."""
+    """A second handle on a store. Its writes block while `is_held` is cleared."""
 
     def __init__(self, store):
         super().__init__()
@@ -33,7 +33,7 @@ class SameStore(MemoryJournalStore):
 
 
 async def committed(client, store, topic):
-    """The offset of the group, 0 where there is none."""
+    """Return the group's committed offset, or 0 if there is none."""
     found = await client.list_committed_offsets(f"replicator-{await store.store_id()}-{topic}")
     return next((at.offset for at in found.values()), 0)
 
@@ -63,7 +63,7 @@ async def test_replicator_starts_at_pointer_when_group_is_ahead(journal, log_url
 
 
 async def test_successor_rereads_poll_that_was_committed_but_not_applied(journal, log_url, store, topic):
-    """It commits while the store takes its time, and then is gone; nothing more is written."""
+    """The first replicator commits its offset while the store is blocked, then stops. No further record arrives."""
     dying = SameStore(store)
     async with connect(log_url) as client:
         async with replicating(log_url, dying, topic, settings=EAGER):
@@ -83,7 +83,7 @@ async def test_successor_rereads_poll_that_was_committed_but_not_applied(journal
     assert await seq_nrs(store, topic, "order-7") == [1, 2, 3]
 
 
-@pytest.mark.slow  # the client's own patience
+@pytest.mark.slow  # waits for the client's timeout
 async def test_replicator_closes_when_broker_is_down(store, tmp_path):
     with Broker(tmp_path) as own:
         own.create_topic("orders")

@@ -53,7 +53,7 @@ async def test_log_is_replicated_into_store(journals, log_url, store, topic):
     assert replicator.metrics.snapshot()["exactlog_replicator_parked"] == 0
 
 
-async def test_a_purge_leaves_nothing(journals, log_url, store, topic):
+async def test_purge_removes_journal_from_store(journals, log_url, store, topic):
     journal = journals[topic, "a"]
     async with replicating(log_url, store, topic):
         await pointer_at(store, topic, (await journal.append(["1", "2"])).offset)
@@ -73,6 +73,7 @@ async def put(log_url, topic, key, value=b"x", header=b"not json"):
 
 
 async def test_malformed_record_quarantines_only_its_journal(journals, log_url, store, topic):
+    """Covers kafka-journal #921 and #932, where one malformed action silently blocks its topic."""
     await journals[topic, "bad"].append(["1"])
     poison = await put(log_url, topic, b"bad")
     await put(
@@ -125,7 +126,7 @@ async def test_foreign_records_are_ignored(journals, log_url, store, topic):
 
 
 class FailingStore(MemoryJournalStore):
-    """Fails now and then, before and after it has done something."""
+    """Fails after every third step that it applies."""
 
     def __init__(self):
         super().__init__()
@@ -155,6 +156,7 @@ async def test_failed_store_write_is_retried_exactly_once(log_url, topic):
 
 
 async def test_rebalance_loses_and_duplicates_nothing(broker, log_url, store):
+    """Covers kafka-journal #750, which concerns a rebalance during an offset commit."""
     topic = "shared-journals"
     broker.create_topic(topic, partitions=4)
     async with Journals.open(log_url, store=store) as journals:
@@ -187,7 +189,7 @@ async def test_new_store_fills_despite_committed_group_offsets(journals, log_url
     assert await stored(new, topic, "a") == (1, [1])
 
 
-async def test_an_append_whose_expectation_failed_is_not_replicated(journals, log_url, store, topic):
+async def test_append_with_failed_expectation_is_not_replicated(journals, log_url, store, topic):
     journal = journals[topic, "a"]
     await journal.append(["1"])
     with pytest.raises(Conflict):
@@ -200,6 +202,8 @@ async def test_an_append_whose_expectation_failed_is_not_replicated(journals, lo
 
 
 async def test_duplicate_seq_nr_keeps_first_event_and_counts_a_fork(journals, log_url, store, topic):
+    """Covers kafka-journal #40, #52, #62, #69 and #963, where duplicate sequence numbers are stored."""
+
     def append(text):
         action = new_append([NewEvent(TextPayload(text), seq_nr=1)], last_seq_nr=0)
         return encode_action(JournalKey(topic, "a"), action, timestamp_ms=1)
@@ -214,7 +218,7 @@ async def test_duplicate_seq_nr_keeps_first_event_and_counts_a_fork(journals, lo
 
 
 class DyingStore(MemoryJournalStore):
-    """Takes so many steps, and then none before it is brought back."""
+    """Applies `steps_left` steps and then fails. A negative value means no limit."""
 
     def __init__(self, steps_left):
         super().__init__()
@@ -229,7 +233,7 @@ class DyingStore(MemoryJournalStore):
 
 
 async def a_purge_on_terms_and_another_life(journal):
-    """Behind what the journal has, in the log, for a replicator that finds all of it in one poll."""
+    """Append event 4, purge conditionally, and start a new incarnation. Return the last append's result."""
     await journal.append(["4"])
     state = (await journal._parts.views.load(journal.key)).state
     await journal.purge(expect=Expectation(exists=True, seq_nr=4, record_id=state.record_id))  # as purge_expired does
@@ -259,7 +263,7 @@ async def test_crash_around_conditional_purge_keeps_next_incarnation(journals, l
 
 
 class AbsentStore(MemoryJournalStore):
-    """Takes nothing, and tells when it is asked to."""
+    """Fails every write, and sets `is_asked` on the first."""
 
     def __init__(self):
         super().__init__()
@@ -271,7 +275,7 @@ class AbsentStore(MemoryJournalStore):
 
 
 async def test_replicator_can_be_cancelled_during_failure_handling():
-    async with open_brokers("memory:") as brokers:  # on this loop: its answers take turns, not time
+    async with open_brokers("memory:") as brokers:  # runs on this loop, so responses take loop iterations, not time
         async with brokers() as client:
             action = new_append([NewEvent(TextPayload("1"), seq_nr=1)], last_seq_nr=0)
             await client.produce("orders", [encode_action(JournalKey("orders", "a"), action, timestamp_ms=1)])
@@ -303,7 +307,7 @@ async def test_conditional_purge_waits_for_quarantined_record_of_other_journal(j
 
 
 class LogOfRecords:
-    """The log of a partition, in a list."""
+    """A partition log backed by a list."""
 
     def __init__(self, records):
         self._records = records

@@ -34,7 +34,7 @@ FOR_NOW = [
 
 
 class Answer:
-    """What the driver calls a future: it answers in a thread of its own."""
+    """A fake driver future that calls back from another thread."""
 
     is_schema_agreed = True
     has_more_pages = False
@@ -50,7 +50,7 @@ class Answer:
 
 
 class Driver:
-    """A session of the driver: gives one outcome after the other."""
+    """A fake driver session that returns the given outcomes in order."""
 
     def __init__(self, *outcomes):
         self.outcomes = list(outcomes)
@@ -166,7 +166,7 @@ async def test_late_result_of_cancelled_request_is_dropped():
 
     driver.execute_async = lambda *_, **__: Waiting([])
     asked = asyncio.ensure_future(session.execute("statement"))
-    await asyncio.sleep(0)  # it has asked
+    await asyncio.sleep(0)  # let the request start
     await asyncio.sleep(0)
     assert callbacks
     asked.cancel()
@@ -176,7 +176,7 @@ async def test_late_result_of_cancelled_request_is_dropped():
     await asyncio.sleep(0)
 
 
-def test_a_session_outlives_an_event_loop():
+def test_session_works_across_event_loops():
     _, session = session_of(*[[(number,)] for number in range(4)])
 
     assert [asyncio.run(session.execute("statement")) for _ in range(4)] == [[(0,)], [(1,)], [(2,)], [(3,)]]

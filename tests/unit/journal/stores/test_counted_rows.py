@@ -1,4 +1,4 @@
-"""Which rows of a store count."""
+"""Limiting a read to the rows that the head row declares valid."""
 
 import pytest
 from msgspec.structs import replace
@@ -21,14 +21,14 @@ HEAD = HeadRow(place=Place(0, 0), segment_size=2, seq_nr=7, delete_to=2, created
         ((8, 9), None),
     ],
 )
-def test_a_range_is_cut_to_what_is_not_deleted_and_what_the_head_row_counts(asked, within):
+def test_range_is_limited_to_undeleted_events(asked, within):
     assert range_within(HEAD, SeqRange(*asked)) == (within and SeqRange(*within))
 
 
-def test_a_head_row_that_is_deleted_to_its_end_or_beyond_has_no_range():
+def test_fully_deleted_journal_has_no_range():
     for delete_to in (7, 9):
         assert range_within(replace(HEAD, delete_to=delete_to), SeqRange(1, 100)) is None
 
 
-def test_a_journal_of_which_nothing_is_deleted_is_read_from_its_first_number():
+def test_range_starts_at_one_when_nothing_is_deleted():
     assert range_within(replace(HEAD, delete_to=None), SeqRange(1, 100)) == SeqRange(1, 7)

@@ -1,4 +1,4 @@
-"""Rows in order: as a plain dict of them says, at the price of the rows that are asked for."""
+"""`SortedRows` behaves like a dict of rows, and a read visits only the requested rows."""
 
 from hypothesis import given
 from hypothesis import strategies as st
@@ -28,7 +28,7 @@ CHANGES = st.one_of(
 
 
 @given(changes=st.lists(CHANGES, max_size=30), wanted=RANGES)
-def test_they_are_what_a_dict_of_rows_is(changes, wanted):
+def test_sorted_rows_match_a_dict(changes, wanted):
     rows, plain = SortedRows(), {}
     for change in changes:
         if isinstance(change, EventRow):
@@ -43,7 +43,7 @@ def test_they_are_what_a_dict_of_rows_is(changes, wanted):
     assert rows == plain
 
 
-def test_a_reader_goes_on_where_it_was_whatever_is_written_and_goes_meanwhile(monkeypatch):
+def test_iteration_continues_across_puts_and_drops(monkeypatch):
     monkeypatch.setattr(sorted_rows, "_ROWS_AT_A_TIME", 3)
     rows = SortedRows()
     for number in range(2, 12, 2):
@@ -60,7 +60,7 @@ def test_a_reader_goes_on_where_it_was_whatever_is_written_and_goes_meanwhile(mo
 
 
 class CountingRows(SortedRows):
-    """Counts the rows that a reader looks at."""
+    """Counts row lookups."""
 
     looked_at = 0
 
@@ -69,7 +69,7 @@ class CountingRows(SortedRows):
         return super().get(place, default)
 
 
-async def test_a_short_read_of_a_long_journal_looks_at_the_rows_that_it_tells_and_no_others(monkeypatch):
+async def test_short_read_of_long_journal_visits_only_returned_rows(monkeypatch):
     monkeypatch.setattr("exactlog.journal.stores.memory_store.SortedRows", CountingRows)
     monkeypatch.setattr(CountingRows, "looked_at", 0)
     async with MemoryJournalStore(segment_size=100) as store:

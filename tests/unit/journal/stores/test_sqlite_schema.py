@@ -1,4 +1,4 @@
-"""Numbered migrations of a SQLite file: under a lock, each once, and a newer file is left alone."""
+"""SQLite schema migrations run once each, under a lock. A file with a newer schema is left unchanged."""
 
 import sqlite3
 import threading
@@ -32,7 +32,7 @@ def set_version(connection, version):
     connection.execute("UPDATE setting SET value = ? WHERE key = 'schema-version'", (version,))
 
 
-def test_a_fresh_file_gets_every_table_and_the_newest_version(path):
+def test_new_file_gets_all_tables_and_newest_version(path):
     with connect(path) as connection:
         assert schema_version(connection, location="here") == -1
         migrate_schema(connection, location="here")
@@ -59,7 +59,8 @@ def test_older_file_gets_only_missing_migrations(path, version):
         assert all(statement.strip() in {text.strip() for text in MIGRATIONS[version + 1 :]} for statement in created)
 
 
-def test_a_version_moves_only_after_its_statement(path):
+def test_failed_migration_does_not_advance_version(path):
+    """Covers kafka-journal #923 and #934, where a failed migration is recorded as done."""
     broken = (*MIGRATIONS[:2], "CREATE TABLE journal (no such thing", *MIGRATIONS[3:])
     with connect(path) as connection:
         with pytest.raises(StoreSchemaError, match="migration 2"):
@@ -98,7 +99,7 @@ async def test_non_numeric_version_is_rejected(path):
             pass
 
 
-async def test_the_tables_of_another_program_are_not_touched(path):
+async def test_conflicting_foreign_table_is_rejected_and_unchanged(path):
     with connect(path) as connection:
         connection.execute("CREATE TABLE journal (entry TEXT)")
         connection.execute("INSERT INTO journal VALUES ('dear diary')")
@@ -146,7 +147,7 @@ def test_concurrent_opens_migrate_once(path):
             with connect(path) as connection:
                 started.wait()
                 migrate_schema(connection, location="here")
-        except Exception as error:  # noqa: BLE001  told to the test below
+        except Exception as error:  # noqa: BLE001  asserted below
             failures.append(error)
 
     started = threading.Barrier(6)

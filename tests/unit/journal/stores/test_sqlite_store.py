@@ -38,7 +38,7 @@ async def test_data_survives_reopening(path):
         assert (await store.pointer(TopicPartition("topic", 0))).offset == 7
 
 
-async def test_the_file_is_in_wal_mode_and_every_commit_is_synced(path):
+async def test_file_uses_wal_mode_and_syncs_every_commit(path):
     async with SqliteJournalStore(path) as store:
         writer, reader = store._threads
         settings = [
@@ -62,7 +62,7 @@ async def test_closed_store_raises(path):
         await store.head(KEY)
 
 
-async def test_a_store_may_be_opened_again(path):
+async def test_closed_store_can_be_reopened(path):
     store = SqliteJournalStore(path)
     for number in (1, 2):
         async with store:
@@ -70,11 +70,11 @@ async def test_a_store_may_be_opened_again(path):
             assert (await store.head(KEY)).seq_nr == number
 
 
-# --- one transaction --------------------------------------------------------------------------------------------------
+# --- transactions -----------------------------------------------------------------------------------------------------
 
 
 @pytest.mark.parametrize("steps_before", range(3))
-async def test_a_poll_that_fails_between_two_steps_leaves_nothing(path, monkeypatch, steps_before):
+async def test_poll_that_fails_between_steps_is_rolled_back(path, monkeypatch, steps_before):
     script = ActionScript(KEY)
     first, rest = script.append(1, 2), [script.append(3), script.delete(2)]
     left = steps_before
@@ -122,7 +122,7 @@ async def test_failing_journal_does_not_affect_its_group_commit(path):
 
 
 async def in_hand(writer, may_go_on):
-    """A thread has this in hand until it may go on: what is asked meanwhile waits."""
+    """Block the writer thread until `may_go_on` is set, so that later jobs queue up."""
     has_begun = threading.Event()
 
     def wait(_):
@@ -151,12 +151,12 @@ async def test_concurrent_writes_share_a_commit(path):
         asyncio.ensure_future(writer.run(lambda c, n=n: c.execute("INSERT INTO t VALUES (?)", (n,)).rowcount))
         for n in range(WRITES_PER_COMMIT_MAX + 10)
     ]
-    await asyncio.sleep(0)  # all have asked
+    await asyncio.sleep(0)  # let all jobs queue
     may_go_on.set()
     await asyncio.gather(blocked, *asked)
     await writer.close()
 
-    assert traced.count("COMMIT") == 3  # the one that was in hand, as many as go together, and the rest
+    assert traced.count("COMMIT") == 3  # the blocking job, one full group, and the rest
     with closing(sqlite3.connect(path)) as connection:
         assert connection.execute("SELECT count(*) FROM t").fetchone() == (WRITES_PER_COMMIT_MAX + 10,)
 
@@ -169,7 +169,7 @@ async def test_job_cancelled_in_queue_is_not_run(path):
     blocked = await in_hand(writer, may_go_on)
     cancelled = asyncio.ensure_future(writer.run(lambda _: done.append("cancelled")))
     other = asyncio.ensure_future(writer.run(lambda _: done.append("other")))
-    await asyncio.sleep(0)  # all have asked
+    await asyncio.sleep(0)  # let both jobs queue
     cancelled.cancel()
     await asyncio.sleep(0)
     may_go_on.set()
@@ -209,7 +209,7 @@ async def test_close_waits_for_queued_jobs(path):
         assert len([key_id async for key_id in store.ids("topic")]) == 50
 
 
-# --- beside others ----------------------------------------------------------------------------------------------------
+# --- concurrent access and limits -------------------------------------------------------------------------------------
 
 
 async def test_readers_see_committed_data_during_write(path):
@@ -256,7 +256,7 @@ async def test_full_disk_is_reported_and_keeps_existing_data(path):
         assert await seq_nrs(store, KEY) == [1, 2]
 
 
-async def test_a_journal_of_large_events_is_read_a_few_at_a_time(path, monkeypatch):
+async def test_large_events_are_read_in_small_pages(path, monkeypatch):
     pages = []
     async with SqliteJournalStore(path) as store:
         script = ActionScript(KEY)
@@ -299,7 +299,7 @@ asyncio.run(write(sys.argv[1]))
 """
 
 
-def test_a_program_that_is_killed_leaves_whole_polls(path):
+def test_killed_process_leaves_only_whole_polls(path):
     with subprocess.Popen([sys.executable, "-c", PROGRAM, path], stdout=subprocess.PIPE, text=True) as program:
         told = [int(program.stdout.readline()) for _ in range(40)]
         program.send_signal(signal.SIGKILL)

@@ -11,7 +11,7 @@ from exactlog.journal.stores.sqlite_store import SqliteJournalStore
 from exactlog.journal.stores.store_url import cassandra_place, journal_store
 
 
-def test_memory_is_a_store_of_its_own_each_time():
+def test_memory_url_creates_a_new_store_each_time():
     first, second = journal_store("memory:"), journal_store("memory:")
 
     assert isinstance(first, MemoryJournalStore)
@@ -28,14 +28,14 @@ def test_memory_is_a_store_of_its_own_each_time():
         ("sqlite:////tmp/journals.db", Path("/tmp/journals.db")),
     ],
 )
-def test_a_sqlite_url_names_a_file(url, path):
+def test_sqlite_url_names_a_file(url, path):
     store = journal_store(url)
 
     assert isinstance(store, SqliteJournalStore)
     assert store._path == path
 
 
-async def test_a_store_is_opened_by_entering_it(tmp_path):
+async def test_store_opens_on_enter_with_special_characters_in_path(tmp_path):
     url = f"sqlite:///{tmp_path / 'a?b#c%20.db'}"
     async with journal_store(url, segment_size=7) as store:
         assert await store.topics() == frozenset()
@@ -43,7 +43,7 @@ async def test_a_store_is_opened_by_entering_it(tmp_path):
     assert (tmp_path / "a?b#c%20.db").exists()
 
 
-def test_a_cassandra_url_names_hosts_and_a_keyspace():
+def test_cassandra_url_names_hosts_and_keyspace():
     place = cassandra_place(
         "cassandra://a:9043,b,[::1]:9044/journal?local_dc=dc1&replication_factor=3&user=u&password=p%26"
     )
@@ -95,7 +95,7 @@ def test_malformed_url_is_rejected(url):
         "casandra://user:secret@host/journal",
     ],
 )
-def test_a_password_is_in_no_message(url):
+def test_url_error_hides_the_password(url):
     with pytest.raises(StoreUrlError) as refused:
         journal_store(url)
 
