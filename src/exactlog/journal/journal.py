@@ -33,7 +33,7 @@ from exactlog.core.journal.validation import (
 from exactlog.core.model.errors import ExactlogError
 from exactlog.core.model.ids import Offset, TopicPartition
 from exactlog.journal.appending import Draft, outcome_unknown
-from exactlog.journal.entity import Entity, folded_to, load_entity
+from exactlog.journal.entity import Entity, UnmatchedStateError, folded_to, load_entity
 from exactlog.journal.event_record import (
     Envelope,
     EventRecord,
@@ -65,6 +65,8 @@ class Journal:
         self._parts = parts
         # The last event up to which this object has read or appended without a gap. None before the first call.
         self._seen_seq_nr: int | None = None
+        # The journal's state at this object's first `for_writing`, as an expectation.
+        self._first_loaded: Expectation | None = None
 
     async def append(
         self,
@@ -158,14 +160,15 @@ class Journal:
         Args:
             initial: returns the state before the first event. A class will do.
             evolve: returns the state after an event. It must have no side effects.
-            allow_deleted: load the entity even if early events are deleted and no snapshot includes them. The events
-                before a first event with a number above 1 are considered deleted too.
+            allow_deleted: load the entity even if early events are deleted and no snapshot includes them.
 
         Raises:
             SnapshotMissing: early events are deleted, and no usable snapshot includes them.
             Conflict: at the end of the block, if another writer has appended to or purged the journal.
         """
-        entity, expect = await load_entity(self.key, self._parts, Fold(initial, evolve), allow_deleted=allow_deleted)
+        entity, expect = await load_entity(self.key, self._parts, Fold(initial, evolve, allow_deleted))
+        if self._first_loaded is None:
+            self._first_loaded = expect
         self._seen_seq_nr = entity.seq_nr or 0
         yield entity
         if entity.events:
@@ -343,12 +346,19 @@ class Journal:
         )
 
     async def _partition_for_write(self) -> TopicPartition:
+        check_text(self.key.id, what="a journal id", bytes_max=NAME_BYTES_MAX)
         await self._parts.views.topics.prepare_write(self.key.topic)
         return await self._parts.log.partition_of(self.key)
 
     async def _number_of(self, state: object, view: JournalView, last_seq_nr: int) -> int:
         """Return the sequence number for a snapshot whose caller did not state one."""
-        folded = await folded_to(self.key, self._parts, view, state)
+        try:
+            folded = await folded_to(self.key, self._parts, view, state)
+        except UnmatchedStateError:
+            # The caller may have adjusted the state. Its number is certain only if the journal has not changed since.
+            if self._first_loaded is None or not self._first_loaded.holds(view.state):
+                raise
+            return last_seq_nr
         if folded is not None:
             return folded
         if self._seen_seq_nr not in {None, last_seq_nr}:

@@ -30,7 +30,8 @@ class JournalTransaction(Transaction):
         """Queue an append. Its result is in `appended` of the returned object after the commit.
 
         Takes the arguments of `Journal.append`. An append that repeats earlier `event_ids` is left out and gets its
-        original result, while the rest of the transaction is written.
+        original result, while the rest of the transaction is written. If that rest has an append without ids, the
+        commit raises `EventIdReused`, because that append could be a duplicate.
 
         Raises:
             JournalInputError: an argument is invalid.
@@ -103,7 +104,7 @@ class OpenJournals:
             follow: wait for new events at the end of the topic.
 
         Raises:
-            JournalInputError: the topic has several partitions, or the position is invalid.
+            JournalInputError: the topic has several partitions, or the position is invalid or not in this topic.
             HeadLost: the first records of the topic were deleted.
         """
         subscription = Subscription(self.parts, topic, from_position=from_position, after=after, types=types, tags=tags)

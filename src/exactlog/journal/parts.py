@@ -27,6 +27,7 @@ class Fold(NamedTuple):
 
     initial: Callable[[], Any]
     evolve: Callable[[Any, object], Any]
+    allow_deleted: bool
 
 
 class Parts(Struct, frozen=True, kw_only=True):

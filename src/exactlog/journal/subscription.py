@@ -89,11 +89,13 @@ class Subscription:
         """Yield the events up to the current end of the topic, or forever if `is_followed`.
 
         Raises:
-            JournalInputError: the topic has several partitions.
+            JournalInputError: the topic has several partitions, or ends before the cursor.
             HeadLost: the first records of the topic were deleted.
             DecodeError: an action at or after the position cannot be decoded.
         """
         parts, topic_partition = self._parts, self._topic_partition
+        if self._after_seq_nr:
+            await self._check_cursor()
         while not await parts.views.topics.exists(self._topic):
             if not is_followed:
                 return
@@ -117,6 +119,17 @@ class Subscription:
                     f"cannot subscribe to topic {self._topic}: records before offset {error.oldest} were deleted",
                     hint="a subscription needs the whole topic; keep retention.ms and retention.bytes at -1",
                 ) from error
+
+    async def _check_cursor(self) -> None:
+        """Reject a cursor past the end of the topic, because it would skip all events until the topic reaches it."""
+        parts = self._parts
+        end = await parts.log.end(self._topic_partition) if await parts.views.topics.exists(self._topic) else 0
+        if self._from_position >= end:
+            raise JournalInputError(
+                f"cannot resume topic {self._topic} after an event at offset {self._from_position}: its end offset is "
+                f"{end}",
+                hint="the cursor belongs to another topic or log, or the topic was recreated; subscribe from the start",
+            )
 
     async def _scan_ahead(self, client: Client, end: int) -> int:
         """Find the purges before `end`. Return the offset of the second pass, and keep the states at that offset."""

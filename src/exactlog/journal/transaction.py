@@ -21,7 +21,7 @@ from exactlog.client.tasks import stop_task
 from exactlog.client.transactions import OutcomeUnknownError, ProducerFencedError, TransactionalProducer
 from exactlog.core.journal.actions import ActionRecord, Append
 from exactlog.core.journal.append_outcome import Appended, ExpectationFailed, Overtaken, append_outcomes
-from exactlog.core.journal.errors import Fenced, ForkedJournalError, Retriable
+from exactlog.core.journal.errors import EventIdReused, Fenced, ForkedJournalError, Retriable
 from exactlog.core.journal.event_journal_format import encode_action
 from exactlog.core.journal.keys import JournalKey, Place
 from exactlog.core.journal.new_actions import check_event_ids
@@ -37,6 +37,8 @@ from exactlog.journal.settings import JournalSettings
 _log = logging.getLogger(__name__)
 
 _STABLE_PAUSE_S: Final = 0.005
+_QUEUED_MS_MAX: Final = 2_000
+"""How long written records wait behind an earlier transaction. They block the readers of their journals meanwhile."""
 _END_ATTEMPTS_MAX: Final = 5
 _FINISH_PAUSE_S: Final = 0.1
 
@@ -174,6 +176,12 @@ class Transactor:
                     repeated.append((one, original))
             if new:
                 numbered.append(self._numbered(key, new, view))
+        if repeated and (unidentified := [one for one in transaction.appends if not one.draft.has_ids]):
+            raise EventIdReused(
+                f"the transaction was not committed: its append to journal {repeated[0][0].key} repeats earlier event "
+                f"ids, so its append without ids to journal {unidentified[0].key} may already be written too",
+                hint="give every append of a transaction event_ids, so that a retry writes each of them once",
+            )
         if numbered or transaction.offsets:
             await self._commit(transaction, numbered, name)
         for one, original in repeated:
@@ -185,7 +193,12 @@ class Transactor:
         # block the readers of their journals until that transaction times out.
         ends = {one.known.topic_partition: one.known.offset + 1 for one in numbered}
         for topic_partition, end in ends.items():
-            await self._wait_until_stable(topic_partition, end)
+            if not await self._becomes_stable(topic_partition, end, wait_ms=self._settings.no_progress_ms):
+                raise Retriable(
+                    f"the transaction was not committed: an earlier transaction on {topic_partition} was still open "
+                    f"after {self._settings.no_progress_ms} ms",
+                    hint="`exactlog txn list` shows the open transaction; retry when it has ended",
+                )
         await producer.begin()
         try:
             validated = await self._write_and_validate(producer, numbered)
@@ -300,29 +313,29 @@ class Transactor:
             if offsets != list(range(first, first + len(records))):
                 # Other writers' records are interleaved with ours, and their outcome cannot be known yet.
                 raise _OvertakenError
-            await self._wait_until_stable(topic_partition, first)
+            wait_ms = min(_QUEUED_MS_MAX, self._settings.no_progress_ms)
+            if not await self._becomes_stable(topic_partition, first, wait_ms=wait_ms):
+                raise _OvertakenError  # the next attempt waits before it writes
             for one in in_partition:
                 of_key, offsets = offsets[: len(one.appends)], offsets[len(one.appends) :]
                 validated.append(await self._validate(one, of_key, first=first, now_ms=now_ms))
         return validated
 
-    async def _wait_until_stable(self, topic_partition: TopicPartition, offset: int) -> None:
-        """Wait until every transaction that started before this offset has ended."""
-        deadline = asyncio.get_running_loop().time() + self._settings.no_progress_ms / 1000
+    async def _becomes_stable(self, topic_partition: TopicPartition, offset: int, *, wait_ms: int) -> bool:
+        """Wait until every transaction that started before this offset has ended. Return False on a timeout."""
+        deadline = asyncio.get_running_loop().time() + wait_ms / 1000
         while True:
             listed = await self._client.list_offsets({topic_partition: LATEST}, isolation=IsolationLevel.READ_COMMITTED)
             if (listed[topic_partition].offset or 0) >= offset:
-                return
+                return True
             if asyncio.get_running_loop().time() > deadline:
-                raise Retriable(
-                    f"the transaction was not committed: an earlier transaction on {topic_partition} was still open "
-                    f"after {self._settings.no_progress_ms} ms",
-                    hint="`exactlog txn list` shows the open transaction; retry when it has ended",
-                )
+                return False
             await asyncio.sleep(_STABLE_PAUSE_S)
 
     async def _validate(self, one: _Numbered, offsets: Sequence[Offset], *, first: int, now_ms: int) -> _Validated:
         before = await self._views.state_at(one.key, one.known, end=first)
+        if before != one.known.state and any(pending.draft.has_ids for pending in one.pending):
+            raise _OvertakenError  # the other writer may have used the same ids, which the next attempt checks
         topic_partition = one.known.topic_partition
         records = [
             ActionRecord(one.key, Place(topic_partition.partition, offset), now_ms, append)

@@ -18,6 +18,7 @@ from exactlog.core.model.clock import Clock
 from exactlog.core.model.errors import OffsetOutOfRangeError, UnavailableError
 from exactlog.core.model.ids import Offset, TopicPartition
 from exactlog.core.model.isolation_level import IsolationLevel
+from exactlog.core.record.control_record_format import decode_marker
 from exactlog.core.record.record_format import Record
 from exactlog.journal.log.closing import closing
 from exactlog.journal.log.watchdog import Watchdog
@@ -29,6 +30,8 @@ Written: TypeAlias = Callable[[TopicPartition, ActionRecord], None]
 
 _STALL_MS: Final = 1_000
 """After this long without a record, a scan checks whether an open transaction is what blocks it."""
+
+_MARKER_POLL_S: Final = 0.05
 
 _SAMPLED_PARTITIONS: Final = 8
 _SAMPLED_RECORDS: Final = 256
@@ -62,6 +65,7 @@ class ActionLog:
         self._no_progress_ms = no_progress_ms
         self._metrics = metrics
         self._partition_counts: dict[str, int] = {}
+        self._stalled_at: dict[TopicPartition, int] = {}  # the last stable offset at which a scan last stalled
         self._written = written
         self._locks: defaultdict[str, asyncio.Lock] = defaultdict(asyncio.Lock)
 
@@ -164,40 +168,67 @@ class ActionLog:
 
         An open transaction blocks a read_committed fetch until it ends, which takes the whole transaction timeout if
         its writer was killed. Its outcome only matters if it wrote this key. So when the fetch stalls, the records past
-        the last stable offset are read uncommitted, and the scan waits only if one with this key is transactional.
+        the last stable offset are read uncommitted. Later scans do not wait for the same transaction again.
         """
         position = offsets.start
-        if self._no_progress_ms > _STALL_MS:
+        stalled_at = self._stalled_at.get(topic_partition)
+        if stalled_at is not None and stalled_at != await self.stable_end(topic_partition):
+            self._stalled_at.pop(topic_partition, None)
+        if self._no_progress_ms > _STALL_MS and topic_partition not in self._stalled_at:
             with suppress(_StalledError):
                 async with closing(self._consume(topic_partition, offsets, wait_ms=_STALL_MS)) as consumed:
                     async for found in consumed:
                         position = found.record.offset + 1
                         yield found.record
                 return
-        undecided = OffsetRange(max(position, await self.stable_end(topic_partition)), offsets.end)
-        tail = await self._untransacted(topic_partition, undecided, key)
-        end = offsets.end if tail is None else min(offsets.end, undecided.start)
-        async with closing(self.records(topic_partition, OffsetRange(position, end))) as records:
+        stable_end = await self.stable_end(topic_partition)
+        if stable_end < offsets.end:
+            self._stalled_at[topic_partition] = stable_end
+        tail = await self._committed_in_tail(topic_partition, OffsetRange(max(position, stable_end), offsets.end), key)
+        stable = OffsetRange(position, min(offsets.end, stable_end))
+        async with closing(self.records(topic_partition, stable)) as records:
             async for record in records:
                 yield record
-        for record in tail or ():
+        for record in tail:
             yield record
 
-    async def _untransacted(
+    async def _committed_in_tail(
         self, topic_partition: TopicPartition, offsets: OffsetRange, key: bytes
-    ) -> list[Record] | None:
-        """Return the records of a range that have this key, or None if one of them is part of a transaction."""
-        records = []
-        uncommitted = self._consume(
-            topic_partition, offsets, wait_ms=self._no_progress_ms, isolation=IsolationLevel.READ_UNCOMMITTED
-        )
-        async with closing(uncommitted):
-            async for found in uncommitted:
-                if found.record.key == key:
-                    if found.batch.is_transactional:
-                        return None
-                    records.append(found.record)
-        return records
+    ) -> list[Record]:
+        """Return the committed records with this key in a range that is past the last stable offset.
+
+        The outcome of a transactional record is the next marker of its producer, which may come after the range.
+
+        Raises:
+            Retriable: a transaction that wrote this key is still open after `no_progress_ms`.
+        """
+        committed: list[Record] = []
+        undecided: defaultdict[int, list[Record]] = defaultdict(list)  # by producer id
+        now = asyncio.get_running_loop().time
+        deadline = now() + self._no_progress_ms / 1000
+        unread = offsets
+        while True:
+            uncommitted = self._consume(topic_partition, unread, wait_ms=self._no_progress_ms, is_raw=True)
+            async with closing(uncommitted):
+                async for found in uncommitted:
+                    record, batch = found.record, found.batch
+                    if not batch.is_control:
+                        if record.key == key and record.offset < offsets.end:
+                            (undecided[batch.producer_id] if batch.is_transactional else committed).append(record)
+                    elif (marker := decode_marker(record)) is not None:
+                        ended = undecided.pop(batch.producer_id, [])
+                        committed += ended if marker.is_commit else []
+            if not undecided:
+                return sorted(committed, key=lambda record: record.offset)
+            if now() > deadline:
+                raise Retriable(
+                    f"{topic_partition}: a transaction that wrote journal {key.decode()} is still open after "
+                    f"{self._no_progress_ms} ms",
+                    hint="`exactlog txn list` shows the open transaction; retry when it has ended",
+                )
+            # Poll the end offset, because a waiting fetch would delay the other readers on its connection.
+            await asyncio.sleep(_MARKER_POLL_S)
+            unread = OffsetRange(unread.end, max(unread.end, await self.end(topic_partition)))
 
     async def _check_partition_count(self, topic: str, partition_count: int) -> None:
         """Record a topic's partition count, after checking that its first records were partitioned with it.
@@ -239,13 +270,19 @@ class ActionLog:
         offsets: OffsetRange,
         *,
         wait_ms: int,
-        isolation: IsolationLevel = IsolationLevel.READ_COMMITTED,
+        is_raw: bool = False,
     ) -> AsyncIterator[ConsumedRecord]:
-        """Yield the records of a range, and raise `_StalledError` if none arrives for `wait_ms`."""
+        """Yield the records of a range, and raise `_StalledError` if none arrives for `wait_ms`.
+
+        With `is_raw`, uncommitted records and transaction markers are included.
+        """
         if offsets.start >= offsets.end:
             return
         records = self._client.consume(
-            {topic_partition: Offset(offsets.start)}, ends={topic_partition: Offset(offsets.end)}, isolation=isolation
+            {topic_partition: Offset(offsets.start)},
+            ends={topic_partition: Offset(offsets.end)},
+            isolation=IsolationLevel.READ_UNCOMMITTED if is_raw else IsolationLevel.READ_COMMITTED,
+            include_control=is_raw,
         )
         watchdog = Watchdog(wait_ms)
         async with closing(records), AsyncExitStack() as stack:

@@ -107,11 +107,14 @@ class TopicGuard:
         topic = self._topics.get(name)
         if topic is not None:
             if info is None or info.topic_id != topic.info.topic_id:
-                self._replaced[name] = StoreMismatch(
+                error = StoreMismatch(
                     f"topic {name} was deleted or recreated while the journals were open",
                     hint="reopen the journals, with a new store if the topic is meant to start empty",
                 )
-                raise self._replaced[name]
+                # A broker with outdated metadata may omit the topic. If it returns, its id is compared again.
+                if info is not None or topic.info.topic_id is None:
+                    self._replaced[name] = error
+                raise error
             topic.info, topic.checked_at = info, time.monotonic()
             return
         if info is not None:

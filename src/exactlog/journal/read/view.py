@@ -22,6 +22,7 @@ from exactlog.core.journal.new_actions import Writer
 from exactlog.core.journal.read_plan import OffsetRange, stored_offset, unreplicated_range
 from exactlog.core.journal.rows import HeadRow
 from exactlog.core.journal.state import JournalState
+from exactlog.core.journal.validation import NAME_BYTES_MAX
 from exactlog.core.model.ids import TopicPartition
 from exactlog.journal.log.action_log import ActionLog
 from exactlog.journal.log.topic_guard import TopicGuard
@@ -205,7 +206,9 @@ class ViewLoader:
 
     async def barrier(self, key: JournalKey, topic_partition: TopicPartition) -> int:
         """Return the offset before which a read that starts now must see every action."""
-        if self._settings.barrier is ReadBarrier.END_OFFSET or not self.topics.allows_marks(key.topic):
+        # A store that rejects the id would quarantine the mark, which stops the pointer of the whole partition.
+        allows_mark = self.topics.allows_marks(key.topic) and len(key.id.encode()) <= NAME_BYTES_MAX
+        if self._settings.barrier is ReadBarrier.END_OFFSET or not allows_mark:
             return await self._log.end(topic_partition)
         try:
             return (await self.write_mark(key, topic_partition, str(uuid4()))).offset

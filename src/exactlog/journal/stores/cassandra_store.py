@@ -418,7 +418,8 @@ class _CassandraKeyJournal:
 
     A replicator that has lost its partition without noticing may still write a plan based on an old head row.
     Timestamps are therefore reserved before the head row is read. Its successor reserves higher ones, so the
-    successor's writes win.
+    successor's writes win. That fails if the old replicator reserves after its successor, but reads the head row before
+    the successor writes it. docs/event-journal.md describes this race.
     """
 
     def __init__(self, store: CassandraJournalStore, key: JournalKey, context_at: Callable[[int], PlanContext]) -> None:
