@@ -1,4 +1,4 @@
-"""One Spark session for all tests of a worker that need one; they are marked `peer`, for Spark is a JVM."""
+"""One Spark session per test worker. Tests that use it are marked `peer`, because Spark needs a JVM."""
 
 from collections.abc import Iterator
 from pathlib import Path
@@ -12,7 +12,7 @@ from tests.peers.toolchain import require_tools
 
 @pytest.fixture(scope="session")
 def spark(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Any]:
-    """A local session with two cores, as `exactlog.pipeline.session` makes it."""
+    """A local two-core session from `exactlog.pipeline.session`."""
     with skip_without_peer():
         require_tools("java")
     from exactlog.pipeline import session
@@ -26,11 +26,11 @@ def spark(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Any]:
 
 @pytest.fixture
 def path(tmp_path: Path) -> Path:
-    """Where the store of journals of this test is, if it has one."""
+    """The path of this test's event journal store."""
     return tmp_path / "journals.db"
 
 
 @pytest.fixture
 def store(path: Path) -> str:
-    """Its URL."""
+    """The URL of this test's event journal store."""
     return f"sqlite:{path}"

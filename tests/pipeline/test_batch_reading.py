@@ -31,7 +31,7 @@ ORDERS = TopicPartition("orders", 0)
 
 @pytest.fixture(scope="module")
 def log(tmp_path_factory):
-    """Three partitions with everything a log can hold, all of it still there."""
+    """Three partitions with every kind of record, and nothing deleted."""
     root = tmp_path_factory.mktemp("log")
     write_log(root, seed=1, removes=False)
     return root
@@ -39,7 +39,7 @@ def log(tmp_path_factory):
 
 @pytest.fixture(scope="module")
 def trimmed(tmp_path_factory):
-    """The same, with records removed from the front, and files too."""
+    """A similar log whose oldest records and segments are deleted."""
     root = tmp_path_factory.mktemp("trimmed")
     write_log(root, seed=0, removes=True)
     return root
@@ -53,7 +53,7 @@ def read(spark, path, *, schema=None, **options):
 
 
 def rows_of(frame):
-    """The rows as the naive reader writes them, by topic, partition and offset."""
+    """Return the rows in the naive reader's format, sorted by topic, partition and offset."""
     if "timestamp" in frame.columns:
         frame = frame.withColumn("timestamp", F.unix_millis("timestamp"))
     rows = [row.asDict() for row in frame.collect()]
@@ -272,7 +272,7 @@ def test_empty_partition_has_no_rows(spark, tmp_path):
     assert read(spark, tmp_path).count() == 0
 
 
-# --- beside a broker, and when it has stopped -----------------------------------------------------------------------
+# --- running and stopped brokers --------------------------------------------------------------------------------------
 
 
 @contextmanager
@@ -384,11 +384,11 @@ def test_deleted_records_are_absent_and_their_versions_fail(spark, tmp_path):
         assert [row["offset"] for row in rows_of(kept)] == list(range(25, 30))
 
 
-# --- what cannot be read --------------------------------------------------------------------------------------------
+# --- errors -----------------------------------------------------------------------------------------------------------
 
 
 def refusal(frame):
-    """What a query ends with, in one sentence."""
+    """Run a query that must fail, and return its explained error."""
     with pytest.raises(PySparkException) as caught:
         frame.collect()
     return explain(caught.value)

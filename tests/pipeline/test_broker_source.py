@@ -1,4 +1,4 @@
-"""Reading from a real broker, our own and Apache Kafka, against what was written and what our consumer finds."""
+"""The broker source against exactlog and Apache Kafka, compared with the written records and our consumer."""
 
 import asyncio
 
@@ -43,7 +43,7 @@ def topic(request):
 
 
 def with_client(bootstrap, work):
-    """What `work` comes to, with a client of the broker."""
+    """Run `work` with a client of the broker, and return its result."""
 
     async def run():
         async with connect(f"kafka://{bootstrap}", SETTINGS) as client:
@@ -57,10 +57,10 @@ def records(*values, size=0):
 
 
 async def write_everything(client, topic):
-    """Two partitions: plain records in every compression; committed, aborted and, at the tail, open transactions.
+    """Fill two partitions and return the producer of the open transaction.
 
-    Returns:
-        The producer of the one that is open.
+    They get plain records in every codec. Partition 0 also gets committed and aborted transactions, and an open one at
+    its end.
     """
     await client.create_topic(topic, partition_count=2)
     for compression in Compression:
@@ -79,7 +79,7 @@ async def write_everything(client, topic):
 
 @pytest.mark.parametrize("include_control", [False, True])
 @pytest.mark.parametrize("isolation", IsolationLevel)
-def test_the_source_sees_what_the_consumer_sees(bootstrap, topic, isolation, include_control):
+def test_source_matches_the_consumer(bootstrap, topic, isolation, include_control):
     async def naive(client):
         producer = await write_everything(client, topic)
         places = [TopicPartition(topic, partition) for partition in range(2)]
@@ -109,7 +109,7 @@ def test_the_source_sees_what_the_consumer_sees(bootstrap, topic, isolation, inc
         assert sum(batch.header.record_count for batch in source.batches(whole)) == len(found[place])
     open_tail = extents[TopicPartition(topic, 0)]
     last = max(found[TopicPartition(topic, 0)])
-    if isolation is IsolationLevel.READ_COMMITTED:  # what is behind the open transaction's first record waits for it
+    if isolation is IsolationLevel.READ_COMMITTED:  # the open transaction holds back all later records
         assert last < open_tail.end_offset
     else:
         assert last == open_tail.end_offset - 1
@@ -123,7 +123,7 @@ def look_and_close(source):
         source.close()
 
 
-def test_removed_records_and_missing_topics_are_told(bootstrap, topic):
+def test_deleted_records_and_missing_topic_are_reported(bootstrap, topic):
     async def write(client):
         await client.create_topic(topic)
         await client.produce(topic, records(b"0", b"1"), partition=0)
@@ -142,7 +142,7 @@ def test_removed_records_and_missing_topics_are_told(bootstrap, topic):
     source.close()
 
 
-def test_a_stream_has_each_committed_row_once_and_goes_on(bootstrap, topic):
+def test_stream_reads_each_committed_row_once_across_runs(bootstrap, topic):
     async def write(client):
         producer = await write_everything(client, topic)
         query = StreamQuery(bootstrap=bootstrap, topics=topic, maxRowsPerTrigger=7)
@@ -171,7 +171,7 @@ def test_a_stream_has_each_committed_row_once_and_goes_on(bootstrap, topic):
         ]
 
 
-def test_a_limit_in_bytes_makes_several_batches(bootstrap, topic):
+def test_byte_limit_splits_the_stream_into_batches(bootstrap, topic):
     async def write(client):
         await client.create_topic(topic, partition_count=2)
         for partition in range(2):
@@ -185,14 +185,14 @@ def test_a_limit_in_bytes_makes_several_batches(bootstrap, topic):
     assert max(len(batch) for batch in query.batches) <= 8
 
 
-def test_a_topic_that_is_made_again_ends_a_stream(bootstrap, topic):
+def test_recreated_topic_fails_the_stream(bootstrap, topic):
     async def make(client):
         await client.create_topic(topic)
         await client.produce(topic, records(b"0", b"1"), partition=0)
 
     async def make_again(client):
         await client.delete_topic(topic)
-        for _ in range(100):  # Apache Kafka deletes it in its own time
+        for _ in range(100):  # Apache Kafka deletes topics asynchronously
             try:
                 return await make(client)
             except ExactlogError:
@@ -208,7 +208,7 @@ def test_a_topic_that_is_made_again_ends_a_stream(bootstrap, topic):
     query.reader.stop()
 
 
-def test_another_cluster_ends_a_stream(bootstrap, topic):
+def test_other_cluster_fails_the_stream(bootstrap, topic):
     async def write(client):
         await client.create_topic(topic)
         await client.produce(topic, records(b"0", b"1"), partition=0)

@@ -1,4 +1,4 @@
-"""On a cluster: the package travels as its wheel alone, and a worker that is lost costs nothing but time."""
+"""Jobs on a Spark cluster whose workers have only the wheel, including the loss of a worker."""
 
 import json
 import os
@@ -62,7 +62,7 @@ result = {
 
 @pytest.fixture(scope="module")
 def wheel(tmp_path_factory):
-    """The package as others install it."""
+    """The project's wheel."""
     built = tmp_path_factory.mktemp("wheel")
     command = [sys.executable, "-m", "pip", "wheel", "--disable-pip-version-check", "--quiet", "--no-deps"]
     subprocess.run([*command, "--no-build-isolation", "--wheel-dir", built, PROJECT], check=True)
@@ -85,7 +85,7 @@ def cluster(tmp_path):
         yield running
 
 
-def test_a_log_is_read_by_the_wheel_alone_while_a_worker_is_lost(cluster, wheel, log, tmp_path):
+def test_read_and_export_survive_a_lost_worker(cluster, wheel, log, tmp_path):
     place = tmp_path / "place"
     place.mkdir()
     program = tmp_path / "job.py"
@@ -103,7 +103,7 @@ def test_a_log_is_read_by_the_wheel_alone_while_a_worker_is_lost(cluster, wheel,
             stderr=subprocess.STDOUT,
         )
     try:
-        # One task on each worker has read its part of the log, and waits.
+        # Wait until one task on each worker has read its slice and is blocked.
         assert wait_for(lambda: len(list(place.glob("task-*"))) == 2 or job.poll() is not None, seconds=JOB_SECONDS)
         assert job.poll() is None, (tmp_path / "job.log").read_text()
         workers = {marker.read_text().split("/work-")[1][0] for marker in place.glob("task-*")}
@@ -133,7 +133,7 @@ def test_a_log_is_read_by_the_wheel_alone_while_a_worker_is_lost(cluster, wheel,
 
 
 @pytest.mark.parametrize("way", [pytest.param("exactlog pipeline", marks=pytest.mark.long), "spark-submit"])
-def test_a_job_of_the_command_line_runs_on_a_cluster_too(cluster, wheel, log, tmp_path, way):
+def test_cli_job_runs_on_a_cluster(cluster, wheel, log, tmp_path, way):
     python = python_without("exactlog", tmp_path / "machine")
     home = spark_home()
     job = ["tables", "--path", log]
@@ -154,14 +154,14 @@ def test_a_job_of_the_command_line_runs_on_a_cluster_too(cluster, wheel, log, tm
     )
 
     assert done.returncode == 0, done.stderr
-    rows = json.loads(done.stdout.splitlines()[-1])  # `spark-submit` prints both outputs as one
+    rows = json.loads(done.stdout.splitlines()[-1])  # spark-submit merges stdout and stderr
     assert [row["partition"] for row in rows] == list(range(6))
     assert sum(row["committed"] - row["waiting"] for row in rows) == len(naive_rows(log))
     assert "Exception" not in done.stderr
 
 
-def test_topics_are_copied_on_a_cluster_by_the_wheel_alone(cluster, wheel, log, tmp_path):
-    """A stream is planned by a Python of the driver that has to find the package, too."""
+def test_topic_copy_runs_on_a_cluster_from_the_wheel(cluster, wheel, log, tmp_path):
+    """A separate Python process on the driver plans the stream, and it must find the package too."""
     python, home = python_without("exactlog", tmp_path / "machine"), spark_home()
     given = ["--master", cluster.url, "--py-files", wheel, "--executor-memory", "512m"]
     with Broker() as target:
@@ -184,7 +184,7 @@ def test_topics_are_copied_on_a_cluster_by_the_wheel_alone(cluster, wheel, log, 
     assert sorted(found, key=repr) == sorted(wanted, key=repr)
 
 
-def test_a_worker_without_the_package_is_one_sentence(cluster, log, tmp_path):
+def test_worker_without_the_package_reports_package_missing(cluster, log, tmp_path):
     python = python_without("exactlog", tmp_path / "machine")
     done = subprocess.run(
         [sys.executable, "-m", "exactlog.cli.main", "pipeline", "tables", "--path", log, "--master", cluster.url],

@@ -1,4 +1,4 @@
-"""Compacting topics by tasks: as one process does it, with the directory in the driver's hands."""
+"""Topic compaction in Spark tasks matches compaction in one process. The driver holds the directory lock."""
 
 import json
 import os
@@ -26,7 +26,7 @@ PARTITIONS = 3
 
 @pytest.fixture(scope="module")
 def stopped(tmp_path_factory):
-    """The directory of a broker that has stopped: a compacted topic of three partitions, and one that is not."""
+    """The data directory of a stopped broker, with a three-partition compacted topic and an ordinary topic."""
     directory = tmp_path_factory.mktemp("log") / "data"
     with Broker(data_dir=directory) as broker, RawClient(broker.port) as raw:
         keyed = raw.create_topic("keyed", partitions=PARTITIONS, cleanup_policy="compact", segment_bytes=300)
@@ -44,7 +44,7 @@ def directory(stopped, tmp_path):
 
 
 def newest(directory):
-    """The newest value of each key, partition for partition."""
+    """Return the newest offset and value of each key, by partition."""
     return [
         {record.key: (record.offset, record.value) for record in open_table(path).read()}
         for path in find_tables(directory)
@@ -63,7 +63,7 @@ def sizes_of(directory):
     ]
 
 
-def test_tasks_do_what_one_process_does(spark, directory, tmp_path):
+def test_compaction_matches_a_single_process(spark, directory, tmp_path):
     alone = shutil.copytree(directory, tmp_path / "alone")
     before, told = newest(directory), []
     with CompactionRun(*partitions_at(alone)) as run:
@@ -83,7 +83,7 @@ def test_tasks_do_what_one_process_does(spark, directory, tmp_path):
     assert (again.records_removed, again.compacted, again.bytes) == (0, 0, report.bytes)
 
 
-def test_spark_reads_what_is_left_and_what_was_there_before(spark, directory):
+def test_compacted_topic_and_its_older_versions_are_readable(spark, directory):
     before = {path.name: open_table(path).snapshot().version for path in find_tables(directory)}
     compact_log(spark, path=directory, topics=["keyed"])
 
@@ -102,7 +102,7 @@ def test_spark_reads_what_is_left_and_what_was_there_before(spark, directory):
     assert len(rows(versionAsOf=str(version))) == 60
 
 
-def test_a_run_that_is_told_to_stop_ends_between_rounds_and_the_next_one_goes_on(spark, directory):
+def test_stopped_compaction_ends_between_waves_and_resumes(spark, directory):
     answers = iter([False, True])
     report = compact_log(spark, path=directory, is_stopping=lambda: next(answers))
     assert report.is_stopped
@@ -112,7 +112,7 @@ def test_a_run_that_is_told_to_stop_ends_between_rounds_and_the_next_one_goes_on
     assert not rest.is_stopped
 
 
-def test_a_dry_run_changes_nothing(spark, directory):
+def test_dry_run_changes_nothing(spark, directory):
     before = files_in(directory)
     trial = compact_log(spark, path=directory, dry_run=True)
     assert files_in(directory) == before
@@ -120,7 +120,7 @@ def test_a_dry_run_changes_nothing(spark, directory):
     assert compact_log(spark, path=directory).bytes == trial.bytes
 
 
-def test_what_is_wrong_with_one_partition_keeps_none_of_the_others(spark, directory):
+def test_corrupt_partition_does_not_block_the_others(spark, directory):
     log = min((directory / "topic=keyed-part=1").glob("*.log"))
     content = bytearray(log.read_bytes())
     content[-1] ^= 1
@@ -134,12 +134,12 @@ def test_what_is_wrong_with_one_partition_keeps_none_of_the_others(spark, direct
     assert log.name in failed.error
 
 
-def test_a_directory_that_is_in_use_is_refused(spark, directory):
+def test_locked_directory_is_rejected(spark, directory):
     with DirectoryLock(str(directory)), pytest.raises(DirectoryLockedError, match=str(os.getpid())):
         compact_log(spark, path=directory)
 
 
-def test_what_is_not_there_or_not_compacted_is_refused(spark, directory):
+def test_missing_path_and_missing_or_uncompacted_topic_are_rejected(spark, directory):
     with pytest.raises(NotFoundError):
         compact_log(spark, path=directory / "nowhere")
     with pytest.raises(NotFoundError):
@@ -148,7 +148,7 @@ def test_what_is_not_there_or_not_compacted_is_refused(spark, directory):
         compact_log(spark, path=directory, topics=["plain"])
 
 
-def test_a_task_that_outlives_its_driver_publishes_nothing(directory):
+def test_task_that_outlives_its_driver_publishes_nothing(directory):
     with CompactionRun(*partitions_at(directory)) as run:
         (place, other, _) = run.places
     version = open_table(directory / place.name).snapshot().version
@@ -159,7 +159,7 @@ def test_a_task_that_outlives_its_driver_publishes_nothing(directory):
     assert other.name != place.name
 
 
-def test_the_command_prints_the_report_and_asks_what_is_meant(spark, directory, capfd):
+def test_command_prints_report_and_rejects_invalid_usage(spark, directory, capfd):
     capfd.readouterr()
     assert main(["pipeline", "compact", "--path", str(directory), "-o", "json"]) == 0
     report = json.loads(capfd.readouterr().out)

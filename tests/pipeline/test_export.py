@@ -30,7 +30,7 @@ LEFT_OUT = {"control", "row_seq"}
 
 
 class Delta:
-    """Exports into a Delta table, which delta-rs reads."""
+    """Exports to a Delta table, and reads it with delta-rs."""
 
     run = staticmethod(export_delta)
     target_class = delta_export._Table
@@ -42,7 +42,7 @@ class Delta:
 
 
 class Parquet:
-    """Exports into a directory of files, which Arrow reads as any of its kind."""
+    """Exports to a Parquet directory, and reads it as an ordinary Arrow dataset."""
 
     run = staticmethod(export_parquet)
     target_class = parquet_export._Directory
@@ -65,7 +65,7 @@ def target(tmp_path):
 
 @pytest.fixture(scope="module")
 def log(tmp_path_factory):
-    """Two partitions with everything a log can hold, open transactions at the end among it."""
+    """Two partitions with every kind of record, including open transactions at the end."""
     root = tmp_path_factory.mktemp("log")
     write_log(root, seed=5, places=PLACES, removes=False)
     return root
@@ -84,7 +84,7 @@ def writers(broker):
 
 
 def exported(kind, target):
-    """The exported rows as the naive reader writes them, by topic, partition and offset."""
+    """Return the exported rows in the naive reader's format, sorted by topic, partition and offset."""
     found = kind.table(target).to_pylist()
     for row in found:
         row.pop("date", None)
@@ -99,12 +99,12 @@ def expected(rows):
 
 
 def values(kind, target):
-    """The exported values, by partition and offset."""
+    """Return the exported values, sorted by partition and offset."""
     found = kind.table(target).to_pylist()
     return [row["value"] for row in sorted(found, key=lambda row: (row["partition"], row["offset"]))]
 
 
-# --- what is exported -------------------------------------------------------------------------------------------------
+# --- exported rows ----------------------------------------------------------------------------------------------------
 
 
 def test_exported_columns_match_the_naive_reader(spark, kind, log, target):
@@ -119,7 +119,7 @@ def test_exported_columns_match_the_naive_reader(spark, kind, log, target):
 
 
 def test_export_as_of_a_version_advances_to_that_version(spark, kind, log, target):
-    """Records that were open at one version come with the first run that reads a version at which they are decided."""
+    """Records of an open transaction are exported by the first run whose version includes the commit."""
     table = NaiveTable(log / "topic=orders-part=0")
     steps = range(1, table.newest + 1, max(1, table.newest // 7))
     reached = 0
@@ -130,13 +130,13 @@ def test_export_as_of_a_version_advances_to_that_version(spark, kind, log, targe
         assert report.rows == len(rows) - reached
         reached = len(rows)
 
-    assert kind.run(spark, target=target, path=table.directory, version_as_of=1).rows == 0  # it is there already
+    assert kind.run(spark, target=target, path=table.directory, version_as_of=1).rows == 0  # already exported
     kind.run(spark, target=target, path=table.directory)
     assert exported(kind, target) == expected(table.rows())
 
 
 def test_export_as_of_a_time_uses_the_version_of_that_time(spark, kind, log, target):
-    table = NaiveTable(log / "topic=orders-part=1")  # the other one is older
+    table = NaiveTable(log / "topic=orders-part=1")  # partition 0 is older
     moment = table.time_of(table.newest // 2)
 
     kind.run(spark, target=target, path=log, timestamp_as_of=moment)
@@ -183,7 +183,7 @@ def test_broker_export_equals_directory_export_except_for_versions(spark, kind, 
     assert exported(kind, target) == [row | {"delta_version": None, "origin_id": None} for row in rows]
 
     one.commit(2)
-    report = kind.run(spark, target=target, path=broker.data_dir)  # ids of topics are the same either way
+    report = kind.run(spark, target=target, path=broker.data_dir)  # both sources report the same topic ids
     assert (report.rows, values(kind, target)) == (1, [b"a", b"b", b"c", b"open"])
 
 
@@ -254,7 +254,7 @@ def test_invalid_value_schema_is_rejected(spark, kind, log, target, *, schema, t
     assert not target.exists()
 
 
-# --- in steps, killed, and twice at once ------------------------------------------------------------------------------
+# --- small commits, kills and concurrent runs -------------------------------------------------------------------------
 
 
 def test_small_commits_export_the_same_rows(spark, kind, log, target):
@@ -327,7 +327,7 @@ def test_concurrent_exports_add_no_duplicates(spark, kind, log, target, *, monke
             outcomes.append(error)
 
     with monkeypatch.context() as patch:
-        if kind is Delta:  # the other one has a lock
+        if kind is Delta:  # a Parquet target is protected by a lock instead
             patch.setattr(kind.target_class, "commit", commit_together)
         programs = [threading.Thread(target=export) for _ in range(2)]
         for each in programs:

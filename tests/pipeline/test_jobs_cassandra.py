@@ -1,4 +1,4 @@
-"""Maintenance jobs on stores in a real Apache Cassandra: each task asks for its segments, all leave none out."""
+"""Maintenance jobs on an Apache Cassandra store. Each task queries its own segments, and together they cover all."""
 
 import asyncio
 import itertools
@@ -75,7 +75,7 @@ def ids_in(url):
     return asyncio.run(read())
 
 
-def test_what_is_due_is_purged_and_an_append_that_comes_first_wins(purge, filled, spark, broker, store):
+def test_purge_removes_due_journals_unless_an_append_comes_first(purge, filled, spark, broker, store):
     assert purge(dry_run=True).due == 12
     assert ids_in(store) == OVER | KEPT
 
@@ -96,13 +96,13 @@ def test_what_is_due_is_purged_and_an_append_that_comes_first_wins(purge, filled
     assert (report.journals, report.equal, report.damage) == (3, 3, 0)
 
 
-def test_jobs_of_two_zones_harm_no_journal_that_lives_and_leave_none_that_is_expired(spark, new_store):
+def test_purge_in_two_zones_removes_only_expired_journals(spark, new_store):
     with Broker() as broker:
         create_topic(broker)
         check_two_zones(broker, *(Zone(spark, broker, store=new_store()) for _ in range(2)))
 
 
-def test_what_was_changed_in_a_store_is_found_and_all_of_it_is_exported(filled, spark, broker, store, tmp_path):
+def test_export_is_complete_and_verify_finds_a_deleted_row(filled, spark, broker, store, tmp_path):
     assert verify_store(spark, store=store, bootstrap=broker.bootstrap_servers).equal == 14
     exported = export_journals(spark, store=store, target=tmp_path / "t", share_count=4)
     assert exported.rows == 26
@@ -126,11 +126,11 @@ def test_what_was_changed_in_a_store_is_found_and_all_of_it_is_exported(filled, 
     assert (str(finding.kind), finding.id, finding.seq_nr) == ("event-missing", "over-5", 2)
 
 
-async def test_shares_have_every_journal_once_in_the_older_segments_too(apache_cassandra):
+async def test_key_ranges_cover_each_journal_once_including_old_segments(apache_cassandra):
     keyspace = next(keyspaces)
     points = (("127.0.0.1", apache_cassandra.port),)
     expected = set()
-    for segments in ((100, 100), (10_000, 100)):  # first as kafka-journal had them before
+    for segments in ((100, 100), (10_000, 100)):  # kafka-journal's old segment count, then its new one
         place = CassandraLocation(contact_points=points, keyspace=keyspace, segments=segments)
         async with CassandraJournalStore(place) as store:
             for number in range(40):
@@ -146,12 +146,12 @@ async def test_shares_have_every_journal_once_in_the_older_segments_too(apache_c
     assert sorted(found) == sorted(expected)
 
 
-def test_a_store_that_is_down_or_newer_is_one_sentence(purge, filled, store):
+def test_unreachable_missing_or_newer_store_is_reported(purge, filled, store):
     with pytest.raises(Retriable, match=r"cassandra://127\.0\.0\.1:1/journal"):
         purge(store="cassandra://127.0.0.1:1/journal")
 
     nowhere = store.replace("maintenance_", "nosuch_")
-    for _ in range(2):  # the first has not made it
+    for _ in range(2):  # the first attempt must not create the keyspace
         with pytest.raises(NotFoundError, match="cassandra://"):
             purge(store=nowhere)
 

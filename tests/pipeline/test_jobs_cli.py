@@ -46,7 +46,7 @@ def filled(broker, store):
 
 @pytest.fixture
 def run(spark, broker, capfd):
-    """Runs the command in the session of the tests; returns exit code, standard output, lines of standard error."""
+    """Run the command in the shared session. Return its exit code, stdout and the lines of stderr."""
 
     def run_main(*arguments):
         capfd.readouterr()
@@ -59,11 +59,11 @@ def run(spark, broker, capfd):
 
 
 def fault_of(lines):
-    """What the one line of an error says, behind lines of progress."""
+    """Return the JSON error that follows the progress lines."""
     return json.loads(lines[-1])["error"]
 
 
-def test_purging_prints_what_is_due_and_how_it_goes_on(run, broker, store, path):
+def test_purge_expired_prints_report_and_progress(run, broker, store, path):
     code, out, lines = run("purge-expired", "--store", store, "--shares", 3, "--dry-run")
     told = json.loads(out)
     assert (code, told["due"], told["purges"], told["is_dry_run"], told["shares"]) == (0, 4, 0, True, 3)
@@ -78,7 +78,7 @@ def test_purging_prints_what_is_due_and_how_it_goes_on(run, broker, store, path)
     assert {row[1] for row in rows_in(path)["metajournal"]} == {f"ever-{number}" for number in range(4)}
 
 
-def test_verifying_ends_with_7_where_there_is_damage(run, broker, store, tmp_path):
+def test_verify_exits_with_7_on_corruption(run, broker, store, tmp_path):
     code, out, lines = run("verify", "--path", tmp_path / "data", "--deep")
     told = json.loads(out)
     assert (code, told["damage"], told["is_stopped"], told["partitions"]) == (0, 0, False, 3)
@@ -96,7 +96,7 @@ def test_verifying_ends_with_7_where_there_is_damage(run, broker, store, tmp_pat
     assert "damage: batch-damaged" in out
 
 
-def test_exporting_journals_adds_what_is_not_there_yet(run, store, tmp_path):
+def test_export_journals_prints_report_and_can_be_rerun(run, store, tmp_path):
     code, out, lines = run("export-journals", "--store", store, "--target", tmp_path / "t", "--shares", 2)
 
     told = json.loads(out)
@@ -107,7 +107,7 @@ def test_exporting_journals_adds_what_is_not_there_yet(run, store, tmp_path):
     assert (code, out.startswith("rows")) == (0, True)
 
 
-def test_compacting_wants_a_yes_where_it_takes_something(run, broker, store):
+def test_compact_wal_requires_yes_and_compact_store_does_not(run, broker, store):
     code, out, _ = run("compact", "--store", store, "--shares", 2)
     assert (code, json.loads(out)["rows"]) == (0, 0)
     code, _, lines = run("compact", "--wal", "ts")
@@ -134,7 +134,7 @@ def test_compacting_wants_a_yes_where_it_takes_something(run, broker, store):
         (["export-journals", "--store", "{store}", "--target", "t", "--topic", "nosuch"], 3, "not-found"),
     ],
 )
-def test_what_cannot_be_done_is_one_sentence_and_an_exit_code(run, store, *, arguments, code, kind):
+def test_invalid_job_reports_error_and_exit_code(run, store, *, arguments, code, kind):
     given = [
         argument.format(store=store.removeprefix("sqlite:") if "inside" in argument else store)
         for argument in arguments
@@ -146,10 +146,10 @@ def test_what_cannot_be_done_is_one_sentence_and_an_exit_code(run, store, *, arg
     assert fault_of(lines)["message"]
 
 
-# --- programs of their own --------------------------------------------------------------------------------------------
+# --- separate processes -----------------------------------------------------------------------------------------------
 
 
-def test_a_job_that_is_told_to_stop_ends_after_its_round_and_says_what_is_left(broker, store, tmp_path):
+def test_sigterm_stops_job_after_its_wave_and_reports_the_rest(broker, store, tmp_path):
     with skip_without_peer():
         require_tools("java")
     arguments = ["purge-expired", "--store", store, "--shares", "400", "-b", broker.bootstrap_servers]
@@ -196,7 +196,7 @@ def test_spark_submit_runs_a_maintenance_job(broker, store):
 
 
 @pytest.mark.parametrize("job", ["purge-expired", "export-journals"])
-def test_a_job_that_is_killed_half_way_is_run_again_and_all_is_done_once(run, broker, store, tmp_path, job):
+def test_killed_job_completes_exactly_once_on_rerun(run, broker, store, tmp_path, job):
     more = ["--target", tmp_path / "t"] if job == "export-journals" else []
     arguments = [job, "--store", store, *more, "-b", broker.bootstrap_servers]
     with subprocess.Popen(
@@ -208,7 +208,7 @@ def test_a_job_that_is_killed_half_way_is_run_again_and_all_is_done_once(run, br
     ) as running:
         for line in running.stderr:
             if "key range 6 of 12" in line:
-                os.killpg(running.pid, signal.SIGKILL)  # its JVM and its workers too
+                os.killpg(running.pid, signal.SIGKILL)  # also kills the JVM and the workers
 
     assert running.returncode == -signal.SIGKILL
     code, out, _ = run(job, "--store", store, *more)
@@ -219,5 +219,5 @@ def test_a_job_that_is_killed_half_way_is_run_again_and_all_is_done_once(run, br
         stored = [{"id": row[1], "seq_nr": row[2]} for row in rows_in(tmp_path / "journals.db")["journal"]]
         assert sorted(events, key=repr) == sorted(stored, key=repr)
     else:
-        assert json.loads(out)["due"] == 4  # the replicator has carried out none of them yet
+        assert json.loads(out)["due"] == 4  # the purges are not replicated yet
         assert ids_in(tmp_path / "journals.db") == {f"ever-{number}" for number in range(4)}

@@ -1,4 +1,4 @@
-"""Compacting by tasks: rows of a store that no reader is given, entries of a write-ahead log that no table needs."""
+"""Spark jobs that remove unreachable rows from a store, and obsolete entries from a write-ahead log."""
 
 import asyncio
 import sqlite3
@@ -54,7 +54,7 @@ COLUMNS = (
 
 @pytest.fixture
 def littered(filled, path):
-    """Rows that another program has left: deleted ones, one of another life, all of a journal that is not there."""
+    """Add rows that another program could leave: deleted ones, one of an old incarnation, and some without a head."""
     copied = f"INSERT INTO journal SELECT {COLUMNS} FROM journal WHERE id = 'flight-5' AND seq_nr = 1"
     with closing(sqlite3.connect(path)) as connection, connection:
         life = "(SELECT record_id FROM metajournal WHERE id = 'flight-0')"
@@ -77,7 +77,7 @@ def compact(spark, store):
     return lambda **more: compact_store(spark, **{"store": store, "share_count": 4} | more)
 
 
-def test_rows_that_nobody_reads_go_and_all_others_stay(compact, filled, request, path):
+def test_compaction_removes_only_unreachable_rows(compact, filled, request, path):
     clean, told = rows_in(path), []
     request.getfixturevalue("littered")
 
@@ -90,7 +90,7 @@ def test_rows_that_nobody_reads_go_and_all_others_stay(compact, filled, request,
     assert compact().rows == 0
 
 
-def test_a_dry_run_says_how_many_and_changes_nothing(compact, littered, path):
+def test_store_dry_run_counts_rows_and_changes_nothing(compact, littered, path):
     before = rows_in(path)
 
     report = compact(dry_run=True)
@@ -99,7 +99,7 @@ def test_a_dry_run_says_how_many_and_changes_nothing(compact, littered, path):
     assert rows_in(path) == before
 
 
-def test_a_run_that_is_stopped_goes_on(compact, filled, request, path):
+def test_stopped_store_compaction_resumes(compact, filled, request, path):
     clean, told = rows_in(path), []
     request.getfixturevalue("littered")
 
@@ -110,9 +110,7 @@ def test_a_run_that_is_stopped_goes_on(compact, filled, request, path):
     assert rows_in(path) == clean
 
 
-def test_a_store_that_is_compacted_beside_its_replicator_is_what_the_log_makes_of_it(
-    spark, compact, littered, broker, store
-):
+def test_compaction_during_replication_keeps_store_equal_to_log(spark, compact, littered, broker, store):
     async def write(journals):
         for number in range(12):
             await journals[TOPIC, f"flight-{number}"].purge()
@@ -134,7 +132,7 @@ def test_a_store_that_is_compacted_beside_its_replicator_is_what_the_log_makes_o
     assert (report.damage, report.journals, report.equal) == (0, 13, 13)
 
 
-def test_what_cannot_be_compacted_is_one_sentence(compact, filled, path, tmp_path):
+def test_missing_unsupported_or_newer_store_is_rejected(compact, filled, path, tmp_path):
     with pytest.raises(NotFoundError, match="store"):
         compact(store=f"sqlite:{tmp_path / 'nosuch.db'}")
     with pytest.raises(NotFoundError, match="topic nosuch"):
@@ -160,7 +158,7 @@ def on_wal(broker, work):
 
 @pytest.fixture
 def regions(broker):
-    """Five regions of two tables with ten entries each; of the first three some entries may go."""
+    """Five regions with two tables of ten entries each. In the first three, some entries are marked deleted."""
 
     async def fill(wal):
         for number in range(5):
@@ -181,7 +179,7 @@ def clean(spark, broker, regions, monkeypatch):
 
 
 def entries(broker):
-    """What every region gives whoever replays it."""
+    """Return the entries that a replay of each region yields."""
 
     async def scan(wal):
         found = {}
@@ -194,7 +192,7 @@ def entries(broker):
 
 
 def starts(broker):
-    """Where the data topic of each region begins."""
+    """Return the log start offset of each region's data topic."""
 
     async def ask():
         async with connect(f"kafka://{broker.bootstrap_servers}") as client:
@@ -205,7 +203,7 @@ def starts(broker):
     return asyncio.run(ask())
 
 
-def test_what_no_table_needs_goes_and_what_is_replayed_stays(clean, broker):
+def test_cleanup_deletes_obsolete_entries_and_keeps_replay_unchanged(clean, broker):
     before, told = entries(broker), []
 
     report = clean(progress=told.append)
@@ -219,7 +217,7 @@ def test_what_no_table_needs_goes_and_what_is_replayed_stays(clean, broker):
     assert clean().deleted_offsets == 0
 
 
-def test_a_dry_run_deletes_nothing_and_leaves_regions_with_their_owners(clean, broker):
+def test_cleanup_dry_run_deletes_nothing_and_fences_no_owner(clean, broker):
     async def look(wal):
         owned = await wal.open_region(0)
         report = await asyncio.to_thread(clean, dry_run=True)
@@ -232,7 +230,7 @@ def test_a_dry_run_deletes_nothing_and_leaves_regions_with_their_owners(clean, b
     assert starts(broker) == before
 
 
-def test_only_regions_are_taken_of_which_something_can_go(clean, broker):
+def test_cleanup_fences_only_regions_with_obsolete_entries(clean, broker):
     async def look(wal):
         taken, left = await wal.open_region(0), await wal.open_region(4)
         report = await asyncio.to_thread(clean)
@@ -244,7 +242,7 @@ def test_only_regions_are_taken_of_which_something_can_go(clean, broker):
     on_wal(broker, look)
 
 
-def test_a_run_over_regions_that_is_stopped_goes_on(clean):
+def test_stopped_cleanup_resumes(clean):
     told = []
     first = clean(progress=told.append, is_stopping=lambda: len(told) >= 1)
 
@@ -252,7 +250,7 @@ def test_a_run_over_regions_that_is_stopped_goes_on(clean):
     assert clean().cleaned == 1
 
 
-def test_what_is_wrong_with_one_region_keeps_none_of_the_others(clean, broker):
+def test_broken_region_does_not_block_the_others(clean, broker):
     async def break_region():
         async with connect(f"kafka://{broker.bootstrap_servers}") as client:
             (topic,) = [each.name for each in await client.list_topics() if "meta" in each.name and "1" in each.name]
@@ -269,7 +267,7 @@ def test_what_is_wrong_with_one_region_keeps_none_of_the_others(clean, broker):
     assert log_ends(broker, TOPIC) == ends
 
 
-def test_regions_that_are_not_there_are_one_sentence(clean):
+def test_missing_region_or_namespace_is_reported(clean):
     with pytest.raises(NotFoundError, match=r"namespace ts .*region 7, 9"):
         clean(regions=[1, 9, 7])
     with pytest.raises(NotFoundError, match="namespace nosuch"):

@@ -1,4 +1,4 @@
-"""Replication was off for a day: Spark catches up with a long head, while somebody reads all of it again and again."""
+"""Spark catches up with a long unreplicated tail while another process keeps reading every journal."""
 
 import asyncio
 import sqlite3
@@ -27,14 +27,14 @@ PER_APPEND = 100
 PRODUCED_TOGETHER = 20
 BATCHES = 4
 BYTES_PER_EVENT = 40
-"""Of the log, and not more, so that there are that many micro-batches."""
+"""A lower bound on log bytes per event, so that there are at least `BATCHES` micro-batches."""
 GROWN_BYTES_MAX = 32 * 1024 * 1024
-"""Some answers to fetches, and pages of the store; all events of the smaller size would take twice as much."""
+"""Room for a few Fetch responses and store pages. Holding all `EVENTS` events would take twice as much."""
 PATIENCE_S = 1_000
 
 
 async def fill(broker, size):
-    """Event n of each journal says "n"; the first and the last event of each that are to be read."""
+    """Fill the journals so that event n is "n". Return the first and last readable event of each."""
     reborn = 5 * PER_APPEND
     script = [
         ("whole", size * 8 // 10),
@@ -68,14 +68,14 @@ def appends_of(size):
 
 
 def stored(path):
-    """The first and the last event of each journal, and how many there are."""
+    """Return the first event, the last event and the event count of each stored journal."""
     with closing(sqlite3.connect(path)) as connection:
         found = connection.execute("SELECT id, min(seq_nr), max(seq_nr), count(*) FROM journal GROUP BY id")
         return {key_id: (first, last, count) for key_id, first, last, count in found}
 
 
 @pytest.mark.parametrize("size", [EVENTS, pytest.param(EVENTS_LONG, marks=pytest.mark.long)])
-def test_a_long_head_comes_into_the_store_once_while_every_read_is_right(spark, store, path, tmp_path, size):
+def test_long_tail_is_replicated_once_while_reads_stay_correct(spark, store, path, tmp_path, size):
     with Broker() as broker:
         broker.create_topic(TOPIC, partitions=2)
         wanted = asyncio.run(fill(broker, size))

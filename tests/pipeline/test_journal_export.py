@@ -1,4 +1,4 @@
-"""The events of a store in a table of the lake: each once, run after run, whatever happens between and during runs."""
+"""Exporting a store's events to Delta Lake or Parquet: each event once, across runs, failures and conflicts."""
 
 import asyncio
 import shutil
@@ -35,7 +35,7 @@ def broker():
 
 @pytest.fixture
 def topics(broker, tmp_path):
-    """Two topics of this test's own."""
+    """Two topics that are unique to this test."""
     names = tuple(f"{topic}-{tmp_path.name}" for topic in TOPICS)
     for name in names:
         broker.create_topic(name, partitions=2)
@@ -54,7 +54,7 @@ def target(tmp_path):
 
 @pytest.fixture
 def write(broker, store, topics):
-    """Writes, and replicates all that is written."""
+    """Return a function that writes to the journals and then replicates them."""
 
     def run(writing):
         write_journals(broker, store, writing)
@@ -88,14 +88,14 @@ def export(spark, store, target, kind):
 
 @pytest.fixture
 def exported(kind, target):
-    """Gives the rows of the target, by topic, id and number."""
+    """Return a function that reads the target's rows, sorted by topic, id, incarnation and sequence number."""
     read = {"delta": lambda: DeltaTable(target).to_pyarrow_table(), "parquet": lambda: _files(target)}[kind]
     return lambda: _sorted_rows(read().to_pylist())
 
 
 @pytest.fixture
 def stored(store, topics):
-    """Gives the same, as the store's readers have them, of the topics that are named."""
+    """Return a function that reads the store's events in the same form, optionally for some topics only."""
     return lambda *named: _stored(store, named or topics)
 
 
@@ -148,7 +148,7 @@ def _stored(store, topics):
     return sorted(found, key=lambda row: (row["topic"], row["id"], row["record_id"], row["seq_nr"]))
 
 
-def test_every_column_of_every_event_is_what_the_store_has(export, exported, stored, topics, path):
+def test_exported_columns_match_the_store(export, exported, stored, topics, path):
     before, told = rows_in(path), []
 
     report = export(progress=told.append)
@@ -163,7 +163,7 @@ def test_every_column_of_every_event_is_what_the_store_has(export, exported, sto
     assert rows_in(path) == before
 
 
-def test_a_later_run_adds_what_came_since_and_keeps_what_is_gone(export, write, exported, stored, topics):
+def test_later_run_adds_new_events_and_keeps_purged_ones(export, write, exported, stored, topics):
     export()
     before = exported()
     assert export().rows == 0
@@ -184,7 +184,7 @@ def test_a_later_run_adds_what_came_since_and_keeps_what_is_gone(export, write, 
     assert len(found) == len(before) + 4
 
 
-def test_topics_that_are_named_are_exported_and_the_others_by_a_later_run(export, exported, stored, topics):
+def test_topic_filter_leaves_other_topics_for_a_later_run(export, exported, stored, topics):
     export(topics=[topics[1]])
     assert exported() == stored(topics[1])
 
@@ -194,7 +194,7 @@ def test_topics_that_are_named_are_exported_and_the_others_by_a_later_run(export
         export(topics=["nosuch"])
 
 
-def test_a_run_that_is_stopped_leaves_whole_topics_and_a_later_one_goes_on(export, exported, stored, topics):
+def test_stopped_run_commits_whole_topics_and_resumes(export, exported, stored, topics):
     told = []
 
     first = export(progress=told.append, is_stopping=lambda: len(told) >= 3)
@@ -205,7 +205,7 @@ def test_a_run_that_is_stopped_leaves_whole_topics_and_a_later_one_goes_on(expor
     assert exported() == stored()
 
 
-def test_a_run_that_dies_before_it_commits_is_repeated_and_nothing_comes_twice(export, exported, stored, topics):
+def test_run_interrupted_before_commit_adds_no_duplicates(export, exported, stored, topics):
     def die(line):
         if "key range 4 of 4" in line and topics[1] in line:
             raise KeyboardInterrupt
@@ -219,7 +219,7 @@ def test_a_run_that_dies_before_it_commits_is_repeated_and_nothing_comes_twice(e
     assert exported() == stored()
 
 
-def test_of_two_runs_into_one_table_the_second_adds_nothing(export, exported, stored, topics, kind):
+def test_concurrent_runs_add_no_duplicates(export, exported, stored, topics, kind):
     def other(line):
         if "key range 4 of 4" in line and topics[0] in line:
             export()
@@ -231,7 +231,7 @@ def test_of_two_runs_into_one_table_the_second_adds_nothing(export, exported, st
     assert exported() == stored()
 
 
-def test_what_cannot_be_exported_is_one_sentence_and_nothing_is_seen(export, kind, target, path, tmp_path):
+def test_failed_export_reports_its_cause_and_commits_nothing(export, kind, target, path, tmp_path):
     change(path, "UPDATE journal SET payload_type = 'nonsense' WHERE id = '4' AND seq_nr = 1")
     with pytest.raises(DecodeError, match=r"journal \S+/4 .*payload_type"):
         export()
@@ -250,7 +250,7 @@ def test_what_cannot_be_exported_is_one_sentence_and_nothing_is_seen(export, kin
     assert not (tmp_path / "other").exists()
 
 
-def test_an_older_copy_of_the_store_is_refused(export, write, path, topics, tmp_path):
+def test_older_copy_of_the_store_is_rejected(export, write, path, topics, tmp_path):
     shutil.copy(path, tmp_path / "older.db")
 
     async def go_on(journals):

@@ -1,4 +1,4 @@
-"""Journals that Spark replicates while driver, JVM, workers and broker are killed: nothing is missing or doubled."""
+"""Spark replication loses and duplicates nothing while the driver, JVM, workers and broker are killed."""
 
 import random
 import time
@@ -27,11 +27,11 @@ PATIENCE_S = 300
 PAUSE_S_MAX = 1.0
 VICTIMS = ("driver", "workers", "broker", "jvm")
 NEVER = {"HeadLost", "OtherLogError", "Repartitioned", "OtherQueryError", "InvariantError"}
-"""What no kill leads to: these would say that the job has lost count of where it is."""
+"""Errors that no kill may cause, because they mean that the job has lost its position."""
 
 
 class Broker:
-    """A broker as a process of its own, as what writes to it wants it."""
+    """Adapts a broker process to the interface that the writing helpers expect."""
 
     def __init__(self, served):
         self.served = served
@@ -42,7 +42,7 @@ class Broker:
 
 
 class Killing:
-    """One run: a job that follows, records that come, and what is killed meanwhile."""
+    """Runs a following replication job, writes actions, and kills processes in between."""
 
     def __init__(self, tmp_path, broker, seed):
         self.broker = broker
@@ -77,7 +77,7 @@ class Killing:
         assert {told.get("kind") for told in self.program.told()} & NEVER == set()
 
     def wait_until(self, is_so):
-        """A program that has ended meanwhile is started again."""
+        """Wait for a condition, and restart the job whenever it has exited."""
         deadline = time.monotonic() + PATIENCE_S
         while not is_so():
             assert time.monotonic() < deadline, self.log.read_text(errors="replace")[-3_000:]
@@ -109,11 +109,11 @@ def check(tmp_path, kill_count, seed):
     assert rows_in(tmp_path / "spark.db") == rows_in(tmp_path / "embedded.db")
 
 
-def test_what_is_replicated_while_everything_dies_equals_the_embedded_run(tmp_path):
+def test_replication_with_kills_matches_the_in_process_replicator(tmp_path):
     check(tmp_path, len(VICTIMS), seed=11)
 
 
 @pytest.mark.long
 @pytest.mark.parametrize("seed", range(3))
-def test_what_is_replicated_while_everything_dies_often_equals_the_embedded_run(tmp_path, seed):
+def test_replication_with_many_kills_matches_the_in_process_replicator(tmp_path, seed):
     check(tmp_path, 24, seed=seed)

@@ -1,4 +1,4 @@
-"""Journals that Spark replicates from Apache Kafka, by its own source and by ours, and into Apache Cassandra."""
+"""Spark replication from Apache Kafka with both connectors, and into Apache Cassandra."""
 
 import json
 import os
@@ -45,8 +45,8 @@ def broker(request):
         yield running
 
 
-def test_a_broker_of_any_make_is_replicated_by_either_source(broker, tmp_path):
-    """Spark's own source gives no markers and no ids of topics; pointers pass the ends of transactions too."""
+def test_both_connectors_replicate_from_exactlog_and_apache_kafka(broker, tmp_path):
+    """Spark's Kafka source exposes neither markers nor topic ids. Pointers must still advance past the markers."""
     with skip_without_peer():
         jars = [str(jar) for jar in spark_jars()]
     create_topic(broker, TOPIC, PARTITIONS)
@@ -71,7 +71,7 @@ def test_a_broker_of_any_make_is_replicated_by_either_source(broker, tmp_path):
 
 
 @pytest.mark.long
-def test_a_cluster_replicates_into_apache_cassandra_by_the_wheel_alone(tmp_path):
+def test_cluster_replicates_into_cassandra_from_the_wheel(tmp_path):
     with skip_without_peer():
         cassandra_jars()
         cluster = SparkCluster(tmp_path)
@@ -97,7 +97,7 @@ def test_a_cluster_replicates_into_apache_cassandra_by_the_wheel_alone(tmp_path)
         replicate_embedded(broker, tmp_path / "embedded.db", TOPIC, segment_size=SEGMENT_SIZE_DEFAULT)
         found = contents_at(store, TOPIC)
 
-    assert json.loads(done.stdout.splitlines()[-1])["lag"] == 0  # `spark-submit` prints both outputs as one
+    assert json.loads(done.stdout.splitlines()[-1])["lag"] == 0  # spark-submit merges stdout and stderr
     wanted = contents_at(f"sqlite:{tmp_path}/embedded.db", TOPIC)
     assert found["rows"] == wanted["rows"]
     assert {key_id: head.state for key_id, head in found["heads"].items()} == {

@@ -1,4 +1,4 @@
-"""`exactlog pipeline replicate-journal`: metrics on standard output, progress on standard error, one sentence else."""
+"""`exactlog pipeline replicate-journal` prints metrics on stdout, and progress and errors on stderr."""
 
 import json
 import signal
@@ -47,7 +47,7 @@ def given(broker, tmp_path):
 
 @pytest.fixture
 def run(spark, capfd):
-    """Runs the command in the session of the tests; returns exit code, standard output, lines of standard error."""
+    """Run the command in the shared session. Return its exit code, stdout and the lines of stderr."""
 
     def run_main(*arguments):
         capfd.readouterr()
@@ -58,7 +58,7 @@ def run(spark, capfd):
     return run_main
 
 
-def test_it_prints_its_metrics_and_goes_on_where_it_was(run, broker, writers, given):
+def test_command_prints_metrics_and_resumes(run, broker, writers, given):
     write_actions(broker, writers, 50)
 
     code, out, lines = run(*given, "--topic-prefix", "ord")
@@ -70,7 +70,7 @@ def test_it_prints_its_metrics_and_goes_on_where_it_was(run, broker, writers, gi
     assert json.loads(run(*given)[1])["rows"] == 0
 
 
-def test_what_is_parked_is_named_and_skipped(run, broker, writers, given):
+def test_quarantined_record_is_listed_and_can_be_skipped(run, broker, writers, given):
     write_actions(broker, writers, 10, extra=[poison(writers, "bad")])
 
     code, out, _ = run(*given)
@@ -93,13 +93,13 @@ def test_what_is_parked_is_named_and_skipped(run, broker, writers, given):
         (["--path", "/no/such/log"], 3, "not-found"),
     ],
 )
-def test_what_cannot_be_replicated_is_one_sentence_and_an_exit_code(run, broker, given, *, arguments, code, kind):
+def test_invalid_arguments_report_error_and_exit_code(run, broker, given, *, arguments, code, kind):
     found, out, lines = run(*given, *(argument.format(data_dir=broker.data_dir) for argument in arguments))
 
     assert (found, out, json.loads(lines[-1])["error"]["code"]) == (code, "", kind)
 
 
-def test_a_job_that_follows_ends_well_when_it_is_told_to(broker, writers, given, tmp_path):
+def test_following_job_stops_cleanly_on_sigterm(broker, writers, given, tmp_path):
     with skip_without_peer():
         require_tools("java")
     write_actions(broker, writers, 20)
@@ -118,7 +118,7 @@ def test_a_job_that_follows_ends_well_when_it_is_told_to(broker, writers, given,
                 write_actions(broker, writers, 20)
             elif line.startswith("batch") and pointers_in(tmp_path / "j.db") == log_ends(broker, TOPIC):
                 running.send_signal(signal.SIGTERM)
-                break  # a second signal would break it off
+                break  # a second signal would abort the job
         said += running.stderr
         out = running.stdout.read()
 

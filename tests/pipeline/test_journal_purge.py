@@ -1,4 +1,4 @@
-"""Purging journals whose time is over, by tasks: those and no others, whatever is appended meanwhile or breaks off."""
+"""The expiry job purges exactly the expired journals, despite concurrent appends and interruptions."""
 
 import asyncio
 import re
@@ -25,7 +25,7 @@ pytestmark = pytest.mark.peer
 
 TOPIC = "flights"
 SOON = datetime.now(UTC).date() + timedelta(days=2)
-"""What was appended to expire within a minute is due by then."""
+"""A day on which journals with a one-minute time to live are due."""
 
 
 @pytest.fixture
@@ -46,7 +46,7 @@ def purge(spark, broker, store):
 
 @pytest.fixture
 def filled(broker, store):
-    """Twelve journals whose time is over soon, two that live for long, one for ever; all are replicated."""
+    """Replicate twelve journals that expire in a minute, two that expire in 30 days, and one that never expires."""
 
     async def write(journals):
         for number in range(12):
@@ -63,7 +63,7 @@ OVER = {f"over-{number}" for number in range(12)}
 KEPT = {"long-0", "long-1", "ever"}
 
 
-def test_what_is_due_is_purged_and_nothing_else(purge, filled, broker, store, path):
+def test_only_due_journals_are_purged(purge, filled, broker, store, path):
     told = []
 
     report = purge(progress=told.append)
@@ -77,7 +77,7 @@ def test_what_is_due_is_purged_and_nothing_else(purge, filled, broker, store, pa
     assert purge().due == 0
 
 
-def test_a_dry_run_says_what_is_due_and_changes_nothing(purge, filled, broker, path):
+def test_dry_run_lists_due_journals_and_changes_nothing(purge, filled, broker, path):
     before, ends = rows_in(path), log_ends(broker, TOPIC)
 
     report = purge(dry_run=True)
@@ -87,8 +87,8 @@ def test_a_dry_run_says_what_is_due_and_changes_nothing(purge, filled, broker, p
     assert (rows_in(path), log_ends(broker, TOPIC)) == (before, ends)
 
 
-async def test_a_job_may_be_called_where_an_event_loop_runs(spark):
-    """As in a notebook."""
+async def test_job_runs_inside_an_event_loop(spark):
+    """Notebooks call the job from a thread with a running event loop."""
     with Broker() as broker, TemporaryDirectory() as folder:
         broker.create_topic(TOPIC, partitions=1)
         store = f"sqlite:{folder}/journals.db"
@@ -107,7 +107,7 @@ def replicate_one(broker, store):
     replicate(broker, store, TOPIC)
 
 
-def test_a_journal_is_due_on_its_last_day_and_ever_after_and_not_before(purge, filled, path):
+def test_journal_is_due_from_its_expiry_date_onwards(purge, filled, path):
     days = [date.fromisoformat(row[10]) for row in rows_in(path)["metajournal"] if row[1] in OVER]
 
     found = [
@@ -118,11 +118,11 @@ def test_a_journal_is_due_on_its_last_day_and_ever_after_and_not_before(purge, f
     assert found == [0, 12, 12, 12]
 
 
-def test_an_append_that_is_not_replicated_yet_wins(purge, filled, broker, store, path):
+def test_unreplicated_append_prevents_the_purge(purge, filled, broker, store, path):
     async def extend(journals):
         await journals[TOPIC, "over-3"].append(["z"], expire_after="30 days")
         await journals[TOPIC, "over-4"].purge()
-        await journals[TOPIC, "over-4"].append(["new 1", "new 2"])  # another life, of as many events
+        await journals[TOPIC, "over-4"].append(["new 1", "new 2"])  # a new incarnation of the same length
 
     write_journals(broker, store, extend)
 
@@ -134,7 +134,7 @@ def test_an_append_that_is_not_replicated_yet_wins(purge, filled, broker, store,
     assert sorted(row[2] for row in rows_in(path)["journal"] if row[1] == "over-3") == [1, 2, 3]
 
 
-def test_appends_beside_the_job_lose_nothing(purge, filled, broker, store, path):
+def test_concurrent_appends_are_not_lost(purge, filled, broker, store, path):
     is_over, appended = threading.Event(), {}
 
     async def append_on():
@@ -163,7 +163,7 @@ def test_appends_beside_the_job_lose_nothing(purge, filled, broker, store, path)
     assert missing == set()
 
 
-def test_a_run_that_is_stopped_goes_on_where_it_was(purge, filled, broker, store, path):
+def test_stopped_run_resumes(purge, filled, broker, store, path):
     told = []
 
     first = purge(progress=told.append, is_stopping=lambda: len(told) >= 1)
@@ -177,7 +177,7 @@ def test_a_run_that_is_stopped_goes_on_where_it_was(purge, filled, broker, store
     assert ids_in(path) == KEPT
 
 
-def test_a_run_that_breaks_off_half_way_is_run_again_and_nothing_is_purged_twice(purge, filled, broker, store, path):
+def test_interrupted_run_can_be_repeated_without_purging_twice(purge, filled, broker, store, path):
     told = []
 
     def break_off(line):
@@ -192,7 +192,7 @@ def test_a_run_that_breaks_off_half_way_is_run_again_and_nothing_is_purged_twice
         for key_id in sorted(OVER):
             await journals[TOPIC, key_id].append(["again"])
 
-    purge()  # asks once more for what was asked for: the store does not know yet
+    purge()  # repeats the purges that are not replicated yet
     replicate(broker, store, TOPIC)
     assert ids_in(path) == KEPT
 
@@ -202,7 +202,7 @@ def test_a_run_that_breaks_off_half_way_is_run_again_and_nothing_is_purged_twice
     assert {row[2] for row in rows_in(path)["journal"] if row[1] in OVER} == {1}
 
 
-def test_topics_are_looked_through_that_are_named(purge, filled, broker, store):
+def test_topic_filter_limits_the_scan(purge, filled, broker, store):
     broker.create_topic("trains", partitions=1)
 
     async def write(journals):
@@ -217,10 +217,10 @@ def test_topics_are_looked_through_that_are_named(purge, filled, broker, store):
         purge(topics=["nosuch"])
 
 
-# --- what cannot be ---------------------------------------------------------------------------------------------------
+# --- errors -----------------------------------------------------------------------------------------------------------
 
 
-def test_a_store_that_cannot_be_used_is_one_sentence_and_is_left_alone(purge, filled, path, tmp_path):
+def test_missing_invalid_or_newer_store_is_rejected_and_unchanged(purge, filled, path, tmp_path):
     with pytest.raises(NotFoundError, match=r"nosuch\.db"):
         purge(store=f"sqlite:{tmp_path / 'nosuch.db'}")
     assert not (tmp_path / "nosuch.db").exists()
@@ -239,13 +239,13 @@ def newer(path):
         connection.execute("UPDATE setting SET value = '99' WHERE key = 'schema-version'")
 
 
-def test_a_broker_that_does_not_answer_is_one_sentence(purge, filled, monkeypatch):
+def test_unreachable_broker_is_reported(purge, filled, monkeypatch):
     monkeypatch.setattr(purge_job, "CLIENT", purge_job.ClientSettings(deadline_ms=300))
     with pytest.raises(UnavailableError):
         purge(bootstrap="127.0.0.1:1")
 
 
-def test_a_topic_that_was_made_anew_is_refused(purge, filled, broker):
+def test_recreated_topic_is_rejected(purge, filled, broker):
     asyncio.run(make_anew(broker, partitions=3))
     with pytest.raises(LogReplacedError, match=r"replicated.*offset"):
         purge()
@@ -260,7 +260,7 @@ async def make_anew(broker, *, partitions):
         await client.create_topic(TOPIC, partition_count=partitions)
 
 
-def test_a_topic_with_more_partitions_than_its_journals_were_written_in_is_refused(purge, filled, broker, path):
+def test_topic_with_added_partitions_is_rejected(purge, filled, broker, path):
     async def grow():
         async with connect(f"kafka://{broker.bootstrap_servers}") as client:
             await client.create_partitions(TOPIC, 7)

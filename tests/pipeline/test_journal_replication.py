@@ -1,4 +1,4 @@
-"""Journals that Spark replicates: the same store as the replicator in one process leaves, whatever is killed."""
+"""Replication in Spark produces the same store as the in-process replicator, across restarts and failures."""
 
 import re
 import sqlite3
@@ -47,7 +47,7 @@ def writers(request):
 
 @pytest.fixture
 def replicate(spark, broker, tmp_path):
-    """Replicates by one checkpoint, on and on, into one file."""
+    """Return a function that replicates into one SQLite file, resuming from one checkpoint."""
 
     def run(**more):
         given = {"store": f"sqlite:{tmp_path}/spark.db", "checkpoint": tmp_path / "checkpoint"}
@@ -62,7 +62,7 @@ def replicate(spark, broker, tmp_path):
 
 @pytest.fixture
 def check(broker, tmp_path):
-    """Whether the store is as the replicator in one process leaves it; what that has parked."""
+    """Return a function that compares a store with the in-process replicator's, and returns that one's quarantine."""
 
     def compare(name="spark.db", **more):
         (tmp_path / "embedded.db").unlink(missing_ok=True)
@@ -73,11 +73,11 @@ def check(broker, tmp_path):
     return compare
 
 
-# --- the same store ---------------------------------------------------------------------------------------------------
+# --- equality with the in-process replicator --------------------------------------------------------------------------
 
 
 @pytest.mark.parametrize("kind", ["bootstrap", "path"])
-def test_the_store_is_the_one_that_the_replicator_in_one_process_leaves(broker, writers, replicate, check, kind):
+def test_store_matches_the_in_process_replicator(broker, writers, replicate, check, kind):
     where = {"path": broker.data_dir} if kind == "path" else {}
     write_actions(broker, writers, 400)
     told = []
@@ -96,7 +96,7 @@ def test_the_store_is_the_one_that_the_replicator_in_one_process_leaves(broker, 
     assert replicate(**where).rows == 0
 
 
-def test_many_small_micro_batches_leave_the_same_store(broker, writers, replicate, check):
+def test_small_micro_batches_produce_the_same_store(broker, writers, replicate, check):
     write_actions(broker, writers, 300)
 
     assert replicate(path=broker.data_dir, bytes_per_batch=4_000).batches > 5
@@ -104,7 +104,7 @@ def test_many_small_micro_batches_leave_the_same_store(broker, writers, replicat
     check()
 
 
-def test_a_new_checkpoint_goes_on_where_the_store_is(broker, writers, replicate, check, tmp_path):
+def test_new_checkpoint_resumes_from_the_store_pointers(broker, writers, replicate, check, tmp_path):
     write_actions(broker, writers, 100)
     replicate()
     write_actions(broker, writers, 50)
@@ -116,7 +116,7 @@ def test_a_new_checkpoint_goes_on_where_the_store_is(broker, writers, replicate,
     assert again.lag == 0
 
 
-def test_a_new_store_behind_an_old_checkpoint_gets_all_there_is(broker, writers, replicate, check, tmp_path):
+def test_new_store_with_an_old_checkpoint_is_filled_completely(broker, writers, replicate, check, tmp_path):
     write_actions(broker, writers, 100)
     replicate()
     write_actions(broker, writers, 20)
@@ -141,7 +141,7 @@ def test_topics_are_found_by_prefix(broker, replicate):
     assert "payments/0" in replicate(topics=["payments"]).pointers
 
 
-def test_a_topic_that_comes_while_a_job_follows_is_replicated_too(broker, writers, replicate):
+def test_following_job_replicates_a_new_topic(broker, writers, replicate):
     write_actions(broker, writers, 10)
     seen = []
 
@@ -157,7 +157,7 @@ def test_a_topic_that_comes_while_a_job_follows_is_replicated_too(broker, writer
     assert report.lag == 0
 
 
-def test_a_job_that_is_stopped_between_batches_ends_well_and_goes_on(broker, writers, replicate, check, capfd):
+def test_job_stopped_between_batches_exits_cleanly_and_resumes(broker, writers, replicate, check, capfd):
     write_actions(broker, writers, 300)
     told = []
 
@@ -174,11 +174,11 @@ def test_a_job_that_is_stopped_between_batches_ends_well_and_goes_on(broker, wri
     check()
 
 
-# --- what comes again -------------------------------------------------------------------------------------------------
+# --- replays ----------------------------------------------------------------------------------------------------------
 
 
-def test_a_micro_batch_that_comes_again_writes_nothing_twice(broker, writers, replicate, check, tmp_path):
-    """As when the driver dies between the store and the commit of the micro-batch."""
+def test_replayed_micro_batch_writes_nothing_twice(broker, writers, replicate, check, tmp_path):
+    """Simulates a driver crash after the store was written but before Spark committed the micro-batch."""
     write_actions(broker, writers, 200)
     replicate()
     before = rows_in(tmp_path / "spark.db")
@@ -197,27 +197,27 @@ def test_a_micro_batch_that_comes_again_writes_nothing_twice(broker, writers, re
     check()
 
 
-# --- poison -----------------------------------------------------------------------------------------------------------
+# --- malformed records ------------------------------------------------------------------------------------------------
 
 
 def pointers_of(report):
     return {int(name.partition("/")[2]): offset for name, offset in report.pointers.items()}
 
 
-def test_poison_is_parked_until_an_operator_skips_it(broker, writers, replicate, check, tmp_path):
+def test_malformed_record_is_quarantined_until_skipped(broker, writers, replicate, check, tmp_path):
     write_actions(broker, writers, 60, extra=[poison(writers, "journal-1")])
     write_actions(broker, writers, 60)
     metrics = ReplicationMetrics()
 
     first = replicate(metrics=metrics)
 
-    parked = first.parked[0]  # behind it wait purges on terms, of other journals
+    parked = first.parked[0]  # conditional purges of other journals wait after it
     assert (parked.key_id, parked.place) == ("journal-1", TopicPartition(TOPIC, writers.place("journal-1")))
     assert first.pointers[f"{TOPIC}/{parked.place.partition}"] == parked.offset - 1
     assert metrics.snapshot()["exactlog_replicator_actions_total"] == first.actions
     assert check(pointers=pointers_of(first)) == first.parked
 
-    write_actions(broker, writers, 60)  # a job that goes on finds it again, and what comes behind waits too
+    write_actions(broker, writers, 60)  # the next run finds it again, and later actions wait too
     second = replicate()
     assert second.parked[0] == parked
     assert check(pointers=pointers_of(second)) == second.parked
@@ -227,7 +227,7 @@ def test_poison_is_parked_until_an_operator_skips_it(broker, writers, replicate,
     check(skipped=skipped)
 
 
-def test_what_is_parked_is_kept_in_mind_from_one_micro_batch_to_the_next(broker, writers, replicate, check):
+def test_quarantine_persists_across_micro_batches(broker, writers, replicate, check):
     write_actions(broker, writers, 30, extra=[poison(writers, "journal-1")])
     write_actions(broker, writers, 200)
 
@@ -238,7 +238,7 @@ def test_what_is_parked_is_kept_in_mind_from_one_micro_batch_to_the_next(broker,
     assert check(pointers=pointers_of(report)) == report.parked
 
 
-# --- what cannot go on ------------------------------------------------------------------------------------------------
+# --- errors -----------------------------------------------------------------------------------------------------------
 
 
 def trim(broker, offset, *, partition=0):
@@ -264,7 +264,7 @@ def one_sentence(raised):
     return str(raised.value)
 
 
-def test_a_head_that_is_lost_is_a_typed_error(broker, writers, replicate, tmp_path):
+def test_deleted_unreplicated_records_raise_head_lost(broker, writers, replicate, tmp_path):
     write_actions(broker, writers, 100)
     pointers = replicate().pointers
     write_actions(broker, writers, 100)
@@ -280,7 +280,7 @@ def test_a_head_that_is_lost_is_a_typed_error(broker, writers, replicate, tmp_pa
     assert rows_in(tmp_path / "spark.db") == before
 
 
-def test_a_head_that_is_lost_while_a_job_runs_is_the_same_error(broker, writers, replicate):
+def test_records_deleted_during_a_run_raise_head_lost(broker, writers, replicate):
     write_actions(broker, writers, 100)
 
     def lose_some(place, offset):
@@ -293,7 +293,7 @@ def test_a_head_that_is_lost_while_a_job_runs_is_the_same_error(broker, writers,
 
 
 @pytest.mark.parametrize("count", [10, 300], ids=["shorter", "longer"])
-def test_a_topic_that_was_made_again_is_refused(broker, writers, replicate, tmp_path, count):
+def test_recreated_topic_is_rejected(broker, writers, replicate, tmp_path, count):
     write_actions(broker, writers, 100)
     replicate()
     before = rows_in(tmp_path / "spark.db")
@@ -308,7 +308,7 @@ def test_a_topic_that_was_made_again_is_refused(broker, writers, replicate, tmp_
     assert rows_in(tmp_path / "spark.db") == before
 
 
-def test_a_topic_with_another_number_of_partitions_is_refused(broker, writers, replicate):
+def test_changed_partition_count_is_rejected(broker, writers, replicate):
     from confluent_kafka.admin import AdminClient, NewPartitions
 
     write_actions(broker, writers, 30)
@@ -322,7 +322,7 @@ def test_a_topic_with_another_number_of_partitions_is_refused(broker, writers, r
     assert re.search(r"topic orders .* 2 partitions.* 5\b", one_sentence(raised))
 
 
-def test_a_checkpoint_of_another_query_is_refused(spark, broker, writers, replicate, tmp_path):
+def test_checkpoint_of_another_query_source_or_version_is_rejected(spark, broker, writers, replicate, tmp_path):
     write_actions(broker, writers, 10)
     other = spark.readStream.format("exactlog").option("path", str(broker.data_dir)).load()
     query = other.writeStream.format("memory").queryName("other").option("checkpointLocation", str(tmp_path / "other"))
@@ -343,7 +343,7 @@ def test_a_checkpoint_of_another_query_is_refused(spark, broker, writers, replic
         replicate()
 
 
-def test_another_replicator_of_the_same_store_is_seen(broker, writers, replicate, tmp_path):
+def test_second_replicator_on_the_same_store_is_detected(broker, writers, replicate, tmp_path):
     write_actions(broker, writers, 200)
     told = []
 
@@ -357,9 +357,7 @@ def test_another_replicator_of_the_same_store_is_seen(broker, writers, replicate
     assert "another replicator" in one_sentence(raised)
 
 
-def test_the_replicator_in_one_process_and_the_one_on_spark_go_on_with_each_others_store(
-    broker, writers, replicate, check, tmp_path
-):
+def test_spark_and_in_process_replicators_can_take_turns(broker, writers, replicate, check, tmp_path):
     write_actions(broker, writers, 60)
     replicate_embedded(broker, tmp_path / "spark.db", TOPIC)
     write_actions(broker, writers, 60)
@@ -369,7 +367,7 @@ def test_the_replicator_in_one_process_and_the_one_on_spark_go_on_with_each_othe
 
     write_actions(broker, writers, 60)
     replicate_embedded(broker, tmp_path / "spark.db", TOPIC)
-    trim(broker, first.pointers[f"{TOPIC}/0"] + 5)  # the checkpoint has fallen behind, the store has not
+    trim(broker, first.pointers[f"{TOPIC}/0"] + 5)  # past the checkpoint, but not past the store
     before = rows_in(tmp_path / "spark.db")
     with pytest.raises(OtherQueryError) as raised:
         replicate()
@@ -378,7 +376,7 @@ def test_the_replicator_in_one_process_and_the_one_on_spark_go_on_with_each_othe
     assert rows_in(tmp_path / "spark.db") == before
 
 
-def test_a_store_that_a_later_version_made_is_left_as_it_is(broker, writers, replicate, tmp_path):
+def test_newer_store_is_rejected_and_unchanged(broker, writers, replicate, tmp_path):
     write_actions(broker, writers, 10)
     replicate()
     with closing(sqlite3.connect(tmp_path / "spark.db")) as connection, connection:
@@ -392,7 +390,7 @@ def test_a_store_that_a_later_version_made_is_left_as_it_is(broker, writers, rep
     assert rows_in(tmp_path / "spark.db") == before
 
 
-def test_a_store_that_is_down_is_a_sentence_and_the_next_run_goes_on(broker, writers, replicate, check, tmp_path):
+def test_unavailable_store_fails_the_run_and_the_next_resumes(broker, writers, replicate, check, tmp_path):
     write_actions(broker, writers, 100)
     with pytest.raises(Retriable) as raised:
         replicate(store=f"sqlite:{tmp_path}/nosuch/j.db")
@@ -411,7 +409,7 @@ def test_a_store_that_is_down_is_a_sentence_and_the_next_run_goes_on(broker, wri
     check()
 
 
-def test_a_store_that_no_task_reaches_is_refused(replicate):
+def test_store_url_that_tasks_cannot_open_is_rejected(replicate):
     with pytest.raises(StoreUrlError, match="memory"):
         replicate(store="memory:")
     with pytest.raises(StoreUrlError, match="host"):

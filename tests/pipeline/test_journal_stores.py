@@ -1,4 +1,4 @@
-"""Stores that Spark replicates into, in a file and in a real Apache Cassandra: what is in them, what befalls them."""
+"""Spark replication into SQLite and Apache Cassandra: the stored rows, and recovery from store failures."""
 
 import contextlib
 import itertools
@@ -33,12 +33,12 @@ pytestmark = pytest.mark.peer
 TOPIC = "orders"
 PARTITIONS = 2
 SMALL, LARGE = 3_000, 1_000_000
-"""Bytes of a micro-batch: so that there are many, or one."""
+"""Micro-batch sizes in bytes, for many batches and for a single one."""
 PAUSE_S_MAX = 0.3
 ROOM_BYTES = 32 * 1024
-"""What a file may still grow before its disk is full."""
+"""How much a file may grow before the simulated disk is full."""
 WRITE_VERSION_AT = 18
-"""In the header of a file of SQLite: a version that is not known may be read, and not written to."""
+"""The position of the write version in a SQLite header. An unknown version makes the file read-only."""
 keyspaces = (f"replicated_{number}" for number in itertools.count(1))
 
 
@@ -56,7 +56,7 @@ def writers(request):
 
 @pytest.fixture
 def written(broker, writers):
-    """The broker, with many actions in its log."""
+    """The broker, after 250 actions were written to it."""
     write_actions(broker, writers, 250)
     return broker
 
@@ -68,7 +68,7 @@ def cassandra(apache_cassandra):
 
 @pytest.fixture
 def replicate(spark, broker, tmp_path):
-    """Replicates by one checkpoint, on and on."""
+    """Return a function that replicates into a store, resuming from one checkpoint."""
 
     def run(store, *, topic=TOPIC, segment_size=SEGMENT_SIZE, bytes_per_batch=LARGE, **more):
         settings = ReplicationSettings(
@@ -82,7 +82,7 @@ def replicate(spark, broker, tmp_path):
 
 @pytest.fixture
 def check(broker, tmp_path):
-    """Whether a store is as the replicator in one process leaves it, and as the model of its log says."""
+    """Return a function that compares a store with the in-process replicator's and with the model."""
 
     def compare(store):
         (tmp_path / "embedded.db").unlink(missing_ok=True)
@@ -94,12 +94,11 @@ def check(broker, tmp_path):
     return compare
 
 
-# --- what is in them --------------------------------------------------------------------------------------------------
+# --- stored rows ------------------------------------------------------------------------------------------------------
 
 
 @pytest.mark.parametrize("kind", ["store", pytest.param("cassandra", marks=pytest.mark.slow)])
-def test_every_line_of_the_tables_is_so(broker, replicate, request, kind):
-    """Seed 003: how records can be stored, and what is expected of each action."""
+def test_each_action_produces_the_expected_rows(broker, replicate, request, kind):
     url = request.getfixturevalue(kind)
     create_topic(broker, journal_seed_tables.TOPIC, journal_seed_tables.PARTITIONS)
     tables = SeedTables(broker, url, lambda size: replicate(url, topic=journal_seed_tables.TOPIC, segment_size=size))
@@ -108,7 +107,7 @@ def test_every_line_of_the_tables_is_so(broker, replicate, request, kind):
 
 
 @pytest.mark.slow
-def test_what_comes_into_apache_cassandra_is_what_comes_into_a_file(broker, writers, replicate, check, cassandra):
+def test_cassandra_store_matches_sqlite_store(broker, writers, replicate, check, cassandra):
     for _ in range(2):
         write_actions(broker, writers, 150)
         report = replicate(cassandra, bytes_per_batch=8_000)
@@ -117,21 +116,21 @@ def test_what_comes_into_apache_cassandra_is_what_comes_into_a_file(broker, writ
     assert report.lag == 0
 
 
-# --- what befalls them ------------------------------------------------------------------------------------------------
+# --- store failures ---------------------------------------------------------------------------------------------------
 
 
 def ended_in_one_sentence(error):
-    """The job knows what has happened, and says what to do; a program ends with the code for it."""
+    """Assert that the error is one line with a hint, and return its exit code."""
     assert "\n" not in str(error)
     assert error.hint
     return exit_code_of(error)
 
 
 @pytest.mark.slow
-def test_a_node_that_is_killed_while_spark_replicates_ends_the_job_and_the_next_one_goes_on(
+def test_killed_cassandra_node_fails_the_job_and_the_next_resumes(
     written, replicate, check, cassandra, apache_cassandra
 ):
-    """It may come back without the last it was told: the store then has less than the job knows of."""
+    """The node may lose its last writes, so the store can be behind the job's checkpoint."""
     pause_s, killing = random.Random(5).random() * PAUSE_S_MAX, []
 
     def kill_soon(line):
@@ -152,7 +151,7 @@ def test_a_node_that_is_killed_while_spark_replicates_ends_the_job_and_the_next_
     check(cassandra)
 
 
-def test_a_file_that_can_grow_no_more_ends_the_job_and_the_next_one_goes_on(written, replicate, check, store, path):
+def test_full_disk_fails_the_job_and_the_next_resumes(written, replicate, check, store, path):
     with contextlib.ExitStack() as full:
 
         def bound_files(line):
@@ -173,7 +172,7 @@ def test_a_file_that_can_grow_no_more_ends_the_job_and_the_next_one_goes_on(writ
 
 @contextlib.contextmanager
 def read_only(path):
-    """As a file system is that was mounted so, for whomever."""
+    """Make a SQLite file read-only for every user, like a read-only mount."""
     with contextlib.closing(sqlite3.connect(path)) as connection:
         connection.execute("PRAGMA wal_checkpoint(TRUNCATE)")
     before = path.read_bytes()[WRITE_VERSION_AT]
@@ -188,7 +187,7 @@ def _write_byte(path, value):
         file.write(bytes([value]))
 
 
-def test_a_file_that_may_only_be_read_ends_the_job_and_the_next_one_goes_on(written, replicate, check, store, path):
+def test_read_only_file_fails_the_job_and_the_next_resumes(written, replicate, check, store, path):
     told = []
     first = replicate(store, bytes_per_batch=SMALL, progress=told.append, is_stopping=lambda: len(told) > 2)
     assert (first.is_stopped, first.lag > 0) == (True, True)

@@ -1,4 +1,4 @@
-"""Purging where more than one is at it, days late: stores that follow the same topic, and machines of any time zone."""
+"""Expiry with several stores that follow one topic, with late jobs, and with machines in any time zone."""
 
 import time
 from datetime import UTC, date, datetime
@@ -27,17 +27,17 @@ def zone_named(spark, broker, tmp_path):
     return lambda name: Zone(spark, broker, store=f"sqlite:{tmp_path}/{name}.db", checkpoint=tmp_path / name)
 
 
-def test_jobs_of_two_zones_harm_no_journal_that_lives_and_leave_none_that_is_expired(broker, zone_named):
+def test_purge_in_two_zones_removes_only_expired_journals(broker, zone_named):
     check_two_zones(broker, zone_named("east"), zone_named("west"))
 
 
 @pytest.mark.parametrize("name", ["Pacific/Kiritimati", "Pacific/Pago_Pago"], ids=["ahead of UTC", "behind UTC"])
-def test_a_journal_is_due_on_one_day_wherever_the_machines_are(spark, broker, zone_named, monkeypatch, name):
-    """There it is another day than in UTC for fourteen hours, or eleven."""
+def test_expiry_date_is_independent_of_the_local_time_zone(spark, broker, zone_named, monkeypatch, name):
+    """In these zones the date differs from UTC for fourteen and for eleven hours a day."""
     for at, key_id in ((LATE_IN_THE_DAY, "late"), (EARLY_IN_THE_DAY, "early")):
         write(broker, zone_named("there").store, {key_id: "1 day"}, at=at)
     monkeypatch.setenv("TZ", name)
-    monkeypatch.setitem(spark.sparkContext.environment, "TZ", name)  # of workers that start from now on
+    monkeypatch.setitem(spark.sparkContext.environment, "TZ", name)  # applies to workers started from now on
     time.tzset()
     try:
         assert spark.sparkContext.parallelize([0], 1).map(time.localtime).first().tm_hour not in {0, 1}

@@ -1,7 +1,7 @@
-"""Spark's own source for Kafka, and its own for Delta Lake, beside ours: the same rows, on exactlog.
+"""Spark's Kafka and Delta Lake sources return the same rows from exactlog as our own source.
 
-The official source asks with the Java client. What is known to have gone wrong with it on other brokers is tried here:
-ranges that end in markers, that have nothing else, with gaps, with a transaction that is open at the end.
+The Kafka source uses the Java client. The log has the ranges that are known to break it on other brokers: ranges that
+end in markers, hold only markers, have gaps, or end in an open transaction.
 """
 
 import json
@@ -95,7 +95,7 @@ spark.stop()
 
 @pytest.fixture(scope="module")
 def found(tmp_path_factory):
-    """What each way of reading finds, and what the naive reader does."""
+    """The rows found by each source and by the naive reader."""
     with skip_without_peer():
         jars = spark_jars()
     place = tmp_path_factory.mktemp("place")
@@ -119,7 +119,7 @@ def found(tmp_path_factory):
 
 
 def write(broker):
-    """A partition for each thing that a range can have."""
+    """Write one partition for each kind of range."""
     ends_in_markers, only_markers, begins_with_them, has_gaps, json_values, empty = (
         BrokerWriter(broker, "orders", partition=number) for number in range(6)
     )
@@ -144,7 +144,7 @@ def write(broker):
 
 
 def told(rows):
-    """The rows as the program tells of them."""
+    """Convert rows to the format that `PROGRAM` reports."""
 
     def in_hex(value):
         return None if value is None else value.hex().upper()
@@ -159,18 +159,18 @@ def without_headers(rows):
     return [row[:6] for row in rows]
 
 
-def test_a_committed_record_is_read_once_and_no_other_is(found):
+def test_every_source_reads_exactly_the_committed_records(found):
     assert without_headers(found["official"]) == found["naive"]
     assert without_headers(found["ours by path"]) == found["naive"]
     assert without_headers(found["ours by broker"]) == found["naive"]
     assert len(found["naive"]) == 40 + 2 + 2 + 3
 
 
-def test_headers_and_all_are_the_same_either_way(found):
+def test_sources_agree_on_all_columns_including_headers(found):
     assert found["official"] == found["ours by path"] == found["ours by broker"]
 
 
-def test_with_every_record_asked_for_both_find_every_record(found):
+def test_read_uncommitted_returns_every_record_from_both_sources(found):
     assert without_headers(found["official uncommitted"]) == found["naive uncommitted"]
     assert found["official uncommitted"] == found["ours uncommitted"]
     assert len(found["naive uncommitted"]) > len(found["naive"])
@@ -181,11 +181,11 @@ def test_streams_end_at_the_last_stable_offset_with_the_same_rows(found):
         assert found[name] == found["official"], name
 
 
-def test_jobs_that_read_by_the_official_source_do_the_same(found):
+def test_export_and_copy_work_with_the_kafka_connector(found):
     assert found["exported by kafka"] == found["official"]
     assert found["exported again"] == 0
     assert found["copied"] == [len(found["naive"]), 1, 0]
-    keys_and_values = (slice(1, 2), slice(3, 7))  # offsets are those of the copy
+    keys_and_values = (slice(1, 2), slice(3, 7))  # the copy has its own offsets
     assert [[row[part] for part in keys_and_values] for row in found["copy"]] == [
         [row[part] for part in keys_and_values] for row in found["official"]
     ]

@@ -1,4 +1,4 @@
-"""`exactlog pipeline`: rows and metrics on standard output, progress on standard error, one sentence when it fails."""
+"""`exactlog pipeline` prints rows and metrics on stdout, and progress and errors on stderr."""
 
 import json
 import os
@@ -35,7 +35,7 @@ def writer(broker):
 
 @pytest.fixture
 def run(spark, capfd):
-    """Runs the command in the session of the tests; returns exit code, standard output, lines of standard error."""
+    """Run the command in the shared session. Return its exit code, stdout and the lines of stderr."""
 
     def run_main(*arguments):
         capfd.readouterr()
@@ -47,7 +47,7 @@ def run(spark, capfd):
 
 
 def fault_of(lines):
-    """What the one line of an error says, behind lines of progress."""
+    """Return the JSON error that follows the progress lines."""
     assert all("Exception" not in line and "\tat " not in line for line in lines), lines
     return json.loads(lines[-1])["error"]
 
@@ -55,7 +55,7 @@ def fault_of(lines):
 # --- export -----------------------------------------------------------------------------------------------------------
 
 
-def test_an_export_prints_its_metrics_and_tells_how_it_goes_on(run, broker, writer, tmp_path):
+def test_export_prints_metrics_and_progress(run, broker, writer, tmp_path):
     writer.plain(b"a", b"b")
 
     code, out, lines = run("export", "--path", broker.data_dir, "--target", tmp_path / "t", "--topic", "orders")
@@ -69,7 +69,7 @@ def test_an_export_prints_its_metrics_and_tells_how_it_goes_on(run, broker, writ
     assert DeltaTable(tmp_path / "t").to_pyarrow_table().num_rows == 2
 
 
-def test_an_export_reads_the_broker_that_is_named_when_no_path_is(run, broker, writer, tmp_path):
+def test_export_reads_the_broker_when_no_path_is_given(run, broker, writer, tmp_path):
     writer.plain(b"a")
 
     code, out, _ = run("export", "-b", broker.bootstrap_servers, "--target", tmp_path / "t", "--format", "parquet")
@@ -78,7 +78,7 @@ def test_an_export_reads_the_broker_that_is_named_when_no_path_is(run, broker, w
     assert len(list((tmp_path / "t").glob("batch=0/date=*/*.parquet"))) == 1
 
 
-def test_an_export_takes_a_schema_a_version_and_no_date(run, broker, writer, tmp_path):
+def test_export_accepts_schema_as_of_and_no_date(run, broker, writer, tmp_path):
     writer.plain(b'{"id": 1}')
     writer.plain(b'{"id": 2}')
     given = ("--path", broker.data_dir / "topic=orders-part=0", "--as-of", "1", "--schema", "id INT", "--no-date")
@@ -89,7 +89,7 @@ def test_an_export_takes_a_schema_a_version_and_no_date(run, broker, writer, tmp
     assert (code, table["value"].to_pylist(), "date" in table.column_names) == (0, [{"id": 1}], False)
 
 
-def test_as_a_table_metrics_and_partitions_stand_below_each_other(run, broker, writer, tmp_path):
+def test_table_output_shows_metrics_above_partitions(run, broker, writer, tmp_path):
     writer.plain(b"a")
 
     code, out, _ = run("export", "--path", broker.data_dir, "--target", tmp_path / "t", "-o", "table", "-q")
@@ -115,9 +115,7 @@ def test_as_a_table_metrics_and_partitions_stand_below_each_other(run, broker, w
         (["--path", "{data_dir}", "--conf", "nonsense"], 2, "usage"),
     ],
 )
-def test_what_cannot_be_exported_is_one_sentence_and_an_exit_code(
-    run, broker, writer, tmp_path, *, arguments, code, kind
-):
+def test_invalid_export_reports_error_and_exit_code(run, broker, writer, tmp_path, *, arguments, code, kind):
     writer.plain(b"a")
     given = [argument.format(data_dir=broker.data_dir) for argument in arguments]
 
@@ -129,7 +127,7 @@ def test_what_cannot_be_exported_is_one_sentence_and_an_exit_code(
     assert not (tmp_path / "t").exists()
 
 
-def test_records_that_are_lost_are_an_error_until_that_is_allowed(run, broker, writer, tmp_path):
+def test_lost_records_fail_the_export_unless_allowed(run, broker, writer, tmp_path):
     writer.plain(b"a")
     given = ("--path", broker.data_dir, "--target", tmp_path / "t")
     assert run("export", *given)[0] == 0
@@ -148,7 +146,7 @@ def test_records_that_are_lost_are_an_error_until_that_is_allowed(run, broker, w
 # --- tables -----------------------------------------------------------------------------------------------------------
 
 
-def test_tables_says_what_is_in_each_partition_and_how_its_view_is_called(run, broker, writer):
+def test_tables_lists_counts_and_view_of_each_partition(run, broker, writer):
     writer.plain(b"a")
     writer.write(1, b"gone")
     writer.abort(1)
@@ -166,7 +164,7 @@ def test_tables_says_what_is_in_each_partition_and_how_its_view_is_called(run, b
     assert first | {"records": 3, "committed": 1, "aborted": 1, "open": 1, "waiting": 0, "markers": 1} == first
 
 
-def test_tables_of_what_is_no_log_are_one_sentence(run, tmp_path):
+def test_tables_rejects_a_path_without_a_log(run, tmp_path):
     code, out, lines = run("tables", "--path", tmp_path)
 
     assert (code, out, fault_of(lines)["code"]) == (3, "", "not-found")
@@ -182,7 +180,7 @@ def other():
         yield running
 
 
-def test_a_copy_prints_its_metrics_and_goes_on_where_it_was(run, broker, writer, other, tmp_path):
+def test_copy_prints_metrics_and_resumes(run, broker, writer, other, tmp_path):
     writer.plain(*(b"%d" % number for number in range(50)))
     writer.write(1, b"gone")
     writer.abort(1)
@@ -198,10 +196,10 @@ def test_a_copy_prints_its_metrics_and_goes_on_where_it_was(run, broker, writer,
     assert json.loads(run("copy", *given)[1])["rows"] == 1
     assert json.loads(run("copy", *given)[1])["rows"] == 0
     found = committed_in(other.bootstrap_servers, "orders")[0]
-    assert [each.record.value for each in found] == [b"%d" % number for number in range(51)]  # and in their order
+    assert [each.record.value for each in found] == [b"%d" % number for number in range(51)]  # in order
 
 
-def test_a_topic_is_not_copied_into_itself(run, broker, writer, tmp_path):
+def test_copy_into_the_same_topic_is_rejected(run, broker, writer, tmp_path):
     writer.plain(b"a")
     given = ("--to", broker.bootstrap_servers, "--id", "c", "--checkpoint", tmp_path / "cp", "--path", broker.data_dir)
 
@@ -214,14 +212,14 @@ def test_a_topic_is_not_copied_into_itself(run, broker, writer, tmp_path):
     assert committed_values(broker.bootstrap_servers, "copied") == [b"a"]
 
 
-# --- programs of their own --------------------------------------------------------------------------------------------
+# --- separate processes -----------------------------------------------------------------------------------------------
 
 
 def command(*arguments):
     return [sys.executable, "-m", "exactlog.cli.main", "pipeline", *map(str, arguments)]
 
 
-def test_without_java_a_job_says_so_and_nothing_else(tmp_path):
+def test_missing_java_is_the_only_output(tmp_path):
     done = subprocess.run(
         command("tables", "--path", tmp_path, "-q"),
         env={**os.environ, "JAVA_HOME": str(tmp_path)},
@@ -239,7 +237,7 @@ def test_without_java_a_job_says_so_and_nothing_else(tmp_path):
 
 
 @pytest.mark.parametrize("number", [signal.SIGTERM, pytest.param(signal.SIGINT, marks=pytest.mark.long)])
-def test_a_copy_that_follows_ends_well_when_it_is_told_to(broker, writer, other, tmp_path, number):
+def test_following_copy_stops_cleanly_on_a_signal(broker, writer, other, tmp_path, number):
     with skip_without_peer():
         require_tools("java")
     writer.plain(b"a", b"b")
@@ -263,4 +261,4 @@ def test_a_copy_that_follows_ends_well_when_it_is_told_to(broker, writer, other,
     assert (metrics["rows"], metrics["batches"], metrics["is_stopped"]) == (2, 1, True)
     assert [line for line in said if "Exception" in line or line.startswith("\tat ")] == []
     assert committed_values(other.bootstrap_servers, "orders") == [b"a", b"b"]
-    assert [path.name for path in tmp_path.iterdir()] == ["cp"]  # and nothing else is left where it ran
+    assert [path.name for path in tmp_path.iterdir()] == ["cp"]  # no stray files in the working directory

@@ -25,7 +25,7 @@ PROGRAM_SECONDS = 240
 
 
 def run_program(text, **environment):
-    """A program of its own; Java and Python say nothing on their own behalf."""
+    """Run a Python script in a new process, and capture its output."""
     with skip_without_peer():
         require_tools("java")
     script = textwrap.dedent(text)
@@ -39,7 +39,7 @@ def run_program(text, **environment):
     )
 
 
-# --- a program of its own --------------------------------------------------------------------------------------------
+# --- separate processes -----------------------------------------------------------------------------------------------
 
 
 def test_session_prints_nothing_while_it_starts_runs_fails_and_stops():
@@ -115,7 +115,7 @@ def test_log_level_enables_sparks_logging():
     assert "Running Spark version" in done.stderr
 
 
-# --- the session of the tests ----------------------------------------------------------------------------------------
+# --- the shared session -----------------------------------------------------------------------------------------------
 
 
 def test_default_settings_are_applied(spark):
@@ -127,7 +127,7 @@ def test_default_settings_are_applied(spark):
 def test_format_is_registered(spark, tmp_path):
     with pytest.raises(Exception, match="data directory"):
         spark.read.format("exactlog").option("path", str(tmp_path)).load().collect()
-    register(spark)  # doing it again changes nothing
+    register(spark)  # registering twice is harmless
 
 
 def test_second_call_returns_the_running_session(spark):

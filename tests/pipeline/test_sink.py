@@ -63,12 +63,12 @@ def bootstrap(request):
 
 @pytest.fixture
 def name():
-    """Of a topic that is created when it is written to, and a txnAppId."""
+    """A unique name, used as the txnAppId and as an automatically created topic."""
     return f"sink-{uuid.uuid4().hex[:12]}"
 
 
 def numbered(spark, count, *, start=0, tasks=2):
-    """Values that are numbers, with one of ten keys each."""
+    """Return a DataFrame of consecutive numbers, spread over ten keys."""
     rows = spark.range(start, start + count, 1, tasks)
     return rows.select(F.col("id").cast("string").alias("value"), F.concat(F.lit("k"), F.col("id") % 10).alias("key"))
 
@@ -78,7 +78,7 @@ def numbers(count):
 
 
 def in_lines(path, spark):
-    """Each file of a directory is a micro-batch of its lines."""
+    """Return a stream of lines with one file per micro-batch."""
     return spark.readStream.format("text").option("maxFilesPerTrigger", 1).load(str(path))
 
 
@@ -87,11 +87,11 @@ def write_files(path, count, *, lines=20, start=0):
     for number in range(start, start + count):
         file = path / f"{number:05d}"
         file.write_text("".join(f"{number * lines + line}\n" for line in range(lines)))
-        os.utime(file, (1_000 + number, 1_000 + number))  # the order in which Spark takes them
+        os.utime(file, (1_000 + number, 1_000 + number))  # Spark reads files by modification time
 
 
 def run_available(query):
-    """The query to its end; what ended it, as one sentence, if it was an error."""
+    """Run the query to its end, and raise the explained error if it fails."""
     try:
         running = query.trigger(availableNow=True).start()
         running.awaitTermination()
@@ -100,7 +100,7 @@ def run_available(query):
 
 
 def consumed(bootstrap, topic):
-    """What librdkafka's consumer of committed records finds, by partition: key, value, headers, timestamp."""
+    """Read committed records with librdkafka. Return (key, value, headers, timestamp) tuples by partition."""
     reader = Consumer(
         {
             "bootstrap.servers": bootstrap,
@@ -128,7 +128,7 @@ def consumed(bootstrap, topic):
     return found
 
 
-# --- what arrives ---------------------------------------------------------------------------------------------
+# --- written records --------------------------------------------------------------------------------------------------
 
 
 def test_written_records_match_the_rows_and_use_kafkas_partitioning(spark, bootstrap, name):
@@ -203,7 +203,7 @@ def test_order_by_sorts_each_partition(spark, broker, name):
         assert values == sorted(values)
 
 
-# --- once -----------------------------------------------------------------------------------------------------
+# --- exactly once -----------------------------------------------------------------------------------------------------
 
 
 @pytest.mark.parametrize(
@@ -271,7 +271,7 @@ def by_for_each_batch(stream, bootstrap, name, checkpoint):
 
 
 def by_format(stream, bootstrap, name, checkpoint):
-    """Each file is one task, so that there is one owner."""
+    """Write with the plain format. Each file is one task, so each partition has one writer."""
     options = {"bootstrap": bootstrap, "topic": name, "txnAppId": name, "checkpointLocation": str(checkpoint)}
     return stream.writeStream.format("exactlog").options(**options)
 
@@ -280,7 +280,7 @@ both_ways = pytest.mark.parametrize("way", [by_for_each_batch, by_format])
 
 
 def forget_last_commit(checkpoint):
-    """As if the driver had died between the end of the transaction and Spark's own record of the batch."""
+    """Simulate a driver crash after the transaction committed but before Spark recorded the batch."""
     newest = max(
         (path for path in (checkpoint / "commits").iterdir() if path.name.isdigit()), key=lambda p: int(p.name)
     )
@@ -407,7 +407,7 @@ def test_sink_can_be_pickled():
     assert cloudpickle.loads(cloudpickle.dumps(sink)).keywords == sink.keywords
 
 
-# --- one owner, one writer ------------------------------------------------------------------------------------
+# --- partition ownership and fencing ----------------------------------------------------------------------------------
 
 
 def test_two_tasks_writing_one_partition_are_rejected(spark, bootstrap, name):
@@ -419,7 +419,7 @@ def test_two_tasks_writing_one_partition_are_rejected(spark, bootstrap, name):
 
 
 def save(df, bootstrap, name, options=()):
-    """With these options in place of, or beside, the usual ones; None leaves one out."""
+    """Write with the usual options, overridden by `options`. A value of None omits an option."""
     usual = {"bootstrap": bootstrap, "topic": name, "txnAppId": name, "txnVersion": 0} | dict(options)
     given = {key: value for key, value in usual.items() if value is not None}
     try:
@@ -489,7 +489,7 @@ def test_speculation_is_rejected(spark, broker, name):
     assert committed_values(broker.bootstrap_servers, name) == []
 
 
-# --- bad input: one sentence each -----------------------------------------------------------------------------
+# --- bad input --------------------------------------------------------------------------------------------------------
 
 
 WRONG_OPTIONS = {

@@ -1,7 +1,7 @@
-"""Micro-batches while whatever takes part in them is killed: read_committed content equals the input, exactly.
+"""The sink's committed output equals its input while every participant is killed.
 
-The driver, its JVM, the Python of a task or of a commit, and the broker get a SIGKILL at chance moments; each is
-started again on what it has left. No row is lost, none is there twice, none out of order.
+The driver, its JVM, the Python workers and the broker get SIGKILL at random moments and are restarted. No row may be
+lost, duplicated or reordered.
 """
 
 import json
@@ -31,7 +31,7 @@ PATIENCE_S = 240
 PAUSE_S_MAX = 1.0
 VICTIMS = ("workers", "driver", "broker", "jvm", "workers", "broker")
 NEVER = {"TwoQueriesError", "SharedPartitionError", "UnlikeReportError", "InvalidRowError", "InvariantError"}
-"""What no kill leads to: these would say that the sink has lost count of who writes what."""
+"""Errors that no kill may cause, because they mean that the sink has lost track of its writers."""
 
 
 @pytest.fixture(scope="module", autouse=True)
@@ -42,7 +42,7 @@ def java():
 
 @contextmanager
 def exactlog_served(tmp_path):
-    """A broker as a process of its own, and how it is killed and started again."""
+    """Start a broker process. Yield its address and a function that kills and restarts it."""
     options = ["--set", f"num.partitions={PARTITIONS}"]
     with ServedBroker(tmp_path / "data", log=tmp_path / "broker.log", options=options) as broker:
 
@@ -68,7 +68,7 @@ def apache_kafka_served(tmp_path):
 
 
 class Killing:
-    """One run: a program that writes so many files, about one in a micro-batch, and what is killed meanwhile."""
+    """Runs a program that writes about one input file per micro-batch, and kills processes meanwhile."""
 
     def __init__(self, tmp_path, bootstrap, kill_broker, *, way, files, seed=0, **more):
         self.topic = f"killed-{uuid.uuid4().hex[:8]}"
@@ -80,7 +80,7 @@ class Killing:
         self._checkpoint = tmp_path / "checkpoint"
         write_files(tmp_path / "in", files)
         order = {
-            "master": "local[2,3]",  # a task is attempted three times, which the sink must not let happen
+            "master": "local[2,3]",  # three attempts per task, which the sink must reject
             "bootstrap": bootstrap,
             "topic": self.topic,
             "input": str(tmp_path / "in"),
@@ -101,7 +101,7 @@ class Killing:
             self.told = program.told()
 
     def wait_for(self, *kinds):
-        """Run until a query has ended with one of these errors, or all is written."""
+        """Run until a query fails with one of these errors, or all input is written."""
         with self._program as program:
             self._wait_until(
                 lambda: self._is_all_written() or {told.get("kind") for told in program.told()} & set(kinds)
@@ -109,7 +109,7 @@ class Killing:
             self.told = program.told()
 
     def _wait_until(self, is_so):
-        """A program that has ended meanwhile is started again."""
+        """Wait for a condition, and restart the program whenever it has exited."""
         deadline = time.monotonic() + PATIENCE_S
         while not is_so():
             assert time.monotonic() < deadline, self._program.output.read_text(errors="replace")[-3_000:]
@@ -118,7 +118,7 @@ class Killing:
             time.sleep(0.02)
 
     def _newest(self, log):
-        """The newest batch that Spark has begun (`offsets`) or done (`commits`); -1 where there is none."""
+        """Return the newest batch that Spark has started (`offsets`) or finished (`commits`), or -1."""
         path = self._checkpoint / log
         return (
             max((int(entry.name) for entry in path.iterdir() if entry.name.isdigit()), default=-1)
@@ -127,10 +127,10 @@ class Killing:
         )
 
     def _files_in(self, batch):
-        """How many files the batches up to this one have.
+        """Return the number of files in all batches up to `batch`.
 
-        A batch has one, but where the driver died after it had found one and before it had begun its batch, Spark gives
-        the next batch two.
+        A batch normally has one file. If the driver dies after finding a file but before starting its batch, the next
+        batch has two.
         """
         if batch < 0:
             return 0
@@ -153,7 +153,7 @@ class Killing:
         found = committed_in(self.bootstrap, self.topic)
         values = [[consumed.record.value for consumed in records] for records in found.values()]
         assert sorted(chain.from_iterable(values)) == sorted(chain.from_iterable(map(lines_of, range(self.files))))
-        for records in values:  # the files of a batch are in their order, too: one task reads them
+        for records in values:  # one task reads a batch's files, so they stay in order
             assert records == sorted(records)
         owner = {}
         for partition, records in found.items():
@@ -173,11 +173,11 @@ def write_files(path, count):
     for number in range(count):
         file = path / f"{number:05d}"
         file.write_bytes(b"\n".join(lines_of(number)))
-        os.utime(file, (1_000 + number, 1_000 + number))  # the order in which Spark takes them
+        os.utime(file, (1_000 + number, 1_000 + number))  # Spark reads files by modification time
 
 
 @pytest.mark.parametrize(("way", "kills"), [("foreachBatch", 6), ("format", 4)])
-def test_what_is_written_while_everything_dies_equals_the_input(tmp_path, way, kills):
+def test_output_equals_input_despite_kills(tmp_path, way, kills):
     with exactlog_served(tmp_path) as (bootstrap, kill_broker):
         killing = Killing(tmp_path, bootstrap, kill_broker, way=way, files=18, seed=kills)
         killing.run(kills)
@@ -187,14 +187,14 @@ def test_what_is_written_while_everything_dies_equals_the_input(tmp_path, way, k
 
 @pytest.mark.long
 @pytest.mark.parametrize("way", ["foreachBatch", "format"])
-def test_two_hundred_micro_batches_while_everything_dies_equal_the_input(tmp_path, way):
+def test_output_of_200_batches_equals_input_despite_kills(tmp_path, way):
     with exactlog_served(tmp_path) as (bootstrap, kill_broker):
         killing = Killing(tmp_path, bootstrap, kill_broker, way=way, files=200, seed=200)
         killing.run(60)
         killing.check()
 
 
-def test_what_is_written_to_apache_kafka_while_everything_dies_equals_the_input(tmp_path):
+def test_output_in_apache_kafka_equals_input_despite_kills(tmp_path):
     with apache_kafka_served(tmp_path) as (bootstrap, kill_broker):
         killing = Killing(tmp_path, bootstrap, kill_broker, way="foreachBatch", files=12, seed=4)
         killing.run(4)
@@ -203,7 +203,7 @@ def test_what_is_written_to_apache_kafka_while_everything_dies_equals_the_input(
 
 @pytest.mark.same_on_either
 @pytest.mark.long
-def test_two_hundred_micro_batches_to_apache_kafka_while_everything_dies_equal_the_input(tmp_path):
+def test_output_of_200_batches_in_apache_kafka_equals_input_despite_kills(tmp_path):
     with apache_kafka_served(tmp_path) as (bootstrap, kill_broker):
         killing = Killing(tmp_path, bootstrap, kill_broker, way="foreachBatch", files=200, seed=201)
         killing.run(40)
@@ -211,8 +211,8 @@ def test_two_hundred_micro_batches_to_apache_kafka_while_everything_dies_equal_t
 
 
 @pytest.mark.parametrize(("way", "kinds"), [("format", {"RetriedTaskError"}), ("foreachBatch", set())])
-def test_a_write_that_is_attempted_again_fails_its_batch_and_a_stage_before_it_does_not(tmp_path, way, kinds):
-    """With foreachBatch the Python that dies is of the stage before the shuffle, which may be run again."""
+def test_retried_write_task_fails_its_batch_but_retried_earlier_stage_does_not(tmp_path, way, kinds):
+    """With foreachBatch, the killed worker belongs to the stage before the shuffle, which may be retried."""
     flag = str(tmp_path / "has died")
     with exactlog_served(tmp_path) as (bootstrap, kill_broker):
         killing = Killing(tmp_path, bootstrap, kill_broker, way=way, files=3, dies_once=flag)
@@ -221,7 +221,7 @@ def test_a_write_that_is_attempted_again_fails_its_batch_and_a_stage_before_it_d
         killing.check()
 
 
-def test_what_a_task_fails_with_is_told_though_spark_would_attempt_it_again(tmp_path):
+def test_task_error_is_reported_instead_of_the_retry_error(tmp_path):
     with exactlog_served(tmp_path) as (bootstrap, kill_broker):
         killing = Killing(tmp_path, bootstrap, kill_broker, way="format", files=1, partition=99)
         killing.wait_for("InvalidRowError", "RetriedTaskError")

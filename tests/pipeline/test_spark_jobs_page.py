@@ -1,4 +1,4 @@
-"""`docs/spark-jobs.md` does what it says: its code, from top to bottom, as one program beside a broker."""
+"""Runs the examples of `docs/spark-jobs.md` in order, as one program against a broker."""
 
 import pytest
 
@@ -11,7 +11,7 @@ from tests.pipeline.test_spark_page import HERE, run_page
 pytestmark = pytest.mark.peer
 
 
-def test_the_code_of_the_page_does_what_the_page_says(tmp_path):
+def test_documented_examples_run(tmp_path):
     with skip_without_peer():
         require_tools("java")
     text = (PROJECT / "docs" / "spark-jobs.md").read_text(encoding="utf-8")

@@ -1,4 +1,4 @@
-"""`docs/spark.md` does what it says: its code, from top to bottom, as one program beside a broker."""
+"""Runs the examples of `docs/spark.md` in order, as one program against a broker."""
 
 import os
 import shlex
@@ -22,13 +22,13 @@ PROGRAM_SECONDS = 300
 
 
 def pieces():
-    """The code of the page that is for here."""
+    """Return the code blocks of the page that this test runs."""
     page = (PROJECT / "docs" / "spark.md").read_text(encoding="utf-8")
     return [block for block in blocks(page) if block.reason_not_to_run.startswith(HERE)]
 
 
 def run_commands(text):
-    """Commands of the page; jobs run in the session of the program, and the broker is there already."""
+    """Run the page's shell commands. Jobs use the program's session, and the broker is already running."""
     for line in text.replace("\\\n", " ").splitlines():
         if line.startswith("exactlog pipeline"):
             assert main(shlex.split(line)[1:]) == 0, line
@@ -38,7 +38,7 @@ def run_commands(text):
 
 
 def program(page):
-    """The page as one program."""
+    """Join the code blocks into one Python program."""
     parts = ["from tests.pipeline.test_spark_page import run_commands"]
     for block in page:
         parts += [f"# docs/spark.md:{block.line}"]
@@ -47,7 +47,7 @@ def program(page):
 
 
 def run_page(page, directory, broker):
-    """How the page ended, as one program in a directory, beside a broker."""
+    """Run the code blocks as one program in `directory`, and return the completed process."""
     (directory / "page.py").write_text(program(page).replace(USUAL_PORT, str(broker.port)))
     return subprocess.run(
         [sys.executable, "page.py"],
@@ -60,7 +60,7 @@ def run_page(page, directory, broker):
     )
 
 
-def test_the_code_of_the_page_does_what_the_page_says(tmp_path):
+def test_documented_examples_run(tmp_path):
     with skip_without_peer():
         require_tools("java")
     page = pieces()

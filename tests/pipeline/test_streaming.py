@@ -24,7 +24,7 @@ SOURCES = ("path", "bootstrap")
 
 
 class Written:
-    """A broker, and its partitions as they are written to: each with the values that come to count, by offset."""
+    """Writes to a broker, and records in `seen` the values that a stream must return, by offset."""
 
     def __init__(self, broker, data_dir):
         self.broker = broker
@@ -46,7 +46,7 @@ class Written:
         self.seen[topic, partition] |= dict(enumerate(values, start))
 
     def write(self, topic, producer_id, *values, partition=0):
-        """Part of a transaction; what it comes to is for whoever ends it to say."""
+        """Write in a transaction, and return the values by offset for a later `commit`."""
         start = self._writers[topic, partition].write(producer_id, *values)
         return dict(enumerate(values, start))
 
@@ -58,7 +58,7 @@ class Written:
         self._writers[topic, partition].abort(producer_id)
 
     def rows(self, *topics):
-        """All that a stream of these topics has in the end, in order."""
+        """Return all rows that a stream of these topics must return, in order."""
         return sorted(
             (topic, partition, offset, value, number)
             for (topic, partition), seen in self.seen.items()
@@ -83,7 +83,7 @@ def topic(log, request):
 
 @pytest.fixture
 def stream(spark, log, tmp_path):
-    """Runs a stream over all that there is now, from where it stood; gives the rows of each batch that was done."""
+    """Return a function that streams all available data from the checkpoint, and returns each batch's rows."""
 
     def run(source, topics, *, schema=SCHEMA, dies_in=None, checkpoint=tmp_path / "checkpoint", **options):
         batches = []
@@ -116,7 +116,7 @@ def stream(spark, log, tmp_path):
 
 
 def asked(broker, operation):
-    """What an operation of our client comes to."""
+    """Run `operation` with a client of the broker, and return its result."""
 
     async def run():
         async with connect(f"kafka://{broker.bootstrap_servers}") as client:
@@ -130,7 +130,7 @@ def flat(*runs):
 
 
 def kept_offset(checkpoint):
-    """What the newest batch of a checkpoint ends with."""
+    """Return the end offset of the checkpoint's newest batch."""
     newest = max(
         (path for path in Path(checkpoint, "offsets").iterdir() if path.name.isdigit()), key=lambda p: int(p.name)
     )
@@ -173,7 +173,7 @@ def test_query_killed_in_a_batch_replays_that_batch(stream, log, topic, source):
 
 @pytest.mark.parametrize("source", SOURCES)
 def test_query_killed_in_its_first_batch_keeps_its_starting_offsets(stream, log, topic, source):
-    """`latest` is later when it is asked again."""
+    """On restart, `latest` would resolve to a later position."""
     start = {"startingVersion" if source == "path" else "startingOffsets": "latest"}
     log.plain(topic, b"before")
     assert stream(source, topic, **start) == [[]]
@@ -204,11 +204,11 @@ def test_new_partitions_and_topics_are_read_from_their_start(log, stream, source
 
 @pytest.mark.parametrize("source", SOURCES)
 def test_run_ends_at_the_last_stable_offset(stream, log, topic, source):
-    """SPARK-24720: the end came from the high watermark, and the job waited for records that cannot be read."""
+    """Covers SPARK-24720, where a job ended its range at the high watermark and waited for unreadable records."""
     log.plain(topic, b"before")
     written = log.write(topic, 7, b"open", b"still")
     log.plain(topic, b"behind it")
-    del log.seen[topic, 0][3]  # not to be seen yet
+    del log.seen[topic, 0][3]  # not visible yet
     first = stream(source, topic)
     assert flat(first) == log.rows(topic)
     assert sum(map(len, stream(source, topic))) == 0
@@ -219,21 +219,21 @@ def test_run_ends_at_the_last_stable_offset(stream, log, topic, source):
 
 @pytest.mark.parametrize("source", SOURCES)
 def test_ranges_of_markers_and_aborted_records_are_skipped_without_error(stream, log, topic, source):
-    """SPARK-25005: a batch that ends in a marker, has nothing else, has one in its middle, or begins with one."""
+    """Covers SPARK-25005: batches with a marker at the end, in the middle or at the start, or with no visible row."""
     log.write(topic, 7, b"aborted", b"too")
     log.abort(topic, 7)
-    runs = [stream(source, topic)]  # nothing but what is not seen
+    runs = [stream(source, topic)]  # no visible row
     log.commit(topic, 7, log.write(topic, 7, b"0"))
-    runs.append(stream(source, topic))  # ends in a marker
+    runs.append(stream(source, topic))  # a marker at the end
     log.commit(topic, 7, log.write(topic, 7, b"1"))
     log.plain(topic, b"2")
-    runs.append(stream(source, topic))  # one in the middle
+    runs.append(stream(source, topic))  # a marker in the middle
     written = log.write(topic, 7, b"3")
     log.seen[topic, 0] |= written
     runs.append(stream(source, topic, isolation="read_uncommitted"))
     log.commit(topic, 7, {})
     log.plain(topic, b"4")
-    runs.append(stream(source, topic))  # begins with one
+    runs.append(stream(source, topic))  # a marker at the start
     assert flat(*runs) == log.rows(topic)
     assert [sum(map(len, run)) for run in runs] == [0, 1, 2, 1, 1]
 
@@ -315,11 +315,11 @@ def test_many_small_segments_are_read_by_one_task(spark, tmp_path):
     assert tasks == [1]
 
 
-# --- what ends a stream ------------------------------------------------------------------------------------------
+# --- errors -----------------------------------------------------------------------------------------------------------
 
 
 def refusal_of(stream, *arguments, **options):
-    """The one sentence of a run that fails, with its hint."""
+    """Run a stream that must fail, and return its explained one-line error."""
     with pytest.raises(PySparkException) as raised:
         stream(*arguments, **options)
     error = explain(raised.value)

@@ -1,4 +1,4 @@
-"""A log as tables of Spark SQL, and what they are said to hold."""
+"""Spark SQL views of a log, and the profile of its partitions."""
 
 import pytest
 from pyspark.errors import PySparkException
@@ -36,7 +36,7 @@ def directory_of(log, place):
 
 
 def naive_profile(directory, *, version=None):
-    """The counts of a partition, batch by batch: slow and plain."""
+    """Compute a partition's profile with the naive reader."""
     table = NaiveTable(directory)
     version = table.newest if version is None else version
     commit = table.commits[version]
@@ -65,7 +65,7 @@ def naive_profile(directory, *, version=None):
 
 
 def profiled(frame):
-    """The rows of a profile by partition, without sizes, which are about right."""
+    """Return a profile's rows by partition, without the sizes, which are approximate."""
     found = {}
     for row in frame.collect():
         fields = row.asDict()
@@ -99,7 +99,7 @@ def test_tables_can_be_joined_and_filtered(spark, log):
 
 
 @pytest.mark.parametrize("kind", ["path", "bootstrap"])
-def test_a_view_shows_what_was_there_when_it_was_registered_and_queries_agree(spark, broker, kind):
+def test_view_is_a_snapshot_taken_at_registration(spark, broker, kind):
     where = {"path": broker.data_dir} if kind == "path" else {"bootstrap": broker.bootstrap_servers}
     writer = BrokerWriter(broker, "orders")
     writer.plain(b"a", b"b")
@@ -120,7 +120,7 @@ def test_a_view_shows_what_was_there_when_it_was_registered_and_queries_agree(sp
     assert counts() == [5, 4, 5, 3]
 
 
-def test_views_as_of_a_time_stay_as_they_were(spark, broker):
+def test_view_as_of_a_time_omits_later_records(spark, broker):
     writer = BrokerWriter(broker, "orders")
     writer.plain(b"a")
     then = broker.clock.now_ms()
@@ -131,14 +131,14 @@ def test_views_as_of_a_time_stay_as_they_were(spark, broker):
     assert [bytes(row[0]) for row in spark.sql("SELECT value FROM t4_orders").collect()] == [b"a"]
 
 
-def test_a_broker_can_be_registered_as_well(spark, broker):
+def test_broker_topics_can_be_registered(spark, broker):
     BrokerWriter(broker, "orders").plain(b"a")
 
     assert register_tables(spark, bootstrap=broker.bootstrap_servers, prefix="t5_") == {"orders": "t5_orders"}
     assert spark.sql("SELECT count(*) FROM t5_orders").first()[0] == 1
 
 
-def test_what_cannot_be_read_registers_nothing(spark, log, tmp_path):
+def test_failed_registration_creates_no_view(spark, log, tmp_path):
     with pytest.raises(NotFoundError):
         register_tables(spark, path=tmp_path)
     with pytest.raises(NotFoundError, match=r"topic order\b"):
@@ -148,7 +148,7 @@ def test_what_cannot_be_read_registers_nothing(spark, log, tmp_path):
     assert [table.name for table in spark.catalog.listTables() if table.name.startswith("t6_")] == []
 
 
-def test_a_column_that_is_not_there_is_one_sentence(spark, log):
+def test_unknown_column_is_explained(spark, log):
     register_tables(spark, path=log, prefix="t7_")
 
     with pytest.raises(PySparkException) as raised:
@@ -160,7 +160,7 @@ def test_a_column_that_is_not_there_is_one_sentence(spark, log):
 
 
 @pytest.mark.parametrize("seed", [11, 12, 13])
-def test_a_profile_counts_what_the_naive_reader_counts(spark, tmp_path, seed):
+def test_profile_matches_the_naive_reader(spark, tmp_path, seed):
     write_log(tmp_path, seed=seed, places=PLACES)
 
     found = profiled(profile(spark, path=tmp_path))
@@ -169,7 +169,7 @@ def test_a_profile_counts_what_the_naive_reader_counts(spark, tmp_path, seed):
     assert any(fields["aborted"] and fields["open"] and fields["waiting"] for fields in found.values()) or seed != 11
 
 
-def test_a_profile_of_any_version_counts_what_was_there_then(spark, log):
+def test_profile_as_of_a_version_matches_the_naive_reader(spark, log):
     directory = directory_of(log, PLACES[0])
     table = NaiveTable(directory)
     oldest = table.commits[table.newest]["log_start_offset"]
@@ -178,12 +178,12 @@ def test_a_profile_of_any_version_counts_what_was_there_then(spark, log):
         assert found == {PLACES[0]: naive_profile(directory, version=version)}
 
 
-def test_counted_in_many_pieces_the_numbers_are_the_same(spark, log):
+def test_profile_is_independent_of_task_size(spark, log):
     whole = profiled(profile(spark, path=log))
     assert profiled(profile(spark, path=log, options={"maxBytesPerPartition": "600"})) == whole
 
 
-def test_a_broker_is_profiled_as_its_directory_is_but_for_versions(spark, broker):
+def test_broker_profile_equals_directory_profile_except_for_versions(spark, broker):
     writer = BrokerWriter(broker, "orders")
     writer.plain(b"a")
     writer.write(1, b"committed", b"too")
@@ -213,7 +213,7 @@ def test_a_broker_is_profiled_as_its_directory_is_but_for_versions(spark, broker
     assert found[TopicPartition("orders", 1)]["records"] == 0
 
 
-def test_an_empty_data_directory_has_an_empty_profile(spark, tmp_path):
+def test_empty_data_directory_has_an_empty_profile(spark, tmp_path):
     with Broker(data_dir=tmp_path / "empty"):
         pass
     assert profile(spark, path=tmp_path / "empty").count() == 0

@@ -36,7 +36,7 @@ def nodes():
 
 
 class Writers:
-    """The three workloads, and what each of them was told about its writes."""
+    """The three workloads, and the acknowledgements that each has received."""
 
     def __init__(self, spark, bootstrap):
         self.name = f"t{uuid.uuid4().hex[:8]}"

@@ -1,4 +1,4 @@
-"""A copy of topics: each committed record once and in its order, wherever a run is stopped, and whatever fails."""
+"""A topic copy writes each committed record once and in order, across stops and failures."""
 
 import pytest
 
@@ -31,7 +31,7 @@ def target():
 
 @pytest.fixture
 def copy(spark, source, target, tmp_path):
-    """Copies from the one broker's directory to the other broker, on and on by one checkpoint."""
+    """Return a function that copies from the source's directory to the target, resuming from one checkpoint."""
 
     def run(**more):
         given = {"path": source.data_dir, "to": target.bootstrap_servers, "txn_app_id": "copy"}
@@ -48,12 +48,12 @@ def write(source, count, *, first=0):
 
 
 def numbers(target, topic="orders"):
-    """The numbers in each partition, in their order."""
+    """Return the values of each partition as numbers, in order."""
     found = committed_in(target.bootstrap_servers, topic)
     return [[int(each.record.value) for each in found.get(partition, ())] for partition in (0, 1)]
 
 
-def test_a_copy_in_many_transactions_keeps_the_order_of_each_partition(copy, source, target):
+def test_copy_in_many_transactions_keeps_partition_order(copy, source, target):
     write(source, 40)
 
     report = copy(bytes_per_batch=1_000)
@@ -63,7 +63,7 @@ def test_a_copy_in_many_transactions_keeps_the_order_of_each_partition(copy, sou
     assert numbers(target) == [list(range(40))] * 2
 
 
-def test_a_copy_that_is_stopped_between_batches_ends_well_and_goes_on(copy, source, target, capfd):
+def test_copy_stopped_between_batches_exits_cleanly_and_resumes(copy, source, target, capfd):
     write(source, 40)
     told = []
 
@@ -85,7 +85,7 @@ def test_a_copy_that_is_stopped_between_batches_ends_well_and_goes_on(copy, sour
     assert "Traceback" not in said.err + said.out
 
 
-def test_a_batch_that_fails_is_copied_by_the_next_run_once(copy, source, target):
+def test_failed_batch_is_copied_once_by_the_next_run(copy, source, target):
     write(source, 20)
     with target.faults.fail("Produce", ErrorCode.TOPIC_AUTHORIZATION_FAILED), pytest.raises(ExactlogError) as raised:
         copy()
@@ -98,7 +98,7 @@ def test_a_batch_that_fails_is_copied_by_the_next_run_once(copy, source, target)
     assert numbers(target) == [list(range(25))] * 2
 
 
-def test_all_may_go_into_one_topic_by_keys(copy, source, target):
+def test_copy_can_repartition_into_another_topic(copy, source, target):
     write(source, 10)
 
     copy(target_topic="all", keep_partitions=False)
@@ -106,7 +106,7 @@ def test_all_may_go_into_one_topic_by_keys(copy, source, target):
     assert sorted(number for found in numbers(target, "all") for number in found) == sorted([*range(10), *range(10)])
 
 
-def test_a_topic_is_never_copied_into_itself(copy, source):
+def test_copy_into_the_same_topic_is_rejected(copy, source):
     write(source, 1)
 
     for to_itself in ({}, {"path": None, "bootstrap": source.bootstrap_servers}):
@@ -114,7 +114,7 @@ def test_a_topic_is_never_copied_into_itself(copy, source):
             copy(to=source.bootstrap_servers, **to_itself)
 
 
-def test_what_does_not_go_together_is_refused_before_anything_runs(copy):
+def test_invalid_options_are_rejected(copy):
     with pytest.raises(InvalidOptionError, match=r"broker.*path"):
         copy(connector="kafka")
     with pytest.raises(InvalidOptionError, match=r"connector.*exactlog or kafka"):

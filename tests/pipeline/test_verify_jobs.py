@@ -1,4 +1,4 @@
-"""Verifying by tasks: a data directory as one process finds it, and a store as the log makes it."""
+"""Verification in Spark tasks: a data directory as a single process verifies it, and a store against its log."""
 
 import asyncio
 import re
@@ -29,7 +29,7 @@ TOPIC = "flights"
 
 
 def files_in(directory):
-    """The bytes of all files."""
+    """Return the contents of all files, by relative path."""
     return {path.relative_to(directory): path.read_bytes() for path in directory.rglob("*") if path.is_file()}
 
 
@@ -38,7 +38,7 @@ def files_in(directory):
 
 @pytest.fixture(scope="module")
 def stopped(tmp_path_factory):
-    """The directory of a broker that has stopped: three topics, seven partitions, transactions of all kinds."""
+    """The data directory of a stopped broker, with three topics, seven partitions and aborted transactions."""
     directory = tmp_path_factory.mktemp("log") / "data"
     with Broker(data_dir=directory, config={"segment.bytes": 4_000}) as broker:
         for topic, partitions in (("orders", 3), ("trains", 2), ("empty", 2)):
@@ -58,7 +58,7 @@ def directory(stopped, tmp_path):
     return shutil.copytree(stopped, tmp_path / "data")
 
 
-def test_tasks_find_what_one_process_finds_and_change_nothing(spark, directory):
+def test_report_matches_a_single_process_and_files_are_unchanged(spark, directory):
     before, told = files_in(directory), []
 
     report = verify_log(spark, path=directory, progress=told.append)
@@ -72,7 +72,7 @@ def test_tasks_find_what_one_process_finds_and_change_nothing(spark, directory):
 
 
 @pytest.mark.parametrize("is_deep", [False, True])
-def test_damage_in_several_partitions_is_found_as_one_process_finds_it(spark, directory, is_deep):
+def test_corruption_in_several_partitions_matches_a_single_process(spark, directory, is_deep):
     for partition, number in ((0, 0), (2, 1)):
         log = sorted((directory / f"topic=orders-part={partition}").glob("*.log"))[number]
         content = bytearray(log.read_bytes())
@@ -91,7 +91,7 @@ def test_damage_in_several_partitions_is_found_as_one_process_finds_it(spark, di
     assert (hurt, report.damage >= 4) == ({0, 1, 2}, True)
 
 
-def test_one_partition_or_the_topics_that_are_named_are_verified(spark, directory):
+def test_verification_can_be_limited_to_a_partition_or_topics(spark, directory):
     one = verify_log(spark, path=directory / "topic=orders-part=1")
     assert [(table.topic, table.partition) for table in one.audit.tables] == [("orders", 1)]
 
@@ -103,7 +103,7 @@ def test_one_partition_or_the_topics_that_are_named_are_verified(spark, director
             verify_log(spark, path=directory, topics=[topic])
 
 
-def test_a_run_that_is_stopped_tells_what_it_has_found_and_how_much_is_left(spark, directory, monkeypatch):
+def test_stopped_run_reports_its_findings_and_remaining_partitions(spark, directory, monkeypatch):
     monkeypatch.setattr(verify_job, "BYTES_PER_TASK", 1)
     told = []
     report = verify_log(spark, path=directory, progress=told.append, is_stopping=lambda: len(told) >= 1)
@@ -113,13 +113,13 @@ def test_a_run_that_is_stopped_tells_what_it_has_found_and_how_much_is_left(spar
     assert report.damage == 0
 
 
-def test_what_is_no_log_is_one_sentence(spark, tmp_path):
+def test_path_without_a_log_is_rejected(spark, tmp_path):
     for path in (tmp_path, tmp_path / "nosuch"):
         with pytest.raises(NotFoundError, match="data directory"):
             verify_log(spark, path=path)
 
 
-def test_a_log_that_is_being_written_is_verified_beside_its_broker(spark, tmp_path):
+def test_log_can_be_verified_while_its_broker_writes(spark, tmp_path):
     with Broker(data_dir=tmp_path / "data") as broker:
         broker.create_topic("orders", partitions=2)
         writer = BrokerWriter(broker, "orders")
@@ -129,7 +129,7 @@ def test_a_log_that_is_being_written_is_verified_beside_its_broker(spark, tmp_pa
                 assert verify_log(spark, path=tmp_path / "data").damage == 0
 
 
-# --- a store beside its log -------------------------------------------------------------------------------------------
+# --- a store against its log ------------------------------------------------------------------------------------------
 
 
 @pytest.fixture
@@ -173,7 +173,7 @@ def found(report):
     return {(str(each.kind), each.id, each.seq_nr) for part in report.partitions for each in part.findings}
 
 
-def test_a_store_is_what_the_log_makes_of_it(verify, filled, path):
+def test_replicated_store_equals_its_log(verify, filled, path):
     before, told = rows_in(path), []
 
     report = verify(progress=told.append)
@@ -185,7 +185,7 @@ def test_a_store_is_what_the_log_makes_of_it(verify, filled, path):
     assert rows_in(path) == before
 
 
-def test_everything_that_was_changed_in_a_store_is_found(verify, filled, path):
+def test_every_change_to_the_store_is_found(verify, filled, path):
     change(
         path,
         "DELETE FROM metajournal WHERE id = 'flight-1'",
@@ -212,7 +212,7 @@ def test_everything_that_was_changed_in_a_store_is_found(verify, filled, path):
     assert (report.damage, report.journals, report.equal) == (7, 18, 12)
 
 
-def test_what_is_not_replicated_yet_is_not_missed(verify, filled, broker, store):
+def test_unreplicated_actions_are_not_reported(verify, filled, broker, store):
     async def write(journals):
         await journals[TOPIC, "flight-1"].append(["later"])
         await journals[TOPIC, "new"].append(["later"])
@@ -222,7 +222,7 @@ def test_what_is_not_replicated_yet_is_not_missed(verify, filled, broker, store)
     assert verify().damage == 0
 
 
-def test_a_record_that_was_passed_over_is_told_and_is_no_damage(verify, broker, store, path):
+def test_skipped_record_is_reported_but_is_not_corruption(verify, broker, store, path):
     async def write(journals):
         await journals[TOPIC, "a"].append(["1"])
         await journals[TOPIC, "b"].append(["1"])
@@ -238,7 +238,7 @@ def test_a_record_that_was_passed_over_is_told_and_is_no_damage(verify, broker, 
     partition, offset = asyncio.run(write_nonsense(b"a"))
     change(
         path, f"UPDATE pointer2 SET offset = {offset} WHERE partition = {partition}"
-    )  # as a replicator that passes over it
+    )  # as a replicator does when it skips the record
 
     report = verify()
 
@@ -246,7 +246,7 @@ def test_a_record_that_was_passed_over_is_told_and_is_no_damage(verify, broker, 
     assert (report.damage, report.equal) == (0, 2)
 
 
-def test_journals_that_began_before_what_is_left_of_the_log_are_not_judged(verify, filled, broker, store):
+def test_journals_that_start_before_the_log_start_are_not_compared(verify, filled, broker, store):
     async def trim():
         async with connect(f"kafka://{broker.bootstrap_servers}") as client:
             for partition in range(3):
@@ -269,7 +269,7 @@ def test_journals_that_began_before_what_is_left_of_the_log_are_not_judged(verif
     assert {part.from_offset for part in report.partitions} == {6}
 
 
-def test_what_cannot_be_compared_is_one_sentence(verify, filled, broker, path, tmp_path):
+def test_missing_mismatched_or_newer_store_is_rejected(verify, filled, broker, path, tmp_path):
     with pytest.raises(NotFoundError, match="store"):
         verify(store=f"sqlite:{tmp_path / 'nosuch.db'}")
     with pytest.raises(NotFoundError, match="nosuch"):

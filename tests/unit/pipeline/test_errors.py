@@ -1,4 +1,4 @@
-"""What Spark makes of an error, and the sentence that comes of it. The texts are Spark's own, of version 4.2."""
+"""`explain` turns Spark's exceptions into one-line errors. The sample texts have the format of Spark 4.2."""
 
 import traceback
 
@@ -57,11 +57,11 @@ SQLSTATE: 42703; line 1 pos 7;
 
 
 class JavaError(Exception):
-    """Stands for Py4JJavaError, whose text asks the JVM."""
+    """Stands in for Py4JJavaError, whose `str` needs a JVM."""
 
 
 @pytest.mark.parametrize("error", [PythonException(IN_A_WORKER), StreamingQueryException(IN_A_STREAM)])
-def test_an_error_of_a_worker_comes_back_in_its_class_with_its_hint(error):
+def test_worker_error_keeps_its_class_and_hint(error):
     found = explain(error)
 
     assert type(found) is VersionExpiredError
@@ -69,7 +69,7 @@ def test_an_error_of_a_worker_comes_back_in_its_class_with_its_hint(error):
     assert (found.code, found.hint) == ("version-expired", "ask for version 7 or a later one")
 
 
-def test_of_several_the_last_is_told_as_those_before_were_handled():
+def test_last_error_of_a_chain_is_returned():
     text = (
         IN_A_WORKER
         + "\n\nThe above exception was the direct cause of the following exception:\n"
@@ -82,13 +82,13 @@ def test_of_several_the_last_is_told_as_those_before_were_handled():
     assert found.hint == ""
 
 
-def test_a_class_that_is_not_known_here_is_told_with_its_name():
+def test_unknown_error_class_is_named_in_the_message():
     error = PythonException("Traceback (most recent call last):\nexactlog.nowhere.StrangeError: what it says")
 
     assert str(explain(error)).endswith(": exactlog.nowhere.StrangeError: what it says")
 
 
-def test_what_is_one_already_stays_as_it_is():
+def test_exactlog_error_is_returned_unchanged():
     error = DamageError("d", hint="h")
 
     assert explain(error) is error
@@ -97,7 +97,7 @@ def test_what_is_one_already_stays_as_it_is():
     assert explain(outer) is error
 
 
-def test_a_hint_is_noted_once_and_goes_with_the_text():
+def test_hint_is_added_as_a_note_once():
     error = DamageError("what", hint="look here")
     with pytest.raises(DamageError), preserve_hints(), preserve_hints():
         raise error
@@ -109,7 +109,7 @@ def test_a_hint_is_noted_once_and_goes_with_the_text():
     assert not hasattr(plain, "__notes__")
 
 
-def test_a_kafka_error_comes_back_with_its_code_however_often_it_crosses():
+def test_kafka_error_keeps_its_code_across_process_boundaries():
     error = KafkaError(ErrorCode.NOT_LEADER_OR_FOLLOWER, "produce to orders-0: NOT_LEADER_OR_FOLLOWER", hint="again")
     for _ in range(2):
         text = "".join(traceback.format_exception(raised_by(error)))
@@ -134,14 +134,14 @@ def raised_by(error):
         ("Traceback (most recent call last):\n  File x\nfoo.bar.SomeError: bad thing", "foo.bar.SomeError: bad thing"),
     ],
 )
-def test_an_error_of_python_in_a_worker_is_told_by_its_last_line(text, told):
+def test_python_error_in_a_worker_is_reduced_to_its_last_line(text, told):
     found = explain(PythonException(f"An exception was thrown from the Python worker:\n{text}"))
 
     assert type(found) is WorkerFailedError
     assert str(found).endswith(f": {told}")
 
 
-def test_a_missing_module_says_how_it_gets_there():
+def test_missing_module_error_suggests_py_files():
     text = "Traceback (most recent call last):\nModuleNotFoundError: No module named 'exactlog'"
     found = explain(PythonException(text))
 
@@ -170,7 +170,7 @@ def test_a_missing_module_says_how_it_gets_there():
         ),
     ],
 )
-def test_a_task_that_failed_too_often_is_told_by_its_last_reason(why, kind, words):
+def test_repeated_task_failure_reports_its_last_reason(why, kind, words):
     found = explain(JavaError(LOST_TASK.format(why)))
 
     assert type(found) is kind
@@ -179,7 +179,7 @@ def test_a_task_that_failed_too_often_is_told_by_its_last_reason(why, kind, word
     assert "TID" not in str(found)
 
 
-def test_a_lost_executor_may_be_tried_again():
+def test_lost_executor_is_retryable():
     assert explain(JavaError(LOST_TASK.format("ExecutorLostFailure (executor 1 exited) Reason: x"))).retryable
 
 
@@ -197,7 +197,7 @@ def test_a_lost_executor_may_be_tried_again():
         ("[PATH_NOT_FOUND] Path does not exist: file:/nosuch. SQLSTATE: 42K03", "Path does not exist: file:/nosuch."),
     ],
 )
-def test_a_query_that_spark_refuses_is_told_in_its_words_alone(text, told):
+def test_analysis_error_keeps_only_sparks_message(text, told):
     found = explain(AnalysisException(text))
 
     assert type(found) is SparkRefusedError
@@ -214,14 +214,14 @@ def test_a_query_that_spark_refuses_is_told_in_its_words_alone(text, told):
         ),
     ],
 )
-def test_a_format_that_the_session_does_not_know_says_what_makes_it_known(text, hint):
+def test_unknown_format_error_says_how_to_load_it(text, hint):
     found = explain(AnalysisException(text))
 
     assert type(found) is ConnectorMissingError
     assert hint in found.hint
 
 
-def test_an_error_that_is_not_known_keeps_its_class_and_its_first_line():
+def test_unrecognized_error_keeps_its_class_name_and_first_line():
     found = explain(
         JavaError("An error occurred while calling o1.x.\n: java.lang.IllegalStateException: no\n\tat a.b.C")
     )
@@ -232,7 +232,7 @@ def test_an_error_that_is_not_known_keeps_its_class_and_its_first_line():
     assert len(str(explain(JavaError("x" * 10_000)))) < 600
 
 
-def test_the_first_words_of_java_are_those_of_its_error():
+def test_java_message_extracts_the_error_from_jvm_output():
     said = (
         "WARNING: Using incubator modules: jdk.incubator.vector\nPicked up JAVA_TOOL_OPTIONS: -X\n"
         'Exception in thread "main" org.apache.spark.SparkException: Master must be yarn or start with spark\n'

@@ -1,4 +1,4 @@
-"""What a user imports, and what that costs who has no Spark."""
+"""The pipeline's public names, and its behavior when Spark is not installed."""
 
 import json
 import subprocess
@@ -23,21 +23,21 @@ sys.exit(main(sys.argv[1:]))
 """
 
 
-def test_nothing_of_spark_is_imported_before_it_is_needed():
+def test_import_does_not_load_spark():
     done = subprocess.run([sys.executable, "-c", LIGHT], capture_output=True, text=True, check=True)
 
     assert done.stdout == "[]\n"
 
 
 @pytest.mark.parametrize("name", pipeline.__all__)
-def test_every_public_name_is_there_and_no_module_hides_it(name):
+def test_public_name_is_not_shadowed_by_a_module(name):
     found = getattr(pipeline, name)
 
     assert callable(found)
     assert found.__name__ == name
 
 
-def test_a_name_that_is_not_there_is_an_attribute_error():
+def test_unknown_name_raises_attribute_error():
     with pytest.raises(AttributeError, match="'nosuch'"):
         pipeline.nosuch  # noqa: B018
 
@@ -51,7 +51,7 @@ def test_a_name_that_is_not_there_is_an_attribute_error():
     ],
     ids=["tables", "export", "copy"],
 )
-def test_without_spark_a_job_says_what_installs_it(command, tmp_path):
+def test_job_without_spark_names_the_extra(command, tmp_path):
     program = [sys.executable, "-c", WITHOUT_SPARK, "pipeline", *command, "-q", "-o", "json"]
     done = subprocess.run(program, cwd=tmp_path, capture_output=True, text=True, check=False)
 

@@ -1,4 +1,4 @@
-"""The columns of a log, and schemas that ask for some of them."""
+"""The columns of a log, and the validation of user schemas."""
 
 import re
 
@@ -16,7 +16,7 @@ def refusal(*fields):
     return str(caught.value), caught.value.hint
 
 
-def test_the_columns_are_those_that_are_documented():
+def test_ddl_lists_the_documented_columns():
     assert DDL == (
         "`key` binary, `value` binary, `headers` array<struct<name:string,value:binary>>, `topic` string, "
         "`partition` int, `offset` bigint, `timestamp` timestamp, `timestamp_type` string, `producer_id` bigint, "
@@ -25,16 +25,16 @@ def test_the_columns_are_those_that_are_documented():
     )
 
 
-def test_a_schema_asks_for_any_columns_in_any_order():
+def test_schema_may_select_columns_in_any_order():
     assert check_schema(schema_of()) == COLUMN_NAMES
     assert check_schema(schema_of("value", "offset")) == ("value", "offset")
 
 
-def test_a_column_that_is_never_null_may_be_asked_for_as_such():
+def test_non_nullable_column_may_be_declared_not_null():
     assert check_schema(StructType([StructField("offset", LongType(), nullable=False)])) == ("offset",)
 
 
-def test_an_unknown_column_is_named_with_the_nearest_and_all_that_there_are():
+def test_unknown_column_error_suggests_nearest_and_lists_all():
     message, hint = refusal(StructField("ofset", LongType()))
 
     assert "ofset" in message
@@ -43,11 +43,11 @@ def test_an_unknown_column_is_named_with_the_nearest_and_all_that_there_are():
     assert DDL in hint
 
 
-def test_names_are_told_apart_by_case():
+def test_column_names_are_case_sensitive():
     assert "value?" in refusal(StructField("Value", BinaryType()))[1]
 
 
-def test_a_column_has_its_own_type():
+def test_wrong_column_type_is_rejected():
     message, hint = refusal(StructField("value", StringType()))
     assert re.search(r"value .*binary.*string", message)
     assert "cast" in hint
@@ -55,7 +55,7 @@ def test_a_column_has_its_own_type():
     assert "array<struct<name:string>>" in refusal(StructField("headers", entries))[0]
 
 
-def test_what_may_be_null_is_not_promised_otherwise():
+def test_nullable_column_declared_not_null_is_rejected():
     message, hint = refusal(StructField("key", BinaryType(), nullable=False))
     assert re.search(r"key .*NOT NULL", message)
     assert "NOT NULL" in hint
@@ -63,12 +63,12 @@ def test_what_may_be_null_is_not_promised_otherwise():
     assert re.search(r"headers .*NULL", refusal(StructField("headers", entries))[0])
 
 
-def test_a_schema_has_columns_each_of_them_once():
+def test_empty_schema_and_duplicate_column_are_rejected():
     assert "no column" in refusal()[0]
     assert "offset twice" in refusal(StructField("offset", LongType()), StructField("offset", LongType()))[0]
 
 
-def test_the_schema_in_arrow_is_the_one_that_spark_compares_with():
+def test_arrow_schema_matches_the_one_spark_expects():
     found = arrow_schema(StructType([StructField("headers", HEADERS), StructField("offset", LongType(), False)]))
 
     assert str(found.field("headers").type) == "list<element: struct<name: string, value: binary>>"

@@ -1,4 +1,4 @@
-"""A store in shares: every journal is in one of them; a store that no task can open is refused before any begins."""
+"""Key ranges divide a store's journals among tasks. A store that tasks cannot open is rejected beforehand."""
 
 from datetime import date
 
@@ -23,7 +23,7 @@ LATER = date(2100, 1, 1)
 
 
 @given(st.integers(1, 12_000))
-def test_shares_have_every_segment_once(count):
+def test_key_ranges_cover_each_segment_once(count):
     shares = key_ranges_of(count)
 
     assert len(shares) == min(count, SEGMENTS)
@@ -32,7 +32,7 @@ def test_shares_have_every_segment_once(count):
 
 
 @given(st.lists(st.integers()), st.integers(1, 7))
-def test_rounds_have_every_piece_in_its_order(pieces, at_a_time):
+def test_chunks_keep_all_items_in_order(pieces, at_a_time):
     rounds = list(chunks_of(pieces, at_a_time=at_a_time))
 
     assert [piece for some in rounds for piece in some] == pieces
@@ -50,7 +50,7 @@ async def url(tmp_path):
 
 
 @pytest.mark.parametrize("count", [1, 2, 7, 500])
-async def test_every_journal_and_every_one_that_is_due_is_in_one_share(url, count):
+async def test_each_journal_and_due_journal_is_in_one_key_range(url, count):
     ids, due = [], []
     for share in key_ranges_of(count):
         async with open_key_range(url, share) as store:
@@ -61,13 +61,13 @@ async def test_every_journal_and_every_one_that_is_due_is_in_one_share(url, coun
     assert sorted(due) == sorted(IDS[1::2])
 
 
-async def test_a_share_reads_and_writes_as_the_whole_store_does(url):
+async def test_key_range_can_look_up_any_journal(url):
     async with open_key_range(url, KeyRange(0, 500)) as store:
         for key_id in IDS:
             assert (await store.head(JournalKey(TOPIC, key_id))).seq_nr == 1
 
 
-def test_the_url_of_a_file_is_that_of_any_folder(url, tmp_path, monkeypatch):
+def test_sqlite_url_is_made_absolute(url, tmp_path, monkeypatch):
     absolute = f"sqlite:{tmp_path / 'journals.db'}"
     monkeypatch.chdir(tmp_path)
 
@@ -76,19 +76,19 @@ def test_the_url_of_a_file_is_that_of_any_folder(url, tmp_path, monkeypatch):
 
 
 @pytest.mark.parametrize("url", ["memory:", "file:journals.db", "sqlite:", "cassandra://", "nonsense"])
-def test_stores_that_no_task_can_open_are_refused(url):
+def test_url_that_tasks_cannot_open_is_rejected(url):
     with pytest.raises(StoreUrlError):
         reachable_url(url, master="local")
 
 
-def test_a_file_is_refused_where_tasks_run_on_other_machines(url):
+def test_sqlite_store_is_rejected_on_a_cluster(url):
     with pytest.raises(ConfigError, match="spark://host:7077"):
         reachable_url(url, master="spark://host:7077")
     cassandra = "cassandra://host/keyspace"
     assert reachable_url(cassandra, master="spark://host:7077") == cassandra
 
 
-def test_a_file_that_is_not_there_is_not_made(tmp_path):
+def test_missing_file_is_not_created(tmp_path):
     with pytest.raises(NotFoundError, match=r"nosuch\.db"):
         reachable_url(f"sqlite:{tmp_path}/nosuch.db", master="local")
 

@@ -1,4 +1,4 @@
-"""Tasks of the journal replicator, without Spark: however a log is cut, and whatever comes again, the store is one."""
+"""The replication tasks, without Spark. The store is independent of batch boundaries and replays."""
 
 import asyncio
 import sqlite3
@@ -43,8 +43,8 @@ BATCHES = st.lists(
         {
             "offsets": st.integers(1, 9),
             "chunk": st.integers(1, 5),
-            "dies_after": st.none() | st.integers(0, 5),  # so many steps of the store
-            "is_retried": st.booleans(),  # by Spark, in the same job; else the driver has died too
+            "dies_after": st.none() | st.integers(0, 5),  # store steps before the failure
+            "is_retried": st.booleans(),  # Spark retries the task; otherwise the driver restarts
         }
     ),
     max_size=8,
@@ -52,7 +52,7 @@ BATCHES = st.lists(
 
 
 class DyingStore(MemoryJournalStore):
-    """Takes so many steps, and then none before it is brought back."""
+    """Applies `steps_left` steps and then fails. None means no limit."""
 
     def __init__(self):
         super().__init__(segment_size=2)
@@ -68,7 +68,7 @@ class DyingStore(MemoryJournalStore):
 
 
 class WholeLog:
-    """A log from its start on."""
+    """An untrimmed log, backed by a list."""
 
     def __init__(self, records):
         self.all = records
@@ -83,7 +83,7 @@ class WholeLog:
 
 
 class Job:
-    """What the driver does between two micro-batches."""
+    """Simulates the driver, which carries state from one micro-batch to the next."""
 
     def __init__(self, records):
         self.store = DyingStore()
@@ -104,7 +104,7 @@ class Job:
         self.pointer, self.parked = replicator.pointer, replicator.quarantine.records
 
     async def run_all(self, batches, *, end):
-        """These micro-batches, and one more for what they leave."""
+        """Run these micro-batches, and a final one for the remaining offsets."""
         for batch in batches:
             await self.run(batch, end=min(self.position + batch["offsets"], end))
         await self.run(QUIET_BATCH, end=end)
@@ -145,14 +145,14 @@ def contents(store):
 
 
 @given(log=LOGS, batches=BATCHES, poison=st.sets(st.integers(0, 25), max_size=2), spread=st.integers(1, 3))
-@example(  # a purge that has to wait, and behind it what its journal does next, and a record that cannot be read
+@example(  # a waiting purge, followed by a delete and a malformed record of the same journal
     log=[("b", ("mark",), ANY), ("a", ("purge",), NO_STREAM), ("a", ("delete", 1), ANY), ("a", ("mark",), ANY)],
     batches=[QUIET_BATCH],
     poison={0, 3},
     spread=1,
 )
-def test_any_micro_batches_with_any_deaths_leave_what_one_poll_leaves(log, batches, poison, spread):
-    """`spread` leaves offsets between the actions, as markers and aborted records do."""
+def test_micro_batches_with_crashes_match_a_single_poll(log, batches, poison, spread):
+    """`spread` leaves gaps between the actions' offsets, as markers and aborted records do."""
     records = []
     for at, action in enumerate(written(log)):
         record = record_of(action, at * spread)
@@ -175,14 +175,14 @@ def test_any_micro_batches_with_any_deaths_leave_what_one_poll_leaves(log, batch
 
 DAMAGES = {
     "none": lambda record: record,
-    "header": unreadable,  # shows when a poll is decoded
-    "payload": lambda record: replace(record, value=b"no events"),  # shows later, when it is carried out
+    "header": unreadable,  # detected when the poll is decoded
+    "payload": lambda record: replace(record, value=b"no events"),  # detected when the action is applied
 }
 
 
 @given(log=st.lists(st.tuples(st.sampled_from(IDS), st.sampled_from(list(DAMAGES))), max_size=12), batches=BATCHES)
 @example(log=[("a", "payload"), ("a", "none"), ("a", "header")], batches=[])
-def test_a_journal_waits_at_its_first_bad_record_whichever_is_found_first(log, batches):
+def test_journal_is_quarantined_at_its_first_malformed_record(log, batches):
     records, first_bad, replicated = [], {}, {key_id: [] for key_id in IDS}
     for offset, (key_id, damage) in enumerate(log):
         action = ActionScript(JournalKey(TOPIC, key_id), partition=PARTITION).append(offset + 1)
@@ -205,7 +205,7 @@ def test_a_journal_waits_at_its_first_bad_record_whichever_is_found_first(log, b
 
 @pytest.mark.parametrize("is_retried", [False, True], ids=["job died", "task failed"])
 @pytest.mark.parametrize("steps", range(9))
-async def test_what_comes_again_around_a_purge_on_terms_is_of_no_other_life(steps, is_retried):
+async def test_replay_around_a_conditional_purge_keeps_the_new_incarnation(steps, is_retried):
     script = ActionScript(JournalKey(TOPIC, "a"), partition=PARTITION)
     life = Expectation(exists=True, seq_nr=4, record_id=record_id_of(PLACE, 0))
     actions = [script.append(1, 2, 3), script.append(4), script.purge(expect=life), script.append(1, 2)]
@@ -219,7 +219,7 @@ async def test_what_comes_again_around_a_purge_on_terms_is_of_no_other_life(step
     assert (head.seq_nr, head.record_id, job.parked) == (2, record_id_of(PLACE, 3), ())
 
 
-async def test_a_pointer_that_somebody_else_has_moved_ends_the_task():
+async def test_pointer_moved_by_another_replicator_fails_the_task():
     store = MemoryJournalStore()
     journal = store.topic(TOPIC).partition(PARTITION)
     order = PartitionAssignment(start=5, end=9, pointer=4)
@@ -233,7 +233,7 @@ async def test_a_pointer_that_somebody_else_has_moved_ends_the_task():
             await begun
 
 
-def test_rows_become_records():
+def test_arrow_rows_convert_to_records():
     noon = datetime(2023, 11, 14, 22, 13, 20, 123_456, tzinfo=UTC)
     header = pa.struct([("name", pa.string()), ("value", pa.binary())])
     batch = pa.RecordBatch.from_pydict(
@@ -252,7 +252,7 @@ def test_rows_become_records():
     ]
 
 
-def test_an_outcome_comes_back_as_it_was():
+def test_task_outcome_is_decoded():
     text = (
         '{"topic_partition":["t",1],"pointer":null,"parked":[{"place":["t",1],"offset":3,"key_id":null,"reason":"x"}],'
         '"records":1,"actions":2,"refused":0,"forks":0}'
@@ -261,7 +261,7 @@ def test_an_outcome_comes_back_as_it_was():
     assert (outcome.topic_partition, outcome.parked[0].place) == (TopicPartition("t", 1), TopicPartition("t", 1))
 
 
-# --- whether a store can go on ----------------------------------------------------------------------------------------
+# --- checking positions before a run ----------------------------------------------------------------------------------
 
 
 @pytest.mark.parametrize(
@@ -281,7 +281,7 @@ def test_an_outcome_comes_back_as_it_was():
         (None, None, 3, Repartitioned, "topic-1"),
     ],
 )
-def test_a_store_goes_on_where_the_log_has_what_it_lacks(extent, position, pointer, error, words):
+def test_run_resumes_only_if_the_log_holds_the_unreplicated_offsets(extent, position, pointer, error, words):
     def check(name=TOPIC):
         check_positions(
             {} if extent is None else {PLACE: extent},
@@ -300,10 +300,10 @@ def test_a_store_goes_on_where_the_log_has_what_it_lacks(extent, position, point
     assert raised.value.hint
 
 
-# --- the store of a worker --------------------------------------------------------------------------------------------
+# --- a worker's cached store ------------------------------------------------------------------------------------------
 
 
-def test_a_worker_keeps_its_store_for_one_run_and_until_a_task_fails(tmp_path):
+def test_worker_reuses_its_store_until_the_run_changes_or_a_task_fails(tmp_path):
     address = StoreAddress(url=f"sqlite:{tmp_path}/j.db", segment_size=5, run_id="1")
 
     def opened(address):

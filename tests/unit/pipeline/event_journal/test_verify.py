@@ -1,4 +1,4 @@
-"""A store beside what its log makes: however its replicator polled, and whatever it has done since, is no damage."""
+"""Comparing a store with its log. Poll boundaries and later replication are not reported as corruption."""
 
 import asyncio
 
@@ -19,12 +19,12 @@ SPLITS = st.sets(st.integers(0, 25))
 
 
 def end_of(records):
-    """The offset behind the last record; there are gaps."""
+    """Return the offset after the last record. Offsets have gaps, so this is not the record count."""
     return records[-1].offset + 1 if records else 0
 
 
 def filled(records, splits):
-    """A store that was given the records in polls that end at these offsets."""
+    """Return a store that applied the records in polls that end at the indexes in `splits`."""
 
     async def fill():
         store = MemoryJournalStore(segment_size=3)
@@ -45,7 +45,7 @@ def compared(stored, made, *, end):
 
 
 @given(LOGS, SPLITS)
-def test_how_the_replicator_polled_makes_no_difference(log, splits):
+def test_poll_boundaries_cause_no_findings(log, splits):
     records = written(log)
 
     found = compared(filled(records, splits), filled(records, ()), end=end_of(records))
@@ -55,7 +55,7 @@ def test_how_the_replicator_polled_makes_no_difference(log, splits):
 
 
 @given(LOGS, SPLITS, st.integers(0, 25))
-def test_what_the_replicator_has_done_since_is_no_damage(log, splits, end):
+def test_later_replication_causes_no_findings(log, splits, end):
     records = written(log)
 
     found = compared(filled(records, splits), filled(records[:end], ()), end=end_of(records[:end]))
@@ -65,7 +65,7 @@ def test_what_the_replicator_has_done_since_is_no_damage(log, splits, end):
 
 
 @given(LOGS, st.sampled_from(IDS), st.sampled_from(["drop head", "seq_nr", "delete_to"]))
-def test_a_head_row_that_was_changed_is_found(log, key_id, what):
+def test_changed_head_row_is_found(log, key_id, what):
     records = written(log)
     stored, made = filled(records, ()), filled(records, ())
     key = JournalKey(TOPIC, key_id)

@@ -28,14 +28,14 @@ def part(start, end, *, partition=0, version=3):
 
 
 def cut(whole, *, step):
-    """The slices of a part, each of so many offsets and as many bytes."""
+    """Cut a part into slices of `step` offsets and `step` bytes."""
     return [
         Slice(whole.topic, whole.partition, at, min(at + step, whole.end_offset), whole.version, size_bytes=step)
         for at in range(whole.start_offset, whole.end_offset, step)
     ]
 
 
-# --- what is left to do ----------------------------------------------------------------------------------------------
+# --- the remaining offsets --------------------------------------------------------------------------------------------
 
 
 def test_first_run_starts_at_the_log_start():
@@ -53,7 +53,7 @@ def test_nothing_is_left_at_the_last_stable_offset(done):
     assert remaining(Extent(5, 20, version=4), done) is None
 
 
-def test_an_empty_partition_has_nothing_to_export():
+def test_empty_partition_has_nothing_to_export():
     assert remaining(Extent(0, 0, version=0), None) is None
 
 
@@ -86,7 +86,7 @@ def test_fully_exported_log_emptied_by_retention_is_no_loss():
     assert remaining(Extent(10, 10), ExportedUpTo(10)) is None
 
 
-# --- rounds and tasks ------------------------------------------------------------------------------------------------
+# --- waves and tasks --------------------------------------------------------------------------------------------------
 
 
 @given(
@@ -113,7 +113,7 @@ def test_waves_cover_every_offset_once_and_in_order(ends, step, bytes_max):
         }
         versions |= {place: upto.version for place, upto in each.reached.items()}
     assert done == {each.topic_partition: each.end_offset for each in parts}
-    assert versions == {each.topic_partition: 3 for each in parts if each.end_offset}  # told with the last piece
+    assert versions == {each.topic_partition: 3 for each in parts if each.end_offset}  # set with the last slice
 
 
 def test_version_is_recorded_only_with_its_last_slice():
@@ -160,7 +160,7 @@ def test_slices_of_unknown_size_have_a_task_each():
     bytes_max=st.integers(1, 30),
 )
 def test_each_offset_is_exported_once_across_runs(steps, bytes_max):
-    """Of each step: how much is decided anew, how much retention takes of what is exported, whether the run dies."""
+    """Each step gives the new stable offsets, the exported offsets that retention deletes, and whether the run dies."""
     start, end, version, done, exported = 0, 0, 0, None, []
     for decided, removed, dies in steps:
         end, version = end + decided, version + 1
@@ -169,7 +169,7 @@ def test_each_offset_is_exported_once_across_runs(steps, bytes_max):
         if whole is None:
             continue
         rounds = list(cut_into_waves([whole], {PLACE: cut(whole, step=7)}, bytes_max=bytes_max))
-        for each in rounds[: len(rounds) // 2] if dies else rounds:  # a round is committed whole or not at all
+        for each in rounds[: len(rounds) // 2] if dies else rounds:  # each wave commits atomically
             exported += [offset for piece in each.slices for offset in range(piece.start_offset, piece.end_offset)]
             upto = each.reached[PLACE]
             done = ExportedUpTo(upto.offset, upto.version if upto.version is not None else done and done.version)

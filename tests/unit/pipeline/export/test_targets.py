@@ -50,7 +50,7 @@ WHEN = dt.datetime(2026, 11, 27, 10, tzinfo=dt.UTC)
 
 
 def write(target, first, count):
-    """Lets a task write `count` rows from offset `first` on."""
+    """Write `count` rows from offset `first` as a task would, and return the files."""
     batch = pa.RecordBatch.from_pylist(
         [
             {"topic": "t", "partition": 0, "offset": offset, "timestamp": WHEN, "delta_version": 1}
@@ -67,7 +67,7 @@ def upto(offset, version=1):
 
 
 def commit(target, files, reached, *, before=...):
-    """Commits on top of what the target knows, unless something else is said to have been there."""
+    """Commit the files. `before` defaults to the progress that the target currently reports."""
     if before is ...:
         known = {key: target.exported(*key) for key in reached}
         before = {key: None if done is None else done.offset for key, done in known.items()}
@@ -141,7 +141,7 @@ def test_commit_without_a_version_keeps_the_previous_one(kind, path):
 
 
 def test_commit_without_rows_records_its_progress(kind, path):
-    """All its records were aborted."""
+    """This happens when all records in the range were aborted."""
     target = kind.target(path)
     commit(target, [], upto(4, 2))
     target.close()
@@ -166,7 +166,7 @@ def test_uncommitted_files_are_invisible(kind, path):
 
 
 def test_files_of_an_abandoned_attempt_are_not_committed(kind, path):
-    """An executor was lost; its task ran again elsewhere, perhaps while the first one was still writing."""
+    """A task of a lost executor runs again elsewhere, possibly while the first attempt is still writing."""
     target = kind.target(path)
     write(target, 0, 3)
     commit(target, write(target, 0, 3), upto(3))
@@ -178,7 +178,7 @@ def test_files_of_an_abandoned_attempt_are_not_committed(kind, path):
 def test_changed_columns_are_rejected(kind, path):
     kind.target(path).close()
     other = ExportColumns(ARROW, PLAIN, StructType([*COLUMNS.written_type.fields]).add("extra", BinaryType()), None)
-    if isinstance(kind, Parquet):  # it learns its columns with its first rows
+    if isinstance(kind, Parquet):  # a Parquet target records its columns at the first commit
         target = kind.target(path)
         commit(target, write(target, 0, 1), upto(1))
         target.close()
@@ -205,7 +205,7 @@ def test_uncreatable_directory_is_rejected(kind, tmp_path):
         kind.target(tmp_path / "file" / "target")
 
 
-# --- two at once -----------------------------------------------------------------------------------------------------
+# --- concurrent exports -----------------------------------------------------------------------------------------------
 
 
 def test_second_of_two_concurrent_exports_changes_nothing(path):
@@ -232,12 +232,12 @@ def test_conflict_is_detected_after_many_other_commits(path):
 
 
 def test_run_overtaken_between_commits_fails(kind, path):
-    """It has planned all its steps before the first; what it sees of the target afterwards may be another run's."""
+    """A run plans all its waves first, so progress that it sees later may come from another run."""
     target = kind.target(path)
     commit(target, write(target, 0, 3), upto(3))
 
     files = write(target, 3, 2)
-    commit(target, write(target, 3, 4), upto(7))  # the other run, seen already
+    commit(target, write(target, 3, 4), upto(7))  # another run's commit, already visible
     with pytest.raises(ExportConflictError):
         commit(target, files, upto(5), before={("id", 0): 3})
 
@@ -264,7 +264,7 @@ def test_concurrent_parquet_export_is_rejected(path):
 
 
 def test_manifest_name_detects_a_conflict_without_the_lock(path, monkeypatch):
-    """On file systems of several machines a lock may hold nobody back."""
+    """A lock may have no effect on a network file system."""
 
     class Unlocked:
         def __init__(self, directory):
@@ -277,7 +277,7 @@ def test_manifest_name_detects_a_conflict_without_the_lock(path, monkeypatch):
     first = Parquet().target(path)
     second = Parquet().target(path)
     first_files = write(second, 0, 3)
-    first._begin()  # the second one's start took its place away
+    first._begin()  # opening the second target removed the first one's staging directory
     commit(first, write(first, 0, 3), upto(3))
 
     with pytest.raises(ExportConflictError):
@@ -346,7 +346,7 @@ def test_run_killed_at_any_step_is_atomic_and_the_next_completes_it(name, tmp_pa
         reached = target.exported("id", 0)
         assert reached in {ExportedUpTo(2, 1), ExportedUpTo(5, 1)}
         assert kind.offsets(path) == list(range(reached.offset))
-        assert before in ([0, 1], list(range(reached.offset)))  # a reader in between saw whole steps alone
+        assert before in ([0, 1], list(range(reached.offset)))  # a reader saw only whole commits
         if reached.offset == 2:
             commit(target, write(target, 2, 3), upto(5))
         target.close()
@@ -379,7 +379,7 @@ def test_each_row_is_exported_once_despite_failures(tmp_path_factory, steps):
         assert kind.offsets(path) == list(range(0 if reached is None else reached.offset))
 
 
-# --- recovery of a directory of files --------------------------------------------------------------------------------
+# --- recovery of a Parquet target -------------------------------------------------------------------------------------
 
 
 def test_committed_batch_without_its_rename_is_completed(path, monkeypatch):
@@ -419,7 +419,7 @@ def test_invalid_manifest_is_reported_as_corruption(path, content):
         Parquet().target(path)
 
 
-# --- which directories -----------------------------------------------------------------------------------------------
+# --- target directories -----------------------------------------------------------------------------------------------
 
 
 def test_target_inside_a_log_is_rejected(tmp_path):
@@ -449,7 +449,7 @@ def test_foreign_delta_log_is_rejected(path):
 
 
 def test_reported_commit_is_synced(path, monkeypatch):
-    """delta-rs flushes nothing; every file and name of a commit is flushed before it is told of."""
+    """delta-rs syncs nothing, so the export must sync each file and directory before it reports a commit."""
     synced = []
     fsync = os.fsync
 

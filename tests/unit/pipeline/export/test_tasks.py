@@ -1,4 +1,4 @@
-"""What tasks write: every row once, in a file of its day; nothing is left of an attempt that failed."""
+"""Export tasks write each row once, to a file for its day. A failed attempt leaves no files."""
 
 import datetime as dt
 import json
@@ -40,7 +40,7 @@ def written(batches, root, *, is_by_date=True):
     return [decode_written(text) for batch in told for text in batch.column("written").to_pylist()]
 
 
-def test_each_day_has_a_file_and_days_are_those_of_utc(tmp_path):
+def test_rows_are_split_into_files_by_utc_day(tmp_path):
     late = ("orders", 0, 3, dt.datetime(2026, 11, 2, 0, 30, tzinfo=dt.timezone(dt.timedelta(hours=2))), 1, b"")
 
     files = written([rows(row(1), row(2, day=2), late)], tmp_path)
@@ -62,7 +62,7 @@ def test_times_in_another_zone_are_written_in_utc(tmp_path):
     assert pq.read_schema(tmp_path / file.path).field("timestamp").type == pa.timestamp("us", "UTC")
 
 
-def test_rows_without_a_time_have_a_file_of_their_own(tmp_path):
+def test_rows_without_a_timestamp_get_their_own_file(tmp_path):
     files = written([rows(row(1), row(2, day=None))], tmp_path)
 
     found = {file.date: file for file in files}
@@ -70,19 +70,19 @@ def test_rows_without_a_time_have_a_file_of_their_own(tmp_path):
     assert pq.read_table(tmp_path / found[None].path, partitioning=None)["offset"].to_pylist() == [2]
 
 
-def test_without_parting_all_rows_are_in_one_file(tmp_path):
+def test_unpartitioned_export_writes_one_file(tmp_path):
     (file,) = written([rows(row(1)), rows(row(2, day=2))], tmp_path, is_by_date=False)
 
     assert (file.date, file.row_count, "/" in file.path) == (None, 2, False)
     assert pq.read_schema(tmp_path / file.path).equals(SCHEMA)
 
 
-def test_a_task_without_rows_tells_of_no_file(tmp_path):
+def test_task_without_rows_writes_no_file(tmp_path):
     assert written([], tmp_path) == []
     assert list(tmp_path.iterdir()) == []
 
 
-def test_a_file_tells_its_size_its_partitions_and_the_bounds_that_queries_skip_by(tmp_path):
+def test_file_reports_size_row_counts_and_statistics(tmp_path):
     (file,) = written([rows(row(7), row(9, partition=2, version=4)), rows(row(8, version=None))], tmp_path)
 
     assert file.size_bytes == (tmp_path / file.path).stat().st_size
@@ -98,13 +98,13 @@ def test_a_file_tells_its_size_its_partitions_and_the_bounds_that_queries_skip_b
     json.dumps(file.stats)
 
 
-def test_two_attempts_of_a_task_never_write_to_the_same_file(tmp_path):
+def test_task_attempts_use_distinct_file_names(tmp_path):
     first, second = written([rows(row(1))], tmp_path), written([rows(row(1))], tmp_path)
 
     assert first[0].path != second[0].path
 
 
-def test_an_attempt_that_fails_leaves_nothing(tmp_path):
+def test_failed_attempt_leaves_no_files(tmp_path):
     def failing():
         yield rows(row(1), row(2, day=2))
         raise OSError("the log cannot be read")
@@ -115,10 +115,10 @@ def test_an_attempt_that_fails_leaves_nothing(tmp_path):
     assert [path for path in tmp_path.rglob("*") if path.is_file()] == []
 
 
-def test_an_attempt_that_is_given_up_leaves_nothing(tmp_path):
+def test_reported_file_is_kept_when_the_attempt_is_abandoned(tmp_path):
     told = write_rows(iter([rows(row(1))]), root=str(tmp_path), is_by_date=True)
     next(told)
-    assert len(list(tmp_path.rglob("*.parquet"))) == 1  # it was told of: the driver decides
+    assert len(list(tmp_path.rglob("*.parquet"))) == 1  # the driver now owns the file
 
 
 @given(

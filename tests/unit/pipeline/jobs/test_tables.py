@@ -1,4 +1,4 @@
-"""How topics are called in SQL."""
+"""SQL view names for topics."""
 
 import re
 
@@ -25,12 +25,12 @@ def test_views_are_named_as_documented(topics, names):
     assert view_names(topics) == names
 
 
-def test_a_prefix_goes_before_every_name():
+def test_prefix_is_added_to_every_name():
     assert view_names(["2026", "a.b"], prefix="log_") == {"2026": "log_2026", "a.b": "log_a_b"}
 
 
 @given(topics=st.sets(TOPIC_NAMES, max_size=12))
-def test_names_are_plain_and_no_two_are_one_to_spark(topics):
+def test_names_are_valid_identifiers_and_unique_ignoring_case(topics):
     names = view_names(topics)
 
     assert set(names) == topics

@@ -1,4 +1,4 @@
-"""An audit of a data directory whose partitions are verified elsewhere, some at a time."""
+"""Verifying a data directory while a callback verifies its partitions."""
 
 import pytest
 
@@ -21,7 +21,7 @@ def directory(tmp_path):
     return str(tmp_path / "data")
 
 
-def test_it_finds_what_one_audit_of_all_finds(directory):
+def test_delegated_verification_gives_the_same_report(directory):
     asked = []
 
     def verify_tables(names):
@@ -35,7 +35,7 @@ def test_it_finds_what_one_audit_of_all_finds(directory):
     assert report.damage > 0
 
 
-def test_partitions_that_nobody_came_to_are_left_out(directory):
+def test_unverified_partitions_are_omitted(directory):
     def verify_tables(names):
         return dict(zip(names[:2], verify_partitions(FILES, directory, names[:2]), strict=True))
 

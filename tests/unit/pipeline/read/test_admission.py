@@ -1,4 +1,4 @@
-"""How a limit is shared between partitions."""
+"""Dividing a micro-batch's limit among partitions."""
 
 from hypothesis import given
 from hypothesis import strategies as st
@@ -9,35 +9,35 @@ from exactlog.pipeline.read.source import Slice
 AMOUNTS = st.lists(st.integers(0, 50), max_size=8)
 
 
-def test_all_is_taken_while_there_is_room():
+def test_everything_is_admitted_below_the_limit():
     assert fair_shares([3, 0, 4], 7) == [3, 0, 4]
     assert fair_shares([], 7) == []
 
 
-def test_who_has_little_leaves_the_rest_to_the_others():
+def test_unused_share_goes_to_other_partitions():
     assert fair_shares([2, 100, 100], 20) == [2, 9, 9]
 
 
-def test_nothing_is_taken_within_a_limit_of_nothing():
+def test_zero_limit_admits_nothing():
     assert fair_shares([2, 3], 0) == [0, 0]
 
 
 @given(AMOUNTS, st.integers(0, 300), st.integers(0, 20))
-def test_shares_add_up_to_the_limit_or_to_all_there_is(waiting, limit, turn):
+def test_shares_sum_to_the_limit_or_the_backlog(waiting, limit, turn):
     shares = fair_shares(waiting, limit, turn=turn)
     assert sum(shares) == min(limit, sum(waiting))
     assert all(0 <= share <= amount for share, amount in zip(shares, waiting, strict=True))
 
 
 @given(AMOUNTS, st.integers(0, 300), st.integers(0, 20))
-def test_nobody_who_has_more_to_give_stands_behind_another_by_more_than_one(waiting, limit, turn):
+def test_shares_of_backlogged_partitions_differ_by_at_most_one(waiting, limit, turn):
     shares = fair_shares(waiting, limit, turn=turn)
     unmet = [share for share, amount in zip(shares, waiting, strict=True) if share < amount]
     assert not unmet or max(shares) <= min(unmet) + 1
 
 
 @given(st.integers(1, 8), st.integers(1, 20))
-def test_a_limit_below_the_number_of_partitions_comes_to_each_of_them_in_turn(count, limit):
+def test_small_limit_rotates_among_partitions(count, limit):
     taken = [0] * count
     for turn in range(count):
         for place, share in enumerate(fair_shares([100] * count, limit, turn=turn)):
@@ -47,7 +47,7 @@ def test_a_limit_below_the_number_of_partitions_comes_to_each_of_them_in_turn(co
 
 
 @given(st.lists(st.integers(0, 40), min_size=1, max_size=6), st.integers(1, 30))
-def test_batch_after_batch_takes_everything_once(waiting, limit):
+def test_successive_batches_admit_everything_once(waiting, limit):
     left, batches = list(waiting), []
     while any(left):
         shares = fair_shares(left, limit, turn=len(batches))
@@ -58,14 +58,14 @@ def test_batch_after_batch_takes_everything_once(waiting, limit):
 
 
 class Batches:
-    """Partitions as lists of batches: how many offsets, and how many bytes, each has."""
+    """Partitions as lists of batches, each given as (offset count, bytes)."""
 
     def __init__(self, partitions):
         self.partitions = partitions
         self.asked = 0
 
     def pieces(self, ends):
-        """What waits behind some offsets."""
+        """Return the slice of each partition that follows its offset in `ends`."""
         whole = [sum(count for count, _ in batches) for batches in self.partitions]
         return [Slice("t", number, start, end) for number, (start, end) in enumerate(zip(ends, whole, strict=True))]
 
@@ -106,7 +106,7 @@ LIMITS = st.none() | st.integers(1, 250)
 
 
 @given(LOGS, LIMITS, LIMITS)
-def test_batch_after_batch_keeps_both_limits_and_comes_to_the_end(log, rows_max, bytes_max):
+def test_successive_batches_respect_both_limits_and_reach_the_end(log, rows_max, bytes_max):
     ends, turn = [0] * len(log.partitions), 0
     whole = [piece.end_offset for piece in log.pieces(ends)]
     while ends != whole:
@@ -124,14 +124,14 @@ def test_batch_after_batch_keeps_both_limits_and_comes_to_the_end(log, rows_max,
 
 
 @given(LOGS)
-def test_without_limits_all_is_taken_and_nobody_is_asked_for_sizes(log):
+def test_no_limit_admits_everything_without_size_lookups(log):
     pieces = log.pieces([0] * len(log.partitions))
     assert admit(pieces, log) == [piece.end_offset for piece in pieces]
     assert log.asked == 0
 
 
 @given(st.integers(1, 100), st.integers(2, 5))
-def test_a_partition_whose_batches_are_larger_than_its_share_gets_its_turn(limit, count):
+def test_partition_with_oversized_batches_is_not_starved(limit, count):
     log = Batches([[(1, 1_000)] * 3] + [[(1, 1)] * 1_000] * (count - 1))
     ends = [0] * count
     for turn in range(3 * count):

@@ -1,4 +1,4 @@
-"""Batches into record batches of Arrow: every column against the reader of single records."""
+"""Converting record batches to Arrow. Every column is compared with the record-by-record decoder."""
 
 from datetime import UTC, datetime, timedelta
 
@@ -35,7 +35,7 @@ NEW_RECORDS = st.builds(NewRecord, value=NULLABLE_BYTES, key=NULLABLE_BYTES, hea
 
 
 class Batches:
-    """A source that has these."""
+    """A source that returns the given batches."""
 
     def __init__(self, *batches):
         self.found = batches
@@ -46,7 +46,7 @@ class Batches:
 
 
 def visible(encoded, **more):
-    """A batch as a source gives it."""
+    """Convert an encoded batch to the form that a source returns."""
     header = decode_header(encoded)
     records = decompress(header.compression, bytes(encoded[BATCH_OVERHEAD:]))
     return VisibleBatch(header, records, 0, END, **more)
@@ -57,7 +57,7 @@ def plain_batch(count, **fields):
 
 
 def gapped(base_offset, deltas, *, last=None):
-    """A batch of which compaction has left only the records with these offset deltas."""
+    """Return a compacted batch that holds only the records with these offset deltas."""
     content = b"".join(
         encode_record(offset_delta=delta, timestamp_delta=0, key=None, value=b"%d" % delta, headers=())
         for delta in deltas
@@ -71,7 +71,7 @@ def gapped(base_offset, deltas, *, last=None):
 
 
 def rows_of(batches, schema=FULL, *, pieces=(PIECE,)):
-    """The rows of all pieces, as dicts; timestamps as microseconds since 1970."""
+    """Return the rows of all slices as dicts, with timestamps in microseconds since 1970."""
     found = list(read_rows(Batches(*batches), pieces, schema))
     assert all(0 < len(part) <= ROWS_MAX and part.schema.equals(schema) for part in found)
     rows = []
@@ -86,7 +86,7 @@ def rows_of(batches, schema=FULL, *, pieces=(PIECE,)):
 
 
 def expected_rows(batch, piece=PIECE):
-    """The same, record by record, without any column of the source's."""
+    """Yield the expected rows of a batch, decoded record by record and without `row_seq`."""
     header = batch.header
     for record in stored_records(batch):
         if not piece.start_offset <= record.offset < piece.end_offset:
@@ -115,7 +115,7 @@ def expected_rows(batch, piece=PIECE):
 
 
 def stored_records(batch):
-    """What the reader of single records makes of a batch's records."""
+    """Decode a batch with the record-by-record decoder."""
     opened = msgspec.structs.replace(
         batch.header,
         attributes=batch.header.attributes & ~0b111,
@@ -135,7 +135,7 @@ def kept(rows, names):
 
 @st.composite
 def batches(draw):
-    """Some batches one after the other, of any producer, kind and compression, with times far apart now and then."""
+    """Generate consecutive batches with any producer, kind and codec, and sometimes widely spread timestamps."""
     found, base_offset = [], draw(st.integers(0, 2**40))
     for number in range(draw(st.integers(1, 4))):
         records = draw(st.lists(NEW_RECORDS, min_size=1, max_size=5))
@@ -168,16 +168,16 @@ def batches(draw):
     return found
 
 
-# --- what comes out -------------------------------------------------------------------------------------------------
+# --- columns ----------------------------------------------------------------------------------------------------------
 
 
 @given(batches())
-def test_every_column_is_what_the_reader_of_single_records_finds(found):
+def test_all_columns_match_the_record_decoder(found):
     assert rows_of(found) == expected(found)
 
 
 @given(batches(), st.data())
-def test_a_piece_has_exactly_the_offsets_between_its_ends(found, data):
+def test_slice_returns_exactly_its_offsets(found, data):
     first, end = found[0].header.base_offset, found[-1].header.next_offset
     start = data.draw(st.integers(first, end))
     piece = Slice("orders", 3, start, data.draw(st.integers(start, end)), first_row=9)
@@ -187,19 +187,19 @@ def test_a_piece_has_exactly_the_offsets_between_its_ends(found, data):
 
 
 @given(batches(), st.lists(st.sampled_from(COLUMN_NAMES), min_size=1, unique=True))
-def test_fewer_columns_are_the_same_columns(found, names):
+def test_column_subset_has_the_same_values(found, names):
     assert rows_of(found, arrow_schema(schema_of(*names))) == kept(expected(found), names)
 
 
 @given(batches())
-def test_columns_that_headers_have_come_without_any_record(found):
+def test_header_columns_need_no_record_bytes(found):
     without = [msgspec.structs.replace(batch, records=b"") for batch in found]
 
     assert rows_of(without, PLAIN) == kept(expected(found), PLAIN.names)
 
 
 @given(st.lists(st.integers(0, 300), min_size=1, max_size=20, unique=True).map(sorted), st.integers(0, 3))
-def test_offsets_that_compaction_has_taken_are_no_rows(deltas, more):
+def test_offsets_removed_by_compaction_have_no_rows(deltas, more):
     found = [
         plain_batch(2, base_offset=10),
         gapped(12, deltas, last=deltas[-1] + more),
@@ -210,7 +210,7 @@ def test_offsets_that_compaction_has_taken_are_no_rows(deltas, more):
     assert rows_of(found, PLAIN) == kept(expected(found), PLAIN.names)
 
 
-def test_a_batch_that_the_cleaner_has_emptied_has_no_rows():
+def test_batch_emptied_by_compaction_has_no_rows():
     emptied = msgspec.structs.replace(plain_batch(3), records=b"")
     emptied = msgspec.structs.replace(emptied, header=msgspec.structs.replace(emptied.header, record_count=0))
 
@@ -219,7 +219,7 @@ def test_a_batch_that_the_cleaner_has_emptied_has_no_rows():
         assert len(rows_of([emptied, plain_batch(2, base_offset=3)], schema)) == 2
 
 
-def test_a_time_that_sparks_timestamps_cannot_hold_is_null():
+def test_timestamp_outside_sparks_range_is_null():
     fits, nanoseconds = MICROSECONDS_MAX // 1_000, 1_762_539_302_883_000_000
     records = [NewRecord(value=b"", timestamp_ms=time) for time in (fits, -fits, fits + 1, -fits - 1, nanoseconds, -1)]
 
@@ -228,16 +228,16 @@ def test_a_time_that_sparks_timestamps_cannot_hold_is_null():
     assert [row["timestamp"] for row in found] == [fits * 1_000, -fits * 1_000, None, None, None, None]
 
 
-def test_a_timestamp_is_in_utc():
+def test_timestamp_is_in_utc():
     (part,) = read_rows(Batches(visible(build_batch([NewRecord(value=b"", timestamp_ms=1_500)]))), [PIECE], FULL)
 
     assert part.column(part.schema.names.index("timestamp"))[0].as_py() == EPOCH + timedelta(milliseconds=1_500)
 
 
-# --- rows that are counted ------------------------------------------------------------------------------------------
+# --- row numbers and Arrow batch sizes --------------------------------------------------------------------------------
 
 
-def test_rows_are_counted_in_each_piece_from_its_first_row_on():
+def test_row_seq_starts_at_each_slices_first_row():
     found = [plain_batch(3, base_offset=base) for base in (0, 3, 6)]
     pieces = [
         Slice("orders", 3, 0, 4, first_row=10),
@@ -253,18 +253,18 @@ def test_rows_are_counted_in_each_piece_from_its_first_row_on():
         assert [row["offset"] for row in rows] == [0, 1, 2, 3, 5, 6, 7, 8, 0, 1]
 
 
-def test_rows_that_are_wanted_uncounted_are_a_mistake_of_the_plan():
+def test_row_seq_without_first_row_is_an_invariant_error():
     with pytest.raises(InvariantError):
         rows_of([plain_batch(1)], pieces=[Slice("orders", 3, 0, 9)])
 
 
-def test_nobody_needs_a_first_row_who_does_not_ask_for_it():
+def test_first_row_is_optional_without_row_seq():
     schema = arrow_schema(schema_of("offset"))
 
     assert rows_of([plain_batch(2)], schema, pieces=[Slice("orders", 3, 0, 9)]) == [{"offset": 0}, {"offset": 1}]
 
 
-def test_batches_are_gathered_and_large_ones_handed_over_in_parts():
+def test_small_batches_are_combined_and_large_ones_split():
     small = [plain_batch(100, base_offset=100 * number) for number in range(300)]
     large = [plain_batch(ROWS_MAX * 2 + 1, base_offset=0)]
 
@@ -277,24 +277,24 @@ def test_batches_are_gathered_and_large_ones_handed_over_in_parts():
     assert [row["row_seq"] for row in rows_of(large)] == list(range(ROWS_MAX * 2 + 1))
 
 
-def test_no_more_is_gathered_than_some_megabytes(monkeypatch):
+def test_combined_batches_are_bounded_in_bytes(monkeypatch):
     monkeypatch.setattr(arrow_rows, "GATHERED_BYTES_MAX", 1_000)
     found = [visible(build_batch([NewRecord(value=bytes(600))], base_offset=number)) for number in range(5)]
 
     assert [len(part) for part in read_rows(Batches(*found), [PIECE], FULL)] == [2, 2, 1]
 
 
-def test_nothing_comes_of_nothing():
+def test_empty_input_has_no_rows():
     assert rows_of([]) == []
     assert rows_of([plain_batch(3)], pieces=[]) == []
     assert rows_of([plain_batch(3)], pieces=[Slice("orders", 3, 7, 9, first_row=0)]) == []
 
 
-# --- damage ---------------------------------------------------------------------------------------------------------
+# --- corruption -------------------------------------------------------------------------------------------------------
 
 
 @given(batches(), st.data())
-def test_what_is_not_right_is_refused_where_the_reader_of_single_records_refuses_it(found, data):
+def test_corrupt_batch_is_rejected_like_in_the_record_decoder(found, data):
     broken = [spoiled(batch, data) for batch in found]
     try:
         rows = expected(broken)
@@ -316,7 +316,7 @@ def test_what_is_not_right_is_refused_where_the_reader_of_single_records_refuses
 
 
 def spoiled(batch, data):
-    """The batch with some bytes of its records changed, added or cut off, or with another count of them."""
+    """Return the batch with record bytes changed, added or truncated, or with another record count."""
     records = bytearray(batch.records)
     for _ in range(data.draw(st.integers(0, 2))):
         if records:
@@ -336,15 +336,15 @@ def spoiled(batch, data):
 @example(b"\x80\x00")
 @example(b"\xff\xff\xff\xff\x0f")
 @given(st.binary(min_size=1, max_size=12))
-def test_every_spelling_of_a_number_is_read_or_refused_alike(number):
+def test_any_varint_is_handled_like_in_the_record_decoder(number):
     for body in (
-        b"\0" + number + b"\0\x01\x01\0",  # as the time
-        b"\0\0" + number + b"\x01\x01\0",  # as the offset
-        b"\0\0\0" + number + b"\x01\0",  # as the length of the key
-        b"\0\0\0\x01" + number + b"\0",  # as the length of the value
-        b"\0\0\0\x01\x01" + number,  # as the count of headers
-        b"\0\0\0\x01\x01\x02" + number,  # as the length of a header's name
-        b"\0\0\0\x01\x01\x02\0" + number,  # as the length of its value
+        b"\0" + number + b"\0\x01\x01\0",  # as the timestamp delta
+        b"\0\0" + number + b"\x01\x01\0",  # as the offset delta
+        b"\0\0\0" + number + b"\x01\0",  # as the key length
+        b"\0\0\0\x01" + number + b"\0",  # as the value length
+        b"\0\0\0\x01\x01" + number,  # as the header count
+        b"\0\0\0\x01\x01\x02" + number,  # as a header's name length
+        b"\0\0\0\x01\x01\x02\0" + number,  # as a header's value length
     ):
         for content in (encode_length(len(body)) + body, number + body):
             batch = msgspec.structs.replace(plain_batch(1), records=content)
@@ -353,7 +353,7 @@ def test_every_spelling_of_a_number_is_read_or_refused_alike(number):
             )
             try:
                 rows = expected([batch])
-                in_order = len(rows) == 1  # else its offset lies before the batch
+                in_order = len(rows) == 1  # otherwise its offset precedes the batch
             except DecodeError:
                 in_order = False
             if in_order:
@@ -367,16 +367,16 @@ def encode_length(length):
     return bytes([length * 2])
 
 
-def test_a_negative_length_is_damage_even_where_all_else_fits():
+def test_negative_record_length_is_corruption():
     record = plain_batch(1).records
     assert record[0] == (len(record) - 1) * 2
-    spelled = bytes([record[0] | 1]) + record[1:]  # its other half goes as far: only its sign is wrong
+    spelled = bytes([record[0] | 1]) + record[1:]  # sets only the zigzag sign bit
 
     with pytest.raises(DamageError, match="declared length"):
         rows_of([msgspec.structs.replace(plain_batch(1), records=spelled)])
 
 
-def test_the_first_offset_that_cannot_be_read_is_named():
+def test_error_names_the_first_unreadable_offset():
     good = plain_batch(3, base_offset=40)
     bad = plain_batch(3, base_offset=43)
     bad = msgspec.structs.replace(bad, records=bad.records[:-1])
@@ -390,7 +390,7 @@ def test_the_first_offset_that_cannot_be_read_is_named():
 
 
 @pytest.mark.parametrize("deltas", [(0, 0), (1, 0), (0, 5)])
-def test_offsets_that_are_not_those_of_the_header_are_damage(deltas):
+def test_offsets_that_contradict_the_header_are_corruption(deltas):
     found = gapped(10, deltas, last=3)
 
     with pytest.raises(DamageError, match=r"offset 1\d .*version 7\b.*record.* offset"):

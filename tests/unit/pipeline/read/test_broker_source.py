@@ -1,4 +1,4 @@
-"""Reading from a broker, against a toy cluster that answers what a real one seldom does."""
+"""The broker source against a fake cluster that can give responses that are rare in a real one."""
 
 import asyncio
 import itertools
@@ -53,7 +53,7 @@ def batch(*values: bytes, producer_id: int = -1, **options) -> bytes:
 
 
 def cluster_with(*batches: bytes) -> ToyCluster:
-    """One topic with one partition of these batches."""
+    """Return a cluster with one partition that holds these batches."""
     cluster = ToyCluster()
     (log,) = cluster.add_topic("orders").logs
     for each in batches:
@@ -62,8 +62,8 @@ def cluster_with(*batches: bytes) -> ToyCluster:
 
 
 async def asked(cluster: ToyCluster, work, *, settings=SETTINGS, **options):
-    """What a source of the cluster answers to `work`, in a thread of its own, as its event loop is its own."""
-    for broker in cluster.brokers:  # a server is started once
+    """Run `work` on a source of the cluster. The source has its own event loop, so it runs in another thread."""
+    for broker in cluster.brokers:  # a server cannot be restarted
         broker.server = TcpServer(broker, NetworkLimits(), Registry(), ManualClock())
     async with running(cluster):
         bootstrap = f"127.0.0.1:{cluster.brokers[0].port}"
@@ -83,7 +83,7 @@ def piece(start: int, end: int, **fields) -> Slice:
 
 
 def values(source: BrokerSource, start: int, end: int) -> list[bytes]:
-    """What is seen of a piece."""
+    """Return the visible values in an offset range."""
     return [
         record.value
         for found in source.batches(piece(start, end))
@@ -93,7 +93,7 @@ def values(source: BrokerSource, start: int, end: int) -> list[bytes]:
 
 
 def stored(header, records: bytes) -> bytes:
-    """A batch as it would be without compression."""
+    """Rebuild an uncompressed batch from a header and its records."""
     placed = bytearray(build_batch([NewRecord(b"", timestamp_ms=0)], base_offset=header.base_offset))
     del placed[BATCH_OVERHEAD:]
     placed += records
@@ -102,7 +102,7 @@ def stored(header, records: bytes) -> bytes:
     return bytes(placed)
 
 
-async def test_an_extent_is_what_there_is_now_with_the_ids_and_sizes_that_the_broker_tells():
+async def test_extents_have_current_offsets_sizes_and_ids():
     cluster = cluster_with(batch(b"0", b"1"), batch(b"2"))
     (log,) = cluster.topics["orders"].logs
     log.log_start, log.last_stable_offset = 1, 2
@@ -121,7 +121,7 @@ async def test_an_extent_is_what_there_is_now_with_the_ids_and_sizes_that_the_br
     assert named == {TopicPartition("__of_its_own", 0): Extent(0, 0)}
 
 
-async def test_topics_and_partitions_that_join_are_found():
+async def test_new_topics_and_partitions_are_discovered():
     cluster = cluster_with(batch(b"0"))
 
     def look_twice(source):
@@ -134,13 +134,13 @@ async def test_topics_and_partitions_that_join_are_found():
     assert after == {PLACE, TopicPartition("payments", 0), TopicPartition("payments", 1)}
 
 
-async def test_a_topic_that_was_named_and_does_not_exist_is_told():
+async def test_missing_topic_is_reported():
     with pytest.raises(NotFoundError, match="topic payments"):
         await asked(cluster_with(), lambda source: source.extents(), topics=("orders", "payments"))
 
 
 @pytest.mark.parametrize("compression", Compression)
-async def test_batches_come_decompressed_with_the_range_that_is_asked_for(compression):
+async def test_batches_are_decompressed_and_limited_to_the_slice(compression):
     cluster = cluster_with(batch(b"0", b"1", b"2", compression=compression), batch(b"3", b"4"))
     assert await asked(cluster, lambda source: values(source, 1, 4)) == [b"1", b"2", b"3"]
     assert await asked(cluster, lambda source: source.count_rows(piece(1, 4))) == 3
@@ -148,10 +148,10 @@ async def test_batches_come_decompressed_with_the_range_that_is_asked_for(compre
     assert await asked(cluster, lambda source: values(source, 3, 3)) == []
 
 
-async def test_a_batch_behind_the_end_of_a_piece_is_none_of_it():
+async def test_batch_after_the_slice_end_is_excluded():
     cluster = cluster_with(batch(b"0"))
     (log,) = cluster.topics["orders"].logs
-    log.log_end += 5  # what compaction has taken
+    log.log_end += 5  # a gap left by compaction
     log.append(batch(b"6"))
 
     def first_offsets(source):
@@ -160,7 +160,7 @@ async def test_a_batch_behind_the_end_of_a_piece_is_none_of_it():
     assert await asked(cluster, first_offsets) == [[0], [0], [0], [0, 6]]
 
 
-async def test_what_was_aborted_is_neither_read_nor_counted():
+async def test_aborted_records_are_neither_read_nor_counted():
     cluster = cluster_with(
         batch(b"aborted", producer_id=7),
         batch(b"1"),
@@ -196,7 +196,7 @@ async def test_slice_that_extends_past_the_log_fails_at_the_deadline():
         await asked(cluster_with(batch(b"0")), lambda source: values(source, 0, 9), settings=settings)
 
 
-async def test_records_that_are_gone_are_told_with_where_they_were_and_what_to_do():
+async def test_deleted_records_are_reported_with_the_log_start():
     cluster = cluster_with(batch(b"0"), batch(b"1"), batch(b"2"))
     cluster.topics["orders"].logs[0].log_start = 2
     with pytest.raises(OffsetOutOfRangeError, match=r"topic orders, partition 0, offset 0\b.* 2\b") as told:
@@ -204,7 +204,7 @@ async def test_records_that_are_gone_are_told_with_where_they_were_and_what_to_d
     assert "offset 2" in told.value.hint
 
 
-async def test_a_damaged_batch_is_told_with_its_place():
+async def test_corrupt_batch_is_reported_with_its_offset():
     cluster = cluster_with(batch(b"0"), batch(b"1"))
     cluster.topics["orders"].logs[0].batches[-1] ^= 1
     with pytest.raises(DamageError, match=r"topic orders, partition 0, offset 1\b.*checksum"):
@@ -213,7 +213,7 @@ async def test_a_damaged_batch_is_told_with_its_place():
 
 
 @pytest.mark.parametrize("work", [lambda source: values(source, 0, 2), lambda source: source.count_rows(piece(0, 1))])
-async def test_records_that_do_not_decompress_are_told_with_their_place(work):
+async def test_decompression_failure_is_reported_with_its_offset(work):
     damaged = bytearray(batch(b"0", b"0" * 100, compression=Compression.GZIP))
     damaged[BATCH_OVERHEAD + 12 :] = bytes(len(damaged) - BATCH_OVERHEAD - 12)
     header = decode_header(damaged)
@@ -222,7 +222,7 @@ async def test_records_that_do_not_decompress_are_told_with_their_place(work):
         await asked(cluster_with(bytes(damaged)), work)
 
 
-async def test_a_topic_that_is_made_again_while_it_is_read_is_no_end_of_the_reading():
+async def test_topic_recreated_during_a_read_fails_the_read():
     cluster = cluster_with(batch(b"0"))
 
     def make_again(broker, request, version):
@@ -240,7 +240,7 @@ async def test_a_topic_that_is_made_again_while_it_is_read_is_no_end_of_the_read
         await asked(cluster, lambda source: values(source, 0, 1))
 
 
-async def test_a_broker_that_tells_no_sizes_is_read_without_and_not_asked_all_the_time():
+async def test_denied_size_lookup_is_tolerated_and_not_repeated():
     cluster = cluster_with(batch(b"0"))
     cluster.scripts[ApiKey.DESCRIBE_LOG_DIRS].append(
         lambda *_: DescribeLogDirsResponse(error_code=ErrorCode.CLUSTER_AUTHORIZATION_FAILED)
@@ -253,7 +253,7 @@ async def test_a_broker_that_tells_no_sizes_is_read_without_and_not_asked_all_th
     assert not cluster.scripts[ApiKey.DESCRIBE_LOG_DIRS]
 
 
-async def test_limits_in_bytes_are_kept_by_the_average_size_of_an_offset():
+async def test_byte_limit_uses_the_average_size_per_offset():
     cluster = cluster_with(*(batch(b"%d" % number) for number in range(10)))
     average = len(cluster.topics["orders"].logs[0].batches) // 10
 
@@ -272,7 +272,7 @@ async def test_limits_in_bytes_are_kept_by_the_average_size_of_an_offset():
     assert await asked(cluster, measure) == (10 * average, 0, 3, 0, 10, 1)
 
 
-async def test_a_partition_that_had_nothing_when_sizes_were_asked_for_is_asked_for_again():
+async def test_size_of_a_previously_empty_partition_is_refreshed():
     cluster = cluster_with()
 
     def measure(source):
@@ -284,7 +284,7 @@ async def test_a_partition_that_had_nothing_when_sizes_were_asked_for_is_asked_f
     assert await asked(cluster, measure) == len(batch(b"0"))
 
 
-async def test_a_limit_in_bytes_that_cannot_be_kept_is_told():
+async def test_byte_limit_without_sizes_is_rejected():
     cluster = cluster_with(batch(b"0"))
     refusal = DescribeLogDirsResponse(error_code=ErrorCode.CLUSTER_AUTHORIZATION_FAILED)
     cluster.scripts[ApiKey.DESCRIBE_LOG_DIRS].extend([lambda *_: refusal] * 2)
@@ -298,7 +298,7 @@ async def test_a_limit_in_bytes_that_cannot_be_kept_is_told():
     assert "maxRowsPerTrigger" in told.value.hint
 
 
-def test_a_broker_that_is_not_there_is_told_in_one_sentence_in_time(monkeypatch):
+def test_unreachable_broker_fails_at_the_contact_timeout(monkeypatch):
     monkeypatch.setattr(broker_source, "CONTACT_MS_MAX", 200)
     source = BrokerSource(ReadOptions(bootstrap="127.0.0.1:1"), ClientSettings(deadline_ms=3_600_000))
     with pytest.raises(UnavailableError, match=r"127\.0\.0\.1:1\b.* 200 ms.*refused") as told:
@@ -307,7 +307,7 @@ def test_a_broker_that_is_not_there_is_told_in_one_sentence_in_time(monkeypatch)
     assert "bootstrap" in told.value.hint
 
 
-def test_an_address_that_is_none_is_told():
+def test_malformed_address_is_rejected():
     with pytest.raises(ClientUrlError, match="HOST:PORT"):
         BrokerSource(ReadOptions(bootstrap="127.0.0.1:9092/x"))
 
@@ -318,7 +318,7 @@ def test_an_address_that_is_none_is_told():
     size=st.integers(0, 10_000_000),
     bytes_max=st.integers(1, 10_000_000),
 )
-def test_pieces_follow_each_other_and_are_the_whole(start, count, size, bytes_max):
+def test_split_slices_are_contiguous_and_complete(start, count, size, bytes_max):
     whole = piece(start, start + min(count, 5_000), size_bytes=size, first_row=3)
     pieces = BrokerSource(ReadOptions(bootstrap="127.0.0.1:1")).split(whole, bytes_max=bytes_max)
     assert [pieces[0].start_offset, pieces[-1].end_offset] == [whole.start_offset, whole.end_offset]
@@ -328,7 +328,7 @@ def test_pieces_follow_each_other_and_are_the_whole(start, count, size, bytes_ma
     assert [each.first_row for each in pieces] == [3] + [None] * (len(pieces) - 1)
 
 
-def test_a_piece_of_unknown_size_is_split_by_offsets():
+def test_slice_of_unknown_size_is_split_by_offsets():
     pieces = BrokerSource(ReadOptions(bootstrap="127.0.0.1:1")).split(piece(0, 1_200_000), bytes_max=1)
     assert [(each.start_offset, each.end_offset) for each in pieces] == [
         (0, 400_000),

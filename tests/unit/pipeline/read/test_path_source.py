@@ -1,4 +1,4 @@
-"""Directories as a source, against a naive reader of the same files; without Spark."""
+"""The directory source, compared with a naive reader of the same files. These tests do not start Spark."""
 
 import random
 import re
@@ -48,7 +48,7 @@ SEEDS = range(4)
 
 @pytest.fixture(scope="module")
 def logs(tmp_path_factory):
-    """Some data directories, by seed."""
+    """Generated data directories, by seed."""
     made = {}
     for seed in SEEDS:
         made[seed] = tmp_path_factory.mktemp("log")
@@ -64,7 +64,7 @@ def slices_of(source, **more):
 
 
 def read(path, names=COLUMN_NAMES, *, bytes_max=1 << 30, **options):
-    """The rows that a query would have, as the naive reader writes them."""
+    """Return the rows that a query would read, in the naive reader's format."""
     options = ReadOptions(path=str(path), **options)
     schema = arrow_schema(schema_of(*names))
     planned = PathSource(options, names)
@@ -86,7 +86,7 @@ def plain(row):
 
 
 def readable_versions(table):
-    """The versions of a partition whose records are all still there."""
+    """Return the versions of a partition that have lost no records to deletion."""
     oldest = table.commits[table.newest]["log_start_offset"]
     return [version for version, commit in sorted(table.commits.items()) if commit["log_start_offset"] >= oldest]
 
@@ -97,7 +97,7 @@ def readable_versions(table):
 @pytest.mark.parametrize("seed", SEEDS)
 @pytest.mark.parametrize("control", [False, True])
 @pytest.mark.parametrize("committed", [False, True])
-def test_every_column_of_every_version_is_what_the_naive_reader_finds(logs, seed, committed, control):
+def test_all_columns_of_every_version_match_the_naive_reader(logs, seed, committed, control):
     isolation = IsolationLevel.READ_COMMITTED if committed else IsolationLevel.READ_UNCOMMITTED
     for place in PLACES:
         directory = logs[seed] / f"topic={place.topic}-part={place.partition}"
@@ -109,13 +109,13 @@ def test_every_column_of_every_version_is_what_the_naive_reader_finds(logs, seed
 
 
 @pytest.mark.parametrize("seed", SEEDS)
-def test_a_data_directory_is_all_its_partitions_as_they_are_now(logs, seed):
+def test_data_directory_reads_the_newest_version_of_all_partitions(logs, seed):
     assert read(logs[seed]) == naive_rows(logs[seed])
     assert read(logs[seed], topics=("payments",)) == naive_rows(logs[seed], ["payments"])
 
 
 @pytest.mark.parametrize("seed", SEEDS)
-def test_a_range_of_versions_has_what_these_added_and_sees_it_as_its_last_one_does(logs, seed):
+def test_version_range_returns_its_added_rows_as_of_its_last_version(logs, seed):
     dice = random.Random(seed)
     table = NaiveTable(logs[seed] / "topic=orders-part=0")
     versions = readable_versions(table)
@@ -132,7 +132,7 @@ def test_a_range_of_versions_has_what_these_added_and_sees_it_as_its_last_one_do
 
 
 @pytest.mark.parametrize("seed", SEEDS)
-def test_the_same_rows_come_however_they_are_cut_and_whatever_columns_are_left_out(logs, seed):
+def test_rows_are_independent_of_task_size_and_column_selection(logs, seed):
     dice = random.Random(seed)
     whole = naive_rows(logs[seed], control=True)
     for bytes_max in (1, 100, 700, 5_000):
@@ -147,7 +147,7 @@ def test_the_same_rows_come_however_they_are_cut_and_whatever_columns_are_left_o
 
 
 @pytest.mark.parametrize("seed", [1, 3])
-def test_as_of_a_time_each_partition_is_at_the_version_of_that_time(logs, seed):
+def test_timestamp_selects_each_partitions_version(logs, seed):
     tables = [NaiveTable(logs[seed] / f"topic={place.topic}-part={place.partition}") for place in PLACES]
     moments = {table.time_of(version) + more for table in tables for version in table.commits for more in (0, 1)}
     for moment in sorted(moments)[::7]:
@@ -159,7 +159,7 @@ def test_as_of_a_time_each_partition_is_at_the_version_of_that_time(logs, seed):
 
 
 @pytest.mark.parametrize("seed", SEEDS)
-def test_an_offset_and_a_version_tell_where_the_other_is(logs, seed):
+def test_first_added_returns_the_first_offset_of_a_version(logs, seed):
     table = NaiveTable(logs[seed] / "topic=orders-part=0")
     source = PathSource(ReadOptions(path=str(logs[seed])))
 
@@ -169,7 +169,7 @@ def test_an_offset_and_a_version_tell_where_the_other_is(logs, seed):
 
 
 @pytest.mark.parametrize("seed", SEEDS)
-def test_what_is_older_than_a_time_is_skipped_up_to_the_first_batch_that_is_not(logs, seed):
+def test_skip_older_never_skips_a_matching_row(logs, seed):
     dice = random.Random(seed)
     source = PathSource(ReadOptions(path=str(logs[seed]), isolation=IsolationLevel.READ_UNCOMMITTED))
     piece = slices_of(source)[0]
@@ -182,7 +182,7 @@ def test_what_is_older_than_a_time_is_skipped_up_to_the_first_batch_that_is_not(
         assert piece.start_offset <= start <= first
 
 
-def test_what_a_checkpoint_says_of_a_segment_is_not_said_of_what_came_later(tmp_path):
+def test_checkpoint_statistics_do_not_cover_later_batches(tmp_path):
     with DataDirectory(OsFilesystem(), root=str(tmp_path), checkpoint_interval=3) as disk:
         partition = disk.make()
         disk.commit(partition, *(batch_of(b"old", timestamp_ms=1_000) for _ in range(3)))
@@ -193,7 +193,7 @@ def test_what_a_checkpoint_says_of_a_segment_is_not_said_of_what_came_later(tmp_
     assert [source.skip_older(piece, moment) for moment in (500, 1_000, 3_000, 5_000, 6_000)] == [0, 0, 3, 3, 4]
 
 
-def test_a_batch_with_gaps_has_as_many_rows_as_records_whatever_is_asked_for(tmp_path):
+def test_compacted_batch_has_one_row_per_record_for_any_columns(tmp_path):
     content = b"".join(
         encode_record(offset_delta=delta, timestamp_delta=0, key=None, value=b"x", headers=()) for delta in (1, 4)
     )
@@ -217,11 +217,11 @@ def test_a_batch_with_gaps_has_as_many_rows_as_records_whatever_is_asked_for(tmp
     assert source.count_rows(replace(piece, start_offset=3, end_offset=7)) == 1
 
 
-# --- cutting --------------------------------------------------------------------------------------------------------
+# --- splitting --------------------------------------------------------------------------------------------------------
 
 
 @pytest.mark.parametrize("seed", SEEDS)
-def test_a_piece_is_cut_between_batches_until_each_part_is_small_or_one_batch(logs, seed):
+def test_slice_is_split_at_batch_boundaries_down_to_the_limit(logs, seed):
     source = PathSource(ReadOptions(path=str(logs[seed]), isolation=IsolationLevel.READ_UNCOMMITTED))
     for piece in slices_of(source):
         table = NaiveTable(logs[seed] / f"topic={piece.topic}-part={piece.partition}")
@@ -239,18 +239,18 @@ def test_a_piece_is_cut_between_batches_until_each_part_is_small_or_one_batch(lo
                 assert one.version == two.version == piece.version
 
 
-# --- which partitions -----------------------------------------------------------------------------------------------
+# --- partition discovery ----------------------------------------------------------------------------------------------
 
 
 def make_log(root, *places, count=3, config=CONFIG):
-    """Partitions with one record a version."""
+    """Create partitions with one record per version."""
     with DataDirectory(OsFilesystem(), root=str(root), config=config, checkpoint_interval=3) as disk:
         for place in places:
             partition = disk.make(place)
             disk.commit(partition, *(batch_of(b"%d" % number) for number in range(count)))
 
 
-def test_internal_topics_are_read_only_when_they_are_named(tmp_path):
+def test_internal_topics_are_read_only_when_named(tmp_path):
     make_log(tmp_path, ORDERS, TopicPartition("__consumer_offsets", 0), TopicPartition("__transaction_state", 0))
 
     assert {row["topic"] for row in read(tmp_path)} == {"orders"}
@@ -258,7 +258,7 @@ def test_internal_topics_are_read_only_when_they_are_named(tmp_path):
     assert len(read(tmp_path / "topic=__transaction_state-part=0")) == 3
 
 
-def test_a_topic_whose_name_is_too_long_for_a_directory_is_read(tmp_path):
+def test_topic_with_a_name_too_long_for_a_directory_is_read(tmp_path):
     name = "n" * 249
     make_log(tmp_path, ORDERS, TopicPartition(name, 0))
 
@@ -266,14 +266,14 @@ def test_a_topic_whose_name_is_too_long_for_a_directory_is_read(tmp_path):
     assert {row["topic"] for row in read(tmp_path, topics=(name,))} == {name}
 
 
-def test_a_copy_of_a_partition_is_read_whatever_its_directory_is_called(tmp_path):
+def test_copied_partition_is_read_under_any_directory_name(tmp_path):
     make_log(tmp_path / "data", ORDERS)
     shutil.copytree(tmp_path / "data" / "topic=orders-part=0", tmp_path / "copy")
 
     assert [row["topic"] for row in read(tmp_path / "copy")] == ["orders"] * 3
 
 
-def test_what_is_published_or_made_later_is_found_when_it_is_looked_for_again(tmp_path):
+def test_extents_reflect_new_versions_and_added_or_removed_partitions(tmp_path):
     make_log(tmp_path, ORDERS)
     source = PathSource(ReadOptions(path=str(tmp_path)))
     assert [extent.end_offset for extent in source.extents().values()] == [3]
@@ -292,7 +292,7 @@ def test_what_is_published_or_made_later_is_found_when_it_is_looked_for_again(tm
     assert list(source.extents()) == [TopicPartition("payments", 0)]
 
 
-# --- what cannot be read --------------------------------------------------------------------------------------------
+# --- errors -----------------------------------------------------------------------------------------------------------
 
 
 def refusal(kind, path, **options):
@@ -301,7 +301,7 @@ def refusal(kind, path, **options):
     return str(caught.value), caught.value.hint
 
 
-def test_a_path_that_is_no_log_is_refused(tmp_path):
+def test_path_without_a_log_is_rejected(tmp_path):
     message, hint = refusal(NotFoundError, tmp_path)
     assert str(tmp_path) in message
     assert "topic=NAME-part=N" in hint
@@ -309,7 +309,7 @@ def test_a_path_that_is_no_log_is_refused(tmp_path):
     assert re.search(f"{re.escape(str(missing))}.*No such file", refusal(NotFoundError, missing)[0])
 
 
-def test_a_topic_that_is_not_there_is_named_with_the_nearest(tmp_path):
+def test_missing_topic_error_suggests_the_nearest_name(tmp_path):
     make_log(tmp_path, ORDERS)
 
     message, hint = refusal(NotFoundError, tmp_path, topics=("oders",))
@@ -319,7 +319,7 @@ def test_a_topic_that_is_not_there_is_named_with_the_nearest(tmp_path):
     assert "orders" in hint
 
 
-def test_a_version_of_the_future_is_refused_by_the_partition_that_lacks_it(tmp_path):
+def test_future_version_error_names_the_partition(tmp_path):
     make_log(tmp_path, ORDERS)
     make_log(tmp_path, TopicPartition("payments", 0), count=1)
 
@@ -333,7 +333,7 @@ def test_a_version_of_the_future_is_refused_by_the_partition_that_lacks_it(tmp_p
         )
 
 
-def test_a_version_that_has_been_vacuumed_is_refused(tmp_path):
+def test_vacuumed_version_is_rejected(tmp_path):
     make_log(tmp_path, ORDERS, count=20)
     vacuum(OsFilesystem(), str(tmp_path / "topic=orders-part=0"), versions_keep=2)
     oldest = open_table(tmp_path / "topic=orders-part=0").oldest_version
@@ -348,14 +348,12 @@ def test_a_version_that_has_been_vacuumed_is_refused(tmp_path):
     )
 
 
-def test_a_range_begins_with_the_first_version_whose_adds_are_known(tmp_path):
+def test_version_range_needs_the_commit_file_of_its_first_version(tmp_path):
     make_log(tmp_path, ORDERS, count=20)
     vacuum(OsFilesystem(), str(tmp_path / "topic=orders-part=0"), versions_keep=2)
     table = open_table(tmp_path / "topic=orders-part=0")
     oldest = table.oldest_version
-    (
-        tmp_path / "topic=orders-part=0" / "_delta_log" / f"{oldest:020d}.json"
-    ).unlink()  # its checkpoint stands in for it
+    (tmp_path / "topic=orders-part=0" / "_delta_log" / f"{oldest:020d}.json").unlink()  # only its checkpoint remains
     assert open_table(tmp_path / "topic=orders-part=0").oldest_version == oldest
 
     message, hint = refusal(VersionExpiredError, tmp_path, starting_version=oldest)
@@ -366,7 +364,7 @@ def test_a_range_begins_with_the_first_version_whose_adds_are_known(tmp_path):
     assert [row["offset"] for row in read(tmp_path, version_as_of=oldest)] == list(range(oldest))
 
 
-def test_versions_that_are_not_known_any_more_are_null(tmp_path):
+def test_delta_version_is_null_for_vacuumed_versions(tmp_path):
     make_log(tmp_path, ORDERS, count=20)
     vacuum(OsFilesystem(), str(tmp_path / "topic=orders-part=0"), versions_keep=2)
     oldest = open_table(tmp_path / "topic=orders-part=0").oldest_version
@@ -380,7 +378,7 @@ def test_versions_that_are_not_known_any_more_are_null(tmp_path):
     assert {row["origin_id"] for row in known} == {"1"}
 
 
-def test_a_time_before_all_partitions_is_refused(tmp_path):
+def test_timestamp_before_all_partitions_is_rejected(tmp_path):
     make_log(tmp_path, ORDERS)
 
     message, hint = refusal(VersionExpiredError, tmp_path, timestamp_as_of_ms=5)
@@ -389,7 +387,7 @@ def test_a_time_before_all_partitions_is_refused(tmp_path):
     assert "2025-11-07T18:15:02.883Z" in hint
 
 
-def test_a_version_whose_records_have_been_removed_is_refused_whole_and_read_behind_them(tmp_path):
+def test_version_with_deleted_records_is_readable_only_after_the_log_start(tmp_path):
     with DataDirectory(OsFilesystem(), root=str(tmp_path), config=CONFIG) as disk:
         partition = disk.make()
         disk.commit(partition, *(batch_of(b"%d" % number) for number in range(9)))
@@ -403,7 +401,7 @@ def test_a_version_whose_records_have_been_removed_is_refused_whole_and_read_beh
     assert [batch.header.base_offset for batch in source.batches(piece)] == [4, 5]
 
 
-def test_damage_names_the_first_offset_that_cannot_be_read(tmp_path):
+def test_corruption_error_names_the_first_unreadable_offset(tmp_path):
     make_log(tmp_path, ORDERS)
     (segment,) = (tmp_path / "topic=orders-part=0").glob("*.log")
     content = bytearray(segment.read_bytes())
@@ -419,7 +417,7 @@ def test_damage_names_the_first_offset_that_cannot_be_read(tmp_path):
 
 
 @pytest.mark.parametrize("names", [COLUMN_NAMES, ("offset",)])
-def test_a_checksum_is_checked_even_when_no_record_is_wanted(tmp_path, names):
+def test_checksum_is_verified_even_without_record_columns(tmp_path, names):
     make_log(tmp_path, ORDERS)
     (segment,) = (tmp_path / "topic=orders-part=0").glob("*.log")
     content = bytearray(segment.read_bytes())
@@ -430,7 +428,7 @@ def test_a_checksum_is_checked_even_when_no_record_is_wanted(tmp_path, names):
         read(tmp_path, names)
 
 
-def test_a_file_that_is_gone_is_damage(tmp_path):
+def test_missing_segment_is_corruption(tmp_path):
     make_log(tmp_path, ORDERS)
     source = PathSource(ReadOptions(path=str(tmp_path)))
     pieces = slices_of(source)
@@ -441,7 +439,7 @@ def test_a_file_that_is_gone_is_damage(tmp_path):
         list(PathSource(ReadOptions(path=str(tmp_path))).batches(pieces[0]))
 
 
-def test_a_delta_log_that_is_damaged_names_the_version(tmp_path):
+def test_corrupt_commit_file_is_named(tmp_path):
     make_log(tmp_path, ORDERS)
     path = tmp_path / "topic=orders-part=0" / "_delta_log" / f"{2:020d}.json"
     path.write_bytes(path.read_bytes()[:-5])
@@ -451,7 +449,7 @@ def test_a_delta_log_that_is_damaged_names_the_version(tmp_path):
     assert str(path) in refusal(DamageError, tmp_path)[0]
 
 
-def test_a_directory_that_a_worker_does_not_see_is_named(tmp_path):
+def test_directory_missing_on_a_worker_is_reported(tmp_path):
     source = PathSource(ReadOptions(path=str(tmp_path)))
 
     with pytest.raises(NotFoundError) as caught:
@@ -461,7 +459,7 @@ def test_a_directory_that_a_worker_does_not_see_is_named(tmp_path):
     assert "Mount" in caught.value.hint
 
 
-def test_nothing_is_changed_and_no_lock_is_taken(tmp_path):
+def test_read_modifies_no_file_and_takes_no_lock(tmp_path):
     make_log(tmp_path, ORDERS)
     before = {path: path.stat().st_mtime_ns for path in Path(tmp_path).rglob("*")}
 

@@ -1,4 +1,4 @@
-"""Which task reads what."""
+"""Assigning slices to tasks."""
 
 from itertools import pairwise
 
@@ -11,7 +11,7 @@ from exactlog.pipeline.read.source import Slice
 
 
 class Log:
-    """A source whose batches are ten bytes an offset; every third offset is a marker, and no row."""
+    """A source with ten bytes per offset. Every third offset is a marker, which has no row."""
 
     def __init__(self, *, batch=1):
         self.batch = batch
@@ -41,7 +41,7 @@ PIECES = st.lists(st.tuples(st.integers(0, 50), st.integers(0, 40)), max_size=5)
 
 
 @given(PIECES, st.integers(1, 500), st.integers(1, 7))
-def test_the_tasks_read_all_of_each_piece_once_and_in_order(pieces, bytes_max, batch):
+def test_tasks_cover_each_slice_once_and_in_order(pieces, bytes_max, batch):
     tasks = plan_tasks(Log(batch=batch), pieces, bytes_max=bytes_max)
 
     read = [
@@ -57,7 +57,7 @@ def test_the_tasks_read_all_of_each_piece_once_and_in_order(pieces, bytes_max, b
 
 
 @given(PIECES, st.integers(1, 500), st.integers(1, 7))
-def test_each_partition_with_offsets_has_a_task_and_none_reads_two(pieces, bytes_max, batch):
+def test_each_task_reads_one_partition_within_the_size_limit(pieces, bytes_max, batch):
     tasks = plan_tasks(Log(batch=batch), pieces, bytes_max=bytes_max)
 
     assert all(len({part.partition for part in task}) == 1 for task in tasks)
@@ -68,7 +68,7 @@ def test_each_partition_with_offsets_has_a_task_and_none_reads_two(pieces, bytes
 
 
 @given(st.integers(0, 30), st.integers(1, 60), st.integers(0, 100), st.integers(1, 200))
-def test_rows_are_numbered_across_tasks_as_they_would_be_in_one(start, length, first_row, bytes_max):
+def test_row_numbers_continue_across_tasks(start, length, first_row, bytes_max):
     log = Log()
     piece = slice_of(0, start, start + length, first_row=first_row)
 
@@ -76,10 +76,10 @@ def test_rows_are_numbered_across_tasks_as_they_would_be_in_one(start, length, f
 
     for part in parts:
         assert part.first_row == first_row + Log().count_rows(replace(piece, end_offset=part.start_offset))
-    assert len(log.counted) == len(parts) - 1  # the last needs no counting
+    assert len(log.counted) == len(parts) - 1  # the last slice is not counted
 
 
-def test_nothing_is_counted_for_who_does_not_ask():
+def test_rows_are_not_counted_without_row_seq():
     log = Log()
 
     tasks = plan_tasks(log, [slice_of(0, 0, 60)], bytes_max=100)
@@ -88,13 +88,13 @@ def test_nothing_is_counted_for_who_does_not_ask():
     assert log.counted == []
 
 
-def test_pieces_need_not_be_cut():
+def test_slices_are_not_split_without_a_limit():
     piece, empty = slice_of(0, 0, 10_000, first_row=5), slice_of(1, 7, 7, first_row=0)
 
     assert plan_tasks(Log(), [piece, empty], bytes_max=None) == [(piece,)]
 
 
-def test_small_pieces_of_one_partition_go_together_and_those_of_unknown_size_alone():
+def test_small_slices_of_a_partition_are_packed_unless_size_is_unknown():
     small = [slice_of(0, number, number + 1) for number in range(5)]
     unknown = [replace(piece, size_bytes=0) for piece in small]
 
@@ -108,7 +108,7 @@ def test_small_pieces_of_one_partition_go_together_and_those_of_unknown_size_alo
 
 
 @given(st.integers(0, 20), st.integers(0, 20), st.integers(-5, 30), st.integers(-5, 30))
-def test_a_narrowed_piece_has_the_offsets_that_both_have(start, length, low, high):
+def test_narrow_returns_the_intersection(start, length, low, high):
     piece = slice_of(0, start, start + length, first_row=0)
 
     found = narrow(piece, start_offset=low, end_offset=high)

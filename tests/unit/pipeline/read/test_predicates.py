@@ -1,4 +1,4 @@
-"""Predicates that are pushed down: what they leave out, and what is left of them for Spark."""
+"""Predicate pushdown: how predicates narrow a read, and which ones Spark must still apply."""
 
 from datetime import UTC, datetime
 from itertools import product
@@ -70,12 +70,12 @@ def is_read(narrowing, row):
 
 
 @given(st.lists(PREDICATES, max_size=4))
-def test_what_is_read_and_what_spark_applies_are_together_what_was_asked_for(predicates):
+def test_narrowing_and_remaining_predicates_equal_the_query(predicates):
     check(predicates)
 
 
 @pytest.mark.parametrize("column", ["partition", "offset", "delta_version"])
-def test_several_predicates_on_one_column_leave_what_all_of_them_leave(column):
+def test_predicates_on_one_column_are_intersected(column):
     place = (column,)
 
     check([GreaterThan(place, 0), LessThan(place, 2)])
@@ -86,7 +86,7 @@ def test_several_predicates_on_one_column_leave_what_all_of_them_leave(column):
 
 
 def check(predicates):
-    """What is read, and what Spark applies to it, are together what was asked for."""
+    """Check that the narrowed read, filtered by the remaining predicates, returns exactly the matching rows."""
     pushed = push_predicates(predicates)
 
     assert all(any(left is predicate for predicate in predicates) for left in pushed.left)
@@ -109,7 +109,7 @@ def check(predicates):
         IsNotNull(("topic",)),
     ],
 )
-def test_what_is_met_exactly_is_not_applied_again(predicate):
+def test_fully_pushed_predicate_is_not_returned_to_spark(predicate):
     assert push_predicates([predicate]).left == ()
 
 
@@ -121,7 +121,7 @@ def test_what_is_met_exactly_is_not_applied_again(predicate):
         GreaterThan(("timestamp",), datetime(2026, 11, 27, tzinfo=UTC)),
     ],
 )
-def test_what_is_met_in_part_is_applied_again(predicate):
+def test_partly_pushed_predicate_is_returned_to_spark(predicate):
     pushed = push_predicates([predicate])
 
     assert pushed.left == (predicate,)
@@ -151,19 +151,19 @@ def test_what_is_met_in_part_is_applied_again(predicate):
         EqualTo(("headers", "name"), "x"),
     ],
 )
-def test_what_is_not_understood_narrows_nothing_and_goes_back(predicate):
+def test_unsupported_predicate_narrows_nothing_and_is_returned_to_spark(predicate):
     pushed = push_predicates([predicate])
 
     assert pushed.narrowing == Narrowing()
     assert pushed.left == (predicate,)
 
 
-def test_a_choice_of_no_topic_leaves_none():
+def test_empty_topic_list_admits_no_partition():
     assert not push_predicates([In(("topic",), ())]).narrowing.admits(TopicPartition("a", 0))
 
 
 @pytest.mark.parametrize("kind", [GreaterThan, GreaterThanOrEqual, EqualTo])
-def test_the_latest_of_several_times_is_where_to_begin(kind):
+def test_latest_timestamp_bound_sets_the_start(kind):
     times = [datetime(2026, 11, day, 10, 0, 0, 1_999, tzinfo=UTC) for day in (26, 27, 25)]
 
     narrowing = push_predicates([kind(("timestamp",), time) for time in times]).narrowing

@@ -1,4 +1,4 @@
-"""Options of a read: what they mean, and the sentence for each that is wrong."""
+"""Parsing and validating read options."""
 
 from datetime import UTC, datetime, timedelta
 
@@ -29,13 +29,13 @@ def assert_rejected(options, *terms, is_stream=False):
     return caught.value.hint
 
 
-def test_a_path_alone_reads_all_that_is_committed_of_every_topic_that_is_not_internal():
+def test_defaults_are_read_committed_and_no_topic_filter():
     assert parse_read_options(PATH) == ReadOptions(
         path="/data", topics=(), isolation=IsolationLevel.READ_COMMITTED, bytes_per_partition_max=64 * 1024 * 1024
     )
 
 
-def test_every_option_of_a_batch_is_read():
+def test_batch_options_are_parsed():
     assert parse_read_options(
         PATH
         | {
@@ -59,7 +59,7 @@ def test_every_option_of_a_batch_is_read():
     )
 
 
-def test_every_option_of_a_stream_is_read():
+def test_stream_options_are_parsed():
     limits = {"maxRowsPerTrigger": "500", "maxBytesPerTrigger": "1g"}
 
     stream = parse_read_options(BROKER | limits | {"startingOffsets": "latest"}, is_stream=True)
@@ -74,7 +74,7 @@ def test_every_option_of_a_stream_is_read():
 
 
 @given(st.sampled_from(READ_OPTION_NAMES), st.data())
-def test_the_case_of_a_name_means_nothing(name, data):
+def test_option_names_are_case_insensitive(name, data):
     spelled = "".join(data.draw(st.sampled_from((letter.lower(), letter.upper()))) for letter in name)
     value = {"path": "/data", "bootstrap": "a:1", "isolation": "read_committed", "includeControl": "true"}.get(
         name, "7"
@@ -100,17 +100,17 @@ def test_the_case_of_a_name_means_nothing(name, data):
         ("/data/topic=a-part=0", "/data/topic=a-part=0"),
     ],
 )
-def test_a_path_may_be_a_url_of_a_file(text, path):
+def test_path_may_be_a_file_url(text, path):
     assert parse_read_options({"path": text}).path == path
 
 
 @pytest.mark.parametrize("text", ["s3://bucket/data", "hdfs://host/data", "file://elsewhere/data"])
-def test_a_path_of_another_file_system_is_refused(text):
+def test_path_on_another_file_system_is_rejected(text):
     assert "local" in assert_rejected({"path": text}, "path", text)
 
 
 @given(st.datetimes(NAIVE_EPOCH, NAIVE_EPOCH.replace(year=9999)), st.sampled_from(["", "Z", "+00:00", "+05:30"]))
-def test_a_time_is_read_in_utc_unless_it_says_otherwise(instant, zone):
+def test_timestamp_defaults_to_utc(instant, zone):
     shift = timedelta(hours=5, minutes=30) if zone == "+05:30" else timedelta()
     text = (instant + shift).isoformat() + zone
 
@@ -121,50 +121,50 @@ def test_a_time_is_read_in_utc_unless_it_says_otherwise(instant, zone):
 
 
 @pytest.mark.parametrize("text", ["2026-11-27 10:00:00", "2026-11-27"])
-def test_a_time_may_be_written_as_sql_writes_it(text):
+def test_timestamp_may_use_sql_format(text):
     assert parse_read_options(PATH | {"timestampAsOf": text}).timestamp_as_of_ms >= 1_795_737_600_000
 
 
-# --- what is refused ------------------------------------------------------------------------------------------------
+# --- invalid options --------------------------------------------------------------------------------------------------
 
 
-def test_an_unknown_option_is_named_with_the_nearest_there_is():
+def test_unknown_option_error_suggests_the_nearest_name():
     assert "versionAsOf?" in assert_rejected(PATH | {"versionasoff": "1"}, "versionasoff")
     hint = assert_rejected(PATH | {"zzz": "1"}, "zzz")
     assert "?" not in hint
     assert all(name in hint for name in READ_OPTION_NAMES)
 
 
-def test_what_to_read_must_be_said_once():
+def test_exactly_one_of_path_and_bootstrap_is_required():
     assert 'option("path", DATA_DIR)' in assert_rejected({}, "neither", "path", "bootstrap")
     assert_rejected(PATH | BROKER, "both", "path", "bootstrap")
 
 
 @pytest.mark.parametrize("name", ["versionAsOf", "timestampAsOf", "startingVersion", "endingVersion"])
-def test_a_broker_has_no_versions(name):
+def test_version_options_are_rejected_for_a_broker(name):
     assert "path" in assert_rejected(BROKER | {name: "1"}, name, "bootstrap")
 
 
-def test_a_directory_has_no_offsets_to_start_a_stream_at():
+def test_starting_offsets_is_rejected_for_a_path():
     hint = assert_rejected(PATH | {"startingOffsets": "latest"}, "startingOffsets", "path", is_stream=True)
     assert "startingVersion" in hint
 
 
 @pytest.mark.parametrize("name", ["versionAsOf", "timestampAsOf", "endingVersion"])
-def test_a_stream_has_no_end(name):
+def test_end_version_options_are_rejected_for_a_stream(name):
     assert_rejected(PATH | {name: "1"}, name, "spark.read", is_stream=True)
 
 
 @pytest.mark.parametrize("name", ["startingOffsets", "maxRowsPerTrigger", "maxBytesPerTrigger"])
-def test_a_batch_has_no_triggers(name):
+def test_stream_options_are_rejected_for_a_batch(name):
     assert_rejected(PATH | {name: "1"}, name, "spark.readStream")
 
 
-def test_a_stream_pushes_nothing_down():
+def test_push_down_is_rejected_for_a_stream():
     assert_rejected(PATH | {"pushDown": "true"}, "pushDown", "spark.readStream", is_stream=True)
 
 
-def test_a_range_of_versions_ends_behind_its_start():
+def test_inverted_version_range_is_rejected():
     assert_rejected(PATH | {"startingVersion": "5", "endingVersion": "4"}, "endingVersion 4", "startingVersion 5")
 
 
@@ -172,18 +172,18 @@ def test_a_range_of_versions_ends_behind_its_start():
     "names",
     [("versionAsOf", "timestampAsOf"), ("versionAsOf", "startingVersion"), ("timestampAsOf", "endingVersion")],
 )
-def test_one_version_is_named_in_one_way(names):
+def test_conflicting_version_options_are_rejected(names):
     assert_rejected(PATH | dict.fromkeys(names, "1"), *names)
 
 
 @pytest.mark.parametrize("name", ["versionAsOf", "startingVersion", "endingVersion"])
 @pytest.mark.parametrize("text", ["-1", "1.5", "x", "", "१", "1_0", str(2**63)])
-def test_a_version_is_a_number(name, text):
+def test_invalid_version_is_rejected(name, text):
     assert_rejected(PATH | {name: text}, name, "integer", repr(text))
 
 
 @pytest.mark.parametrize("text", ["yesterday", "-5", "1969-12-31", "2026-13-01T00:00:00Z", ""])
-def test_a_time_is_a_time(text):
+def test_invalid_timestamp_is_rejected(text):
     assert "milliseconds" in assert_rejected(PATH | {"timestampAsOf": text}, "timestampAsOf", "1970", repr(text))
 
 
@@ -198,7 +198,7 @@ def test_a_time_is_a_time(text):
         ({"path": " "}, ["empty"]),
     ],
 )
-def test_a_value_that_means_nothing_is_refused(option, terms):
+def test_invalid_value_is_rejected(option, terms):
     assert_rejected(PATH | option, *option, *terms)
 
 
@@ -211,7 +211,7 @@ def test_a_value_that_means_nothing_is_refused(option, terms):
         (PATH | {"maxRowsPerTrigger": "many"}, ["maxRowsPerTrigger", "integer", "'many'"]),
     ],
 )
-def test_a_value_that_means_nothing_to_a_stream_is_refused(options, terms):
+def test_invalid_stream_value_is_rejected(options, terms):
     assert_rejected(options, *terms, is_stream=True)
 
 
@@ -221,7 +221,7 @@ def test_a_value_that_means_nothing_to_a_stream_is_refused(options, terms):
     ),
     st.booleans(),
 )
-def test_whatever_is_given_is_understood_or_refused_with_a_sentence(options, is_stream):
+def test_arbitrary_options_parse_or_raise_an_error_with_a_message(options, is_stream):
     refused = None
     try:
         parsed = parse_read_options(options, is_stream=is_stream)

@@ -1,4 +1,4 @@
-"""Streams of directories, as Spark would ask for them, against what was written."""
+"""The stream reader on a data directory, called as Spark would call it and compared with the written records."""
 
 import json
 import pickle
@@ -36,16 +36,16 @@ PARTITIONS = 2
 
 @dataclass
 class Written:
-    """A partition, and what is known of it by construction."""
+    """A partition's writer, and the records that it has written."""
 
     writer: TransactionalWriter
     end: int = 0
-    seen: dict[int, bytes] = field(default_factory=dict)  # offset: value, of what is decided and committed
-    open: dict[int, dict[int, bytes]] = field(default_factory=dict)  # by producer
+    seen: dict[int, bytes] = field(default_factory=dict)  # committed values by offset
+    open: dict[int, dict[int, bytes]] = field(default_factory=dict)  # uncommitted values by producer
 
 
 class Log:
-    """A data directory that is written to by hand."""
+    """A data directory that the test writes directly, without a broker."""
 
     def __init__(self, root, *, topic_id=TOPIC_ID):
         self.root = str(root)
@@ -61,7 +61,7 @@ class Log:
         return place
 
     def make_again(self, place):
-        """Deletes the topic, and makes it again."""
+        """Delete and recreate the topic."""
         shutil.rmtree(self.directory(place))
         self.disk.restart()
         self.topic_id = uuid4()
@@ -71,7 +71,7 @@ class Log:
         return f"{self.root}/topic={place.topic}-part={place.partition}"
 
     def write_versions(self, place, count):
-        """So many versions, of one record each."""
+        """Write `count` versions of one record each."""
         for _ in range(count):
             self.write(place, 1)
 
@@ -79,7 +79,7 @@ class Log:
         self.disk.move_log_start(self.written[place].writer.partition, offset)
 
     def vacuum(self, place, *, versions_keep):
-        """Lets old versions expire; the oldest that is left, which is behind what there was."""
+        """Expire old versions, and return the oldest one that remains."""
         report = vacuum(OsFilesystem(), self.directory(place), versions_keep=versions_keep)
         assert report.versions_expired, report
         return report.oldest_version
@@ -112,7 +112,7 @@ class Log:
                 self.finish(place, producer_id, is_commit=True)
 
     def rows(self, place):
-        """What a reader of committed records sees in the end."""
+        """Return all rows that a read_committed stream must return."""
         return [
             (place.topic, place.partition, offset, value, number)
             for number, (offset, value) in enumerate(sorted(self.written[place].seen.items()))
@@ -149,7 +149,7 @@ STEPS = st.lists(
 
 
 @given(steps=STEPS, rows_max=st.none() | st.integers(1, 12), bytes_max=st.none() | st.integers(1, 900))
-def test_every_committed_row_comes_once_in_order_whatever_happens_in_between(steps, rows_max, bytes_max):
+def test_stream_returns_each_committed_row_once_and_in_order(steps, rows_max, bytes_max):
     limits = {"maxRowsPerTrigger": rows_max, "maxBytesPerTrigger": bytes_max}
     with tempfile.TemporaryDirectory() as folder:
         log = Log(folder)
@@ -185,11 +185,11 @@ def take(log, query, step):
             query.restart()
 
 
-# --- where a stream begins ---------------------------------------------------------------------------------------
+# --- the starting position --------------------------------------------------------------------------------------------
 
 
 def offset_of(query, number=0, topic="orders"):
-    """What the checkpoint says of a partition."""
+    """Return a partition's entry in the newest committed offset."""
     return json.loads(query.committed[-1])["partitions"][topic][str(number)]
 
 
@@ -197,7 +197,7 @@ def values_of(query):
     return [int(row[3]) for row in query.rows]
 
 
-def test_the_checkpoint_names_version_offset_and_rows(log):
+def test_checkpoint_records_version_offset_and_rows(log):
     place = log.add_partition(0)
     log.write(place, 3)
     log.write(place, 4)
@@ -209,7 +209,7 @@ def test_the_checkpoint_names_version_offset_and_rows(log):
     assert json.loads(query.committed[-1])["topics"] == {"orders": str(TOPIC_ID)}
 
 
-def test_rows_are_counted_only_where_they_are_asked_for(log):
+def test_rows_are_counted_only_if_row_seq_is_selected(log):
     place = log.add_partition(0)
     log.write(place, 3)
     query = StreamQuery(columns=("offset",), path=log.root)
@@ -224,7 +224,7 @@ def test_rows_are_counted_only_where_they_are_asked_for(log):
 @pytest.mark.parametrize(
     ("start", "expected"), [(None, 9), ("earliest", 9), ("latest", 0), (0, 9), (1, 9), (2, 6), (3, 3)]
 )
-def test_a_stream_begins_where_it_is_told(log, start, expected):
+def test_stream_starts_at_starting_version(log, start, expected):
     place = log.add_partition(0)
     for _ in range(3):
         log.write(place, 3)
@@ -237,13 +237,13 @@ def test_a_stream_begins_where_it_is_told(log, start, expected):
     assert [row[4] for row in query.rows] == list(range(expected + 2))
 
 
-def test_a_version_that_is_not_there_yet_is_no_beginning(log):
+def test_future_starting_version_is_rejected(log):
     log.add_partition(0)
     with pytest.raises(VersionUnknownError, match="topic orders, partition 0, version 4"):
         StreamQuery(path=log.root, startingVersion=4).run_batch()
 
 
-def test_a_version_that_was_vacuumed_is_no_beginning(log):
+def test_vacuumed_starting_version_is_rejected(log):
     place = log.add_partition(0)
     log.write_versions(place, 40)
     log.vacuum(place, versions_keep=5)
@@ -255,12 +255,12 @@ def test_a_version_that_was_vacuumed_is_no_beginning(log):
 
 
 @pytest.mark.parametrize("dies", ["planned", "read"])
-def test_a_first_batch_that_is_made_again_begins_where_it_began(log, dies):
-    """`latest` is later by then."""
+def test_replayed_first_batch_keeps_its_start(log, dies):
+    """On restart, `latest` would resolve to a later position."""
     place = log.add_partition(0)
     log.write(place, 3)
     query = StreamQuery(path=log.root, startingVersion="latest")
-    query.run_batch()  # nothing yet
+    query.run_batch()  # no rows yet
     log.write(place, 3)
     query.run_batch(dies=dies)
     log.write(place, 3)
@@ -269,7 +269,7 @@ def test_a_first_batch_that_is_made_again_begins_where_it_began(log, dies):
     assert values_of(query) == [3, 4, 5, 6, 7, 8]
 
 
-def test_what_comes_between_the_beginning_and_a_death_in_the_first_batch_is_not_lost(log):
+def test_crash_in_the_first_batch_loses_no_records(log):
     place = log.add_partition(0)
     log.write(place, 3)
     query = StreamQuery(path=log.root, startingVersion="latest").restart()
@@ -283,7 +283,7 @@ def test_what_comes_between_the_beginning_and_a_death_in_the_first_batch_is_not_
     assert values_of(query) == [3, 4, 5, 6, 7, 8]
 
 
-def test_a_version_behind_the_last_stable_offset_begins_where_it_was_added(log):
+def test_starting_version_past_the_last_stable_offset_is_honored(log):
     place = log.add_partition(0)
     log.write(place, 2, producer_id=1)
     log.write(place, 3)
@@ -298,7 +298,7 @@ def test_a_version_behind_the_last_stable_offset_begins_where_it_was_added(log):
 # --- limits ------------------------------------------------------------------------------------------------------
 
 
-def test_all_that_is_available_comes_in_batches_within_the_limit_and_nothing_newer(log):
+def test_available_now_respects_the_limit_and_excludes_later_records(log):
     places = [log.add_partition(number) for number in range(2)]
     for place in places:
         log.write(place, 25)
@@ -319,7 +319,7 @@ def test_all_that_is_available_comes_in_batches_within_the_limit_and_nothing_new
     assert query.run_available() == 0
 
 
-def test_a_limit_below_the_number_of_partitions_comes_to_each(log):
+def test_small_row_limit_rotates_among_partitions(log):
     for number in range(3):
         log.write(log.add_partition(number), 4)
     query = StreamQuery(path=log.root, maxRowsPerTrigger=1)
@@ -328,7 +328,7 @@ def test_a_limit_below_the_number_of_partitions_comes_to_each(log):
     assert sorted(row[1] for row in query.rows) == [0, 1, 2]
 
 
-def test_a_limit_in_bytes_is_kept(log):
+def test_byte_limit_is_respected(log):
     places = [log.add_partition(number) for number in range(2)]
     for place in places:
         for _ in range(30):
@@ -340,11 +340,11 @@ def test_a_limit_in_bytes_is_kept(log):
     assert count >= 2 * size / 1_000
     for batch in query.batches:
         offsets = [[row[2] for row in batch if row[1] == number] for number in range(2)]
-        assert all(len(each) % 2 == 0 for each in offsets)  # batches are not cut
+        assert all(len(each) % 2 == 0 for each in offsets)  # record batches are not split
         assert sum(table.size_between(each[0], each[-1] + 1) for each in offsets if each) <= 1_000
 
 
-def test_a_batch_larger_than_the_limit_in_bytes_goes_through(log):
+def test_record_batch_above_the_byte_limit_is_still_read(log):
     place = log.add_partition(0)
     log.write(place, 50)
     log.write(place, 50)
@@ -353,7 +353,7 @@ def test_a_batch_larger_than_the_limit_in_bytes_goes_through(log):
     assert [len(batch) for batch in query.batches] == [50, 50]
 
 
-def test_both_limits_hold_together(log):
+def test_row_and_byte_limits_apply_together(log):
     place = log.add_partition(0)
     for _ in range(10):
         log.write(place, 10)
@@ -365,7 +365,7 @@ def test_both_limits_hold_together(log):
     assert max(len(batch) for batch in query.batches) == 5
 
 
-def test_no_limit_is_kept_where_spark_wants_all(log):
+def test_read_all_available_ignores_the_default_limit(log):
     place = log.add_partition(0)
     log.write(place, 9)
     reader = StreamQuery(path=log.root, maxRowsPerTrigger=2).restart().reader
@@ -396,7 +396,7 @@ def test_many_small_segments_are_one_task(log):
     assert len(pickle.dumps(task)) < 1_000
 
 
-def test_what_is_much_is_several_tasks_with_rows_counted_through(log):
+def test_large_batch_is_split_into_tasks_with_continuous_row_seq(log):
     place = log.add_partition(0)
     log.write_versions(place, 60)
     query = StreamQuery(path=log.root, maxBytesPerPartition=1_000)
@@ -405,23 +405,23 @@ def test_what_is_much_is_several_tasks_with_rows_counted_through(log):
     assert rows_of(query, place) == log.rows(place)
 
 
-def test_between_batches_only_what_is_new_of_the_delta_log_is_read(log, monkeypatch):
+def test_driver_reads_only_new_delta_log_entries_between_batches(log, monkeypatch):
     place = log.add_partition(0)
     log.write_versions(place, 30)
     query = StreamQuery(path=log.root).restart()
     query.run_batch()
     monkeypatch.setattr(TableReader, "_load", lambda _: pytest.fail("the table was opened anew"))
-    monkeypatch.setattr(query, "read", query.reader.partitions)  # workers open it
+    monkeypatch.setattr(query, "read", query.reader.partitions)  # skip the workers, which do open the table
     for _ in range(3):
         assert not query.run_batch()
         log.write(place, 3)
         assert query.run_batch()
 
 
-# --- what ends a stream ------------------------------------------------------------------------------------------
+# --- errors -----------------------------------------------------------------------------------------------------------
 
 
-def test_records_that_were_removed_before_they_were_read_are_told(log):
+def test_deleted_unread_records_fail_the_stream(log):
     place = log.add_partition(0)
     log.write(place, 5)
     query = StreamQuery(path=log.root)
@@ -434,10 +434,10 @@ def test_records_that_were_removed_before_they_were_read_are_told(log):
     ) as told:
         query.run_batch()
     assert "new checkpoint" in told.value.hint
-    assert len(query.planned) == 1  # no batch is planned that cannot be read
+    assert len(query.planned) == 1  # no unreadable batch was planned
 
 
-def test_records_that_were_removed_after_they_were_read_are_no_loss(log):
+def test_records_deleted_after_reading_are_no_loss(log):
     place = log.add_partition(0)
     log.write(place, 5)
     query = StreamQuery(path=log.root)
@@ -448,7 +448,7 @@ def test_records_that_were_removed_after_they_were_read_are_no_loss(log):
     assert values_of(query) == list(range(10))
 
 
-def test_records_that_were_removed_in_a_planned_batch_are_told(log):
+def test_records_deleted_from_a_planned_batch_fail_the_stream(log):
     place = log.add_partition(0)
     log.write(place, 5)
     query = StreamQuery(path=log.root)
@@ -458,7 +458,7 @@ def test_records_that_were_removed_in_a_planned_batch_are_told(log):
         query.run_batch()
 
 
-def test_versions_that_were_vacuumed_before_they_were_read_are_told(log):
+def test_vacuumed_unread_versions_fail_the_stream(log):
     place = log.add_partition(0)
     log.write_versions(place, 5)
     query = StreamQuery(path=log.root)
@@ -473,7 +473,7 @@ def test_versions_that_were_vacuumed_before_they_were_read_are_told(log):
     assert f"startingVersion {oldest}" in told.value.hint
 
 
-def test_versions_up_to_the_one_that_comes_next_may_be_vacuumed(log):
+def test_versions_before_the_next_one_may_be_vacuumed(log):
     place = log.add_partition(0)
     log.write_versions(place, 60)
     oldest = vacuum(OsFilesystem(), log.directory(place), versions_keep=5, dry_run=True).oldest_version
@@ -486,7 +486,7 @@ def test_versions_up_to_the_one_that_comes_next_may_be_vacuumed(log):
     assert values_of(query) == list(range(60))
 
 
-def test_versions_that_were_vacuumed_after_they_were_read_are_no_loss(log):
+def test_versions_vacuumed_after_reading_are_no_loss(log):
     place = log.add_partition(0)
     log.write_versions(place, 60)
     query = StreamQuery(path=log.root)
@@ -497,7 +497,7 @@ def test_versions_that_were_vacuumed_after_they_were_read_are_no_loss(log):
     assert values_of(query) == list(range(63))
 
 
-def test_a_planned_batch_is_read_again_though_its_version_was_vacuumed(log):
+def test_planned_batch_is_replayed_after_its_version_is_vacuumed(log):
     place = log.add_partition(0)
     log.write_versions(place, 5)
     query = StreamQuery(path=log.root)
@@ -508,7 +508,7 @@ def test_a_planned_batch_is_read_again_though_its_version_was_vacuumed(log):
     assert values_of(query) == list(range(5))
 
 
-def test_a_topic_that_was_deleted_and_made_again_is_told(log):
+def test_recreated_topic_fails_the_stream(log):
     place = log.add_partition(0)
     log.write(place, 5)
     query = StreamQuery(path=log.root)
@@ -516,12 +516,12 @@ def test_a_topic_that_was_deleted_and_made_again_is_told(log):
     log.make_again(place)
     log.write(place, 9)
     with pytest.raises(OtherLogError, match=r"topic orders .*recreated.* offset 5 .*version 1"):
-        query.run_batch()  # it has the old table open
+        query.run_batch()  # the reader still has the old table open
     with pytest.raises(OtherLogError, match=r"topic orders .*recreated.* offset 5 .*version 1"):
         query.restart().run_batch()
 
 
-def test_a_topic_that_is_made_again_between_planning_and_reading_is_told(log):
+def test_topic_recreated_between_planning_and_reading_fails_the_task(log):
     place = log.add_partition(0)
     log.write(place, 5)
     query = StreamQuery(path=log.root).restart()
@@ -533,7 +533,7 @@ def test_a_topic_that_is_made_again_between_planning_and_reading_is_told(log):
         list(query.reader.read(task))
 
 
-def test_a_topic_that_is_gone_is_told(log):
+def test_deleted_topic_fails_the_stream(log):
     for topic in ("orders", "payments"):
         log.write(log.add_partition(0, topic), 5)
     query = StreamQuery(path=log.root)
@@ -544,7 +544,7 @@ def test_a_topic_that_is_gone_is_told(log):
     assert "option topics" in told.value.hint
 
 
-def test_a_topic_that_is_not_asked_for_any_more_keeps_its_place(log):
+def test_deselected_topic_keeps_its_position(log):
     orders, payments = (log.add_partition(0, topic) for topic in ("orders", "payments"))
     for place in (orders, payments):
         log.write(place, 5)
@@ -559,7 +559,7 @@ def test_a_topic_that_is_not_asked_for_any_more_keeps_its_place(log):
         assert rows_of(query, place) == log.rows(place)
 
 
-def test_another_data_directory_is_told(log, tmp_path):
+def test_other_data_directory_is_rejected(log, tmp_path):
     place = log.add_partition(0)
     log.write(place, 5)
     query = StreamQuery(path=log.root)
@@ -571,7 +571,7 @@ def test_another_data_directory_is_told(log, tmp_path):
     other.close()
 
 
-def test_a_log_that_is_shorter_than_what_was_read_is_told(log, tmp_path):
+def test_log_shorter_than_the_checkpoint_is_rejected(log, tmp_path):
     place = log.add_partition(0)
     log.write(place, 5)
     shutil.copytree(log.root, tmp_path / "copy")
@@ -582,7 +582,7 @@ def test_a_log_that_is_shorter_than_what_was_read_is_told(log, tmp_path):
         query.restart(path=tmp_path / "copy").run_batch()
 
 
-def test_a_broker_in_place_of_a_directory_is_told():
+def test_directory_checkpoint_is_rejected_for_a_broker():
     kept = {"v": 1, "partitions": {"orders": {"0": {"offset": 5, "version": 2}}}}
     with Broker(config={"in.memory": True}) as broker:
         reader = StreamQuery(bootstrap=broker.bootstrap_servers).restart().reader
@@ -591,7 +591,7 @@ def test_a_broker_in_place_of_a_directory_is_told():
         reader.stop()
 
 
-def test_an_offset_of_another_source_is_told(log):
+def test_offset_of_another_source_is_rejected(log):
     log.add_partition(0)
     reader = StreamQuery(path=log.root).restart().reader
     with pytest.raises(StreamOffsetError, match="exactlog stream"):
@@ -601,8 +601,8 @@ def test_an_offset_of_another_source_is_told(log):
 # --- transactions ------------------------------------------------------------------------------------------------
 
 
-def test_a_batch_ends_at_the_last_stable_offset(log):
-    """SPARK-24720: the end came from the high watermark, and the job waited for what cannot be read."""
+def test_batch_ends_at_the_last_stable_offset(log):
+    """Covers SPARK-24720, where a job ended its range at the high watermark and waited for unreadable records."""
     place = log.add_partition(0)
     log.write(place, 3)
     log.write(place, 2, producer_id=1)
@@ -616,8 +616,8 @@ def test_a_batch_ends_at_the_last_stable_offset(log):
     assert rows_of(query, place) == log.rows(place)
 
 
-def test_a_range_of_nothing_but_markers_and_aborted_records_is_passed(log):
-    """SPARK-25005: a range that begins or ends in them looked like loss, or was asked for again and again."""
+def test_range_of_only_markers_and_aborted_records_is_skipped(log):
+    """Covers SPARK-25005, where a range that starts or ends with markers looked like data loss or was refetched."""
     place = log.add_partition(0)
     log.write(place, 3, producer_id=1)
     log.finish(place, 1, is_commit=False)
@@ -631,7 +631,7 @@ def test_a_range_of_nothing_but_markers_and_aborted_records_is_passed(log):
     assert query.run_available() == 0
 
 
-def test_a_transaction_that_straddles_two_batches_is_seen_whole_once(log):
+def test_transaction_across_batches_is_read_once(log):
     place = log.add_partition(0)
     log.write(place, 6, producer_id=1)
     log.write(place, 6, producer_id=1)
@@ -644,7 +644,7 @@ def test_a_transaction_that_straddles_two_batches_is_seen_whole_once(log):
     assert rows_of(query, place) == log.rows(place)
 
 
-def test_a_stream_that_goes_on_with_committed_records_alone_waits_where_it_stood(log):
+def test_switch_to_read_committed_waits_at_the_current_position(log):
     place = log.add_partition(0)
     log.write(place, 2, producer_id=1)
     query = StreamQuery(path=log.root, isolation="read_uncommitted")

@@ -1,4 +1,4 @@
-"""How a directory is measured for a stream, against its batches as they were written."""
+"""Sizes and positions of a streamed directory, compared with the batches that were written."""
 
 import pytest
 from hypothesis import given
@@ -19,7 +19,7 @@ END = sum(COUNTS)
 
 @pytest.fixture(scope="module")
 def directory(tmp_path_factory):
-    """A partition of these batches in several segments, and each batch as its first offset, its end and its size."""
+    """Return a source with `COUNTS` batches in several segments, and each batch's (start, end, size)."""
     root = tmp_path_factory.mktemp("data")
     config = TopicConfig(segment_bytes=600, index_interval_bytes=150)
     spans, start = [], 0
@@ -43,7 +43,7 @@ RANGES = st.tuples(st.integers(0, END), st.integers(0, END)).map(sorted)
 
 
 @given(RANGES)
-def test_a_piece_is_as_large_as_all_batches_that_it_has_a_part_of(directory, bounds):
+def test_slice_size_includes_every_overlapping_batch(directory, bounds):
     source, spans = directory
     start, end = bounds
     expected = sum(size for first, behind, size in spans if first < end and start < behind) if start < end else 0
@@ -51,10 +51,10 @@ def test_a_piece_is_as_large_as_all_batches_that_it_has_a_part_of(directory, bou
 
 
 @given(RANGES, st.integers(0, 1_500), st.none() | st.integers(0, len(COUNTS)))
-def test_the_end_within_a_limit_is_that_of_the_last_batch_that_fits(directory, bounds, bytes_max, just):
+def test_end_within_returns_the_end_of_the_last_batch_that_fits(directory, bounds, bytes_max, just):
     source, spans = directory
     start, end = bounds
-    if just is not None:  # a limit that so many batches meet to the byte
+    if just is not None:  # a limit that this many batches meet exactly
         bytes_max = sum(size for _, _, size in [span for span in spans if start < span[1]][:just])
     reached, left = start, bytes_max
     for first, behind, size in spans:
@@ -67,7 +67,7 @@ def test_the_end_within_a_limit_is_that_of_the_last_batch_that_fits(directory, b
 
 
 @given(st.integers(0, END - 1), st.integers(1, END))
-def test_the_first_end_is_that_of_the_batch_at_the_start(directory, start, length):
+def test_first_end_returns_the_end_of_the_first_batch(directory, start, length):
     source, spans = directory
     end = min(END, start + length)
     expected = next(min(behind, end) for first, behind, _ in spans if first <= start < behind)
@@ -75,21 +75,21 @@ def test_the_first_end_is_that_of_the_batch_at_the_start(directory, start, lengt
 
 
 @given(st.integers(1, END))
-def test_a_position_lies_in_the_version_of_the_last_offset_before_it(directory, offset):
+def test_position_has_the_version_of_the_preceding_offset(directory, offset):
     source, spans = directory
     (extent,) = source.extents().values()
     version = next(number for number, (first, behind, _) in enumerate(spans, 1) if first < offset <= behind)
     assert source.position_at(ORDERS, extent, offset, 5) == Position(offset, version, 5)
 
 
-def test_the_options_name_the_source():
+def test_options_select_the_source_class():
     directory = open_stream_source(ReadOptions(path="/nowhere", starting_version=3), ("offset",))
     assert isinstance(directory, StreamedDirectory)
     assert directory.cluster_id is None
     assert isinstance(open_stream_source(ReadOptions(bootstrap="127.0.0.1:1"), ("offset",)), StreamedBroker)
 
 
-def test_a_broker_has_no_versions():
+def test_broker_position_has_no_version():
     broker = StreamedBroker(ReadOptions(bootstrap="127.0.0.1:1"))
     place = TopicPartition("orders", 0)
     broker.check_versions(place, Position(7))

@@ -98,7 +98,7 @@ def test_tail_excludes_unacknowledged_bytes_and_fails_if_acknowledged_ones_are_m
     (segment,) = (tmp_path / "topic=t-part=0").glob("*.log")
     stored = segment.read_bytes()
     following = bytearray(batch_of(b"never acknowledged"))
-    following[:8], following[12:16] = (1).to_bytes(8), stored[12:16]  # Its base offset and leader epoch.
+    following[:8], following[12:16] = (1).to_bytes(8), stored[12:16]  # its base offset and leader epoch
 
     segment.write_bytes(stored + following)
     assert values_in(tmp_path) == [b"acknowledged"]

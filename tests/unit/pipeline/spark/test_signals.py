@@ -1,4 +1,4 @@
-"""A job that is told to stop ends what it has begun; told again, it ends at once."""
+"""The first stop signal lets a job finish its current work. The second stops it immediately."""
 
 import os
 import signal
@@ -9,7 +9,7 @@ from exactlog.pipeline.spark.signals import STOP_SIGNALS, StopOnSignal
 
 
 @pytest.mark.parametrize("number", STOP_SIGNALS)
-def test_the_first_signal_is_noted_and_the_second_ends_the_program(number):
+def test_first_signal_requests_a_stop_and_second_interrupts(number):
     heard = []
     with StopOnSignal(lambda: heard.append("once")) as stop:
         assert not stop.is_requested()
@@ -20,7 +20,7 @@ def test_the_first_signal_is_noted_and_the_second_ends_the_program(number):
             os.kill(os.getpid(), number)
 
 
-def test_afterwards_signals_do_what_they_did_before():
+def test_signal_handlers_are_restored_on_exit():
     before = [signal.getsignal(number) for number in STOP_SIGNALS]
     with StopOnSignal():
         assert [signal.getsignal(number) for number in STOP_SIGNALS] != before

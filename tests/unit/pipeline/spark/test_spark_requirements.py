@@ -1,4 +1,4 @@
-"""What a machine lacks is said in one sentence, before anything of Java runs."""
+"""Missing or unsuitable dependencies are reported before the JVM starts."""
 
 import os
 import socket
@@ -25,7 +25,7 @@ from exactlog.pipeline.spark.spark_requirements import (
 
 @pytest.fixture
 def java_that_says(tmp_path, monkeypatch):
-    """Puts a program `java` before all others that answers `-version` so."""
+    """Return a function that installs a fake `java` with the given `-version` output in JAVA_HOME."""
 
     def install(words, *, code=0):
         program = tmp_path / "bin" / "java"
@@ -47,25 +47,25 @@ def java_that_says(tmp_path, monkeypatch):
         ('Picked up JAVA_TOOL_OPTIONS: -Xmx1g\nopenjdk version "25-ea" 2025-09-16', 25),
     ],
 )
-def test_every_java_says_its_release_somehow(java_that_says, words, release):
+def test_java_version_is_parsed_from_each_format(java_that_says, words, release):
     assert java_version(java_that_says(words)) == release
 
 
-def test_a_java_that_is_too_old_is_named(java_that_says):
+def test_old_java_is_rejected(java_that_says):
     program = java_that_says('openjdk version "11.0.2" 2019-01-15')
 
     with pytest.raises(JavaMissingError, match=f"{program}.*Java 11.*Java 17"):
         require_java()
 
 
-def test_a_program_that_is_no_java_is_named(java_that_says):
+def test_program_without_a_java_version_is_rejected(java_that_says):
     program = java_that_says("what?", code=3)
 
     with pytest.raises(JavaMissingError, match=f"{program}.*version"):
         require_java()
 
 
-def test_no_java_at_all_is_said(monkeypatch):
+def test_missing_java_is_reported(monkeypatch):
     monkeypatch.delenv("JAVA_HOME", raising=False)
     monkeypatch.setenv("PATH", "/nowhere")
 
@@ -74,14 +74,14 @@ def test_no_java_at_all_is_said(monkeypatch):
     assert "JDK 17" in raised.value.hint
 
 
-def test_java_home_goes_before_the_path(monkeypatch, tmp_path):
+def test_java_home_takes_precedence_over_path(monkeypatch, tmp_path):
     monkeypatch.setenv("JAVA_HOME", str(tmp_path))
 
     with pytest.raises(JavaMissingError, match=f"JAVA_HOME.*{tmp_path}.*bin/java"):
         java_program()
 
 
-def test_pyspark_that_is_not_installed_is_said_with_what_installs_it(monkeypatch):
+def test_missing_pyspark_error_names_the_extra(monkeypatch):
     monkeypatch.setitem(sys.modules, "pyspark", None)
 
     with pytest.raises(SparkMissingError, match=r"not installed.*PySpark 4\.2") as raised:
@@ -90,7 +90,7 @@ def test_pyspark_that_is_not_installed_is_said_with_what_installs_it(monkeypatch
 
 
 @pytest.mark.parametrize("version", ["3.5.9", "4.1.4", "5.0.0", "unknown"])
-def test_a_spark_that_will_not_do_is_named(monkeypatch, version):
+def test_unsupported_spark_version_is_rejected(monkeypatch, version):
     monkeypatch.setattr(pyspark, "__version__", version)
 
     with pytest.raises(SparkMissingError, match=f"PySpark {version} "):
@@ -98,13 +98,13 @@ def test_a_spark_that_will_not_do_is_named(monkeypatch, version):
 
 
 @pytest.mark.parametrize("version", ["4.2.0", "4.2.1", "4.3.0"])
-def test_a_later_spark_of_its_line_will_do(monkeypatch, version):
+def test_later_spark_4_version_is_accepted(monkeypatch, version):
     monkeypatch.setattr(pyspark, "__version__", version)
 
     require_spark()
 
 
-def test_a_spark_home_of_another_version_is_named(monkeypatch, tmp_path):
+def test_spark_home_of_another_version_is_rejected(monkeypatch, tmp_path):
     (tmp_path / "jars").mkdir()
     (tmp_path / "jars" / "spark-core_2.12-3.5.1.jar").write_bytes(b"")
     monkeypatch.setenv("SPARK_HOME", str(tmp_path))
@@ -113,7 +113,7 @@ def test_a_spark_home_of_another_version_is_named(monkeypatch, tmp_path):
         require_spark()
 
 
-def test_missing_libraries_are_said_with_what_installs_them(monkeypatch):
+def test_missing_pyarrow_and_deltalake_are_reported(monkeypatch):
     monkeypatch.setitem(sys.modules, "pyarrow", None)
     with pytest.raises(SparkMissingError, match="pyarrow"):
         require_spark()
@@ -124,7 +124,7 @@ def test_missing_libraries_are_said_with_what_installs_them(monkeypatch):
     assert "lakehouse" in raised.value.hint
 
 
-def test_a_jar_that_is_not_there_is_named(tmp_path):
+def test_missing_jar_is_named(tmp_path):
     jar = tmp_path / "there.jar"
     jar.write_bytes(b"")
 
@@ -134,7 +134,7 @@ def test_a_jar_that_is_not_there_is_named(tmp_path):
     assert "make spark-jars" in raised.value.hint
 
 
-def test_a_cluster_that_does_not_answer_is_said_at_once():
+def test_unreachable_master_is_reported():
     with socket.create_server(("127.0.0.1", 0)) as listener:
         port = listener.getsockname()[1]
         require_cluster(f"spark://127.0.0.1:{port}")
@@ -144,24 +144,24 @@ def test_a_cluster_that_does_not_answer_is_said_at_once():
         require_cluster(f"spark://127.0.0.1:{port}")
 
 
-def test_what_is_no_cluster_is_not_asked():
+def test_non_standalone_master_is_not_contacted():
     require_cluster("local[2]")
     require_cluster("yarn")
 
 
 @pytest.mark.parametrize("master", ["locl[2]", "local[x]", "spark:", "localhost:7077"])
-def test_a_master_that_is_none_is_refused(master):
+def test_malformed_master_is_rejected(master):
     with pytest.raises(ConfigError, match="Spark master"):
         session(master)
 
 
-def test_a_connect_server_has_a_session_of_its_own():
+def test_spark_connect_url_is_rejected_with_a_hint():
     with pytest.raises(ConfigError, match="Spark Connect") as raised:
         session("sc://localhost")
     assert "register" in raised.value.hint
 
 
-def test_nothing_of_java_has_run():
+def test_jvm_was_not_started():
     from pyspark import SparkContext
 
     assert SparkContext._gateway is None or "PYTEST_XDIST_WORKER" in os.environ

@@ -23,7 +23,7 @@ from exactlog.pipeline.write.write_options import WriteOptions
 OPTIONS = WriteOptions(bootstrap="a:1", topic="t", txn_app_id="copy")
 RELEASED_QUERY = "cab41cba-47ff-4b8a-9632-175e40bbf7fd"
 RELEASED_OFFSET = CommittedOffset(2, -1, '{"query":"cab41cba-47ff-4b8a-9632-175e40bbf7fd"}')
-"""What 8c57efa committed for the second micro-batch of a query."""
+"""The offset that release 8c57efa committed for the second micro-batch of a query."""
 
 versions = st.integers(0, 50)
 queries = st.sampled_from([None, "first", "second"])

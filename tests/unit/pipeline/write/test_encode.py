@@ -1,4 +1,4 @@
-"""Rows of Arrow become the very batches that are built record by record."""
+"""Encoding Arrow rows yields the same bytes as building a batch record by record."""
 
 from itertools import pairwise
 
@@ -32,7 +32,7 @@ records = st.builds(
 
 
 def arrow_batch(given_, *, micros=0):
-    """The records as columns; `micros` are what the timestamps have below a millisecond."""
+    """Convert records to Arrow columns, adding `micros` microseconds to each timestamp."""
     columns = {
         "key": pa.array([record.key for record in given_], pa.binary()),
         "value": pa.array([record.value for record in given_], pa.binary()),
@@ -49,7 +49,7 @@ def arrow_batch(given_, *, micros=0):
 @given(st.lists(records, min_size=1, max_size=150), st.sampled_from(Compression), st.integers(0, 999))
 @example([NewRecord(b"x" * 70_000, key=b"y" * 9_000, timestamp_ms=0)], Compression.NONE, 0)
 @example([NewRecord(None, timestamp_ms=5), NewRecord(b"", key=b"", timestamp_ms=3)], Compression.NONE, 999)
-def test_a_batch_of_rows_is_that_of_their_records(given_, compression, micros):
+def test_encoded_rows_equal_the_record_builder(given_, compression, micros):
     signature = {"producer_id": 17, "producer_epoch": 3, "base_sequence": 2**31 - 7}
     rows = to_record_rows(arrow_batch(given_, micros=micros), now_ms=NOW_MS)
     assert build_batch_of_rows(rows, compression=compression, **signature) == build_batch(
@@ -58,7 +58,7 @@ def test_a_batch_of_rows_is_that_of_their_records(given_, compression, micros):
 
 
 @given(st.lists(records, min_size=1, max_size=40), st.data())
-def test_cut_and_put_together_rows_are_the_same(given_, data):
+def test_slicing_concatenating_and_reordering_preserve_rows(given_, data):
     cuts = sorted(data.draw(st.lists(st.integers(0, len(given_)), max_size=4)))
     rows = to_record_rows(arrow_batch(given_), now_ms=NOW_MS)
     edges = [0, *cuts, len(given_)]
@@ -78,7 +78,7 @@ def built(rows):
 
 
 @given(st.lists(records, min_size=1, max_size=40))
-def test_no_record_is_larger_than_its_size_says(given_):
+def test_size_estimate_bounds_the_encoded_record(given_):
     rows = to_record_rows(arrow_batch(given_), now_ms=NOW_MS)
     overhead = len(built(to_record_rows(arrow_batch([NewRecord(b"", timestamp_ms=0)]), now_ms=NOW_MS)))
     for place, size in enumerate(rows.sizes().tolist()):
@@ -86,7 +86,7 @@ def test_no_record_is_larger_than_its_size_says(given_):
         assert size <= len(built(rows.slice(place, place + 1)))
 
 
-def test_strings_are_written_as_utf_8_and_missing_columns_are_null():
+def test_strings_are_utf8_and_missing_columns_are_null():
     batch = pa.record_batch([pa.array(["é", None])], ["value"])
     expected = [NewRecord("é".encode(), timestamp_ms=NOW_MS), NewRecord(None, timestamp_ms=NOW_MS)]
     assert built(to_record_rows(batch, now_ms=NOW_MS)) == build_batch(
@@ -95,13 +95,13 @@ def test_strings_are_written_as_utf_8_and_missing_columns_are_null():
 
 
 @pytest.mark.parametrize("type_", [pa.large_string(), pa.string_view(), pa.large_binary(), pa.binary_view()])
-def test_other_layouts_of_arrow_are_the_same_rows(type_):
+def test_large_and_view_arrow_types_encode_identically(type_):
     as_strings = pa.record_batch([pa.array(["a", "bcd"]), pa.array(["k", None])], ["value", "key"])
     others = pa.record_batch([column.cast(type_) for column in as_strings.columns], ["value", "key"])
     assert built(to_record_rows(others, now_ms=NOW_MS)) == built(to_record_rows(as_strings, now_ms=NOW_MS))
 
 
-def test_a_slice_of_a_batch_has_its_own_rows_alone():
+def test_sliced_arrow_batch_encodes_only_its_rows():
     given_ = [
         NewRecord(b"%d" % number, key=b"k%d" % number, headers=(("h", b"%d" % number),), timestamp_ms=number)
         for number in range(9)
@@ -112,7 +112,7 @@ def test_a_slice_of_a_batch_has_its_own_rows_alone():
     )
 
 
-def test_headers_may_be_null_as_a_whole():
+def test_null_header_list_means_no_headers():
     column = pa.array([None, [{"name": "a", "value": b"1"}], None], HEADERS)
     batch = pa.record_batch([pa.array([b"x", b"y", b"z"]), column], ["value", "headers"])
     expected = [
@@ -124,20 +124,20 @@ def test_headers_may_be_null_as_a_whole():
     )
 
 
-def test_a_null_time_is_the_time_of_the_write():
+def test_null_timestamp_becomes_the_write_time():
     column = pa.array([None, 5_000], pa.timestamp("us", tz="UTC"))
     batch = pa.record_batch([pa.array([b"x", b"y"]), column], ["value", "timestamp"])
     assert to_record_rows(batch, now_ms=NOW_MS).timestamps_ms.tolist() == [NOW_MS, 5]
 
 
 @pytest.mark.parametrize("header", [{"name": None, "value": b"1"}, None])
-def test_a_header_needs_a_name(header):
+def test_header_without_a_name_is_rejected(header):
     batch = pa.record_batch([pa.array([b"x"]), pa.array([[header]], HEADERS)], ["value", "headers"])
     with pytest.raises(InvalidRowError, match="header"):
         to_record_rows(batch, now_ms=NOW_MS)
 
 
-def test_no_record_is_older_than_1970():
+def test_timestamp_before_1970_is_rejected():
     column = pa.array([5, -1], pa.timestamp("us", tz="UTC"))
     batch = pa.record_batch([pa.array([b"x", b"y"]), column], ["value", "timestamp"])
     with pytest.raises(InvalidRowError, match=r"timestamp 1 ms .*1970"):

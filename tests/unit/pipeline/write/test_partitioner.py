@@ -1,4 +1,4 @@
-"""Rows go where Kafka's clients would send their records, in columns instead of one by one."""
+"""Vectorized partitioning assigns rows to the same partitions as Kafka's clients."""
 
 import pyarrow as pa
 import pytest
@@ -24,7 +24,7 @@ def count_of(topic):
 
 
 def cut(columns, *, topic="orders", spread_from=0):
-    """Values by partition, in order."""
+    """Partition the columns, and return each partition's values in order."""
     batch = pa.record_batch([pa.array(values, type_) for values, type_ in columns.values()], list(columns))
     partitioned = PartitionedRows(topic, count_of, spread_from=spread_from, now_ms=lambda: 7)
     found = {}
@@ -38,7 +38,7 @@ def cut(columns, *, topic="orders", spread_from=0):
 
 
 @given(keys, st.integers(1, 100), st.integers(0, 5))
-def test_keys_in_a_column_are_hashed_as_each_alone(given_, count, start):
+def test_column_hash_matches_the_single_key_hash(given_, count, start):
     column = pa.array(given_, pa.binary()).slice(start)
     assert partitions_of_keys(column, partition_count=count).tolist() == [
         -1 if key is None else partition_of_key(key, partition_count=count) for key in given_[start:]
@@ -46,7 +46,7 @@ def test_keys_in_a_column_are_hashed_as_each_alone(given_, count, start):
 
 
 @given(st.lists(st.tuples(st.binary(max_size=9), st.one_of(st.none(), st.integers(0, 2))), max_size=40))
-def test_a_row_goes_where_it_says_else_where_its_key_does_and_keeps_its_place(rows):
+def test_partition_column_overrides_key_and_order_is_kept(rows):
     expected = {}
     for number, (key, partition) in enumerate(rows):
         at = partition_of_key(key, partition_count=3) if partition is None else partition
@@ -73,36 +73,36 @@ def test_rows_may_go_to_several_topics():
 
 
 @given(st.lists(st.binary(max_size=5_000), min_size=1, max_size=40), st.integers(0, 9))
-def test_rows_without_a_key_are_spread_and_stay_together_for_a_while(values, spread_from):
+def test_keyless_rows_use_sticky_partitioning(values, spread_from):
     found = cut({"value": (values, pa.binary())}, spread_from=spread_from)
     assert sorted(value for part in found.values() for value in part) == sorted(values)
     if sum(map(len, values)) + 32 * len(values) < 16_000:
         assert len(found) <= 2
 
 
-def test_tasks_begin_to_spread_at_different_partitions():
+def test_tasks_start_keyless_rows_at_different_partitions():
     found = {next(iter(cut({"value": ([b"x"], pa.binary())}, spread_from=task))) for task in range(3)}
     assert found == {TopicPartition("orders", partition) for partition in range(3)}
 
 
 @pytest.mark.parametrize("wrong", [-1, 3, 2**31 - 1])
-def test_a_partition_that_there_is_not_is_refused(wrong):
+def test_partition_out_of_range_is_rejected(wrong):
     columns = {"value": ([b"a", b"b", b"c"], pa.binary()), "partition": ([0, None, wrong], pa.int32())}
     with pytest.raises(InvalidRowError, match=f"partition {wrong} .*topic orders.* 3 partitions"):
         cut(columns)
 
 
-def test_a_row_without_a_topic_is_refused():
+def test_row_without_a_topic_is_rejected():
     columns = {"value": ([b"a", b"b"], pa.binary()), "topic": (["orders", None], pa.string())}
     with pytest.raises(InvalidRowError, match=r"NULL.*topic"):
         cut(columns, topic=None)
 
 
-def test_a_topic_that_there_is_not_is_told():
+def test_missing_topic_is_reported():
     columns = {"value": ([b"a"], pa.binary()), "topic": (["refunds"], pa.string())}
     with pytest.raises(NotFoundError, match="topic refunds does not exist"):
         cut(columns, topic=None)
 
 
-def test_a_batch_without_rows_has_none():
+def test_empty_batch_has_no_partitions():
     assert cut({"value": ([], pa.binary())}) == {}

@@ -58,7 +58,7 @@ def described(state, *, epoch=4):
         (None, 5_000, TakenOverError),
     ],
 )
-def test_why_a_transaction_is_over(description, elapsed_ms, expected):
+def test_ended_transaction_is_diagnosed_from_state_and_elapsed_time(description, elapsed_ms, expected):
     told = explain_ended_transaction(OPTIONS, TRANSACTION, description, now_ms=1_000_000 + elapsed_ms)
     assert type(told) is expected
     assert "txnAppId copy" in str(told)

@@ -40,7 +40,7 @@ TIMEOUT_MS = 1_000
 
 @pytest.fixture(scope="module", params=[2, 1], ids=["level 2", "level 1"])
 def broker(request):
-    """At either level of `transaction.version`."""
+    """A broker at each level of `transaction.version`."""
     with Broker(config={"transaction.version": request.param, "check_interval_ms": 100}) as running:
         yield running
 
@@ -67,7 +67,7 @@ def write(options, transaction, *batches, version=0, query=None, task=0):
 
 
 def write_batch(options, *batches, version=0, query=None):
-    """A batch of one task, from beginning to end; whether it was written now."""
+    """Begin, write and commit a batch of one task. Return whether any row was written."""
     outcome = write(options, begin(options, options.group_id), *batches, version=version, query=query)
     commit(options, [outcome])
     return bool(outcome.written)
@@ -77,7 +77,7 @@ def values_of(options, **how):
     return committed_values(options.bootstrap, options.topic, **how)
 
 
-# --- what arrives ---------------------------------------------------------------------------------------------
+# --- written records --------------------------------------------------------------------------------------------------
 
 
 @pytest.mark.parametrize("codec", Compression)
@@ -111,7 +111,7 @@ def test_aborted_batch_leaves_no_rows_and_no_record(options):
     transaction = begin(options, options.group_id)
     write(options, transaction, rows([b"lost"]))
     abort(options, transaction)
-    abort(options, transaction)  # again: nothing happens
+    abort(options, transaction)  # a second abort is harmless
     assert not is_ongoing(options.bootstrap, options.txn_app_id)
     assert values_of(options) == []
     assert write_batch(options, rows([b"kept"]))
@@ -186,7 +186,7 @@ def test_write_to_several_topics_records_the_batch_in_each(broker, options):
     assert begin(spread, spread.group_id).recorded == {others[0]: Recorded(1, None), others[1]: Recorded(0, None)}
 
 
-# --- once -----------------------------------------------------------------------------------------------------
+# --- exactly once -----------------------------------------------------------------------------------------------------
 
 
 def test_recorded_batch_is_skipped(options):
@@ -215,7 +215,7 @@ def test_other_query_may_write_only_newer_batch_numbers(options):
     assert write_batch(options, rows([b"x"]), version=4, query="first")
     with pytest.raises(TwoQueriesError, match=r"first.* 4.* 4.*second"):
         write_batch(options, rows([b"again"]), version=4, query="second")
-    assert not write_batch(options, rows([b"again"]), version=4)  # a job of no query may be the same one again
+    assert not write_batch(options, rows([b"again"]), version=4)  # a job without a query id may be a rerun
     assert write_batch(options, rows([b"y"]), version=5, query="second")
     assert values_of(options) == [b"x", b"y"]
 
@@ -269,7 +269,7 @@ def test_task_rejects_a_partition_that_another_task_wrote(options):
 
 
 def test_retry_rejects_the_records_of_an_earlier_attempt(options):
-    """As when a stage is run again: the attempt is called the first, and writes as much."""
+    """When Spark reruns a stage, the new attempt is again number 0 and writes the same number of rows."""
     transaction = begin(options, options.group_id)
     write(options, transaction, rows([b"x"]))
     with pytest.raises(SharedPartitionError):
@@ -298,7 +298,7 @@ async def unseen(*_):
 
 @pytest.mark.parametrize("sequence", [1, 0])
 def test_unreported_records_prevent_the_commit(options, sequence):
-    """An attempt that goes on unseen has added to a partition, or written where no task has."""
+    """Simulates a zombie attempt that writes to the transaction without reporting it."""
     transaction = begin(options, options.group_id)
     outcome = write(options, transaction, rows([b"x"]))
     client_thread = sink_transaction.ClientThread(options.bootstrap, sink_transaction.SINK_SETTINGS)
@@ -312,7 +312,7 @@ def test_unreported_records_prevent_the_commit(options, sequence):
     place = TopicPartition(options.topic, 0)
     with client_thread as thread:
         thread.run(lambda client: client.join_transaction(transaction.shared).send_batch(place, stray))
-    if sequence == 0:  # the broker has taken it for the same batch, sent again
+    if sequence == 0:  # the broker treats it as a duplicate of the first batch
         commit(options, [outcome])
         assert values_of(options) == [b"x"]
         return
@@ -322,7 +322,7 @@ def test_unreported_records_prevent_the_commit(options, sequence):
     assert values_of(options) == []
 
 
-# --- the transaction is over ----------------------------------------------------------------------------------
+# --- ended transactions -----------------------------------------------------------------------------------------------
 
 
 def test_slow_batch_reports_the_transaction_timeout(options):
@@ -361,7 +361,7 @@ def wait_until_ended(options):
 
 def test_external_abort_is_reported(broker, options):
     outcome = write(options, begin(options, options.group_id), rows([b"x"]))
-    broker.clock.advance_ms(options.transaction_timeout_ms + 1)  # by the broker's clock alone
+    broker.clock.advance_ms(options.transaction_timeout_ms + 1)  # only the broker's clock advances
     while is_ongoing(options.bootstrap, options.txn_app_id):
         time.sleep(0.05)
     with pytest.raises(TransactionEndedError):
@@ -386,7 +386,7 @@ def test_failed_task_stops_the_others(options):
     assert not is_ongoing(options.bootstrap, options.txn_app_id)
 
 
-# --- what a batch cannot begin with ---------------------------------------------------------------------------
+# --- startup errors and cleanup ---------------------------------------------------------------------------------------
 
 
 def test_timeout_above_the_brokers_limit_is_rejected(options):
@@ -450,4 +450,4 @@ def test_input_error_propagates_and_leaves_no_thread(options):
 def test_task_messages_can_be_pickled(options):
     outcome = write(options, begin(options, options.group_id), rows([b"x"]))
     assert pickle.loads(pickle.dumps(outcome)) == outcome
-    assert connect(f"kafka://{options.bootstrap}")  # and nothing of it holds a connection
+    assert connect(f"kafka://{options.bootstrap}")  # no connection is held

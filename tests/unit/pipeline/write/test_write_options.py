@@ -1,4 +1,4 @@
-"""The options of a write: what is taken, and what each mistake is answered with."""
+"""Parsing and validating write options and columns."""
 
 import pickle
 
@@ -22,7 +22,7 @@ NAMED = WHERE | {"txnAppId": "nightly", "txnVersion": "17"}
 STREAM = WHERE | {"txnAppId": "copy"}
 
 
-def test_options_are_read_by_names_in_any_case():
+def test_option_names_are_case_insensitive():
     options = parse_write_options(
         {"BOOTSTRAP": "kafka://a:1,b:2", "topic": " orders ", "txnappid": "nightly", "TXNVERSION": "17"}
         | {"transactiontimeoutms": "60000", "compression": "ZSTD"}
@@ -39,13 +39,13 @@ def test_options_are_read_by_names_in_any_case():
     assert pickle.loads(pickle.dumps(options)) == options
 
 
-def test_what_is_not_said_has_a_default():
+def test_omitted_options_have_defaults():
     options = parse_write_options({"bootstrap": "127.0.0.1:9092"})
     assert (options.topic, options.txn_app_id, options.txn_version, options.group_id) == (None, None, None, None)
     assert (options.transaction_timeout_ms, options.compression) == (900_000, Compression.NONE)
 
 
-def test_a_stream_brings_options_of_sparks_own():
+def test_sparks_own_stream_options_are_accepted_only_for_streams():
     given_ = STREAM | {"checkpointLocation": "/tmp/x", "queryName": "q"}
     assert parse_write_options(given_, is_stream=True).txn_app_id == "copy"
     with pytest.raises(InvalidOptionError, match="checkpointLocation"):
@@ -70,18 +70,18 @@ def test_a_stream_brings_options_of_sparks_own():
         (WHERE | {"compression": "brotli"}, "compression.*none, gzip, snappy, lz4, zstd", ""),
     ],
 )
-def test_a_wrong_option_is_refused_in_a_sentence(options, pattern, hint):
+def test_invalid_option_is_rejected(options, pattern, hint):
     with pytest.raises(InvalidOptionError, match=pattern) as caught:
         parse_write_options(options)
     assert hint in caught.value.hint
 
 
-def test_the_address_of_the_broker_must_be_one():
+def test_malformed_bootstrap_is_rejected():
     with pytest.raises(ClientUrlError, match="kafka://host:port:port"):
         parse_write_options({"bootstrap": "host:port:port"})
 
 
-def test_a_stream_has_a_name_and_numbers_its_batches_itself():
+def test_stream_requires_txn_app_id_and_rejects_txn_version():
     with pytest.raises(InvalidOptionError, match="txnAppId"):
         parse_write_options(WHERE, is_stream=True)
     with pytest.raises(InvalidOptionError, match="txnVersion"):
@@ -93,7 +93,7 @@ BY_COLUMN = parse_write_options({"bootstrap": "127.0.0.1:9092"})
 
 
 @given(names=st.sets(st.sampled_from(sorted(set(COLUMN_TYPES) - {"value"}))), data=st.data())
-def test_every_choice_of_columns_with_a_value_is_taken(names, data):
+def test_any_valid_column_set_with_value_is_accepted(names, data):
     columns = [(name, data.draw(st.sampled_from(COLUMN_TYPES[name]))) for name in sorted(names | {"value"})]
     check_columns(columns, BY_COLUMN if "topic" in names else ONE_TOPIC)
 
@@ -112,12 +112,12 @@ def test_every_choice_of_columns_with_a_value_is_taken(names, data):
         ([("value", "binary"), ("topic", "string")], ONE_TOPIC, r"topic \(orders\)"),
     ],
 )
-def test_wrong_columns_are_refused_in_a_sentence(columns, options, pattern):
+def test_invalid_columns_are_rejected(columns, options, pattern):
     with pytest.raises(InvalidColumnsError, match=pattern):
         check_columns(columns, options)
 
 
-def test_a_misspelt_column_is_told_its_right_name():
+def test_misspelled_column_error_suggests_the_nearest_name():
     with pytest.raises(InvalidColumnsError) as caught:
         check_columns([("Value", "binary")], ONE_TOPIC)
     assert "value?" in caught.value.hint

@@ -37,7 +37,7 @@ def options(broker):
 
 @pytest.fixture(autouse=True)
 def driver_files(tmp_path, monkeypatch):
-    """What Spark tells each of its Pythons: where the files of the application are."""
+    """Set the application's file directory, as Spark does in each Python process."""
     monkeypatch.setattr(SparkFiles, "_root_directory", str(tmp_path))
     monkeypatch.setattr(SparkFiles, "_is_running_on_worker", True)
     return tmp_path
@@ -45,7 +45,7 @@ def driver_files(tmp_path, monkeypatch):
 
 @pytest.fixture
 def task(monkeypatch):
-    """Lets a task run here."""
+    """Return a function that installs a Spark task context in this process."""
 
     def run(*, batch=0, query=QUERY, attempt=0, number=0, **properties):
         context = object.__new__(TaskContext)
@@ -67,7 +67,7 @@ def rows(*values, partition=0):
 
 
 def sent(writer):
-    """The writer as it arrives in another process."""
+    """Return a pickled and unpickled copy, as another process would receive it."""
     return cloudpickle.loads(cloudpickle.dumps(writer))
 
 
