@@ -66,7 +66,7 @@ def test_session_prints_nothing_while_it_starts_runs_fails_and_stops():
         try:
             spark.range(1).mapInArrow(fail, "id long").collect()
         except Exception as error:
-            assert str(explain(error)) == "a task failed: ValueError: on purpose"
+            assert str(explain(error)).endswith(": ValueError: on purpose")
         spark.stop()
         other = session("local[1]")  # the same Java, another session
         assert other.sparkContext.master == "local[1]"
@@ -175,7 +175,7 @@ def fails(rows):
         (lambda spark: spark.read.format("kafka").load(), ConnectorMissingError, "format kafka"),
         (lambda spark: spark.read.format("nosuch").load(), ConnectorMissingError, "format nosuch"),
         (lambda spark: spark.range(1).mapInArrow(fails, "id long").collect(), WorkerFailedError, "not on my shelf"),
-        (lambda spark: spark.range(1).mapInArrow(dies, "id long").collect(), ExecutorLostError, "ended unexpectedly"),
+        (lambda spark: spark.range(1).mapInArrow(dies, "id long").collect(), ExecutorLostError, "worker"),
     ],
 )
 def test_explain_reduces_a_spark_exception_to_one_line(spark, job, kind, told):

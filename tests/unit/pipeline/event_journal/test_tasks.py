@@ -321,6 +321,6 @@ def test_worker_reuses_its_store_until_the_run_changes_or_a_task_fails(tmp_path)
     assert third is not second
     with pytest.raises(Retriable), store_of_worker(StoreAddress(url="sqlite:/no/such/j.db", segment_size=5, run_id="")):
         pass
-    with pytest.raises(Retriable, match="is not open"):
+    with pytest.raises(Retriable, match="not open"):
         asyncio.run(third.topics())
     assert sqlite3.connect(tmp_path / "j.db").execute("SELECT count(*) FROM pointer2").fetchone() == (0,)

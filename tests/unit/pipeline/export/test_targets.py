@@ -307,7 +307,6 @@ def test_concurrent_creation_yields_one_table(path):
 KILLED = """
 import os, signal, sys
 from pathlib import Path
-from exactlog.pipeline import export_files, delta_export, parquet_export
 from tests.unit.pipeline.export.test_targets import Delta, Parquet, commit, upto, write
 
 kind, path, at = {"Delta": Delta, "Parquet": Parquet}[sys.argv[1]], Path(sys.argv[2]), int(sys.argv[3])
