@@ -1,8 +1,8 @@
-"""Real outside peers (Apache Kafka, Go programs, Maven artefacts): found or made here, in `.cache/`, once.
+"""Real external programs (Apache Kafka, Go programs, Maven artifacts), fetched or built once into `.cache/`.
 
-Nothing in these modules needs pytest, so benchmarks use them too. A peer whose tool is not installed raises
-`PeerMissingError`; the fixtures in `tests/conftest.py` turn that into a skip with the reason, or, in continuous
-integration (`CI=true`), into a failure.
+The launchers do not need pytest, so benchmarks use them too. They raise `PeerMissingError` if a required tool is not
+installed. The fixtures in `tests/conftest.py` turn that into a skip, or into a failure in continuous integration
+(`CI=true`).
 """
 
 from tests.peers.toolchain import CACHE, PROJECT, PeerMissingError, only_one_at_a_time, require_tools

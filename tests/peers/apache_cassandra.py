@@ -1,7 +1,7 @@
-"""A real Apache Cassandra: one node on loopback ports, in a temporary folder, stopped by its process id.
+"""A real single-node Apache Cassandra on loopback ports, in a temporary folder.
 
-The jars come from Maven into `.cache/`. They bring no settings and no start script: what is here is the least that a
-small node needs, and the options that its own script gives Java.
+Maven downloads the jars into `.cache/`. They include no configuration or start script, so this module supplies a
+minimal configuration and the JVM options of Cassandra's own script.
 """
 
 import socket
@@ -95,10 +95,10 @@ LOGGING = """\
 
 
 def cassandra_jars() -> Path:
-    """The folder with Apache Cassandra's jars, filled by Maven the first time.
+    """Return the folder with Apache Cassandra's jars, which Maven downloads on first use.
 
     Raises:
-        PeerMissingError: there is no Java or no Maven.
+        PeerMissingError: Java or Maven is not installed.
         RuntimeError: Maven failed.
     """
     require_tools("java", "mvn")
@@ -107,10 +107,10 @@ def cassandra_jars() -> Path:
 
 
 class ApacheCassandra(JavaServer):
-    """One running node; a context manager.
+    """A context manager for one running node.
 
     Attributes:
-        port: where it speaks CQL, on 127.0.0.1.
+        port: the CQL port on 127.0.0.1.
     """
 
     name = "Apache Cassandra"
@@ -141,10 +141,10 @@ class ApacheCassandra(JavaServer):
         self.start_again()
 
     def start_again(self) -> None:
-        """A start on the same folder and port, after `kill`.
+        """Restart the node with the same folder and port, after `kill`.
 
         Raises:
-            NoAnswerError: it did not come up.
+            NoAnswerError: the node did not start.
         """
         self.run(self._java)
         self._wait()
@@ -174,10 +174,10 @@ class ApacheCassandra(JavaServer):
         return ["java", f"-javaagent:{jamm}", *memory, *small, *opened, *exported, *named, *main]
 
     def _wait(self) -> None:
-        """Until it takes connections for CQL.
+        """Wait until the node accepts CQL connections.
 
         Raises:
-            NoAnswerError: it does not, or has ended.
+            NoAnswerError: the node exited or the wait timed out.
         """
         deadline = time.monotonic() + START_SECONDS
         while time.monotonic() < deadline:

@@ -28,7 +28,7 @@ JAVA_OPTIONS = (
     "-XX:+ExplicitGCInvokesConcurrent",
     "-Djava.awt.headless=true",
 )
-"""Those of Kafka's own start script."""
+"""The JVM options of Kafka's own start script."""
 
 LOGGING = """\
 Configuration:
@@ -40,10 +40,10 @@ Configuration:
 
 
 def kafka_jars() -> Path:
-    """The folder with Apache Kafka's jars, filled by Maven the first time.
+    """Return the folder with Apache Kafka's jars, which Maven downloads on first use.
 
     Raises:
-        PeerMissingError: there is no Java or no Maven.
+        PeerMissingError: Java or Maven is not installed.
         RuntimeError: Maven failed.
     """
     require_tools("java", "mvn")
@@ -52,14 +52,14 @@ def kafka_jars() -> Path:
 
 
 class ApacheKafka(JavaServer):
-    """One running broker; a context manager.
+    """A context manager for one running broker.
 
     Attributes:
-        java_options: of all of them; those of Kafka's own start script where nobody says others.
-        usual_properties: of all of them, besides what one node needs.
-        bootstrap_servers: where clients begin.
+        java_options: the JVM options of all instances. They default to those of Kafka's own start script.
+        usual_properties: broker properties for all instances, in addition to those that a single node needs.
+        bootstrap_servers: the address for clients.
         port: the loopback port.
-        start_times: how long it took to its first answers.
+        start_times: the time from process start to the first responses.
     """
 
     name = "Apache Kafka"
@@ -101,10 +101,10 @@ class ApacheKafka(JavaServer):
         self._run()
 
     def kill_and_restart(self) -> None:
-        """SIGKILL, then a start on the same folder and port.
+        """Send SIGKILL, then restart with the same folder and port.
 
         Raises:
-            NoAnswerError: it did not come up again.
+            NoAnswerError: the broker did not restart.
         """
         self.kill()
         self._run()
@@ -197,7 +197,7 @@ def three_broker_cluster() -> Iterator[dict[int, ClusterNode]]:
 
 
 def _cluster_id() -> str:
-    """A random id as Kafka makes them: 16 bytes in URL-safe Base64, no dash in front."""
+    """Return a random cluster id in Kafka's format: 16 bytes in URL-safe Base64, without a leading dash."""
     while True:
         text = base64.urlsafe_b64encode(uuid.uuid4().bytes).decode().rstrip("=")
         if not text.startswith("-"):

@@ -1,4 +1,4 @@
-"""What a test does when a peer is missing."""
+"""Skip or fail a test whose external program is missing."""
 
 import os
 from collections.abc import Iterator
@@ -10,13 +10,13 @@ from tests.peers.toolchain import PeerMissingError
 
 
 def in_ci() -> bool:
-    """Whether this is continuous integration, where nothing may be left out."""
+    """Return whether this is continuous integration, where a missing peer must not skip tests."""
     return os.environ.get("CI") == "true"
 
 
 @contextmanager
 def skip_without_peer() -> Iterator[None]:
-    """Turn `PeerMissingError` into a skip that says why; in continuous integration, into a failure."""
+    """Turn `PeerMissingError` into a skip with the reason, or into a failure in continuous integration."""
     try:
         yield
     except PeerMissingError as missing:

@@ -1,4 +1,4 @@
-"""Go programs of this project, each built once for one state of its sources."""
+"""Build this project's Go programs, once for each version of their sources."""
 
 import hashlib
 from pathlib import Path
@@ -7,13 +7,13 @@ from tests.peers.toolchain import CACHE, only_one_at_a_time, require_tools, run_
 
 
 def build_go_program(folder: Path) -> Path:
-    """Build the Go module in `folder` and return the program.
+    """Build the Go module in `folder` and return the path of the program.
 
-    The name in `.cache/go/` carries a digest of the sources: what is there is up to date.
+    The file name in `.cache/go/` includes a digest of the sources, so an existing file is up to date.
 
     Raises:
         PeerMissingError: Go is not installed.
-        RuntimeError: the program does not build.
+        RuntimeError: the build failed.
     """
     require_tools("go")
     program = CACHE / "go" / f"{folder.name}-{_digest(folder)}"

@@ -1,4 +1,4 @@
-"""Jars from Maven Central into `.cache/`, each once."""
+"""Download jars from Maven Central into `.cache/`, once each."""
 
 import shutil
 from pathlib import Path
@@ -9,15 +9,15 @@ _PLUGIN = "org.apache.maven.plugins:maven-dependency-plugin:3.8.1"
 
 
 def jars_of_pom(name: str, pom: Path, *options: str) -> Path:
-    """The folder of that name with all that a POM needs at run time, filled by Maven the first time.
+    """Return a folder with the runtime dependencies of a POM, which Maven downloads on first use.
 
     Args:
-        name: of the folder in the cache.
-        pom: the file.
-        options: for Maven.
+        name: the name of the folder in the cache.
+        pom: the POM file.
+        options: additional Maven options.
 
     Raises:
-        PeerMissingError: it is not there yet, and there is no Java or no Maven.
+        PeerMissingError: the folder is not cached, and Java or Maven is not installed.
         RuntimeError: Maven failed.
     """
     jars = CACHE / name
@@ -33,10 +33,10 @@ def jars_of_pom(name: str, pom: Path, *options: str) -> Path:
 
 
 def kafka_clients_jar(version: str) -> Path:
-    """The jar of the Java client of that version.
+    """Return the jar of the Java client with this version.
 
     Raises:
-        PeerMissingError: there is no Java or no Maven.
+        PeerMissingError: Java or Maven is not installed.
         RuntimeError: Maven failed.
     """
     jars = CACHE / "jars"

@@ -1,4 +1,4 @@
-"""The Java programs of the client cases, built once for each version of Apache Kafka's client."""
+"""The Java programs of the client tests, built once for each version of Apache Kafka's client."""
 
 import hashlib
 import shutil
@@ -12,20 +12,20 @@ SOURCES = Path(__file__).with_name("java")
 
 
 def java_client_cases(kafka_version: str) -> list[str]:
-    """The command that runs the cases with the client of that version; the broker's address is to follow.
+    """Return the command that runs the client adapter with this version. The caller appends the broker's address.
 
     Raises:
-        PeerMissingError: there is no JDK or no Maven.
+        PeerMissingError: a JDK or Maven is not installed.
         RuntimeError: Maven failed, or the program does not compile.
     """
     return _program(SOURCES, "ClientCases", kafka_version, jars=f"kafka-clients-{kafka_version}")
 
 
 def java_word_count(kafka_version: str) -> list[str]:
-    """The command that counts words with Kafka Streams of that version; what to count is to follow.
+    """Return the command that counts words with this version of Kafka Streams. The caller appends its arguments.
 
     Raises:
-        PeerMissingError: there is no JDK or no Maven.
+        PeerMissingError: a JDK or Maven is not installed.
         RuntimeError: Maven failed, or the program does not compile.
     """
     return _program(SOURCES / "streams", "WordCount", kafka_version, jars=f"kafka-streams-{kafka_version}")

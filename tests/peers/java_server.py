@@ -1,4 +1,4 @@
-"""What the servers of Java have in common that tests start: a temporary folder, a start that may need another try."""
+"""The base class of the Java servers that tests start. It manages a temporary folder and retries startup."""
 
 import shutil
 import socket
@@ -12,23 +12,23 @@ from typing import ClassVar, Self
 
 from tests.peers.probe import NoAnswerError
 
-START_ATTEMPTS_MAX = 3  # another process may take a free port between our look and the server's bind
+START_ATTEMPTS_MAX = 3  # another process may take a free port before the server binds it
 LINES_TOLD = 20
 
 
 class JavaServer:
-    """One running server; a context manager. It is stopped by its process id.
+    """A context manager for one running server.
 
     Attributes:
-        pid: the Java process.
-        remove_folder: what becomes of its folder once it has stopped.
+        pid: the id of the Java process.
+        remove_folder: the function that disposes of the server's folder after it stops.
     """
 
     name: ClassVar[str]
     port_taken: ClassVar[str]
-    """What it says where another process has its port."""
+    """The text in the server's log if its port is already in use."""
     logs: ClassVar[tuple[str, ...]]
-    """In its folder; the first is of its standard output."""
+    """The log files, relative to the server's folder. The first one receives standard output."""
     stop_seconds: ClassVar[int]
 
     pid: int
@@ -39,14 +39,14 @@ class JavaServer:
         self.remove_folder: Callable[[Path], None] = partial(shutil.rmtree, ignore_errors=True)
 
     def jars(self) -> Path:
-        """The folder with its jars; raises as `tests.peers.jars.jars_of_pom`."""
+        """Return the folder with the server's jars. Raises the errors of `tests.peers.jars.jars_of_pom`."""
         raise NotImplementedError
 
     def start(self, jars: Path, folder: Path) -> None:
-        """Start it in an empty folder, with `run`, and wait until it answers.
+        """Start the server in an empty folder with `run`, and wait until it responds.
 
         Raises:
-            NoAnswerError: it does not come up.
+            NoAnswerError: the server did not start.
         """
         raise NotImplementedError
 
@@ -74,7 +74,7 @@ class JavaServer:
         self._remove()
 
     def run(self, command: Sequence[str]) -> None:
-        """Start the process; what it prints goes to the first of its logs."""
+        """Start the process, with its output in the first log file."""
         assert self._folder is not None
         with (self._folder / self.logs[0]).open("ab") as output:
             self._process = subprocess.Popen(
@@ -82,17 +82,17 @@ class JavaServer:
                 stdin=subprocess.DEVNULL,
                 stdout=output,
                 stderr=subprocess.STDOUT,
-                start_new_session=True,  # an interrupt at the terminal reaches us alone; we stop it in order
+                start_new_session=True,  # keep Ctrl-C from the server, so that it is stopped cleanly
             )
         self.pid = self._process.pid
 
     @property
     def has_ended(self) -> bool:
-        """Whether the process does not run."""
+        """Whether the process is not running."""
         return self._process is None or self._process.poll() is not None
 
     def kill(self) -> None:
-        """SIGKILL; its folder stays."""
+        """Send SIGKILL and keep the server's folder."""
         assert self._process is not None
         self._process.kill()
         self._process.wait()
@@ -106,7 +106,7 @@ class JavaServer:
         return "\n".join(lines)
 
     def _remove(self) -> None:
-        """Stop the process and let go of its folder."""
+        """Stop the process and remove its folder."""
         if self._process is not None:
             self._process.terminate()
             try:
@@ -120,7 +120,7 @@ class JavaServer:
 
 
 def free_ports(count: int) -> list[int]:
-    """Ports of loopback that nobody listens at, at this moment."""
+    """Return loopback ports that are currently unused."""
     listeners = [socket.create_server(("127.0.0.1", 0)) for _ in range(count)]
     ports = [listener.getsockname()[1] for listener in listeners]
     for listener in listeners:

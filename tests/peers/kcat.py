@@ -1,4 +1,4 @@
-"""kcat: the one on the PATH, or Debian's package and what it needs, unpacked into `.cache/`, installed nowhere."""
+"""Find kcat on the PATH, or unpack its Debian packages into `.cache/` without installing them."""
 
 import os
 import shutil
@@ -11,11 +11,11 @@ PACKAGES = ("kcat", "librdkafka1", "libyajl2")
 
 
 def kcat() -> tuple[list[str], Mapping[str, str]]:
-    """The command, and the environment it runs in.
+    """Return the kcat command and the environment to run it in.
 
     Raises:
-        PeerMissingError: it is not installed, and this is no Debian to get it from.
-        RuntimeError: Debian's tools failed.
+        PeerMissingError: kcat is not installed, and Debian's package tools are not available.
+        RuntimeError: Debian's package tools failed.
     """
     installed = shutil.which("kcat")
     if installed:
@@ -31,7 +31,7 @@ def kcat() -> tuple[list[str], Mapping[str, str]]:
 
 
 def _unpack(root: Path) -> None:
-    """Fetch the packages with lists of our own, so that the machine's stay as they are."""
+    """Download and unpack the packages, using private package lists so that the system's lists are unchanged."""
     unfinished, lists = root.with_suffix(".unfinished"), root.with_suffix(".lists")
     for folder in (unfinished, lists):
         shutil.rmtree(folder, ignore_errors=True)

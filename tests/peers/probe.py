@@ -1,4 +1,4 @@
-"""When does a broker answer? Two requests over a plain socket, so that no client's back-off blurs the time."""
+"""Measure when a broker first responds. A plain socket is used, because a client's backoff would distort the time."""
 
 import os
 import socket
@@ -9,26 +9,26 @@ from typing import NamedTuple
 
 API_VERSIONS = 18
 METADATA = 3
-ANSWERS = (0, 35)  # NONE, or UNSUPPORTED_VERSION: an answer all the same
+ANSWERS = (0, 35)  # NONE and UNSUPPORTED_VERSION both show that the broker responds
 POLL_SECONDS = 0.01
 
 
 class StartTimes(NamedTuple):
-    """Milliseconds from the birth of a process to its first answers."""
+    """Milliseconds from the start of a process to its first responses."""
 
     api_versions_ms: int
     metadata_ms: int
 
 
 class NoAnswerError(Exception):
-    """The broker died, or did not answer in time."""
+    """The broker exited or did not respond in time."""
 
 
 def wait_for_metadata(port: int, *, pid: int, timeout_seconds: float = 120) -> StartTimes:
-    """Wait until the broker of process `pid` on 127.0.0.1 names a broker in its Metadata answer.
+    """Wait until the broker in process `pid` lists a broker in its Metadata response on 127.0.0.1.
 
     Raises:
-        NoAnswerError: it does not, in time, or its process is gone.
+        NoAnswerError: the wait timed out, or the process exited.
     """
     born = birth_time(pid)
     deadline = time.monotonic() + timeout_seconds
@@ -44,13 +44,13 @@ def wait_for_metadata(port: int, *, pid: int, timeout_seconds: float = 120) -> S
                 answered_at = api_versions_at or time.time()
                 return StartTimes(round((answered_at - born) * 1000), round((time.time() - born) * 1000))
         except (OSError, struct.error):
-            pass  # not listening yet, or closed half-way: ask again
+            pass  # not listening yet, or the connection closed early, so retry
         time.sleep(POLL_SECONDS)
     raise NoAnswerError(f"no Metadata answer from port {port} in {timeout_seconds:g} s")
 
 
 def birth_time(pid: int) -> float:
-    """When a process started, in seconds since 1970, to a hundredth."""
+    """Return the start time of a process in seconds since 1970, accurate to 10 ms."""
     stat = Path(f"/proc/{pid}/stat").read_text()
     ticks = int(stat.rsplit(")", 1)[1].split()[19])
     age = time.clock_gettime(time.CLOCK_BOOTTIME) - ticks / os.sysconf("SC_CLK_TCK")
@@ -58,7 +58,7 @@ def birth_time(pid: int) -> float:
 
 
 def resident_mb(pid: int) -> float:
-    """The resident set of a process, in MB (1e6 bytes)."""
+    """Return the resident set size of a process, in MB (1e6 bytes)."""
     stat = Path(f"/proc/{pid}/stat").read_text()
     pages = int(stat.rsplit(")", 1)[1].split()[21])
     return pages * os.sysconf("SC_PAGE_SIZE") / 1e6
@@ -73,7 +73,7 @@ def _is_running(pid: int) -> bool:
 
 
 def _call(port: int, api_key: int, body: bytes = b"") -> bytes:
-    """One version-0 request on a connection of its own; the answer begins with its correlation id."""
+    """Send one version 0 request on a new connection, and return the response, starting at its correlation id."""
     with socket.create_connection(("127.0.0.1", port), timeout=1) as connection:
         connection.settimeout(3)
         client_id = b"probe"

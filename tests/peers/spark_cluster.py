@@ -1,4 +1,4 @@
-"""A standalone cluster of Apache Spark on loopback: a master and two workers, from the jars of PySpark."""
+"""A standalone Apache Spark cluster on loopback, with a master and two workers, run from PySpark's jars."""
 
 import os
 import re
@@ -21,17 +21,17 @@ _WORKER = "org.apache.spark.deploy.worker.Worker"
 
 
 class SparkCluster:
-    """The cluster, as a context manager. Each worker has one core, and is a group of processes of its own.
+    """A context manager for the cluster. Each worker has one core and its own process group.
 
     Args:
-        directory: where workers keep what they run, and all write their logs.
+        directory: the directory for the workers' files and for all logs.
 
     Raises:
-        PeerMissingError: there is no Java.
-        RuntimeError: it does not start; the message ends with the last of its output.
+        PeerMissingError: Java is not installed.
+        RuntimeError: the cluster did not start. The message ends with its last output.
 
     Attributes:
-        url: of the master.
+        url: the URL of the master.
     """
 
     def __init__(self, directory: Path) -> None:
@@ -61,16 +61,16 @@ class SparkCluster:
         self._stop()
 
     def executors_of(self, number: int) -> set[str]:
-        """The ids of the executors that a worker has run."""
+        """Return the ids of the executors that a worker has run."""
         return {path.name for path in (self._directory / f"work-{number}").glob("app-*/*")}
 
     def kill_worker(self, number: int) -> None:
-        """Lets a worker, and all that it runs, die at once."""
+        """Kill a worker and all its executors with SIGKILL."""
         self._kill(f"worker-{number}")
 
     def _start(self, name: str, command: Sequence[str]) -> None:
         home = spark_home()
-        inherited = {"JAVA_TOOL_OPTIONS": " ".join(QUICK_START)}  # by executors, which no variable of Spark reaches
+        inherited = {"JAVA_TOOL_OPTIONS": " ".join(QUICK_START)}  # for executors, which ignore Spark's own variables
         with (self._directory / f"{name}.log").open("wb") as log:
             self._processes[name] = subprocess.Popen(
                 [home / "bin" / "spark-class", *command],
@@ -106,7 +106,7 @@ class SparkCluster:
 
 
 def wait_for(look: Callable[[], object], *, seconds: float = START_SECONDS) -> str | None:
-    """What `look` gives as soon as it gives something, as text; None when the time is over."""
+    """Poll `look` and return its first true result as text, or None after the timeout."""
     pause = threading.Event()
     for _ in range(int(seconds * 10)):
         found = look()
@@ -117,18 +117,18 @@ def wait_for(look: Callable[[], object], *, seconds: float = START_SECONDS) -> s
 
 
 def spark_home() -> Path:
-    """Where PySpark has its jars and scripts."""
+    """Return the directory with PySpark's jars and scripts."""
     import pyspark
 
     return Path(pyspark.__file__).parent
 
 
 def python_without(package: str, directory: Path) -> Path:
-    """A Python with all that this one has installed, but for one package: as on a machine of a cluster.
+    """Create a Python with all installed packages except one, like the Python on a cluster node.
 
     Args:
-        package: what is left out, by the beginning of its files' names; editable installations are among them.
-        directory: where it is put together.
+        package: text that appears in the names of the files to omit, including those of editable installations.
+        directory: the directory in which to create it.
     """
     installed = directory / "site"
     installed.mkdir(parents=True)

@@ -1,6 +1,6 @@
-"""The connectors of Apache Spark to Apache Kafka and Delta Lake, from Maven Central into `.cache/spark-jars/`, once.
+"""Download Apache Spark's connectors for Apache Kafka and Delta Lake from Maven Central into `.cache/spark-jars/`.
 
-`python -m tests.peers.spark_jars` (`make spark-jars`) fetches them and prints where they are.
+`python -m tests.peers.spark_jars` (`make spark-jars`) downloads them once and prints their paths.
 """
 
 import sys
@@ -22,14 +22,14 @@ _ARTIFACTS = (
     "delta-kernel-unitycatalog",
     "unitycatalog-client",
 )
-"""What PySpark does not bring itself; the rest of what they need is in its own `jars/`."""
+"""The artifacts that PySpark does not include. Their other dependencies are in its own `jars/`."""
 
 
 def spark_jars() -> list[Path]:
-    """The jars, by name.
+    """Return the paths of the jars, sorted by name.
 
     Raises:
-        PeerMissingError: there is no Java or no Maven.
+        PeerMissingError: Java or Maven is not installed.
         RuntimeError: Maven failed.
     """
     jars = jars_of_pom("spark-jars", _POM, f"-DincludeArtifactIds={','.join(_ARTIFACTS)}")
@@ -37,7 +37,7 @@ def spark_jars() -> list[Path]:
 
 
 def main() -> int:
-    """Fetch the jars and print where they are."""
+    """Download the jars and print their paths."""
     try:
         found = spark_jars()
     except (PeerMissingError, RuntimeError) as error:

@@ -1,4 +1,4 @@
-"""The store in a real Apache Cassandra: the contract, its schema, kafka-journal's rows, failures."""
+"""The event journal store on a real Apache Cassandra: its contract, schema, kafka-journal's rows, and failures."""
 
 import asyncio
 import itertools
@@ -70,7 +70,7 @@ def place_of(cassandra, keyspace=None, **options):
 
 
 class SharedSession:
-    """A session that is closed by nobody but its owner: connecting takes half a second."""
+    """A session that stays open when a store closes it, because connecting takes half a second."""
 
     def __init__(self, session):
         self.session = session
@@ -79,7 +79,7 @@ class SharedSession:
         return getattr(self.session, name)
 
     async def close(self):
-        """It goes on."""
+        """Do nothing, because the fixture closes the session."""
 
 
 @pytest.fixture(scope="module")
@@ -103,7 +103,7 @@ def open_store(session):
 
 
 class OpenedCassandra:
-    """A store in a keyspace."""
+    """An open Cassandra store."""
 
     def __init__(self, store, session):
         self.store = store
@@ -122,7 +122,7 @@ class OpenedCassandra:
 
 
 class TestCassandraJournalStore(JournalStoreContract):
-    """The contract. (`open_store` is the fixture above.)"""
+    """The store contract, run with the `open_store` fixture above."""
 
     @pytest.fixture
     def open_store(self, open_store):
@@ -185,7 +185,7 @@ async def test_journal_written_by_kafka_journal_is_read_and_continued(apache_cas
 
         await apply(store, ActionScript(key, partition=3, offset=78).append(5))
 
-        assert (await store.located_head(key))[0] == segment  # it stays where it was
+        assert (await store.located_head(key))[0] == segment  # the head row stays in its segment
         assert await seq_nrs(store, key) == [2, 3, 4, 5]
 
 
@@ -230,7 +230,7 @@ async def versions(store):
     return {key: value for key, value in rows if key.endswith("schema-version")}
 
 
-async def test_a_fresh_keyspace_has_the_newest_version_and_a_free_lock(apache_cassandra):
+async def test_new_keyspace_has_the_newest_version_and_no_lock(apache_cassandra):
     async with CassandraJournalStore(place_of(apache_cassandra)) as store:
         assert await versions(store) == {"schema-version": "8", "exactlog-schema-version": "1"}
         assert await store._session.execute_once(f"SELECT id FROM {store._place.keyspace}.locks") == []
@@ -317,7 +317,7 @@ async def test_up_to_date_schema_is_only_read(apache_cassandra):
 
 
 class Watched(SharedSession):
-    """Remembers what it was asked."""
+    """A session that records its statements."""
 
     def __init__(self, session):
         super().__init__(session)
@@ -385,10 +385,10 @@ def test_store_matches_log_after_crash_at_any_step(session, log, polls, segment_
     asyncio.run(in_the_keyspace())
 
 
-# --- what is large, what is far apart, what is not there --------------------------------------------------------------
+# --- large events, sparse journals and failures -----------------------------------------------------------------------
 
 
-async def test_a_journal_with_a_huge_gap_is_read_and_deleted_without_a_walk(open_store):
+async def test_journal_with_a_huge_gap_is_read_and_deleted_without_scanning_it(open_store):
     async with open_store(2) as opened:
         script = ActionScript(JournalKey("far-apart", "a"))
         await apply(opened.store, script.append(1, 2), script.append(2**50), script.append(2**62, 2**62 + 1))
@@ -419,7 +419,7 @@ async def test_range_delete_is_exact(open_store):
             assert [number for number, _ in await opened.stored_events(script.key)] == left
 
 
-async def test_large_events_go_into_batches_of_their_own(open_store):
+async def test_large_events_are_written_in_separate_batches(open_store):
     async with open_store(10_000) as opened:
         script = ActionScript(JournalKey("large", "a"))
         await apply(
@@ -510,11 +510,11 @@ async def _some_head(store):
     return await head_of(store, key)
 
 
-# --- recorders of the library eventsourcing ---------------------------------------------------------------------------
+# --- recorders for the eventsourcing library --------------------------------------------------------------------------
 
 
 class OnCassandra(Embedded):
-    """A log of a test's own, and a keyspace that all of them share: each test has a topic of its own in it."""
+    """Gives each test its own log, and its own topic in a shared keyspace."""
 
     def store_url(self, request, tmp_path):
         self.env_of_class = {"EXACTLOG_TOPIC": next(topics)}
@@ -550,8 +550,8 @@ class Dog(Aggregate):
         self.tricks.append(trick)
 
 
-async def test_an_application_is_replicated_into_cassandra_and_read_from_there(apache_cassandra, tmp_path):
-    """Where the log has lost its tail, what the application was is in the store alone."""
+async def test_application_is_replicated_into_cassandra_and_read_from_it(apache_cassandra, tmp_path):
+    """After the log's records are deleted, the application's state is only in the store."""
     store_url, topic = f"cassandra://127.0.0.1:{apache_cassandra.port}/{next(keyspaces)}", "dogs"
     with Broker(tmp_path / "log") as broker:
         log_url = f"kafka://{broker.bootstrap_servers}"

@@ -1,4 +1,4 @@
-"""The starter of real Apache Kafka starts a real Apache Kafka."""
+"""The Apache Kafka launcher starts a working broker."""
 
 import pytest
 from confluent_kafka import Consumer, Producer, TopicPartition
@@ -8,7 +8,7 @@ from tests.peers.apache_kafka import ApacheKafka
 pytestmark = [pytest.mark.peer, pytest.mark.xdist_group("kafka")]
 
 
-def test_a_record_sent_to_apache_kafka_comes_back(apache_kafka: ApacheKafka) -> None:
+def test_record_round_trips_through_apache_kafka(apache_kafka: ApacheKafka) -> None:
     producer = Producer({"bootstrap.servers": apache_kafka.bootstrap_servers})
     consumer = Consumer({"bootstrap.servers": apache_kafka.bootstrap_servers, "group.id": "unused"})
 
@@ -22,5 +22,5 @@ def test_a_record_sent_to_apache_kafka_comes_back(apache_kafka: ApacheKafka) -> 
     assert (record.error(), record.key(), record.value()) == (None, b"k", b"hello")
 
 
-def test_apache_kafka_tells_how_long_it_took_to_answer(apache_kafka: ApacheKafka) -> None:
+def test_launcher_measures_the_time_to_the_first_responses(apache_kafka: ApacheKafka) -> None:
     assert 0 < apache_kafka.start_times.api_versions_ms <= apache_kafka.start_times.metadata_ms

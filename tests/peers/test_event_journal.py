@@ -1,4 +1,4 @@
-"""Event journals on a real Apache Kafka, with a store in a file and one in a real Apache Cassandra."""
+"""Event journals on a real Apache Kafka, with a SQLite store and with a real Apache Cassandra store."""
 
 import asyncio
 import itertools
@@ -51,7 +51,7 @@ async def numbers(journal, *bounds):
 
 
 async def replicate_all(log_url, store, topic, journal):
-    """All that is in the partition of a journal by now; then the replicator is off again."""
+    """Replicate the journal's partition up to its current end, then stop the replicator."""
     place = await journal.mark("replicate up to here")
     async with replicating(log_url, store, topic):
         await pointer_at(store, topic, place.offset, partition=place.partition)
@@ -179,7 +179,7 @@ async def test_transaction_over_two_journals_is_atomic(log_url, store, topic):
         async with journals.transaction() as transaction:
             transaction.append(one, ["1"], NO_STREAM)
             transaction.append(other, ["1"], NO_STREAM)
-        with pytest.raises(Conflict):  # noqa: PT012  the block is what is tested
+        with pytest.raises(Conflict):  # noqa: PT012  the whole block is under test
             async with journals.transaction() as transaction:
                 transaction.append(one, ["2"], 1)
                 transaction.append(other, ["2"], 7)
@@ -209,13 +209,13 @@ async def test_fork_is_reported_to_writer_and_by_replicator(log_url, store, topi
 
 
 class RealTopics:
-    """Makes topics as a broker of a test does; every client finds them when it returns."""
+    """Provides `create_topic` like a test broker. The topic is visible to all clients when the call returns."""
 
     def __init__(self, log_url):
         self._log_url = log_url
 
     def create_topic(self, name, *, partitions, config):
-        with ThreadPoolExecutor(1) as threads:  # a loop of its own: who calls does not await
+        with ThreadPoolExecutor(1) as threads:  # a separate event loop, because the caller is synchronous
             threads.submit(asyncio.run, self._create(name, partitions, config)).result()
 
     async def _create(self, name, partitions, config):
@@ -228,7 +228,7 @@ SAMPLE = random.Random(4).sample(WORLDS, 4)
 
 
 @pytest.mark.parametrize("world", SAMPLE, ids=str)
-async def test_the_answers_are_those_of_the_matrix(log_url, store, world):
+async def test_reads_match_the_kafka_journal_matrix(log_url, store, world):
     await check(RealTopics(log_url), log_url, world, store=store)
 
 
@@ -237,8 +237,8 @@ async def test_the_answers_are_those_of_the_matrix(log_url, store, world):
 
 @pytest.mark.parametrize("store", ["cassandra"], indirect=True)
 @pytest.mark.parametrize("is_there", [False, True], ids=["create", "move"])
-async def test_a_replicator_that_lost_its_partition_cannot_move_the_pointer_back(store, monkeypatch, is_there):
-    """It has looked where the pointer is; then the one that has the partition now moves it."""
+async def test_stale_replicator_cannot_move_the_pointer_back(store, monkeypatch, is_there):
+    """The stale replicator reads the pointer, and then the partition's new owner advances it."""
     place = TopicPartition("taken-over", 0)
     partition = store.topic(place.topic).partition(0)
     if is_there:
@@ -269,7 +269,7 @@ async def test_pointer_ends_at_furthest_replicator(store):
 @pytest.mark.parametrize("store", ["cassandra"], indirect=True)
 @pytest.mark.parametrize("late", ["append", "delete", "purge"])
 async def test_stale_replicator_does_not_overwrite_its_successor(store, monkeypatch, late):
-    """It stands still between reading the head row and what it makes of it, while the next one goes on and on."""
+    """The stale replicator pauses between reading the head row and writing, while its successor continues."""
     key, script = JournalKey(f"taken-over-{late}", "a"), ActionScript(JournalKey(f"taken-over-{late}", "a"))
     await apply(store, script.append(1, 2, 3))
     do_late = {"append": script.append(4), "delete": script.delete(3), "purge": script.purge()}[late]

@@ -13,7 +13,7 @@ from tests.peers.go_programs import build_go_program
 pytestmark = [pytest.mark.peer, pytest.mark.xdist_group("kafka")]
 
 
-def test_a_program_whose_sources_did_not_change_is_not_built_again(loadgen: Path) -> None:
+def test_unchanged_program_is_not_rebuilt(loadgen: Path) -> None:
     built_at = loadgen.stat().st_mtime_ns
 
     again = build_go_program(PROJECT / "bench" / "loadgen")
@@ -22,7 +22,7 @@ def test_a_program_whose_sources_did_not_change_is_not_built_again(loadgen: Path
     assert again.stat().st_mtime_ns == built_at
 
 
-def test_the_load_generator_reads_back_what_it_wrote(loadgen: Path, apache_kafka: ApacheKafka) -> None:
+def test_load_generator_reads_back_its_records(loadgen: Path, apache_kafka: ApacheKafka) -> None:
     def run(*arguments: str) -> dict[str, object]:
         address = ("-broker", apache_kafka.bootstrap_servers, "-topic", "load")
         output = subprocess.run([loadgen, *arguments, *address], capture_output=True, check=True, text=True).stdout
@@ -35,7 +35,7 @@ def test_the_load_generator_reads_back_what_it_wrote(loadgen: Path, apache_kafka
     assert (consumed["records"], consumed["errors"]) == (1000, 0)
 
 
-def test_the_load_generator_refuses_an_address_off_this_machine(loadgen: Path) -> None:
+def test_load_generator_rejects_a_non_loopback_address(loadgen: Path) -> None:
     elsewhere = [loadgen, "produce", "-broker", "192.0.2.1:9092"]
 
     result = subprocess.run(elsewhere, capture_output=True, check=False, text=True)

@@ -1,4 +1,4 @@
-"""What every peer needs: the cache folder, a lock over it, and a clear word when a tool is missing."""
+"""Shared by all peers: the cache folder, its locks, and a clear error for a missing tool."""
 
 import fcntl
 import shutil
@@ -26,7 +26,7 @@ def require_tools(*names: str) -> None:
     """Check that programs are on the PATH.
 
     Raises:
-        PeerMissingError: one is not.
+        PeerMissingError: a program is missing.
     """
     missing = [f"{name} ({WHERE_TO_GET.get(name, 'a program')})" for name in names if shutil.which(name) is None]
     if missing:
@@ -35,7 +35,7 @@ def require_tools(*names: str) -> None:
 
 @contextmanager
 def only_one_at_a_time(name: str) -> Iterator[None]:
-    """Hold a lock named so among all processes of this checkout: two test workers never fill one cache at once."""
+    """Hold a named lock across all processes of this checkout, so that test workers never fill a cache concurrently."""
     CACHE.mkdir(exist_ok=True)
     with (CACHE / f".{name}.lock").open("w") as lock:
         fcntl.flock(lock, fcntl.LOCK_EX)
@@ -43,10 +43,10 @@ def only_one_at_a_time(name: str) -> Iterator[None]:
 
 
 def run_tool(command: Sequence[str | Path], *, cwd: Path = PROJECT, env: Mapping[str, str] | None = None) -> str:
-    """Run a build tool to its end and return what it printed.
+    """Run a build tool and return its output.
 
     Raises:
-        RuntimeError: it failed; the message ends with the last of its output.
+        RuntimeError: the tool failed. The message ends with its last output.
     """
     result = subprocess.run(
         [str(part) for part in command],

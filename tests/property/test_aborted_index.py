@@ -1,4 +1,4 @@
-"""The index of aborted transactions of a segment that grows: its rows move to the file, and its answers stay."""
+"""The aborted transaction index of a growing segment: lookups stay correct as rows move from memory to the file."""
 
 from collections import deque
 
@@ -20,7 +20,7 @@ SEGMENT = f"{0:020d}.log"
 
 
 class AbortedIndexOfASegment(RuleBasedStateMachine):
-    """What is taken is written later, in any order, or never; `rows` is all that there is, plainly."""
+    """Rows taken for a checkpoint are written later, in any order, or never. `rows` is the model of all rows."""
 
     @initialize()
     def begin(self):
@@ -77,7 +77,7 @@ class AbortedIndexOfASegment(RuleBasedStateMachine):
         before = self.on_their_way
         self.index.replace(self.rows)
         self.begin_anew()
-        if is_written:  # what was on its way arrives too late, and does not count
+        if is_written:  # writes that were in flight arrive after the rebuild and must be ignored
             for taken, _ in before:
                 self.write(taken)
 
@@ -102,7 +102,7 @@ class AbortedIndexOfASegment(RuleBasedStateMachine):
     @invariant()
     def it_answers_as_the_plain_rows_do(self):
         encoded = [encode_aborted_transaction(row) for row in self.rows]
-        edge = 2 * self.read_from_file  # between two markers: the last one of the file, the first one in memory
+        edge = 2 * self.read_from_file  # between the last marker in the file and the first one in memory
         offsets = {0, 1, edge - 1, edge, edge + 1, self.end // 3, self.end - 2, self.end - 1, self.end + 9}
         for start in offsets:
             for end in offsets:
@@ -120,7 +120,7 @@ TestAbortedIndexOfASegment = AbortedIndexOfASegment.TestCase
 TestAbortedIndexOfASegment.settings = settings(max_examples=60, stateful_step_count=20, deadline=None)
 
 
-def test_rows_that_could_not_be_written_come_to_the_file_with_the_next_ones():
+def test_rows_whose_write_failed_are_written_with_the_next_rows():
     segment = AbortedIndexOfASegment()
     segment.begin()
     for is_written in (True, False, True, True):

@@ -1,4 +1,4 @@
-"""Compaction by key against a naive reader: what it may change of a log, and what it may not."""
+"""Key compaction, compared with a naive reader: what it may change in a log and what it must preserve."""
 
 from hypothesis import given
 from hypothesis import strategies as st
@@ -26,7 +26,7 @@ memories = st.sampled_from((1, 2, 3, 1_000))
 
 
 def limit_of(batches, share):
-    """Up to where a log is compacted: a boundary between batches, and nothing behind it is undecided."""
+    """Return a batch boundary up to which to compact. No open transaction starts before it."""
     end = stable_end(batches)
     bounds = [0, *(bound for batch in batches if (bound := decode_header(batch).next_offset) <= end)]
     return bounds[share * (len(bounds) - 1) // 100]
@@ -38,14 +38,14 @@ def once(batches, share, *, now_ms=NOW_MS, keys_max=1_000):
 
 
 @given(scripts, shares, memories)
-def test_the_newest_committed_value_of_each_key_is_the_same_before_and_after(script, share, keys_max):
+def test_compaction_preserves_the_newest_committed_value_of_each_key(script, share, keys_max):
     before = log_of(script)
     after = once(before, share, keys_max=keys_max)
     assert table_of(committed_records(after)) == table_of(committed_records(before))
 
 
 @given(scripts, shares, memories)
-def test_a_reader_of_committed_records_sees_no_other_record_than_before(script, share, keys_max):
+def test_compaction_exposes_no_new_records_to_read_committed(script, share, keys_max):
     before = log_of(script)
     seen = {record.offset: record for record in committed_records(before)}
     after = committed_records(once(before, share, keys_max=keys_max))
@@ -53,7 +53,7 @@ def test_a_reader_of_committed_records_sees_no_other_record_than_before(script, 
 
 
 @given(scripts, memories)
-def test_what_was_compacted_has_one_record_of_a_key_and_none_that_was_aborted(script, keys_max):
+def test_compacted_range_has_one_record_per_key_and_no_aborted_records(script, keys_max):
     before = log_of(script)
     limit = limit_of(before, 100)
     after = once(before, 100, keys_max=keys_max)
@@ -72,7 +72,7 @@ def test_what_was_compacted_has_one_record_of_a_key_and_none_that_was_aborted(sc
 
 
 @given(scripts, shares, memories)
-def test_compacting_a_second_time_changes_nothing_until_a_delete_horizon_has_passed(script, share, keys_max):
+def test_compaction_is_idempotent_before_the_delete_horizon(script, share, keys_max):
     before = log_of(script)
     once_compacted = once(before, share, keys_max=keys_max)
     limit = limit_of(before, share)
@@ -87,12 +87,12 @@ def test_compacting_a_second_time_changes_nothing_until_a_delete_horizon_has_pas
 
 
 @given(scripts, shares)
-def test_behind_the_horizon_tombstones_and_markers_without_data_are_gone_and_the_table_stays(script, share):
+def test_tombstones_and_unused_markers_are_removed_after_the_delete_horizon(script, share):
     before = log_of(script)
     limit = limit_of(before, share)
     after = once(before, share)
     without_tombstones = compact(after, limit=limit, now_ms=LATER_MS, retention_ms=RETENTION_MS)
-    # What held a marker may have gone only now: from here on that has a horizon of its own.
+    # A marker whose last data was removed only now gets its own delete horizon, so it needs one more pass.
     last = compact(without_tombstones, limit=limit, now_ms=LATER_MS + RETENTION_MS, retention_ms=RETENTION_MS)
 
     assert table_of(committed_records(last)) == table_of(committed_records(before))
@@ -114,7 +114,7 @@ def test_behind_the_horizon_tombstones_and_markers_without_data_are_gone_and_the
 
 
 @given(scripts, shares, memories)
-def test_what_the_log_says_of_producers_and_open_transactions_stays(script, share, keys_max):
+def test_compaction_preserves_producer_state_and_open_transactions(script, share, keys_max):
     before = log_of(script)
     after = once(before, share, keys_max=keys_max)
     states, aborted = producers_of(before)
@@ -130,7 +130,7 @@ def test_what_the_log_says_of_producers_and_open_transactions_stays(script, shar
 
 
 @given(scripts, shares)
-def test_a_marker_stays_as_it_is_while_its_transaction_has_data_and_has_a_horizon_from_then_on(script, share):
+def test_marker_gets_a_delete_horizon_only_once_its_transaction_has_no_data(script, share):
     before = log_of(script)
     limit = limit_of(before, share)
     after = once(before, share)

@@ -1,4 +1,4 @@
-"""Whatever a document holds, it comes back; whatever happens to its bytes, it is noticed."""
+"""Commit and checkpoint files round-trip with any content, and any corruption of their bytes is detected."""
 
 import json
 from itertools import pairwise
@@ -40,7 +40,10 @@ json_values = st.recursive(
 
 
 def is_spelled_alike(document: object) -> bool:
-    """Not so where a number has a fraction that two writers spell differently: the page says to use none."""
+    """Return whether msgspec and the standard library encode the value identically.
+
+    They can differ for fractional numbers, which the format specification tells writers to avoid.
+    """
     return msgspec.json.encode(document) + b"\n" == spell(document)
 
 
@@ -175,7 +178,7 @@ def checkpoints(draw) -> Checkpoint:
 
 
 @given(commits)
-def test_a_commit_comes_back_as_it_was_written(commit):
+def test_commit_round_trips(commit):
     encoded = encode_commit(commit)
 
     decoded = decode_commit(encoded.document, path_hint="x")
@@ -185,12 +188,12 @@ def test_a_commit_comes_back_as_it_was_written(commit):
 
 
 @given(checkpoints())
-def test_a_checkpoint_comes_back_as_it_was_written(checkpoint):
+def test_checkpoint_round_trips(checkpoint):
     assert decode_checkpoint(encode_checkpoint(checkpoint), path_hint="x") == checkpoint
 
 
 @given(commits, st.sampled_from([None, 0, 2, "\t"]), st.booleans())
-def test_spacing_and_the_order_of_known_keys_do_not_matter(commit, indent, is_sorted):
+def test_whitespace_and_the_order_of_known_keys_do_not_affect_the_crc(commit, indent, is_sorted):
     encoded = encode_commit(commit)
     document = json.loads(encoded.document)
     assume(is_spelled_alike(document))
@@ -202,7 +205,7 @@ def test_spacing_and_the_order_of_known_keys_do_not_matter(commit, indent, is_so
 
 
 @given(commits, st.data())
-def test_a_flipped_bit_is_damage(commit, data):
+def test_flipped_bit_in_a_commit_file_is_detected(commit, data):
     document = bytearray(encode_commit(commit).document)
     bit = data.draw(st.integers(0, len(document) * 8 - 1))
 
@@ -213,7 +216,7 @@ def test_a_flipped_bit_is_damage(commit, data):
 
 
 @given(checkpoints(), st.data())
-def test_a_flipped_bit_in_a_checkpoint_is_damage(checkpoint, data):
+def test_flipped_bit_in_a_checkpoint_file_is_detected(checkpoint, data):
     document = bytearray(encode_checkpoint(checkpoint))
     bit = data.draw(st.integers(0, len(document) * 8 - 1))
 
@@ -224,7 +227,7 @@ def test_a_flipped_bit_in_a_checkpoint_is_damage(checkpoint, data):
 
 
 @given(commits, st.data())
-def test_a_document_cut_short_is_damage(commit, data):
+def test_truncated_commit_file_is_detected(commit, data):
     document = encode_commit(commit).document
     size = data.draw(st.integers(0, len(document) - 1))
 
@@ -233,7 +236,7 @@ def test_a_document_cut_short_is_damage(commit, data):
 
 
 @given(checkpoints(), st.data())
-def test_a_checkpoint_cut_short_is_damage(checkpoint, data):
+def test_truncated_checkpoint_file_is_detected(checkpoint, data):
     document = encode_checkpoint(checkpoint)
     size = data.draw(st.integers(0, len(document) - 1))
 
@@ -242,7 +245,7 @@ def test_a_checkpoint_cut_short_is_damage(checkpoint, data):
 
 
 @given(commits, json_values, json_values)
-def test_an_unknown_key_counts(commit, value, other):
+def test_crc_covers_unknown_keys(commit, value, other):
     encoded = encode_commit(msgspec.structs.replace(commit, unknown={"note": value}))
     document = json.loads(encoded.document)
     assume(is_spelled_alike(document) and value != other)
@@ -255,7 +258,7 @@ def test_an_unknown_key_counts(commit, value, other):
 
 
 @given(commits)
-def test_a_document_is_spelled_as_the_standard_library_spells_it(commit):
+def test_commit_encoding_matches_the_standard_library(commit):
     document = encode_commit(commit).document
     found = json.loads(document)
     assume(is_spelled_alike(found))
@@ -265,6 +268,6 @@ def test_a_document_is_spelled_as_the_standard_library_spells_it(commit):
 
 
 @given(st.integers(0, TIMESTAMP_MS_MAX), st.integers(0, TIMESTAMP_MS_MAX))
-def test_timestamps_come_back_and_their_texts_compare_as_they_do(first, second):
+def test_timestamps_round_trip_and_sort_as_text(first, second):
     assert parse_timestamp(format_timestamp(first)) == first
     assert (format_timestamp(first) < format_timestamp(second)) == (first < second)

@@ -1,4 +1,4 @@
-"""A checkpoint and the commits after it are as good as all commits, wherever the cut is."""
+"""Replaying from a checkpoint at any version gives the same state as replaying all commits."""
 
 from typing import Any
 
@@ -17,7 +17,7 @@ from tests.unit.core.deltalog.histories import METADATA, History, details_of, re
 
 @st.composite
 def histories(draw: Any, *, versions_min: int = 1) -> History:
-    """Versions as a partition may write them: groups of appends, settings, epochs, trimming, removal."""
+    """Generate versions that a partition could write: appends, configuration and epoch changes, trims and removals."""
     history = History()
     history.commit()
     last_stable_offset = 0
@@ -67,7 +67,7 @@ def draw_add(draw: Any, history: History, *, label: str) -> Any:
 
 
 @given(histories(), st.data())
-def test_a_checkpoint_at_any_version_and_the_rest_replayed_equal_a_full_replay(history, data):
+def test_replay_from_any_checkpoint_equals_a_full_replay(history, data):
     cut = data.draw(st.integers(0, history.version), label="checkpoint at version")
     snapshot = replayed(history.commits[: cut + 1]).freeze()
     document = encode_checkpoint(snapshot.to_checkpoint(segment_details=details_of(snapshot)))
@@ -79,7 +79,7 @@ def test_a_checkpoint_at_any_version_and_the_rest_replayed_equal_a_full_replay(h
 
 
 @given(histories())
-def test_replay_gives_what_a_plain_account_of_the_versions_gives(history):
+def test_replayed_state_matches_the_model(history):
     state = replayed(history.commits)
 
     adds = [
@@ -102,8 +102,8 @@ def test_replay_gives_what_a_plain_account_of_the_versions_gives(history):
 
 
 @given(histories())
-def test_leader_epochs_are_what_a_plain_account_of_the_records_gives(history):
-    """The cache kept entries past where the log had been cut off (KAFKA-10706): here it always fits the versions."""
+def test_leader_epochs_match_the_epochs_of_the_records(history):
+    """In KAFKA-10706, the leader epoch cache kept entries past the point where the log was truncated."""
     epoch_of = {
         offset: decoded.commit.leader_epoch
         for decoded in history.commits
@@ -116,15 +116,15 @@ def test_leader_epochs_are_what_a_plain_account_of_the_records_gives(history):
     found = {entry.epoch: entry.start_offset for entry in state.leader_epochs}
     kept = {offset: epoch for offset, epoch in epoch_of.items() if offset >= state.log_start_offset}
     first_offsets = {epoch: min(offset for offset in kept if kept[offset] == epoch) for epoch in set(kept.values())}
-    newest = found.pop(state.leader_epoch)  # known even where it has written nothing, or nothing is left of it
+    newest = found.pop(state.leader_epoch)  # the current epoch is listed even if it has no records
     assert newest == first_offsets.pop(state.leader_epoch, newest)
     assert found == first_offsets
     assert [entry.epoch for entry in state.leader_epochs] == sorted(found | {state.leader_epoch: newest})
 
 
 @given(histories())
-def test_live_and_recovered_are_one(history):
-    """What was built and encoded, and what is read back, replay to the same table."""
+def test_live_state_equals_recovered_state(history):
+    """Commits built in memory and commits decoded from their files must replay to the same table."""
     live = TableState(table="orders-0")
     for decoded in history.commits:
         live.replay(DecodedCommit(decoded.commit, encode_commit(decoded.commit).chain_crc))
@@ -135,7 +135,7 @@ def test_live_and_recovered_are_one(history):
 
 
 @given(histories(versions_min=2), st.data())
-def test_a_version_left_out_repeated_or_swapped_is_named(history, data):
+def test_missing_repeated_or_swapped_version_is_named_in_the_error(history, data):
     commits = list(history.commits)
     place = data.draw(st.integers(0, len(commits) - 2))
     match data.draw(st.sampled_from(["left out", "repeated", "swapped"])):
@@ -154,8 +154,8 @@ def test_a_version_left_out_repeated_or_swapped_is_named(history, data):
 
 
 @given(histories(versions_min=2), st.data())
-def test_a_version_rewritten_afterwards_breaks_the_chain(history, data):
-    """Even where every document by itself is good."""
+def test_rewritten_version_breaks_the_crc_chain(history, data):
+    """Each commit file is valid on its own, so only the chain can reveal the change."""
     commits = list(history.commits)
     place = data.draw(st.integers(0, len(commits) - 2))
     rewritten = msgspec.structs.replace(commits[place].commit, txn_id="somebody else")

@@ -38,7 +38,7 @@ def end_of(history):
 
 
 def cut(draw, history):
-    """The history in pieces: (records, start, end) of each, all together without a gap."""
+    """Split the history into contiguous pieces, and return (records, start, end) for each."""
     end = end_of(history)
     bounds = sorted({0, end, *draw(st.lists(st.integers(0, end), max_size=6))})
     return [
@@ -48,7 +48,7 @@ def cut(draw, history):
 
 
 def apply_to(store, records, *, segment_size=3, optimize=True, steps_max=None):
-    """What a replicator does with one poll; it may die after so many steps."""
+    """Apply one poll as a replicator does. Return False if it crashed after `steps_max` steps."""
     terms = PlanContext(topic_partition=TOPIC_PARTITION, now_ms=1, segment_size=segment_size)
     groups = [records] if optimize else [[record] for record in records]
     for group in groups:
@@ -69,7 +69,7 @@ def assert_is(store, journal):
         assert store.head.record_id == life_at(journal.life)
 
 
-# --- one action after the other ---------------------------------------------------------------------------------------
+# --- the reference fold -----------------------------------------------------------------------------------------------
 
 
 @given(any_history)
@@ -100,14 +100,14 @@ def test_summary_equals_applying_its_actions_to_any_state(history, before):
 
 
 @given(st.data())
-def test_a_summary_is_the_same_however_the_log_is_cut_and_joined(data):
+def test_summary_is_independent_of_how_the_log_is_split_and_joined(data):
     history = data.draw(any_history)
     whole = summarize(TOPIC_PARTITION, history, start=0, end=end_of(history))
     pieces = [
         summarize(TOPIC_PARTITION, records, start=start, end=end) for records, start, end in cut(data.draw, history)
     ]
 
-    while len(pieces) > 1:  # neighbours are joined in any order
+    while len(pieces) > 1:  # join adjacent pieces in any order
         at = data.draw(st.integers(0, len(pieces) - 2))
         pieces[at : at + 2] = [join(pieces[at], pieces[at + 1])]
 
@@ -141,7 +141,7 @@ def test_settling_midway_gives_same_state(data):
         summary = add_action(summary, record)
 
     if settled_at < len(history):
-        before = None  # is not asked for any more
+        before = None  # a settled summary no longer needs the earlier state
     assert summary.state_after(before) == after
     assert settle(summary, before).size == 1
 
@@ -166,7 +166,7 @@ def test_summary_since_offset_is_correct_or_unavailable(data):
 
 @settings(max_examples=100)
 @given(st.data())
-def test_a_store_holds_the_journal_however_polls_were_cut(data):
+def test_store_matches_the_journal_for_any_poll_boundaries(data):
     history = data.draw(any_history)
     store, segment_size = StepStore(), data.draw(st.sampled_from([2, 3, 10_000]))
 
@@ -194,7 +194,7 @@ def test_merging_actions_preserves_result(data):
 @settings(max_examples=150)
 @given(st.data())
 def test_replicator_crash_at_any_step_is_recovered(data):
-    """It begins anew at the pointer, with a poll of another length: shorter, or as long as the log is by now."""
+    """The replicator restarts at its pointer, with a poll that may be shorter or longer than the previous one."""
     history = data.draw(any_history)
     store, pointer = StepStore(), -1
 
@@ -220,7 +220,7 @@ def test_replayed_actions_change_nothing(history):
     store = StepStore()
     apply_to(store, history)
     head, rows = store.head, dict(store.rows)
-    if head is None:  # only the pointer tells: what comes again is cut as above
+    if head is None:  # without a head row, only the pointer prevents a replay from before the last purge
         history = cut_at_purges(history)[-1] if cut_at_purges(history) else ()
 
     plan = plan_batches(head, optimize_actions(history), PlanContext(topic_partition=TOPIC_PARTITION, now_ms=2))

@@ -47,7 +47,7 @@ steps = st.one_of(st.none(), st.integers(0, 5))
 
 
 class Replicator:
-    """A pointer, a store of each journal, and steps that are carried out one at a time."""
+    """A model replicator with a pointer and one store per journal. It executes one step at a time."""
 
     def __init__(self, log):
         self.log = log
@@ -56,7 +56,7 @@ class Replicator:
         self._steps = iter(())
 
     def start(self, poll_size):
-        """Anew, from the pointer on."""
+        """Restart from the pointer."""
         start = self.pointer + 1
         self._steps = self._work(self.log[start : start + poll_size])
 
@@ -136,7 +136,7 @@ class EventJournalReads(RuleBasedStateMachine):
     @precondition(lambda self: any(store.head for store in self.replicator.stores.values()))
     @rule(data=st.data(), late=st.booleans())
     def a_journal_is_purged_for_its_time(self, data, late):
-        """By who saw it in the store. An append that came first wins."""
+        """Purge an expired journal, conditional on its stored head row. An append that comes first wins."""
         key = data.draw(st.sampled_from([key for key in KEYS if self.replicator.stores[key].head]))
         head = self.replicator.stores[key].head
         if late:
@@ -146,7 +146,7 @@ class EventJournalReads(RuleBasedStateMachine):
         if late:
             assert self.journals[key].exists
 
-    # --- what goes on beside ------------------------------------------------------------------------------------------
+    # --- the replicator and the cache ---------------------------------------------------------------------------------
 
     @rule(poll_size=st.integers(1, 12), step_count=steps)
     def the_replicator_polls(self, poll_size, step_count):
@@ -180,13 +180,13 @@ class EventJournalReads(RuleBasedStateMachine):
         pauses=st.lists(st.integers(0, 3), min_size=4, max_size=4),
     )
     def a_reader_sees_what_is_in_the_log(self, *, key, first, length, uses_cache, gives_back, pauses):
-        """Between the steps of the read the replicator goes on for a bit."""
+        """The replicator makes progress between the steps of the read."""
         self.write(mark(len(self.log), key=key))
         end = len(self.log) - 1
         wanted = SeqRange(first, min(first + length - 1, SEQ_NR_MAX))
         expected = {number: text for number, text in self.journals[key].events.items() if number in wanted}
 
-        for _ in range(20):  # more than the replicator can disturb
+        for _ in range(20):  # more attempts than the replicator can invalidate
             try:
                 seen, last = self.read(key, wanted, end, uses_cache=uses_cache, gives_back=gives_back, pauses=pauses)
             except Retriable:
@@ -204,7 +204,7 @@ class EventJournalReads(RuleBasedStateMachine):
         assert last == self.journals[key].last
 
     def read(self, key, wanted, end, *, uses_cache, gives_back, pauses):
-        """What a reader sees, and the last number; None: it was disturbed, and begins anew."""
+        """Return the events and the last sequence number, or (None, None) if the read must restart."""
         pointer = self.replicator.pointer
         self.replicator.go_on(pauses[0])
         head = self.replicator.stores[key].head
@@ -217,7 +217,7 @@ class EventJournalReads(RuleBasedStateMachine):
             offsets = needed or OffsetRange(held + 1, held + 1)
             records = (record for record in self.of_key(key) if record.offset < end)
             summary = summarize(TOPIC_PARTITION, records, start=offsets.start, end=offsets.end).since(held)
-        if summary is None:  # the stretch was drawn together across the head row's offset: read on from there
+        if summary is None:  # the summary merged actions across the head row's offset, so read the log from there
             summary = summarize(TOPIC_PARTITION, self.of_key(key), start=held + 1, end=end)
         if gives_back and summary.doubt_at(before) is None:
             self.cache.put_settled(key.id, settle(summary, before))
@@ -241,12 +241,12 @@ class EventJournalReads(RuleBasedStateMachine):
         return {row.seq_nr: row.event.payload.content for row in seen}, last
 
     def was_disturbed(self, key, plan):
-        """Whether rows may have gone before they were read."""
+        """Return whether rows may have been deleted before they were read."""
         head = self.replicator.stores[key].head
         return head is None or head.record_id != plan.state.record_id or head.state.delete_to >= plan.store.first
 
     def rows_of_the_store(self, key, plan, head, *, pause):
-        """The first half, and later the second one."""
+        """Read the stored rows in two halves, with replicator steps in between."""
         store, middle = self.replicator.stores[key], (plan.store.first + plan.store.last) // 2
 
         def stored(first, last):

@@ -1,4 +1,4 @@
-"""What a power cut may leave of a `FailingFilesystem`, against models that keep a copy of every state there was."""
+"""The state of a `FailingFilesystem` after a power cut, compared with models that keep every past state."""
 
 from random import Random
 
@@ -21,7 +21,7 @@ changes_of_a_file = st.lists(
 
 
 class BytesModel:
-    """What a file, each of its sectors and its size have been since the last sync: copies of all of it, every time."""
+    """Every content and size that a file has had since its last sync."""
 
     def __init__(self):
         self.content = b""
@@ -57,7 +57,7 @@ class BytesModel:
 
 
 @given(changes=changes_of_a_file, seed=st.integers())
-def test_a_power_cut_finds_each_sector_and_the_size_as_they_were_at_some_time_since_the_last_sync(changes, seed):
+def test_power_cut_leaves_each_sector_and_the_size_in_a_state_since_the_last_sync(changes, seed):
     files, model = FailingFilesystem(sector_bytes=SECTOR), BytesModel()
     file = files.open("/a", create=True)
     files.sync_directory("/")
@@ -87,7 +87,7 @@ changes_of_names = st.lists(
 
 
 class NamesModel:
-    """What each name has stood for since the last sync of its directory: the number of a file, or None."""
+    """The files that each name has referred to since its directory was last synced. None means no file."""
 
     def __init__(self):
         self.states = {place: [None] for place in PLACES}
@@ -128,7 +128,7 @@ class NamesModel:
 
 
 @given(changes=changes_of_names, seed=st.integers())
-def test_a_power_cut_finds_each_name_as_it_was_at_some_time_since_the_last_sync_and_loses_no_file(changes, seed):
+def test_power_cut_leaves_each_name_in_a_state_since_the_last_sync_and_loses_no_file(changes, seed):
     files, model = FailingFilesystem(), NamesModel()
     make_directories(files, "/d", "/e")
     for change in changes:
@@ -154,7 +154,7 @@ changes_of_directories = st.lists(
 
 
 def carry_out(files, name, path, *target):
-    """One of these changes, or nothing; what is written to a file is written to no other one."""
+    """Apply one change, unless it is invalid in the current state. Each write has unique content."""
     try:
         if name.startswith("write"):
             written(files, f"{path}/file", b"%03d" % len(files.operations), synced=name == "write_and_sync")
@@ -174,7 +174,7 @@ def sync_everything(files):
 
 
 @given(before=changes_of_directories, after=changes_of_directories, seed=st.integers())
-def test_once_everything_is_synced_any_power_cut_finds_all_of_it(before, after, seed):
+def test_fully_synced_tree_survives_any_power_cut(before, after, seed):
     files = FailingFilesystem()
     for change in before:
         carry_out(files, *change)
@@ -189,7 +189,7 @@ def test_once_everything_is_synced_any_power_cut_finds_all_of_it(before, after, 
 
 
 @given(changes=changes_of_directories, seed=st.integers())
-def test_a_power_cut_finds_each_directory_once_and_none_gone_that_was_only_renamed(changes, seed):
+def test_power_cut_neither_duplicates_nor_loses_a_renamed_directory(changes, seed):
     files = FailingFilesystem()
     for change in changes:
         carry_out(files, *change)

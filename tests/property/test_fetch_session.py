@@ -1,4 +1,4 @@
-"""Whatever a session leaves out, its reader knows of each partition what a full answer had told; none starves."""
+"""Incremental fetch responses give a consumer the same information as full responses, and no partition starves."""
 
 import itertools
 
@@ -15,7 +15,7 @@ FAILED = SentOffsets(-1, -1, -1)
 
 
 class OneReader(RuleBasedStateMachine):
-    """Three partitions and a reader with a session; `limit` is how many partitions' records fit into an answer."""
+    """Three partitions and a consumer with a session. `limit` is the number of partitions with records per response."""
 
     def __init__(self):
         super().__init__()
@@ -24,9 +24,9 @@ class OneReader(RuleBasedStateMachine):
         ids = itertools.count(1)
         self.sessions = FetchSessions(sessions_max=1, partitions_max=100, new_id=lambda: next(ids))
         self.session_id, self.epoch = None, None
-        self.offsets = {}  # of the partitions the reader wants
-        self.known = {}  # what it was told of them
-        self.turns_waited = {}  # answers with records of others only, though there were some of this one
+        self.offsets = {}  # the fetch offset of each requested partition
+        self.known = {}  # the offsets last reported for each partition
+        self.turns_waited = {}  # consecutive responses that served other partitions while this one had records
 
     # --- the log ----------------------------------------------------------------------------------------------------
 
@@ -94,7 +94,7 @@ class OneReader(RuleBasedStateMachine):
             assert again is ErrorCode.INVALID_FETCH_SESSION_EPOCH
 
     def read(self, partitions, limit):
-        """What there is of each partition, in their order."""
+        """Return the full response for these partitions, in their order."""
         full = {}
         for key in partitions:
             has_records = limit > 0 and self.has_records(key)

@@ -1,4 +1,4 @@
-"""The lowest sequence of a producer that is not known yet: what Apache Kafka's `VerificationStateEntry` keeps."""
+"""`FirstSequences` tracks the lowest sequence of a new producer, like Apache Kafka's `VerificationStateEntry`."""
 
 from hypothesis import given
 from hypothesis import strategies as st
@@ -14,7 +14,7 @@ STEPS = st.lists(NOTES | st.tuples(st.just("end"), KEYS, EPOCHS, SEQUENCES), max
 
 
 class Entry:
-    """Line by line what Apache Kafka's class does."""
+    """A model of Apache Kafka's `VerificationStateEntry`."""
 
     def __init__(self, sequence, epoch):
         self.lowest, self.epoch = sequence, epoch
@@ -27,7 +27,7 @@ class Entry:
 
 
 @given(STEPS)
-def test_it_is_what_apache_kafka_keeps(steps):
+def test_lowest_sequence_matches_the_apache_kafka_model(steps):
     kept, model = FirstSequences(), {}
     for step, key, epoch, sequence in steps:
         if step == "end":
@@ -43,7 +43,7 @@ def test_it_is_what_apache_kafka_keeps(steps):
 
 
 @given(st.integers(1, 5), st.integers(0, 12))
-def test_however_many_producers_come_so_many_are_kept_and_the_newest_always(most, count):
+def test_only_the_newest_producers_up_to_the_limit_are_kept(most, count):
     before = first_sequences.FIRST_SEQUENCES_MAX
     first_sequences.FIRST_SEQUENCES_MAX = most
     try:

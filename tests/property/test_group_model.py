@@ -1,7 +1,7 @@
-"""Consumer groups against a naive model, on virtual time, with rounds that fail and crashes.
+"""Consumer groups compared with a naive model, on virtual time, with failed group commits and crashes.
 
-Clients behave as real ones do: they join, sync, beat, commit, rejoin when told to; some fall silent, some leave. After
-every step the shard must be what its log says, and whatever was answered must hold.
+Like real clients, the model clients join, sync, send heartbeats, commit and rejoin. Some stop responding and some
+leave. After every step, the shard must match its log, and every acknowledged result must still hold.
 """
 
 import itertools
@@ -35,7 +35,7 @@ PROTOCOLS = (("range", b"metadata"),)
 
 
 class Waiter:
-    """Gets one answer, and hands it to whoever asked; an answer to one that crashed with its broker is ignored."""
+    """Passes exactly one response to a callback. It drops the response if the broker has crashed since the request."""
 
     def __init__(self, then):
         self._then = then
@@ -58,7 +58,7 @@ class Refusal:
 
 
 class Runtime:
-    """Runs one shard: a log, rounds that commit or fail when told to, timers on virtual time."""
+    """Runs one shard with an in-memory log, manually completed group commits, and timers on virtual time."""
 
     def __init__(self):
         self.now_ms = 1_000_000
@@ -102,7 +102,7 @@ class Runtime:
             answer.waiter.answer(answer.outcome)
 
     def commit(self):
-        """The round is carried out."""
+        """Complete the group commit."""
         records, self.undecided = self.undecided, []
         for record in records:
             self.log.append((record.encode_key(), record.encode_value()))
@@ -110,28 +110,28 @@ class Runtime:
         self._give()
 
     def fail(self):
-        """The disk refuses the round."""
+        """Fail the group commit, as a disk error does."""
         answers, self.answers, self.undecided = self.answers, [], []
         for answer in answers:
             answer.waiter.fail(ErrorCode.NOT_COORDINATOR)
         self.run(self.shard.reset(now_ms=self.now_ms))
 
     def crash(self):
-        """Nobody is told anything; what was committed is read again."""
+        """Drop all pending responses, and reload the shard from the committed log."""
         for waiter in self.waiters:
             waiter.is_gone = True
         self._begin(self.restored())
         self.run(self.shard.loaded(now_ms=self.now_ms))
 
     def restored(self):
-        """A new shard that has read the log."""
+        """Return a new shard loaded from the log."""
         shard = GroupShard(self._limits(), new_id=self._new_id)
         for key, value in self.log:
             shard.restore(key, value)
         return shard
 
     def advance(self, duration_ms):
-        """Lets time pass, and what is due go off in order."""
+        """Advance virtual time, and fire the due timers in order."""
         end_ms = self.now_ms + duration_ms
         while self.timers:
             key = min(self.timers, key=self.timers.get)
@@ -143,7 +143,7 @@ class Runtime:
 
 
 class Consumer:
-    """A client that does what clients do."""
+    """A model of a Kafka consumer's group protocol."""
 
     def __init__(self, runtime, number, instance_id=None):
         self.runtime = runtime
@@ -151,7 +151,7 @@ class Consumer:
         self.instance_id = instance_id
         self.member_id = ""
         self.generation_id = -1
-        self.joined = None  # what it was told when it joined, until it has asked for its assignment
+        self.joined = None  # the join response, kept until the consumer sends its sync request
         self.owned = None  # partitions, once assigned
         self.is_waiting = False
         self.is_fenced = False
@@ -171,15 +171,15 @@ class Consumer:
         self.runtime.run(getattr(shard, method)(request, waiter, now_ms=self.runtime.now_ms))
 
     def lost_connection(self):
-        """The broker has crashed: whatever was asked is not answered any more."""
+        """Abandon the pending request, because the broker has crashed."""
         if self.is_waiting:
             self.is_waiting = False
             self.joined = self.owned = None
 
-    # --- what it does -----------------------------------------------------------------------------------------
+    # --- requests ---------------------------------------------------------------------------------------------
 
     def act(self):
-        """The next thing to do, where it waits for nothing."""
+        """Send the next request, unless one is pending."""
         if self.is_waiting or self.is_fenced:
             return
         if self.joined is not None:
@@ -283,7 +283,7 @@ class Consumer:
 
 
 class Groups(RuleBasedStateMachine):
-    """The rules that hypothesis puts together into stories."""
+    """The state machine that Hypothesis drives."""
 
     @initialize()
     def begin(self):
@@ -293,7 +293,7 @@ class Groups(RuleBasedStateMachine):
         self.consumers = []
         self.acknowledged = {}
         self.unsure = {}
-        """What was asked to be committed and not answered: it may be there, or not."""
+        """Offsets whose commit has no response yet. They may or may not be stored."""
 
     # --- clients ------------------------------------------------------------------------------------------------
 
@@ -344,12 +344,12 @@ class Groups(RuleBasedStateMachine):
                 self.acknowledged[key] = offset
                 self.unsure[key] = {later for later in self.unsure[key] if later > offset}
             elif hasattr(answer, "errors"):
-                self.unsure[key].discard(offset)  # refused: it was never written
+                self.unsure[key].discard(offset)  # rejected, so it was never written
 
         shard, waiter = self.runtime.shard, self.runtime.waiter(take)
         self.runtime.run(shard.commit_offsets(request, waiter, now_ms=self.runtime.now_ms))
 
-    # --- the world ----------------------------------------------------------------------------------------------
+    # --- group commits, crashes and time ------------------------------------------------------------------------
 
     @rule()
     def commit_round(self):
@@ -372,7 +372,7 @@ class Groups(RuleBasedStateMachine):
 
     @rule()
     def settle(self):
-        """Whoever is alive converges within a session and a rebalance timeout, and every partition has one owner."""
+        """Check that live consumers reach one owner per partition within a session plus a rebalance timeout."""
         living = self.consumers = [consumer for consumer in self.consumers if not consumer.is_fenced]
         for _ in range((SESSION_MS + REBALANCE_MS) // BEAT_MS + 5):
             for _ in range(4):
@@ -390,7 +390,7 @@ class Groups(RuleBasedStateMachine):
         assert sorted(owned) == list(range(PARTITIONS)), "every partition has one owner"
         assert self.runtime.shard.describe(GROUP).state == "Stable"
 
-    # --- what always holds --------------------------------------------------------------------------------------
+    # --- invariants ---------------------------------------------------------------------------------------------
 
     @invariant()
     def live_state_is_replayed_state(self):
@@ -429,7 +429,7 @@ class Groups(RuleBasedStateMachine):
 
     @invariant()
     def of_one_instance_one_is_let_in(self):
-        """B117: who speaks for an instance that another one has taken over is fenced off."""
+        """A member whose group instance id was taken over by another member must be fenced."""
         for instance_id in ("one", "two"):
             accepted = []
             for consumer in self.consumers:
@@ -443,7 +443,7 @@ class Groups(RuleBasedStateMachine):
 
 
 def tables_of(table):
-    """What the records of a table say, by key."""
+    """Return a table's live records as encoded values by encoded key."""
     return {record.encode_key(): record.encode_value() for record in table.live_records()}
 
 

@@ -1,9 +1,9 @@
-"""Consumer groups under everything that can happen to them, on virtual time, against a naive model.
+"""Consumer groups under random events, on virtual time, compared with a naive model.
 
-Clients do what Kafka's do: join, sync, heartbeat, and start over when they are told so. Around them members die,
-leave, come back and change their mind, rounds are held back and fail, the broker crashes, operators interfere. After
-every step what the shard says must be what a new shard reads from the log; in the end, whoever still tries must have
-got its share.
+Like Kafka's clients, the model clients join, sync, send heartbeats and rejoin. Meanwhile members crash, leave, return
+and change subscriptions, group commits are delayed or fail, the broker crashes, and operators delete groups and
+offsets. After every step, the shard must match a new shard loaded from the log. At the end, every live client must have
+its assignment.
 """
 
 from hypothesis import given, settings
@@ -24,7 +24,7 @@ REJOIN = {ErrorCode.REBALANCE_IN_PROGRESS, ErrorCode.ILLEGAL_GENERATION}
 
 
 class ModelClient:
-    """A consumer: what it knows of its group, and what it is waiting for."""
+    """A model consumer, with its view of the group and its pending request."""
 
     def __init__(self, group, *, instance_id, prefers_sticky, needs_member_id, skips):
         self.group = group
@@ -40,13 +40,13 @@ class ModelClient:
         self.is_alive = True
 
     def step(self):
-        """The next thing that the client does by itself."""
+        """Send the next request if none is pending, and handle any response."""
         if self.waiting is None:
             self.next()
         self.listen()
 
     def listen(self):
-        """Takes an answer in, if one has come."""
+        """Handle the response to the pending request, if it has arrived."""
         waiting = self.waiting
         if waiting is None or not waiting.is_done:
             return
@@ -98,7 +98,7 @@ class ModelClient:
 
 
 class Runtime(GroupRuntime):
-    """The runtime, which also remembers everybody who waits."""
+    """A runtime that also records every waiter."""
 
     def __init__(self, **limits):
         self.waitings = []
@@ -132,7 +132,7 @@ ACTIONS = {
     "delete_group": 1,
     "expire": 1,
 }
-"""What can happen, and how often; each takes two small numbers for its choices."""
+"""The actions and their weights. Each action takes two small integers for its choices."""
 
 happenings = st.lists(
     st.tuples(
@@ -146,7 +146,7 @@ happenings = st.lists(
 
 
 class Story:
-    """A broker, its clients, and the naive model: the number of every commit and deletion, in order."""
+    """A broker, its clients, and a naive model that numbers every commit and deletion in order."""
 
     def __init__(self, *, initial_rebalance_delay_ms):
         self.group = Runtime(initial_rebalance_delay_ms=initial_rebalance_delay_ms)
@@ -161,7 +161,7 @@ class Story:
         return [client for client in self.clients if client.is_alive]
 
     def pick(self, index):
-        """One of the clients that live, or none."""
+        """Return a list with one live client, or an empty list if there is none."""
         return [self.alive[index % len(self.alive)]] if self.alive else []
 
     def count_operation(self):
@@ -265,7 +265,7 @@ class Story:
             for topic in topics:
                 self.deleted[group_id, topic] = self.count_operation()
 
-    # --- time, rounds, the process, operators -------------------------------------------------------------------
+    # --- time, group commits, crashes and operators -------------------------------------------------------------
 
     def let_time_pass(self, index, _):
         self.group.advance((100, 500, 1_000, 3_000, 5_000, 11_000, 21_000, 31_000)[index])
@@ -289,7 +289,7 @@ class Story:
     def force_rebalance(self, *_):
         self.group.carry_out(self.group.shard.force_rebalance("g", now_ms=self.group.now_ms))
 
-    # --- what always holds --------------------------------------------------------------------------------------
+    # --- invariants ---------------------------------------------------------------------------------------------
 
     def committed_is_what_the_log_says(self):
         newest = dict(self.group.log)
@@ -378,10 +378,10 @@ class Story:
         self.an_instance_is_there_once()
         self.nobody_who_waits_is_forgotten()
 
-    # --- what comes in the end ----------------------------------------------------------------------------------
+    # --- convergence --------------------------------------------------------------------------------------------
 
     def settle(self):
-        """Whoever keeps trying has its share within one rebalance timeout, whatever was before."""
+        """Check that every live client gets its assignment within one rebalance timeout."""
         self.let_rounds_commit()
         end_ms = self.group.now_ms + REBALANCE_MS
         while self.group.now_ms < end_ms:
@@ -399,7 +399,7 @@ class Story:
 
 @settings(max_examples=150, deadline=None)
 @given(initial_rebalance_delay_ms=st.sampled_from([0, 1_000]), happenings=happenings)
-def test_groups_keep_their_promises_whatever_happens(initial_rebalance_delay_ms, happenings):
+def test_groups_keep_their_invariants_and_converge_under_random_events(initial_rebalance_delay_ms, happenings):
     story = Story(initial_rebalance_delay_ms=initial_rebalance_delay_ms)
     for action, first, second in happenings:
         getattr(story, action)(first, second)

@@ -1,4 +1,4 @@
-"""Stores of event journals under a replicator that crashes and is told things twice, against a naive journal."""
+"""Event journal stores under a replicator that crashes and replays actions, compared with a naive journal."""
 
 import asyncio
 import tempfile
@@ -20,7 +20,7 @@ from tests.support.opened_stores import OpenedMemory, OpenedSqlite
 
 @pytest.mark.parametrize("segment_size", [2, 5, 10_000])
 @given(log=LOGS, polls=POLLS)
-def test_a_store_without_transactions_is_as_the_log_whatever_crashes(segment_size, log, polls):
+def test_non_transactional_store_matches_the_log_despite_crashes(segment_size, log, polls):
     store = MemoryJournalStore(segment_size=segment_size)
     crashing = store._carry_out = Crashing(store._carry_out)
 
@@ -28,7 +28,7 @@ def test_a_store_without_transactions_is_as_the_log_whatever_crashes(segment_siz
 
 
 @given(log=LOGS, polls=POLLS, segment_size=st.sampled_from([2, 5, 10_000]))
-def test_a_store_with_transactions_is_as_the_log_whatever_crashes(log, polls, segment_size):
+def test_transactional_store_matches_the_log_despite_crashes(log, polls, segment_size):
     async def in_a_file():
         with tempfile.TemporaryDirectory() as folder:
             async with SqliteJournalStore(Path(folder) / "journals.db", segment_size=segment_size) as store:
@@ -40,8 +40,7 @@ def test_a_store_with_transactions_is_as_the_log_whatever_crashes(log, polls, se
 
 
 @given(log=LOGS, polls=POLLS)
-def test_both_stores_come_to_the_same(log, polls):
-    """Column for column."""
+def test_memory_and_sqlite_stores_end_with_identical_rows(log, polls):
     records = written(log)
 
     async def outcome(opened):

@@ -1,4 +1,4 @@
-"""A partition under whatever comes, against a model that is slow and obvious: a list of batches."""
+"""A partition under random appends, group commits and crashes, compared with a simple list of batches."""
 
 from hypothesis import settings
 from hypothesis import strategies as st
@@ -26,7 +26,7 @@ REMEMBERED = 5
 
 
 class Batch:
-    """A batch of the model: who sent it under which sequence, and what it holds."""
+    """A batch in the model: its producer, first sequence number and values."""
 
     def __init__(self, producer, sequence, values):
         self.producer = producer
@@ -40,15 +40,15 @@ class Batch:
 
 
 class PartitionLogMachine(RuleBasedStateMachine):
-    """`log` is what head is: batches that are committed, then those in flight, then those that are forming."""
+    """`log` lists all accepted batches: first the committed ones, then those in flight, then the pending ones."""
 
     def __init__(self):
         super().__init__()
         self.log = []
         self.committed = 0
         self.in_flight = 0
-        self.round = None  # the round that is in flight, and whether the engine has carried it out
-        self.waiting = []  # (ask, what it must be told, how much of the log must be committed for it)
+        self.round = None  # the group commit in flight, and its outcomes if the engine has executed it
+        self.waiting = []  # (request, expected result, number of batches that must be committed first)
         self.count = 0
 
     @initialize(flush_mode=st.sampled_from(FlushMode))
@@ -75,7 +75,7 @@ class PartitionLogMachine(RuleBasedStateMachine):
         return sum(len(before.values) for before in self.log[: self.log.index(batch)])
 
     def expect(self, batch, told):
-        """Sends a batch; `told` is its offset or its error, to be told once all of head is committed."""
+        """Send a batch. `told` is the offset or error expected once all accepted batches are committed."""
         ask = self.disk.append(self.partition, batch.encode())
         if isinstance(told, ErrorCode):
             assert isinstance(ask.outcome, AppendRejected)
@@ -116,7 +116,7 @@ class PartitionLogMachine(RuleBasedStateMachine):
         if len(sent) > REMEMBERED:
             self.expect(sent[-REMEMBERED - 1], ErrorCode.OUT_OF_ORDER_SEQUENCE_NUMBER)
 
-    # --- rounds ------------------------------------------------------------------------------------------------
+    # --- group commits -----------------------------------------------------------------------------------------
 
     @precondition(lambda self: self.round is None)
     @rule(is_carried_out=st.booleans())
@@ -181,7 +181,7 @@ class PartitionLogMachine(RuleBasedStateMachine):
             self.disk.background.run()
 
     def give_up(self):
-        """Head goes back to committed: whoever waits for more is told that it failed."""
+        """Roll the model back to the committed state, and check that the remaining requests have failed."""
         self.check_told()
         for ask, _, _ in self.waiting:
             assert ask.error == ErrorCode.KAFKA_STORAGE_ERROR
@@ -193,7 +193,7 @@ class PartitionLogMachine(RuleBasedStateMachine):
 
     @rule(flush_mode=st.sampled_from(FlushMode))
     def crash(self, flush_mode):
-        if self.round is not None and self.round[1] is not None:  # stored, and nobody was told
+        if self.round is not None and self.round[1] is not None:  # stored but not acknowledged
             self.committed += self.in_flight
         del self.log[self.committed :]
         self.waiting, self.round, self.in_flight = [], None, 0
@@ -209,10 +209,10 @@ class PartitionLogMachine(RuleBasedStateMachine):
             self.disk.restart(flush_mode=flush_mode)
             self.partition = self.disk.open()
 
-    # --- what always holds -------------------------------------------------------------------------------------
+    # --- invariants --------------------------------------------------------------------------------------------
 
     def check_told(self):
-        """Exactly those whose part of the log is committed have been told, and told the right thing."""
+        """Check the result of each request whose part of the log is committed, and stop tracking it."""
         still_waiting = []
         for ask, told, end in self.waiting:
             if end <= self.committed:

@@ -1,4 +1,4 @@
-"""Transactions of a partition under whatever comes, against a model that is slow and obvious: a list of batches."""
+"""A partition's transactions under random appends, markers and crashes, compared with a simple list of batches."""
 
 from hypothesis import settings
 from hypothesis import strategies as st
@@ -40,12 +40,12 @@ DAMAGES = ["remove", "cut", "flip", "zero", "stretch"]
 
 
 def transaction_version_of(producer):
-    """Half of them raise their epoch with each transaction."""
+    """Return version 2, which bumps the epoch with each transaction, for half of the producers."""
     return 2 if producer % 2 else 1
 
 
 class PartitionTransactionsMachine(RuleBasedStateMachine):
-    """`log` is what head is: what is committed, then what is in flight, then what is forming."""
+    """`log` lists all accepted batches: first the committed ones, then those in flight, then the pending ones."""
 
     def __init__(self):
         super().__init__()
@@ -55,8 +55,8 @@ class PartitionTransactionsMachine(RuleBasedStateMachine):
         self.round = None
         self.stable_offset = 0
         self.log_start = 0
-        self.spoiled = set()  # names of files
-        self.marks = {}  # of each producer the highest coordinator epoch that was ever used
+        self.spoiled = set()  # names of the corrupted files
+        self.marks = {}  # the highest coordinator epoch used for each producer
 
     @initialize(flush_mode=st.sampled_from(FlushMode))
     def begin(self, flush_mode):
@@ -71,7 +71,7 @@ class PartitionTransactionsMachine(RuleBasedStateMachine):
     # --- batches -----------------------------------------------------------------------------------------------
 
     def known(self, producer):
-        """Epoch, next sequence, and whether a transaction is open, by head."""
+        """Return the epoch, the next sequence, and whether a transaction is open, including uncommitted batches."""
         entry = producer_entry(self.log, producer)
         if entry is None:
             return 0, 0, False
@@ -79,7 +79,7 @@ class PartitionTransactionsMachine(RuleBasedStateMachine):
         return entry.producer_epoch, sequence, entry.txn_start_offset is not None
 
     def expect(self, ask, told):
-        """`told` is an entry that the log has now, or had already, or an error."""
+        """Check the outcome of a request. `told` is an error code, or a new or existing log entry."""
         if isinstance(told, ErrorCode):
             assert isinstance(ask.outcome, AppendRejected), ask.outcome
             assert ask.outcome.error_code is told
@@ -186,7 +186,7 @@ class PartitionTransactionsMachine(RuleBasedStateMachine):
             self.end(producer, is_commit=producer in commits, is_new_coordinator=False)
             self.run_a_round()
 
-    # --- rounds ------------------------------------------------------------------------------------------------
+    # --- group commits -----------------------------------------------------------------------------------------
 
     @precondition(lambda self: self.round is None)
     @rule(is_carried_out=st.booleans())
@@ -244,7 +244,7 @@ class PartitionTransactionsMachine(RuleBasedStateMachine):
 
     @rule(flush_mode=st.sampled_from(FlushMode))
     def crash(self, flush_mode):
-        if self.round is not None and self.round[1] is not None:  # stored, and nobody was told
+        if self.round is not None and self.round[1] is not None:  # stored but not acknowledged
             self.committed += self.in_flight
         del self.log[self.committed :]
         self.round, self.in_flight = None, 0
@@ -261,7 +261,7 @@ class PartitionTransactionsMachine(RuleBasedStateMachine):
             self.reopen()
 
     def is_allowed(self, finding):
-        """What is wrong behind the rows of a sealed index stays: no answer is wrong by it."""
+        """Allow corruption after the last row of a sealed index. It is not repaired, because it affects no lookup."""
         return finding.file in self.spoiled and finding.severity is Severity.HARMLESS
 
     @precondition(lambda self: self.round is None and not self.log_start)
@@ -279,7 +279,7 @@ class PartitionTransactionsMachine(RuleBasedStateMachine):
         self.disk.restart(flush_mode=self.flush_mode)
         self.partition = self.disk.open()
 
-    # --- what always holds -------------------------------------------------------------------------------------
+    # --- invariants --------------------------------------------------------------------------------------------
 
     @invariant()
     def the_last_stable_offset_is_that_of_the_log_and_never_goes_back(self):

@@ -1,4 +1,4 @@
-"""The producer state of a partition against a model that is slow and obvious: it keeps every batch and looks it up."""
+"""A partition's producer state, compared with a simple model that keeps and searches every batch."""
 
 from itertools import pairwise
 
@@ -15,7 +15,7 @@ SEQUENCES = 2**31
 
 
 class Model:
-    """All batches of all producers, in the order of the log."""
+    """All batches of all producers, in log order."""
 
     def __init__(self):
         self.log = []
@@ -61,7 +61,7 @@ def batch(*, producer_id, epoch, sequence, count, attributes=0):
 
 @st.composite
 def batches(draw):
-    """What a few producers send: mostly the next batch, often a resend, now and then anything."""
+    """Generate batches from a few producers: mostly in sequence, often retries, and sometimes arbitrary."""
     sent, due, epochs = [], {}, {}
     for _ in range(draw(st.integers(1, 30))):
         producer_id = draw(st.integers(1, 3))
@@ -99,7 +99,7 @@ def appended(sent, states, model):
 
 
 @given(batches())
-def test_decisions_are_those_of_the_obvious_model(sent):
+def test_decisions_match_the_model(sent):
     appended(sent, ProducerStates(), Model())
 
 
@@ -117,7 +117,7 @@ def test_every_record_is_in_the_log_once_and_in_order(sent):
 
 
 @given(batches(), st.data())
-def test_a_snapshot_and_the_rest_of_the_log_give_the_same_state_wherever_it_is_split(sent, data):
+def test_snapshot_at_any_point_plus_the_remaining_log_gives_the_same_state(sent, data):
     states = ProducerStates()
     log = appended(sent, states, Model())
     split = data.draw(st.integers(0, len(log)))
@@ -133,7 +133,7 @@ def test_a_snapshot_and_the_rest_of_the_log_give_the_same_state_wherever_it_is_s
 
 
 @given(batches())
-def test_sending_everything_of_late_once_more_changes_nothing(sent):
+def test_retries_of_recent_batches_are_duplicates_and_change_nothing(sent):
     states, model = ProducerStates(), Model()
     log = appended(sent, states, model)
     before = states.snapshot()
@@ -159,7 +159,7 @@ IN_ANY_ORDER = st.builds(
 
 @settings(max_examples=4 * settings.default.max_examples)
 @given(st.lists(st.tuples(IN_ANY_ORDER, st.sampled_from(["batch", "batch", "marker"]), st.booleans()), max_size=30))
-def test_what_comes_in_order_is_decided_as_all_the_rules_together_would(steps):
+def test_fast_path_for_in_order_batches_agrees_with_the_full_rules(steps):
     states = ProducerStates()
     for offset, (header, kind, is_verified) in enumerate(steps):
         placed = replace(header, base_offset=2 * offset)

@@ -1,4 +1,4 @@
-"""Any records in any batch come back; no damage is ever read as something else than damage."""
+"""Arbitrary records round-trip through a batch, and corrupt bytes give only the documented errors."""
 
 from hypothesis import given
 from hypothesis import strategies as st
@@ -32,7 +32,7 @@ def build(batch, **more):
 
 
 @given(PRODUCED, st.integers(0, 2**62), st.integers(-1, 2**31 - 1))
-def test_any_records_come_back_at_the_offsets_assigned(batch, base_offset, leader_epoch):
+def test_records_round_trip_at_their_assigned_offsets(batch, base_offset, leader_epoch):
     encoded = build(batch)
 
     assign_offset(encoded, decode_header(encoded), base_offset=base_offset, leader_epoch=leader_epoch)
@@ -46,7 +46,7 @@ def test_any_records_come_back_at_the_offsets_assigned(batch, base_offset, leade
 
 
 @given(PRODUCED)
-def test_whatever_is_built_for_a_producer_is_valid(batch):
+def test_every_built_batch_passes_produce_validation(batch):
     encoded = build(batch)
 
     verdict = validate_produced(encoded, batch_bytes_max=len(encoded))
@@ -55,7 +55,7 @@ def test_whatever_is_built_for_a_producer_is_valid(batch):
 
 
 @given(st.lists(PRODUCED, max_size=4))
-def test_batches_one_after_the_other_are_found_again(batches):
+def test_iter_headers_finds_every_concatenated_batch(batches):
     encoded = [build(batch) for batch in batches]
 
     found = list(iter_headers(b"".join(encoded)))
@@ -65,19 +65,19 @@ def test_batches_one_after_the_other_are_found_again(batches):
 
 
 @given(PRODUCED, st.data())
-def test_a_flipped_bit_is_never_taken_for_the_batch_that_was_sent(batch, data):
+def test_flipped_bit_outside_the_leader_epoch_fails_validation(batch, data):
     encoded = build(batch)
     position = data.draw(st.integers(0, len(encoded) - 1))
     encoded[position] ^= 1 << data.draw(st.integers(0, 7))
 
     verdict = validate_produced(encoded, batch_bytes_max=len(encoded))
 
-    # The checksum leaves out the leader epoch, which is the broker's to write.
+    # The checksum does not cover the leader epoch, because the broker sets it.
     assert isinstance(verdict, ValidRecords if 12 <= position < 16 else InvalidRecords)
 
 
 @given(PRODUCED, st.data())
-def test_records_read_past_a_bad_checksum_are_records_or_malformed(batch, data):
+def test_decoding_corrupt_bytes_gives_records_or_a_decode_error(batch, data):
     encoded = build(batch)
     for _ in range(data.draw(st.integers(1, 4))):
         position = data.draw(st.integers(0, len(encoded) - 1))
@@ -91,5 +91,5 @@ def test_records_read_past_a_bad_checksum_are_records_or_malformed(batch, data):
 
 
 @given(st.binary(max_size=200))
-def test_any_bytes_are_records_or_invalid(junk):
+def test_validation_of_arbitrary_bytes_never_raises(junk):
     assert isinstance(validate_produced(junk, batch_bytes_max=1000), InvalidRecords | ValidRecords)

@@ -1,7 +1,7 @@
-"""Rounds and publications in random interleavings of the loop, its timers and the I/O thread, with write errors.
+"""Group commits and publication under random interleavings of the loop, timers and I/O thread, with write errors.
 
-A coordinator relies on a round taking everything appended for it. A client relies on getting a response without
-other traffic. Recovery relies on checkpoints holding nothing that came after their version.
+A coordinator relies on a group commit including everything that was appended for it. A client relies on getting a
+response without other traffic. Recovery relies on a checkpoint containing nothing newer than its version.
 """
 
 from random import Random
@@ -123,7 +123,7 @@ class Schedule:
 
 @pytest.mark.parametrize("refuses", [False, True], ids=["sound", "refusing"])
 @pytest.mark.parametrize("way", WAYS)
-def test_any_schedule_keeps_rounds_atomic_answers_every_write_and_recovers_the_same_state(way, refuses, request):
+def test_any_schedule_commits_atomically_responds_to_every_write_and_recovers(way, refuses, request):
     config = TopicConfig(segment_bytes=300, index_interval_bytes=100)
     for seed in range(SEEDS_LONG if request.config.getoption("--long") else SEEDS):
         print("seed", seed)

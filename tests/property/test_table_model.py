@@ -1,4 +1,4 @@
-"""A table beside a naive model of it: appends on all terms, transactions, removals, crashes, full disks, reopenings."""
+"""A table compared with a naive model, under conditional appends, transactions, deletions, crashes and full disks."""
 
 from random import Random
 from unittest import mock
@@ -17,16 +17,16 @@ from tests.support.partitions import DIRECTORY, DataDirectory, ManualClock
 
 ORIGINS = (7, 8)
 LONG_EXAMPLES = 2_000
-"""A run of thirty steps is worth several of the other examples: the long run makes so many."""
+"""The limit on examples in a long run, because one example of thirty steps costs as much as several simpler ones."""
 SMALL = TopicConfig(segment_bytes=420, index_interval_bytes=150, file_delete_delay_ms=0)
-"""Segments of a few batches, whose files go as soon as they may."""
+"""Segments that hold a few batches and whose files are deleted without delay."""
 SYNCS = ("sync_data", "sync", "sync_directory")
 LUCK = st.none() | st.integers(0, 2**32)
-"""What is left after a crash: None, all that was handed to the operating system; else what that seed leaves."""
+"""The kind of crash: None for a kill, which keeps all completed writes, or the seed of a power cut."""
 
 
 class TableMachine(RuleBasedStateMachine):
-    """The model: the values of all records by offset, the bounds of every version, and the result of every id."""
+    """The model holds the record values by offset, the bounds of each version, and the result for each id."""
 
     @initialize(config=st.sampled_from([None, SMALL]), steps=st.none() | st.integers(0, 40), luck=LUCK)
     def make(self, config, steps, luck):
@@ -71,7 +71,7 @@ class TableMachine(RuleBasedStateMachine):
         return self.has_failing_sync or self.files.capacity_bytes is not None
 
     def try_to(self, do, *, values=(), terms=None, start=None):
-        """What comes of it; None when it broke off, which is lived through."""
+        """Return the result of `do`. If it crashes or stops the partition, recover and return None."""
         try:
             return do()
         except Crashed:
@@ -92,7 +92,7 @@ class TableMachine(RuleBasedStateMachine):
     # --- appends -------------------------------------------------------------------------------------------------
 
     def append(self, values, **terms):
-        """The outcome of an append that is new to the table; None when it broke off, or the disk is full."""
+        """Append new values and return the outcome, or None after a crash or on a full disk."""
         return self.carry_out(values, lambda: self.table.append(values, **terms), terms)
 
     def carry_out(self, values, append, terms):
@@ -194,7 +194,7 @@ class TableMachine(RuleBasedStateMachine):
         if outcome is not None:
             assert isinstance(outcome, Conflicted if is_stale else Committed)
 
-    # --- removal and upkeep --------------------------------------------------------------------------------------
+    # --- deletion and maintenance --------------------------------------------------------------------------------
 
     @rule(data=st.data())
     def remove_the_oldest(self, data):
@@ -206,7 +206,7 @@ class TableMachine(RuleBasedStateMachine):
             self.move_log_start(max(offset, self.log_start), version=state.version)
 
     def move_log_start(self, offset, *, version):
-        """A version of its own; before it may come one by which files of an earlier removal can go."""
+        """Record the version that moves the log start, and any preceding version that removes already deleted files."""
         is_moved = offset > self.log_start
         assert version - self.version - is_moved in (0, 1)
         if version > self.version + is_moved:
@@ -246,17 +246,17 @@ class TableMachine(RuleBasedStateMachine):
         else:
             assert read() == self.values[first:end]
 
-    # --- trouble -------------------------------------------------------------------------------------------------
+    # --- faults --------------------------------------------------------------------------------------------------
 
     @rule(steps=st.integers(0, 30), luck=LUCK)
     def crash_soon(self, steps, luck):
-        """The machine stops after so many steps."""
+        """Crash the machine after `steps` file system operations."""
         self.luck = luck
         self.files.crash_at(steps)
 
     @rule(operation=st.sampled_from(SYNCS), after=st.integers(0, 5), luck=st.integers(0, 2**32))
     def fail_a_sync(self, operation, after, luck):
-        """What it was to make durable is lost, and the power fails as soon as the table has noticed."""
+        """Fail a sync, which loses its data, and cut the power as soon as the table reports the failure."""
         self.luck = luck
         self.has_failing_sync = True
         self.files.fail(operation, after=after)
@@ -275,7 +275,7 @@ class TableMachine(RuleBasedStateMachine):
         self.open()
 
     def come_back(self, values, terms, *, start=None):
-        """What was acknowledged is there, what was under way is there whole or not at all."""
+        """Recover, and check that acknowledged writes survived and that the interrupted write was atomic."""
         if hasattr(self, "table"):
             self.table.close()
         left = self.files.after_kill() if self.luck is None else self.files.after_power_cut(Random(self.luck))
@@ -294,7 +294,7 @@ class TableMachine(RuleBasedStateMachine):
             self.move_log_start(state.log_start_offset, version=state.version)
         assert state.version == self.version
 
-    # --- what always holds ---------------------------------------------------------------------------------------
+    # --- invariants ----------------------------------------------------------------------------------------------
 
     @invariant()
     def the_table_is_what_the_model_says(self):

@@ -1,8 +1,8 @@
-"""Transactions against a naive model of partitions, on virtual time, with rounds that fail and crashes.
+"""Transactions against a naive model of partitions, on virtual time, with failed group commits and crashes.
 
-Clients of both versions behave as real ones do: they write to partitions, end, ask again when they hear nothing, and
-give up when they are fenced. A crash may keep what was written to a partition and lose that the transaction came to
-know of it. At the end every transaction is whole: all of it committed, or none; and what somebody was told holds.
+Model clients of both transaction versions write to partitions, end transactions, retry when they get no response, and
+stop when they are fenced. A crash may keep a partition's batch but lose the coordinator's record that the partition
+joined the transaction. At the end, every transaction must be atomic, and every acknowledged outcome must hold.
 """
 
 import itertools
@@ -26,19 +26,19 @@ LATER = {ErrorCode.CONCURRENT_TRANSACTIONS, ErrorCode.NOT_COORDINATOR}
 
 
 class Partition:
-    """What a partition makes of batches and markers: which transactions are open, and what became of each."""
+    """A model partition that tracks its open transactions and the outcome of each ended one."""
 
     def __init__(self, name):
         self.name = name
         self.epochs = {}
         self.open = {}
-        """Producer id to the numbers of the transactions whose data waits for its marker."""
+        """For each producer id, the numbers of the transactions whose data has no marker yet."""
         self.outcomes = {}
         self.batches = set()
         self.uncommitted = []
 
     def append(self, producer, number):
-        """Whether it is taken; a batch that is there already is, and not written again."""
+        """Return whether the batch is accepted. A duplicate is accepted but not written again."""
         producer_id, epoch = producer
         if epoch < self.epochs.get(producer_id, -1):
             return False
@@ -50,7 +50,7 @@ class Partition:
         return True
 
     def roll_back(self):
-        """What was not committed is cut off."""
+        """Discard the uncommitted batches."""
         for producer, number in self.uncommitted:
             producer_id, _ = producer
             self.batches.discard((producer, number))
@@ -60,7 +60,7 @@ class Partition:
         self.uncommitted = []
 
     def write_marker(self, effect):
-        """Writes it, unless it is known to be of an earlier transaction (KAFKA-19446)."""
+        """Write the marker, unless it is known to belong to an earlier transaction (KAFKA-19446)."""
         stored = self.epochs.get(effect.producer_id, -1)
         is_of_the_one_before = effect.transaction_version >= 2 and effect.producer_id in self.open
         if effect.producer_epoch < stored or (is_of_the_one_before and effect.producer_epoch == stored):
@@ -71,7 +71,7 @@ class Partition:
 
 
 class Client:
-    """One producer. It has at most one transaction, whose number nobody else has."""
+    """A producer with at most one open transaction. Each transaction has a globally unique number."""
 
     def __init__(self, transactional_id, version):
         self.transactional_id = transactional_id
@@ -80,11 +80,11 @@ class Client:
         self.number = None
         self.partitions = set()
         self.to_resend = set()
-        """Partitions whose batch was not answered before the broker went away."""
+        """Partitions whose batch had no response when the broker failed."""
         self.is_failed = False
-        """Something it wrote may be lost: it may only abort."""
+        """Whether one of its writes may be lost, in which case it must abort."""
         self.asked = None
-        """What it waits for: ("init" or "end", the waiter, what it is to commit)."""
+        """The pending request, as ("init" or "end", the waiter, is_commit)."""
         self.is_fenced = False
         self.past_ends = []
 
@@ -93,7 +93,7 @@ class Client:
 
 
 class Transactions(RuleBasedStateMachine):
-    """The rules that hypothesis puts together into stories."""
+    """The state machine that Hypothesis drives."""
 
     @initialize(version=st.sampled_from([1, 2]), is_near_the_last_epoch=st.booleans())
     def begin(self, version, is_near_the_last_epoch):
@@ -103,9 +103,9 @@ class Transactions(RuleBasedStateMachine):
         self.clients = []
         self.unsure = []
         self.wanted = {}
-        """Number of a transaction to whether its client ever asked to commit it."""
+        """For each transaction number, whether its client ever requested a commit."""
         self.written = {}
-        """Number of a transaction to the partitions that took its batches."""
+        """For each transaction number, the partitions that accepted its batches."""
         self.told = {}
         self.seen = {}
         if is_near_the_last_epoch:
@@ -147,7 +147,7 @@ class Transactions(RuleBasedStateMachine):
         name = client.to_resend.pop() if client.to_resend else name
         answers_before_commit = (
             answers_before_commit and client.version >= 2
-        )  # in version 1 it asks first, and writes when it hears
+        )  # in version 1, the client adds the partition and writes only after the response
         if name not in client.partitions:
             added = self.runtime.add(
                 client.identity,
@@ -160,7 +160,7 @@ class Transactions(RuleBasedStateMachine):
                 self.commit_round()
             if not added.is_done and wakes:
                 self.settle_markers()
-            if not added.is_done:  # it has waited for markers for long enough
+            if not added.is_done:  # let its wait for markers time out
                 self.runtime.advance(100)
                 self.commit_round()
             if added.error_code in FATAL:
@@ -180,7 +180,7 @@ class Transactions(RuleBasedStateMachine):
         client = self.idle(index)
         if client is None or client.number is None or not client.partitions or client.to_resend:
             return
-        self.commit_round()  # an end waits for what it ends
+        self.commit_round()  # EndTxn waits for the transaction's writes
         is_commit = is_commit and not client.is_failed
         self.wanted[client.number] |= is_commit
         client.past_ends.append((client.identity, is_commit))
@@ -189,7 +189,7 @@ class Transactions(RuleBasedStateMachine):
             self.settle_round()
 
     def settle_round(self):
-        """What is on its way is done, and everybody hears of it."""
+        """Complete all pending work, and deliver every response."""
         for _ in range(2):
             self.settle_markers()
             for index in range(len(self.clients)):
@@ -211,7 +211,7 @@ class Transactions(RuleBasedStateMachine):
 
     @rule(index=st.integers(0, 2))
     def hear(self, index):
-        """A client looks at what it was answered."""
+        """Let a client handle its response, if it has arrived."""
         client = self.clients[index] if index < len(self.clients) else None
         if client is None or client.asked is None or not client.asked[1].is_done:
             return
@@ -241,7 +241,7 @@ class Transactions(RuleBasedStateMachine):
 
     @rule(index=st.integers(0, 2), which=st.integers(0, 5))
     def late_end(self, index, which):
-        """In version 2 an end that was long on its way changes nothing (KAFKA-17754)."""
+        """In version 2, a delayed EndTxn of an earlier transaction changes nothing (KAFKA-17754)."""
         client = self.clients[index] if index < len(self.clients) else None
         if client is None or client.version < 2 or not client.past_ends or client.asked is not None:
             return
@@ -263,7 +263,7 @@ class Transactions(RuleBasedStateMachine):
             return None
         return client
 
-    # --- the world ----------------------------------------------------------------------------------------------
+    # --- group commits, crashes and time ------------------------------------------------------------------------
 
     @rule()
     def commit_round(self):
@@ -282,7 +282,7 @@ class Transactions(RuleBasedStateMachine):
 
     @rule(kept=st.sets(st.sampled_from(PARTITIONS)), is_log_kept=st.booleans(), resends=st.booleans())
     def crash(self, kept, is_log_kept, resends):
-        """A round is not whole: each partition has kept what was on its way, or has not."""
+        """Crash during a group commit that is not atomic: each partition keeps or loses its pending writes."""
         if is_log_kept:
             for record in self.runtime.undecided:
                 self.runtime.log.append((record.encode_key(), record.encode_value()))
@@ -302,7 +302,7 @@ class Transactions(RuleBasedStateMachine):
                 self.ask_again(client, client.asked[0], client.asked[2])
 
     def lose_unsure(self, *, resends):
-        """Who had no answer to a batch sends it again, or gives its transaction up."""
+        """Make each client with an unacknowledged batch either retry it or fail its transaction."""
         for client, name in self.unsure:
             if resends:
                 client.to_resend.add(name)
@@ -329,7 +329,7 @@ class Transactions(RuleBasedStateMachine):
 
     @rule()
     def rewrite(self):
-        """What is live replaces the whole log."""
+        """Replace the whole log with its live records."""
         self.commit_round()
         self.runtime.log[:] = [
             (record.encode_key(), record.encode_value()) for record in self.runtime.shard.live_records()
@@ -337,7 +337,7 @@ class Transactions(RuleBasedStateMachine):
 
     @rule()
     def settle(self):
-        """Whatever is open times out, and then everything is decided, each transaction as a whole."""
+        """Time out all open transactions, and check that every transaction ended atomically."""
         for _ in range(3):
             self.settle_round()
         self.runtime.advance(2 * TIMEOUT_MS)
@@ -357,7 +357,7 @@ class Transactions(RuleBasedStateMachine):
                 kept = {name for name, partition in self.partitions.items() if partition.outcomes.get(number)}
                 assert kept == self.written[number], f"transaction {number} has lost what it wrote"
 
-    # --- what always holds --------------------------------------------------------------------------------------
+    # --- invariants ---------------------------------------------------------------------------------------------
 
     @invariant()
     def committed_is_what_the_log_says(self):
@@ -388,7 +388,7 @@ def entries(table):
 
 
 def near_the_last_epoch(value):
-    """The same value, one at epoch 0, two epochs before the last one; others as they are."""
+    """Change a value with epoch 0 to two below the last usable epoch. Return other values unchanged."""
     return value[:10] + (32_764).to_bytes(2, "big") + value[12:] if value[10:12] == b"\x00\x00" else value
 
 
@@ -397,7 +397,7 @@ test_transactions = Transactions.TestCase
 
 
 def long_story(seed, *, steps=600):
-    """Mostly clients that write and end; now and then something happens to them."""
+    """Run a long random schedule of mostly writes and commits, with occasional faults."""
     chance = random.Random(seed)
     story = Transactions()
     story.begin(version=chance.choice([1, 2]), is_near_the_last_epoch=chance.random() < 0.5)
@@ -439,5 +439,5 @@ def long_story(seed, *, steps=600):
 
 
 @pytest.mark.parametrize("seed", range(25))
-def test_long_stories(seed):
+def test_long_random_schedule_keeps_transactions_atomic(seed):
     assert True in long_story(seed).told.values()

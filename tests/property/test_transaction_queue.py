@@ -1,7 +1,7 @@
-"""Requests of one transactional id that come before the ones in front of them are done: they act in their order.
+"""Pipelined requests of one transactional id take effect in the order in which they arrived.
 
-Whatever the order in which ends can be decided and markers are written, what each transaction holds is what came
-between two ends.
+However EndTxn decisions and marker writes interleave, each transaction contains exactly the partitions that were added
+between two EndTxn requests.
 """
 
 from hypothesis import given
@@ -17,7 +17,7 @@ PARTITIONS = {ADD_ORDERS: ORDERS, ADD_BILLS: BILLS}
 
 
 class Told:
-    """Who waits, and is told once."""
+    """A waiter that records the error code of each response."""
 
     def __init__(self, then=None):
         self.errors = []
@@ -33,14 +33,14 @@ class Told:
 
 
 class Pipeline:
-    """A client that never waits, and the runtime's part of carrying it out."""
+    """A client that never waits for responses, and the part of the runtime that executes its requests."""
 
     def __init__(self):
         self.runtime = TransactionRuntime()
         self.producer_id, self.epoch = self.runtime.producer()
         self.told = []
         self.expected = []
-        """Ends that may be decided."""
+        """EndTxn requests that are ready to be decided."""
         self.ended = []
 
     def add(self, partition):
@@ -80,7 +80,7 @@ class Pipeline:
 
 
 def transactions_of(steps):
-    """What each transaction that has ended holds, and the one that is open; None: none is."""
+    """Return the partitions of each ended transaction, and those of the open transaction or None."""
     ended, open_now = [], None
     for step in steps:
         if step in PARTITIONS:
@@ -92,7 +92,7 @@ def transactions_of(steps):
 
 
 @given(STEPS)
-def test_each_transaction_holds_what_came_between_two_ends_and_everybody_is_told_once(steps):
+def test_pipelined_requests_apply_in_order_and_get_one_response_each(steps):
     pipeline = Pipeline()
     for step in steps:
         if step in PARTITIONS:

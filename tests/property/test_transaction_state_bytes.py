@@ -1,4 +1,4 @@
-"""What is written out by hand, for speed, is what the codec writes and reads."""
+"""The hand-optimized encoders of transaction state and markers agree with the generic codec."""
 
 from hypothesis import given
 from hypothesis import strategies as st
@@ -19,7 +19,8 @@ from exactlog.core.transaction.transaction_state_format import (
 )
 
 INT64 = st.integers(-(2**63), 2**63 - 1)
-PRODUCER_IDS = st.just(-1) | st.integers(-1, 2**63 - 1)  # -1, "none", often: values that lack one end otherwise
+# Often -1 (none), because a value without these optional ids has a different ending.
+PRODUCER_IDS = st.just(-1) | st.integers(-1, 2**63 - 1)
 EPOCHS = st.integers(-1, 2**15 - 1)
 WRITTEN = [state for state in TransactionState if state.value < TransactionState.DEAD]
 TOPICS = st.text(st.characters(codec="utf-8"), min_size=1, max_size=200)
@@ -68,7 +69,7 @@ def as_message(entry):
 
 
 @given(entries())
-def test_the_record_of_a_transactional_id_is_what_its_schema_says(entry):
+def test_transaction_state_record_matches_its_schema(entry):
     value = encode_transaction_value(entry)
 
     assert value == b"\x00\x01" + encode_bytes(as_message(entry), 1)
@@ -84,7 +85,9 @@ def test_the_record_of_a_transactional_id_is_what_its_schema_says(entry):
     st.integers(0, 2**15 - 1),
     st.integers(0, 2**50),
 )
-def test_a_marker_is_the_control_batch_that_any_batch_builder_makes(is_commit, coordinator_epoch, pid, epoch, time_ms):
+def test_marker_batch_equals_the_control_batch_from_the_generic_builder(
+    is_commit, coordinator_epoch, pid, epoch, time_ms
+):
     marker = TransactionMarker(is_commit=is_commit, coordinator_epoch=coordinator_epoch)
     key = b"\x00\x00\x00" + bytes((is_commit,))
     value = b"\x00\x00" + coordinator_epoch.to_bytes(4)

@@ -1,4 +1,4 @@
-"""Head counts and finds what is open as one would by looking at every entry, whatever has been replayed."""
+"""After any replay, the transaction table's counts and indexes agree with a scan of all entries."""
 
 from hypothesis import given
 from hypothesis import strategies as st
@@ -15,7 +15,7 @@ IDS = st.sampled_from("abc")
 
 @st.composite
 def records(draw):
-    """Of any state behind any other: what a log says is believed. No two ids ever have one producer id."""
+    """Generate a record in any state, because replay trusts the log. Transactional ids never share a producer id."""
     transactional_id = draw(IDS)
     if draw(st.integers(0, 4)) == 0:
         return TransactionRecord(transactional_id, None)
@@ -34,7 +34,7 @@ def records(draw):
 
 
 @given(st.lists(records(), max_size=30))
-def test_what_is_open_is_counted_and_found(replayed):
+def test_open_transaction_counts_and_indexes_match_a_full_scan(replayed):
     head, entries = DecidedTransactions(), {}
     for record in replayed:
         head.replay(record)

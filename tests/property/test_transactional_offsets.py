@@ -1,7 +1,7 @@
-"""Offsets, plain and in transactions, over a real log that writes itself anew all the time, beside a naive model of it.
+"""Plain and transactional offsets on a real log that is rewritten constantly, compared with a naive model.
 
-The model knows the order of what was decided, and nothing of batches, rounds, rewrites and loads. Whatever fails or is
-started again in between: the shard has the same offsets committed and the same ones pending, in the same order.
+The model knows only the order of operations, and nothing about batches, group commits, rewrites or loads. After any
+failure or restart, the shard must have the same committed offsets and the same pending offsets, in the same order.
 """
 
 import asyncio
@@ -41,11 +41,11 @@ OUTCOMES = st.booleans()
 
 
 class Model:
-    """What a list of decisions comes to: the number of each is its place in the list."""
+    """The state that results from a list of operations. Each operation is numbered by its index in the list."""
 
     def __init__(self):
-        self.stored = {}  # (group, place) -> (number of the decision, offset)
-        self.pending = {}  # (group, place) -> {producer: (number, offset)}
+        self.stored = {}  # (group, partition) -> (operation number, offset)
+        self.pending = {}  # (group, partition) -> {producer: (operation number, offset)}
 
     def replay(self, decisions):
         for number, (kind, *parts) in enumerate(decisions):
@@ -75,7 +75,7 @@ class Model:
 
     @property
     def in_transactions(self):
-        """By key, in the order of the decisions: producer, offset, whether a later one is stored."""
+        """The pending offsets of each key in operation order, as (producer, offset, is superseded)."""
         return {
             key: [
                 (producer, offset, number < self.stored.get(key, (-1,))[0])
@@ -105,7 +105,7 @@ def pending_of(table):
 
 
 class OffsetsMachine(RuleBasedStateMachine):
-    """One shard, its clients, its disk."""
+    """One shard with its clients and its disk."""
 
     @initialize(
         flush_mode=st.sampled_from([FlushMode.COMMIT, FlushMode.NONE]), log_bytes=st.sampled_from([1, 500, 2_000])
@@ -138,7 +138,7 @@ class OffsetsMachine(RuleBasedStateMachine):
         self.runner.start(loaded_bytes=size_bytes)
 
     def decide(self, work, *decision):
-        """Notes a decision; once it is told, it is committed, with all before it."""
+        """Record an operation and run it. A response means that it and all earlier operations are committed."""
         self.directory.clock.time_ms += 1
         waiting = Waiting()
         self.decided.append(decision)
@@ -206,7 +206,7 @@ class OffsetsMachine(RuleBasedStateMachine):
             self.runner.when_committed(told.append)
         assert told in ([], [ErrorCode.NONE])
 
-    # --- the world ----------------------------------------------------------------------------------------------
+    # --- group commits and crashes ------------------------------------------------------------------------------
 
     @precondition(lambda self: self.taken is None)
     @rule()
@@ -227,7 +227,7 @@ class OffsetsMachine(RuleBasedStateMachine):
     @precondition(lambda self: self.taken)
     @rule()
     def refuse_round(self):
-        """What is forgotten is what was told to have failed. A round that only moves the log start fails nobody."""
+        """Fail the group commit. Operations are rolled back only if they fail, and moving the log start fails none."""
         told = []
         self.runner.when_committed(told.append)
         taken, self.taken = self.taken, None
@@ -249,7 +249,7 @@ class OffsetsMachine(RuleBasedStateMachine):
         self.directory.restart()
         self.load(self.directory.open())
 
-    # --- what always holds --------------------------------------------------------------------------------------
+    # --- invariants ---------------------------------------------------------------------------------------------
 
     @invariant()
     def head_is_what_was_decided(self):

@@ -1,4 +1,4 @@
-"""The fold of a region: any split of the scan, any snapshot between, any duplicate give the same metadata."""
+"""A WAL region's metadata is the same for any split of the scan, any snapshot point and any duplicate entries."""
 
 from hypothesis import given
 from hypothesis import strategies as st
@@ -14,9 +14,9 @@ TABLES = st.integers(0, 3)
 
 @st.composite
 def histories(draw):
-    """What happens to a region: entries in the order of their offsets, marks and drops between them.
+    """Generate a region's history: entries in offset order, with deletion marks between them.
 
-    Offsets have gaps, as markers of transactions leave them.
+    Offsets have gaps, like those left by transaction markers.
     """
     events, next_of, marks, offset = [], {}, {}, draw(st.integers(0, 100))
     for _ in range(draw(st.integers(0, 40))):
@@ -50,7 +50,7 @@ def folded(events):
 
 
 def recovered(snapshot, entries, *, split_at=()):
-    """What recovery makes of a snapshot and the entries of the log, in pieces."""
+    """Return the metadata recovered from a snapshot and the log's entries, restarting at each of `split_at`."""
     log_start = entries[0][3] if entries else 0
     plan = plan_recovery(snapshot, log_start=log_start, log_end=10_000)
     recovery = Recovery(REGION, snapshot, plan=plan, log_start=log_start)
@@ -72,7 +72,7 @@ def stored(snapshot):
 
 
 @given(histories(), st.data())
-def test_a_snapshot_at_any_point_and_the_rest_are_the_whole(events, data):
+def test_snapshot_at_any_point_plus_later_entries_equals_the_full_fold(events, data):
     crash = data.draw(st.integers(0, len(events)))
     snapshot = stored(folded(events[:crash]).snapshot(runs_max=data.draw(st.sampled_from([0, 3, 10_000]))))
     entries_behind = [event for event in events[crash:] if event[0] == "entry"]
@@ -82,7 +82,7 @@ def test_a_snapshot_at_any_point_and_the_rest_are_the_whole(events, data):
 
 
 @given(histories(), st.data())
-def test_a_scan_in_pieces_is_the_scan(events, data):
+def test_split_scan_equals_a_single_scan(events, data):
     entries = entries_of(events)
     split_at = set(data.draw(st.lists(st.sampled_from([entry[3] for entry in entries]))) if entries else ())
 
@@ -90,7 +90,7 @@ def test_a_scan_in_pieces_is_the_scan(events, data):
 
 
 @given(histories(), st.data())
-def test_entries_that_are_found_again_change_nothing(events, data):
+def test_replayed_entries_change_nothing(events, data):
     meta = folded(events)
     before = meta.snapshot()
 
@@ -101,7 +101,7 @@ def test_entries_that_are_found_again_change_nothing(events, data):
 
 
 @given(histories(), st.data())
-def test_a_copy_of_an_entry_further_on_moves_the_high_watermark_alone(events, data):
+def test_duplicate_entry_at_a_later_offset_moves_only_the_high_watermark(events, data):
     entries = entries_of(events)
     if not entries:
         return
@@ -119,7 +119,7 @@ def test_a_copy_of_an_entry_further_on_moves_the_high_watermark_alone(events, da
 
 
 @given(histories())
-def test_what_is_pinned_is_the_first_entry_that_is_not_marked(events):
+def test_safe_delete_offset_is_the_first_entry_not_marked_deleted(events):
     marks, live = {}, {}
     for event in events:
         match event:
@@ -135,7 +135,7 @@ def test_what_is_pinned_is_the_first_entry_that_is_not_marked(events):
 
 
 @given(histories(), st.data())
-def test_trimming_up_to_what_is_safe_loses_nothing(events, data):
+def test_trimming_to_the_safe_delete_offset_loses_nothing(events, data):
     meta = folded(events)
     snapshot = stored(meta.snapshot(runs_max=data.draw(st.sampled_from([0, 10_000]))))
     left = [entry for entry in entries_of(events) if entry[3] >= meta.safe_delete_offset]

@@ -1,4 +1,4 @@
-"""A region against a naive model: writes, marks, drops, clean-ups, crashes, moves and copied records, in any order."""
+"""A WAL region against a naive model, under random writes, marks, cleanups, crashes, takeovers and duplicates."""
 
 import asyncio
 
@@ -22,7 +22,7 @@ steps = st.lists(st.one_of(writes, writes, marks, plain, copies, crashes), max_s
 
 
 class Model:
-    """What must be in the region: every entry that was acknowledged and not marked."""
+    """The expected contents of the region: every entry that was acknowledged and not marked deleted."""
 
     def __init__(self):
         self.payloads = {table: [] for table in TABLES}
@@ -100,7 +100,7 @@ class Run:
             self.model.made_durable()
 
     async def move(self):
-        """Somebody else opens the region; the owner before notices, and can do nothing any more."""
+        """Open the region with a new owner, and check that the previous owner is fenced."""
         fenced = self.region
         await self.open()
         await self.settle()
@@ -111,13 +111,13 @@ class Run:
                 await fenced.clean()
 
     def copy(self, which):
-        """An exact copy of a record that is there comes once more, as after a retry of another writer."""
+        """Append an exact duplicate of an existing record, as a producer retry would."""
         topic = self.store._topics[DATA]
         if topic.records:
             self.store.put(DATA, *topic.records[which % len(topic.records)])
 
     async def settle(self):
-        """After an opening: what was not acknowledged is there whole or not at all, what was marked may be back."""
+        """Check a reopened region: an unacknowledged write is atomic, and only non-durable marks may be lost."""
         counted = set()
         for table in TABLES:
             last, known = await self.region.sequence_num(table), self.model.known[table]
@@ -162,12 +162,12 @@ async def run(found):
 
 @settings(max_examples=150)
 @given(steps)
-def test_whatever_happens_a_region_keeps_what_it_promised(found):
+def test_region_matches_the_model_after_any_steps(found):
     asyncio.run(run(found))
 
 
 @given(st.binary())
-def test_a_copy_of_an_entry_is_the_entry(payload):
+def test_duplicate_entry_is_read_once(payload):
     store = MemoryBackend()
 
     async def twice():

@@ -1,1 +1,1 @@
-"""Shared by the tests of a running broker."""
+"""Helpers shared by several test folders."""

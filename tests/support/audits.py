@@ -1,4 +1,4 @@
-"""Partitions to be audited, and what was found in them."""
+"""Helpers that build a partition, corrupt its files, and run verification on it."""
 
 from crc32c import crc32c
 from msgspec.structs import replace
@@ -21,7 +21,7 @@ CHECKPOINTS = (10, 20, 30)
 
 
 def written(flush_mode=FlushMode.COMMIT):
-    """The files of a partition of three segments and three checkpoints, with two idempotent producers."""
+    """Return the files of a partition with three segments, three checkpoints and two idempotent producers."""
     with DataDirectory(config=CONFIG, flush_mode=flush_mode) as disk:
         partition = disk.make()
         for number in range(BATCHES):
@@ -36,12 +36,12 @@ def audit(filesystem, **options):
 
 
 def found(filesystem, **options):
-    """What an audit finds, as kinds and files."""
+    """Return all findings of verification, as (kind, file) pairs."""
     return [(str(finding.kind), finding.file) for finding in audit(filesystem, **options).findings]
 
 
 def damage(filesystem, **options):
-    """The damage an audit finds, as kinds and files."""
+    """Return the findings that are corruption, as (kind, file) pairs."""
     findings = audit(filesystem, **options).findings
     return [(str(finding.kind), finding.file) for finding in findings if finding.is_damage]
 
@@ -76,7 +76,7 @@ def remove(filesystem, *names):
 
 
 def change(filesystem, name, position, new):
-    """Overwrites some bytes of a file."""
+    """Overwrite some bytes of a file."""
     content = bytearray(content_of(filesystem, name))
     content[position : position + len(new)] = new
     put(filesystem, name, bytes(content))
@@ -93,14 +93,14 @@ def newest_commit(filesystem):
 
 
 def respell_commit(filesystem, version, **changes):
-    """Puts another, valid delta commit in place of one."""
+    """Replace a commit file with a valid one that has the given fields changed."""
     name = commit_name(version)
     commit = decode_commit(content_of(filesystem, name), path_hint=name).commit
     put(filesystem, name, encode_commit(replace(commit, **changes)).document)
 
 
 def put_version(filesystem, *batches, segment, leader_epoch=0, **changes):
-    """The next version, made by hand, of batches at the end of a segment; a list of bytes is taken as it is."""
+    """Append batches to a segment and write the next commit file by hand. Return the new version."""
     before = newest_commit(filesystem)
     position = filesystem.file_size(path_of(segment)) if filesystem.exists(path_of(segment)) else 0
     next_offset, content = before.commit.end_offset, b""

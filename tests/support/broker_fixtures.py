@@ -1,4 +1,4 @@
-"""Fixtures for tests that speak raw protocol to a broker; a `conftest.py` imports those that its directory uses."""
+"""Fixtures for raw protocol tests. Each `conftest.py` imports those that its directory uses."""
 
 import pytest
 
@@ -6,20 +6,19 @@ from exactlog.testing import Broker
 from tests.support.raw_client import RawClient
 
 NO_RETENTION = {"retention.check.interval.ms": 2**31 - 1}
-"""For cases that send records of long ago: once enough time has passed, or a case has moved the clock, retention would
-take them away in the middle of another case."""
+"""Disables retention, which could otherwise delete a test's old records when time passes or a test moves the clock."""
 
 
 @pytest.fixture(scope="session")
 def broker():
-    """A broker that keeps everything in memory: the cases ask what it answers, and there are many of them."""
+    """A shared broker. It runs in memory, because the many tests that use it check only its responses."""
     with Broker(config={"in.memory": True, **NO_RETENTION}) as running:
         yield running
 
 
 @pytest.fixture
 def connect(broker):
-    """Opens connections to the broker; they end with the test."""
+    """Return a function that opens a connection to the broker. Connections are closed after the test."""
     clients = []
 
     def open_connection():
@@ -45,6 +44,6 @@ def topic(raw):
 
 @pytest.fixture(scope="session")
 def exactlog_broker():
-    """The plug-in's broker, for cases that move its clock."""
+    """Overrides the plugin's broker with one that has no retention, for tests that advance its clock."""
     with Broker(config=NO_RETENTION) as running:
         yield running

@@ -1,4 +1,4 @@
-"""A delta version made as somebody with an editor and the format's page would make it."""
+"""Write a delta version as an external writer would, following only the format specification."""
 
 from crc32c import crc32c
 
@@ -10,7 +10,7 @@ from tests.support.partitions import batch_of
 
 
 def put_version_in_place(filesystem, directory, *values, txn_id="by-hand:1", origin_id=9):
-    """Writes records behind the end of a partition's first segment, and the next delta commit, which names them."""
+    """Append records to the partition's first segment, and write the next commit file for them."""
     delta_log = f"{directory}/_delta_log"
     names = [name for name in filesystem.list_names(delta_log) if isinstance(parse_delta_log_name(name), CommitName)]
     before = decode_commit(filesystem.read_file(f"{delta_log}/{max(names)}"), path_hint=max(names))

@@ -1,4 +1,4 @@
-"""Work that is cancelled at a chosen turn of the event loop, for tests that try every turn."""
+"""Cancel a task at a chosen event loop iteration, for tests that try every iteration."""
 
 import asyncio
 
@@ -6,7 +6,7 @@ PATIENCE_S = 30
 
 
 async def cancel_after(task: asyncio.Task[object], turns: int) -> bool:
-    """Cancel a task after so many turns, and see that it ends as cancelled. False where it was done before."""
+    """Cancel a task after `turns` iterations and assert that it ends as cancelled. Return False if it was done."""
     for _ in range(turns):
         await asyncio.sleep(0)
     if not task.cancel():

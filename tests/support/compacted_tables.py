@@ -1,4 +1,4 @@
-"""Partitions that are compacted without a broker, and what is in them before and after."""
+"""Helpers for offline compaction, and for reading a partition before and after it."""
 
 from exactlog.core.config.topic_configs import TopicConfig
 from exactlog.core.deltalog.log_path import print_partition_directory_name
@@ -17,7 +17,7 @@ NOW_MS = SystemClock().now_ms()
 
 
 class ClockAt:
-    """A clock that stands."""
+    """A clock fixed at one time."""
 
     def __init__(self, time_ms):
         self.time_ms = time_ms
@@ -30,7 +30,7 @@ class ClockAt:
 
 
 def place_of(root, table, *, config=COMPACT, is_dry_run=False):
-    """A partition that is to be compacted, by what its table says."""
+    """Build the `PartitionToCompact` for a table."""
     metadata = table.metadata
     return PartitionToCompact(
         root=str(root),
@@ -48,30 +48,30 @@ def place_of(root, table, *, config=COMPACT, is_dry_run=False):
 
 
 def compact_at(root, name, *, filesystem=None, now_ms=NOW_MS, keys_max=1_000, config=COMPACT, is_dry_run=False):
-    """Compacts a partition by the name of its directory, and says what became of it."""
+    """Compact the partition in the directory `name`, and return the result."""
     disk = OsFilesystem() if filesystem is None else filesystem
     place = place_of(root, TableReader(disk, f"{root}/{name}"), config=config, is_dry_run=is_dry_run)
     return compact_partition(place, keys_max=keys_max, filesystem=disk, clock=ClockAt(now_ms))
 
 
 def committed(root, name, *, filesystem=None, **as_of):
-    """The records that a reader of committed ones gets."""
+    """Return the records that a read_committed consumer sees."""
     return list(TableReader(filesystem or OsFilesystem(), f"{root}/{name}").read(**as_of))
 
 
 def everything(root, name, *, filesystem=None, **as_of):
-    """The records that a reader gets who asks for all of them, markers too."""
+    """Return all records, including uncommitted ones and markers."""
     table = TableReader(filesystem or OsFilesystem(), f"{root}/{name}")
     return list(table.read(isolation=IsolationLevel.READ_UNCOMMITTED, include_control=True, **as_of))
 
 
 def newest_by_key(records):
-    """The newest record of each key; of one whose newest is a tombstone, none."""
+    """Return the newest record of each key, omitting keys whose newest record is a tombstone."""
     newest = {record.key: record for record in records if record.key is not None}
     return {key: record for key, record in newest.items() if record.value is not None}
 
 
 def findings_of(root, name, *, filesystem=None):
-    """What an audit finds, but for what it only notes of files that are on their way out."""
+    """Return the findings of deep verification, except notes on segments that await deletion."""
     report = verify_table(filesystem or OsFilesystem(), f"{root}/{name}", is_deep=True)
     return [finding for finding in report.findings if str(finding.kind) != "segment-removed"]

@@ -1,4 +1,4 @@
-"""Logs with keys, producers and transactions, as lists of batches; what readers make of them; compaction of them."""
+"""Generated logs with keys, producers and transactions, a reference reader, and compaction of such logs."""
 
 from typing import NamedTuple
 
@@ -26,7 +26,7 @@ PRODUCERS = (1, 2, 3)
 
 
 class Write(NamedTuple):
-    """A batch of somebody (0: of nobody), in a transaction or not."""
+    """A script step that writes a batch. Producer id 0 means no producer id."""
 
     producer_id: int
     is_transactional: bool
@@ -35,7 +35,7 @@ class Write(NamedTuple):
 
 
 class End(NamedTuple):
-    """The end of a producer's transaction; with `bumps_epoch` as of transaction version 2."""
+    """A script step that ends a producer's transaction. `bumps_epoch` selects transaction version 2."""
 
     producer_id: int
     is_commit: bool
@@ -56,7 +56,7 @@ scripts = st.lists(st.one_of(writes, writes, writes, ends), min_size=1, max_size
 
 
 class LogBuilder:
-    """Makes the batches of a script: what cannot be, a transaction of nobody, say, is written another way."""
+    """Builds the batches of a script. It adjusts impossible steps, such as a transaction without a producer id."""
 
     def __init__(self):
         self.batches = []
@@ -117,12 +117,12 @@ class LogBuilder:
 
 
 def log_of(script):
-    """The batches of a script."""
+    """Return the batches of a script."""
     return LogBuilder().run(script).batches
 
 
 def producers_of(batches):
-    """What replaying all batches makes of producers, and the transactions that were aborted."""
+    """Replay the batches, and return the producer states and the aborted transactions."""
     states, aborted = ProducerStates(), []
     for batch in batches:
         header = decode_header(batch)
@@ -135,7 +135,7 @@ def producers_of(batches):
 
 
 def stable_end(batches):
-    """The first offset that is undecided, or the end."""
+    """Return the last stable offset."""
     undecided = producers_of(batches)[0].first_undecided_offset
     if not batches:
         return 0
@@ -143,7 +143,7 @@ def stable_end(batches):
 
 
 def fates_of(batches):
-    """For each batch of a transaction whether it was committed, by its position; None while it is open."""
+    """Map the index of each batch in an ended transaction to whether it was committed."""
     fates, waiting = {}, {}
     for index, batch in enumerate(batches):
         header = decode_header(batch)
@@ -157,7 +157,7 @@ def fates_of(batches):
 
 
 def committed_records(batches):
-    """What a reader of committed records gets, below the first undecided offset."""
+    """Return the records that a read_committed consumer sees."""
     end, fates, found = stable_end(batches), fates_of(batches), []
     for index, batch in enumerate(batches):
         header = decode_header(batch)
@@ -168,7 +168,7 @@ def committed_records(batches):
 
 
 def table_of(records_):
-    """The newest value of each key; of one whose newest is a tombstone, none."""
+    """Return the newest record of each key, omitting keys whose newest record is a tombstone."""
     newest = {}
     for record in records_:
         if record.key is not None:
@@ -177,7 +177,7 @@ def table_of(records_):
 
 
 def compact(batches, *, limit, now_ms, retention_ms, keys_max=1_000, last_batches=None):
-    """The batches below `limit` compacted, pass by pass; those behind it as they are."""
+    """Compact the batches below `limit` in as many passes as needed. Later batches are unchanged."""
     states, aborted = producers_of(batches)
     last = last_of_producers(states.snapshot()) if last_batches is None else last_batches
     start = 0

@@ -1,16 +1,16 @@
-"""A file system that notes what is done to another one, and lets a test step in before each operation."""
+"""A file system wrapper that records each operation and lets a test intercept it."""
 
 from exactlog.testing.fs.operation_log import Operation, OperationLog
 
 
 class CountingFilesystem(OperationLog):
-    """Passes everything on and keeps a list of it."""
+    """Forwards every operation to another file system and records it."""
 
     def __init__(self, filesystem) -> None:
         super().__init__()
         self._filesystem = filesystem
 
-    # --- the port ---------------------------------------------------------------------------------------------
+    # --- the file system interface ----------------------------------------------------------------------------
 
     def open(self, path, *, create=False, exclusive=False, read_only=False):
         self.note(Operation("create" if create else "open", path))

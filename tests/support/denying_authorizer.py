@@ -1,4 +1,4 @@
-"""An authorizer for tests, which denies what it is told to deny; and a broker that asks it."""
+"""A test authorizer with a deny list, and a broker that uses it."""
 
 from exactlog.node.node import Node
 from exactlog.testing import Broker
@@ -7,11 +7,11 @@ ANYTHING = "*"
 
 
 class DenyingAuthorizer:
-    """Allows everything but what matches a rule: (operation, type of resource, name or `ANYTHING`).
+    """Allows everything except what matches a rule (operation, resource type, name or `ANYTHING`).
 
     Attributes:
-        rules: may be changed at any time.
-        asked: (requester, operation, resource type, name) of each question since it was last cleared.
+        rules: the deny rules, which may be changed at any time.
+        asked: (requester, operation, resource type, name) for each check since the last reset.
     """
 
     def __init__(self):
@@ -31,7 +31,7 @@ class DenyingAuthorizer:
 
 
 def broker_with(authorizer, **config):
-    """A broker in memory that asks an authorizer."""
+    """Return an in-memory broker that uses the authorizer."""
     return Broker(
         config={"in.memory": True, **config},
         make_node=lambda settings, clock, **others: Node(settings, clock=clock, authorizer=authorizer, **others),

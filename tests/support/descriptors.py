@@ -1,4 +1,4 @@
-"""What this process has open."""
+"""Count this process's open file descriptors."""
 
 import gc
 from contextlib import suppress
@@ -6,10 +6,10 @@ from pathlib import Path
 
 
 def open_descriptors(below):
-    """How many file descriptors are open on files below a directory, whatever other threads of the process open."""
-    gc.collect()  # files that nobody can reach any more are closed whenever the collector comes by
+    """Return the number of descriptors open on files below a directory. Other threads' files do not count."""
+    gc.collect()  # close unreachable files now, instead of at a random later collection
     targets = []
     for link in Path("/dev/fd").iterdir():
-        with suppress(FileNotFoundError):  # closed while we looked
+        with suppress(FileNotFoundError):  # closed during the scan
             targets.append(link.readlink())
     return sum(target.is_relative_to(below) for target in targets)

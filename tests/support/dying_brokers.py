@@ -1,4 +1,4 @@
-"""Brokers that die where they are told to and are started again on what is left, for a workload that goes on."""
+"""Brokers that crash at chosen fault points and restart on the surviving files while a workload continues."""
 
 import asyncio
 import socket
@@ -28,18 +28,18 @@ SETTINGS = {
     "offsets.topic.segment.bytes": 4_000,
     "delta.checkpoint.min.interval.ms": 0,
 }
-"""So that small loads come by new segments and checkpoints."""
+"""Small limits, so that small workloads roll segments and write checkpoints."""
 
 LOOKS_MAX, BETWEEN_LOOKS_S = 4_000, 0.002
 SYNC_SECONDS = 0.003
 
 BETWEEN_PARTITIONS = "between two partitions of a large round"
 LARGE_ROUND = 4
-"""A place to die at beside the named ones, for a broker that has an order."""
+"""The number of partitions from which a group commit can crash at `BETWEEN_PARTITIONS`. This needs an `order`."""
 
 
 class Death(NamedTuple):
-    """Where a broker dies: the `at`-th time it comes by a point."""
+    """A planned crash: the `at`-th time that the broker reaches the fault point."""
 
     point: str
     at: int
@@ -49,14 +49,15 @@ class Death(NamedTuple):
 
 
 class Dead(BaseException):
-    """Nothing of the step that dies is carried on."""
+    """Raised at the fault point to abandon the rest of the operation."""
 
 
 class _DyingNode(Node):
-    """A node on a disk that takes its time, so that rounds are as large as on a real one.
+    """A node with simulated sync latency, so that its group commits are as large as on a real disk.
 
-    Where there is an `order`, and the engine is not atomic across partitions, rounds go from partition to partition in
-    one that side by side they could take too, and `between` is called between two partitions of a large one.
+    If `order` is given and the engine is not atomic across partitions, a group commit writes its partitions one at a
+    time, in a random order that concurrent writes could also produce. A large group commit calls `between` between
+    partitions.
     """
 
     def __init__(self, config, *, order, between, **parts):
@@ -77,7 +78,7 @@ class _DyingNode(Node):
             return self._commit_really(writes)
         order = list(enumerate(writes))
         self._order.shuffle(order)
-        if not any(write.durable for write in writes):  # they are written in their order, as far as that counts
+        if not any(write.durable for write in writes):  # without syncs, the engine writes leading partitions first
             order.sort(key=lambda numbered: not numbered[1].is_leading)
         outcomes = {}
         for place, write in order:
@@ -93,16 +94,16 @@ def _tell_all_but_deaths(loop, context):
 
 
 class DyingBroker:
-    """A broker in this process, on a disk in memory, that is dead from one step to the next.
+    """An in-process broker on an in-memory disk that can crash in the middle of any operation.
 
-    Its sockets break, its disk takes nothing any more, nobody tidies up. Only the catalog is a real file: SQLite's own
-    business is not what is tried here.
+    A crash breaks its sockets, fails all further disk operations, and runs no cleanup. Only the catalog is a real file,
+    because these tests do not cover SQLite's own crash safety.
 
     Args:
-        deaths: one after the other, each in a life of its own; the first from `begin_to_die` on.
-        leave: what the dead broker's disk has for the next one, by that disk.
-        is_power_cut: whether the machine has stopped as well, and not only the process.
-        order: in which the partitions of a round are written one after the other; None: side by side, as they are.
+        deaths: the planned crashes, one per incarnation. `begin_to_die` arms the first.
+        leave: maps the crashed broker's disk to the files that the next incarnation finds.
+        is_power_cut: whether the machine restarts too, and not only the process.
+        order: a random generator for the order of partitions in a group commit. None writes them concurrently.
     """
 
     def __init__(self, directory, *, deaths, leave, is_power_cut=False, order=None, **settings):
@@ -130,13 +131,13 @@ class DyingBroker:
         self._broker.stop()
 
     def address(self):
-        """Where it listens; a dead one is started first."""
+        """Return the broker's address, restarting it first if it has crashed."""
         if self._is_dead.is_set():
             self.crash()
         return "127.0.0.1", self._broker.port
 
     def begin_to_die(self):
-        """The next death is due in the life that is under way."""
+        """Arm the next planned crash in the current incarnation."""
         if self._deaths:
             death = self._deaths[0]
             self._between_left = death.at
@@ -145,7 +146,7 @@ class DyingBroker:
             self._stack.enter_context(armed(death.point, self._die, at=death.at))
 
     def crash(self):
-        """It dies now, if it has not yet, and starts again; where it dies at its start, once more."""
+        """Crash the broker if it is still running, and restart it until it survives startup."""
         while True:
             self._stack.close()
             self._files.crash_at(0)
@@ -166,19 +167,19 @@ class DyingBroker:
             self._forget_boot()
 
     def advance_ms(self, duration_ms):
-        """Lets time pass."""
+        """Advance the broker's clock."""
         self._broker.clock.advance_ms(duration_ms)
 
     def unknown_transactions(self):
-        """What is open in a partition and will not be ended by anybody; every partition is opened for it."""
+        """Open every partition, and return its open transactions that no coordinator will end."""
         return self._ask(_unknown_transactions)
 
     def unsettled(self):
-        """What stays open or unstable, though there is time for all markers."""
+        """Return the partitions and transactions that stay unstable or open after time for all markers."""
         return self._ask(_unsettled)
 
     def damage(self):
-        """What an audit finds wrong on the disk of a broker that has stopped."""
+        """Stop the broker, and return the corruption that verification finds on its disk."""
         self._broker.stop()
         content = copy_of(self._files.after_kill())
         names = [name for name in content.list_names(self._directory) if parse_partition_directory_name(name)]
@@ -186,12 +187,12 @@ class DyingBroker:
         return [finding for report in reports for finding in report.findings if self._is_wrong(finding)]
 
     def _is_wrong(self, finding):
-        """Sparse indexes are not synced: a power cut may leave anything of them."""
+        """Return whether a finding is an error. Sparse indexes are not synced, so a power cut may corrupt them."""
         may_be_lost = finding.kind is Kind.INDEX_DAMAGED and not finding.file.endswith(".txnindex")
         return finding.is_damage and not (self._is_power_cut and may_be_lost)
 
     def _ask(self, work):
-        """The answer to a question; to one that dies over it, it is put again."""
+        """Run `work` on the broker and return its result, retrying if the broker crashes meanwhile."""
         while True:
             self.address()
             try:
@@ -218,10 +219,11 @@ class DyingBroker:
         return self._node
 
     def _die(self):
-        """From within, on whatever thread.
+        """Crash the broker from inside a fault point, on any thread.
 
-        Whoever meets a disk that takes nothing must find it dead: this thread may be held up for longer than several
-        attempts take. By then the next one may be there.
+        The broker is marked dead before its disk fails, so that any client that sees the failure also finds it dead.
+        This thread may be descheduled for longer than several retries take, and the next incarnation may already run by
+        then.
         """
         files, node = self._files, self._node
         self.died_at.append(self._deaths.pop(0))
@@ -230,7 +232,7 @@ class DyingBroker:
         try:
             asyncio.get_running_loop()
         except RuntimeError:
-            with suppress(RuntimeError):  # it has been buried, and its loop closed
+            with suppress(RuntimeError):  # the node was already killed and its loop closed
                 node._parts._loop.call_soon_threadsafe(node.kill)
         else:
             node.kill()
@@ -283,7 +285,7 @@ async def _open_all(services):
 
 
 class ServedDyingBroker:
-    """The same as a process of its own, on real files, that dies by SIGKILL."""
+    """Like `DyingBroker`, but a separate process on real files that crashes by SIGKILL."""
 
     def __init__(self, directory, *, deaths, **settings):
         settings = settings | SETTINGS
@@ -302,9 +304,10 @@ class ServedDyingBroker:
         self._broker.kill()
 
     def address(self):
-        """Where it listens; a dead one is started first.
+        """Return the broker's address, restarting it first if it has crashed.
 
-        One that listens no more is dying: on a busy machine that takes longer than many attempts that are refused.
+        A broker that no longer listens counts as crashed, because on a busy machine its exit can take longer than many
+        refused connection attempts.
         """
         if self._broker.has_ended or not self.listens():
             self._broker.wait_killed()
@@ -314,11 +317,11 @@ class ServedDyingBroker:
 
     @property
     def pid(self):
-        """Of the process that serves."""
+        """The id of the broker process."""
         return int(self._broker.ready["pid"])
 
     def listens(self):
-        """Whether it takes connections."""
+        """Return whether the broker accepts connections."""
         try:
             socket.create_connection(("127.0.0.1", self._broker.port)).close()
         except ConnectionError:
@@ -326,23 +329,23 @@ class ServedDyingBroker:
         return True
 
     def begin_to_die(self):
-        """A new life begins, in which the next death is due."""
+        """Restart the broker with the next planned crash armed."""
         self.crash()
 
     def crash(self):
-        """It dies now, if it has not yet, and starts again."""
+        """Kill the broker if it is still running, and restart it."""
         self._broker.kill()
         self._dying_of = self._deaths.pop(0) if self._deaths else None
         try:
             self._broker.start(kill_at=self._dying_of and str(self._dying_of))
-        except NotReadyError as error:  # what it has to put back may bring it to its end before it is ready
+        except NotReadyError as error:  # recovery can reach the fault point before the broker is ready
             if self._dying_of is None or not error.was_killed:
                 raise
             self.died_at.append(self._dying_of)
             self.crash()
 
     def damage(self):
-        """What an audit finds wrong on the disk of a broker that has stopped."""
+        """Stop the broker, and return the corruption that verification finds on its disk."""
         self._broker.stop()
         report = verify_data_directory(OsFilesystem(), str(self._data_directory))
         findings = [*report.findings, *(finding for table in report.tables for finding in table.findings)]
@@ -350,7 +353,7 @@ class ServedDyingBroker:
 
 
 class DyingSystem(WireSystem):
-    """A workload's view of such a broker, which begins to die when the topics of the workload are made."""
+    """A workload's interface to a crashing broker. Crashes begin once the workload has created its topics."""
 
     def __init__(self, broker, *, topics=2, transaction_version=2, after_crash=lambda: None):
         super().__init__(self._find, crash=broker.crash, transaction_version=transaction_version)

@@ -1,4 +1,4 @@
-"""Rounds for a durability engine, made by hand, and what is on the disk after them."""
+"""Hand-built group commits for a durability engine, and helpers that inspect the resulting files."""
 
 from exactlog.storage.engines.commit_journal import CommitJournal
 from exactlog.storage.engines.commit_journal_engine import CommitJournalEngine
@@ -21,7 +21,7 @@ WRITES = {"create", "write_at", "truncate", "link"}
 
 
 def watched_filesystem():
-    """An empty data directory with two partitions; it notes what is done to it from here on."""
+    """Return an empty data directory with two partitions, on a file system that records later operations."""
     filesystem = CountingFilesystem(MemoryFilesystem())
     for directory in (DELTA_LOG, f"{OTHER_DIRECTORY}/_delta_log", JOURNAL):
         filesystem.make_directories(directory)
@@ -39,7 +39,7 @@ def journal_engine(filesystem):
 
 
 class Rounds:
-    """Makes the groups of one partition, one after the other: each has bytes and the delta commit that names them."""
+    """Builds successive write groups for one partition. Each has segment bytes and the commit file for them."""
 
     def __init__(self, *, directory=DIRECTORY, name=NAME):
         self.directory = directory
@@ -60,7 +60,7 @@ class Rounds:
         return GroupWrite((segment,), CommitWrite(decoded.commit.version, name, document, decoded.commit.txn_id))
 
     def three_groups(self):
-        """Two in one segment, and one in the next."""
+        """Return two groups in one segment and a third in the next."""
         return [self.group(), self.group(), self.group(new_segment=True)]
 
     def write(self, *groups, durable=True, is_tied=False):
@@ -76,25 +76,25 @@ class Rounds:
 
 
 def other_rounds():
-    """Those of another partition."""
+    """Return a builder for a second partition."""
     return Rounds(directory=OTHER_DIRECTORY, name=OTHER_NAME)
 
 
 def clean(engine, filesystem, *rounds):
-    """A first group in place in each partition, and nothing noted."""
+    """Commit a first group in each partition, then clear the recorded operations."""
     writes = [each.write(each.group()) for each in rounds]
     assert engine.commit(writes) == [Stored()] * len(writes)
     filesystem.clear()
 
 
 def content_of(filesystem):
-    """Every file of partitions by its name, with its bytes."""
+    """Return the content of every partition file, by path."""
     files = filesystem._filesystem._files
     return {path: file.read_at(file.size(), 0) for path, file in files.items() if not path.startswith(JOURNAL)}
 
 
 def content_with(before, *groups):
-    """What is there once these groups are in place too."""
+    """Return the expected files after these groups are also written."""
     after = dict(before)
     for group in groups:
         for segment in group.segments:
@@ -105,7 +105,7 @@ def content_with(before, *groups):
 
 
 def first(filesystem, name, path_end):
-    """The place of the first operation of that kind on such a path."""
+    """Return the index of the first operation with this name whose path ends with `path_end`."""
     return next(
         place
         for place, operation in enumerate(filesystem.operations)
@@ -114,12 +114,12 @@ def first(filesystem, name, path_end):
 
 
 def documents_of(*groups):
-    """What is left to do of groups whose documents could not get their names."""
+    """Return groups with only the commit files, as they remain after a failed publication."""
     return [GroupWrite((), group.commit) for group in groups]
 
 
 def failing_at(step, kinds, error):
-    """What lets the operation of some kinds whose turn it is fail, once; it says so in `met`."""
+    """Return a `before` hook that fails the `step`-th operation of these kinds, and records it in `met`."""
 
     def before(operation):
         if operation.name in kinds:

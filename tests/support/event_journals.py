@@ -1,4 +1,4 @@
-"""Event journals for tests: actions in few words, a journal so plain that it cannot be wrong, a store of dicts."""
+"""Event journal test helpers: action builders, a naive model of a journal, and a store made of dicts."""
 
 from dataclasses import dataclass, field, replace
 
@@ -19,7 +19,7 @@ KEY = JournalKey("orders", "order-7")
 TIMESTAMP_MS = 1_700_000_000_000
 
 
-# --- actions in few words ---------------------------------------------------------------------------------------------
+# --- action builders --------------------------------------------------------------------------------------------------
 
 
 def record(offset, action, *, key=KEY, timestamp_ms=TIMESTAMP_MS, partition=0):
@@ -27,7 +27,7 @@ def record(offset, action, *, key=KEY, timestamp_ms=TIMESTAMP_MS, partition=0):
 
 
 def append(offset, first, last=None, *, numbers=(), expire_after=None, event_ids=(), expect=ANY, origin=None, **where):
-    """Events `first` to `last`, or just these numbers; each says where it comes from."""
+    """Build an append of events `first` to `last`, or of `numbers`. Each payload is "number@offset"."""
     numbers = numbers or range(first, (last or first) + 1)
     events = tuple(Event(number, TextPayload(f"{number}@{offset}")) for number in numbers)
     payload_type, payload = encode_payload(AppendPayload(events, expire_after=expire_after))
@@ -55,25 +55,25 @@ def mark(offset, mark_id="mark", **where):
 
 
 def seq(number):
-    """The last event is this one."""
+    """Return the expectation that the last event has this number."""
     return Expectation(seq_nr=number)
 
 
 def life_at(offset):
-    """The id of a life that the action at this offset began."""
+    """Return the record id of the journal incarnation that starts at this offset."""
     return record_id_of(TOPIC_PARTITION, offset)
 
 
-# --- the plainest journal ---------------------------------------------------------------------------------------------
+# --- the naive model --------------------------------------------------------------------------------------------------
 
 
 @dataclass
 class NaiveJournal:
-    """A journal as a dict of its events. It knows nothing of `delete_to`: what is deleted is not there any more."""
+    """A journal as a dict of its events. It has no `delete_to`, because it removes deleted events."""
 
     exists: bool = False
     last: int | None = None
-    life: int | None = None  # offset of the action that began it
+    life: int | None = None  # the offset of the action that started this incarnation
     is_reset: bool = False
     events: dict = field(default_factory=dict)  # number -> text
 
@@ -81,7 +81,7 @@ class NaiveJournal:
         return replace(self, events=dict(self.events))
 
     def apply(self, action_record):
-        """Whether the action was as expected."""
+        """Apply the action if its expectation holds, and return whether it held."""
         action, offset = action_record.action, action_record.offset
         if not isinstance(action, Mark) and not self._is_as(action.expect):
             return False
@@ -135,7 +135,7 @@ def naive(records):
 
 
 class StepStore:
-    """One journal in a store: carries out steps, each whole. Rows lie where a store of segments would have them."""
+    """A store for one journal that executes each step atomically. Rows are keyed by segment, as in real stores."""
 
     def __init__(self):
         self.head = None
@@ -165,7 +165,7 @@ class StepStore:
             self.do(step)
 
     def read(self, numbers):
-        """The rows of these numbers that count, ascending."""
+        """Return the current incarnation's rows with these numbers, in ascending order."""
         if self.head is None:
             return []
         segments = event_segments(numbers, self.head.segment_size)
@@ -176,7 +176,7 @@ class StepStore:
         ]
 
     def visible(self):
-        """Number and text of every event that a reader of the store alone sees."""
+        """Return the text of each event that a reader of only the store sees, by number."""
         if self.head is None:
             return {}
         state = self.head.state
@@ -184,12 +184,12 @@ class StepStore:
         return {row.seq_nr: row.event.payload.content for row in rows if row.seq_nr <= state.seq_nr}
 
 
-# --- any actions ------------------------------------------------------------------------------------------------------
+# --- action strategies ------------------------------------------------------------------------------------------------
 
 
 @st.composite
 def actions(draw, offset, *, numbers_max=12, key=KEY):
-    """Any action at this offset: by writers that know the journal, that are behind, that make no sense."""
+    """Generate any action at this offset, including stale and nonsensical ones."""
     kind = draw(st.sampled_from(["append"] * 6 + ["delete"] * 3 + ["purge", "mark"]))
     expect = draw(st.one_of(st.just(ANY), st.just(ANY), expectations(offset, numbers_max=numbers_max)))
     match kind:
@@ -216,14 +216,14 @@ def expectations(offset, *, numbers_max=12):
 
 @st.composite
 def histories(draw, *, size_max=14, numbers_max=12):
-    """Actions of one journal at growing offsets, with gaps where those of other journals would be."""
+    """Generate one journal's actions at increasing offsets, with gaps for the actions of other journals."""
     offsets = sorted(draw(st.sets(st.integers(0, 3 * size_max), max_size=size_max)))
     return [draw(actions(offset, numbers_max=numbers_max)) for offset in offsets]
 
 
 @st.composite
 def plausible_histories(draw, *, size_max=20):
-    """As writers do it that read before they write, mostly; so that journals grow long."""
+    """Generate actions mostly from writers that know the current state, so that journals grow long."""
     journal, records, offset = NaiveJournal(), [], draw(st.integers(0, 2))
     for _ in range(draw(st.integers(0, size_max))):
         choice = draw(st.sampled_from(["append"] * 6 + ["delete"] * 2 + ["purge", "any", "mark"]))

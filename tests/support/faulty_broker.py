@@ -1,4 +1,4 @@
-"""A broker on a disk that misbehaves when told to."""
+"""A broker on a disk with injectable failures."""
 
 import tempfile
 
@@ -9,7 +9,7 @@ from tests.support.raw_client import RawClient
 
 
 class FaultyBroker:
-    """A broker on a failing file system, with connections to it; only its catalog is on the disk."""
+    """A broker on a `FailingFilesystem`, with connections to it. Only its catalog is on the real disk."""
 
     def __init__(self, config=None):
         self._directory = tempfile.TemporaryDirectory(prefix="exactlog-faulty-")
@@ -24,7 +24,7 @@ class FaultyBroker:
         self._clients = []
 
     def restart_after_power_cut(self):
-        """Starts the broker again on what is certain to be left."""
+        """Restart the broker with only the files and bytes that were durable."""
         self.files = FailingFilesystem(self.files.after_power_cut())
         self.broker.restart()
 

@@ -1,15 +1,15 @@
-"""Files of a file system, whole trees of them."""
+"""Helpers that create files and read whole directory trees."""
 
 
 def make_directories(files, *paths):
-    """Directories of the root whose names are certain."""
+    """Create top-level directories and make their names durable."""
     for path in paths:
         files.make_directories(path)
     files.sync_directory("/")
 
 
 def written(files, path, content=b"", *, synced=True):
-    """A file with some content; its name is not synced."""
+    """Create a file with this content, without syncing its name."""
     file = files.open(path, create=True)
     file.write_at((content,), 0)
     if synced:
@@ -18,7 +18,7 @@ def written(files, path, content=b"", *, synced=True):
 
 
 def tree(files, path=""):
-    """The content of all files below a directory, by path; None for each directory."""
+    """Return the content of all files below a directory, by path. Directories map to None."""
     found = {}
     for name in files.list_names(path or "/"):
         here = f"{path}/{name}"
@@ -30,5 +30,5 @@ def tree(files, path=""):
 
 
 def files_below(files):
-    """The content of all files, by path."""
+    """Return the content of all files, by path."""
     return {path: content for path, content in tree(files).items() if content is not None}

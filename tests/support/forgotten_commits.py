@@ -1,10 +1,10 @@
-"""Delta commits that a crash has taken."""
+"""Simulate the loss of delta commits in a crash."""
 
 from pathlib import Path
 
 
 def forget(broker, topic, *, versions, partition=0):
-    """Takes the newest delta commits of a partition away, as if they had never been made."""
+    """Delete a partition's newest commit files."""
     log = Path(broker.data_dir) / f"topic={topic}-part={partition}" / "_delta_log"
     commits = sorted(
         path for path in log.glob("*.json") if path.name.split(".")[0].isdigit() and path.suffix == ".json"

@@ -1,4 +1,4 @@
-"""Data directories with all that a log can hold, made at random from a seed: on a real disk, without a broker."""
+"""Random data directories that use every feature of a log. They are written from a seed, without a broker."""
 
 import random
 
@@ -20,10 +20,10 @@ PRODUCERS = (1, 2, 3)
 
 
 def write_log(root, *, seed, steps=40, places=PLACES, removes=True):
-    """Some partitions with so many versions each, about; transactions are left open at the end now and then.
+    """Write partitions with about `steps` versions each. Some transactions may be left open.
 
     Args:
-        removes: whether records are removed too, and files go.
+        removes: whether to also delete records and their files.
     """
     dice = random.Random(seed)
     filesystem = OsFilesystem()
@@ -40,7 +40,7 @@ def write_log(root, *, seed, steps=40, places=PLACES, removes=True):
 
 
 class LogWriter:
-    """Does to one partition what producers, coordinators and retention do, as dice tell."""
+    """Applies random producer, coordinator and retention operations to one partition."""
 
     def __init__(self, disk, partition, dice):
         self.disk, self.partition, self.dice = disk, partition, dice
@@ -49,7 +49,7 @@ class LogWriter:
         self.open = set()
 
     def step(self, *, removes=True):
-        """One version, or two; the clock goes on."""
+        """Advance the clock and write one or two versions."""
         dice = self.dice
         self.disk.clock.time_ms += dice.choice((0, 1, 700))
         if removes and dice.random() < 0.08:
@@ -62,37 +62,37 @@ class LogWriter:
             self.disk.run_round()
 
     def plain(self):
-        """A batch of nobody in particular, by the producer's time or the broker's."""
+        """Append a batch without a producer id, with create time or log append time."""
         append_time = self.dice.choice((None, None, self.disk.clock.time_ms))
         self._append(build_batch(self._records(), compression=self._codec(), append_time_ms=append_time))
 
     def idempotent(self):
-        """A batch of a producer outside of transactions."""
+        """Append an idempotent batch outside any transaction."""
         producer_id = self.dice.choice(PRODUCERS)
         if producer_id not in self.open:
             self._write(producer_id, is_transactional=False)
 
     def transactional(self):
-        """A batch of a transaction."""
+        """Append a transactional batch."""
         producer_id = self.dice.choice(PRODUCERS)
         self.open.add(producer_id)
         self._write(producer_id, is_transactional=True)
 
     def end(self):
-        """The end of a transaction, one way or the other."""
+        """Commit or abort one of the open transactions."""
         if self.open:
             producer_id = self.dice.choice(sorted(self.open))
             self.open.remove(producer_id)
             self.disk.append_marker(self.partition, producer_id, is_commit=self.dice.random() < 0.6)
 
     def on_terms(self):
-        """An append of an origin of its own."""
+        """Make a conditional append with its own origin."""
         self.origin_sequence += self.dice.choice((1, 1, 5))
         batch = build_batch(self._records(), compression=self._codec())
         self.disk.append_conditional(self.partition, batch, origin_id=77, origin_seq=self.origin_sequence)
 
     def remove(self):
-        """Records go from the front; files of earlier removals too."""
+        """Advance the log start offset, and delete the files of earlier removals."""
         low, high = self.partition.log_start_offset, self.partition.last_stable_offset
         if low < high:
             assert self.disk.move_log_start(self.partition, self.dice.randint(low + 1, high)) is ErrorCode.NONE

@@ -1,4 +1,4 @@
-"""A coordinator's runtime for tests: a log in a list, timers on virtual time, rounds that commit or fail."""
+"""A test runtime for the group coordinator: an in-memory log, virtual time, and group commits that can fail."""
 
 from itertools import count
 
@@ -29,7 +29,7 @@ START_MS = 1_700_000_000_000
 
 
 class Waiting:
-    """Who waits for an answer, and takes only one."""
+    """A waiter that accepts exactly one response."""
 
     def __init__(self, label=""):
         self.label = label
@@ -54,21 +54,21 @@ class Waiting:
 
 
 class PendingRecord(Struct, frozen=True):
-    """A record in a producer's transaction, decided or in the log."""
+    """A transactional record, either uncommitted or in the log."""
 
     record: object
     producer_id: int
 
 
 class Marker(Struct, frozen=True):
-    """The end of a producer's transaction, decided or in the log."""
+    """A transaction marker, either uncommitted or in the log."""
 
     producer_id: int
     is_commit: bool
 
 
 class GroupRuntime:
-    """Carries decisions out. Every round commits at once, unless `commits_at_once` is taken away."""
+    """Executes a shard's decisions. Each one commits immediately, unless `commits_at_once` is false."""
 
     def __init__(self, *, commits_at_once=True, **limits):
         self.limits = GroupLimits(**limits)
@@ -84,7 +84,7 @@ class GroupRuntime:
     def _empty_shard(self):
         return GroupShard(self.limits, new_id=lambda: f"id{next(self._ids)}")
 
-    # --- carrying out -------------------------------------------------------------------------------------------
+    # --- execution ----------------------------------------------------------------------------------------------
 
     def carry_out(self, decision):
         for record in decision.records:
@@ -112,7 +112,7 @@ class GroupRuntime:
         return waiting
 
     def commit(self):
-        """The round is good: what was decided stands in the log, and is told."""
+        """Complete the group commit: append the pending records to the log and send the responses."""
         for decided in self.undecided:
             match decided:
                 case PendingRecord(record, producer_id):
@@ -130,7 +130,7 @@ class GroupRuntime:
             answer.waiter.answer(answer.outcome)
 
     def fail_round(self):
-        """The log took nothing: what was decided is forgotten."""
+        """Fail the group commit: discard the pending records and fail their waiters."""
         self.undecided = []
         unsent, self.unsent = self.unsent, []
         for answer in unsent:
@@ -138,13 +138,13 @@ class GroupRuntime:
         self.carry_out(self.shard.reset(now_ms=self.now_ms))
 
     def crash(self):
-        """The process dies; another one loads what is committed. Who waited hears nothing any more."""
+        """Drop all pending responses, and reload the shard from the committed log."""
         self.undecided, self.unsent, self.due = [], [], {}
         self.shard = self.replayed(self.log)
         self.carry_out(self.shard.loaded(now_ms=self.now_ms))
 
     def replayed(self, log):
-        """A shard that has read a log."""
+        """Return a new shard loaded from a log."""
         shard = self._empty_shard()
         for entry in log:
             match entry:
@@ -157,14 +157,14 @@ class GroupRuntime:
         return shard
 
     def end_transaction(self, producer_id=1, *, is_commit=True):
-        """A marker, carried out like a decision."""
+        """Write a transaction marker, which commits like a decision."""
         self.shard.replay_marker(producer_id, is_commit=is_commit)
         self.undecided.append(Marker(producer_id, is_commit))
         if self.commits_at_once:
             self.commit()
 
     def advance(self, duration_ms):
-        """Time passes, and timers go off in their order."""
+        """Advance virtual time, and fire the due timers in order."""
         end_ms = self.now_ms + duration_ms
         while self.due and min(self.due.values()) <= end_ms:
             key = min(self.due, key=self.due.get)
@@ -211,20 +211,20 @@ class GroupRuntime:
         return self.ask_heartbeat(member_id, generation_id, **fields).error_code
 
     def ask_heartbeat(self, member_id, generation_id, *, group_id="g", instance_id=None):
-        """As `heartbeat`, for who can wait for the answer."""
+        """Like `heartbeat`, but return the waiter."""
         request = HeartbeatRequest(
             group_id=group_id, generation_id=generation_id, member_id=member_id, group_instance_id=instance_id
         )
         return self.decide(lambda waiter: self.shard.heartbeat(request, waiter, now_ms=self.now_ms), "heartbeat")
 
     def leave(self, *members, group_id="g"):
-        """Members by id, or by (id, instance id)."""
+        """Remove members, each given as a member id or as (member id, instance id)."""
         named = tuple(member if isinstance(member, tuple) else (member, None) for member in members)
         request = LeaveRequest(group_id=group_id, members=named)
         return self.decide(lambda waiter: self.shard.leave(request, waiter, now_ms=self.now_ms), "leave").outcome
 
     def commit_offset(self, offset, *, member_id="", generation_id=-1, topic="cal", group_id="g", **fields):
-        """One offset in partition 0, or a whole tuple of `NewOffset`."""
+        """Commit one offset in partition 0, or a tuple of `NewOffset`."""
         offsets = offset
         if isinstance(offset, int):
             offsets = (NewOffset(TopicPartition(topic, 0), offset, -1, ""),)
@@ -243,7 +243,7 @@ class GroupRuntime:
     def commit_in_transaction(
         self, offset, *, producer_id=1, member_id="", generation_id=-1, topic="cal", group_id="g", **fields
     ):
-        """As `commit_offset`, in a producer's transaction."""
+        """Like `commit_offset`, but within a producer's transaction."""
         offsets = offset
         if isinstance(offset, int):
             offsets = (NewOffset(TopicPartition(topic, 0), offset, -1, ""),)
@@ -272,23 +272,23 @@ class GroupRuntime:
     def expire_offsets(self):
         return self.carry_out(self.shard.expire_offsets(now_ms=self.now_ms))
 
-    # --- whole stories ------------------------------------------------------------------------------------------
+    # --- state and scenarios ------------------------------------------------------------------------------------
 
     def state(self, group_id="g"):
         described = self.shard.describe(group_id)
         return None if described is None else described.state
 
     def offset(self, topic="cal", *, group_id="g"):
-        """What is committed for partition 0; None for nothing."""
+        """Return the committed offset of partition 0, or None."""
         committed = self.shard.offsets(group_id).get(TopicPartition(topic, 0))
         return None if committed is None else committed.offset
 
     def unstable(self, group_id="g"):
-        """The topics of which an open transaction has an offset in partition 0."""
+        """Return the topics whose partition 0 has a pending offset in an open transaction."""
         return {topic for topic, partition in self.shard.unstable_partitions(group_id) if partition == 0}
 
     def stable_group(self, size=2, **fields):
-        """A group of so many members, each with its id for an assignment; gives their ids, the leader first."""
+        """Form a stable group and return the member ids, leader first. Each member's assignment is its own id."""
         leader = self.join(**fields)
         self.advance(self.limits.initial_rebalance_delay_ms)
         leader_id = leader.outcome.member_id
@@ -305,5 +305,5 @@ class GroupRuntime:
 
     @property
     def generation_id(self):
-        """Of group "g", as the rules have it."""
+        """The current generation of group "g", including uncommitted changes."""
         return self.shard._groups["g"].generation_id

@@ -1,4 +1,4 @@
-"""Idempotent producers that live through whatever happens to their broker, and what is checked afterwards."""
+"""Idempotent producers that keep retrying through broker failures, and checks of what they stored."""
 
 import time
 from collections import defaultdict
@@ -12,11 +12,11 @@ PATIENCE_S = 60
 
 
 class IdempotentLoad:
-    """Producers of one topic, and what they were told.
+    """The producers of one topic, and the acknowledgements that they received.
 
     Args:
-        in_flight_max: how many messages of one producer wait for their answer.
-        batch_size: how many messages a batch has at most.
+        in_flight_max: the maximum number of unacknowledged messages per producer.
+        batch_size: the maximum number of messages per batch.
     """
 
     def __init__(self, address, topic, *, partitions, producers, in_flight_max=2_000, batch_size=50):
@@ -34,7 +34,7 @@ class IdempotentLoad:
             "enable.idempotence": True,
             "linger.ms": 1,
             "batch.num.messages": batch_size,
-            "message.timeout.ms": 0,  # never given up
+            "message.timeout.ms": 0,  # retry forever
             "reconnect.backoff.ms": 20,
             "reconnect.backoff.max.ms": 100,
             "retry.backoff.ms": 20,
@@ -56,7 +56,7 @@ class IdempotentLoad:
             self.acknowledged[key] = message.partition(), message.offset()
 
     def go_on(self, *, until, is_over=lambda: False):
-        """Sends as fast as it goes until so many are acknowledged, or it is over."""
+        """Send at full speed until `until` messages are acknowledged or `is_over` returns true."""
         deadline = time.monotonic() + PATIENCE_S
         while len(self.acknowledged) < until and not is_over():
             assert not self.errors, self.errors[:3]
@@ -64,7 +64,7 @@ class IdempotentLoad:
             self.send(100)
 
     def send(self, count):
-        """Sends up to so many more, by each producer."""
+        """Send up to `count` more messages from each producer."""
         for index, producer in enumerate(self._producers):
             last = self.sent[index] + min(count, self._in_flight_max - len(producer))
             for number in range(self.sent[index], last):
@@ -78,22 +78,22 @@ class IdempotentLoad:
             producer.poll(0)
 
     def finish(self):
-        """Waits for every answer."""
+        """Wait until every message is acknowledged."""
         for producer in self._producers:
             assert producer.flush(PATIENCE_S) == 0
         assert not self.errors, self.errors[:3]
 
     def abandon(self):
-        """What has no answer yet never gets one."""
+        """Discard the unacknowledged messages and the producers."""
         for producer in self._producers:
             producer.purge()
         self._producers.clear()
 
     def check(self, found, *, may_be_trimmed=False):
-        """Each record is there at most once and whole, in order per producer; the acknowledged ones where they should.
+        """Check the stored records, and return the partition and offset of each.
 
-        Where the oldest may have been removed, all this holds from the first one on that is found. Returns the
-        partition and offset of every record.
+        Each record must be intact, unique, and in its producer's order. Acknowledged records must be at their
+        acknowledged offsets. With `may_be_trimmed`, the checks apply from the first record that was found.
         """
         places, starts = {}, {}
         for partition, records in found.items():
@@ -113,7 +113,7 @@ class IdempotentLoad:
         return places
 
     def check_complete(self, found):
-        """The same, and all that was ever sent is there and was acknowledged."""
+        """Run `check`, and also require that every sent record is stored and acknowledged."""
         everything = {(producer, number) for producer, sent in enumerate(self.sent) for number in range(sent)}
         assert self.check(found).keys() == self.acknowledged.keys() == everything
 
@@ -123,7 +123,7 @@ def value_of(producer, number):
 
 
 def consume(address, topic, *, partitions):
-    """Offset and value of every record of a topic, by partition, as a consumer finds them from the start."""
+    """Consume a topic from the start, and return the (offset, value) pairs by partition."""
     config = {"group.id": "reader", "enable.auto.commit": False, "auto.offset.reset": "earliest"}
     consumer = Consumer({"bootstrap.servers": address, **config})
     assigned = [TopicPartition(topic, number, 0) for number in range(partitions)]
@@ -141,7 +141,7 @@ def consume(address, topic, *, partitions):
 
 
 def read_directory(data_dir):
-    """The same from the directory of a broker that was stopped and that has one topic of its users."""
+    """Like `consume`, but read the directory of a stopped broker that has one user topic."""
     paths = [path for path in find_tables(data_dir) if CONSUMER_OFFSETS not in str(path)]
     return {
         number: [(record.offset, record.value) for record in open_table(path).read()]

@@ -1,4 +1,4 @@
-"""A reader over raw Fetch requests that leaves out what Kafka's consumer does, and insists on getting on."""
+"""A reader over raw Fetch requests. It filters records like Kafka's consumer, and fails if it makes no progress."""
 
 from exactlog.client.wire.fetched_batches import visible_batches
 from exactlog.core.model.ids import Offset, TopicPartition
@@ -10,12 +10,12 @@ UNCOMMITTED, COMMITTED = IsolationLevel.READ_UNCOMMITTED, IsolationLevel.READ_CO
 
 
 def aborted_of(data):
-    """The aborted transactions of an answer, as pairs."""
+    """Return a response's aborted transactions as (producer id, first offset) pairs."""
     return [(aborted.producer_id, aborted.first_offset) for aborted in data.aborted_transactions]
 
 
 def seen_in(data, offset, isolation=COMMITTED):
-    """The (offset, value) pairs of an answer that a reader at an offset sees."""
+    """Return the (offset, value) pairs of a response that are visible to a consumer at `offset`."""
     return [
         (record.offset, record.value)
         for _, records in visible_batches(
@@ -30,7 +30,7 @@ def seen_in(data, offset, isolation=COMMITTED):
 
 
 def read_on(raw, topic, offset=0, *, isolation=COMMITTED, version=BY_NAME, **limits):
-    """What a reader sees that fetches again and again up to the end it may reach."""
+    """Fetch repeatedly up to the end for this isolation level, and return the visible (offset, value) pairs."""
     seen = []
     while True:
         data = raw.fetch(topic, offset, isolation_level=isolation, version=version, **limits)
@@ -45,5 +45,5 @@ def read_on(raw, topic, offset=0, *, isolation=COMMITTED, version=BY_NAME, **lim
 
 
 def values(seen):
-    """Only the values."""
+    """Return the values of (offset, value) pairs."""
     return [value for _, value in seen]

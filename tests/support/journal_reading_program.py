@@ -1,4 +1,4 @@
-"""A program that reads journals from beginning to end, again and again, until it is killed; it says what it was given.
+"""A program that repeatedly reads whole journals and reports the results, until it is killed.
 
 python -m tests.support.journal_reading_program '{"log": ..., "store": ..., "topic": ..., "wanted": {ID: [1, LAST]}}'
 """
@@ -11,7 +11,7 @@ from exactlog.journal import Journals, JournalSettings
 from tests.support.memory_peak import peak_bytes
 
 SMALL = "small"
-"""The journal that is read first: what a program takes that has read something."""
+"""The journal that is read first, to measure the memory use after warm-up."""
 
 
 async def main(order):
@@ -27,7 +27,7 @@ async def main(order):
 
 
 async def read(journal, first, last):
-    """Each event is to say its number, and to come once."""
+    """Check that each event appears once, in order, with its number as its payload."""
     expected = first
     async for record in journal.read():
         if (record.seq_nr, record.event) != (expected, str(expected)):

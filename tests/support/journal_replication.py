@@ -1,6 +1,6 @@
-"""A replicator of event journals that crashes and is told things twice: logs, polls, and what the store is to be after.
+"""A model event journal replicator that crashes and replays actions, with checks of the resulting store.
 
-A store without transactions can end anywhere within a step; one with transactions has all of a poll or nothing.
+A store without transactions can crash anywhere within a step. A store with transactions applies a poll atomically.
 """
 
 from hypothesis import strategies as st
@@ -17,13 +17,13 @@ from exactlog.testing.journal_store_contract.action_script import ActionScript, 
 from tests.support.naive_journal import journal_after
 
 TOPIC, PARTITION = "topic", 1
-"""A store that outlives a test wants other topics: see `topic` of what is below."""
+"""The default location. Tests of a store that outlives them pass their own `topic` to the functions below."""
 IDS = ("a", "b", "c")
 SMALL = st.integers(1, 9)
 
 
 class CrashError(Exception):
-    """The replicator has died."""
+    """The simulated crash of the replicator."""
 
 
 # --- a log ------------------------------------------------------------------------------------------------------------
@@ -34,9 +34,9 @@ EXPECTATIONS = st.one_of(
 ACTIONS = st.one_of(
     st.tuples(
         st.just("append"),
-        st.integers(0, 3),  # a gap before it
-        st.integers(1, 4),  # events
-        st.sampled_from([0, 0, 0, 1, 3]),  # how far back, as a second writer goes
+        st.integers(0, 3),  # the gap before its first event
+        st.integers(1, 4),  # the number of events
+        st.sampled_from([0, 0, 0, 1, 3]),  # overlap with existing events, as from a second writer
         st.none() | st.integers(1, 10**12).map(ExpireAfter),
     ),
     st.tuples(st.just("delete"), SMALL | st.just(2**63 - 1)),
@@ -47,7 +47,7 @@ LOGS = st.lists(st.tuples(st.sampled_from(IDS), ACTIONS, EXPECTATIONS), min_size
 
 
 def written(log, topic=TOPIC):
-    """Each action at its offset; appends go on where their journal is, more or less."""
+    """Return the action records of a generated log. Appends start near the current end of their journal."""
     records = []
     for offset, (key_id, action, expect) in enumerate(log):
         script = ActionScript(JournalKey(topic, key_id), partition=PARTITION, offset=offset)
@@ -70,16 +70,16 @@ def written(log, topic=TOPIC):
     return records
 
 
-# --- a replicator that fails ------------------------------------------------------------------------------------------
+# --- a crashing replicator --------------------------------------------------------------------------------------------
 
 
 POLLS = st.lists(
     st.fixed_dictionaries(
         {
             "records": st.integers(1, 8),
-            "told_again": st.integers(0, 6),  # records from before the pointer
-            "crash_at": st.none() | st.integers(0, 6),  # after so many steps
-            "part": st.floats(0, 1),  # of the step at which it crashes
+            "told_again": st.integers(0, 6),  # replayed records from before the pointer
+            "crash_at": st.none() | st.integers(0, 6),  # the number of steps before the crash
+            "part": st.floats(0, 1),  # the completed fraction of the crashing step
         }
     ),
     min_size=1,
@@ -88,11 +88,11 @@ POLLS = st.lists(
 
 
 async def replicate(opened, records, polls, crashing, *, topic=TOPIC):
-    """Poll after poll, then the rest; after each that goes well the store is as the log up to there.
+    """Apply the polls and then the rest of the log, and check the store against the log after each successful poll.
 
-    Not when the one before had more, and died in the middle of it: then the store is ahead, for a part.
+    The check is skipped while an earlier, crashed poll reached further, because the store may then be partly ahead.
     """
-    pointer = tried = 0  # in `records`
+    pointer = tried = 0  # indexes into `records`
     whole = {"records": len(records), "told_again": 0, "crash_at": None, "part": 0}
     for poll in [*polls, whole, {**whole, "told_again": len(records)}]:
         start = max(pointer - poll["told_again"], 0)
@@ -102,7 +102,7 @@ async def replicate(opened, records, polls, crashing, *, topic=TOPIC):
             with crashing(poll["crash_at"], poll["part"]):
                 await apply_to_all(opened.store, records[start:end], topic=topic, now_ms=end)
         except CrashError:
-            pointer = start  # what it was at when this poll was told
+            pointer = start  # the pointer at which this poll started
             await check_between(opened, topic=topic)
             continue
         pointer = end
@@ -120,7 +120,7 @@ async def apply_to_all(store, records, *, topic, now_ms):
 
 
 async def check_between(opened, *, topic):
-    """What readers meet after a crash: events may be missing at the front, none is doubled or of another life."""
+    """Check the store after a crash. Early events may be missing, but none is duplicated or of another incarnation."""
     for key_id in IDS:
         key = JournalKey(topic, key_id)
         head = await opened.store.head(key)
@@ -139,12 +139,12 @@ async def check(opened, records, *, topic):
         assert found == wanted.seen, key_id
         rows = await rows_of(opened.store, key)
         assert [(row.seq_nr, row.place.offset) for row in rows] == sorted(wanted.events.items())
-        # nothing is left that nobody reads
+        # No unreachable rows remain.
         assert [number for number, _ in await opened.stored_events(key)] == sorted(wanted.events)
 
 
 class Crashing:
-    """Lets steps pass until it is time."""
+    """Wraps a store's step function and crashes after a given number of steps."""
 
     def __init__(self, carry_out):
         self.carry_out = carry_out
@@ -174,7 +174,7 @@ class Crashing:
 
 
 def parts_of(step, part):
-    """What of a step is done when it ends half-way: some rows, or rows of some segments, the last ones first."""
+    """Yield the completed part of an interrupted step: its last rows, or the rows of its last segments."""
     match step:
         case WriteRows(rows=rows):
             yield replace(step, rows=rows[len(rows) - int(len(rows) * part) :])
@@ -188,7 +188,7 @@ def parts_of(step, part):
 
 
 class CrashingCoroutine(Crashing):
-    """The same for a store whose steps are coroutines."""
+    """Like `Crashing`, for a store whose steps are coroutines."""
 
     async def __call__(self, *place_and_step):
         if self.left is None:

@@ -1,4 +1,4 @@
-"""A Spark driver as a program of its own, that replicates journals: once for each order, or until it is killed.
+"""A standalone Spark driver that replicates journals once for each entry of `runs`, or until it is killed.
 
 python -m tests.support.journal_replication_program '{"jars": [], "runs": [{"store": ..., "checkpoint": ...}]}'
 """

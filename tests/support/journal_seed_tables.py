@@ -1,7 +1,7 @@
 """Journals that cover every stored state and the effect of every action, for testing a replicator.
 
-Each line is a journal. It is replicated in two runs, so that the later actions meet what the earlier ones have left,
-and once more, under another id, in one.
+Each `Line` is one journal. It is replicated in two runs, so that the later actions apply to stored state. A copy under
+another id is replicated in a single run.
 """
 
 import asyncio
@@ -20,22 +20,22 @@ from tests.support.replicated_store import rows_of_table
 TOPIC = "aggregates"
 PARTITIONS = 2
 SIZE_OF_FIRST, SIZE = 5, 3
-"""Of segments, in the first run and in all others: a journal keeps the one it began with."""
+"""The segment size of the first run and of later runs. A journal keeps the size that it started with."""
 
 Action = tuple
-"""Its name, as of `ActionScript`, and its numbers."""
+"""The name of an `ActionScript` method, followed by its arguments."""
 
 
 class Line(NamedTuple):
-    """One line of a table.
+    """One test case.
 
     Attributes:
-        before: what is replicated first.
-        snapshots: then taken, at these numbers.
-        then: what comes after.
-        head: its number, what is deleted, the size of its segments; None: there is no such row.
-        events: (number, segment) of each row.
-        snapshots_left: those that are there in the end.
+        before: the actions of the first run.
+        snapshots: the sequence numbers at which snapshots are then taken.
+        then: the actions of the second run.
+        head: the expected (seq_nr, delete_to, segment size) of the head row, or None if there is no row.
+        events: the expected (seq_nr, segment) of each event row.
+        snapshots_left: the snapshots that must remain.
     """
 
     name: str
@@ -61,7 +61,7 @@ STORED = (
     Line("A(5, 5, 3) S(5)", FIVE, [5], then=[("delete", 5)], head=(5, 5, 3), snapshots_left=[5]),
     Line("A(5, 5, 3) S(2) S(5)", FIVE, [2, 5], then=[("delete", 5)], head=(5, 5, 3), snapshots_left=[2, 5]),
 )
-"""Cases on how records can be stored."""
+"""The possible stored states of a journal."""
 
 EXPECTED = (
     Line("mark without an entry", then=[("mark",)]),
@@ -76,18 +76,18 @@ EXPECTED = (
     Line("purge", [*FIVE, ("delete", 2)], [3], then=[("purge",)]),
     Line("from the beginning", FIVE, then=[("purge",), ("append", 1)], head=(1, None, 3), events=[(1, 0)]),
 )
-"""Expected action behaviour."""
+"""The effect of each action."""
 
 LINES = (*STORED, *EXPECTED)
 
 
 class SeedTables:
-    """The journals of all lines, in a log and a store.
+    """The journals of all cases, in a log and a store.
 
     Args:
-        broker: it has the topic.
+        broker: a broker that has the topic.
         store: the URL of the store.
-        replicate: called with a size of segments: replicates all there is.
+        replicate: replicates the whole log, given a segment size.
     """
 
     def __init__(self, broker, store, replicate):
@@ -97,7 +97,7 @@ class SeedTables:
         self._changed_at = {}
 
     def fill(self):
-        """Replicate all lines."""
+        """Write and replicate all cases."""
         self._write([(FIRST.name, FIRST.before)])
         self._replicate(SIZE_OF_FIRST)
         self._write([(line.name, line.before) for line in LINES])
@@ -108,7 +108,7 @@ class SeedTables:
         self._replicate(SIZE)
 
     def check(self):
-        """Whether the store is as the tables say, line for line."""
+        """Assert that the store matches every case."""
         heads, events, snapshots = asyncio.run(self._read())
         for line in (FIRST, *LINES):
             for key_id in (line.name, at_once(line)) if line is not FIRST else (line.name,):
@@ -150,7 +150,7 @@ class SeedTables:
                     await store.save_snapshot(key, row)
 
     async def _read(self):
-        """Head rows, and what is in the tables beside them, whether a reader is given it or not; by id."""
+        """Return the head rows, event rows and snapshots by id, including rows that readers cannot see."""
         async with journal_store(self._store) as store:
             heads = {key_id: await store.head(JournalKey(TOPIC, key_id)) async for key_id in store.ids(TOPIC)}
         events, snapshots = {}, {}
@@ -162,5 +162,5 @@ class SeedTables:
 
 
 def at_once(line):
-    """The id of a line's other journal."""
+    """Return the id of the case's copy that is replicated in a single run."""
     return f"{line.name}, at once"

@@ -1,4 +1,4 @@
-"""Random actions of many journals in a log, and what the replicator in one process makes of them in a SQLite file."""
+"""Random actions for many journals, and the SQLite store that the embedded replicator builds from them."""
 
 import asyncio
 import random
@@ -32,7 +32,7 @@ NOON_MS = 1_700_000_000_000
 
 
 class StandingClock:
-    """All that is written has the same time."""
+    """A clock fixed at one time, so that all writes have the same timestamp."""
 
     def now_ms(self):
         return NOON_MS
@@ -42,7 +42,7 @@ class StandingClock:
 
 
 class RandomWriters:
-    """Several writers of the same journals: some know them, some are behind, some expect what is not so."""
+    """Several writers of the same journals. Some are up to date, some are stale, and some have wrong expectations."""
 
     def __init__(self, seed, topic, partitions):
         self.random = random.Random(seed)
@@ -52,7 +52,7 @@ class RandomWriters:
         self.clock_ms = NOON_MS
 
     def record(self):
-        """The next action, and the partition it goes to."""
+        """Return the partition and record of the next action."""
         key_id = self.random.choice(JOURNALS)
         self.clock_ms += self.random.randint(0, 3_600_000)
         script = ActionScript(JournalKey(self.topic, key_id))
@@ -85,19 +85,19 @@ class RandomWriters:
 
 
 def poison(writers, key_id):
-    """A record of a journal that cannot be read, and where it goes."""
+    """Return the partition and record of an unreadable action for a journal."""
     header = (ACTION_HEADER, b"not json")
     return writers.place(key_id), NewRecord(b"x", key=key_id.encode(), headers=[header])
 
 
 def write_actions(broker, writers, count, *, extra=()):
-    """Writes so many actions: alone, several at once, in transactions of which some are aborted; then `extra`.
+    """Write `count` actions and then `extra`. Some actions are in transactions, and some of those are aborted.
 
     Args:
-        broker: of any make, with `bootstrap_servers`.
-        writers: whose actions.
-        count: of actions.
-        extra: partitions and records that are not actions of theirs.
+        broker: any Kafka-compatible broker with a `bootstrap_servers` attribute.
+        writers: the source of the actions.
+        count: the number of actions.
+        extra: further (partition, record) pairs.
     """
 
     async def run():
@@ -126,7 +126,7 @@ async def _produce(client, topic, records):
 
 
 def replicate_embedded(broker, path, topic, *, skipped=(), pointers=None, segment_size=SEGMENT_SIZE):
-    """What the embedded replicator leaves in a new SQLite file, up to the end of the log or to these pointers."""
+    """Replicate into a new SQLite file, up to the log end or to `pointers`. Return the quarantined records."""
 
     async def run():
         url = f"kafka://{broker.bootstrap_servers}"
@@ -139,7 +139,7 @@ def replicate_embedded(broker, path, topic, *, skipped=(), pointers=None, segmen
             ends = await _ends(client, topic)
             for partition, offset in (ends if pointers is None else pointers).items():
                 await pointer_at(store, topic, offset, partition=partition)
-            await until(lambda: _has_seen(replicator, topic, ends))  # behind what is parked, too
+            await until(lambda: _has_seen(replicator, topic, ends))  # including records after quarantined ones
             running.cancel()
             await asyncio.wait([running])
             return replicator.parked
@@ -157,7 +157,7 @@ async def _ends(client, topic):
 
 
 def create_topic(broker, topic, partitions):
-    """Create a topic at a broker of any make; it keeps its records, as old as their times are."""
+    """Create a topic with unlimited retention on any Kafka-compatible broker."""
 
     async def run():
         async with connect(f"kafka://{broker.bootstrap_servers}") as client:
@@ -167,7 +167,7 @@ def create_topic(broker, topic, partitions):
 
 
 def log_ends(broker, topic):
-    """The last offset of each partition that has any."""
+    """Return the last offset of each non-empty partition."""
 
     async def run():
         async with connect(f"kafka://{broker.bootstrap_servers}") as client:
@@ -177,7 +177,7 @@ def log_ends(broker, topic):
 
 
 def actions_in(broker, topic):
-    """The committed actions of a topic, partition after partition."""
+    """Return the committed actions of a topic, partition by partition."""
 
     async def run():
         found = []
@@ -192,7 +192,7 @@ def actions_in(broker, topic):
 
 
 def check_model(found, actions):
-    """Whether a store has (`contents_of`) what its log's actions come to, one by one, each once."""
+    """Assert that a store's contents (from `contents_of`) equal the result of applying each action once."""
     by_id = _by_id(actions)
     assert found["heads"].keys() <= by_id.keys()
     assert {key_id: _stored(found, key_id) for key_id in by_id} == {
@@ -201,7 +201,7 @@ def check_model(found, actions):
 
 
 def check_whole(found, actions):
-    """Whether each journal of a store is as the log had made it at some moment, where its pointer is or behind that."""
+    """Assert that each stored journal equals its state at some offset at or after the partition's pointer."""
     by_id = _by_id(actions)
     assert found["heads"].keys() <= by_id.keys()
     for key_id, of_journal in by_id.items():
@@ -232,12 +232,12 @@ def _made(actions):
 
 
 def contents_at(url, topic):
-    """What the store at a URL has of a topic; see `contents_of`."""
+    """Return the contents of the store at a URL for a topic. See `contents_of`."""
     return asyncio.run(contents_of(journal_store(url), topic))
 
 
 async def contents_of(store, topic):
-    """All that a store of any kind has of a topic, as its readers are told it."""
+    """Return the head rows, event rows and pointers that readers of a store see for a topic."""
     async with store:
         heads, rows = {}, {}
         async for key_id in store.ids(topic):
@@ -248,7 +248,7 @@ async def contents_of(store, topic):
 
 
 def pointers_in(path):
-    """How far each partition is replicated into a SQLite file, by its number; it may not be there yet."""
+    """Return the replication pointer of each partition in a SQLite file, which may not exist yet."""
     if not path.exists():
         return {}
     with closing(sqlite3.connect(path)) as connection:

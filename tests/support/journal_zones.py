@@ -1,6 +1,6 @@
-"""Two zones: each has a store that follows the topic, and a job that purges what is expired in it, both at once.
+"""Two zones that run concurrently. Each has a store that replicates the topic and a job that purges expired journals.
 
-Time is injected: journals are written at `WRITTEN`, the job was down since, and runs on `TODAY`.
+Time is injected: journals are written at `WRITTEN`, and the purge job next runs on `TODAY`.
 """
 
 import asyncio
@@ -22,12 +22,12 @@ TODAY = datetime(2026, 3, 8, 12, tzinfo=UTC)
 OVER = {f"over-{number}" for number in range(16)}
 KEPT = {"long-0", "long-1", "ever"}
 RACED = tuple(f"over-{number}" for number in range(2, 12))
-"""Those that somebody appends to while the jobs run; to the first before they begin, to the last when they are over."""
+"""Journals that get appends while the jobs run. The first gets one before they start, the last only after they end."""
 PAUSE_S = 0.2
 
 
 class ClockAt(StandingClock):
-    """Stands at a time."""
+    """A clock fixed at the given time."""
 
     def __init__(self, time):
         self._now_ms = TimestampMs(int(time.timestamp() * 1_000))
@@ -37,10 +37,10 @@ class ClockAt(StandingClock):
 
 
 class Zone:
-    """A store, and the jobs that look after it.
+    """A store and its replication and purge jobs.
 
     Args:
-        checkpoint: of the replicator on Spark; None: it is the one in one process, which is done sooner.
+        checkpoint: the checkpoint of the Spark replicator. None selects the faster embedded replicator.
     """
 
     def __init__(self, spark, broker, *, store, checkpoint=None):
@@ -50,7 +50,7 @@ class Zone:
         self._checkpoint = checkpoint
 
     def replicate(self):
-        """All that is in the log."""
+        """Replicate the whole log."""
         if self._checkpoint is None:
             replicate(self._broker, self.store, TOPIC)
             return
@@ -77,12 +77,12 @@ class Zone:
 
 
 def create_topic(broker):
-    """Its records are older than a broker keeps them by default."""
+    """Create the topic with unlimited retention, because its records are older than the default allows."""
     broker.create_topic(TOPIC, partitions=PARTITIONS, config={"retention.ms": -1})
 
 
 def write(broker, store, living, *, at=WRITTEN):
-    """Two appends to each journal, which may live so long; None: for ever."""
+    """Append twice to each journal. `living` maps each id to its expiry, or to None for no expiry."""
 
     async def append(journals):
         for key_id, expire_after in living.items():
@@ -93,7 +93,7 @@ def write(broker, store, living, *, at=WRITTEN):
 
 
 def purge_beside_appends(broker, zones):
-    """Both jobs at once, while somebody appends; what was appended, as (id, number, offset), and both reports."""
+    """Run both purge jobs concurrently with appends. Return the appends as (id, seq_nr, offset), and the reports."""
     appended, has_begun, is_over = [], threading.Event(), threading.Event()
 
     async def append_on():
@@ -110,7 +110,7 @@ def purge_beside_appends(broker, zones):
 
     with ThreadPoolExecutor(len(zones) + 1) as threads:
         appending = threads.submit(asyncio.run, append_on())
-        appending.add_done_callback(lambda _: has_begun.set())  # if it has failed
+        appending.add_done_callback(lambda _: has_begun.set())  # do not wait forever if it fails
         has_begun.wait()
         try:
             reports = list(threads.map(Zone.purge, zones))
@@ -121,7 +121,7 @@ def purge_beside_appends(broker, zones):
 
 
 def check_two_zones(broker, east, west):
-    """No journal that lives loses an event, none is left whose time is over, both zones come to the same."""
+    """Check that live journals lose no event, that expired ones are purged, and that both zones converge."""
     living = {"long-0": "30 days", "long-1": "8 days", "ever": None}
     write(broker, east.store, dict.fromkeys(sorted(OVER), "1 day") | living)
     for zone in (east, west):
@@ -130,12 +130,12 @@ def check_two_zones(broker, east, west):
     async def go_on(journals):
         await journals[TOPIC, "over-0"].append(["renewed"], expire_after="30 days")
         await journals[TOPIC, "over-1"].purge()
-        for event in ("another", "life"):  # of as many events
+        for event in ("another", "life"):  # the new incarnation has as many events as the old one
             await journals[TOPIC, "over-1"].append([event])
 
     write_journals(broker, east.store, go_on, clock=ClockAt(TODAY))
     write(broker, east.store, {"late": "1 day"})
-    east.replicate()  # the other zone is behind: to it these two are due, and it knows nothing of `late`
+    east.replicate()  # the west zone lags: it still sees these two as expired, and has not seen `late`
 
     appended, reports = purge_beside_appends(broker, (east, west))
 
@@ -153,6 +153,6 @@ def check_two_zones(broker, east, west):
     assert (found["rows"][RACED[0]][2].seq_nr, [row.seq_nr for row in found["rows"][RACED[-1]]]) == (3, [1])
     assert west.purge().due == 0
 
-    assert east.purge(TODAY.date() + timedelta(days=1)).purges == 1  # a day later one of them asks
+    assert east.purge(TODAY.date() + timedelta(days=1)).purges == 1  # a day later, one zone purges the next journal
     west.replicate()
     assert west.contents()["heads"].keys() == {"long-0", "ever", "over-0", "over-1", *RACED}

@@ -1,4 +1,4 @@
-"""Partitions whose rounds go through the commit journal, and what a start finds of them."""
+"""Partitions that commit through the commit journal, and what recovery finds in them."""
 
 from exactlog.core.config.topic_configs import TopicConfig
 from tests.support.partitions import DELTA_LOG, DataDirectory, batches_of, copy_of, values_of
@@ -16,14 +16,14 @@ def journaled(filesystem=None, *, config=CONFIG, **settings):
 
 
 def published(disk, partition, *batches):
-    """Each batch in a round of its own, and its version in the next."""
+    """Commit each batch in its own group commit, and publish its version in the next."""
     for batch in batches:
         disk.commit(partition, batch)
         disk.publish(partition)
 
 
 def written(filesystem=None, *, versions=3, unpublished=2, config=CONFIG):
-    """A partition with so many versions, and so many rounds behind them that have none; its broker was killed."""
+    """Return the files of a killed broker with `versions` published and `unpublished` unpublished group commits."""
     disk = journaled(filesystem, config=config, checkpoint_interval=1_000)
     partition = disk.make()
     published(disk, partition, *batches_of(versions))
@@ -33,7 +33,7 @@ def written(filesystem=None, *, versions=3, unpublished=2, config=CONFIG):
 
 
 def opened_values(filesystem):
-    """What a start finds in the partition."""
+    """Return the values in the partition after recovery on a copy of the files."""
     with journaled(copy_of(filesystem)) as disk:
         return values_of(disk.open())
 

@@ -1,4 +1,4 @@
-"""The workload of the kill matrix: fifty producers; most have a group of their own, with offsets in transactions."""
+"""The workload of the kill matrix: fifty producers, most of which commit their own group's offsets in transactions."""
 
 from exactlog.testing.history import Recorder
 from exactlog.testing.history_format import PlaceOffset
@@ -9,7 +9,7 @@ WITHOUT_OFFSETS = 0.4
 
 
 class Mover(TransactionalWriter):
-    """A writer most of whose transactions say how far its group has come; when it begins anew it asks for that."""
+    """A writer that commits its group's offsets in most transactions, and reads them back when it restarts."""
 
     def __init__(self, name, recorder, *, seed, version, places, patience):
         super().__init__(name, recorder, seed=seed, version=version, places=places, patience=patience)
@@ -34,7 +34,7 @@ class Mover(TransactionalWriter):
 
 
 class _KillRun(_Run):
-    """A run whose transactional writers are movers."""
+    """A run whose transactional writers are `Mover` instances."""
 
     def __init__(self, workload, system, recorder):
         super().__init__(workload, system, recorder)
@@ -67,7 +67,7 @@ class _KillRun(_Run):
 
 
 def run(workload, system, path):
-    """Runs it, and gives the groups whose offsets it has committed."""
+    """Run the workload, and return the groups whose offsets it committed."""
     with Recorder(path) as recorder:
         work = _KillRun(workload, system, recorder)
         work.run()

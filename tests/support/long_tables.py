@@ -1,4 +1,4 @@
-"""A table of many versions, and what must stay true of it while its delta log is tidied up."""
+"""A table with many versions, and the checks that must hold while its delta log is packed or vacuumed."""
 
 from exactlog.core.config.topic_configs import TopicConfig
 from exactlog.core.deltalog.log_path import CheckpointName, CommitName, CompactedName, parse_delta_log_name
@@ -14,7 +14,7 @@ VERSIONS_KEEP = 8
 
 
 def write_table(*, versions, checkpoint_interval=4, flush_mode=FlushMode.COMMIT):
-    """A file system with such a table: a record a version, its number; the state its broker had."""
+    """Write a table with one numbered record per version. Return its file system and the partition's state."""
     with DataDirectory(config=CONFIG, checkpoint_interval=checkpoint_interval, flush_mode=flush_mode) as disk:
         partition = disk.make()
         for number in range(versions):
@@ -26,13 +26,13 @@ def write_table(*, versions, checkpoint_interval=4, flush_mode=FlushMode.COMMIT)
 
 
 def reopened_state(filesystem, *, flush_mode=FlushMode.COMMIT):
-    """The state of a broker that is started on a copy."""
+    """Return the partition's state after recovery on a copy of the files."""
     with DataDirectory(copy_of(filesystem), config=CONFIG, flush_mode=flush_mode) as disk:
         return state_of(disk.open())
 
 
 def pack_all(filesystem, *, versions_keep=VERSIONS_KEEP, pack_versions=PACK_VERSIONS):
-    """Packs all that may be packed; the plans."""
+    """Pack all eligible versions, and return the packed ranges."""
     plans = []
     while plan := find_pack(
         DeltaLogFiles(filesystem, DIRECTORY), versions_keep=versions_keep, pack_versions=pack_versions
@@ -43,22 +43,22 @@ def pack_all(filesystem, *, versions_keep=VERSIONS_KEEP, pack_versions=PACK_VERS
 
 
 def loose(filesystem):
-    """The versions that have a file of their own."""
+    """Return the versions that have their own commit file."""
     return [name.version for name in _names(filesystem) if isinstance(name, CommitName)]
 
 
 def packs(filesystem):
-    """The packed ranges."""
+    """Return the packed version ranges."""
     return [(name.first_version, name.last_version) for name in _names(filesystem) if isinstance(name, CompactedName)]
 
 
 def checkpoints(filesystem):
-    """The versions that have a checkpoint."""
+    """Return the versions that have a checkpoint."""
     return [name.version for name in _names(filesystem) if isinstance(name, CheckpointName)]
 
 
 def listing(filesystem):
-    """Every file of the delta log, with its bytes."""
+    """Return the content of every file in the delta log, by name."""
     return {name: filesystem.read_file(f"{DELTA_LOG}/{name}") for name in filesystem.list_names(DELTA_LOG)}
 
 
@@ -75,7 +75,7 @@ def pack_path(first, last):
 
 
 def check_versions(filesystem, *, oldest, newest):
-    """Every version from the oldest on reads as it did when it was the newest."""
+    """Check that every version from `oldest` on returns the records that it had when it was committed."""
     table = TableReader(filesystem, DIRECTORY)
     assert table.oldest_version == oldest
     listed = [commit.version for commit in table.versions()]

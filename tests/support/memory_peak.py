@@ -1,4 +1,4 @@
-"""How large this process has been at its largest, and how much of that a piece of work takes."""
+"""Measure the peak memory of this process, or of one piece of work."""
 
 import re
 import resource
@@ -10,9 +10,9 @@ _STATUS = Path("/proc/self/status")
 
 
 def peak_bytes():
-    """Resident bytes, at most, since the process began to run its program.
+    """Return the peak resident size in bytes since this program started.
 
-    Linux has that in `VmHWM`; `ru_maxrss` would begin there with what the parent had.
+    On Linux this reads `VmHWM`, because `ru_maxrss` starts at the parent's value there.
     """
     if _STATUS.exists():
         return int(re.search(r"VmHWM:\s+(\d+) kB", _STATUS.read_text())[1]) * 1024
@@ -20,10 +20,10 @@ def peak_bytes():
 
 
 def allocated_bytes(work):
-    """How much Python holds at most for a piece of work, which is done twice and must begin anew each time.
+    """Return the peak Python allocation of `work`, which runs twice and must be repeatable.
 
-    The lesser counts: `tracemalloc` sees the whole process, with the threads that other tests have left and the tables
-    of the interpreter, which grow now and then. What the work takes, it takes both times.
+    The smaller peak is used, because `tracemalloc` also sees threads left by other tests and the occasional growth of
+    the interpreter's tables. The work's own memory appears in both runs.
     """
     peaks = []
     for _ in range(2):

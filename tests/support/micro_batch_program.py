@@ -1,7 +1,7 @@
-"""A Spark driver as a program of its own: a directory of files to a topic, about one file a batch, until it is killed.
+"""A standalone Spark driver that copies a directory of files to a topic, about one file per batch, until it is killed.
 
-What a query ends with is told on standard output, as a line of JSON; then the query is started again on its checkpoint,
-as whoever keeps such a job running would do it.
+When a query fails, the driver prints the error as a JSON line and restarts the query from its checkpoint, as an
+operator would.
 
     python -m tests.support.micro_batch_program '{"master": ..., "way": "format", ...}'
 """
@@ -16,7 +16,7 @@ from pyspark.sql import functions as F  # noqa: N812  as everybody calls it
 
 from exactlog.pipeline import exactly_once_sink, explain, session
 
-GIVE_UP_AFTER = 40  # queries in a row that did not come further
+GIVE_UP_AFTER = 40  # consecutive queries without progress
 
 
 def main(order):
@@ -33,7 +33,7 @@ def main(order):
         tell(event="started")
         try:
             query.awaitTermination()
-        except Exception as error:  # noqa: BLE001  whatever it was, it is told
+        except Exception as error:  # noqa: BLE001  every error is reported
             told = explain(error)
             tell(event="failed", kind=type(told).__name__, message=str(told)[:500])
             if type(told).__name__ == "SparkGoneError":
@@ -45,7 +45,7 @@ def main(order):
 def writing(stream, order):
     where = {"bootstrap": order["bootstrap"], "topic": order["topic"]}
     if order["way"] == "format":
-        stream = stream.coalesce(1)  # it takes one task, and a batch of two files has two
+        stream = stream.coalesce(1)  # this sink needs a single task, and a batch of two files has two
     query = stream.writeStream.option("checkpointLocation", order["checkpoint"]).trigger(processingTime="0 seconds")
     if order["way"] == "foreachBatch":
         return query.foreachBatch(exactly_once_sink(**where, txn_app_id=order["topic"]))
@@ -53,7 +53,7 @@ def writing(stream, order):
 
 
 def dying_once(flag):
-    """A function whose Python dies by SIGKILL the first time that anybody calls it."""
+    """Return a UDF that kills its Python worker with SIGKILL on the first call in any process."""
 
     @F.udf("string")
     def dying(value):

@@ -1,4 +1,4 @@
-"""A journal as simple as can be: its actions one by one, in the order of the log, each once."""
+"""A naive model of an event journal that applies each action once, in log order."""
 
 from dataclasses import dataclass, field
 
@@ -11,26 +11,26 @@ from exactlog.core.model.ids import TopicPartition
 
 @dataclass
 class NaiveJournal:
-    """Where a journal stands, and its events by number, each with the offset of its append."""
+    """A journal's state, with the offset of the append that wrote each event."""
 
     last: int = 0
     deleted: int = 0
     is_reset: bool = False
-    life: object = None  # None: there is no journal
+    life: object = None  # None if the journal does not exist
     offset: int = -1
     expiry: object = None
     events: dict[int, int] = field(default_factory=dict)
 
     @property
     def seen(self):
-        """What can be seen of it in a store."""
+        """The state that a store's head row shows."""
         if self.life is None:
             return None
         return self.last, self.deleted or None, self.is_reset, self.life, self.offset, self.expiry
 
 
 def journal_after(records):
-    """A journal after these actions of it."""
+    """Return the journal that results from these actions."""
     journal = NaiveJournal()
     for record in records:
         if isinstance(record.action, Mark) or not is_expected(journal, record.action.expect):

@@ -1,5 +1,6 @@
-"""A log as a table, read the slow and simple way: all commits, all bytes they name, one loop. Nothing is shared with
-the readers that it judges but the decoding of a single record.
+"""A slow, simple reference reader that loads all commits and batches of a table.
+
+It shares only the decoding of records with the readers that it checks.
 """
 
 import json
@@ -13,11 +14,11 @@ HEADER = struct.Struct(">qiibIhiqqqhii")
 
 
 class NaiveTable:
-    """One partition's directory, with every commit that is left in it.
+    """One partition directory, with every commit that remains in it.
 
     Attributes:
-        commits: the documents by version.
-        batches: all that have their bytes, in order of offsets.
+        commits: the parsed commit files, by version.
+        batches: all batches whose segment still exists, in offset order.
     """
 
     def __init__(self, directory):
@@ -35,7 +36,7 @@ class NaiveTable:
         self.batches = [batch for version in sorted(self.commits) for batch in self._added(self.commits[version])]
 
     def _added(self, commit):
-        """The batches that a commit added, as dicts of what their headers say."""
+        """Yield the batches that a commit added, as dicts of their header fields."""
         for operation in commit["operations"]:
             path = self.directory / operation["segment"]
             if operation["type"] != "add" or not path.exists():
@@ -58,15 +59,15 @@ class NaiveTable:
                 content = content[size:]
 
     def version_at(self, timestamp_ms):
-        """The highest version that is not younger."""
+        """Return the highest version committed at or before this time."""
         return max(version for version in self.commits if self.time_of(version) <= timestamp_ms)
 
     def time_of(self, version):
-        """When a version was committed, in milliseconds since 1970."""
+        """Return the commit time of a version, in milliseconds since 1970."""
         return round(datetime.fromisoformat(self.commits[version]["timestamp"]).timestamp() * 1_000)
 
     def rows(self, *, version=None, starting=0, committed=True, control=False):
-        """The rows as of a version, of those that `starting` and later ones added; timestamps in milliseconds."""
+        """Return the rows as of `version` that were added in `starting` or later. Timestamps are in milliseconds."""
         version = self.newest if version is None else version
         commit = self.commits[version]
         end = commit["last_stable_offset"] if committed else commit["end_offset"]
@@ -85,13 +86,13 @@ class NaiveTable:
         return rows
 
     def _is_aborted(self, batch):
-        """What the next marker of its producer says."""
+        """Return whether the producer's next marker is an abort."""
         for other in self.batches:
             is_marker = other["attributes"] & 0x20 and other["producer_id"] == batch["producer_id"]
             if is_marker and other["base_offset"] > batch["base_offset"]:
                 (marker,) = decode_records(other["bytes"])
                 return marker.key[3] == 0
-        return False  # open: it lies behind the last stable offset
+        return False  # still open, so it is past the last stable offset
 
     def _row(self, batch, record):
         has_producer = batch["producer_id"] >= 0
@@ -118,7 +119,7 @@ class NaiveTable:
 
 
 def naive_rows(data_dir, topics=None, **more):
-    """The rows of all partitions of a data directory, by topic and partition; see `NaiveTable.rows`."""
+    """Return the rows of all partitions of a data directory, ordered by topic and partition. See `NaiveTable.rows`."""
     tables = sorted(
         (NaiveTable(path) for path in Path(data_dir).glob("topic=*-part=*")),
         key=lambda table: (table.topic, table.partition),

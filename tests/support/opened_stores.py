@@ -1,4 +1,4 @@
-"""Stores of event journals as the contract suite wants them: open, with a way past their rules."""
+"""Open event journal stores for the contract suite, with direct access to their steps and rows."""
 
 import sqlite3
 from contextlib import asynccontextmanager, closing
@@ -9,7 +9,7 @@ from exactlog.journal.stores.sqlite_store import SqliteJournalStore
 
 
 class OpenedMemory:
-    """A store in memory."""
+    """An open in-memory store."""
 
     def __init__(self, store):
         self.store = store
@@ -29,7 +29,7 @@ async def open_memory(segment_size):
 
 
 class OpenedSqlite:
-    """A store in a file."""
+    """An open SQLite store."""
 
     def __init__(self, store):
         self.store = store
@@ -38,13 +38,13 @@ class OpenedSqlite:
         await self.store.carry_out(key, steps)
 
     async def stored_events(self, key):
-        with closing(sqlite3.connect(self.store._path)) as connection:  # as another program sees the file
+        with closing(sqlite3.connect(self.store._path)) as connection:  # read the file as another program would
             found = connection.execute("SELECT seq_nr, segment FROM journal WHERE topic = ? AND id = ?", tuple(key))
             return sorted(found)
 
 
 def sqlite_opener(folder):
-    """Opens stores in files of this folder, each in one of its own."""
+    """Return an opener that creates each store in a new file in this folder."""
 
     @asynccontextmanager
     async def open_sqlite(segment_size):

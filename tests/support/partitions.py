@@ -1,4 +1,4 @@
-"""A data directory whose partitions are opened, written to and crashed by hand: no event loop, no threads that wait."""
+"""A data directory whose partitions a test opens, writes and crashes step by step, without a loop or threads."""
 
 from collections import deque
 from uuid import UUID
@@ -35,7 +35,7 @@ JOURNAL = f"{ROOT}/{JOURNAL_DIRECTORY}"
 
 
 class ManualClock:
-    """A clock that only a test moves."""
+    """A clock that moves only when a test changes it."""
 
     def __init__(self):
         self.time_ms = FIRST_MS
@@ -48,7 +48,7 @@ class ManualClock:
 
 
 class BackgroundByHand:
-    """Carries background work out at once; while `is_held`, only when told to."""
+    """Runs background work immediately. While `is_held` is true, work runs only when `run` is called."""
 
     def __init__(self):
         self.is_held = False
@@ -80,7 +80,7 @@ class BackgroundByHand:
 
 
 class Ask:
-    """A batch that was appended, and what its producer has been told so far."""
+    """An append request: its outcome, and the response that its producer has received so far."""
 
     def __init__(self, outcome):
         self.outcome = outcome
@@ -92,23 +92,23 @@ class Ask:
 
     @property
     def offset(self):
-        """The base offset its producer was told; None while nothing, or an error, was."""
+        """The acknowledged base offset, or None if the request is pending or failed."""
         if self.told is not ErrorCode.NONE or isinstance(self.outcome, AppendRejected):
             return None
         return self.outcome.base_offset
 
     @property
     def error(self):
-        """The error its producer was told; None while nothing, or success, was."""
+        """The error sent to the producer, or None if the request is pending or succeeded."""
         if self.told is ErrorCode.NONE:
             return self.outcome.error_code if isinstance(self.outcome, AppendRejected) else None
         return self.told
 
 
 class DataDirectory:
-    """The storage layer over one file system. `restart` is what a crash does: nothing is flushed, nobody is told.
+    """The storage layer on one file system. `restart` simulates a crash: it flushes nothing and sends no responses.
 
-    With `is_journaled` its rounds go through a commit journal; one that an earlier start has left is put back anyway.
+    With `is_journaled`, group commits use a commit journal. An existing commit journal is replayed in either case.
     """
 
     def __init__(self, filesystem=None, *, config=None, root=ROOT, **settings):
@@ -192,7 +192,7 @@ class DataDirectory:
         return self.open(key, topic_id)
 
     def remove(self, key=ORDERS, topic_id=TOPIC_ID):
-        """Deletes a partition, with all its files."""
+        """Delete a partition and all its files."""
         self.opened.pop(key, None)
         deleted = self.store.remove(key, topic_id)
         if deleted is not None:
@@ -207,7 +207,7 @@ class DataDirectory:
     def append_marker(
         self, partition, producer_id, *, epoch=0, is_commit=True, coordinator_epoch=0, transaction_version=1
     ):
-        """The end of a producer's transaction."""
+        """Append a transaction marker."""
         outcome = partition.append_marker(
             TransactionMarker(is_commit=is_commit, coordinator_epoch=coordinator_epoch),
             producer_id=producer_id,
@@ -220,7 +220,7 @@ class DataDirectory:
         return ask
 
     def append_conditional(self, partition, batch, *, payload_crc="00000000", **terms):
-        """An append on terms; told when its version is published."""
+        """Make a conditional append, which gets its response when its version is published."""
         outcome = partition.append_conditional(
             decode_header(batch),
             memoryview(batch),
@@ -232,14 +232,14 @@ class DataDirectory:
         return ask
 
     def commit_on_terms(self, partition, batch, **terms):
-        """An append on terms in a round of its own; its outcome."""
+        """Make a conditional append in its own group commit, and return the outcome."""
         ask = self.append_conditional(partition, batch, **terms)
         self.run_round()
         assert ask.told is ErrorCode.NONE
         return ask.outcome
 
     def move_log_start(self, partition, offset):
-        """DeleteRecords, carried out."""
+        """Execute and commit a DeleteRecords request."""
         code = partition.move_log_start(offset)
         told = []
         partition.when_published(told.append)
@@ -247,10 +247,10 @@ class DataDirectory:
         assert told == [ErrorCode.NONE]
         return code
 
-    # --- rounds -----------------------------------------------------------------------------------------------
+    # --- group commits ----------------------------------------------------------------------------------------
 
     def take_round(self):
-        """What the next round would write: all that waits, or nothing."""
+        """Return the writes of the next group commit: all pending writes, or none."""
         if any(partition.waits_for_publication for partition in self.dirty):
             return []
         dirty, self.dirty = self.dirty, {}
@@ -266,12 +266,12 @@ class DataDirectory:
         return outcomes
 
     def run_round(self):
-        """One round, whole; its outcomes."""
+        """Run one group commit and return its outcomes."""
         round_ = self.take_round()
         return self.complete_round(round_, self.engine.commit([write for _, write in round_]))
 
     def publish(self, partition):
-        """Publishes what is committed (`interval` and `none`); the outcome, None when there was nothing."""
+        """Publish committed data that has no version yet. Return the outcome, or None if there was nothing to do."""
         write = partition.take_publication(now_ms=self.clock.now_ms())
         if write is None:
             return None
@@ -280,7 +280,7 @@ class DataDirectory:
         return outcome
 
     def settle(self):
-        """Lets the journal go, as upkeep does: all is published, synced where it stands, and the files are removed."""
+        """Retire the commit journal as maintenance does: publish and sync all its data, then delete its files."""
         if not self.redone.tails:
             remove_replayed_files(self.filesystem, self.root, self.redone)
         if not isinstance(self.engine, CommitJournalEngine):
@@ -295,14 +295,14 @@ class DataDirectory:
             self.ended.popleft()
 
     def close_cleanly(self):
-        """Ends as a broker does that is told to."""
+        """Shut down as a broker does on a clean stop."""
         self.run_round()
         self.settle()
-        self.settle()  # the versions that were published for the first time
+        self.settle()  # for the versions that the first call published
         self.close()
 
     def commit(self, partition, *batches):
-        """Each batch in a round, so in a version, of its own; the offset of the last."""
+        """Commit each batch in its own group commit and version. Return the offset of the last batch."""
         ask = None
         for batch in batches:
             ask = self.append(partition, batch)
@@ -314,25 +314,25 @@ class DataDirectory:
 
 
 def batch_of(*values, timestamp_ms=FIRST_MS, **fields):
-    """A batch with a record for each value."""
+    """Build a batch with one record for each value."""
     return build_batch([NewRecord(value, timestamp_ms=timestamp_ms) for value in values], **fields)
 
 
 def batches_of(count, *, size=20):
-    """So many batches of one record each; the values are their numbers."""
+    """Build `count` batches with one numbered record each."""
     return [batch_of(b"%0*d" % (size, number)) for number in range(count)]
 
 
 def sequenced(producer_id, sequence, *values, epoch=0, **fields):
-    """A batch of an idempotent producer."""
+    """Build a batch from an idempotent producer."""
     return batch_of(*values, producer_id=producer_id, producer_epoch=epoch, base_sequence=sequence, **fields)
 
 
-# --- what is there ---------------------------------------------------------------------------------------------
+# --- inspection ------------------------------------------------------------------------------------------------
 
 
 def values_of(partition, offset=0, *, bytes_max=1 << 20):
-    """All committed records from an offset on, as a consumer that fetches again and again finds them."""
+    """Return all committed values from an offset on, using repeated reads as a consumer does."""
     found = []
     while offset < partition.high_watermark:
         content = partition.committed.read(
@@ -351,7 +351,7 @@ def values_of(partition, offset=0, *, bytes_max=1 << 20):
 
 
 def state_of(partition):
-    """All that recovery must find again."""
+    """Return all state that recovery must restore."""
     return (
         partition.table.freeze(),
         partition.committed.producers.snapshot(),
@@ -366,7 +366,7 @@ def state_of(partition):
 
 
 def copy_of(filesystem):
-    """A second file system with the same content."""
+    """Return a second file system with the same content."""
     copy = MemoryFilesystem()
     for directory in filesystem._directories:
         copy.make_directories(directory)

@@ -1,4 +1,4 @@
-"""Limits of real time are short only where a test wants them to run out: a busy machine must not do that for it."""
+"""Helpers that shorten a real-time limit only where a test wants it to expire, so a busy machine cannot trigger it."""
 
 from collections.abc import Iterator
 from contextlib import contextmanager
@@ -12,7 +12,7 @@ from exactlog.core.transaction import deferred_requests as parking
 
 @contextmanager
 def impatient(settings: ClientSettings, **limits_ms: int) -> Iterator[None]:
-    """Within the block, clients that have these settings give up sooner; before and behind it they have their time."""
+    """Shorten the timeouts of clients with these settings within the block, and restore them afterwards."""
     before = {name: getattr(settings, name) for name in limits_ms}
     for name, limit_ms in limits_ms.items():
         force_setattr(settings, name, limit_ms)
@@ -25,5 +25,5 @@ def impatient(settings: ClientSettings, **limits_ms: int) -> Iterator[None]:
 
 @pytest.fixture
 def patient_parking(monkeypatch: pytest.MonkeyPatch) -> None:
-    """In brokers of this process a request waits for the markers before it, however slow the disk is."""
+    """Make in-process brokers defer a request until the preceding markers are written, even on a slow disk."""
     monkeypatch.setattr(parking, "DEFERRED_REQUEST_MS_MAX", 60_000)

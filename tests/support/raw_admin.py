@@ -1,4 +1,4 @@
-"""What a client asks of the admin APIs about partitions and configurations, in one line each."""
+"""One-line helpers for the admin APIs on partitions and configuration."""
 
 from typing import NamedTuple
 
@@ -17,7 +17,7 @@ SET, DELETE, APPEND, SUBTRACT = range(4)
 
 
 class Refusal(NamedTuple):
-    """An error code and what was said with it."""
+    """An error code and its message."""
 
     error_code: ErrorCode
     message: str | None
@@ -27,27 +27,27 @@ DONE = Refusal(ErrorCode.NONE, None)
 
 
 def growth(name, count, *assignments):
-    """A topic that shall have so many partitions, the new ones held by these brokers."""
+    """Build a request entry that grows a topic to `count` partitions, with the given replica assignments."""
     assigned = tuple(CreatePartitionsAssignment(broker_ids=brokers) for brokers in assignments)
     return CreatePartitionsTopic(name=name, count=count, assignments=assigned or None)
 
 
 def create_partitions(raw, *growths, version=3, **options):
-    """What became of each topic, by its name."""
+    """Send CreatePartitions, and return the result for each topic by name."""
     results = raw.ask(CreatePartitionsRequest(topics=growths, timeout_ms=10_000, **options), version).results
     assert len(results) == len({growth.name for growth in growths})
     return {result.name: Refusal(ErrorCode(result.error_code), result.error_message) for result in results}
 
 
 def partition_count(raw, name):
-    """How many partitions a topic has."""
+    """Return the number of partitions of a topic."""
     asked = MetadataRequest(topics=(MetadataRequestTopic(name=name),), allow_auto_topic_creation=False)
     (described,) = raw.ask(asked, 12).topics
     return len(described.partitions)
 
 
 def alter(raw, *resources, version=2, **options):
-    """AlterConfigs of resources, each as (type, name, {key: value}); what became of each."""
+    """Send AlterConfigs for (type, name, {key: value}) resources, and return the result for each."""
     asked = tuple(
         alter_configs.AlterConfigsResource(
             resource_type=kind,
@@ -60,7 +60,7 @@ def alter(raw, *resources, version=2, **options):
 
 
 def alter_incrementally(raw, *resources, version=1, **options):
-    """IncrementalAlterConfigs of resources, each as (type, name, (key, operation, value)...); what became of each."""
+    """Send IncrementalAlterConfigs for (type, name, (key, operation, value)...) resources, and return the results."""
     asked = tuple(
         incremental_alter_configs.AlterConfigsResource(
             resource_type=kind,
@@ -77,13 +77,13 @@ def alter_incrementally(raw, *resources, version=1, **options):
 
 
 def set_on(raw, kind, name, **configs):
-    """Sets keys, spelled with underscores, on a topic or broker; it must succeed."""
+    """Set keys on a topic or broker, and assert success. Underscores in a key stand for dots."""
     changes = [(key.replace("_", "."), SET, str(value)) for key, value in configs.items()]
     assert alter_incrementally(raw, (kind, name, *changes)) == [DONE]
 
 
 def described(raw, kind, name, *keys, **options):
-    """The settings of a resource, by name; all of them where no keys are given."""
+    """Return a resource's settings by name. Without `keys`, return all of them."""
     asked = DescribeConfigsResource(resource_type=kind, resource_name=name, configuration_keys=keys or None)
     (result,) = raw.ask(DescribeConfigsRequest(resources=(asked,), **options), 4).results
     assert result.error_code == 0, result.error_message

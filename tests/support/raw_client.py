@@ -1,4 +1,4 @@
-"""A blocking client on a plain socket: our own codec, one frame at a time, nothing retried and nothing hidden."""
+"""A blocking client on a plain socket. It uses exactlog's codec, handles one frame at a time, and never retries."""
 
 import itertools
 import socket
@@ -31,23 +31,23 @@ from exactlog.core.record.record_format import decode_records
 
 ANSWER_TIMEOUT_S = 20
 BY_NAME = 12
-"""The highest version of Produce and Fetch that names topics."""
+"""The highest version of Produce and Fetch that identifies topics by name."""
 BY_ID = 13
 
 
-class ConnectionClosed(Exception):  # noqa: N818  the ending a test asks for as often as not
+class ConnectionClosed(Exception):  # noqa: N818  an expected result in many tests
     """The broker closed the connection."""
 
 
 class Topic(NamedTuple):
-    """A topic a test has made."""
+    """A topic that a test created."""
 
     name: str
     topic_id: uuid.UUID
 
 
 class RawClient:
-    """One connection to a broker on this machine."""
+    """One connection to a local broker."""
 
     def __init__(self, port):
         self.patience_s = ANSWER_TIMEOUT_S
@@ -65,19 +65,19 @@ class RawClient:
     def close(self):
         self._socket.close()
 
-    # --- requests and answers -----------------------------------------------------------------------------------
+    # --- requests and responses ---------------------------------------------------------------------------------
 
     def ask(self, request, version):
-        """Sends a request and returns its response; every earlier answer must have been received."""
+        """Send a request and return its response. All earlier responses must have been received."""
         self.send(request, version)
         return self.receive()
 
     def send(self, request, version, *, is_answered=True):
-        """Sends a request; the answers come from `receive` in the order of their requests."""
+        """Send a request. `receive` returns the responses in request order."""
         self.send_all((request, version), is_answered=is_answered)
 
     def send_all(self, *requests, is_answered=True):
-        """Sends requests (with their versions) in one piece, before any answer is read."""
+        """Send (request, version) pairs in a single write, before reading any response."""
         self.send_bytes(b"".join(self._frame(request, version, is_answered) for request, version in requests))
 
     def _frame(self, request, version, is_answered):
@@ -87,7 +87,7 @@ class RawClient:
         return frame(encode_request(request, version, correlation_id))
 
     def receive(self):
-        """The next response. It must answer the oldest request, and its bytes must be those of its version, no more."""
+        """Return the next response. Assert that it belongs to the oldest request and has no trailing bytes."""
         api_key, version, asked_id = self._asked.popleft()
         received = self.receive_frame()
         header_version = response_header_version(api_key, version)
@@ -103,16 +103,16 @@ class RawClient:
         self._socket.sendall(content)
 
     def receive_frame(self):
-        """The next frame, without its size."""
+        """Return the next frame, without its size prefix."""
         (size,) = struct.unpack(">i", self._receive_exactly(4))
         return self._receive_exactly(size)
 
     def finish_sending(self):
-        """Ends the sending half, as a client that goes away."""
+        """Shut down the sending half of the connection, as a departing client does."""
         self._socket.shutdown(socket.SHUT_WR)
 
     def has_answer(self):
-        """Whether bytes have arrived that were not received yet."""
+        """Return whether unread bytes have arrived."""
         self._socket.setblocking(False)
         try:
             return bool(self._socket.recv(1, socket.MSG_PEEK))
@@ -122,18 +122,18 @@ class RawClient:
             self._socket.settimeout(ANSWER_TIMEOUT_S)
 
     def waits_for_answer(self):
-        """Waits until bytes of an answer arrive, and leaves them there; False when the connection ends instead."""
+        """Wait for response bytes without consuming them. Return False if the connection closes instead."""
         return bool(self._receive(1, socket.MSG_PEEK))
 
     def is_closed(self):
-        """Waits for the end of the connection; False when anything else comes first."""
+        """Wait for the connection to close. Return False if data arrives first."""
         try:
             return self._receive(1) == b""
         except ConnectionResetError:
             return True
 
     def _receive(self, size, flags=0):
-        """As `recv` of the socket. Where a machine stands still for long, as a shared one may, one second passes."""
+        """Receive like `socket.recv`, in one-second waits so that a long pause of the machine counts as one second."""
         self._socket.settimeout(1)
         try:
             for _ in range(self.patience_s):
@@ -155,10 +155,10 @@ class RawClient:
             parts += part
         return bytes(parts)
 
-    # --- what most tests do ---------------------------------------------------------------------------------------
+    # --- common requests ------------------------------------------------------------------------------------------
 
     def create_topic(self, name=None, *, partitions=1, **config):
-        """A new topic. A key of `config` is spelled with underscores: `max_message_bytes`."""
+        """Create a topic. Underscores in a key of `config` stand for dots, as in `max_message_bytes`."""
         name = name or f"topic-{uuid.uuid4().hex[:12]}"
         configs = tuple(
             CreatableTopicConfig(name=key.replace("_", "."), value=str(value)) for key, value in config.items()
@@ -169,20 +169,20 @@ class RawClient:
         return Topic(name, created.topic_id)
 
     def produce(self, topic, records, *, partition=0, acks=-1, version=BY_NAME, terms=None):
-        """What became of one partition's records."""
+        """Produce to one partition, and return that partition's response."""
         response = self.ask(produce_request(topic, records, partition=partition, acks=acks, terms=terms), version)
         (of_topic,) = response.responses
         (of_partition,) = of_topic.partition_responses
         return of_partition
 
     def fetch(self, topic, offset, *, version=BY_NAME, **limits):
-        """What there is of one partition; see `fetch_request`."""
+        """Fetch from one partition, and return that partition's response. See `fetch_request` for the options."""
         (of_topic,) = self.ask(fetch_request(topic, offset, **limits), version).responses
         (of_partition,) = of_topic.partitions
         return of_partition
 
     def delete_records(self, topic, offset, *, partition=0, version=2):
-        """The answer for one partition."""
+        """Send DeleteRecords for one partition, and return that partition's response."""
         part = DeleteRecordsPartition(partition_index=partition, offset=offset)
         request = DeleteRecordsRequest(topics=(DeleteRecordsTopic(name=topic.name, partitions=(part,)),))
         (of_topic,) = self.ask(request, version).topics
@@ -190,7 +190,7 @@ class RawClient:
         return of_partition
 
     def list_offset(self, topic, timestamp, *, partition=0, version=11, isolation_level=0, leader_epoch=-1):
-        """The answer for one partition."""
+        """Send ListOffsets for one partition, and return that partition's response."""
         part = ListOffsetsPartition(partition_index=partition, timestamp=timestamp, current_leader_epoch=leader_epoch)
         request = ListOffsetsRequest(
             replica_id=-1,
@@ -203,12 +203,12 @@ class RawClient:
 
 
 def frame(content):
-    """Bytes with their size in front."""
+    """Prefix bytes with their size."""
     return struct.pack(">i", len(content)) + bytes(content)
 
 
 def encode_request(request, version, correlation_id=1, client_id="raw"):
-    """A request with its header, without the size in front."""
+    """Encode a request with its header, without the size prefix."""
     header = RequestHeader(
         api_key=request.api_key, api_version=version, correlation_id=correlation_id, client_id=client_id
     )
@@ -216,7 +216,7 @@ def encode_request(request, version, correlation_id=1, client_id="raw"):
 
 
 def produce_request(topic, records, *, partition=0, acks=-1, terms=None):
-    """A Produce request for one partition, by name and by id."""
+    """Build a Produce request for one partition, with both the topic name and the topic id."""
     part = PartitionProduceData(index=partition, records=records, terms=terms)
     data = TopicProduceData(name=topic.name, topic_id=topic.topic_id, partition_data=(part,))
     return ProduceRequest(acks=acks, timeout_ms=10_000, topic_data=(data,))
@@ -234,7 +234,7 @@ def fetch_request(
     isolation_level=0,
     leader_epoch=-1,
 ):
-    """A Fetch request for one partition, by name and by id."""
+    """Build a Fetch request for one partition, with both the topic name and the topic id."""
     part = FetchPartition(
         partition=partition,
         fetch_offset=offset,
@@ -251,17 +251,17 @@ def fetch_request(
 
 
 def batch_of(*values, timestamp_ms=1_700_000_000_000, **fields):
-    """A batch with a record for each value; `fields` are those of `build_batch`."""
+    """Build a batch with one record for each value. `fields` are passed to `build_batch`."""
     return build_batch([NewRecord(value, timestamp_ms=timestamp_ms) for value in values], **fields)
 
 
 def sequenced(producer_id, sequence, *values, epoch=0, **fields):
-    """A batch of an idempotent producer."""
+    """Build a batch from an idempotent producer."""
     return batch_of(*values, producer_id=producer_id, producer_epoch=epoch, base_sequence=sequence, **fields)
 
 
 def offsets_and_values(records):
-    """What a reader finds in the records of a Fetch answer."""
+    """Return the (offset, value) pairs in the records of a Fetch response."""
     return [
         (record.offset, record.value)
         for position, header in iter_headers(records)
@@ -270,5 +270,5 @@ def offsets_and_values(records):
 
 
 def base_offsets(records):
-    """Where the batches of a Fetch answer begin."""
+    """Return the base offset of each batch in a Fetch response."""
     return [header.base_offset for _, header in iter_headers(records)]

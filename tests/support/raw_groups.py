@@ -1,4 +1,4 @@
-"""A member of a consumer group on a plain socket: every request is the test's own doing."""
+"""A consumer group member on a plain socket. It sends only the requests that the test makes."""
 
 from exactlog.core.model.error_code import ErrorCode
 from exactlog.core.protocol.messages.delete_groups import DeleteGroupsRequest
@@ -32,7 +32,7 @@ RANGE = (("range", b"range-metadata"),)
 
 
 class Member:
-    """One member, on a connection of its own; it remembers what it was told."""
+    """One member on its own connection. It keeps the member id and generation from its join responses."""
 
     def __init__(self, raw, group_id, *, instance_id=None, protocols=RANGE, protocol_type=CONSUMER):
         self.raw = raw
@@ -71,7 +71,7 @@ class Member:
         return self.joined
 
     def ask_to_join(self, **fields):
-        """Sends a join; one that is only given its member id is sent again with it."""
+        """Send JoinGroup. If the broker first requires a member id, send it again with that id."""
         self.send_join(**fields)
         if not self.member_id and self.instance_id is None and fields.get("version", 9) >= 4:
             assert self.receive_join().error_code == ErrorCode.MEMBER_ID_REQUIRED
@@ -85,7 +85,7 @@ class Member:
     def is_leader(self):
         return self.joined.leader == self.member_id
 
-    # --- the rest -----------------------------------------------------------------------------------------------
+    # --- other requests -----------------------------------------------------------------------------------------
 
     def send_sync(self, assignments=None, *, version=5, **fields):
         given = tuple(
@@ -144,16 +144,16 @@ class Member:
 
 
 def form_group(*members, assignments=None):
-    """Lets members join one after the other and then sync; the leader gives each what `assignments` says.
+    """Join the members one at a time, sync them, and return each member's assignment.
 
-    Without them it gives each the bytes of its own member id. Gives what each got.
+    The leader distributes `assignments`. By default, each member is assigned the bytes of its own member id.
     """
     for count, newcomer in enumerate(members):
         newcomer.ask_to_join()
         there = members[:count]
         if there:
             while describe(there[0].raw, newcomer.group_id).group_state != "PreparingRebalance":
-                pass  # the newcomer's join is on its way on another connection
+                pass  # the newcomer's join is still in flight on another connection
         for member in there:
             member.send_join()
         for member in (*there, newcomer):
@@ -162,7 +162,7 @@ def form_group(*members, assignments=None):
 
 
 def assign(*members, assignments=None):
-    """Lets members sync; gives what each got."""
+    """Sync the members, and return each member's assignment."""
     given = {member.member_id: member.member_id.encode() for member in members} if assignments is None else assignments
     for member in members:
         member.send_sync(given if member.is_leader else None)
@@ -175,7 +175,7 @@ def assign(*members, assignments=None):
 
 
 def commit(raw, group_id, topic, offset, *, partition=0, metadata="", leader_epoch=-1, version=9, **fields):
-    """Commits one offset; from nobody who is a member, unless told."""
+    """Commit one offset. By default, the request does not come from a group member."""
     part = OffsetCommitRequestPartition(
         partition_index=partition,
         committed_offset=offset,
@@ -189,7 +189,7 @@ def commit(raw, group_id, topic, offset, *, partition=0, metadata="", leader_epo
 
 
 def fetch_offset(raw, group_id, topic, *, partition=0, version=9, require_stable=False):
-    """One group's offset in one partition: the answer for it."""
+    """Fetch a group's offset for one partition, and return that partition's response."""
     if version >= 8:
         named = {"topic_id": topic.topic_id} if version >= 10 else {"name": topic.name}
         asked = OffsetFetchRequestTopics(**named, partition_indexes=(partition,))
@@ -202,7 +202,7 @@ def fetch_offset(raw, group_id, topic, *, partition=0, version=9, require_stable
 
 
 def fetch_all_offsets(raw, group_id, *, version=9):
-    """(topic, partition) -> offset, of all a group has committed."""
+    """Return all committed offsets of a group, by (topic, partition)."""
     request = (
         OffsetFetchRequest(groups=(OffsetFetchRequestGroup(group_id=group_id, topics=None),))
         if version >= 8
@@ -214,7 +214,7 @@ def fetch_all_offsets(raw, group_id, *, version=9):
 
 
 def delete_offset(raw, group_id, topic, *, partition=0):
-    """The error of the whole, or of the partition."""
+    """Send OffsetDelete, and return the top-level error or else the partition's error."""
     asked = OffsetDeleteRequestTopic(
         name=topic.name, partitions=(OffsetDeleteRequestPartition(partition_index=partition),)
     )

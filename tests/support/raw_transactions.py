@@ -1,4 +1,4 @@
-"""A transactional producer on a plain socket: every request is the test's own doing."""
+"""A transactional producer on a plain socket. It sends only the requests that the test makes."""
 
 from exactlog.core.model.error_code import ErrorCode
 from exactlog.core.protocol.messages.add_offsets_to_txn import AddOffsetsToTxnRequest
@@ -26,12 +26,12 @@ from tests.support.raw_client import sequenced
 
 TIMEOUT_MS = 60_000
 WITH_IMPLICIT_ADD, WITHOUT_IMPLICIT_ADD = 12, 11
-"""Versions of Produce; both name topics."""
+"""Produce versions with and without the implicit addition of partitions. Both identify topics by name."""
 COMMIT, ABORT = True, False
 
 
 class TransactionalProducer:
-    """One producer of a transactional id; it remembers its id, epoch and sequences, and raises nothing."""
+    """A producer for one transactional id. It tracks its id, epoch and sequences, and returns errors as codes."""
 
     def __init__(self, raw, transactional_id, *, timeout_ms=TIMEOUT_MS):
         self.raw = raw
@@ -46,18 +46,18 @@ class TransactionalProducer:
         return self.producer_id, self.epoch
 
     def become(self, producer_id, epoch):
-        """Goes on as somebody else, with sequences from 0 where the epoch is another one."""
+        """Continue with this producer id and epoch. Sequences restart at 0 if either has changed."""
         if self.identity != (producer_id, epoch):
             self._sequences = {}
         self.producer_id, self.epoch = producer_id, epoch
         return self
 
     def skip_to(self, topic, index, *, sequence):
-        """Goes on in a partition with another sequence than the next one."""
+        """Set the next sequence for a partition."""
         self._sequences[topic.name, index] = sequence
 
     def init(self, *, version=5, keeps=False):
-        """Asks for an id and an epoch, as who has none or (`keeps`) as who goes on; the error."""
+        """Send InitProducerId and return the error code. With `keeps`, send the current producer id and epoch."""
         given = {"producer_id": self.producer_id, "producer_epoch": self.epoch} if keeps else {}
         response = self.raw.ask(
             InitProducerIdRequest(
@@ -70,7 +70,7 @@ class TransactionalProducer:
         return ErrorCode(response.error_code)
 
     def add(self, *partitions, version=3):
-        """Adds (topic, index) pairs; the error of each, in order."""
+        """Add (topic, index) pairs to the transaction, and return the error code of each."""
         topics = tuple(AddPartitionsToTxnTopic(name=topic.name, partitions=(index,)) for topic, index in partitions)
         response = self.raw.ask(
             AddPartitionsToTxnRequest(
@@ -84,7 +84,7 @@ class TransactionalProducer:
         return _errors_of(response.results_by_topic_v3_and_below)
 
     def verify(self, *partitions, verify_only=True, version=5):
-        """Asks as a broker does; the error of each partition, or the one of the request."""
+        """Send AddPartitionsToTxn as a broker does. Return the top-level error, or the error code of each partition."""
         topics = tuple(AddPartitionsToTxnTopic(name=topic.name, partitions=(index,)) for topic, index in partitions)
         transaction = AddPartitionsToTxnTransaction(
             transactional_id=self.transactional_id,
@@ -100,7 +100,7 @@ class TransactionalProducer:
         return _errors_of(result.topic_results)
 
     def add_offsets(self, group_id, *, version=3):
-        """Adds the partition that keeps a group's offsets; the error."""
+        """Add the partition that stores a group's offsets to the transaction, and return the error code."""
         response = self.raw.ask(
             AddOffsetsToTxnRequest(
                 transactional_id=self.transactional_id,
@@ -113,7 +113,7 @@ class TransactionalProducer:
         return ErrorCode(response.error_code)
 
     def commit_offsets(self, group_id, topic, offset, *, partition=0, version=5):
-        """Commits one offset of a group with the transaction; the error."""
+        """Commit one offset of a group in the transaction, and return the error code."""
         part = TxnOffsetCommitRequestPartition(partition_index=partition, committed_offset=offset)
         named = {"topic_id": topic.topic_id} if version >= 6 else {"name": topic.name}
         response = self.raw.ask(
@@ -131,7 +131,7 @@ class TransactionalProducer:
     # --- records ------------------------------------------------------------------------------------------------
 
     def request(self, *writes, acks=-1, **batch):
-        """A Produce request; each write is (topic, index, values...). Sequences move on whatever becomes of it."""
+        """Build a Produce request from (topic, index, values...) writes. Sequences advance even if it later fails."""
         topics = []
         for topic, index, *values in writes:
             sequence = self._sequences.get((topic.name, index), 0)
@@ -145,13 +145,13 @@ class TransactionalProducer:
         )
 
     def produce(self, *writes, version=WITH_IMPLICIT_ADD):
-        """Produces one batch into each (topic, index, values...); the error of each, in order."""
+        """Produce one batch for each (topic, index, values...), and return the error code of each."""
         return produced(self.raw.ask(self.request(*writes), version))
 
-    # --- the end ------------------------------------------------------------------------------------------------
+    # --- ending a transaction -----------------------------------------------------------------------------------
 
     def end(self, outcome=COMMIT, *, version=5):
-        """Commits or aborts; goes on as whom the answer names. The error."""
+        """Commit or abort, adopt the producer id and epoch from the response, and return the error code."""
         response = self.raw.ask(self.end_request(outcome), version)
         if response.error_code == 0 and version >= 5:
             self.become(response.producer_id, response.producer_epoch)
@@ -167,13 +167,13 @@ class TransactionalProducer:
 
 
 def produced(response):
-    """The error of each partition of a Produce answer, in order."""
+    """Return the error code of each partition in a Produce response."""
     return [ErrorCode(part.error_code) for topic in response.responses for part in topic.partition_responses]
 
 
 def sent_until_taken(raw, request):
-    """The errors of a Produce that is sent again, as clients do, while markers take longer than it is parked."""
-    for _ in range(50):  # each of them waits for the markers
+    """Send a Produce request, retrying on CONCURRENT_TRANSACTIONS as clients do, and return its error codes."""
+    for _ in range(50):  # the broker defers each attempt while it waits for the markers
         errors = produced(raw.ask(request, WITH_IMPLICIT_ADD))
         if set(errors) != {ErrorCode.CONCURRENT_TRANSACTIONS}:
             break
@@ -185,18 +185,18 @@ def _errors_of(topics):
 
 
 def describe(raw, transactional_id):
-    """The description of one transactional id."""
+    """Return the description of one transactional id."""
     (found,) = raw.ask(DescribeTransactionsRequest(transactional_ids=(transactional_id,)), 0).transaction_states
     return found
 
 
 def list_transactions(raw, *, version=2, **filters):
-    """The answer to ListTransactions."""
+    """Return the ListTransactions response."""
     return raw.ask(ListTransactionsRequest(**filters), version)
 
 
 def write_marker(raw, topic, producer_id, epoch, outcome, *, partition=0, version=2, coordinator_epoch=0, tv=0):
-    """Writes a marker past the coordinator; the error."""
+    """Write a marker directly, bypassing the coordinator, and return the error code."""
     marker = WritableTxnMarker(
         producer_id=producer_id,
         producer_epoch=epoch,

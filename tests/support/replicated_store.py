@@ -1,4 +1,4 @@
-"""Journals that were written and replicated into a SQLite file, for jobs that look after it; and what is in it."""
+"""Helpers that write journals, replicate them into a store, and inspect it, for tests of maintenance jobs."""
 
 import asyncio
 import sqlite3
@@ -16,7 +16,7 @@ TABLES = ("metajournal", "journal", "pointer2", "snapshot", "setting")
 
 
 def write_journals(broker, store, write, *, clock=None):
-    """Lets `write(journals)` write; `clock` is when."""
+    """Open the journals with the given clock, and run `write(journals)`."""
 
     async def run():
         url = f"kafka://{broker.bootstrap_servers}"
@@ -27,7 +27,7 @@ def write_journals(broker, store, write, *, clock=None):
 
 
 def replicate(broker, store, topic):
-    """Replicates a topic into a store, as far as it has come."""
+    """Replicate a topic into a store, up to the current end of the log."""
 
     async def run():
         url = f"kafka://{broker.bootstrap_servers}"
@@ -40,18 +40,18 @@ def replicate(broker, store, topic):
 
 
 def rows_in(path):
-    """All rows of all tables."""
+    """Return all rows of all tables in a SQLite store."""
     with closing(sqlite3.connect(path)) as connection:
         return {table: sorted(connection.execute(f"SELECT * FROM {table}"), key=repr) for table in TABLES}
 
 
 async def rows_of_table(url, table, columns):
-    """The id and these columns of all rows of a table, whether a reader is given them or not; of any store at a URL."""
+    """Return the id and `columns` of every row of a table in any store, including rows that readers cannot see."""
     statement = f"SELECT id, {columns} FROM "
     if not url.startswith("cassandra"):
         with closing(sqlite3.connect(url.removeprefix("sqlite:"))) as connection:
             return sorted(connection.execute(statement + table))
-    from exactlog.journal.stores.cassandra_session import CassandraSession  # an extra
+    from exactlog.journal.stores.cassandra_session import CassandraSession  # an optional dependency
 
     place = cassandra_place(url)
     session = await CassandraSession.connect(place)
@@ -62,12 +62,12 @@ async def rows_of_table(url, table, columns):
 
 
 def ids_in(path):
-    """The ids of the journals that there are."""
+    """Return the ids of the journals in a SQLite store."""
     return {row[1] for row in rows_in(path)["metajournal"]}
 
 
 def log_ends(broker, topic):
-    """The end of each partition."""
+    """Return the end offset of each partition."""
 
     async def run():
         async with connect(f"kafka://{broker.bootstrap_servers}") as client:
@@ -77,7 +77,7 @@ def log_ends(broker, topic):
 
 
 async def ends_of(client, topic):
-    """The end of each partition, as a client is told it."""
+    """Return the end offset of each partition, using an open client."""
     places = [TopicPartition(topic, partition) for partition in range(await client.partition_count(topic))]
     found = await client.list_offsets(dict.fromkeys(places, LATEST))
     return [found[place].offset for place in places]

@@ -1,4 +1,4 @@
-"""A fake commit scheduler whose rounds a test starts and finishes."""
+"""A fake commit scheduler whose group commits a test starts and finishes."""
 
 
 class RoundsByHand:
@@ -14,20 +14,20 @@ class RoundsByHand:
     with_next_round = before_next_round
 
     def mark_incomplete(self):
-        """Do nothing, because these rounds have only one partition."""
+        """Do nothing, because these group commits have only one partition."""
 
     def expedite_deferred(self):
-        """Do nothing, because the test starts the rounds."""
+        """Do nothing, because the test starts the group commits."""
 
     def take(self):
-        """Run the gather callbacks and return the writes of the next round."""
+        """Run the gather callbacks and return the writes of the next group commit."""
         gathering, self.gathering = self.gathering, []
         for gather in gathering:
             gather()
         return self.directory.take_round()
 
     def run(self):
-        """Run one round and return the number of partitions written."""
+        """Run one group commit and return the number of partitions written."""
         taken = self.take()
         self.finish(taken)
         return len(taken)

@@ -1,4 +1,4 @@
-"""A coordinator's machine that is simple enough to be looked through, and a shard that runs it over a real log."""
+"""A minimal coordinator state machine, and a shard that runs it on a real log."""
 
 import asyncio
 
@@ -13,7 +13,7 @@ from tests.support.rounds_by_hand import RoundsByHand
 
 
 class Put(Struct, frozen=True):
-    """A record: a name and its number, None if it has none any more."""
+    """A record that sets the number for a name. None deletes it."""
 
     name: str
     number: int | None
@@ -26,13 +26,13 @@ class Put(Struct, frozen=True):
 
 
 class Outcome(Struct, frozen=True):
-    """A number that somebody is told."""
+    """A response that carries a number."""
 
     number: int | None
 
 
 class Waiter:
-    """Notes what it is told: numbers, or errors."""
+    """Records each response, as a number or an error code."""
 
     def __init__(self):
         self.told = []
@@ -45,9 +45,9 @@ class Waiter:
 
 
 class Numbers:
-    """A machine: numbers by name. A name that is waited for is answered when its timer goes off.
+    """A state machine that maps names to numbers. A deferred request gets its response when its timer fires.
 
-    What is pending in a transaction is kept by producer; when it commits it counts, whatever was put meanwhile.
+    Transactional writes are kept per producer. On commit they take effect, even over later plain writes.
     """
 
     def __init__(self):
@@ -133,7 +133,7 @@ class Numbers:
 
 
 class Shard:
-    """A shard of numbers over a partition, its rounds carried out by hand."""
+    """A shard of `Numbers` on one partition, whose group commits the test runs."""
 
     def __init__(self, directory, partition, **fields):
         self.effects = []
@@ -176,7 +176,7 @@ class Shard:
         return self.ask(lambda machine, waiter: machine.put(name, number, waiter, producer=identity))
 
     def end(self, producer=1, epoch=0, *, is_commit=True, coordinator_epoch=0, version=1):
-        """Writes a marker; gives what was told of it."""
+        """Write a marker, and return the list that receives its error code."""
         told = []
         marker = TransactionMarker(is_commit=is_commit, coordinator_epoch=coordinator_epoch)
         identity = ProducerIdentity(producer, epoch)

@@ -1,4 +1,4 @@
-"""A program that drives Spark, with all that it starts: to be killed in part or as a whole, and started again."""
+"""A Spark driver program and its child processes, which a test can kill separately or together and restart."""
 
 import contextlib
 import json
@@ -17,10 +17,10 @@ JVM = b"java"
 
 
 class SparkProgram:
-    """A program of `tests.support`, run as a module with one argument of JSON; a context manager.
+    """A context manager that runs a module of `tests.support` with one JSON argument.
 
     Attributes:
-        output: the lines it has printed, over all its lives, are in this file.
+        output: the file that collects the program's output across restarts.
     """
 
     def __init__(self, module, order, *, output):
@@ -48,39 +48,39 @@ class SparkProgram:
                 stdin=subprocess.DEVNULL,
                 stdout=output,
                 stderr=subprocess.STDOUT,
-                start_new_session=True,  # so that all of it can be ended together
+                start_new_session=True,  # so that its whole process group can be killed
             )
         self._groups.append(self._process.pid)
 
     def wait(self, timeout_s):
-        """Its exit code."""
+        """Wait for the program to exit, and return its exit code."""
         return self._process.wait(timeout_s)
 
     def kill(self):
-        """SIGKILL to the program itself. Its JVM finds out and ends, in its own time."""
+        """Send SIGKILL to the driver only. Its JVM notices and exits later."""
         self._process.kill()
         self._process.wait()
 
     def kill_jvm(self):
-        """SIGKILL to the JVM, where there is one; whether there was."""
+        """Send SIGKILL to the JVM, and return whether one was running."""
         return _kill(
             [pid for pid in _descendants_of(self._process.pid) if _command_of(pid).split(b"\0")[0].endswith(JVM)][:1]
         )
 
     def kill_workers(self):
-        """SIGKILL to the Pythons that tasks run in, and those in which the driver plans and commits, all at once.
+        """Send SIGKILL to all Python workers, and return whether there were any.
 
-        Whether there was one.
+        This includes the workers that run tasks and those in which the driver plans and commits.
         """
         return _kill([pid for pid in workers_of(self._process.pid) if WORKER.search(_command_of(_parent_of(pid)))])
 
     def told(self):
-        """What it has told, by line."""
+        """Return the events that the program has printed."""
         lines = self.output.read_text(errors="replace").splitlines()
         return [json.loads(line) for line in lines if line.startswith('{"event"')]
 
     def stop(self):
-        """End all that it has started, in any of its lives."""
+        """Kill all processes that any run of the program started."""
         for group in self._groups:
             try:
                 os.killpg(group, signal.SIGKILL)
@@ -91,7 +91,7 @@ class SparkProgram:
 
 @contextlib.contextmanager
 def files_of_workers_bounded(size):
-    """The Pythons that tasks of this process's session run in write no file beyond that size, as on a full disk."""
+    """Limit the size of files that this process's Spark workers can write, to simulate a full disk."""
     pids = workers_of(os.getpid())
     bounds = {pid: resource.prlimit(pid, resource.RLIMIT_FSIZE) for pid in pids}
     for pid, (_, hard) in bounds.items():
@@ -105,7 +105,7 @@ def files_of_workers_bounded(size):
 
 
 def workers_of(pid):
-    """The Pythons that tasks run in of the session of a process, and those that start them."""
+    """Return the ids of the Python workers and their daemons below a process."""
     return [below for below in _descendants_of(pid) if WORKER.search(_command_of(below))]
 
 
@@ -123,7 +123,7 @@ def _descendants_of(pid):
 
 
 def _kill(pids):
-    """Whether one of them was there."""
+    """Kill the processes, and return whether any of them existed."""
     killed = 0
     for pid in pids:
         with contextlib.suppress(ProcessLookupError):
@@ -135,12 +135,12 @@ def _kill(pids):
 def _command_of(pid):
     try:
         return Path(f"/proc/{pid}/cmdline").read_bytes()
-    except OSError:  # it has ended
+    except OSError:  # the process has exited
         return b""
 
 
 def _parent_of(pid):
     try:
         return int(Path(f"/proc/{pid}/stat").read_text().rpartition(")")[2].split()[1])
-    except OSError:  # it has ended
+    except OSError:  # the process has exited
         return 0

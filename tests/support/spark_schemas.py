@@ -1,4 +1,4 @@
-"""Schemas of Spark for the columns of a log, without a session: PySpark parses its DDL in Java."""
+"""Spark schemas for the log's columns. They are built without DDL, because PySpark needs a JVM to parse it."""
 
 from pyspark.sql.types import (
     ArrayType,
@@ -28,5 +28,5 @@ _BY_NAME = {column.name: _TYPES[column.spark_type] for column in COLUMNS}
 
 
 def schema_of(*names):
-    """The schema of these columns; of all without any."""
+    """Return the schema of these columns, or of all columns if none is named."""
     return StructType([StructField(name, _BY_NAME[name]) for name in names or COLUMN_NAMES])

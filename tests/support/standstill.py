@@ -1,4 +1,4 @@
-"""Where a broker of a test stands, for a test that has waited for it in vain: what nobody can ask any more later."""
+"""Describe the state of a test's broker after a timeout, while it can still be inspected."""
 
 from collections.abc import Iterator
 
@@ -6,7 +6,7 @@ from exactlog.testing import AsyncBroker, Broker
 
 
 def brokers_of(funcargs: dict[str, object]) -> Iterator[Broker]:
-    """The brokers among the fixtures of a test."""
+    """Yield the brokers among a test's fixtures."""
     for fixture in funcargs.values():
         if isinstance(fixture, Broker):
             yield fixture
@@ -15,7 +15,7 @@ def brokers_of(funcargs: dict[str, object]) -> Iterator[Broker]:
 
 
 def tell_standstill(broker: Broker) -> str:
-    """Where its thread is, what its tasks wait for, how far rounds, connections and partitions are."""
+    """Describe the broker's thread, waiting tasks, group commits, connections and partitions."""
     if broker._thread is None or broker._node is None:
         return "it does not run"
     parts = broker._node._parts
@@ -38,6 +38,6 @@ def tell_standstill(broker: Broker) -> str:
 
 
 def _plain_state(part: object) -> dict[str, object]:
-    """What it remembers, in few words."""
+    """Return an object's integer and boolean attributes, and the sizes of its collections."""
     sizes = {name: len(value) for name, value in vars(part).items() if isinstance(value, dict | set | list)}
     return {**sizes, **{name: value for name, value in vars(part).items() if isinstance(value, bool | int)}}

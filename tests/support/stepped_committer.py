@@ -11,7 +11,7 @@ STEPS_TO_REST_MAX = 1_000
 
 
 class SteppedCommitter:
-    """Runs the rounds of a `DataDirectory`. Create it before the partitions.
+    """Runs the group commits of a `DataDirectory`. Create it before the partitions.
 
     `turns`, `timers` and `thread` are the queues of loop callbacks, timer callbacks and I/O thread tasks.
     """
@@ -47,7 +47,7 @@ class SteppedCommitter:
         """Run everything, including timers."""
         self.run(self.turns, self.thread, self.timers)
 
-    # --- what a committer asks of its loop and its thread ---------------------------------------------------------
+    # --- the loop and thread interface that the scheduler uses ----------------------------------------------------
 
     def time(self):
         return 0.0

@@ -1,4 +1,4 @@
-"""A streaming query as Spark runs it, without Spark: what it asks of a reader, in its order, and what it keeps."""
+"""A simulated Spark streaming query, which calls a reader in Spark's order and keeps a checkpoint."""
 
 import json
 
@@ -11,9 +11,9 @@ COLUMNS = ("topic", "partition", "offset", "value", "row_seq")
 
 
 class StreamQuery:
-    """A query with its checkpoint: `planned` and `committed` offsets are JSON; `rows` are those of committed batches.
+    """A query and its checkpoint. `planned` and `committed` hold JSON offsets, and `rows` the committed rows.
 
-    A new reader is made by `restart`, as when a driver has died: the checkpoint is all that is left.
+    `restart` creates a new reader and keeps only the checkpoint, as after a driver crash.
     """
 
     def __init__(self, columns=COLUMNS, **options):
@@ -21,7 +21,7 @@ class StreamQuery:
         self.options = {name: str(value) for name, value in options.items()}
         self.planned = []
         self.committed = []
-        self.batches = []  # the rows of each
+        self.batches = []  # the rows of each committed batch
         self.reader = None
 
     @property
@@ -36,10 +36,10 @@ class StreamQuery:
         return self
 
     def run_batch(self, *, dies=None):
-        """One micro-batch, if there is news; whether there was.
+        """Run one micro-batch if there is new data, and return whether there was.
 
         Args:
-            dies: "planned" or "read": the driver dies when the batch has come so far.
+            dies: "planned" or "read", the stage after which the driver crashes.
         """
         if self.reader is None:
             self.restart()
@@ -63,7 +63,7 @@ class StreamQuery:
         return True
 
     def read(self, start, end):
-        """The rows of a batch: each task in a copy of the reader, as a worker gets it."""
+        """Return the rows of a batch. Each task runs in a pickled copy of the reader, as on a worker."""
         rows = []
         for task in self.reader.partitions(start, end):
             reader, piece = cloudpickle.loads(
@@ -74,7 +74,7 @@ class StreamQuery:
         return rows
 
     def run_available(self):
-        """All that there is now, as with `trigger(availableNow=True)`; how many batches it took."""
+        """Process all available data, like `trigger(availableNow=True)`, and return the number of batches."""
         if self.reader is None:
             self.restart()
         self.reader.prepareForTriggerAvailableNow()

@@ -1,7 +1,7 @@
-"""A network that a test can cut: a TCP proxy on this machine in front of one address.
+"""A local TCP proxy that simulates a network partition.
 
-While it is cut, nothing passes and nothing breaks, as when packets are dropped: connections stay open, new ones are
-accepted, and bytes wait. When it is healed, what was under way arrives after all, late.
+While the network is cut, no bytes pass and no connection fails, as with dropped packets: connections stay open, new
+ones are accepted, and bytes are held. When it is healed, the held bytes are delivered late.
 """
 
 import socket
@@ -12,11 +12,11 @@ CHUNK_BYTES = 65_536
 
 
 class TcpProxy:
-    """Passes connections on to a port of this machine; a context manager.
+    """A context manager that forwards connections to a local port.
 
     Attributes:
-        port: where it listens.
-        target_port: where connections go; may be set after the proxy is made, before the first one comes.
+        port: the port on which the proxy listens.
+        target_port: the destination port. It may be set at any time before the first connection.
     """
 
     def __init__(self, target_port=0):
@@ -32,7 +32,7 @@ class TcpProxy:
 
     @property
     def address(self):
-        """What a client calls `bootstrap.servers`."""
+        """The proxy's address, for a client's `bootstrap.servers`."""
         return f"127.0.0.1:{self.port}"
 
     def __enter__(self):
@@ -42,15 +42,15 @@ class TcpProxy:
         self.close()
 
     def cut(self):
-        """From now on nothing passes."""
+        """Stop forwarding bytes."""
         self._is_whole.clear()
 
     def heal(self):
-        """What waited goes on, and everything after it."""
+        """Deliver the held bytes and resume forwarding."""
         self._is_whole.set()
 
     def close(self):
-        """Ends all connections."""
+        """Close all connections."""
         self._is_ending = True
         self._is_whole.set()
         for found in (self._listener, *self._sockets):

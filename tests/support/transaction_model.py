@@ -1,4 +1,4 @@
-"""A partition's log as a list of batches and markers: slow, obvious, and what transactions must look like by it."""
+"""A simple model of a partition's log as a list of batches and markers, and the transaction state that it implies."""
 
 from msgspec import Struct
 
@@ -10,7 +10,7 @@ REMEMBERED = 5
 
 
 class Entry(Struct, frozen=True):
-    """A batch, or a marker where `is_commit` says how it ends a transaction."""
+    """A batch, or a marker if `is_commit` is not None."""
 
     offset: int
     count: int
@@ -31,7 +31,7 @@ class Entry(Struct, frozen=True):
 
 
 def open_transactions(log):
-    """The first offsets of the open transactions, by their producers."""
+    """Return the first offset of each open transaction, by producer."""
     found = {}
     for entry in log:
         if entry.is_marker:
@@ -46,12 +46,12 @@ def end_of(log):
 
 
 def stable_offset(log, log_start=0):
-    """The last stable offset of a log that ends here."""
+    """Return the last stable offset of the log."""
     return max(log_start, min(open_transactions(log).values(), default=end_of(log)))
 
 
 def aborted_transactions(log, start, end):
-    """The aborted transactions that reach into a range of offsets, by their beginnings."""
+    """Return the aborted transactions that overlap an offset range, ordered by first offset."""
     found = []
     for index, entry in enumerate(log):
         if entry.is_commit is False:
@@ -70,7 +70,7 @@ def aborted_transactions(log, start, end):
 
 
 def producer_entry(log, producer):
-    """What the log says of one producer; None where it has written nothing."""
+    """Return a producer's state, or None if it has written nothing."""
     mine = [entry for entry in log if entry.producer == producer]
     if not mine:
         return None
@@ -96,6 +96,6 @@ def producer_entry(log, producer):
 
 
 def producer_entries(log):
-    """The producers of a checkpoint of this log."""
+    """Return the producer entries that a checkpoint of this log must have."""
     producers = sorted({entry.producer for entry in log if entry.producer is not None})
     return tuple(producer_entry(log, producer) for producer in producers)

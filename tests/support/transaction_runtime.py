@@ -1,4 +1,4 @@
-"""A transaction coordinator's runtime for tests: a log in a list, timers on virtual time, rounds, markers to write."""
+"""A test runtime for the transaction coordinator: an in-memory log, virtual time, and manual marker writes."""
 
 from itertools import count
 
@@ -20,9 +20,9 @@ BILLS = TopicPartition("bills", 3)
 
 
 class TransactionRuntime:
-    """Carries decisions out. Every round commits at once, unless `commits_at_once` is taken away.
+    """Executes a shard's decisions. Each one commits immediately, unless `commits_at_once` is false.
 
-    Markers are written by `write_markers`; before that they stand in `effects`.
+    Markers stay in `effects` until `write_markers` writes them.
     """
 
     def __init__(self, *, commits_at_once=True, **limits):
@@ -46,7 +46,7 @@ class TransactionRuntime:
     def _new_id(self):
         return None if self.is_out_of_ids else ProducerId(next(self._ids))
 
-    # --- carrying out -------------------------------------------------------------------------------------------
+    # --- execution ----------------------------------------------------------------------------------------------
 
     def carry_out(self, decision):
         for record in decision.records:
@@ -61,7 +61,7 @@ class TransactionRuntime:
         for answer in decision.immediate_answers:
             answer.waiter.answer(answer.outcome)
         self.unsent.append(decision)
-        if self.commits_at_once or not self.undecided:  # nothing is on its way: there is nothing to wait for
+        if self.commits_at_once or not self.undecided:  # with no pending records, there is nothing to wait for
             self.commit()
         return decision
 
@@ -71,7 +71,7 @@ class TransactionRuntime:
         return waiting
 
     def commit(self):
-        """The round is good: what was decided stands in the log, is told, and its effects are handed out."""
+        """Complete the group commit: append the pending records, send the responses, and release the effects."""
         for record in self.undecided:
             self.log.append((record.encode_key(), record.encode_value()))
             self.shard.replay_committed(record)
@@ -83,7 +83,7 @@ class TransactionRuntime:
             self.effects += decision.effects
 
     def fail_round(self):
-        """The log took nothing: what was decided is forgotten."""
+        """Fail the group commit: discard the pending records and fail their waiters."""
         self.undecided = []
         unsent, self.unsent = self.unsent, []
         for decision in unsent:
@@ -92,20 +92,20 @@ class TransactionRuntime:
         self.carry_out(self.shard.reset(now_ms=self.now_ms))
 
     def crash(self):
-        """The process dies; another one loads what is committed. Who waited hears nothing any more."""
+        """Drop all pending responses, and reload the shard from the committed log."""
         self.undecided, self.unsent, self.effects, self.due = [], [], [], {}
         self.shard = self.replayed(self.log)
         self.carry_out(self.shard.loaded(now_ms=self.now_ms))
 
     def replayed(self, log):
-        """A shard that has read a log."""
+        """Return a new shard loaded from a log."""
         shard = self._empty_shard()
         for key, value in log:
             shard.restore(key, value)
         return shard
 
     def advance(self, duration_ms):
-        """Time passes, and timers go off in their order."""
+        """Advance virtual time, and fire the due timers in order."""
         end_ms = self.now_ms + duration_ms
         while self.due and min(self.due.values()) <= end_ms:
             key = min(self.due, key=self.due.get)
@@ -114,7 +114,7 @@ class TransactionRuntime:
         self.now_ms = end_ms
 
     def write_markers(self):
-        """All markers that are to be written are; gives what they were."""
+        """Report all pending markers as written, and return them."""
         effects, self.effects = self.effects, []
         for effect in effects:
             self.markers_written(effect)
@@ -159,26 +159,26 @@ class TransactionRuntime:
     def fence(self, transactional_id=ID):
         return self.decide(lambda waiter: self.shard.fence(transactional_id, waiter, now_ms=self.now_ms)).error_code
 
-    # --- whole stories ------------------------------------------------------------------------------------------
+    # --- state and scenarios ------------------------------------------------------------------------------------
 
     def put(self, entry):
-        """Has an entry in the log, as if it had come to it."""
+        """Append an entry directly to the log, and reload the shard."""
         record = TransactionRecord(entry.transactional_id, entry)
         self.log.append((record.encode_key(), record.encode_value()))
         self.crash()
 
     def producer(self, transactional_id=ID, **fields):
-        """A producer that has just been initialised: its id and epoch."""
+        """Initialize a producer, and return its id and epoch."""
         return identity(self.init(transactional_id, **fields))
 
     def last_epoch(self, epoch=32_766):
-        """A producer at the last epoch that a client can have, with nothing open."""
+        """Return a producer at the highest epoch that a client can have, with no open transaction."""
         self.producer()
         self.put(replace(self.entry(), producer_epoch=ProducerEpoch(epoch)))
         return self.entry().producer_id, self.entry().producer_epoch
 
     def run_transaction(self, producer, *, is_commit=True, version=2):
-        """A whole one in one partition; gives who the producer is for the next one."""
+        """Run a complete transaction on one partition, and return the producer id and epoch for the next one."""
         assert self.add(producer, transaction_version=version).error_code is ErrorCode.NONE
         ended = self.end(producer, is_commit=is_commit, version=version)
         assert ended.error_code is ErrorCode.NONE
@@ -194,6 +194,6 @@ class TransactionRuntime:
 
 
 def identity(waiting):
-    """Producer id and epoch of an answer that is one."""
+    """Assert that a request succeeded, and return the producer id and epoch from its response."""
     assert waiting.error_code is ErrorCode.NONE, waiting.error_code
     return waiting.outcome.producer_id, waiting.outcome.producer_epoch

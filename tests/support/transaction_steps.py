@@ -1,4 +1,4 @@
-"""Transactions as whole steps, in both versions of the protocol, for cases that ask what comes of them."""
+"""High-level transaction steps in both protocol versions, for tests that check only the results."""
 
 from contextlib import contextmanager
 
@@ -18,11 +18,11 @@ from tests.support.raw_transactions import (
 NONE = ErrorCode.NONE
 ENDED = {"CompleteCommit", "CompleteAbort"}
 COMES_BACK_TO = {ErrorCode.CONCURRENT_TRANSACTIONS, ErrorCode.COORDINATOR_LOAD_IN_PROGRESS}
-"""What InitProducerId is asked again after."""
+"""The errors after which InitProducerId is retried."""
 
 
 def open_producer(raw, transactional_id, *, version=5, **settings):
-    """A producer that has the transactional id, whatever its last owner left open."""
+    """Return an initialized producer, waiting until any transaction of the id's previous owner has ended."""
     producer = TransactionalProducer(raw, transactional_id, **settings)
     while (error := producer.init(version=version)) is not NONE:
         assert error in COMES_BACK_TO
@@ -30,23 +30,23 @@ def open_producer(raw, transactional_id, *, version=5, **settings):
 
 
 def state_of(raw, transactional_id):
-    """The name of the state that is committed."""
+    """Return the name of the committed transaction state."""
     return describe(raw, transactional_id).transaction_state
 
 
 def settle(raw, transactional_id):
-    """Waits until nothing is on its way for a transactional id; its state."""
+    """Wait until a transactional id has no markers pending, and return its state."""
     while (state := state_of(raw, transactional_id)) in {"PrepareCommit", "PrepareAbort"}:
         pass
     return state
 
 
 class Flow:
-    """One version of the protocol: how a producer writes and ends.
+    """How a producer writes and ends transactions in one version of the protocol.
 
     Attributes:
-        version: 1 names partitions beforehand; 2 (KIP-890) does not, and has an epoch for each transaction.
-        produce_version, end_version: of Produce and EndTxn.
+        version: 1 adds partitions explicitly. 2 (KIP-890) adds them implicitly and bumps the epoch per transaction.
+        produce_version, end_version: the API versions of Produce and EndTxn.
     """
 
     def __init__(self, version):
@@ -58,7 +58,7 @@ class Flow:
         return f"TV{self.version}"
 
     def write(self, producer, *writes):
-        """Writes (topic, index, values...) in a transaction, which begins with it; the error of each."""
+        """Write (topic, index, values...) in a transaction, starting one if needed. Return each error code."""
         if self.version == 1:
             added = producer.add(*[(topic, index) for topic, index, *_ in writes])
             if set(added) != {NONE}:
@@ -66,18 +66,18 @@ class Flow:
         return producer.produce(*writes, version=self.produce_version)
 
     def move(self, producer, group_id, topic, offset, **place):
-        """Commits an offset in the transaction; the error."""
+        """Commit an offset in the transaction, and return the error code."""
         if self.version > 1:
             return producer.commit_offsets(group_id, topic, offset, **place)
         added = producer.add_offsets(group_id)
         return added if added is not NONE else producer.commit_offsets(group_id, topic, offset, version=3, **place)
 
     def end(self, producer, outcome=COMMIT):
-        """Commits or aborts, without waiting for the markers; the error."""
+        """Commit or abort without waiting for the markers, and return the error code."""
         return producer.end(outcome, version=self.end_version)
 
     def finish(self, producer, outcome=COMMIT):
-        """Commits or aborts, and waits until readers can see it."""
+        """Commit or abort, and wait until consumers can see the outcome."""
         assert self.end(producer, outcome) is NONE
         assert settle(producer.raw, producer.transactional_id) in ENDED
 
@@ -86,12 +86,12 @@ FLOWS = (Flow(1), Flow(2))
 
 
 def visible(raw, topic, partition=0):
-    """The values that a reader of committed records finds."""
+    """Return the values that a read_committed consumer sees."""
     return values(read_on(raw, topic, partition=partition))
 
 
 def all_batches(raw, topic, partition=0, *, offset=0):
-    """(header, records) of everything that is in a partition from an offset on, markers too."""
+    """Return (header, records) for every batch from an offset on, including markers."""
     found = []
     while len(data := raw.fetch(topic, offset, partition=partition).records):
         for position, header in iter_headers(data):
@@ -101,7 +101,7 @@ def all_batches(raw, topic, partition=0, *, offset=0):
 
 
 def ends(raw, topic, partition=0):
-    """(last stable offset, high watermark)."""
+    """Return (last stable offset, high watermark)."""
     listed = [raw.list_offset(topic, -1, partition=partition, isolation_level=level) for level in (COMMITTED, 0)]
     assert [found.error_code for found in listed] == [0, 0]
     return tuple(found.offset for found in listed)
@@ -109,9 +109,9 @@ def ends(raw, topic, partition=0):
 
 @contextmanager
 def no_markers():
-    """Keeps every outcome that is decided meanwhile from going on to its markers: it stays prepared.
+    """Block marker writes within the block, so that ended transactions stay in a prepare state.
 
-    Where it ends, the broker tries again after a second.
+    After the block, the broker retries the markers within about a second.
     """
 
     def refuse():

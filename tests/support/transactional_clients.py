@@ -1,4 +1,4 @@
-"""Transactional producers of three Python clients, with one face. Whatever a client raises means: refused."""
+"""Transactional producers of three Python clients behind one interface. Any exception counts as a rejection."""
 
 import asyncio
 import contextlib
@@ -19,7 +19,7 @@ TIMEOUT_MS = 30_000
 
 
 class ConfluentTransactions:
-    """confluent-kafka."""
+    """A transactional producer that uses confluent-kafka."""
 
     def __init__(self, address, transactional_id, *, timeout_ms=TIMEOUT_MS):
         self._producer = confluent_kafka.Producer(
@@ -37,7 +37,7 @@ class ConfluentTransactions:
         self._producer.begin_transaction()
 
     def send(self, topic, partition, value):
-        """The record is with the broker when this returns."""
+        """Send a record and wait for its acknowledgement."""
         errors = []
         self._producer.produce(
             topic, value, partition=partition, on_delivery=lambda error, _: errors.append(error) if error else None
@@ -61,12 +61,12 @@ class ConfluentTransactions:
         self._producer.abort_transaction(PATIENCE_S)
 
     def close(self):
-        """Goes away without a word about a transaction that is open."""
+        """Discard pending records, without ending an open transaction."""
         self._producer.purge()
 
 
 class KafkaPythonTransactions:
-    """kafka-python."""
+    """A transactional producer that uses kafka-python."""
 
     def __init__(self, address, transactional_id, *, timeout_ms=TIMEOUT_MS):
         self._producer = kafka.KafkaProducer(
@@ -78,7 +78,7 @@ class KafkaPythonTransactions:
         self._producer.begin_transaction()
 
     def send(self, topic, partition, value):
-        """The record is with the broker when this returns."""
+        """Send a record and wait for its acknowledgement."""
         self._producer.send(topic, value, partition=partition).get(PATIENCE_S)
 
     def send_offset(self, topic, partition, offset, group):
@@ -92,17 +92,17 @@ class KafkaPythonTransactions:
         self._producer.abort_transaction()
 
     def close(self):
-        """Goes away."""
+        """Close the producer without waiting for pending requests."""
         sender = self._producer._sender
         try:
             self._producer.close(timeout=0)
         finally:
             sender.force_close()
-            sender.join(PATIENCE_S)  # it closes the connections
+            sender.join(PATIENCE_S)  # the sender thread closes the connections
 
 
 class AiokafkaTransactions:
-    """aiokafka, on an event loop of its own."""
+    """A transactional producer that uses aiokafka, on its own event loop."""
 
     def __init__(self, address, transactional_id, *, timeout_ms=TIMEOUT_MS):
         self._loop = asyncio.new_event_loop()
@@ -124,7 +124,7 @@ class AiokafkaTransactions:
         self._do(self._producer.begin_transaction())
 
     def send(self, topic, partition, value):
-        """The record is with the broker when this returns."""
+        """Send a record and wait for its acknowledgement."""
         self._do(self._producer.send_and_wait(topic, value, partition=partition))
 
     def send_offset(self, topic, partition, offset, group):
@@ -138,7 +138,7 @@ class AiokafkaTransactions:
         self._do(self._producer.abort_transaction())
 
     def close(self):
-        """Goes away."""
+        """Stop the producer and its event loop."""
         try:
             self._do(self._producer.stop())
         finally:
@@ -148,7 +148,7 @@ class AiokafkaTransactions:
 
 
 def consume(address, topic, *, isolation_level="read_committed", partitions=1):
-    """All values of a topic up to where such a reader may read now, by partition."""
+    """Return all values of a topic that are currently visible at this isolation level, by partition."""
     found = [[] for _ in range(partitions)]
     with _reader(address, isolation_level) as consumer:
         consumer.assign(_places(topic, partitions))
@@ -165,13 +165,13 @@ def consume(address, topic, *, isolation_level="read_committed", partitions=1):
 
 
 def consume_decided(address, topic, *, partitions=1):
-    """All values of a topic that count, by partition, once every transaction in it has ended."""
+    """Wait until every transaction in a topic has ended, and return the committed values by partition."""
     wait_for_stable_ends(address, topic, partitions=partitions, are_ends=True)
     return consume(address, topic, partitions=partitions)
 
 
 def wait_for_stable_ends(address, topic, *, partitions=1, are_ends):
-    """Waits until all partitions are stable up to their ends, or (`are_ends` false) until one is not."""
+    """Wait until all partitions are stable up to their ends, or, if `are_ends` is false, until one is not."""
     deadline = time.monotonic() + PATIENCE_S
     with _reader(address, "read_committed") as stable, _reader(address, "read_uncommitted") as all_there_is:
 
@@ -206,7 +206,7 @@ def _reader(address, isolation_level):
 
 
 def committed_offset(address, topic, partition, group):
-    """The offset that a group has committed; None where it has none."""
+    """Return a group's committed offset, or None."""
     consumer = confluent_kafka.Consumer({"bootstrap.servers": address, "group.id": group, "log_level": 0})
     try:
         (position,) = consumer.committed([confluent_kafka.TopicPartition(topic, partition)], timeout=PATIENCE_S)

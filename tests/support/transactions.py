@@ -1,4 +1,4 @@
-"""Transactions of one partition, written straight into its log: what its coordinator and its producers make of it."""
+"""Write transactional batches and markers directly into a partition's log, without a coordinator."""
 
 import asyncio
 
@@ -10,7 +10,7 @@ from tests.support.partitions import FIRST_MS, batch_of
 
 
 class TransactionalWriter:
-    """Producers that write into the partition of a `DataDirectory`, each with its next sequence."""
+    """Writes to a partition of a `DataDirectory`, and tracks each producer's next sequence."""
 
     def __init__(self, disk, partition):
         self.disk = disk
@@ -18,7 +18,7 @@ class TransactionalWriter:
         self._sequences = {}
 
     def write(self, producer_id, *values, timestamp_ms=FIRST_MS, is_transactional=True, **fields):
-        """A batch of a transaction, which begins with it if there is none; to be committed by the next round."""
+        """Append a transactional batch, starting a transaction if needed. The next group commit stores it."""
         sequence = self._sequences.get(producer_id, 0)
         self._sequences[producer_id] = sequence + len(values)
         batch = batch_of(
@@ -37,7 +37,7 @@ class TransactionalWriter:
         )
 
     def end(self, producer_id, *, is_commit, coordinator_epoch=0):
-        """The marker that ends a producer's transaction; to be committed by the next round."""
+        """Append the marker that ends a producer's transaction. The next group commit stores it."""
         return self._check(
             self.partition.append_marker(
                 TransactionMarker(is_commit=is_commit, coordinator_epoch=coordinator_epoch),
@@ -49,22 +49,22 @@ class TransactionalWriter:
         )
 
     def commit(self, producer_id):
-        """A committed transaction's marker."""
+        """Append a commit marker."""
         return self.end(producer_id, is_commit=True)
 
     def abort(self, producer_id):
-        """An aborted transaction's marker."""
+        """Append an abort marker."""
         return self.end(producer_id, is_commit=False)
 
     def plain(self, *values, **fields):
-        """A batch of no transaction."""
+        """Append a non-transactional batch."""
         batch = batch_of(*values, **fields)
         return self._check(
             self.partition.append(decode_header(batch), memoryview(batch), now_ms=self.disk.clock.now_ms())
         )
 
     def in_a_round(self, append, *args, **fields):
-        """Any of the above, in a round, so in a version, of its own; its offset."""
+        """Call one of the append methods in its own group commit and version, and return the offset."""
         offset = append(*args, **fields)
         self.disk.run_round()
         return offset
@@ -78,7 +78,7 @@ class TransactionalWriter:
 
 
 class BrokerWriter:
-    """The same on a partition of a running broker of `exactlog.testing`; an append has its version when it returns."""
+    """Like `TransactionalWriter`, for a running test broker. Each append returns once its version is published."""
 
     def __init__(self, broker, topic, *, partition=0):
         self._broker = broker
@@ -87,7 +87,7 @@ class BrokerWriter:
         self._sequences = {}
 
     def write(self, producer_id, *values, timestamp_ms=None, is_transactional=True, epoch=0, **fields):
-        """A batch of a transaction, which begins with it if there is none; its offset."""
+        """Append a transactional batch, starting a transaction if needed, and return its offset."""
         sequence = self._sequences.get((producer_id, epoch), 0)
         self._sequences[producer_id, epoch] = sequence + len(values)
         return self.append(
@@ -103,11 +103,11 @@ class BrokerWriter:
         )
 
     def plain(self, *values, timestamp_ms=None, **fields):
-        """A batch of no transaction; its offset."""
+        """Append a non-transactional batch, and return its offset."""
         return self.append(batch_of(*values, timestamp_ms=self._time_of(timestamp_ms), **fields))
 
     def append(self, batch):
-        """Any batch; its offset."""
+        """Append any batch, and return its offset."""
         return self._carry_out(
             lambda partition, now_ms: partition.append(
                 decode_header(batch), memoryview(batch), now_ms=now_ms, is_verified=True
@@ -115,7 +115,7 @@ class BrokerWriter:
         )
 
     def end(self, producer_id, *, is_commit, epoch=0, coordinator_epoch=0):
-        """The marker that ends a producer's transaction; its offset."""
+        """Append the marker that ends a producer's transaction, and return its offset."""
         return self._carry_out(
             lambda partition, now_ms: partition.append_marker(
                 TransactionMarker(is_commit=is_commit, coordinator_epoch=coordinator_epoch),
@@ -127,15 +127,15 @@ class BrokerWriter:
         )
 
     def commit(self, producer_id, **fields):
-        """A committed transaction's marker; its offset."""
+        """Append a commit marker, and return its offset."""
         return self.end(producer_id, is_commit=True, **fields)
 
     def abort(self, producer_id, **fields):
-        """An aborted transaction's marker; its offset."""
+        """Append an abort marker, and return its offset."""
         return self.end(producer_id, is_commit=False, **fields)
 
     def _time_of(self, timestamp_ms):
-        """Records are as old as their markers: else these begin a new segment."""
+        """Default to the broker's time, because a marker much newer than its records would roll the segment."""
         return self._broker.clock.now_ms() if timestamp_ms is None else timestamp_ms
 
     def _carry_out(self, append):

@@ -1,4 +1,4 @@
-"""A valid request for every API that is served, in any version that is served."""
+"""A valid request for every served API, in each served version."""
 
 import uuid
 
@@ -139,11 +139,11 @@ def _offset_for_leader_epoch(topic, version):
     return OffsetForLeaderEpochRequest(topics=(OffsetForLeaderTopic(topic=topic.name, partitions=(part,)),))
 
 
-# --- groups: that of a topic has its name; `prepare` makes it --------------------------------------------------------
+# --- groups: each topic has a group with its name, created by `prepare` ----------------------------------------------
 
 
 _MEMBER_IDS = {}
-"""By group: the member that `prepare` has made."""
+"""The member id that `prepare` created, by group."""
 
 
 def _member_id(topic):
@@ -204,11 +204,11 @@ def _offset_delete(topic, version):
     return OffsetDeleteRequest(group_id=f"{topic.name}-offsets", topics=(asked,))
 
 
-# --- transactions: that of a topic has its name; `prepare` opens it --------------------------------------------------
+# --- transactions: each topic has a transactional id with its name, opened by `prepare` ------------------------------
 
 
 _PRODUCERS = {}
-"""By transactional id: the producer that `prepare` has made."""
+"""The producer that `prepare` created, by transactional id."""
 
 
 def _producer(topic):
@@ -265,9 +265,9 @@ def _write_txn_markers(topic, version):
 
 
 def prepare(raw, topic):
-    """Makes what requests about groups and transactions need.
+    """Create the state that group and transaction requests need.
 
-    A group with one member, and one that has only offsets; a transaction that has a partition and those offsets.
+    That is a group with one member, a group with only offsets, and a transaction with a partition and those offsets.
     """
     producer = _PRODUCERS[topic.name] = TransactionalProducer(raw, topic.name)
     assert producer.init() == 0
@@ -341,4 +341,4 @@ VALID_REQUESTS = {
         topics=(DescribeTopicPartitionsTopic(name=topic.name),)
     ),
 }
-"""By API: what makes a request about a topic in a version."""
+"""For each API, a function that builds a request for a topic and a version."""

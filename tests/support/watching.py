@@ -1,4 +1,4 @@
-"""Waiting for a broker in another thread to have done something, without waiting for time to pass."""
+"""Wait for a broker in another thread to reach some state, without sleeping."""
 
 import time
 
@@ -6,21 +6,21 @@ PATIENCE_S = 20
 
 
 def requests_handled(broker, api):
-    """How many requests of an API the broker has begun to carry out."""
+    """Return the number of requests of an API that the broker has started to handle."""
     return broker.metrics().get(f'exactlog_requests_total{{api="{api}"}}', 0)
 
 
 def wait_until(condition):
-    """Asks again and again until the condition holds; each question is a turn of the broker's event loop."""
+    """Poll until the condition holds. Each poll that queries the broker takes one iteration of its event loop."""
     deadline = time.monotonic() + PATIENCE_S
     while not condition():
         assert time.monotonic() < deadline, "it does not come about"
 
 
 def wait_published(broker):
-    """Waits until all that was answered has its delta versions, so that readers of the directory see it.
+    """Wait until all acknowledged writes have delta versions, so that readers of the directory see them.
 
-    What is produced after that is another version.
+    Records produced afterwards go into a later version.
     """
 
     async def flush():
@@ -30,7 +30,7 @@ def wait_published(broker):
 
 
 class RequestCount:
-    """How many requests of one API a broker has carried out since this was made."""
+    """Counts the requests of one API that a broker has handled since this object was created."""
 
     def __init__(self, broker, api):
         self._broker = broker
@@ -38,6 +38,6 @@ class RequestCount:
         self._before = requests_handled(broker, api)
 
     def wait_for(self, count):
-        """Waits until so many have been carried out, and what they made ready has been written to its sockets."""
+        """Wait until `count` requests have been handled and their ready responses are written to the sockets."""
         wait_until(lambda: requests_handled(self._broker, self._api) >= self._before + count)
-        self._broker.metrics()  # one more turn of the loop
+        self._broker.metrics()  # one more iteration of the loop

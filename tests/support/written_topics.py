@@ -1,4 +1,4 @@
-"""What readers of committed records find in a topic, and what a sink has recorded of itself."""
+"""Read a topic's committed records, and the offsets and transaction state of a Spark sink."""
 
 import asyncio
 import contextlib
@@ -13,16 +13,16 @@ PATIENCE_S = 120
 
 
 def committed_in(bootstrap, topic, *, while_open=False):
-    """All records that readers of committed ones see, each with the header of its batch, by partition.
+    """Return the records that a read_committed consumer sees, each with its batch header, by partition.
 
-    The markers of a transaction may come a little after its end was answered: they are waited for, unless a transaction
-    is open that is not to end.
+    Markers can be written shortly after the EndTxn response, so this waits for them. Pass `while_open` to skip the wait
+    if a transaction is meant to stay open.
     """
     return asyncio.run(_committed_in(bootstrap, topic, while_open=while_open))
 
 
 def committed_values(bootstrap, topic, *, while_open=False):
-    """The values of all of them, in order of their bytes."""
+    """Return the committed values of all partitions, sorted."""
     return sorted(
         consumed.record.value
         for found in committed_in(bootstrap, topic, while_open=while_open).values()
@@ -31,7 +31,7 @@ def committed_values(bootstrap, topic, *, while_open=False):
 
 
 def recorded_offsets(bootstrap, txn_app_id):
-    """What stands in the group of a sink: offset and metadata, by topic and partition."""
+    """Return the (offset, metadata) that a sink's group has committed, by (topic, partition)."""
 
     async def ask():
         async with connect(f"kafka://{bootstrap}", SETTINGS) as client:
@@ -42,7 +42,7 @@ def recorded_offsets(bootstrap, txn_app_id):
 
 
 def is_ongoing(bootstrap, txn_app_id):
-    """Whether a transaction of the sink is open and its outcome not decided."""
+    """Return whether the sink's transaction is in the Ongoing state."""
 
     async def ask():
         async with connect(f"kafka://{bootstrap}", SETTINGS) as client:

@@ -78,15 +78,15 @@ import java.util.concurrent.TimeUnit;
 import java.util.concurrent.atomic.AtomicBoolean;
 
 /**
- * What the Java client can do, for the cases that all clients share.
+ * Runs the shared client tests with the Java client.
  *
- * ClientCases BOOTSTRAP: a line of JSON in, {"op": ..., arguments}, a line of JSON out: {"result": ...}, or
- * {"refused": Kafka's error code, "message": ...}, or {"broken": ...}. Bytes travel in Base64.
+ * ClientCases BOOTSTRAP: reads requests as JSON lines, {"op": ..., arguments}. It prints one JSON line for each:
+ * {"result": ...}, {"refused": Kafka's error code, "message": ...}, or {"broken": ...}. Bytes are encoded in Base64.
  *
- * ClientCases BOOTSTRAP member SETTINGS: a member of a group. It tells each assignment, revocation, batch of records
- * and commit as a line of JSON, and leaves when its input ends.
+ * ClientCases BOOTSTRAP member SETTINGS: runs a group member. It prints each assignment, revocation, batch of records
+ * and commit as a JSON line, and leaves the group when standard input closes.
  *
- * ClientCases BOOTSTRAP copy SETTINGS: copies one topic to another in transactions; see TransactionCases.
+ * ClientCases BOOTSTRAP copy SETTINGS: copies one topic to another in transactions. See TransactionCases.
  */
 public class ClientCases {
     static final Duration PATIENCE = Duration.ofSeconds(30);
@@ -169,7 +169,7 @@ public class ClientCases {
 
     // --- records --------------------------------------------------------------------------------------------------
 
-    /** Says {"sent": count} when all is handed over, and waits for a line before it asks for the outcome. */
+    /** Prints {"sent": count} once all records are queued, and waits for a line before collecting the results. */
     private Object produce(JsonNode asked) throws Exception {
         Map<String, Object> settings = settings();
         settings.put("acks", asked.get("acks").asText());
@@ -378,7 +378,7 @@ public class ClientCases {
         return done(admin.alterConsumerGroupOffsets(group(asked), offsets).all());
     }
 
-    @SuppressWarnings("deprecation") // the names that 3.9 and 4.4 share
+    @SuppressWarnings("deprecation") // 3.9 and 4.4 have only the deprecated methods in common
     private Object groups() throws Exception {
         Map<String, String> states = new TreeMap<>();
         for (ConsumerGroupListing group : wait(admin.listConsumerGroups().all()))
@@ -416,7 +416,7 @@ public class ClientCases {
             try {
                 while (IN.readLine() != null);
             } catch (IOException ended) {
-                // then it has ended as well
+                // a read error also means that the input has ended
             }
             isWanted.set(false);
         });
@@ -464,9 +464,9 @@ public class ClientCases {
         }
     }
 
-    // --- what is refused ------------------------------------------------------------------------------------------
+    // --- unsupported APIs -----------------------------------------------------------------------------------------
 
-    /** Calls of the administration that need no more of an outcome than whether they are refused. */
+    /** Makes an admin call for which the test only checks whether it is rejected. */
     private Object attempt(JsonNode asked) throws Exception {
         Set<TopicPartition> partition = Set.of(new TopicPartition(topic(asked), 0));
         AclBinding acl = new AclBinding(
@@ -503,7 +503,7 @@ public class ClientCases {
         };
     }
 
-    /** A consumer that asks for the group protocol of KIP-848. */
+    /** Runs a consumer that requests the group protocol of KIP-848. */
     private Object newProtocol(JsonNode asked) {
         try (var consumer = consumer(Map.of("group.id", topic(asked), "group.protocol", "consumer"))) {
             consumer.subscribe(List.of(topic(asked)));
@@ -514,7 +514,7 @@ public class ClientCases {
         }
     }
 
-    // --- small things ---------------------------------------------------------------------------------------------
+    // --- helpers --------------------------------------------------------------------------------------------------
 
     private Map<String, Object> settings() {
         return new HashMap<>(Map.of("bootstrap.servers", bootstrap));

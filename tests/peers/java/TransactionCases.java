@@ -17,7 +17,7 @@ import java.util.List;
 import java.util.Map;
 import java.util.concurrent.TimeUnit;
 
-/** Transactional producers, each with a name that the case gave it. */
+/** Transactional producers, each addressed by a name that the test chose. */
 class TransactionCases {
     private final String bootstrap;
     private final Map<String, KafkaProducer<byte[], byte[]>> producers = new HashMap<>();
@@ -45,7 +45,7 @@ class TransactionCases {
                 new ConsumerGroupMetadata(ClientCases.group(asked)));
             case "txn_commit" -> producer.commitTransaction();
             case "txn_abort" -> producer.abortTransaction();
-            case "txn_close" -> producers.remove(name).close(Duration.ZERO); // without a word about what is open
+            case "txn_close" -> producers.remove(name).close(Duration.ZERO); // does not end an open transaction
             default -> throw new IllegalArgumentException(asked.toString());
         }
         return null;
@@ -61,8 +61,8 @@ class TransactionCases {
     }
 
     /**
-     * Copies what comes, in transactions of a few records. It says {"open": the values} when all of a transaction is
-     * with the broker, commits when it is given a line, and says {"committed": count}. It goes on until it is killed.
+     * Copies records in small transactions until it is killed. It prints {"open": the values} when the broker has all
+     * writes of a transaction, commits after it reads a line, and prints {"committed": count}.
      */
     void copy(JsonNode wanted) throws Exception {
         Map<String, Object> settings = new HashMap<>();

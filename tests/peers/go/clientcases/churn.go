@@ -15,7 +15,7 @@ import (
 	"github.com/twmb/franz-go/pkg/kgo"
 )
 
-// churnSettings say how many come and go for how long. At the end all members stay, and the group must settle.
+// churnSettings sets the number of members and the duration. Afterwards all members stay, and the group must stabilize.
 type churnSettings struct {
 	Topic              string `json:"topic"`
 	Group              string `json:"group"`
@@ -28,7 +28,7 @@ type churnSettings struct {
 	Seed               uint64 `json:"seed"`
 }
 
-// churnResult is what came of it. A record counts as consumed by the member whose commit of it was acknowledged.
+// churnResult is the outcome of a run. A record counts as consumed by the member whose commit of it was acknowledged.
 type churnResult struct {
 	Produced       int      `json:"produced"`
 	Joins          int64    `json:"joins"`
@@ -38,13 +38,13 @@ type churnResult struct {
 	HasSettled     bool     `json:"has_settled"`
 	SettledAfterMS int64    `json:"settled_after_ms"`
 	NotOnce        []string `json:"not_once"`       // records that were not consumed exactly once, at most twenty
-	NotOwnedOnce   []string `json:"not_owned_once"` // partitions that do not have one owner
-	State          string   `json:"state"`          // of the group, as the broker tells it
-	Members        int      `json:"members"`        // that the broker knows of
-	AssignedOnce   int      `json:"assigned_once"`  // partitions that the broker knows one owner of
+	NotOwnedOnce   []string `json:"not_owned_once"` // partitions that do not have exactly one owner
+	State          string   `json:"state"`          // the group state that the broker reports
+	Members        int      `json:"members"`        // the number of members that the broker reports
+	AssignedOnce   int      `json:"assigned_once"`  // partitions for which the broker reports exactly one owner
 }
 
-// fleet is the group, as its members see it.
+// fleet is the state of the group as its members see it.
 type fleet struct {
 	bootstrap string
 	settings  churnSettings
@@ -80,7 +80,7 @@ func churn(bootstrap string, settings churnSettings) churnResult {
 	stopProducing()
 	result := churnResult{Produced: <-produced}
 	coming.Wait()
-	limit := 3 * time.Duration(settings.RebalanceTimeoutMS) * time.Millisecond // slower than promised is told, not hung
+	limit := 3 * time.Duration(settings.RebalanceTimeoutMS) * time.Millisecond // report a slow group instead of hanging
 	for time.Since(began) < limit && !result.HasSettled {
 		time.Sleep(20 * time.Millisecond)
 		result.HasSettled = group.isSettled(result.Produced)
@@ -93,7 +93,7 @@ func churn(bootstrap string, settings churnSettings) churnResult {
 	return result
 }
 
-// produce sends numbered records to partitions in turn until it is told to stop, and says how many.
+// produce sends numbered records round-robin until the context ends, and returns their count.
 func (g *fleet) produce(ctx context.Context) int {
 	client, err := kgo.NewClient(
 		kgo.SeedBrokers(g.bootstrap), kgo.DefaultProduceTopic(g.settings.Topic),
@@ -112,7 +112,7 @@ func (g *fleet) produce(ctx context.Context) int {
 	return number
 }
 
-// comeAndGo is one place in the group, taken by one member after the other. One in four dies without a word.
+// comeAndGo runs one member after another in a slot of the group. One in four crashes instead of leaving.
 func (g *fleet) comeAndGo(ctx context.Context, slot int) {
 	chance := rand.New(rand.NewPCG(g.settings.Seed, uint64(slot)))
 	for life := 0; ctx.Err() == nil; life++ {
@@ -125,11 +125,11 @@ func (g *fleet) comeAndGo(ctx context.Context, slot int) {
 	}
 }
 
-// live joins, consumes and commits until the context ends; then leaves, or dies: its connections are cut for good.
+// live joins, consumes and commits until the context ends. It then leaves, or crashes by cutting its connections.
 func (g *fleet) live(ctx context.Context, name string, dies bool) {
 	wire := &cuttable{}
 	var pending []*kgo.Record
-	settle := func(client *kgo.Client) { // commits what was polled; what is acknowledged counts
+	settle := func(client *kgo.Client) { // commits the polled records, and counts them if acknowledged
 		if len(pending) == 0 {
 			return
 		}
@@ -169,7 +169,7 @@ func (g *fleet) live(ctx context.Context, name string, dies bool) {
 		g.deaths.Add(1)
 		wire.cut()
 		g.forget(name)
-		go client.CloseAllowingRebalance() // it cannot say goodbye; how long it tries does not matter
+		go client.CloseAllowingRebalance() // it cannot send LeaveGroup, so do not wait for its retries
 		return
 	}
 	g.leaves.Add(1)
@@ -220,7 +220,7 @@ func (g *fleet) forget(name string) {
 	delete(g.owned, name)
 }
 
-// isSettled: every partition has one owner, nobody has more than a share, and every record is consumed.
+// isSettled reports whether every partition has one owner, the assignment is balanced, and all records are consumed.
 func (g *fleet) isSettled(produced int) bool {
 	g.mutex.Lock()
 	defer g.mutex.Unlock()
@@ -249,7 +249,7 @@ func (g *fleet) notOwnedOnce() []string {
 	return wrong
 }
 
-// tell fills in what the members know.
+// tell fills in the members' view of the result.
 func (g *fleet) tell(result *churnResult) {
 	g.mutex.Lock()
 	defer g.mutex.Unlock()
@@ -263,7 +263,7 @@ func (g *fleet) tell(result *churnResult) {
 	result.RefusedCommits = g.refusedCommits.Load()
 }
 
-// ask fills in what the broker knows.
+// ask fills in the broker's view of the result.
 func (g *fleet) ask(ctx context.Context, result *churnResult) error {
 	client, err := kgo.NewClient(kgo.SeedBrokers(g.bootstrap))
 	if err != nil {

@@ -12,11 +12,11 @@ import (
 	"github.com/twmb/franz-go/pkg/kgo"
 )
 
-// franz is franz-go: kgo to produce and consume, kadm to administer.
+// franz is the adapter for franz-go. It uses kgo to produce and consume, and kadm for administration.
 type franz struct {
 	bootstrap string
-	admin     *kadm.Client           // made anew for each call: it remembers topics for a while
-	writers   map[string]*kgo.Client // the transactional ones
+	admin     *kadm.Client           // recreated for each call, because it caches topic metadata
+	writers   map[string]*kgo.Client // transactional producers, by name
 }
 
 func newFranz(bootstrap string) *franz {
@@ -209,7 +209,7 @@ func (f *franz) ends(ctx context.Context, asked asked) (any, error) {
 func (f *franz) offsetAt(ctx context.Context, asked asked) (any, error) {
 	listed, err := f.admin.ListOffsetsAfterMilli(ctx, asked.TimestampMS, asked.Topic)
 	found, _ := listed.Lookup(asked.Topic, asked.Partition)
-	if found.Timestamp == -1 { // kadm puts the end of the log in the place of nothing
+	if found.Timestamp == -1 { // kadm returns the log end offset if no record matches
 		return nil, errors.Join(err, listed.Error())
 	}
 	return found.Offset, errors.Join(err, listed.Error())

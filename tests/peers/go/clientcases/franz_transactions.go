@@ -21,7 +21,7 @@ func (f *franz) transact(ctx context.Context, asked asked) error {
 			return err
 		}
 		f.writers[asked.Producer] = opened
-		_, _, err = opened.ProducerID(ctx) // it asks for one, which settles what is open
+		_, _, err = opened.ProducerID(ctx) // sends InitProducerId, which aborts any open transaction
 		return err
 	case "txn_begin":
 		return producer.BeginTransaction()
@@ -50,8 +50,8 @@ func (f *franz) transactionalOptions(transactionalID string, timeoutMS int) []kg
 	}
 }
 
-// sendOffset asks by itself: the library commits in a transaction what a member of a group has read, and nothing else.
-// From version 5 on there is no AddOffsetsToTxn before it.
+// sendOffset sends TxnOffsetCommit directly, because the library commits only offsets that a group member has consumed.
+// From version 5 on, no AddOffsetsToTxn is needed first.
 func sendOffset(ctx context.Context, producer *kgo.Client, asked asked) error {
 	topics, err := kadm.NewClient(producer).ListTopics(ctx, asked.Topic)
 	if err != nil {
@@ -107,7 +107,7 @@ func (f *franz) copy(ctx context.Context, wanted copying) error {
 			return err
 		}
 		open(values)
-		committed, err := session.End(ctx, kgo.TryCommit) // its offsets go just before the end
+		committed, err := session.End(ctx, kgo.TryCommit) // commits the offsets just before EndTxn
 		if err != nil {
 			return err
 		}

@@ -1,17 +1,18 @@
-// What the Go clients can do, for the cases that all clients share.
+// Command clientcases runs the shared client tests with the Go clients.
 //
-// clientcases -bootstrap ADDRESS -client franz|segmentio: a line of JSON in, {"op": ..., arguments}, a line of JSON
-// out: {"result": ...}, or {"refused": Kafka's error code, "message": ...}, or {"broken": true, "message": ...}. Bytes
-// travel in Base64.
+// clientcases -bootstrap ADDRESS -client franz|segmentio: reads requests as JSON lines, {"op": ..., arguments}. It
+// prints one JSON line for each: {"result": ...}, {"refused": Kafka's error code, "message": ...}, or {"broken": true,
+// "message": ...}. Bytes are encoded in Base64.
 //
-// clientcases ... member SETTINGS: a member of a group. It tells each assignment, revocation, batch of records and
-// commit as a line of JSON, and leaves when its input ends.
+// clientcases ... member SETTINGS: runs a group member. It prints each assignment, revocation, batch of records and
+// commit as a JSON line, and leaves the group when standard input closes.
 //
-// clientcases ... copy SETTINGS: copies one topic to another in transactions of a few records. It says {"open": the
-// values} when all of a transaction is with the broker, commits when it is given a line, and says {"committed": count}.
-// It goes on until it is killed.
+// clientcases ... copy SETTINGS: copies one topic to another in small transactions. It prints {"open": the values} when
+// the broker has a transaction's records, commits after it reads a line, and prints {"committed": count}. It runs until
+// it is killed.
 //
-// clientcases ... churn SETTINGS (franz): members that come and go, and what became of the records meanwhile.
+// clientcases ... churn SETTINGS (franz only): runs members that join, leave and crash, and reports how often each
+// record was consumed.
 package main
 
 import (
@@ -57,15 +58,15 @@ type asked struct {
 	transactional
 }
 
-// transactional is what operations of a transaction are told besides.
+// transactional holds the additional arguments of transaction operations.
 type transactional struct {
-	Producer        string `json:"producer"` // the name that the case gave it
+	Producer        string `json:"producer"` // the name that the test gave the producer
 	TransactionalID string `json:"transactional_id"`
 	TimeoutMS       int    `json:"timeout_ms"`
 	Value           []byte `json:"value"`
 }
 
-// copying is how one topic is to be copied to another.
+// copying holds the settings for copying one topic to another.
 type copying struct {
 	Source           string `json:"source"`
 	Target           string `json:"target"`
@@ -84,7 +85,7 @@ type record struct {
 	Partition   int32   `json:"partition"`
 }
 
-// membership is how a member of a group is to behave.
+// membership holds the settings of a group member.
 type membership struct {
 	Topics           []string `json:"topics"`
 	Group            string   `json:"group"`
@@ -94,12 +95,12 @@ type membership struct {
 	SessionTimeoutMS int      `json:"session_timeout_ms"`
 }
 
-// client is one of the libraries.
+// client is the interface that the adapter of each library implements.
 type client interface {
 	carryOut(ctx context.Context, asked asked) (any, error)
 	beMember(ctx context.Context, wanted membership) error
 	copy(ctx context.Context, wanted copying) error
-	// codeOf is Kafka's code of an error that came from the broker.
+	// codeOf returns the Kafka error code of an error that came from the broker.
 	codeOf(err error) (int, bool)
 }
 
@@ -170,13 +171,13 @@ func answerAll(library client) {
 	}
 }
 
-// sent says that all records are handed over, and waits until the outcome is asked for.
+// sent reports that all records were passed to the producer, and waits for a line before the results are collected.
 func sent(count int) {
 	say(map[string]any{"sent": count})
 	_, _ = input.ReadBytes('\n')
 }
 
-// open says what is with the broker and not committed, and waits until it is to be committed.
+// open prints the values of the open transaction, and waits for the line that allows the commit.
 func open(values [][]byte) {
 	say(map[string]any{"open": values})
 	_, _ = input.ReadBytes('\n')

@@ -11,11 +11,12 @@ import (
 	"github.com/segmentio/kafka-go"
 )
 
-// segmentio is segmentio/kafka-go: its Writer, Reader and ConsumerGroup, and its Client to administer.
+// segmentio is the adapter for segmentio/kafka-go. It uses Writer, Reader and ConsumerGroup, and Client for admin
+// calls.
 type segmentio struct {
 	bootstrap string
 	address   net.Addr
-	client    *kafka.Client // made anew for each call: its transport remembers topics for a while
+	client    *kafka.Client // recreated for each call, because its transport caches topic metadata
 	producers map[string]*byHand
 }
 
@@ -110,7 +111,7 @@ func (s *segmentio) carryOut(ctx context.Context, asked asked) (any, error) {
 
 // --- records -------------------------------------------------------------------------------------------------------
 
-// place is the partition that a record is meant for, and its place among the records of the call.
+// place is a record's target partition and its index among the records of the call.
 type place struct {
 	partition int
 	index     int
@@ -155,7 +156,7 @@ func (s *segmentio) produce(ctx context.Context, asked asked) (any, error) {
 	go func() {
 		err := writer.WriteMessages(ctx, messages...)
 		for attempt := 0; attempt < 20 && errors.Is(err, kafka.UnknownTopicOrPartition); attempt++ {
-			time.Sleep(100 * time.Millisecond) // the topic is being made; kafka-go leaves it to its user to try again
+			time.Sleep(100 * time.Millisecond) // the topic is being created, and kafka-go does not retry
 			err = writer.WriteMessages(ctx, messages...)
 		}
 		done <- err
@@ -332,7 +333,7 @@ func (s *segmentio) consumeInGroup(ctx context.Context, asked asked) (any, error
 		Brokers: []string{s.bootstrap}, GroupID: asked.Group, Topic: asked.Topic, StartOffset: kafka.FirstOffset,
 		MinBytes: 1, MaxBytes: bytesMax, MaxWait: time.Second,
 	})
-	received, err := read(ctx, reader, asked.Count) // ReadMessage commits what it hands out
+	received, err := read(ctx, reader, asked.Count) // ReadMessage commits each record that it returns
 	return received, errors.Join(err, reader.Close())
 }
 
@@ -368,7 +369,7 @@ func (s *segmentio) describeGroup(ctx context.Context, asked asked) (any, error)
 	return map[string]any{"state": group.GroupState, "protocol": nil, "members": members}, group.Error
 }
 
-// beMember uses the ConsumerGroup on which kafka-go's Reader stands, since a Reader does not tell what it was assigned.
+// beMember uses the ConsumerGroup that underlies kafka-go's Reader, because a Reader does not expose its assignment.
 func (s *segmentio) beMember(ctx context.Context, wanted membership) error {
 	balancer := map[string]kafka.GroupBalancer{
 		"range": kafka.RangeGroupBalancer{}, "roundrobin": kafka.RoundRobinGroupBalancer{},

@@ -13,8 +13,8 @@ import (
 	"github.com/segmentio/kafka-go/protocol"
 )
 
-// byHand is a transactional producer. kafka-go has none: its Client has the calls and its RawProduce takes batches as
-// they are, so what marks a batch as part of a transaction is put into it here.
+// byHand is a transactional producer, which kafka-go lacks. Its Client has the transaction requests, and RawProduce
+// sends batches unchanged, so this type sets the transactional fields of each batch itself.
 type byHand struct {
 	transactionalID string
 	session         *kafka.ProducerSession
@@ -45,7 +45,7 @@ func (s *segmentio) transact(ctx context.Context, asked asked) error {
 	return fmt.Errorf("kafka-go cannot %s", asked.Op)
 }
 
-// again asks until nothing is under way that makes this one wait.
+// again retries a request while the coordinator is unavailable or busy with a previous transaction.
 func again(ctx context.Context, ask func() error) error {
 	for {
 		err := ask()
@@ -105,13 +105,13 @@ func (s *segmentio) sendInTransaction(ctx context.Context, producer *byHand, ask
 	return answer.Error
 }
 
-// Where the fields of a batch are that the library leaves as they are without a transaction.
+// Positions of the batch header fields that the library does not set for transactions.
 const (
 	crcAt, attributesAt, producerIDAt, epochAt, sequenceAt = 17, 21, 43, 51, 53
 	isTransactional                                        = 1 << 4
 )
 
-// batch is one record as a partition of a Produce request has it: a length, and a batch in the bytes of the log.
+// batch encodes one record as the partition data of a Produce request: a length followed by a record batch.
 func (p *byHand) batch(value []byte, sequence uint32) ([]byte, error) {
 	var encoded bytes.Buffer
 	records := protocol.RecordSet{

@@ -11,10 +11,10 @@ import java.util.concurrent.CountDownLatch;
 import java.util.concurrent.atomic.AtomicLong;
 
 /**
- * Counts words with Kafka Streams, exactly once: each word of SOURCE makes a record of TARGET, "word count".
+ * Counts words exactly once with Kafka Streams. Each word in SOURCE produces a record "word count" in TARGET.
  *
- * WordCount BOOTSTRAP APPLICATION SOURCE TARGET STATE_DIRECTORY STOP_AT: it says "stopped" and does nothing more within
- * the transaction of the count that is number STOP_AT of this process; 0: it goes on until it is killed.
+ * WordCount BOOTSTRAP APPLICATION SOURCE TARGET STATE_DIRECTORY STOP_AT: after its STOP_AT-th count, the process prints
+ * "stopped" and blocks inside the open transaction. If STOP_AT is 0, it runs until it is killed.
  */
 public class WordCount {
     private static final int SESSION_TIMEOUT_MS = 6_000;
@@ -26,7 +26,7 @@ public class WordCount {
         settings.put(StreamsConfig.STATE_DIR_CONFIG, arguments[4]);
         settings.put(StreamsConfig.PROCESSING_GUARANTEE_CONFIG, StreamsConfig.EXACTLY_ONCE_V2);
         settings.put(StreamsConfig.COMMIT_INTERVAL_MS_CONFIG, 100);
-        settings.put(StreamsConfig.STATESTORE_CACHE_MAX_BYTES_CONFIG, 0); // each count is told, not only the latest
+        settings.put(StreamsConfig.STATESTORE_CACHE_MAX_BYTES_CONFIG, 0); // emit every count, not only the latest
         settings.put(StreamsConfig.consumerPrefix("session.timeout.ms"), SESSION_TIMEOUT_MS);
         settings.put(StreamsConfig.consumerPrefix("heartbeat.interval.ms"), 500);
         settings.put(StreamsConfig.consumerPrefix("max.poll.records"), 20);
@@ -43,7 +43,7 @@ public class WordCount {
         counts.mapValues((word, count) -> word + " " + count).to(arguments[3]);
         long stopAt = Long.parseLong(arguments[5]);
         AtomicLong counted = new AtomicLong();
-        counts.foreach((word, count) -> { // behind `to`: the count has been handed to the producer
+        counts.foreach((word, count) -> { // runs after `to`, so the count was already passed to the producer
             if (counted.incrementAndGet() == stopAt)
                 stop();
         });
