@@ -1,4 +1,4 @@
-"""How the demo fetches committed offsets when a client never gets a response."""
+"""The demo retries an offset fetch with a new client if it gets no response."""
 
 import pytest
 

@@ -1,4 +1,4 @@
-"""How a demo exits when a signal interrupts it."""
+"""A demo that a signal interrupts exits with code 130."""
 
 import subprocess
 import sys

@@ -62,18 +62,18 @@ class AbortedIndexOfASegment(RuleBasedStateMachine):
 
     @precondition(lambda self: self.on_their_way)
     @rule(overtakes=st.booleans())
-    def taken_rows_arrive(self, *, overtakes=False):
+    def checkpoint_write_completes(self, *, overtakes=False):
         taken, end = self.on_their_way.pop() if overtakes else self.on_their_way.popleft()
         self.write(taken)
         self.arrived = max(self.arrived, end)
 
     @precondition(lambda self: self.on_their_way)
     @rule()
-    def taken_rows_cannot_be_written(self):
+    def checkpoint_write_fails(self):
         self.on_their_way.popleft()
 
     @rule(is_written=st.booleans())
-    def all_are_made_anew(self, is_written):
+    def rebuild_index(self, is_written):
         before = self.on_their_way
         self.index.replace(self.rows)
         self.begin_anew()
@@ -86,21 +86,21 @@ class AbortedIndexOfASegment(RuleBasedStateMachine):
         self.write(self.index.take_new_rows(is_last=True))
         self.take_for_a_checkpoint()
         while self.on_their_way:
-            self.taken_rows_arrive()
+            self.checkpoint_write_completes()
         self.index.drop_memory()
         self.read_from_file = len(self.rows)
-        self.memory_has_only_what_has_not_arrived()
-        self.it_answers_as_the_plain_rows_do()
-        self.the_file_holds_what_is_read_there()
+        self.memory_holds_only_unwritten_rows()
+        self.lookups_match_the_model()
+        self.index_file_is_valid()
         self.begin()
 
     @invariant()
-    def memory_has_only_what_has_not_arrived(self):
+    def memory_holds_only_unwritten_rows(self):
         assert len(self.index) == len(self.rows)
         assert len(self.index._memory) == (len(self.rows) - self.read_from_file) * ABORTED_INDEX_ROW_SIZE
 
     @invariant()
-    def it_answers_as_the_plain_rows_do(self):
+    def lookups_match_the_model(self):
         encoded = [encode_aborted_transaction(row) for row in self.rows]
         edge = 2 * self.read_from_file  # between the last marker in the file and the first one in memory
         offsets = {0, 1, edge - 1, edge, edge + 1, self.end // 3, self.end - 2, self.end - 1, self.end + 9}
@@ -112,7 +112,7 @@ class AbortedIndexOfASegment(RuleBasedStateMachine):
                 assert self.index.find(start, end) == expected
 
     @invariant()
-    def the_file_holds_what_is_read_there(self):
+    def index_file_is_valid(self):
         assert self.index.is_good()
 
 
@@ -127,13 +127,13 @@ def test_rows_whose_write_failed_are_written_with_the_next_rows():
         segment.abort(count=3, begun_before=1, stable_behind=0)
         segment.take_for_a_checkpoint()
         if is_written:
-            segment.taken_rows_arrive()
+            segment.checkpoint_write_completes()
         else:
-            segment.taken_rows_cannot_be_written()
+            segment.checkpoint_write_fails()
 
     segment.take_for_a_checkpoint()
 
     assert segment.read_from_file == 12
-    segment.memory_has_only_what_has_not_arrived()
-    segment.it_answers_as_the_plain_rows_do()
-    segment.the_file_holds_what_is_read_there()
+    segment.memory_holds_only_unwritten_rows()
+    segment.lookups_match_the_model()
+    segment.index_file_is_valid()

@@ -101,7 +101,7 @@ class EventJournalReads(RuleBasedStateMachine):
         return [record for record in self.log if record.key == key]
 
     @rule(key=keys, count=st.integers(1, 3), gap=st.sampled_from([0, 0, 0, 2]), is_careful=st.booleans())
-    def a_writer_appends_behind_the_last_event(self, key, count, gap, is_careful):
+    def writer_appends_next_events(self, key, count, gap, is_careful):
         last = self.journals[key].last or 0
         expect = ANY if not is_careful else seq(last) if last else NO_STREAM
         first = last + 1 + gap
@@ -112,7 +112,7 @@ class EventJournalReads(RuleBasedStateMachine):
         assert append_outcome(record, before) == Appended(first + count - 1, 0, record.offset)
 
     @rule(key=keys, behind=st.integers(1, 3))
-    def a_writer_that_is_behind_loses(self, key, behind):
+    def stale_writer_fails(self, key, behind):
         last = self.journals[key].last or 0
         record = append(len(self.log), max(last, 1), expect=seq(last + behind), key=key)
 
@@ -122,7 +122,7 @@ class EventJournalReads(RuleBasedStateMachine):
         assert append_outcome(record, before) == ExpectationFailed(seq(last + behind), last or None)
 
     @rule(key=keys, data=st.data())
-    def anybody_writes_anything(self, key, data):
+    def write_arbitrary_action(self, key, data):
         self.write(data.draw(actions(len(self.log), key=key)))
 
     @rule(key=keys, to=st.integers(1, 20))
@@ -135,12 +135,12 @@ class EventJournalReads(RuleBasedStateMachine):
 
     @precondition(lambda self: any(store.head for store in self.replicator.stores.values()))
     @rule(data=st.data(), late=st.booleans())
-    def a_journal_is_purged_for_its_time(self, data, late):
+    def purge_expired_journal(self, data, late):
         """Purge an expired journal, conditional on its stored head row. An append that comes first wins."""
         key = data.draw(st.sampled_from([key for key in KEYS if self.replicator.stores[key].head]))
         head = self.replicator.stores[key].head
         if late:
-            self.a_writer_appends_behind_the_last_event(key, count=1, gap=0, is_careful=False)
+            self.writer_appends_next_events(key, count=1, gap=0, is_careful=False)
         on_terms = Expectation(exists=True, seq_nr=head.seq_nr, record_id=head.record_id)
         self.write(purge(len(self.log), expect=on_terms, key=key))
         if late:
@@ -157,7 +157,7 @@ class EventJournalReads(RuleBasedStateMachine):
             self.replicator.go_on(step_count)
 
     @rule(step_count=st.integers(1, 4))
-    def the_replicator_goes_on(self, step_count):
+    def replicator_continues(self, step_count):
         self.replicator.go_on(step_count)
 
     @rule(poll_size=st.integers(1, 8))
@@ -166,7 +166,7 @@ class EventJournalReads(RuleBasedStateMachine):
         self.cache.add(self.log[self.cache.end : end], end=end)
 
     @rule()
-    def the_cache_hears_of_the_pointer(self):
+    def cache_learns_the_pointer(self):
         self.cache.remove(self.replicator.pointer)
 
     # --- reading ------------------------------------------------------------------------------------------------------
@@ -179,7 +179,7 @@ class EventJournalReads(RuleBasedStateMachine):
         gives_back=st.booleans(),
         pauses=st.lists(st.integers(0, 3), min_size=4, max_size=4),
     )
-    def a_reader_sees_what_is_in_the_log(self, *, key, first, length, uses_cache, gives_back, pauses):
+    def read_matches_the_log(self, *, key, first, length, uses_cache, gives_back, pauses):
         """The replicator makes progress between the steps of the read."""
         self.write(mark(len(self.log), key=key))
         end = len(self.log) - 1
@@ -198,7 +198,7 @@ class EventJournalReads(RuleBasedStateMachine):
             if seen is not None:
                 break
         else:
-            raise AssertionError("it never came to an answer")
+            raise AssertionError("the read never completed")
 
         assert seen == expected
         assert last == self.journals[key].last
@@ -276,7 +276,7 @@ class EventJournalReads(RuleBasedStateMachine):
         return found
 
     @invariant()
-    def the_store_is_no_further_than_the_log(self):
+    def store_is_not_ahead_of_the_log(self):
         for key, store in self.replicator.stores.items():
             if store.head is not None:
                 assert any(record.offset == store.head.offset for record in self.of_key(key))

@@ -124,7 +124,7 @@ class NamesModel:
         for place, states in self.states.items():
             assert found.get(place) in states
         certain = {states[0] for states in self.states.values()} - {None}
-        assert certain & set(self.live.values()) <= set(found.values()), "a file that had a name and has one is there"
+        assert certain & set(self.live.values()) <= set(found.values()), "a file that was only renamed is lost"
 
 
 @given(changes=changes_of_names, seed=st.integers())
@@ -185,7 +185,7 @@ def test_fully_synced_tree_survives_any_power_cut(before, after, seed):
     for change in after:
         if "sync" not in change[0]:
             carry_out(files, *change)
-    assert tree(files.after_power_cut()) == synced, "nothing is certain but what was"
+    assert tree(files.after_power_cut()) == synced, "unsynced changes became durable"
 
 
 @given(changes=changes_of_directories, seed=st.integers())

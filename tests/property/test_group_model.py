@@ -384,7 +384,7 @@ class Groups(RuleBasedStateMachine):
             living = self.consumers = [consumer for consumer in self.consumers if not consumer.is_fenced]
         if not living:
             return
-        assert all(consumer.is_stable for consumer in living), "somebody still waits, or is not assigned"
+        assert all(consumer.is_stable for consumer in living), "a consumer is still waiting or has no assignment"
         assert len({consumer.generation_id for consumer in living}) == 1
         owned = [partition for consumer in living for partition in consumer.owned]
         assert sorted(owned) == list(range(PARTITIONS)), "every partition has one owner"
@@ -399,13 +399,13 @@ class Groups(RuleBasedStateMachine):
         assert tables_of(shard._committed) == tables_of(restored._committed)
 
     @invariant()
-    def where_nothing_is_undecided_head_is_committed(self):
+    def latest_state_is_committed_when_nothing_is_pending(self):
         shard = self.runtime.shard
         if not self.runtime.undecided:
             assert tables_of(shard._latest) == tables_of(shard._committed)
 
     @invariant()
-    def what_is_live_is_all_there_is(self):
+    def live_records_restore_the_state(self):
         shard = self.runtime.shard
         rewritten = GroupShard(GroupLimits(), new_id=lambda: "none")
         for record in shard.live_records():
@@ -413,7 +413,7 @@ class Groups(RuleBasedStateMachine):
         assert tables_of(rewritten._latest) == tables_of(shard._latest)
 
     @invariant()
-    def an_acknowledged_offset_is_there(self):
+    def acknowledged_offsets_are_stored(self):
         committed = self.runtime.shard.offsets(GROUP)
         for key, offset in self.acknowledged.items():
             assert committed[key].offset in {offset} | self.unsure[key]
@@ -425,10 +425,10 @@ class Groups(RuleBasedStateMachine):
             for partition in consumer.owned or ():
                 rival = owners.setdefault((consumer.generation_id, partition), consumer)
                 same_place = rival.instance_id is not None and rival.instance_id == consumer.instance_id
-                assert rival is consumer or same_place, "two members were given the same"
+                assert rival is consumer or same_place, "two members own the same partition"
 
     @invariant()
-    def of_one_instance_one_is_let_in(self):
+    def one_member_is_accepted_per_instance_id(self):
         """A member whose group instance id was taken over by another member must be fenced."""
         for instance_id in ("one", "two"):
             accepted = []

@@ -291,7 +291,7 @@ class Story:
 
     # --- invariants ---------------------------------------------------------------------------------------------
 
-    def committed_is_what_the_log_says(self):
+    def committed_state_matches_the_log(self):
         newest = dict(self.group.log)
         for group_id in GROUPS:
             records = [decode_record(key, value) for key, value in newest.items()]
@@ -302,7 +302,7 @@ class Story:
             }
             assert self.group.shard.offsets(group_id) == said
 
-    def head_is_what_the_log_and_the_undecided_say(self):
+    def latest_state_matches_the_log_and_pending_records(self):
         undecided = [(record.encode_key(), record.encode_value()) for record in self.group.undecided]
         replayed = self.group.replayed([*self.group.log, *undecided])
         rewritten = self.group.replayed(records_of(self.group.shard))
@@ -319,7 +319,7 @@ class Story:
             else:
                 assert live.generation_id >= read.generation_id
 
-    def an_offset_that_was_answered_is_there_until_somebody_takes_it_away(self):
+    def acknowledged_offsets_remain_until_deleted(self):
         still_waiting = []
         for partition, number, waiting in self.commits:
             if waiting.outcome is not None and waiting.outcome.errors == (ErrorCode.NONE,):
@@ -334,7 +334,7 @@ class Story:
             else:
                 assert offset >= number
 
-    def a_partition_is_given_to_one_member_of_a_generation(self):
+    def partition_has_one_owner_per_generation(self):
         group = self.group.shard._groups.get("g")
         if group is None or group.state != "Stable":
             return
@@ -351,7 +351,7 @@ class Story:
         assert len(held) == len(set(held))
         assert set(held) <= set(given)
 
-    def an_instance_is_there_once(self):
+    def instance_ids_are_unique(self):
         for group in self.group.shard._groups.values():
             instances = [member.group_instance_id for member in group.members.values() if member.group_instance_id]
             assert len(instances) == len(set(instances))
@@ -359,7 +359,7 @@ class Story:
                 instances
             )
 
-    def nobody_who_waits_is_forgotten(self):
+    def every_waiter_is_tracked(self):
         self.group.waitings = [waiting for waiting in self.group.waitings if not waiting.is_done]
         unsent = {id(answer.waiter) for answer in self.group.unsent}
         parked = set()
@@ -371,12 +371,12 @@ class Story:
         assert {id(waiting) for waiting in self.group.waitings} <= unsent | parked
 
     def check(self):
-        self.committed_is_what_the_log_says()
-        self.head_is_what_the_log_and_the_undecided_say()
-        self.an_offset_that_was_answered_is_there_until_somebody_takes_it_away()
-        self.a_partition_is_given_to_one_member_of_a_generation()
-        self.an_instance_is_there_once()
-        self.nobody_who_waits_is_forgotten()
+        self.committed_state_matches_the_log()
+        self.latest_state_matches_the_log_and_pending_records()
+        self.acknowledged_offsets_remain_until_deleted()
+        self.partition_has_one_owner_per_generation()
+        self.instance_ids_are_unique()
+        self.every_waiter_is_tracked()
 
     # --- convergence --------------------------------------------------------------------------------------------
 

@@ -111,7 +111,7 @@ class PartitionLogMachine(RuleBasedStateMachine):
             self.expect(batch, ErrorCode.OUT_OF_ORDER_SEQUENCE_NUMBER)
 
     @rule(producer=st.sampled_from(PRODUCERS))
-    def resend_what_is_no_longer_remembered(self, producer):
+    def resend_an_evicted_batch(self, producer):
         sent = [batch for batch in self.log if batch.producer == producer]
         if len(sent) > REMEMBERED:
             self.expect(sent[-REMEMBERED - 1], ErrorCode.OUT_OF_ORDER_SEQUENCE_NUMBER)
@@ -129,7 +129,7 @@ class PartitionLogMachine(RuleBasedStateMachine):
 
     @precondition(lambda self: self.round is not None)
     @rule()
-    def end_the_round_well(self):
+    def complete_group_commit(self):
         taken, outcomes = self.round
         if outcomes is None:
             outcomes = self.disk.engine.commit([write for _, write in taken])
@@ -139,7 +139,7 @@ class PartitionLogMachine(RuleBasedStateMachine):
 
     @precondition(lambda self: self.round is not None and self.round[1] is None)
     @rule(data=st.data())
-    def have_the_round_refused(self, data):
+    def fail_group_commit(self, data):
         ((_, write),) = taken = self.round[0]
         groups_stored = 0
         if self.flush_mode is FlushMode.COMMIT:
@@ -155,12 +155,12 @@ class PartitionLogMachine(RuleBasedStateMachine):
 
     @precondition(lambda self: self.round is None)
     @rule(producer=st.sampled_from(PRODUCERS), back=st.integers(1, REMEMBERED))
-    def append_and_resend_behind_a_round_in_flight(self, producer, back):
+    def append_and_resend_during_a_group_commit(self, producer, back):
         self.append_of_a_producer(producer, 2)
         self.take_a_round(is_carried_out=False)
         self.append_of_a_producer(producer, 1)
         self.resend(producer, back)
-        self.end_the_round_well()
+        self.complete_group_commit()
 
     @precondition(lambda self: self.round is None)
     @rule()
@@ -222,7 +222,7 @@ class PartitionLogMachine(RuleBasedStateMachine):
         self.waiting = still_waiting
 
     @invariant()
-    def what_is_committed_is_there_and_nothing_else(self):
+    def reads_return_exactly_the_committed_records(self):
         if not hasattr(self, "disk"):
             return
         expected = [value for batch in self.log[: self.committed] for value in batch.values]
@@ -230,13 +230,13 @@ class PartitionLogMachine(RuleBasedStateMachine):
         assert values_of(self.partition, bytes_max=300) == expected
 
     @invariant()
-    def nobody_is_told_early_or_late(self):
+    def responses_are_sent_exactly_at_commit(self):
         self.check_told()
         for ask, _, _ in self.waiting:
             assert ask.told is None
 
     @invariant()
-    def the_table_is_what_has_been_published(self):
+    def table_ends_at_the_published_offset(self):
         if hasattr(self, "disk"):
             assert self.partition.table.next_offset <= self.partition.high_watermark
             if self.flush_mode is FlushMode.COMMIT:

@@ -199,7 +199,7 @@ class PartitionTransactionsMachine(RuleBasedStateMachine):
 
     @precondition(lambda self: self.round is not None)
     @rule()
-    def end_the_round_well(self):
+    def complete_group_commit(self):
         taken, outcomes = self.round
         if outcomes is None:
             outcomes = self.disk.engine.commit([write for _, write in taken])
@@ -209,7 +209,7 @@ class PartitionTransactionsMachine(RuleBasedStateMachine):
 
     @precondition(lambda self: self.round is not None and self.round[1] is None)
     @rule()
-    def have_the_round_refused(self):
+    def fail_group_commit(self):
         self.disk.complete_round(self.round[0], [WriteFailed("no room", 0)])
         del self.log[self.committed :]
         self.round, self.in_flight = None, 0
@@ -266,7 +266,7 @@ class PartitionTransactionsMachine(RuleBasedStateMachine):
 
     @precondition(lambda self: self.round is None and not self.log_start)
     @rule(damage=st.sampled_from(DAMAGES), place=st.integers(0, 10_000))
-    def find_an_index_damaged_at_the_start(self, damage, place):
+    def restart_with_corrupt_indexes(self, damage, place):
         del self.log[self.committed :]
         filesystem = self.disk.filesystem
         for name in filesystem.list_names(DIRECTORY):
@@ -282,7 +282,7 @@ class PartitionTransactionsMachine(RuleBasedStateMachine):
     # --- invariants --------------------------------------------------------------------------------------------
 
     @invariant()
-    def the_last_stable_offset_is_that_of_the_log_and_never_goes_back(self):
+    def last_stable_offset_matches_the_log_and_never_decreases(self):
         if not hasattr(self, "disk"):
             return
         log = self.log[: self.committed]
@@ -299,7 +299,7 @@ class PartitionTransactionsMachine(RuleBasedStateMachine):
             assert table.last_stable_offset == stable_offset(log, self.log_start)
 
     @invariant()
-    def producers_are_those_of_the_log(self):
+    def producer_state_matches_the_log(self):
         if not hasattr(self, "disk"):
             return
         assert self.partition.committed.producers.snapshot() == producer_entries(self.log[: self.committed])

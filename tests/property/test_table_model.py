@@ -136,7 +136,7 @@ class TableMachine(RuleBasedStateMachine):
 
     @precondition(lambda self: self.txn_ids)
     @rule(data=st.data(), is_changed=st.booleans(), is_stale=st.booleans())
-    def come_again_with_an_id(self, data, is_changed, is_stale):
+    def retry_with_an_id(self, data, is_changed, is_stale):
         txn_id = data.draw(st.sampled_from(sorted(self.txn_ids)))
         values, first = self.txn_ids[txn_id]
         expected = 0 if is_stale else None
@@ -162,7 +162,7 @@ class TableMachine(RuleBasedStateMachine):
 
     @precondition(lambda self: self.origins)
     @rule(data=st.data(), back=st.integers(0, 2), is_changed=st.booleans())
-    def come_again_with_a_sequence(self, data, back, is_changed):
+    def retry_with_a_sequence(self, data, back, is_changed):
         origin = data.draw(st.sampled_from(sorted(self.origins)))
         last, values, first = self.origins[origin]
         sequence = last - back
@@ -297,7 +297,7 @@ class TableMachine(RuleBasedStateMachine):
     # --- invariants ----------------------------------------------------------------------------------------------
 
     @invariant()
-    def the_table_is_what_the_model_says(self):
+    def table_matches_the_model(self):
         if not hasattr(self, "table"):
             return
         state = self.table.load_state()

@@ -350,17 +350,17 @@ class Transactions(RuleBasedStateMachine):
                 partition.outcomes[number] for partition in self.partitions.values() if number in partition.outcomes
             }
             assert len(outcomes) <= 1, f"transaction {number} is torn"
-            assert was_wanted or True not in outcomes, f"transaction {number} was committed by nobody"
+            assert was_wanted or True not in outcomes, f"transaction {number} committed without a commit request"
             if number in self.told:
-                assert outcomes <= {self.told[number]}, f"transaction {number} is not what was told"
+                assert outcomes <= {self.told[number]}, f"transaction {number} differs from its acknowledged outcome"
             if self.told.get(number):
                 kept = {name for name, partition in self.partitions.items() if partition.outcomes.get(number)}
-                assert kept == self.written[number], f"transaction {number} has lost what it wrote"
+                assert kept == self.written[number], f"transaction {number} lost records"
 
     # --- invariants ---------------------------------------------------------------------------------------------
 
     @invariant()
-    def committed_is_what_the_log_says(self):
+    def committed_state_matches_the_log(self):
         shard, restored = self.runtime.shard, self.runtime.replayed(self.runtime.log)
         assert entries(shard._committed) == entries(restored._committed)
         head = shard._head
@@ -371,7 +371,7 @@ class Transactions(RuleBasedStateMachine):
             assert entries(shard._head) == entries(shard._committed)
 
     @invariant()
-    def an_epoch_never_comes_again(self):
+    def epochs_never_decrease(self):
         for name, entry in entries(self.runtime.shard._committed).items():
             before = self.seen.get(name, (-1, -1))
             assert (entry.producer_id, entry.producer_epoch) >= before
@@ -379,7 +379,7 @@ class Transactions(RuleBasedStateMachine):
 
 
 def usable(answer):
-    assert answer.producer_epoch <= 32_766, "an epoch for markers only"
+    assert answer.producer_epoch <= 32_766, "this epoch is reserved for markers"
     return answer.producer_id, answer.producer_epoch
 
 
@@ -432,8 +432,8 @@ def long_story(seed, *, steps=600):
     }
     for happen in chance.choices([*happenings], weights=[*happenings.values()], k=steps):
         happen()
-        story.committed_is_what_the_log_says()
-        story.an_epoch_never_comes_again()
+        story.committed_state_matches_the_log()
+        story.epochs_never_decrease()
     story.settle()
     return story
 

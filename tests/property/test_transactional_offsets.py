@@ -252,13 +252,13 @@ class OffsetsMachine(RuleBasedStateMachine):
     # --- invariants ---------------------------------------------------------------------------------------------
 
     @invariant()
-    def head_is_what_was_decided(self):
+    def latest_state_matches_all_operations(self):
         model = Model().replay(self.decided)
         assert offsets_of(self.shard._latest) == model.offsets
         assert pending_of(self.shard._latest) == model.in_transactions
 
     @invariant()
-    def committed_is_what_rounds_made_good(self):
+    def committed_state_matches_committed_operations(self):
         model = Model().replay(self.decided[: self.committed])
         assert offsets_of(self.shard._committed) == model.offsets
         assert pending_of(self.shard._committed) == model.in_transactions
@@ -267,7 +267,7 @@ class OffsetsMachine(RuleBasedStateMachine):
             assert self.shard.unstable_partitions(group_id) == unstable
 
     @invariant()
-    def the_log_starts_at_no_undecided_offset(self):
+    def log_start_is_not_past_the_last_stable_offset(self):
         assert self.partition.log_start_offset <= self.partition.last_stable_offset
 
 

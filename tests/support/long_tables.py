@@ -81,7 +81,7 @@ def check_versions(filesystem, *, oldest, newest):
     listed = [commit.version for commit in table.versions()]
     without_commit = sorted({*range(oldest, newest + 1)} - {*listed})
     assert listed == sorted(set(listed))
-    assert set(without_commit) <= set(checkpoints(filesystem)), "a power cut, perhaps: its checkpoint stands in for it"
+    assert set(without_commit) <= set(checkpoints(filesystem)), "a version has neither a commit file nor a checkpoint"
     for version in range(oldest, newest + 1):
         assert [record.value for record in table.read(as_of_version=version)] == [b"%d" % n for n in range(version)]
 

@@ -39,7 +39,7 @@ def main(order):
             if type(told).__name__ == "SparkGoneError":
                 return
             failures = 1 if query.lastProgress else failures + 1
-    sys.exit("no query comes any further")
+    sys.exit("the queries make no progress")
 
 
 def writing(stream, order):

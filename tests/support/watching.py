@@ -14,7 +14,7 @@ def wait_until(condition):
     """Poll until the condition holds. Each poll that queries the broker takes one iteration of its event loop."""
     deadline = time.monotonic() + PATIENCE_S
     while not condition():
-        assert time.monotonic() < deadline, "it does not come about"
+        assert time.monotonic() < deadline, "timed out waiting for the condition"
 
 
 def wait_published(broker):

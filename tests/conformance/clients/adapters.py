@@ -78,7 +78,7 @@ def _go(library):
     }
 
 
-NO_API_TABLE = {"client_apis": "only the Java program is asked for the APIs that it knows"}
+NO_API_TABLE = {"client_apis": "only the Java program can list the APIs that it knows"}
 
 CLIENTS: Mapping[str, Client] = {
     "confluent-kafka": Client(
@@ -90,7 +90,7 @@ CLIENTS: Mapping[str, Client] = {
             "log_sizes": "librdkafka has no DescribeLogDirs",
             "producers": "librdkafka has no DescribeProducers",
             "metadata": "confluent-kafka reads past the end of the metadata of a commit",
-            "delete_group_offsets": "librdkafka has OffsetDelete, confluent-kafka does not hand it out",
+            "delete_group_offsets": "librdkafka has OffsetDelete, confluent-kafka does not expose it",
         }
         | NO_API_TABLE,
     ),
@@ -105,14 +105,14 @@ CLIENTS: Mapping[str, Client] = {
         _python("python_member", "aiokafka"),
         _python("python_copier", "aiokafka"),
         cannot={
-            "list_offset": "its administration has no ListOffsets",
+            "list_offset": "its admin client has no ListOffsets",
             "tiers": "it cannot list_offset at all",
             "incremental settings": "it has AlterConfigs only",
             "log_sizes": "it has no DescribeLogDirs",
             "producers": "it has no DescribeProducers",
-            "alter_group_offsets": "its administration cannot commit",
+            "alter_group_offsets": "its admin client cannot commit",
             "delete_group_offsets": "it has no OffsetDelete",
-            "group states": "its ListGroups is too old to tell states",
+            "group states": "its ListGroups is too old to return states",
             "delete_group": "it has no DeleteGroups",
             "cooperative": "it has no cooperative assignor",
         }
@@ -125,17 +125,17 @@ CLIENTS: Mapping[str, Client] = {
         **_go("segmentio"),
         cannot={
             "idempotence": "its Writer has no idempotence",
-            "empty": "its Reader does not tell empty from absent",
+            "empty": "its Reader does not distinguish empty from null",
             "append time": "its Reader shows the producer's time",
-            "list_offset": "its ListOffsets knows the ends and times only",
-            "tiers": "its ListOffsets knows the ends and times only",
+            "list_offset": "its ListOffsets supports only earliest, latest and timestamps",
+            "tiers": "its ListOffsets supports only earliest, latest and timestamps",
             "delete_records": "it has no DeleteRecords",
             "log_sizes": "it has no DescribeLogDirs",
             "producers": "it has no DescribeProducers",
-            "group states": "its ListGroups is too old to tell states",
+            "group states": "its ListGroups is too old to return states",
             "static member": "its ConsumerGroup has no group instance id",
             "cooperative": "its ConsumerGroup is eager",
-            "read committed": "its Reader hands out aborted records, and markers too",
+            "read committed": "its Reader returns aborted records and markers",
             "copy": "it has no transactional producer",
         }
         | NO_API_TABLE,
@@ -146,7 +146,7 @@ CLIENTS: Mapping[str, Client] = {
         lambda bootstrap_servers: [],
         cannot=dict.fromkeys(
             FEATURES - {"member", "static member", "cooperative"},
-            "a command line; what it does besides membership has cases of its own",
+            "it is a command line, whose other features have their own tests",
         ),
         is_peer=True,
     ),

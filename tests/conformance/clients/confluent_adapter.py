@@ -199,7 +199,7 @@ class ConfluentKafka:
             consumer.commit(offsets=asked, asynchronous=asynchronous)
             deadline = time.monotonic() + PATIENCE_S
             while asynchronous and not committed:
-                assert time.monotonic() < deadline, "no word of the commit"
+                assert time.monotonic() < deadline, "the commit callback was not called"
                 consumer.poll(0.01)
             if any(committed):
                 _raise(committed[0])

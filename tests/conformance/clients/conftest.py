@@ -22,8 +22,8 @@ BROKER_MARKS = {"exactlog": (), "apache-kafka": (pytest.mark.peer,)}
 
 
 def pytest_configure(config):
-    config.addinivalue_line("markers", "needs(*features): what a case takes; it runs with the clients that can")
-    config.addinivalue_line("markers", "only_exactlog: a case that Apache Kafka is not asked")
+    config.addinivalue_line("markers", "needs(*features): run the test with each client that has these features")
+    config.addinivalue_line("markers", "only_exactlog: do not run the test against Apache Kafka")
 
 
 def pytest_generate_tests(metafunc):
@@ -34,7 +34,7 @@ def pytest_generate_tests(metafunc):
         metafunc.parametrize("broker_name", [pytest.param(name, marks=BROKER_MARKS[name]) for name in brokers])
     if "client_name" in metafunc.fixturenames:
         needed = {feature for mark in metafunc.definition.iter_markers("needs") for feature in mark.args}
-        assert needed, "a case says what it needs"
+        assert needed, "the test must list its features in a needs marker"
         assert needed <= FEATURES, needed - FEATURES
         able = {name: client for name, client in CLIENTS.items() if needed.isdisjoint(client.cannot)}
         marks = {name: [pytest.mark.peer] if client.is_peer else [] for name, client in able.items()}

@@ -196,7 +196,7 @@ class KafkaPython:
             consumer.commit_async(asked, callback=lambda _, outcome: outcomes.append(outcome))
             deadline = time.monotonic() + PATIENCE_S
             while not outcomes:
-                assert time.monotonic() < deadline, "no word of the commit"
+                assert time.monotonic() < deadline, "the commit callback was not called"
                 consumer.poll(timeout_ms=10)
             if isinstance(outcomes[0], Exception):
                 raise outcomes[0]

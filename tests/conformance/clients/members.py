@@ -137,5 +137,7 @@ class Members:
         with self._changed:
             while not condition():
                 left = deadline - time.monotonic()
-                assert left > 0, "it does not come about:\n" + "\n".join(member.story() for member in self._members)
+                assert left > 0, "timed out waiting for the condition:\n" + "\n".join(
+                    member.story() for member in self._members
+                )
                 self._changed.wait(min(left, 0.2))

@@ -1,4 +1,4 @@
-"""How the soak test detects growth in memory, file descriptors and latency."""
+"""The soak test's detection of growth in memory, file descriptors and latency."""
 
 import re
 

@@ -138,4 +138,4 @@ def test_vacuum_replays_the_commit_journal_first(run, root, partition):
     assert ran.value[0]["oldest_version"] == 3
     assert commit(partition, 5).exists()
     assert opened_values(root) == VALUES
-    assert not commit(partition, 2).exists(), "what expired does not come back"
+    assert not commit(partition, 2).exists(), "replay restored an expired version"

@@ -57,4 +57,4 @@ def test_archive_with_a_wrong_digest_is_rejected(tmp_path: Path) -> None:
     with pytest.raises(DemoFailedError, match="SHA-256"):
         fetch_archive(tmp_path)
 
-    assert archive.exists(), "only the user throws files away"
+    assert archive.exists(), "the demo must not delete the user's archive"

@@ -1,4 +1,4 @@
-"""How `tools/find-python` chooses an interpreter, and what it reports if none is suitable."""
+"""`tools/find-python` chooses a suitable interpreter, or reports why it found none."""
 
 import os
 import subprocess

@@ -1,4 +1,4 @@
-"""How `consume` and `log read` print transactional records and markers."""
+"""The output of `consume` and `log read` for transactional records and markers."""
 
 import pytest
 

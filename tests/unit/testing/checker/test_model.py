@@ -71,7 +71,7 @@ def test_mutated_broker_is_detected(mutation, path):
         caught += 1
         if caught == 2:
             return
-    assert caught, "it was not found out, or did not happen"
+    assert caught, "the mutation was not detected, or never occurred"
 
 
 def test_workload_is_deterministic_for_a_seed(path):
