@@ -13,7 +13,7 @@ from exactlog.core.journal.event_journal_format import ACTION_HEADER, decode_act
 from exactlog.core.journal.expectation import ANY, EXISTS, NO_STREAM, Expectation
 from exactlog.core.journal.expiry import ExpireAfter
 from exactlog.core.journal.keys import SEQ_NR_MAX, JournalKey, SeqRange
-from exactlog.core.journal.read_plan import Stretch
+from exactlog.core.journal.read_plan import OffsetRange
 from exactlog.core.model.ids import TopicPartition
 from exactlog.core.record.batch_builder import NewRecord
 from exactlog.journal.log.action_log import ActionLog
@@ -185,7 +185,7 @@ def actions_in(broker, topic):
             log = ActionLog(client, StandingClock(), no_progress_ms=10_000, metrics=JournalMetrics())
             for partition, end in enumerate(await ends_of(client, topic)):
                 place = TopicPartition(topic, partition)
-                found += [decode_action(place, record) async for record in log.records(place, Stretch(0, end))]
+                found += [decode_action(place, record) async for record in log.records(place, OffsetRange(0, end))]
         return [action for action in found if action is not None]
 
     return asyncio.run(run())

@@ -7,7 +7,7 @@ import pytest
 from msgspec.structs import force_setattr
 
 from exactlog.client import ClientSettings
-from exactlog.core.transaction import deferred_requests as parking
+from exactlog.core.transaction import deferred_requests
 
 
 @contextmanager
@@ -26,4 +26,4 @@ def impatient(settings: ClientSettings, **limits_ms: int) -> Iterator[None]:
 @pytest.fixture
 def patient_parking(monkeypatch: pytest.MonkeyPatch) -> None:
     """Make in-process brokers defer a request until the preceding markers are written, even on a slow disk."""
-    monkeypatch.setattr(parking, "DEFERRED_REQUEST_MS_MAX", 60_000)
+    monkeypatch.setattr(deferred_requests, "DEFERRED_REQUEST_MS_MAX", 60_000)
