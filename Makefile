@@ -1,4 +1,4 @@
-# Every verb of the project. Each sets up what it needs in .venv; nothing is done twice.
+# Every target installs what it needs into .venv on first use.
 
 SHELL := /bin/sh
 .DEFAULT_GOAL := help
@@ -8,32 +8,32 @@ MAKEFLAGS += --no-print-directory
 VENV := .venv
 BIN := $(VENV)/bin
 PIP := $(BIN)/python -m pip --disable-pip-version-check --quiet
-# A lock is complete, so pip must not resolve: older ones take `name[extra]` for another package, at its newest release.
+# The lock files are complete, so pip must not resolve. An older pip would upgrade `name[extra]` to its newest release.
 INSTALL_LOCKED := $(PIP) install --require-hashes --no-deps -r
 PYTEST := $(BIN)/python -m pytest
 
-# The Python that makes .venv, when not the first suitable one: make PYTHON=python3.12 setup
+# The Python for .venv, instead of the first suitable one on the PATH: make PYTHON=python3.12 setup
 PYTHON ?=
-# Options handed on to pytest, bench/run.py or bench/soak.py: make test ARGS='-k fetch', make bench ARGS=--quick
+# Arguments for pytest, a demo or a benchmark: make test ARGS='-k fetch', make bench ARGS=--quick
 ARGS ?=
-# Worker processes of a test run: one more than cores, for many tests wait for a disk, a timer or another process.
+# Test workers. There is one more than cores, because many tests wait for the disk, a timer or another process.
 JOBS ?= $(shell expr $$(nproc) + 1)
 
-# The last step of the demo needs Spark, and that Java: where there is none it is left out.
+# The demo's last step needs Spark. Without Java, Spark is not installed and the step is skipped.
 SPARK_IF_JAVA := $(if $(shell command -v java 2> /dev/null),$(VENV)/.spark)
 SPARK_CLASSES_IF_JAVA := $(if $(SPARK_IF_JAVA),.cache/spark-classes.jsa)
 
 ##@ Use
 .PHONY: setup
-setup: $(VENV)/.run ## make .venv with exactlog and the Kafka client in it
+setup: $(VENV)/.run ## create .venv with exactlog and the Kafka client in it
 	@echo "Ready: $(BIN)/exactlog"
 
 .PHONY: demo
-demo: $(VENV)/.run $(SPARK_IF_JAVA) ## 336,776 real flights through a broker that is killed half-way, and Spark on them
+demo: $(VENV)/.run $(SPARK_IF_JAVA) ## 336,776 real flights through a killed broker, transactions and Spark
 	@$(BIN)/python -m demo.flights $(ARGS)
 
 .PHONY: demo-spark
-demo-spark: $(VENV)/.spark ## the step with Spark alone (needs JDK 17+)
+demo-spark: $(VENV)/.spark ## only the demo's Spark step (needs JDK 17+)
 	@$(BIN)/python -m demo.spark_flights $(ARGS)
 
 .PHONY: demo-wal
@@ -41,11 +41,11 @@ demo-wal: $(VENV)/.run ## the flights in a write-ahead log of four regions whose
 	@$(BIN)/python -m demo.wal_flights $(ARGS)
 
 .PHONY: demo-journal
-demo-journal: $(VENV)/.run ## 4,043 aircraft as journals of events, with a store that is behind, and not
+demo-journal: $(VENV)/.run ## 4,043 aircraft in the event journal, read with and without replication lag
 	@$(BIN)/python -m demo.journal_flights $(ARGS)
 
 .PHONY: spark-jars
-spark-jars: $(VENV)/.spark ## fetch the connectors of Spark to Kafka and Delta into .cache/spark-jars (needs JDK 17+, Maven)
+spark-jars: $(VENV)/.spark ## download Spark's Kafka and Delta connectors into .cache/spark-jars (needs JDK 17+, Maven)
 	@$(BIN)/python -m tests.peers.spark_jars
 
 ##@ Test
@@ -82,27 +82,27 @@ static: $(VENV)/.dev ## formatting, lint, types and import contracts
 
 ##@ Measure
 .PHONY: bench
-bench: $(VENV)/.dev ## produce, consume, start-up and memory beside Apache Kafka (needs JDK 17+, Maven, Go)
+bench: $(VENV)/.dev ## produce, consume, startup and memory, compared with Apache Kafka (needs JDK 17+, Maven, Go)
 	@$(BIN)/python -m bench.run $(ARGS)
 
 .PHONY: bench-transactions
-bench-transactions: $(VENV)/.dev ## transactions a second, commit times, recovery beside Apache Kafka (JDK 17+, Maven, Go)
+bench-transactions: $(VENV)/.dev ## transaction rate, commit latency and recovery, compared with Apache Kafka (JDK 17+, Maven, Go)
 	@$(BIN)/python -m bench.transactions $(ARGS)
 
 .PHONY: bench-pipeline
-bench-pipeline: $(VENV)/.dev ## rows a second into and out of Spark beside its own sources (JDK 17+, Maven, Go)
+bench-pipeline: $(VENV)/.dev ## Spark read and write rates, compared with Spark's own sources (JDK 17+, Maven, Go)
 	@$(BIN)/python -m bench.pipeline $(ARGS)
 
 .PHONY: bench-wal
-bench-wal: $(VENV)/.dev ## entries a second into and out of the write-ahead log, beside SQLite (JDK 17+, Maven)
+bench-wal: $(VENV)/.dev ## WAL write and replay rates, compared with SQLite (JDK 17+, Maven)
 	@$(BIN)/python -m bench.wal $(ARGS)
 
 .PHONY: bench-journal
-bench-journal: $(VENV)/.dev ## appends, recovery and replication of journals, beside eventsourcing on SQLite (JDK 17+, Maven)
+bench-journal: $(VENV)/.dev ## event journal appends, recovery and replication, compared with eventsourcing on SQLite (JDK 17+, Maven)
 	@$(BIN)/python -m bench.journal $(ARGS)
 
 .PHONY: bench-journal-spark
-bench-journal-spark: $(VENV)/.dev ## jobs of journals on Spark beside one process, into SQLite and Apache Cassandra (JDK 17+, Maven)
+bench-journal-spark: $(VENV)/.dev ## event journal jobs on Spark, compared with one process (JDK 17+, Maven)
 	@$(BIN)/python -m bench.journal_spark $(ARGS)
 
 .PHONY: soak
@@ -111,13 +111,14 @@ soak: $(VENV)/.dev ## half an hour of load: memory, descriptors and P99 stay fla
 
 ##@ Maintain
 .PHONY: fix
-fix: $(VENV)/.dev ## format, and repair what the linter can
+fix: $(VENV)/.dev ## format, and apply the linter's fixes
 	@$(BIN)/ruff check --fix --quiet . ; $(BIN)/ruff format .
 
 .PHONY: docs
-docs: $(VENV)/.dev ## write the generated parts of the documentation anew
+docs: $(VENV)/.dev ## regenerate the generated parts of the manual
 	@$(BIN)/python -m tools.api_table --write
 	@$(BIN)/python -m tools.configuration_page
+	@$(BIN)/python -m tools.cli_page
 
 .PHONY: lock
 lock: $(VENV)/.run ## pin the newest allowed versions in requirements/
@@ -136,24 +137,24 @@ clean: ## remove .venv, caches and results
 help: ## this list
 	@awk 'BEGIN { FS = ":.*## " } \
 		/^##@/ { printf "\n%s\n", substr($$0, 5) } \
-		/^[a-z-]+:.*## / { printf "  make %-10s %s\n", $$1, $$2 }' $(MAKEFILE_LIST)
+		/^[a-z-]+:.*## / { printf "  make %-20s %s\n", $$1, $$2 }' $(MAKEFILE_LIST)
 
 UV_FLAGS := --quiet --upgrade --universal --python-version 3.11 --generate-hashes --no-emit-index-url \
 	--custom-compile-command "make lock"
 
 # --- the virtual environment ---------------------------------------------------------------------------------------
-# A stamp file says that what it depends on is installed; an interrupted installation leaves none and starts again.
+# Each stamp file is written after its installation succeeds, so an interrupted installation runs again.
 
 $(VENV)/bin/python:
 	@python="$$(tools/find-python $(PYTHON))" && \
-		echo "Making $(VENV) with $$("$$python" --version) ($$python)" && \
+		echo "Creating $(VENV) with $$("$$python" --version) ($$python)" && \
 		"$$python" -m venv $(VENV)
 
 $(VENV)/.run: requirements/run.txt pyproject.toml | $(VENV)/bin/python
 	@echo "Installing exactlog and what it needs into $(VENV)"
 	@$(INSTALL_LOCKED) requirements/run.txt
 	@$(PIP) install --no-deps --no-build-isolation -e .
-	@$(BIN)/python -m compileall -q src  # as pip does for all that is not editable
+	@$(BIN)/python -m compileall -q src  # pip does not compile an editable install
 	@touch $@
 
 $(VENV)/.spark: requirements/spark.txt $(VENV)/.run
@@ -167,5 +168,5 @@ $(VENV)/.dev: requirements/dev.txt $(VENV)/.run
 	@touch $@
 
 .cache/spark-classes.jsa: $(VENV)/.dev
-	@echo "Caching the bytecode and the classes of Spark, which the tests start many times"
+	@echo "Archiving Spark's Java classes, because the tests start Spark many times"
 	@$(BIN)/python -m tests.peers.spark_caches || { rm -f $@; echo "No cache: Spark starts more slowly" >&2; }

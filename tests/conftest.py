@@ -4,7 +4,10 @@ import gc
 import os
 import signal
 from collections.abc import Generator, Iterator
+from collections import defaultdict
+from operator import attrgetter
 from pathlib import Path
+from random import Random
 
 import pytest
 from _pytest._code.code import ExceptionChainRepr
@@ -42,13 +45,26 @@ def tier_of_run(config: pytest.Config) -> str:
     return "long" if config.getoption("--long") else "full" if config.getoption("--full") else "quick"
 
 
-def tiers_of_test(item: pytest.Item) -> tuple[str, ...]:
-    if item.get_closest_marker("long"):
-        return ("long",)
+def runs_in_quick_tier(item: pytest.Item) -> bool:
     is_expensive = item.get_closest_marker("slow") or item.get_closest_marker("peer")
-    if is_expensive and not item.get_closest_marker("quick"):
-        return ("full", "long")
-    return ("quick", "full", "long")
+    return not is_expensive or item.get_closest_marker("quick") is not None
+
+
+def tests_of_tier(items: list[pytest.Item], tier: str) -> set[pytest.Item]:
+    if tier == "long":
+        return set(items)
+    items = [item for item in items if not item.get_closest_marker("long")]
+    if tier == "full":
+        return set(items)
+    cases_by_test = defaultdict(list)
+    for item in sorted(filter(runs_in_quick_tier, items), key=attrgetter("nodeid")):
+        cases_by_test[item.nodeid.partition("[")[0]].append(item)
+    selected = set()
+    for cases in cases_by_test.values():
+        sample = cases[0].get_closest_marker("sample")
+        count = min(sample.args[0], len(cases)) if sample else len(cases)
+        selected.update(Random(cases[0].nodeid).sample(cases, count))
+    return selected
 
 
 def pytest_configure(config: pytest.Config) -> None:
@@ -66,8 +82,9 @@ def pytest_configure(config: pytest.Config) -> None:
 @pytest.hookimpl(tryfirst=True)  # xdist reads the `xdist_group` markers in its own hook
 def pytest_collection_modifyitems(config: pytest.Config, items: list[pytest.Item]) -> None:
     tier = tier_of_run(config)
-    config.hook.pytest_deselected(items=[item for item in items if tier not in tiers_of_test(item)])
-    items[:] = [item for item in items if tier in tiers_of_test(item)]
+    selected = tests_of_tier(items, tier)
+    config.hook.pytest_deselected(items=[item for item in items if item not in selected])
+    items[:] = [item for item in items if item in selected]
     for item in items:
         if tier == "long":
             item.add_marker(pytest.mark.timeout(LONG_TIMEOUT_SECONDS), append=False)
