@@ -3,8 +3,8 @@
 import gc
 import os
 import signal
-from collections.abc import Generator, Iterator
 from collections import defaultdict
+from collections.abc import Generator, Iterator
 from operator import attrgetter
 from pathlib import Path
 from random import Random

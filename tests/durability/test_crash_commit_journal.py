@@ -328,11 +328,13 @@ class Life:
         self.start()
 
 
+@pytest.mark.sample(2)
 @pytest.mark.parametrize("seed", range(60))
 def test_crashes_lose_no_acknowledged_record_and_tear_no_group_commit(seed):
     Life(seed).live()
 
 
+@pytest.mark.slow
 def test_random_histories_cover_every_action_and_kind_of_crash():
     seen = Counter()
     for seed in range(12):

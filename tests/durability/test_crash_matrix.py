@@ -332,6 +332,7 @@ def go_on(client, content, **mode):
     check(life.filesystem.after_power_cut(), life.client, **mode)
 
 
+@pytest.mark.sample(2)
 @on_each_engine
 @pytest.mark.parametrize("part", range(8))
 def test_partition_recovers_from_a_crash_at_every_step(part, engine):
@@ -343,6 +344,7 @@ def test_partition_recovers_from_a_crash_at_every_step(part, engine):
             go_on(life.client, content, **engine)
 
 
+@pytest.mark.sample(1)
 @pytest.mark.parametrize("part", range(4))
 def test_partition_recovers_with_the_other_engine_from_a_crash_at_every_step(part):
     for engine, other in ((FILES, JOURNAL), (JOURNAL, FILES)):
@@ -354,6 +356,7 @@ def test_partition_recovers_with_the_other_engine_from_a_crash_at_every_step(par
             go_on(life.client, content, **other)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("flush_mode", [FlushMode.INTERVAL, FlushMode.NONE])
 def test_unsynced_partition_recovers_from_a_kill_at_every_step(flush_mode):
     for step in range(steps_of(SCRIPT, flush_mode=flush_mode)):
@@ -367,6 +370,7 @@ def test_unsynced_partition_recovers_from_a_kill_at_every_step(flush_mode):
         ]
 
 
+@pytest.mark.sample(1)
 @on_each_engine
 @pytest.mark.parametrize("part", range(16))
 def test_partition_recovers_from_a_second_crash_after_the_first(part, engine, request):
@@ -386,6 +390,7 @@ def test_partition_recovers_from_a_second_crash_after_the_first(part, engine, re
             go_on(again.client, left, **engine)
 
 
+@pytest.mark.sample(1)
 @on_each_engine
 @pytest.mark.parametrize("part", range(16))
 def test_partition_recovers_from_a_kill_followed_by_a_power_cut(part, engine, request):

@@ -202,6 +202,7 @@ def test_script_covers_segment_removal_and_open_and_aborted_transactions(mode):
     check(life.filesystem.after_kill(), life, is_promised=True)
 
 
+@pytest.mark.sample(2)
 @pytest.mark.parametrize("mode", [FILES, JOURNAL], ids=NAMES[:2])
 @pytest.mark.parametrize("part", range(4))
 def test_transaction_state_recovers_from_a_crash_at_every_step(part, mode):
@@ -217,6 +218,7 @@ def test_transaction_state_recovers_from_a_crash_at_every_step(part, mode):
             check(content, life, is_promised=True)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("mode", UNSYNCED, ids=NAMES[2:])
 def test_unsynced_transaction_state_recovers_from_a_crash_at_every_step(mode):
     for step in range(steps_of(mode)):

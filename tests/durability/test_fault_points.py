@@ -228,6 +228,8 @@ def die(directory, deaths, clients_of):
     return port, clients
 
 
+@pytest.mark.sample(2)
+@pytest.mark.quick
 @pytest.mark.slow
 @pytest.mark.parametrize("deaths", DEATHS, ids=lambda deaths: str(deaths[-1]))
 def test_sigkill_at_a_fault_point_keeps_records_once_and_topics_whole(tmp_path, deaths):

@@ -160,6 +160,8 @@ def test_power_cut_at_each_step_keeps_transactions_atomic(tmp_path, point, how):
     assert check_lives(tmp_path, how, [death], seed=death.at) == [death]
 
 
+@pytest.mark.sample(1)
+@pytest.mark.quick
 @pytest.mark.slow
 @pytest.mark.parametrize("at", range(4, BETWEEN_AT_MAX + 1, 3))
 def test_power_cut_between_partitions_of_a_group_commit_keeps_transactions_atomic(tmp_path, at):

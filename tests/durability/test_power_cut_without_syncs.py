@@ -16,6 +16,7 @@ STEPS = ["append", "append", "append", "terms", "remove", "sweep", "publish", "r
 ARGUMENTS_MAX = {"append": 4, "terms": 4, "remove": 100}
 
 
+@pytest.mark.sample(4)
 @pytest.mark.parametrize("flush_mode", FlushMode)
 @pytest.mark.parametrize("part", range(4))
 def test_partition_is_readable_after_a_power_cut_in_any_history(flush_mode, part):

@@ -48,6 +48,7 @@ def test_concurrent_reader_sees_whole_versions_that_only_grow(tmp_path, flush_mo
         load.finish()
 
 
+@pytest.mark.quick
 def test_second_writer_is_rejected_with_the_pid_of_the_owner(tmp_path):
     data = tmp_path / "data"
     with ServedBroker(data, log=tmp_path / "broker.log", options=[]) as broker:

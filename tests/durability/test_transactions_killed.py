@@ -108,6 +108,8 @@ def committed_offset(raw, topic):
     return part.committed_offset
 
 
+@pytest.mark.sample(2)
+@pytest.mark.quick
 @pytest.mark.slow
 @pytest.mark.parametrize("transaction_version", [1, 2])
 @pytest.mark.parametrize(("step", "at", "engine"), DEATHS)

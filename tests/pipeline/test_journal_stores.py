@@ -12,8 +12,8 @@ from exactlog.cli.exit_codes import ExitCode, exit_code_of
 from exactlog.core.journal.errors import Retriable
 from exactlog.pipeline import ReplicationSettings, replicate_journals
 from exactlog.testing import Broker
-from tests.support import journal_seed_tables
-from tests.support.journal_seed_tables import SeedTables
+from tests.support import journal_store_scenarios
+from tests.support.journal_store_scenarios import StoreScenarios
 from tests.support.journal_streams import (
     SEGMENT_SIZE,
     RandomWriters,
@@ -100,8 +100,10 @@ def check(broker, tmp_path):
 @pytest.mark.parametrize("kind", ["store", pytest.param("cassandra", marks=pytest.mark.slow)])
 def test_each_action_produces_the_expected_rows(broker, replicate, request, kind):
     url = request.getfixturevalue(kind)
-    create_topic(broker, journal_seed_tables.TOPIC, journal_seed_tables.PARTITIONS)
-    tables = SeedTables(broker, url, lambda size: replicate(url, topic=journal_seed_tables.TOPIC, segment_size=size))
+    create_topic(broker, journal_store_scenarios.TOPIC, journal_store_scenarios.PARTITIONS)
+    tables = StoreScenarios(
+        broker, url, lambda size: replicate(url, topic=journal_store_scenarios.TOPIC, segment_size=size)
+    )
     tables.fill()
     tables.check()
 

@@ -68,6 +68,7 @@ def test_topic_commands_create_extend_describe_and_delete(admin, refusal, new_na
     assert new_name not in admin("topics list")
 
 
+@pytest.mark.slow
 def test_config_commands_alter_reset_and_describe(admin, new_name):
     resource = f"-r topic -n {new_name}"
     admin(f"topics create -t {new_name}")
@@ -84,6 +85,7 @@ def test_config_commands_alter_reset_and_describe(admin, new_name):
     assert new_name in admin("configs list -r topic")["topic"]
 
 
+@pytest.mark.slow
 def test_console_clients_and_group_commands_agree_on_offsets(admin, command, control, new_name):
     admin(f"topics create -t {new_name}")
     sent = command("-t", new_name, module="kafka.producer", written="one\ntwo\nthree\n")
@@ -126,6 +128,7 @@ def test_partition_commands_list_offsets_and_delete_records(admin, command, new_
     assert admin(f"partitions list-offsets -p {new_name}:*:earliest")[new_name]["0"]["offset"] == 2
 
 
+@pytest.mark.slow
 def test_cluster_commands_describe_the_broker_and_its_log_directory(admin, new_name, bootstrap_servers):
     admin(f"topics create -t {new_name}")
 
@@ -138,6 +141,7 @@ def test_cluster_commands_describe_the_broker_and_its_log_directory(admin, new_n
     assert producers[f"{new_name}:0"]["active_producers"] == []
 
 
+@pytest.mark.slow
 def test_hanging_transaction_is_found_and_aborted(admin, control, new_name, bootstrap_servers):
     control.create_topic(new_name)
     producer = control.transactional(new_name)

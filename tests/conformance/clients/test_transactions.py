@@ -199,6 +199,7 @@ def start_copying(client_name, bootstrap_servers, control, new_name):
         yield start
 
 
+@pytest.mark.sample(1)
 @pytest.mark.needs("copy")
 def test_copier_killed_mid_transaction_resumes_without_loss_or_duplicates(
     start_copying, bootstrap_servers, control, new_name, let_time_pass

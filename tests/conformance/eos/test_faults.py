@@ -29,6 +29,7 @@ async def test_commit_with_a_lost_response_is_applied_once(shop, exactlog_faults
     assert shop.committed() == [3, 3]
 
 
+@pytest.mark.sample(1)
 @pytest.mark.parametrize("is_committed", [False, True])
 async def test_commit_without_any_response_is_unknown_and_offsets_show_the_outcome(shop, exactlog_faults, is_committed):
     producer, consumer = await shop.producer(), await shop.consumer()
@@ -65,6 +66,7 @@ async def test_offset_commit_with_a_lost_response_is_applied_once(shop, exactlog
     assert shop.committed() == [3, 3]
 
 
+@pytest.mark.sample(1)
 async def test_forced_rebalance_prevents_the_commit(shop, exactlog_faults):
     producer, consumer = await shop.producer(), await shop.consumer()
 
@@ -82,6 +84,7 @@ async def test_forced_rebalance_prevents_the_commit(shop, exactlog_faults):
     assert shop.sent() == []
 
 
+@pytest.mark.sample(2)
 @pytest.mark.parametrize("moment", ["before the end", "after it"])
 @pytest.mark.parametrize("face_name", FACES)
 async def test_broker_crash_loses_and_duplicates_no_record(face_name, moment):

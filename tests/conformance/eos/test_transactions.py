@@ -81,6 +81,7 @@ async def test_abort_without_committed_offsets_rewinds_by_the_reset_policy(shop)
     assert len(await shop.face.read(consumer, 6)) == 6
 
 
+@pytest.mark.sample(1)
 async def test_client_crash_before_the_commit_loses_and_duplicates_no_record(shop):
     crashed_consumer = await shop.consumer()
     crashed = await transaction(await shop.producer(), crashed_consumer).__aenter__()
@@ -138,6 +139,7 @@ async def test_fenced_error_takes_precedence_over_the_error_of_the_block(shop):
     assert "ZeroDivisionError" in caught.value.__notes__[0]
 
 
+@pytest.mark.sample(1)
 async def test_rebalance_during_the_block_aborts_the_transaction(shop):
     producer, consumer = await shop.producer(), await shop.consumer()
     joining = []
@@ -176,6 +178,7 @@ async def test_removed_member_cannot_commit(shop, expel):
     assert shop.committed() == NOTHING
 
 
+@pytest.mark.sample(1)
 async def test_run_repeats_the_work_after_a_rebalance(shop, expel):
     producer, consumer = await shop.producer(), await shop.consumer()
     attempts = []

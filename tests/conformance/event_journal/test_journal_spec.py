@@ -120,6 +120,7 @@ async def check(broker, log_url, world, *, steps=STEPS, store=None):
             await check_reads(journal, first=first, last=last)
 
 
+@pytest.mark.sample(1)
 @pytest.mark.parametrize("world", SAMPLE, ids=str)
 async def test_reads_are_correct_in_a_sample_of_the_matrix(broker, log_url, world):
     await check(broker, log_url, world)
@@ -134,6 +135,7 @@ async def test_reads_are_correct_in_the_whole_matrix(broker, log_url, split):
             await check(broker, log_url, world)
 
 
+@pytest.mark.sample(7)
 @pytest.mark.parametrize("has_cache", [False, True])
 @pytest.mark.parametrize("replication", REPLICATIONS, ids=lambda replication: replication.name)
 async def test_deletes_between_appends_apply_in_log_order(broker, log_url, replication, has_cache):
@@ -192,6 +194,7 @@ WHERE = [
 ]
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(("replicated", "is_doubled", "has_cache"), WHERE)
 async def test_thousand_events_are_read_from_log_store_or_both(broker, log_url, replicated, is_doubled, has_cache):
     world = World(THOUSAND, REPLICATIONS[0], is_doubled=is_doubled, has_cache=has_cache)

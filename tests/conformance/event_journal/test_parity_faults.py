@@ -29,6 +29,7 @@ SCRIPTS = {
 }
 
 
+@pytest.mark.sample(5)
 @pytest.mark.parametrize("script", [script for scripts in SCRIPTS.values() for script in scripts])
 async def test_script_gives_the_same_result_on_every_read_path(log, script):
     """Covers these kafka-journal reports, by group of `SCRIPTS`.

@@ -1,5 +1,6 @@
 """The eventsourcing library's test classes for recorders and factories, run unchanged."""
 
+import pytest
 from eventsourcing.tests import persistence
 
 from exactlog.journal.eventsourcing import (
@@ -74,48 +75,60 @@ class OfTheFactory:
 class TestAggregatesEmbedded(Embedded, OfAggregates, persistence.AggregateRecorderTestCase): ...
 
 
+@pytest.mark.slow
 class TestAggregatesOnABroker(OnABroker, OfAggregates, persistence.AggregateRecorderTestCase): ...
 
 
+@pytest.mark.slow
 class TestSnapshotsEmbedded(Embedded, OfSnapshots, persistence.AggregateRecorderTestCase): ...
 
 
+@pytest.mark.slow
 class TestSnapshotsOnABroker(OnABroker, OfSnapshots, persistence.AggregateRecorderTestCase): ...
 
 
+@pytest.mark.slow
 class TestApplicationEmbedded(Embedded, AnApplication, persistence.ApplicationRecorderTestCase): ...
 
 
 class TestApplicationOnABroker(OnABroker, AnApplication, persistence.ApplicationRecorderTestCase): ...
 
 
+@pytest.mark.slow
 class TestFollowerAsApplicationEmbedded(Embedded, AFollower, persistence.ApplicationRecorderTestCase): ...
 
 
+@pytest.mark.slow
 class TestFollowerAsApplicationOnABroker(OnABroker, AFollower, persistence.ApplicationRecorderTestCase): ...
 
 
 class TestTrackingEmbedded(Embedded, OfTracking, persistence.TrackingRecorderTestCase): ...
 
 
+@pytest.mark.slow
 class TestTrackingOnABroker(OnABroker, OfTracking, persistence.TrackingRecorderTestCase): ...
 
 
+@pytest.mark.slow
 class TestFollowerAsTrackingEmbedded(Embedded, OfAFollower, persistence.TrackingRecorderTestCase): ...
 
 
+@pytest.mark.slow
 class TestFollowerAsTrackingOnABroker(OnABroker, OfAFollower, persistence.TrackingRecorderTestCase): ...
 
 
 class TestFollowerEmbedded(Embedded, OfAFollower, persistence.ProcessRecorderTestCase): ...
 
 
+@pytest.mark.slow
 class TestFollowerOnABroker(OnABroker, OfAFollower, persistence.ProcessRecorderTestCase): ...
 
 
+@pytest.mark.slow
 class TestNoInterleavingEmbedded(Embedded, OfAnApplication, persistence.NonInterleavingNotificationIDsBaseCase): ...
 
 
+@pytest.mark.slow
 class TestNoInterleavingOnABroker(OnABroker, OfAnApplication, persistence.NonInterleavingNotificationIDsBaseCase): ...
 
 

@@ -26,6 +26,8 @@ def misfits(caplog):
     return [record for record in caplog.records if record.exc_info and isinstance(record.exc_info[1], TypeError)]
 
 
+@pytest.mark.sample(5)
+@pytest.mark.quick
 @pytest.mark.parametrize("name", MUTANTS)
 def test_checker_detects_the_mutant(name, path, monkeypatch, caplog):
     mutant = MUTANTS[name]
@@ -56,6 +58,8 @@ def test_checker_detects_the_mutant(name, path, monkeypatch, caplog):
     pytest.fail(f"not detected; fault hits and findings for each seed: {seen}")
 
 
+@pytest.mark.sample(2)
+@pytest.mark.quick
 @pytest.mark.parametrize("version", [1, 2])
 @pytest.mark.parametrize("crashes", [0, 2])
 def test_unmodified_broker_passes_the_checker(version, crashes, path):

@@ -383,6 +383,7 @@ def test_transaction_without_data_in_a_partition_is_aborted_on_timeout(faulty, r
         assert ends[0] == ends[1]
 
 
+@pytest.mark.sample(1)
 @pytest.mark.parametrize("outcome", [COMMIT, ABORT, None])
 def test_transaction_without_data_survives_a_restart(tmp_path, outcome):
     """Redpanda PR #30003: a snapshot omitted the transaction, so it could neither be ended nor time out."""

@@ -291,6 +291,7 @@ def test_produce_command_writes_lines_in_transactions(bootstrap, name):
     assert wait_for_committed(bootstrap, name, 4) == ["a", "b", "c", "d"]
 
 
+@pytest.mark.slow
 def test_interrupted_produce_command_aborts_its_transaction(bootstrap, name):
     assert run(bootstrap, "topic", "create", name).returncode == 0
     command = [*EXACTLOG, "-b", bootstrap, "produce", name, "--txn", name]
@@ -362,6 +363,7 @@ def test_txn_commands_show_blocked_groups_and_abort_by_transactional_id(bootstra
     assert wait_for_committed(bootstrap, name, 2) == ["a", "b"]
 
 
+@pytest.mark.slow
 def test_txn_abort_with_force_aborts_in_one_partition(bootstrap, name):
     run(bootstrap, "topic", "create", name)
     with open_transaction(bootstrap, name) as producer:

@@ -22,6 +22,7 @@ def no_numbers():
     return defaultdict(lambda: defaultdict(list))
 
 
+@pytest.mark.slow
 def test_benchmark_measures_every_case_for_journals_and_eventsourcing(monkeypatch):
     pytest.importorskip("eventsourcing")
     monkeypatch.setattr("bench.journal.exactlog", in_memory)

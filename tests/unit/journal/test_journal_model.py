@@ -241,12 +241,14 @@ async def check_history(log_url, topic, store, *, seed, steps, broker=None):
         await world.check(writers)
 
 
+@pytest.mark.sample(1)
 @pytest.mark.parametrize("kind", ["memory", "sqlite"])
 @pytest.mark.parametrize("seed", range(3))
 async def test_random_histories_match_the_model(log_url, topic, tmp_path, seed, kind):
     await check_history(log_url, topic, a_store(kind, tmp_path), seed=seed, steps=STEPS)
 
 
+@pytest.mark.sample(1)
 @pytest.mark.parametrize("kind", ["memory", "sqlite"])
 @pytest.mark.parametrize(
     ("seed", "steps"), [(3, STEPS), *(pytest.param(seed, STEPS_LONG, marks=pytest.mark.long) for seed in range(4, 8))]

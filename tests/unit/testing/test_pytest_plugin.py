@@ -88,6 +88,7 @@ def test_documented_example_tests_pass(run_suite):
     assert len(examples) == 3
 
 
+@pytest.mark.slow
 def test_faults_fixture_uses_the_shared_broker_and_is_cleared_after_each_test(run_suite):
     shown = run_suite(
         """

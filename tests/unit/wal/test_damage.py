@@ -108,6 +108,7 @@ def flips_of(batch, seed):
         yield byte, chance.randrange(8)
 
 
+@pytest.mark.sample(1)
 @pytest.mark.parametrize(
     "which", [pytest.param(which, marks=() if which == 1 else pytest.mark.slow) for which in range(12)]
 )

@@ -76,6 +76,8 @@ def expected(first, last):
     return [(number, b"%d" % number) for number in range(first, last + 1)]
 
 
+@pytest.mark.sample(1)
+@pytest.mark.quick
 @pytest.mark.parametrize("point", POINTS)
 async def test_broker_killed_at_any_fault_point_loses_no_acknowledged_write(tmp_path, point):
     options = ("--set", f"commit.engine={POINTS[point]}")

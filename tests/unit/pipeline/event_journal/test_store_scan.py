@@ -49,6 +49,7 @@ async def url(tmp_path):
     return reachable_url(f"sqlite:{tmp_path / 'journals.db'}", master="local[2]")
 
 
+@pytest.mark.sample(2)
 @pytest.mark.parametrize("count", [1, 2, 7, 500])
 async def test_each_journal_and_due_journal_is_in_one_key_range(url, count):
     ids, due = [], []

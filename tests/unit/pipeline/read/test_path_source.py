@@ -114,6 +114,7 @@ def test_data_directory_reads_the_newest_version_of_all_partitions(logs, seed):
     assert read(logs[seed], topics=("payments",)) == naive_rows(logs[seed], ["payments"])
 
 
+@pytest.mark.sample(1)
 @pytest.mark.parametrize("seed", SEEDS)
 def test_version_range_returns_its_added_rows_as_of_its_last_version(logs, seed):
     dice = random.Random(seed)
@@ -131,6 +132,7 @@ def test_version_range_returns_its_added_rows_as_of_its_last_version(logs, seed)
         assert found == table.rows(starting=first, committed=committed)
 
 
+@pytest.mark.sample(1)
 @pytest.mark.parametrize("seed", SEEDS)
 def test_rows_are_independent_of_task_size_and_column_selection(logs, seed):
     dice = random.Random(seed)
@@ -146,6 +148,7 @@ def test_rows_are_independent_of_task_size_and_column_selection(logs, seed):
     ]
 
 
+@pytest.mark.sample(1)
 @pytest.mark.parametrize("seed", [1, 3])
 def test_timestamp_selects_each_partitions_version(logs, seed):
     tables = [NaiveTable(logs[seed] / f"topic={place.topic}-part={place.partition}") for place in PLACES]

@@ -396,6 +396,7 @@ def test_timeout_above_the_brokers_limit_is_rejected(options):
     assert caught.value.kafka_error is ErrorCode.INVALID_TRANSACTION_TIMEOUT
 
 
+@pytest.mark.sample(1)
 def test_missing_topic_is_named_unless_the_broker_creates_it(options):
     new = changed(options, topic=f"{options.topic}-new")
     assert write_batch(new, rows([b"x"]))

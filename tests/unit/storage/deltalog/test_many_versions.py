@@ -197,6 +197,7 @@ def list_everything(filesystem, newest):
     assert sum(1 for _ in TableReader(filesystem, DIRECTORY).versions()) == newest + 1
 
 
+@pytest.mark.sample(1)
 @both
 @pytest.mark.parametrize("work", [read_everything, read_everything_with_versions, list_everything])
 def test_full_read_cost_is_linear_in_the_version_count(tables, is_packed, work):
@@ -250,6 +251,7 @@ def packed_but_one(filesystem, *, packs_made):
     return filesystem
 
 
+@pytest.mark.sample(1)
 @both
 def test_vacuum_touches_little_besides_the_expired_files(tables, is_packed):
     for versions, loose, in_packs in tables:

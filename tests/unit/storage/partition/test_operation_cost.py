@@ -42,6 +42,7 @@ def cost_of(disk, work):
 # --- opening -----------------------------------------------------------------------------------------------------
 
 
+@pytest.mark.sample(1)
 @pytest.mark.parametrize("flush_mode", FlushMode)
 def test_open_costs_the_same_with_ten_times_the_versions(flush_mode):
     costs = []

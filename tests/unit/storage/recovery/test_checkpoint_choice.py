@@ -73,6 +73,7 @@ def test_checkpoint_with_torn_bytes_is_skipped_after_a_power_cut(flush_mode, bat
     assert disk.commit(partition, sequenced(7, batch, VALUES[batch])) == batch
 
 
+@pytest.mark.sample(1)
 @pytest.mark.parametrize("flush_mode", LOOSE_MODES)
 def test_bytes_changed_by_a_power_cut_are_never_served(flush_mode):
     """This includes the base offsets and leader epochs, which no batch CRC covers."""

@@ -81,7 +81,7 @@ EXPECTED = (
 LINES = (*STORED, *EXPECTED)
 
 
-class SeedTables:
+class StoreScenarios:
     """The journals of all cases, in a log and a store.
 
     Args:
