@@ -25,7 +25,7 @@ SPARK_CLASSES_IF_JAVA := $(if $(SPARK_IF_JAVA),.cache/spark-classes.jsa)
 
 ##@ Use
 .PHONY: setup
-setup: $(VENV)/.run ## create .venv with exactlog and the Kafka client in it
+setup: $(VENV)/.run ## create .venv with exactlog, its HTTP server and a Kafka client
 	@echo "Ready: $(BIN)/exactlog"
 
 .PHONY: demo
@@ -58,12 +58,12 @@ test-fast: static ## static checks, and the unit, property and architecture test
 	$(PYTEST) -q -n $(JOBS) -m "not peer and not slow" tests/unit tests/property tests/architecture $(ARGS)
 
 .PHONY: test-full
-test-full: static $(SPARK_CLASSES_IF_JAVA) ## all clients, Apache Kafka, Cassandra, both engines (needs JDK 17+, Maven, Go)
+test-full: static $(VENV)/.full $(SPARK_CLASSES_IF_JAVA) ## all clients, Apache Kafka, Cassandra, both engines, a browser (needs JDK 17+, Maven, Go, Chromium)
 	$(PYTEST) -q -n $(JOBS) --full $(ARGS)
 	$(PYTEST) -q -n $(JOBS) --full --engine files -m both_engines $(ARGS) || test $$? -eq 5  # 5: ARGS selected none
 
 .PHONY: test-long
-test-long: static $(SPARK_CLASSES_IF_JAVA) ## as test-full, with exhaustive matrices and 5,000 examples per property
+test-long: static $(VENV)/.full $(SPARK_CLASSES_IF_JAVA) ## as test-full, with exhaustive matrices and 5,000 examples per property
 	$(PYTEST) -q -n $(JOBS) --long $(ARGS)
 	HYPOTHESIS_PROFILE=full $(PYTEST) -q -n $(JOBS) --long --engine files -m "not same_on_either" $(ARGS) || test $$? -eq 5
 
@@ -105,6 +105,10 @@ bench-journal: $(VENV)/.dev ## event journal appends, recovery and replication, 
 bench-journal-spark: $(VENV)/.dev ## event journal jobs on Spark, compared with one process (JDK 17+, Maven)
 	@$(BIN)/python -m bench.journal_spark $(ARGS)
 
+.PHONY: bench-http
+bench-http: $(VENV)/.run ## appends over HTTP as a ratio to the Kafka protocol; idle memory with and without HTTP
+	@$(BIN)/python -m bench.http $(ARGS)
+
 .PHONY: soak
 soak: $(VENV)/.dev ## half an hour of load: memory, descriptors and P99 stay flat (needs Go)
 	@$(BIN)/python -m bench.soak $(ARGS)
@@ -123,11 +127,12 @@ docs: $(VENV)/.dev ## regenerate the generated parts of the manual
 .PHONY: lock
 lock: $(VENV)/.run ## pin the newest allowed versions in requirements/
 	@$(PIP) install uv
-	@$(BIN)/uv pip compile $(UV_FLAGS) --extra kafka pyproject.toml requirements/build.in -o requirements/run.txt
-	@$(BIN)/uv pip compile $(UV_FLAGS) --extra kafka --extra spark --extra lakehouse -c requirements/run.txt \
+	@$(BIN)/uv pip compile $(UV_FLAGS) --extra kafka --extra http pyproject.toml requirements/build.in -o requirements/run.txt
+	@$(BIN)/uv pip compile $(UV_FLAGS) --extra kafka --extra http --extra spark --extra lakehouse -c requirements/run.txt \
 		pyproject.toml requirements/build.in -o requirements/spark.txt
 	@$(BIN)/uv pip compile $(UV_FLAGS) --all-extras --group dev -c requirements/spark.txt \
 		pyproject.toml requirements/build.in -o requirements/dev.txt
+	@$(BIN)/uv pip compile $(UV_FLAGS) --group full -c requirements/dev.txt -o requirements/full.txt
 
 .PHONY: clean
 clean: ## remove .venv, caches and results
@@ -165,6 +170,11 @@ $(VENV)/.spark: requirements/spark.txt $(VENV)/.run
 $(VENV)/.dev: requirements/dev.txt $(VENV)/.run
 	@echo "Installing the development tools into $(VENV)"
 	@$(INSTALL_LOCKED) requirements/dev.txt
+	@touch $@
+
+$(VENV)/.full: requirements/full.txt $(VENV)/.dev
+	@echo "Installing Playwright and schemathesis into $(VENV)"
+	@$(INSTALL_LOCKED) requirements/full.txt
 	@touch $@
 
 .cache/spark-classes.jsa: $(VENV)/.dev
