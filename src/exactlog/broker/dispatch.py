@@ -7,7 +7,8 @@ unknown version of ApiVersions, which gets a response so that the client can pic
 import asyncio
 import logging
 import sys
-from collections.abc import Callable, Coroutine
+from collections.abc import Callable, Coroutine, Sequence
+from time import perf_counter
 
 from msgspec import Struct
 
@@ -22,7 +23,7 @@ from exactlog.core.codec.message_schema import Message, holds_records
 from exactlog.core.codec.wire_types import Buffer
 from exactlog.core.model.errors import DecodeError
 from exactlog.core.model.limits import REQUEST_WITHOUT_RECORDS_BYTES_MAX
-from exactlog.core.model.metrics import Counter
+from exactlog.core.model.metrics import Counter, Histogram, Registry
 from exactlog.core.protocol.api_keys import APIS, ApiKey
 from exactlog.core.protocol.headers import (
     RESPONSE_HEADERS,
@@ -31,12 +32,19 @@ from exactlog.core.protocol.headers import (
     encode_response_header,
     response_header_version,
 )
-from exactlog.network import Connection, Reply
+from exactlog.network import Reply, RequestSource
 
 _logger = logging.getLogger(__name__)
 
 STOP_WAIT_S = 10.0
 """How long shutdown waits for running requests after their connections have closed."""
+LATENCY_BOUNDS_S = (0.0005, 0.001, 0.0025, 0.005, 0.01, 0.025, 0.05, 0.1, 0.25, 0.5, 1.0, 2.5, 10.0)
+
+
+def request_latency(metrics: Registry, api_name: str) -> Histogram:
+    """Return the histogram of an API's response times."""
+    description = "Time from decoding a Kafka request to its response, including commits and fetch waits."
+    return metrics.histogram("exactlog_request_seconds", description, LATENCY_BOUNDS_S, {"api": api_name})
 
 
 class _Route(Struct, frozen=True):
@@ -47,6 +55,23 @@ class _Route(Struct, frozen=True):
     response_format: ResponseFormat
     requests: Counter
     bytes_max: int
+    latency: Histogram | None
+    """None without HTTP. Nothing would export it then, and timing slows every request."""
+
+
+class _TimedSlot(Struct):
+    """Records a request's latency when its response is ready."""
+
+    slot: ResponseSlot
+    latency: Histogram
+    began: float
+
+    def send(self, parts: Sequence[Buffer]) -> None:
+        self.latency.observe(perf_counter() - self.began)
+        self.slot.send(parts)
+
+    def skip(self) -> None:
+        self.slot.skip()
 
 
 class Dispatcher:
@@ -59,19 +84,19 @@ class Dispatcher:
         self._is_reading = False
         self._routes: dict[tuple[int, int], _Route] = {}  # filled on first use, which compiles the codecs
 
-    def connection_opened(self, connection: Connection) -> None:
+    def connection_opened(self, connection: RequestSource) -> None:
         """Do nothing, because a new connection needs no state."""
 
-    def connection_closed(self, connection: Connection) -> None:
+    def connection_closed(self, connection: RequestSource) -> None:
         """Cancel the connection's waiting requests."""
         abandon_requests(connection)
 
-    def frames_handled(self, connection: Connection) -> None:
+    def frames_handled(self, connection: RequestSource) -> None:
         """Allow the group commit to start, now that all frames of one socket read are handled."""
         self._is_reading = False
         self._broker.rounds.release(connection.id)
 
-    def frame_received(self, connection: Connection, frame: bytearray, reply: Reply) -> None:
+    def frame_received(self, connection: RequestSource, frame: bytearray, reply: Reply) -> None:
         """Decode and execute one request."""
         if not self._is_reading:  # first frame of a socket read: delay the group commit until the last one
             self._is_reading = True
@@ -101,6 +126,8 @@ class Dispatcher:
             if wrapped is None:
                 return
             slot = wrapped
+        if route.latency is not None:
+            slot = _TimedSlot(slot, route.latency, perf_counter())
         context = context_of(header, self._broker, connection, slot, route.response_format)
         answer = route.handler(request, context)
         if answer is None:  # the handler responds later
@@ -134,12 +161,13 @@ class Dispatcher:
             ),
             self._broker.metrics.counter("exactlog_requests_total", "Requests by API.", labels={"api": api.name}),
             sys.maxsize if holds_records(request) else REQUEST_WITHOUT_RECORDS_BYTES_MAX,
+            request_latency(self._broker.metrics, api.name) if self._broker.config.has_http else None,
         )
         self._routes[header.api_key, header.api_version] = route
         return route
 
     async def _finish(
-        self, handling: Coroutine[None, None, Answer], context: RequestContext, connection: Connection
+        self, handling: Coroutine[None, None, Answer], context: RequestContext, connection: RequestSource
     ) -> None:
         """Run an asynchronous handler. Later requests on the same connection wait until it finishes."""
         try:

@@ -12,7 +12,7 @@ from exactlog.core.codec.message_schema import Message
 from exactlog.core.codec.wire_types import Buffer
 from exactlog.core.model.authorization import Operation, Requester, ResourceType
 from exactlog.core.protocol.headers import RequestHeader
-from exactlog.network import Connection
+from exactlog.network import RequestSource
 
 _logger = logging.getLogger(__name__)
 
@@ -54,7 +54,7 @@ class RequestContext(Struct, eq=False):
     api_version: int
     client_id: str | None
     _correlation_id: int
-    _connection: Connection
+    _connection: RequestSource
     _reply: ResponseSlot
     _form: ResponseFormat
 
@@ -126,14 +126,14 @@ class RequestContext(Struct, eq=False):
         (self._connection.session or {}).pop(callback, None)
 
 
-def abandon_requests(connection: Connection) -> None:
+def abandon_requests(connection: RequestSource) -> None:
     """Run the `when_abandoned` callbacks of a closed connection."""
     for callback in list(connection.session or ()):
         callback()
 
 
 def context_of(
-    header: RequestHeader, broker: BrokerServices, connection: Connection, reply: ResponseSlot, form: ResponseFormat
+    header: RequestHeader, broker: BrokerServices, connection: RequestSource, reply: ResponseSlot, form: ResponseFormat
 ) -> RequestContext:
     """Create the context of a request."""
     return RequestContext(

@@ -44,6 +44,21 @@ class Peer(NamedTuple):
         return f"{self.host}:{self.port}"
 
 
+class RequestSource(Protocol):
+    """The part of a `Connection` that request handlers use. The HTTP server implements it without a socket."""
+
+    id: int
+    peer: Peer
+    session: Any
+    is_closing: bool
+
+    def hold(self) -> None: ...
+    def release(self) -> None: ...
+    def count_deferred(self, byte_count: int) -> None: ...
+    def release_deferred(self, byte_count: int) -> None: ...
+    def close(self, reason: str) -> None: ...
+
+
 class FrameHandler(Protocol):
     """Handles a server's frames. All calls are made on the event loop's thread.
 

@@ -17,7 +17,7 @@ from exactlog.network.network_metrics import NetworkMetrics
 
 _logger = logging.getLogger(__name__)
 
-_LISTEN_BACKLOG: Final = 1024  # connections that the kernel may queue during one iteration of the event loop
+LISTEN_BACKLOG: Final = 1024  # connections that the kernel may queue during one iteration of the event loop
 _SWEEP_INTERVAL_MS_MAX: Final = 5_000
 
 _HINTS: Final = {
@@ -97,16 +97,10 @@ class TcpServer:
         self._loop = asyncio.get_running_loop()
         # Only asyncio's own loops subclass BaseEventLoop. The alternative is uvloop, whose writelines is vectored.
         self.is_vectored = not isinstance(self._loop, asyncio.BaseEventLoop)
-        try:
-            listening = await _bind(self._loop, host, port)
-        except OSError as error:
-            raise ListenError(
-                f"cannot listen on {host}:{port}: {error.strerror or error}",
-                hint=_HINTS.get(error.errno or 0, "choose an address of this machine, such as 127.0.0.1"),
-            ) from error
+        listening = await bind(host, port)
         address = listening.getsockname()
         self._is_accepting = True
-        self._listener = await self._loop.create_server(self._make_connection, sock=listening, backlog=_LISTEN_BACKLOG)
+        self._listener = await self._loop.create_server(self._make_connection, sock=listening, backlog=LISTEN_BACKLOG)
         self._schedule_sweep()
         return address[0], address[1]
 
@@ -263,6 +257,17 @@ async def _passes_within(timeout_ms: int, event: asyncio.Event) -> bool:
     except TimeoutError:
         return False
     return True
+
+
+async def bind(host: str, port: int) -> socket.socket:
+    """Return a socket that is bound to the address, or raise `ListenError`."""
+    try:
+        return await _bind(asyncio.get_running_loop(), host, port)
+    except OSError as error:
+        raise ListenError(
+            f"cannot listen on {host}:{port}: {error.strerror or error}",
+            hint=_HINTS.get(error.errno or 0, "choose an address of this machine, such as 127.0.0.1"),
+        ) from error
 
 
 async def _bind(loop: asyncio.AbstractEventLoop, host: str, port: int) -> socket.socket:

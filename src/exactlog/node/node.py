@@ -10,6 +10,7 @@ import logging
 import uuid
 from collections.abc import Callable
 from concurrent.futures import ThreadPoolExecutor
+from typing import TYPE_CHECKING
 
 from exactlog.broker.api_table import ADVERTISED_VERSIONS
 from exactlog.broker.coordinator.groups import GroupCoordinator
@@ -29,7 +30,7 @@ from exactlog.core.config.broker_configs import BrokerConfig
 from exactlog.core.model.authorization import AllowAll, Authorizer
 from exactlog.core.model.clock import Clock
 from exactlog.core.model.errors import ConfigError, ExactlogError, InvariantError
-from exactlog.core.model.limits import UNCOMMITTED_BYTES_PER_BROKER_MAX
+from exactlog.core.model.limits import HTTP_CONNECTIONS_MAX, UNCOMMITTED_BYTES_PER_BROKER_MAX
 from exactlog.core.model.metrics import Registry
 from exactlog.network.limits import NetworkLimits
 from exactlog.network.server import TcpServer
@@ -45,6 +46,9 @@ from exactlog.storage.fs.open_files import OpenFiles
 from exactlog.storage.group_commit.committer import CommitScheduler
 from exactlog.storage.partition_store import NodeSettings, PartitionStore
 from exactlog.storage.settings import FlushMode
+
+if TYPE_CHECKING:
+    from exactlog.http.server import HttpServer
 
 _logger = logging.getLogger(__name__)
 
@@ -88,6 +92,8 @@ class Node:
         self.metrics_registry = Registry()
         self.host = config.host
         self.port = config.port
+        self.http_host = config.http_host
+        self.http_port = config.http_port
         self.cluster_id = ""
         self.stop_reason: str | None = None
         self.clock: Clock = clock or SystemClock()
@@ -105,20 +111,25 @@ class Node:
     @property
     def bootstrap_servers(self) -> str:
         """The `bootstrap.servers` value for a client on this machine."""
-        host = "127.0.0.1" if self.host in ("0.0.0.0", "::") else self.host  # noqa: S104  compared, not bound
-        return f"[{host}]:{self.port}" if ":" in host else f"{host}:{self.port}"
+        return _local_address(self.host, self.port)
+
+    @property
+    def http_url(self) -> str | None:
+        """The URL of the HTTP server for a client on this machine, or None if HTTP is off."""
+        return f"http://{_local_address(self.http_host, self.http_port)}" if self.config.has_http else None
 
     async def start(self) -> None:
         """Open the data directory and the socket. Clients are being served when this returns.
 
         Raises:
             DirectoryLockedError: another process owns the data directory.
-            ConfigError: the data directory belongs to another node id.
+            ConfigError: the data directory belongs to another node id, or HTTP cannot be served as configured.
             DamageError: the catalog cannot be read.
             ListenError: the address cannot be bound.
         """
         if self._parts is not None or self._stopped.is_set():
             raise InvariantError("a node can be started only once")
+        http_server = _load_http_server() if self.config.has_http else None  # may fail, so before any file is written
         if self.config.data_dir is not None:
             self._lock = DirectoryLock(str(self.config.data_dir))
         try:
@@ -126,6 +137,8 @@ class Node:
             self.cluster_id = self._parts.services.cluster_id
             self.host, self.port = await self._parts.server.start(self.config.host, self.config.port)
             self._parts.start_coordinating()
+            if http_server is not None:
+                self.http_host, self.http_port = await self._parts.start_http(http_server)
         except BaseException:
             self.kill()
             raise
@@ -198,6 +211,9 @@ class _Parts:
         self._flush_mode = FlushMode(config.flush_mode)
         self._executor = ThreadPoolExecutor(_BACKGROUND_THREADS, thread_name_prefix="exactlog-background")
         connections_max = _fit_descriptor_limit(config)  # before the file cache, which is sized by the raised limit
+        self._http: HttpServer | None = None
+        self._http_connections_max = min(HTTP_CONNECTIONS_MAX, (connections_max + 1) // 2) if config.has_http else 0
+        connections_max = max(1, connections_max - self._http_connections_max)
         node.filesystem.make_directories(self._root)
         self.catalog = _open_catalog(config)
         leader_epoch = self.catalog.advance_owner_epoch()
@@ -294,6 +310,13 @@ class _Parts:
         if self.export is not None:
             self.export.start()
 
+    async def start_http(self, server_class: "type[HttpServer]") -> tuple[str, int]:
+        """Start serving HTTP, and return the bound address."""
+        self._http = server_class(
+            self.services, self.dispatcher, self._node.filesystem, connections_max=self._http_connections_max
+        )
+        return await self._http.start()
+
     def _load_topics(self, leader_epoch: int) -> TopicRegistry:
         config = self._node.config
         store = PartitionStore(
@@ -369,6 +392,8 @@ class _Parts:
         """Shut down gracefully."""
         if self._node.faults is not None:
             self._node.faults.release()  # release delayed responses, or the server would wait for them
+        if self._http is not None:  # first, because its requests in flight still need the coordinators
+            await self._http.stop(drain_ms=DRAIN_MS)
         self.groups.resign()
         self.transactions.resign()
         await self.server.stop(drain_ms=DRAIN_MS)
@@ -382,6 +407,8 @@ class _Parts:
 
     def abort(self) -> None:
         """Shut down immediately."""
+        if self._http is not None:
+            self._http.abort()
         self.server.abort()
         self._close()
 
@@ -393,6 +420,23 @@ class _Parts:
         self.topics.close()
         self._executor.shutdown(wait=True, cancel_futures=True)
         self.catalog.close()
+
+
+def _local_address(host: str, port: int) -> str:
+    host = "127.0.0.1" if host in ("0.0.0.0", "::") else host  # noqa: S104  compared, not bound
+    return f"[{host}]:{port}" if ":" in host else f"{host}:{port}"
+
+
+def _load_http_server() -> "type[HttpServer]":
+    """Import the HTTP server. A broker without HTTP never loads it or its dependencies."""
+    try:
+        from exactlog.http.server import HttpServer  # noqa: PLC0415
+    except ModuleNotFoundError as error:
+        raise ConfigError(
+            f"http.port is set, but the package {error.name} is not installed",
+            hint="Install the extra: pip install 'exactlog[http]'",
+        ) from error
+    return HttpServer
 
 
 def _open_catalog(config: BrokerConfig) -> Catalog:

@@ -48,9 +48,10 @@ class AsyncBroker:
         port: int = 0,
         config: Mapping[str, ConfigValue] | None = None,
         *,
+        http: bool = False,
         make_node: Callable[[BrokerConfig, Clock], HostedNode] | None = None,
     ) -> None:
-        self._broker = Broker(data_dir, port, config, make_node=make_node)
+        self._broker = Broker(data_dir, port, config, http=http, make_node=make_node)
         self.clock: MovableClock = self._broker.clock
         self.faults: Faults = self._broker.faults
         self._lock = asyncio.Lock()
@@ -80,6 +81,11 @@ class AsyncBroker:
     def bootstrap_servers(self) -> str:
         """The broker's `HOST:PORT`. It does not change across `kill` and `restart`."""
         return self._broker.bootstrap_servers
+
+    @property
+    def http_url(self) -> str:
+        """The URL of the HTTP API and console, with `http=True`."""
+        return self._broker.http_url
 
     @property
     def port(self) -> int:

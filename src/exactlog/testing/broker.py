@@ -14,7 +14,7 @@ from exactlog.client.adapters import connect
 from exactlog.core.config.broker_configs import BrokerConfig
 from exactlog.core.config.definition import ConfigValue, format_config_value
 from exactlog.core.model.clock import Clock
-from exactlog.core.model.errors import ExactlogError
+from exactlog.core.model.errors import ConfigError, ExactlogError
 from exactlog.node.clock import SystemClock
 from exactlog.node.config import load_config
 from exactlog.node.node import Node
@@ -37,6 +37,10 @@ class HostedNode(Protocol):
     def port(self) -> int: ...
     @property
     def bootstrap_servers(self) -> str: ...
+    @property
+    def http_port(self) -> int: ...
+    @property
+    def http_url(self) -> str | None: ...
 
     async def start(self) -> None: ...
     async def stop(self) -> None: ...
@@ -67,6 +71,7 @@ class Broker:
         port: 0 picks a free port, which `restart` keeps.
         config: broker configuration, such as `{"flush.mode": "none", "segment.bytes": 1024}`. Environment variables are
             ignored.
+        http: also serve the HTTP API and the console, at `http_url`. This needs the `http` extra.
 
     Raises:
         ConfigError: a key is unknown or a value is invalid.
@@ -82,10 +87,14 @@ class Broker:
         port: int = 0,
         config: Mapping[str, ConfigValue] | None = None,
         *,
+        http: bool = False,
         make_node: Callable[[BrokerConfig, Clock], HostedNode] | None = None,
     ) -> None:
         overrides = [(name, format_config_value(value)) for name, value in (config or {}).items()]
         self._config = load_config(overrides=[("port", str(port)), *overrides], overrides_from="Broker(config=...)")
+        if http and not self._config.has_http:
+            self._config = replace(self._config, http_port=0)
+        self._http_url: str | None = None
         self._given_data_dir = None if data_dir is None else Path(data_dir)
         self._make_node = make_node or self._make_default_node
         self._temporary: tempfile.TemporaryDirectory[str] | None = None
@@ -120,6 +129,8 @@ class Broker:
             self._remove_temporary()
             raise
         self._port, self._bootstrap_servers = self._node.port, self._node.bootstrap_servers
+        if config.has_http:
+            self._config, self._http_url = replace(self._config, http_port=self._node.http_port), self._node.http_url
 
     def stop(self) -> None:
         """Shut the broker down cleanly and delete a temporary data directory.
@@ -157,6 +168,15 @@ class Broker:
         if self._bootstrap_servers is None:
             raise _not_running()
         return self._bootstrap_servers
+
+    @property
+    def http_url(self) -> str:
+        """The URL of the HTTP API and console, without a final slash. It does not change across restarts."""
+        if not self._config.has_http:
+            raise ConfigError("this broker does not serve HTTP", hint="Create it with Broker(http=True).")
+        if self._http_url is None:
+            raise _not_running()
+        return self._http_url
 
     @property
     def port(self) -> int:

@@ -34,6 +34,7 @@ class FakeNode:
     host = "127.0.0.1"
     port = 4711
     bootstrap_servers = "127.0.0.1:4711"
+    http_url = None
     cluster_id = "c1"
     node_id = 1
 

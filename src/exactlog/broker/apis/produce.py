@@ -11,8 +11,8 @@ CONCURRENT_TRANSACTIONS, TRANSACTION_ABORTABLE, INVALID_TXN_STATE (no transactio
 (internal topic), INVALID_REQUIRED_ACKS, CORRUPT_MESSAGE, MESSAGE_TOO_LARGE, INVALID_RECORD, INVALID_TIMESTAMP,
 UNSUPPORTED_FOR_MESSAGE_FORMAT, OUT_OF_ORDER_SEQUENCE_NUMBER, INVALID_PRODUCER_EPOCH, NOT_ENOUGH_REPLICAS,
 KAFKA_STORAGE_ERROR, LEADER_NOT_AVAILABLE. With acks=0 an error closes the connection, as in Kafka. A conditional append
-can also get INVALID_UPDATE_VERSION (with the actual delta version) and INVALID_REQUEST (invalid conditions; or a txn_id
-reused with another payload, with the original version).
+can also get INVALID_UPDATE_VERSION (with the actual delta version), INVALID_REQUEST (invalid conditions; or a txn_id
+reused with another payload, with the original version) and REQUEST_TIMED_OUT (committed, but not yet published).
 Versions: 0 to 2 are advertised but rejected (KAFKA-18659); 8 error messages; 9 flexible; 11 TRANSACTION_ABORTABLE; 12 a
 write adds its partition to the transaction (KIP-890); 13 topic ids (KIP-516).
 """
@@ -364,6 +364,10 @@ class _PartitionAppend(Struct, eq=False):
         def when_published(error: ErrorCode) -> None:
             if error is NO_ERROR:
                 self.produce.set_result(self, _conditional_result(self, outcome))
+            elif isinstance(outcome, Committed) and outcome.offset_end < partition.high_watermark:
+                # Clients take a storage error to mean that nothing was appended, but these records are visible.
+                reason = f"The records are committed, but their version is not published: {partition.storage_error}"
+                self.produce.set_result(self, self.refusal(ErrorCode.REQUEST_TIMED_OUT, reason))
             else:
                 self.produce.set_result(self, self.refusal(error, partition.storage_error or _NOT_COMMITTED))
 

@@ -6,7 +6,7 @@ from typing import Final
 from exactlog.broker.request_context import ResponseSlot
 from exactlog.broker.services import BrokerServices
 from exactlog.core.codec.wire_types import Buffer
-from exactlog.network import Connection
+from exactlog.network import RequestSource
 
 CLOSED_BY_FAULT: Final = "ordered-fault"
 """The reason recorded when an injected fault closes a connection."""
@@ -15,7 +15,7 @@ CLOSED_BY_FAULT: Final = "ordered-fault"
 class DroppedResponse:
     """Closes the connection instead of sending the response."""
 
-    def __init__(self, connection: Connection) -> None:
+    def __init__(self, connection: RequestSource) -> None:
         self._connection = connection
 
     def send(self, parts: Sequence[Buffer]) -> None:  # noqa: ARG002  they do not leave
@@ -28,7 +28,7 @@ class DroppedResponse:
 class ReplacedResponse(DroppedResponse):
     """Sends a different response. If the request has none (acks=0), it closes the connection, as Kafka does."""
 
-    def __init__(self, connection: Connection, send_other: Callable[[], None]) -> None:
+    def __init__(self, connection: RequestSource, send_other: Callable[[], None]) -> None:
         super().__init__(connection)
         self._send_other = send_other
 

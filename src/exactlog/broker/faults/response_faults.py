@@ -29,7 +29,7 @@ from exactlog.core.protocol.headers import RequestHeader
 from exactlog.core.protocol.messages.fetch import FetchRequest
 from exactlog.core.protocol.messages.metadata import MetadataResponse, MetadataResponseBroker
 from exactlog.core.protocol.messages.produce import ProduceRequest
-from exactlog.network import Connection
+from exactlog.network import RequestSource
 
 _MESSAGE: Final = "A test injected this error."
 
@@ -95,7 +95,7 @@ class Call(Struct, frozen=True):
     request: Message
     slot: ResponseSlot
     form: ResponseFormat
-    connection: Connection
+    connection: RequestSource
     broker: BrokerServices
 
 

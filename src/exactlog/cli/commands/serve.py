@@ -42,6 +42,8 @@ class RunningNode(Protocol):
     @property
     def bootstrap_servers(self) -> str: ...
     @property
+    def http_url(self) -> str | None: ...
+    @property
     def cluster_id(self) -> str: ...
     @property
     def node_id(self) -> int: ...
@@ -63,6 +65,8 @@ class CannotStartError(ExactlogError):
 @click.option("--in-memory", is_flag=True, help="Keep all data in memory; it is lost on exit.")
 @click.option("--host", help="Address to listen on. Default: 127.0.0.1.")
 @click.option("--port", type=int, help="Port to listen on; 0 picks a free one. Default: 9092.")
+@click.option("--http-port", type=int, help="Serve the HTTP API, metrics and console on this port; 0 picks a free one.")
+@click.option("--http-host", help="Address for HTTP. Default: 127.0.0.1. Any other network requires http.token.")
 @click.option("--advertised", metavar="HOST:PORT", help="Address that the broker advertises to clients.")
 @click.option("--node-id", type=int, help="Broker id. Default: 1.")
 @click.option(
@@ -154,6 +158,8 @@ def announce(node: RunningNode, config: BrokerConfig, settings: Settings, *, is_
     """Print the broker's address on standard error and, if requested, the ready line on standard output."""
     store = "in memory" if config.data_dir is None else f"in {config.data_dir} (flush mode {config.flush_mode})"
     settings.say(f"exactlog {__version__} serves Kafka clients at {node.bootstrap_servers}")
+    if node.http_url is not None:
+        settings.say(f"the console and the HTTP API are at {node.http_url}")
     settings.say(f"records are kept {store}; cluster {node.cluster_id}, node {node.node_id}")
     if config.host in ANY_ADDRESS and not config.advertised:
         settings.say(
@@ -180,6 +186,8 @@ def ready_line(node: RunningNode, config: BrokerConfig) -> str:
         "version": __version__,
         "flush_mode": config.flush_mode,
     }
+    if node.http_url is not None:
+        facts["http_url"] = node.http_url
     return json.dumps(facts, separators=(",", ":"), ensure_ascii=False)
 
 

@@ -20,7 +20,7 @@ from exactlog.client.ports import (
 )
 from exactlog.client.replication import warn_of_single_replica
 from exactlog.client.wire.cluster import Cluster, TopicMetadata, has_topic_id, topic_error
-from exactlog.client.wire.connection import WireConnection
+from exactlog.client.wire.connection import BrokerConnection
 from exactlog.client.wire.leaders import ask_leaders
 from exactlog.client.wire.refusals import as_error_code, check, refusal, single_result
 from exactlog.client.wire.retries import retry
@@ -243,7 +243,7 @@ class WireAdmin:
         """See `Admin`."""
         found: dict[TopicPartition, ListedOffset] = {}
 
-        async def query(connection: WireConnection, topic_partitions: Sequence[TopicPartition]) -> list[KafkaError]:
+        async def query(connection: BrokerConnection, topic_partitions: Sequence[TopicPartition]) -> list[KafkaError]:
             requested = {topic_partition: timestamps[topic_partition] for topic_partition in topic_partitions}
             return await self._list_offsets_of(connection, requested, isolation, found)
 
@@ -255,7 +255,7 @@ class WireAdmin:
         check_offsets(offsets)
         low_watermarks: dict[TopicPartition, Offset] = {}
 
-        async def query(connection: WireConnection, topic_partitions: Sequence[TopicPartition]) -> list[KafkaError]:
+        async def query(connection: BrokerConnection, topic_partitions: Sequence[TopicPartition]) -> list[KafkaError]:
             requested = {topic_partition: offsets[topic_partition] for topic_partition in topic_partitions}
             return await self._delete_records_of(connection, requested, low_watermarks)
 
@@ -327,7 +327,7 @@ class WireAdmin:
 
     async def _list_offsets_of(
         self,
-        connection: WireConnection,
+        connection: BrokerConnection,
         timestamps: Mapping[TopicPartition, TimestampMs],
         isolation: IsolationLevel,
         found: dict[TopicPartition, ListedOffset],
@@ -350,7 +350,7 @@ class WireAdmin:
 
     async def _delete_records_of(
         self,
-        connection: WireConnection,
+        connection: BrokerConnection,
         offsets: Mapping[TopicPartition, Offset],
         low_watermarks: dict[TopicPartition, Offset],
     ) -> list[KafkaError]:

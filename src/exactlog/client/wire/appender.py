@@ -14,7 +14,7 @@ from exactlog.client.arguments import INT32_MAX, INT64_MAX, check_integer, check
 from exactlog.client.ports import ACKS_ALL, ClientSettings
 from exactlog.client.transactions import OutcomeUnknownError
 from exactlog.client.wire.cluster import Cluster, TopicMetadata
-from exactlog.client.wire.connection import WireConnection
+from exactlog.client.wire.connection import BrokerConnection
 from exactlog.client.wire.produce_exchange import NOT_APPENDED, detail_of, exchange_produce
 from exactlog.client.wire.record_distributor import stamp
 from exactlog.client.wire.refusals import as_error_code, refusal
@@ -143,7 +143,7 @@ class WireAppender:
         return outcome
 
     async def _send(
-        self, connection: WireConnection, topic: TopicMetadata, append: _Append
+        self, connection: BrokerConnection, topic: TopicMetadata, append: _Append
     ) -> PartitionProduceResponse:
         data = PartitionProduceData(index=append.place.partition, records=append.batch, terms=append.terms)
         response = await exchange_produce(

@@ -12,6 +12,7 @@ from exactlog.client.wire.addresses import Address
 from exactlog.client.wire.admin import WireAdmin
 from exactlog.client.wire.appender import WireAppender
 from exactlog.client.wire.cluster import Cluster
+from exactlog.client.wire.connection import BrokerConnection
 from exactlog.client.wire.consumer import WireConsumer
 from exactlog.client.wire.coordinators import Coordinated, Coordinators
 from exactlog.client.wire.group_admin import WireGroupAdmin
@@ -31,9 +32,11 @@ _CREATION_PAUSES_MS: Final = (50, 100, 200, 400, 800)  # Kafka reports a topic a
 class WireClient:
     """Implements `Client` by delegating each operation. `exactlog.client.ports` documents them."""
 
-    def __init__(self, bootstrap: Sequence[Address], settings: ClientSettings) -> None:
+    def __init__(
+        self, bootstrap: Sequence[Address], settings: ClientSettings, *, connection: BrokerConnection | None = None
+    ) -> None:
         self._settings = settings
-        self._cluster = Cluster(bootstrap, settings)
+        self._cluster = Cluster(bootstrap, settings, connection=connection)
         self._coordinators = Coordinators(self._cluster)
         self._transactions = Coordinators(self._cluster, Coordinated.TRANSACTION)
         self._admin = admin = WireAdmin(self._cluster, settings)

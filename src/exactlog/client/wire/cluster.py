@@ -12,7 +12,7 @@ import msgspec
 from exactlog.client.ports import ClientSettings, PartitionDescription
 from exactlog.client.wire.addresses import Address
 from exactlog.client.wire.broker_versions import VERSION_MAX, BrokerVersions
-from exactlog.client.wire.connection import WireConnection
+from exactlog.client.wire.connection import BrokerConnection, WireConnection
 from exactlog.client.wire.refusals import as_error_code, check, refusal
 from exactlog.core.model.error_code import ErrorCode
 from exactlog.core.model.errors import KafkaError, NotFoundError, UnavailableError
@@ -60,9 +60,15 @@ class TopicMetadata(msgspec.Struct, frozen=True):
 
 
 class Cluster:
-    """One cluster, discovered through its bootstrap addresses."""
+    """One cluster, discovered through its bootstrap addresses.
 
-    def __init__(self, bootstrap: Sequence[Address], settings: ClientSettings) -> None:
+    If `connection` is given, it carries all requests and no socket is opened. The caller owns it.
+    """
+
+    def __init__(
+        self, bootstrap: Sequence[Address], settings: ClientSettings, *, connection: BrokerConnection | None = None
+    ) -> None:
+        self._given_connection = connection
         self._bootstrap = tuple(bootstrap)
         self._settings = settings
         self._brokers: dict[BrokerId, Address] = {}
@@ -83,7 +89,7 @@ class Cluster:
 
     # --- connections -----------------------------------------------------------------------------------------
 
-    async def any_connection(self) -> WireConnection:
+    async def any_connection(self) -> BrokerConnection:
         """Return a connection to any broker, preferring open connections and trying failed brokers last.
 
         Raises:
@@ -97,7 +103,7 @@ class Cluster:
                 failures.append(error)
         raise UnavailableError("; ".join(map(str, failures)), hint=failures[-1].hint)
 
-    async def connection_to(self, broker_id: BrokerId, lane: Lane = Lane.GENERAL) -> WireConnection:
+    async def connection_to(self, broker_id: BrokerId, lane: Lane = Lane.GENERAL) -> BrokerConnection:
         """Return a connection to this broker.
 
         Raises:
@@ -115,16 +121,16 @@ class Cluster:
                 f"broker {broker_id} at {address} (its advertised address): {error}", hint=error.hint
             ) from error
 
-    async def every_connection(self) -> dict[BrokerId, WireConnection]:
+    async def every_connection(self) -> dict[BrokerId, BrokerConnection]:
         """Return a connection to each current broker, for state that every broker reports separately."""
         await self.metadata(())
         return {broker_id: await self.connection_to(broker_id) for broker_id in sorted(self._brokers)}
 
-    async def connection_at(self, address: Address, lane: Lane) -> WireConnection:
+    async def connection_at(self, address: Address, lane: Lane) -> BrokerConnection:
         """Return a connection to this address. Raise `UnavailableError` if it is unreachable."""
         return await self._connect(address, lane)
 
-    async def controller_connection(self) -> WireConnection:
+    async def controller_connection(self) -> BrokerConnection:
         """Return a connection to the controller, or to any broker if there is no controller."""
         if self._controller_id is None:
             await self.metadata(())
@@ -156,7 +162,9 @@ class Cluster:
         connection = self._connections.get((address, Lane.GENERAL))
         return self._failed_at.get(address, 0), connection is None or connection.is_closed
 
-    async def _connect(self, address: Address, lane: Lane) -> WireConnection:
+    async def _connect(self, address: Address, lane: Lane) -> BrokerConnection:
+        if self._given_connection is not None:
+            return self._given_connection
         key = (address, lane)
         earlier_error = self._connect_errors.get(key)
         async with self._connecting.setdefault(key, asyncio.Lock()):

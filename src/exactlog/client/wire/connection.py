@@ -41,6 +41,21 @@ class ConnectionOwner(Protocol):
         """Record that a connection to this address has failed."""
 
 
+class BrokerConnection(Protocol):
+    """Carries requests to one broker. `WireConnection` documents the members; the HTTP server has one in process."""
+
+    address: Address
+    versions: BrokerVersions
+
+    @property
+    def request_timeout_ms(self) -> int: ...
+
+    async def request(
+        self, request: Message, response: type[Response], *, version: int, timeout_ms: int | None = None
+    ) -> Response: ...
+    async def send_without_response(self, request: Message, *, version: int) -> None: ...
+
+
 class WireConnection:
     """A socket to a broker. A request that times out or is cancelled closes it, and fails the others.
 

@@ -17,7 +17,7 @@ from exactlog.client.ports import (
 from exactlog.client.tasks import all_of
 from exactlog.client.wire.admin import WireAdmin
 from exactlog.client.wire.cluster import Cluster, Lane, TopicMetadata, pick_by_topic_id
-from exactlog.client.wire.connection import WireConnection
+from exactlog.client.wire.connection import BrokerConnection
 from exactlog.client.wire.fetched_batches import FetchedBatch, classify_batches, visible_batches
 from exactlog.client.wire.refusals import as_error_code, check, refusal
 from exactlog.client.wire.retries import retry
@@ -297,7 +297,7 @@ class FetchLoop:
 
     async def _fetch(
         self,
-        connection: WireConnection,
+        connection: BrokerConnection,
         topic_partitions: Iterable[TopicPartition],
         topics: Mapping[str, TopicMetadata],
     ) -> Fetched:

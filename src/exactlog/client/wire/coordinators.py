@@ -5,7 +5,7 @@ from typing import Final, TypeVar
 
 from exactlog.client.wire.addresses import Address
 from exactlog.client.wire.cluster import Cluster, Lane
-from exactlog.client.wire.connection import WireConnection
+from exactlog.client.wire.connection import BrokerConnection
 from exactlog.client.wire.refusals import as_error_code, check, single_result
 from exactlog.core.codec.message_schema import Message
 from exactlog.core.model.error_code import ErrorCode
@@ -44,7 +44,7 @@ class Coordinators:
         self._kind = kind
         self._addresses: dict[str, Address] = {}
 
-    async def connection(self, key: str, lane: Lane = Lane.GENERAL) -> WireConnection:
+    async def connection(self, key: str, lane: Lane = Lane.GENERAL) -> BrokerConnection:
         """Return a connection to the coordinator of a group or transactional id.
 
         Raises:

@@ -5,7 +5,7 @@ from collections.abc import Awaitable, Callable, Collection, Mapping, Sequence
 
 from exactlog.client.ports import ClientSettings
 from exactlog.client.wire.cluster import Cluster
-from exactlog.client.wire.connection import WireConnection
+from exactlog.client.wire.connection import BrokerConnection
 from exactlog.client.wire.retries import retry
 from exactlog.core.model.errors import DecodeError, KafkaError
 from exactlog.core.model.ids import BrokerId, TopicPartition
@@ -16,7 +16,7 @@ async def ask_leaders(
     what: str,
     topic_partitions: Collection[TopicPartition],
     found: Mapping[TopicPartition, object],
-    ask: Callable[[WireConnection, Sequence[TopicPartition]], Awaitable[list[KafkaError]]],
+    ask: Callable[[BrokerConnection, Sequence[TopicPartition]], Awaitable[list[KafkaError]]],
     *,
     settings: ClientSettings,
 ) -> None:

@@ -5,7 +5,7 @@ from typing import Final
 from exactlog.client.ports import ACKS_NONE
 from exactlog.client.wire.broker_versions import VERSION_MAX
 from exactlog.client.wire.cluster import TopicMetadata, pick_by_topic_id
-from exactlog.client.wire.connection import WireConnection
+from exactlog.client.wire.connection import BrokerConnection
 from exactlog.client.wire.refusals import refusal, single_result
 from exactlog.core.model.error_code import ErrorCode
 from exactlog.core.model.limits import FRAME_BYTES_MAX
@@ -61,7 +61,7 @@ while it waits for replication. A rejection says nothing about earlier attempts 
 
 
 async def exchange_produce(
-    connection: WireConnection,
+    connection: BrokerConnection,
     topic: TopicMetadata,
     data: PartitionProduceData,
     *,

@@ -12,7 +12,7 @@ from exactlog.client.ports import ACKS_ALL, ACKS_LEADER, ClientSettings
 from exactlog.client.produced import ProducedRecord, ProducerIdentity
 from exactlog.client.transactions import OutcomeUnknownError
 from exactlog.client.wire.cluster import Cluster, TopicMetadata
-from exactlog.client.wire.connection import WireConnection
+from exactlog.client.wire.connection import BrokerConnection
 from exactlog.client.wire.produce_exchange import FIRST_VERSION_WITH_ZSTD, NOT_APPENDED, detail_of, exchange_produce
 from exactlog.client.wire.record_distributor import RecordDistributor
 from exactlog.client.wire.refusals import as_error_code, check, refusal
@@ -150,7 +150,7 @@ class WireProducer:
 
     async def _send(
         self,
-        connection: WireConnection,
+        connection: BrokerConnection,
         topic: TopicMetadata,
         topic_partition: TopicPartition,
         batch: bytearray,

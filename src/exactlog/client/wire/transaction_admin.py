@@ -9,7 +9,7 @@ from exactlog.client.produced import ProducerIdentity
 from exactlog.client.transactions import ActiveProducer, TransactionDescription, TransactionListing
 from exactlog.client.wire.addresses import Address
 from exactlog.client.wire.cluster import Cluster
-from exactlog.client.wire.connection import WireConnection
+from exactlog.client.wire.connection import BrokerConnection
 from exactlog.client.wire.coordinators import Coordinators
 from exactlog.client.wire.leaders import ask_leaders
 from exactlog.client.wire.refusals import as_error_code, check, refusal
@@ -115,7 +115,7 @@ class WireTransactionAdmin:
         """See `TransactionAdmin`."""
         found: dict[TopicPartition, tuple[ActiveProducer, ...]] = {}
 
-        async def query(connection: WireConnection, requested: Sequence[TopicPartition]) -> list[KafkaError]:
+        async def query(connection: BrokerConnection, requested: Sequence[TopicPartition]) -> list[KafkaError]:
             version = connection.versions.pick(ApiKey.DESCRIBE_PRODUCERS)
             request = DescribeProducersRequest(topics=_topics_to_describe(requested))
             response = await connection.request(request, DescribeProducersResponse, version=version)
@@ -167,7 +167,7 @@ class WireTransactionAdmin:
         )
         done: dict[TopicPartition, bool] = {}
 
-        async def query(connection: WireConnection, _: Sequence[TopicPartition]) -> list[KafkaError]:
+        async def query(connection: BrokerConnection, _: Sequence[TopicPartition]) -> list[KafkaError]:
             version = connection.versions.pick(ApiKey.WRITE_TXN_MARKERS)
             request = WriteTxnMarkersRequest(markers=(marker,))
             response = await connection.request(request, WriteTxnMarkersResponse, version=version)

@@ -13,6 +13,7 @@ from exactlog.core.config.definition import (
     ConfigKey,
     ConfigSource,
     ConfigSynonym,
+    ConfigType,
     ConfigValue,
     InvalidConfig,
     format_config_value,
@@ -41,6 +42,9 @@ class BrokerConfig(Struct, frozen=True, kw_only=True):
     host: str = "127.0.0.1"
     port: int = 9092
     advertised: str = ""
+    http_port: int = -1
+    http_host: str = "127.0.0.1"
+    http_token: str = ""
     data_dir: Path | None = None
     flush_mode: FlushMode = "commit"
     flush_interval_ms: int = 1_000
@@ -83,6 +87,11 @@ class BrokerConfig(Struct, frozen=True, kw_only=True):
     socket_request_max_bytes: int = limits.FRAME_BYTES_MAX
     fetch_bytes_in_flight_max: int = limits.FETCH_BYTES_IN_FLIGHT_MAX
     open_files_max: int = limits.OPEN_FILES_MAX
+
+    @property
+    def has_http(self) -> bool:
+        """Whether the broker serves HTTP."""
+        return self.http_port >= 0
 
     @property
     def advertised_address(self) -> tuple[str, int] | None:
@@ -215,11 +224,15 @@ def _describe(key: ConfigKey, layers: LayeredBrokerConfig) -> ConfigEntry:
 
 
 def _entry(key: ConfigKey, synonyms: tuple[ConfigSynonym, ...]) -> ConfigEntry:
+    is_sensitive = key.type is ConfigType.PASSWORD
+    if is_sensitive:
+        synonyms = tuple(replace(synonym, value="") for synonym in synonyms)
     return ConfigEntry(
         name=key.name,
         value=synonyms[0].value,
         source=synonyms[0].source,
         is_read_only=not key.is_dynamic,
+        is_sensitive=is_sensitive,
         type=key.type,
         documentation=key.explanation,
         synonyms=synonyms,

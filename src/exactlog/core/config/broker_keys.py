@@ -46,6 +46,28 @@ BROKER_CONFIG_KEYS: Final = (
         acts=True,
     ),
     ConfigKey(
+        name="http.port",
+        type=ConfigType.INT,
+        default=-1,
+        valid=Between(-1, PORT_MAX),
+        documentation="The port of the HTTP API, metrics and console. -1 turns HTTP off, and 0 picks a free port.",
+        acts=True,
+    ),
+    ConfigKey(
+        name="http.host",
+        type=ConfigType.STRING,
+        default="127.0.0.1",
+        documentation="The address on which HTTP listens. Any address but loopback requires http.token.",
+        acts=True,
+    ),
+    ConfigKey(
+        name="http.token",
+        type=ConfigType.PASSWORD,
+        default="",
+        documentation="If set, HTTP requests must send it as a bearer token or as a Basic password.",
+        acts=True,
+    ),
+    ConfigKey(
         name="data.dir",
         type=ConfigType.STRING,
         default="exactlog-data",

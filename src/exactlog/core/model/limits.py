@@ -8,6 +8,7 @@ from typing import Final
 # --- network -------------------------------------------------------------------------------------------------
 FRAME_BYTES_MAX: Final = 100 * 1024 * 1024  # Kafka's socket.request.max.bytes, which clients are tuned for
 CONNECTIONS_MAX: Final = 10_000  # an idle connection uses about 6 KiB: 60 MB in total
+HTTP_CONNECTIONS_MAX: Final = 1_024  # taken out of connections.max, because both protocols share the descriptors
 CONNECTION_IDLE_MS_MAX: Final = 600_000  # Kafka's connections.max.idle.ms
 REQUESTS_IN_FLIGHT_PER_CONNECTION_MAX: Final = 64  # reading pauses above this; clients use 5, load tools more
 # Limits a connection's unsent responses, and also its deferred requests.

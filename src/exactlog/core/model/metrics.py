@@ -6,7 +6,7 @@ addition. `Registry.snapshot()` returns all values under their Prometheus names 
 
 import re
 from bisect import bisect_left
-from collections.abc import Callable, Mapping, Sequence
+from collections.abc import Callable, Iterator, Mapping, Sequence
 from enum import StrEnum
 from itertools import accumulate, pairwise
 from typing import Final
@@ -110,6 +110,7 @@ class Registry:
         self._counters: dict[tuple[str, str], Counter] = {}
         self._gauges: dict[tuple[str, str], Gauge] = {}
         self._histograms: dict[tuple[str, str], Histogram] = {}
+        self._labels: dict[str, Mapping[str, str]] = {}  # by the text that the keys above use
 
     @property
     def families(self) -> Mapping[str, MetricFamily]:
@@ -149,6 +150,16 @@ class Registry:
             )
         return histogram
 
+    def instruments(self) -> Iterator[tuple[MetricFamily, dict[str, str], Counter | Gauge | Histogram]]:
+        """Yield every instrument with its family and labels."""
+        every: dict[tuple[str, str], Counter | Gauge | Histogram] = {
+            **self._counters,
+            **self._gauges,
+            **self._histograms,
+        }
+        for (name, labels), instrument in every.items():
+            yield self._families[name], dict(self._labels[labels]), instrument
+
     def snapshot(self) -> dict[str, float]:
         """Return every series by its Prometheus name. A histogram yields `_bucket`, `_sum` and `_count` series."""
         series: dict[str, float] = {}
@@ -175,6 +186,7 @@ class Registry:
         is_new = key not in self._counters and key not in self._gauges and key not in self._histograms
         if is_new and len(self._counters) + len(self._gauges) + len(self._histograms) >= METRIC_SERIES_MAX:
             raise InvariantError(f"metric {name}: more than {METRIC_SERIES_MAX} series; a label takes unbounded values")
+        self._labels[key[1]] = dict(labels)
         return key
 
 

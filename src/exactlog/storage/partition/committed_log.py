@@ -73,6 +73,7 @@ class CommittedLog:
         producers: the producer state after all committed batches.
         segments: ordered by base offset, with the active segment last. Empty before the first record.
         end_offset: the high watermark.
+        opened_end_offset: the high watermark when the partition was opened.
         last_stable_offset: no transaction is open below it. It never decreases or exceeds the high watermark.
         size_bytes: the bytes committed since the partition was opened. It never decreases.
         unpublished_bytes: the committed bytes that no published version covers.
@@ -85,7 +86,7 @@ class CommittedLog:
         self.table = opened.table
         self.producers = KnownProducers(opened.producers.entries())
         self.segments = opened.segments
-        self.end_offset = opened.table.next_offset
+        self.end_offset = self.opened_end_offset = opened.table.next_offset
         undecided = opened.producers.first_undecided_offset
         self._stable_end_offset: int = self.end_offset if undecided is None else undecided
         self._move_stable_end()

@@ -1,0 +1,1 @@
+"""The HTTP API, metrics, health checks and web console. `server.py` is the entry point; it needs the `http` extra."""

@@ -1,0 +1,331 @@
+"""The operations below /api/v1. `ENDPOINTS` drives both the routing and the OpenAPI document."""
+
+import asyncio
+import re
+from collections.abc import Awaitable, Callable, Mapping
+from datetime import UTC, datetime, timedelta
+from typing import Annotated, Any, Final, TypeVar
+
+from msgspec import UNSET, Meta, Struct
+from starlette.responses import Response
+
+from exactlog import __version__
+from exactlog.core.model.authorization import Operation
+from exactlog.http import following, models
+from exactlog.http.exchange import Exchange, convert, json_response
+from exactlog.http.limits import WAIT_S_MAX
+from exactlog.http.operations import appends, groups, reads, topics, transactions, versions
+from exactlog.http.operations.transaction_runner import TopicRecord
+from exactlog.http.problems import invalid
+from exactlog.http.record_json import json_record, new_record
+from exactlog.storage.partition.partition_log import PartitionLog
+
+PREFIX: Final = "/api/v1"
+EVENT_STREAM: Final = "text/event-stream"
+
+PATH_PARAMETERS: Final[Mapping[str, object]] = {
+    "topic": models.TopicName,
+    "partition": models.PartitionIndex,
+    "version": models.Count,
+    "id": models.Name,
+    "group": models.Name,
+}
+HEADER_PARAMETERS: Final[Mapping[str, object]] = {
+    "Idempotency-Key": Annotated[models.IdempotencyKey, Meta(description="Makes a retry safe.")],
+    "If-Match": Annotated[
+        str, Meta(pattern=r'^(\*|v?[0-9]{1,18}|"v?[0-9]{1,18}")$', description='The expected version, as in "v17".')
+    ],
+    "Last-Event-ID": Annotated[int, Meta(ge=-1, le=2**62, description="Resume after this offset; overrides `from`.")],
+}
+
+_PARTITION: Final = "/topics/{topic}/partitions/{partition}"
+_EPOCH: Final = datetime(1970, 1, 1, tzinfo=UTC)
+
+Function = TypeVar("Function", bound=Callable[..., Awaitable[Any]])
+
+
+class Endpoint(Struct, frozen=True, kw_only=True):
+    """One operation.
+
+    Its function receives the exchange, and as keywords the path parameters, the declared headers, `query` and `body`.
+    It returns a value of the type `result`. The function's docstring is the operation's summary.
+    """
+
+    method: str
+    path: str
+    function: Callable[..., Awaitable[Any]]
+    result: type | str | None
+    status: int = 200
+    query: type = models.NoQuery
+    body: type | None = None
+    headers: tuple[str, ...] = ()
+
+    async def __call__(self, exchange: Exchange) -> Response | None:
+        """Validate the request, run the function, and encode its result."""
+        arguments = {name: convert(text, PATH_PARAMETERS[name], name) for name, text in exchange.path.items()}
+        query: object = exchange.query(self.query)
+        if self.query is not models.NoQuery:
+            arguments["query"] = query
+        for name in HEADER_PARAMETERS:
+            text = exchange.header(name.lower().encode())
+            if name in self.headers:
+                value = None if text is None else convert(text, HEADER_PARAMETERS[name], name)
+                arguments[name.lower().replace("-", "_")] = value
+            elif text is not None and name == "If-Match" and self.method != "GET":
+                raise invalid("If-Match is not supported here", "Only a batch for one partition can have a condition.")
+        if self.body is not None:
+            arguments["body"] = await exchange.json(self.body)
+        result = await self.function(exchange, **arguments)
+        if self.result == EVENT_STREAM:
+            return None
+        if result is None:
+            return Response(status_code=self.status)
+        return json_response(result, self.status, _result_headers(result))
+
+
+ENDPOINTS: Final[list[Endpoint]] = []
+"""In the order in which paths are matched."""
+
+
+def _endpoint(method: str, path: str, result: type | str | None, **options: Any) -> Callable[[Function], Function]:  # noqa: ANN401
+    def register(function: Function) -> Function:
+        ENDPOINTS.append(Endpoint(method=method, path=PREFIX + path, function=function, result=result, **options))
+        return function
+
+    return register
+
+
+def _result_headers(result: object) -> dict[str, str] | None:
+    if isinstance(result, models.BatchResult | models.RecordPage):
+        return {"etag": f'"v{result.version}"'}
+    if isinstance(result, models.WriteResult) and result.replayed:
+        return {"idempotency-replayed": "true"}
+    return None
+
+
+# --- writes ---
+
+
+@_endpoint(
+    "POST",
+    f"{_PARTITION}/batch",
+    models.BatchResult,
+    status=201,
+    body=models.BatchInput,
+    headers=("If-Match", "Idempotency-Key"),
+)
+async def append_batch(
+    exchange: Exchange,
+    *,
+    topic: str,
+    partition: int,
+    body: models.BatchInput,
+    if_match: str | None,
+    idempotency_key: str | None,
+) -> models.BatchResult:
+    """Append records to a partition atomically, optionally on an expected version and with an idempotency key."""
+    matched = None if if_match is None or if_match == "*" else int(if_match.strip('"v'))
+    if len({matched, body.expected_version} - {None}) > 1:
+        raise invalid("If-Match and expected_version differ", "Send only one of them.")
+    if len({idempotency_key, body.txn_id} - {None}) > 1:
+        raise invalid("Idempotency-Key and txn_id differ", "Send only one of them.")
+    return await appends.append_batch(
+        exchange.caller,
+        topic,
+        partition,
+        [new_record(record) for record in body.records],
+        expected_version=body.expected_version if matched is None else matched,
+        txn_id=idempotency_key or body.txn_id,
+        conflict_status=409 if matched is None else 412,
+    )
+
+
+@_endpoint(
+    "POST",
+    "/topics/{topic}/records",
+    models.WriteResult,
+    status=201,
+    body=models.RecordsInput,
+    headers=("Idempotency-Key",),
+)
+async def append_records(
+    exchange: Exchange, *, topic: str, body: models.RecordsInput, idempotency_key: str | None
+) -> models.WriteResult:
+    """Append records to the partitions that their keys select. With an Idempotency-Key, this is one transaction."""
+    records = [new_record(record) for record in body.records]
+    if idempotency_key is None:
+        return await appends.append_by_key(exchange.caller, topic, records)
+    addressed = [TopicRecord(topic, None, record) for record in records]
+    return await exchange.server.transactions.run(exchange.caller, addressed, (), idempotency_key)
+
+
+@_endpoint(
+    "POST",
+    "/transactions:run",
+    models.WriteResult,
+    status=201,
+    body=models.TransactionInput,
+    headers=("Idempotency-Key",),
+)
+async def run_transaction(
+    exchange: Exchange, *, body: models.TransactionInput, idempotency_key: str | None
+) -> models.WriteResult:
+    """Commit records and consumer offsets together. With an Idempotency-Key, this happens exactly once."""
+    records = [TopicRecord(record.topic, record.partition, new_record(record)) for record in body.records]
+    return await exchange.server.transactions.run(exchange.caller, records, body.offsets, idempotency_key)
+
+
+# --- reads ---
+
+
+@_endpoint("GET", f"{_PARTITION}/records", models.RecordPage, query=models.ReadQuery)
+async def read_records(exchange: Exchange, *, topic: str, partition: int, query: models.ReadQuery) -> models.RecordPage:
+    """Read records from an offset, now or as of a version or a time."""
+    if query.version is not UNSET and query.as_of is not UNSET:
+        raise invalid("version and as_of cannot be used together")
+    wait_s = float(query.wait.rstrip("ms\n")) / (1000 if "m" in query.wait else 1)
+    if wait_s > WAIT_S_MAX:
+        raise invalid(f"wait is {wait_s:g} s, and the limit is {WAIT_S_MAX} s", "Write milliseconds as in 500ms.")
+    log = await exchange.caller.log(topic, partition, Operation.READ)
+    if wait_s:
+        with exchange.server.waits.slot():
+            page = await exchange.unless_disconnected(_read(exchange, log, query, wait_s))
+    else:
+        page = await _read(exchange, log, query, 0)
+    records = [json_record(log.topic_partition, each.record, each.batch, each.delta_version) for each in page.found]
+    return models.RecordPage(records, page.next_offset, page.version, page.end_offset)
+
+
+async def _read(exchange: Exchange, log: PartitionLog, query: models.ReadQuery, wait_s: float) -> reads.Page:
+    deadline = asyncio.get_running_loop().time() + wait_s
+    if query.min_version:
+        await following.wait_for_version(exchange, log, query.min_version, deadline=deadline)
+    if query.version is UNSET and query.as_of is UNSET:
+        start = reads.resolve_start(log, query.start, query.isolation)
+        return await following.poll(
+            exchange, log, start, isolation=query.isolation, limit=query.limit, deadline=deadline
+        )
+    return await versions.read_as_of(
+        exchange.caller,
+        log,
+        query.start,
+        isolation=query.isolation,
+        limit=query.limit,
+        version=None if query.version is UNSET else query.version,
+        timestamp_ms=None if query.as_of is UNSET else _parse_time(query.as_of),
+    )
+
+
+def _parse_time(text: str) -> int:
+    if re.fullmatch(r"[0-9]{1,18}", text):
+        return int(text)
+    try:
+        return (datetime.fromisoformat(text) - _EPOCH) // timedelta(milliseconds=1)
+    except (ValueError, TypeError) as error:  # TypeError: it has no time zone
+        hint = "Write milliseconds since 1970, or a time such as 2026-11-27T10:00:00Z. Encode + as %2B."
+        raise invalid(f"as_of={text} is not a time with a time zone", hint) from error
+
+
+@_endpoint("GET", f"{_PARTITION}/stream", EVENT_STREAM, query=models.StreamQuery, headers=("Last-Event-ID",))
+async def stream_records(
+    exchange: Exchange, *, topic: str, partition: int, query: models.StreamQuery, last_event_id: int | None
+) -> None:
+    """Follow a partition as server-sent events. Each event has a record as its data and the offset as its id."""
+    log = await exchange.caller.log(topic, partition, Operation.READ)
+    start = reads.resolve_start(log, query.start if last_event_id is None else str(last_event_id + 1), query.isolation)
+    with exchange.server.waits.slot():
+        await exchange.unless_disconnected(following.stream(exchange, log, start, query.isolation))
+
+
+@_endpoint("GET", f"{_PARTITION}/versions", models.VersionList, query=models.VersionsQuery)
+async def list_versions(
+    exchange: Exchange, *, topic: str, partition: int, query: models.VersionsQuery
+) -> models.VersionList:
+    """List a partition's delta commits, newest first."""
+    log = await exchange.caller.log(topic, partition, Operation.READ)
+    before = None if query.before is UNSET else query.before
+    return await versions.list_versions(exchange.caller, log, limit=query.limit, before=before)
+
+
+@_endpoint("GET", _PARTITION + "/versions/{version}", models.Version)
+async def describe_version(exchange: Exchange, *, topic: str, partition: int, version: int) -> models.Version:
+    """Describe one delta commit."""
+    log = await exchange.caller.log(topic, partition, Operation.READ)
+    return await versions.describe_version(exchange.caller, log, version)
+
+
+# --- administration ---
+
+
+@_endpoint("GET", "/topics", models.TopicList, query=models.TopicsQuery)
+async def list_topics(exchange: Exchange, *, query: models.TopicsQuery) -> models.TopicList:
+    """List the topics."""
+    return models.TopicList(await topics.list_topics(exchange.caller, include_internal=query.internal))
+
+
+@_endpoint("POST", "/topics", models.Topic, status=201, body=models.NewTopic)
+async def create_topic(exchange: Exchange, *, body: models.NewTopic) -> models.Topic:
+    """Create a topic."""
+    return await topics.create_topic(exchange.caller, body)
+
+
+@_endpoint("GET", "/topics/{topic}", models.TopicDetail)
+async def describe_topic(exchange: Exchange, *, topic: str) -> models.TopicDetail:
+    """Describe a topic's partitions and configuration."""
+    return await topics.describe_topic(exchange.caller, topic)
+
+
+@_endpoint("PATCH", "/topics/{topic}", models.TopicDetail, body=models.TopicChange)
+async def change_topic(exchange: Exchange, *, topic: str, body: models.TopicChange) -> models.TopicDetail:
+    """Change a topic's configuration, or add partitions."""
+    return await topics.change_topic(exchange.caller, topic, body)
+
+
+@_endpoint("DELETE", "/topics/{topic}", None, status=204)
+async def delete_topic(exchange: Exchange, *, topic: str) -> None:
+    """Delete a topic and its records."""
+    await topics.delete_topic(exchange.caller, topic)
+
+
+@_endpoint("GET", "/transactions", models.TransactionList)
+async def list_transactions(exchange: Exchange) -> models.TransactionList:
+    """List the transactional ids and their open transactions."""
+    return models.TransactionList(await transactions.list_transactions(exchange.caller))
+
+
+@_endpoint("POST", "/transactions/{id:path}:abort", models.AbortResult)
+async def abort_transaction(exchange: Exchange, *, id: str) -> models.AbortResult:  # noqa: A002  named in the path
+    """Abort the open transaction of a transactional id, and fence its producer."""
+    return await transactions.abort_transaction(exchange.caller, id)
+
+
+@_endpoint("GET", "/transactions/{id:path}", models.Transaction)
+async def describe_transaction(exchange: Exchange, *, id: str) -> models.Transaction:  # noqa: A002  named in the path
+    """Describe a transactional id, and the consumer groups that wait on its transaction."""
+    return await transactions.describe_transaction(exchange.caller, id)
+
+
+@_endpoint("GET", "/groups", models.GroupList)
+async def list_groups(exchange: Exchange) -> models.GroupList:
+    """List the consumer groups."""
+    return models.GroupList(await groups.list_groups(exchange.caller))
+
+
+@_endpoint("GET", "/groups/{group:path}", models.GroupDetail)
+async def describe_group(exchange: Exchange, *, group: str) -> models.GroupDetail:
+    """Describe a group's members, offsets and lag."""
+    return await groups.describe_group(exchange.caller, group)
+
+
+@_endpoint("GET", "/cluster", models.Cluster)
+async def describe_cluster(exchange: Exchange) -> models.Cluster:
+    """Describe the cluster, with the addresses for Kafka clients."""
+    services = exchange.caller.services
+    cluster = await (await exchange.caller.client()).describe_cluster()
+    return models.Cluster(
+        cluster_id=services.cluster_id,
+        controller_id=cluster.controller_id,
+        brokers=[models.BrokerAddress(broker.id, broker.host, broker.port) for broker in cluster.brokers],
+        version=__version__,
+        flush_mode=services.config.flush_mode,
+    )

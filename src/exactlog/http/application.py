@@ -1,0 +1,163 @@
+"""The ASGI application: guards, routes and measures each request, and converts errors to responses."""
+
+import asyncio
+import logging
+import re
+from collections.abc import Iterable
+from time import perf_counter
+from typing import Final
+
+from msgspec import Struct
+from starlette.responses import Response
+from starlette.routing import compile_path
+from starlette.types import Message, Receive, Scope, Send
+
+from exactlog.broker.dispatch import LATENCY_BOUNDS_S
+from exactlog.broker.services import BrokerServices
+from exactlog.core.model.errors import ExactlogError
+from exactlog.core.model.metrics import Counter, Histogram
+from exactlog.http import monitoring, openapi
+from exactlog.http.activity import Activity
+from exactlog.http.api import ENDPOINTS, PREFIX
+from exactlog.http.caller import Caller
+from exactlog.http.console import pages
+from exactlog.http.exchange import ClientGoneError, Exchange, Handler, ServerState, problem_response
+from exactlog.http.guard import SECURITY_HEADERS, check_request
+from exactlog.http.limits import REQUESTS_IN_FLIGHT_MAX
+from exactlog.http.local_connection import LocalBroker
+from exactlog.http.problems import ProblemError, as_problem, unavailable
+from exactlog.network.connection import Peer
+from exactlog.storage.fs.filesystem import Filesystem
+
+_logger = logging.getLogger(__name__)
+
+_UNMATCHED: Final = "unmatched"  # the route and method label of requests without a handler
+
+
+class _Route(Struct, frozen=True):
+    template: str
+    pattern: re.Pattern[str]
+    handlers: dict[str, Handler]
+
+
+class Application:
+    """Serves the API, the console and monitoring for one broker."""
+
+    def __init__(self, services: BrokerServices, broker: LocalBroker, filesystem: Filesystem) -> None:
+        self.state = ServerState(Activity(services))
+        self._services = services
+        self._broker = broker
+        self._filesystem = filesystem
+        self._token = services.config.http_token.encode()
+        self._routes = _compile(
+            [
+                *((endpoint.method, endpoint.path, endpoint) for endpoint in ENDPOINTS),
+                ("GET", "/metrics", monitoring.metrics),
+                ("GET", "/livez", monitoring.live),
+                ("GET", "/readyz", monitoring.ready),
+                ("GET", "/openapi.json", _openapi),
+                *pages.ROUTES,
+            ]
+        )
+        self._instruments: dict[tuple[str, str, int], tuple[Counter, Histogram]] = {}
+        services.metrics.gauge(
+            "exactlog_http_streams", "Open event streams and long polls.", read=lambda: self.state.waits.count
+        )
+
+    def caller(self, peer: Peer) -> Caller:
+        """Return access to the broker for the client at `peer`."""
+        return Caller(self._services, self._broker, self._filesystem, peer)
+
+    async def __call__(self, scope: Scope, receive: Receive, send: Send) -> None:
+        """Handle one request."""
+        began, status = perf_counter(), 0
+        method = route = _UNMATCHED
+
+        async def send_secured(message: Message) -> None:
+            nonlocal status
+            if message["type"] == "http.response.start":
+                status = message["status"]
+                message["headers"] = [*message["headers"], *SECURITY_HEADERS]
+            await send(message)
+
+        caller = self.caller(Peer(*(scope["client"] or ("unknown", 0))))
+        exchange = Exchange(self.state, caller, scope, dict(scope["headers"]), receive, send_secured)
+        self.state.requests_in_flight += 1
+        try:
+            try:
+                check_request(scope["method"], scope["path"], exchange.headers, token=self._token)
+                route, handler = self._find_handler(exchange)
+                method = scope["method"]
+                self._check_load(route)
+                response = await handler(exchange)
+            except ClientGoneError:
+                return
+            except Exception as error:
+                if status:  # a stream has begun, so the server can only close the connection
+                    raise
+                response = _error_response(exchange, error)
+            if response is not None:
+                await response(scope, receive, send_secured)
+        except asyncio.CancelledError:
+            # After a kill the connection is already aborted, and uvicorn would log the cancellation as a failure.
+            if not self._broker.is_closed:
+                raise
+        finally:
+            self.state.requests_in_flight -= 1
+            self.state.body_bytes_in_flight -= exchange.body_bytes
+            if status:
+                self._measure(method, route, status, perf_counter() - began)
+
+    def _check_load(self, route: str) -> None:
+        """Reject a request under overload. The liveness probe is exempt, because its failure causes a restart."""
+        if self.state.requests_in_flight > REQUESTS_IN_FLIGHT_MAX and route != "/livez":
+            raise unavailable(f"the server is overloaded: {REQUESTS_IN_FLIGHT_MAX} requests are in flight")
+
+    def _find_handler(self, exchange: Exchange) -> tuple[str, Handler]:
+        """Return the route's template and handler, and store the path parameters in the exchange."""
+        method, path = exchange.scope["method"], exchange.scope["path"]
+        for route in self._routes:
+            if match := route.pattern.fullmatch(path):
+                handler = route.handlers.get("GET" if method == "HEAD" else method)
+                if handler is None:
+                    allowed = ", ".join(route.handlers)
+                    raise ProblemError(405, "usage", f"{path} supports only {allowed}", headers={"allow": allowed})
+                exchange.path = match.groupdict()
+                return route.template, handler
+        raise ProblemError(404, "not-found", f"there is no route {path}", hint="/openapi.json lists the routes.")
+
+    def _measure(self, method: str, route: str, status: int, seconds: float) -> None:
+        instruments = self._instruments.get((method, route, status))
+        if instruments is None:
+            metrics, labels = self._services.metrics, {"method": method, "route": route}
+            instruments = self._instruments[method, route, status] = (
+                metrics.counter("exactlog_http_requests_total", "HTTP requests.", {**labels, "status": str(status)}),
+                metrics.histogram("exactlog_http_request_seconds", "HTTP response times.", LATENCY_BOUNDS_S, labels),
+            )
+        instruments[0].inc()
+        instruments[1].observe(seconds)
+
+
+def _compile(table: Iterable[tuple[str, str, Handler]]) -> list[_Route]:
+    routes: dict[str, _Route] = {}
+    for method, path, handler in table:
+        pattern, template, _ = compile_path(path)
+        routes.setdefault(path, _Route(template, pattern, {})).handlers[method] = handler
+    return list(routes.values())
+
+
+def _error_response(exchange: Exchange, error: Exception) -> Response:
+    path = exchange.scope["path"]
+    if isinstance(error, ExactlogError | OSError):
+        problem = as_problem(error)
+    else:
+        hint = "The broker's log has the details. A write may or may not have been committed."
+        problem = ProblemError(500, "failed", "the request failed because of an internal error", hint=hint)
+    if problem.problem.status == 500:
+        _logger.error("%s %r failed", exchange.scope["method"], path, exc_info=error)
+    wants_page = not path.startswith(PREFIX) and b"text/html" in exchange.headers.get(b"accept", b"")
+    return pages.error_page(problem) if wants_page else problem_response(problem)
+
+
+async def _openapi(_: Exchange) -> Response:
+    return Response(openapi.document(), media_type="application/json")

@@ -1,0 +1,97 @@
+"""Gives one HTTP request access to the broker, subject to the broker's authorizer."""
+
+from typing import Final
+
+from msgspec import Struct
+
+from exactlog.broker.request_context import ANONYMOUS
+from exactlog.broker.services import BrokerServices
+from exactlog.broker.topics.partition_lookup import closed_partitions, offline_reason, open_partitions
+from exactlog.broker.topics.topic_registry import Topic
+from exactlog.client.ports import Client, ClientSettings
+from exactlog.client.wire.addresses import Address
+from exactlog.client.wire.client import WireClient
+from exactlog.core.model.authorization import Operation, Requester, ResourceType
+from exactlog.core.model.errors import NotFoundError
+from exactlog.core.model.ids import TopicPartition
+from exactlog.http.limits import BROKER_TIMEOUT_MS
+from exactlog.http.local_connection import CLIENT_ID, LocalBroker, LocalConnection
+from exactlog.http.problems import ProblemError, unavailable
+from exactlog.network.connection import Peer
+from exactlog.storage.fs.filesystem import Filesystem
+from exactlog.storage.partition.partition_log import PartitionLog
+
+_SETTINGS: Final = ClientSettings(client_id=CLIENT_ID, deadline_ms=BROKER_TIMEOUT_MS, backoff_ms=5)
+
+
+class Caller(Struct, frozen=True):
+    """The broker, as the HTTP client at `peer` may use it.
+
+    Changes are Kafka requests, which the broker's handlers authorize. Reads use the committed state directly, because
+    the Kafka protocol has no versions, and are authorized here with the same operations.
+    """
+
+    services: BrokerServices
+    broker: LocalBroker
+    filesystem: Filesystem
+    peer: Peer
+
+    async def client(self) -> Client:
+        """Return a Kafka client for this request. It has no sockets to close, and no stale metadata."""
+        advertised = self.services.advertised()
+        address = Address(advertised.host, advertised.port)
+        connection = LocalConnection(self.broker, self.peer, address, await self.broker.versions(self.peer))
+        return WireClient([address], _SETTINGS, connection=connection)
+
+    def allows(self, operation: Operation, resource_type: ResourceType, name: str) -> bool:
+        """Return whether the authorizer allows the operation."""
+        if self.services.allows_everything:
+            return True
+        requester = Requester(ANONYMOUS, self.peer.host, CLIENT_ID)
+        return self.services.authorizer.is_allowed(requester, operation, resource_type, name)
+
+    def require(self, operation: Operation, resource_type: ResourceType, name: str) -> None:
+        """Raise a 403 problem unless the authorizer allows the operation."""
+        if not self.allows(operation, resource_type, name):
+            detail = f"{operation.name} on {resource_type.name.lower()} {name} is not allowed"
+            raise ProblemError(403, "not-allowed", detail)
+
+    def topic(self, name: str, operation: Operation, partition: int | None = None) -> Topic:
+        """Return a topic, after checking the permission and that it exists. HTTP never creates topics implicitly."""
+        self.require(operation, ResourceType.TOPIC, name)
+        topic = self.services.topics.by_name(name)
+        if topic is None:
+            raise NotFoundError(f"topic {name} does not exist", hint="POST /api/v1/topics creates a topic.")
+        if partition is not None and partition >= topic.partition_count:
+            raise NotFoundError(
+                f"topic {name} has {topic.partition_count} partitions; there is no partition {partition}"
+            )
+        return topic
+
+    async def log(self, name: str, partition: int, operation: Operation) -> PartitionLog:
+        """Return a usable partition, opening it if necessary. Raise a 403, 404 or 503 problem if there is none."""
+        self.topic(name, operation, partition)
+        key = TopicPartition(name, partition)
+        found = self.open_log(key)
+        if found is None:
+            await self.open([key])
+            self.topic(name, operation, partition)
+            found = self.open_log(key)
+        if found is None:
+            raise unavailable(self.why_unusable(key))
+        return found
+
+    async def open(self, keys: list[TopicPartition]) -> None:
+        """Open those of the partitions that are closed, waiting a few seconds at most."""
+        if closed := closed_partitions(self.services.topics, keys):
+            await open_partitions(self.services.topics, closed)
+
+    def open_log(self, key: TopicPartition) -> PartitionLog | None:
+        """Return a partition if it is open and online. This does not check permissions."""
+        found = self.services.topics.open_partition(*key)
+        return found if found is not None and found.failure is None else None
+
+    def why_unusable(self, key: TopicPartition) -> str:
+        """Explain why `open_log` returns nothing for an existing partition."""
+        reason = offline_reason(self.services.topics, *key)
+        return f"partition {key} is still recovering" if reason is None else f"partition {key} is offline: {reason}"

@@ -1,0 +1,1 @@
+"""The web console: pages that the server renders, and that htmx refreshes."""

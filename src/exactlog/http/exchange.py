@@ -1,0 +1,166 @@
+"""One HTTP request with the server state that its handler needs, and helpers for parsing and responding."""
+
+import asyncio
+from collections.abc import Awaitable, Callable, Coroutine, Mapping
+from typing import Any, Final, TypeVar
+from urllib.parse import parse_qsl
+
+import msgspec
+from starlette.responses import Response
+from starlette.types import Receive, Scope, Send
+
+from exactlog.http.activity import Activity
+from exactlog.http.caller import Caller
+from exactlog.http.limits import BODY_BYTES_IN_FLIGHT_MAX, BODY_BYTES_MAX, RECEIVE_TIMEOUT_S
+from exactlog.http.operations.reads import Waits
+from exactlog.http.operations.transaction_runner import TransactionRunner
+from exactlog.http.problems import MEDIA_TYPE, RETRY_AFTER_S, ProblemError, invalid, unavailable
+from exactlog.http.record_json import too_deep
+
+T = TypeVar("T")
+
+# The last is the default of `curl -d`. A web page can send it too, but the guard rejects that by its origin.
+_JSON_MEDIA_TYPES: Final = frozenset(
+    {"", "application/json", "application/merge-patch+json", "application/x-www-form-urlencoded"}
+)
+_FIELDS_MAX: Final = 32
+
+
+class ServerState(msgspec.Struct):
+    """What all requests of a server share."""
+
+    activity: Activity
+    waits: Waits = msgspec.field(default_factory=Waits)
+    transactions: TransactionRunner = msgspec.field(default_factory=TransactionRunner)
+    requests_in_flight: int = 0
+    body_bytes_in_flight: int = 0
+
+
+class ClientGoneError(Exception):
+    """The client disconnected, so no response is needed."""
+
+
+class Exchange(msgspec.Struct):
+    """A request. `body_bytes` is its share of `ServerState.body_bytes_in_flight`, which the application releases."""
+
+    server: ServerState
+    caller: Caller
+    scope: Scope
+    headers: Mapping[bytes, bytes]
+    receive: Receive
+    send: Send
+    path: Mapping[str, str] = {}
+    body_bytes: int = 0
+
+    def header(self, name: bytes) -> str | None:
+        """Return a header by its lower-case name."""
+        value = self.headers.get(name)
+        try:
+            return None if value is None else value.decode()
+        except UnicodeDecodeError as error:
+            raise invalid(f"the header {name.decode()} is not valid UTF-8") from error
+
+    def query(self, kind: type[T]) -> T:
+        """Parse and validate the query string."""
+        query: T = convert(_fields(self.scope["query_string"]), kind, "query")
+        return query
+
+    async def form(self, kind: type[T]) -> T:
+        """Read and validate an HTML form."""
+        form: T = convert(_fields(await self._body()), kind, "form")
+        return form
+
+    async def json(self, kind: type[T]) -> T:
+        """Read and validate a JSON body."""
+        media_type = (self.header(b"content-type") or "").partition(";")[0].strip().lower()
+        if media_type not in _JSON_MEDIA_TYPES or self.headers.get(b"content-encoding", b"identity") != b"identity":
+            raise ProblemError(415, "usage", "the body must be uncompressed application/json")
+        body = await self._body()
+        try:
+            return msgspec.json.decode(body if body.isascii() else body.decode(), type=kind)
+        except (msgspec.DecodeError, UnicodeDecodeError) as error:
+            raise invalid(f"invalid body: {error}", "/openapi.json describes the request.") from error
+        except RecursionError as error:
+            raise too_deep() from error
+
+    async def unless_disconnected(self, work: Coroutine[Any, Any, T]) -> T:
+        """Run a read, and cancel it if the client disconnects."""
+
+        async def disconnected() -> None:
+            while (await self.receive())["type"] != "http.disconnect":
+                pass
+
+        working, watching = asyncio.ensure_future(work), asyncio.ensure_future(disconnected())
+        try:
+            await asyncio.wait((working, watching), return_when=asyncio.FIRST_COMPLETED)
+        finally:
+            watching.cancel()
+            is_abandoned = working.cancel()
+        if is_abandoned:
+            raise ClientGoneError
+        return working.result()
+
+    async def _body(self) -> bytes:
+        _check_size(int(self.headers.get(b"content-length", 0)))
+        chunks = []
+        try:
+            async with asyncio.timeout(RECEIVE_TIMEOUT_S):
+                while True:
+                    message = await self.receive()
+                    if message["type"] == "http.disconnect":
+                        raise ClientGoneError
+                    chunks.append(message["body"])
+                    self._count(len(message["body"]))
+                    if not message["more_body"]:
+                        return b"".join(chunks)
+        except TimeoutError as error:
+            detail = f"the body did not arrive within {RECEIVE_TIMEOUT_S} s"
+            raise ProblemError(408, "unavailable", detail, retryable=True, headers={"connection": "close"}) from error
+
+    def _count(self, size: int) -> None:
+        self.body_bytes += size
+        self.server.body_bytes_in_flight += size
+        _check_size(self.body_bytes)
+        if self.server.body_bytes_in_flight > BODY_BYTES_IN_FLIGHT_MAX:
+            raise unavailable(f"the server is overloaded: request bodies exceed {BODY_BYTES_IN_FLIGHT_MAX} bytes")
+
+
+Handler = Callable[[Exchange], Awaitable[Response | None]]
+"""Returns the response, or None if it has already sent one."""
+
+
+def convert(value: object, kind: Any, what: str) -> Any:  # noqa: ANN401  `kind` may be an annotated type
+    """Validate text from a URL, header or form, and convert it to numbers where `kind` has them."""
+    try:
+        return msgspec.convert(value, kind, strict=False)
+    except msgspec.ValidationError as error:
+        raise invalid(f"invalid {what}: {error}") from error
+
+
+def json_response(content: object, status: int = 200, headers: Mapping[str, str] | None = None) -> Response:
+    """Encode a value of `http.models` as a response."""
+    return Response(msgspec.json.encode(content), status, headers, "application/json")
+
+
+def problem_response(error: ProblemError) -> Response:
+    """Encode an error as a response."""
+    headers = {**error.headers, "retry-after": str(RETRY_AFTER_S)} if error.retryable else error.headers
+    return Response(msgspec.json.encode(error.problem), error.problem.status, headers, MEDIA_TYPE)
+
+
+def _check_size(size: int) -> None:
+    if size > BODY_BYTES_MAX:
+        detail = f"the body is larger than the limit of {BODY_BYTES_MAX} bytes"
+        raise ProblemError(413, "usage", detail, hint="Send the records in several requests.")
+
+
+def _fields(encoded: bytes) -> dict[str, str]:
+    if not encoded:
+        return {}
+    try:
+        pairs = parse_qsl(encoded.decode(), keep_blank_values=True, errors="strict", max_num_fields=_FIELDS_MAX)
+    except ValueError as error:
+        raise invalid(f"invalid parameters: {error}") from error
+    if len(fields := dict(pairs)) != len(pairs):
+        raise invalid("a parameter is given more than once")
+    return fields

@@ -1,0 +1,76 @@
+"""Reads that wait for new records: long polls and server-sent events."""
+
+import asyncio
+from typing import Final
+
+import msgspec
+
+from exactlog.core.model.errors import ExactlogError, VersionUnknownError
+from exactlog.http.exchange import Exchange
+from exactlog.http.models import Isolation
+from exactlog.http.operations.reads import Page, check_online, publish, read_page, readable_end
+from exactlog.http.problems import as_problem
+from exactlog.http.record_json import json_record
+from exactlog.storage.partition.partition_log import PartitionLog
+
+_HEARTBEAT_S: Final = 15  # keeps proxies from closing a quiet stream
+_VERSION_POLL_S: Final = 0.25  # a version without records, such as a configuration change, wakes no reader
+_EVENTS_PER_WRITE_MAX: Final = 500
+_STREAM_HEADERS: Final = [(b"content-type", b"text/event-stream; charset=utf-8"), (b"x-accel-buffering", b"no")]
+
+
+async def wait_for_version(exchange: Exchange, log: PartitionLog, version: int, *, deadline: float) -> None:
+    """Wait until a version is published. Raise `VersionUnknownError` if the loop time reaches `deadline` first."""
+    waits, now = exchange.server.waits, asyncio.get_running_loop().time
+    await publish(log)
+    while log.table.version < version:
+        check_online(log)
+        if now() >= deadline or waits.is_stopping:
+            raise VersionUnknownError(str(log.topic_partition), newest=log.table.version)
+        await waits.changed(log, min(deadline - now(), _VERSION_POLL_S))
+        await publish(log)
+
+
+async def poll(
+    exchange: Exchange, log: PartitionLog, start: int, *, isolation: Isolation, limit: int, deadline: float
+) -> Page:
+    """Read from `start`, waiting until there is a visible record or the loop time reaches `deadline`."""
+    waits, now = exchange.server.waits, asyncio.get_running_loop().time
+    while True:
+        await publish(log)
+        page = await read_page(log, start, isolation=isolation, limit=limit)
+        if page.found or now() >= deadline or waits.is_stopping:
+            return page
+        start = page.next_offset
+        if readable_end(log, isolation) <= start:
+            await waits.changed(log, deadline - now())
+
+
+async def stream(exchange: Exchange, log: PartitionLog, start: int, isolation: Isolation) -> None:
+    """Send one event per record, with its offset as the id, until the server stops or the read fails.
+
+    The stream has no queue. It reads the next page only when the socket has accepted the previous ones, so a slow
+    client falls behind in the log instead of using memory.
+    """
+    waits, send = exchange.server.waits, exchange.send
+    page = await read_page(log, start, isolation=isolation, limit=_EVENTS_PER_WRITE_MAX)  # can still fail with a status
+    await send({"type": "http.response.start", "status": 200, "headers": _STREAM_HEADERS})
+    # An id without data sets the position to resume from, even if the client reconnects before the first record.
+    content, last = b"id: %d\n\n" % (start - 1) + _events(log, page), b""
+    try:
+        while not waits.is_stopping and exchange.scope["method"] != "HEAD":
+            await send({"type": "http.response.body", "body": content or b":\n\n", "more_body": True})
+            if readable_end(log, isolation) <= page.next_offset and log.failure is None:
+                await waits.changed(log, _HEARTBEAT_S)
+            else:
+                await asyncio.sleep(0)
+            page = await read_page(log, page.next_offset, isolation=isolation, limit=_EVENTS_PER_WRITE_MAX)
+            content = _events(log, page)
+    except (ExactlogError, OSError) as error:
+        last = b"event: error\ndata: %b\n\n" % msgspec.json.encode(as_problem(error).problem)
+    await send({"type": "http.response.body", "body": last})
+
+
+def _events(log: PartitionLog, page: Page) -> bytes:
+    records = (json_record(log.topic_partition, each.record, each.batch) for each in page.found)
+    return b"".join(b"id: %d\ndata: %b\n\n" % (record.offset, msgspec.json.encode(record)) for record in records)

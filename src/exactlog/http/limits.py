@@ -1,0 +1,26 @@
+"""The limits of the HTTP server. docs/http.md lists them for users."""
+
+from typing import Final
+
+MIB: Final = 1024 * 1024
+
+REQUESTS_IN_FLIGHT_MAX: Final = 768  # below HTTP_CONNECTIONS_MAX, so that overload gets a proper response
+STREAMS_MAX: Final = 256  # event streams and long polls; they also count as requests in flight
+HEAD_BYTES_MAX: Final = 64 * 1024  # the request line and headers
+BODY_BYTES_MAX: Final = 8 * MIB  # several batches of the default max.message.bytes, in base64
+BODY_BYTES_IN_FLIGHT_MAX: Final = 64 * MIB  # across all requests; this also bounds their uncommitted records
+JSON_DEPTH_MAX: Final = 64
+RECORDS_PER_REQUEST_MAX: Final = 10_000
+RECORD_BYTES_PER_READ_MAX: Final = 4 * MIB  # a read stops after the record that reaches this
+NAME_LENGTH_MAX: Final = 1_000  # characters of a group id, transactional id, header name or configuration text
+
+WAIT_S_MAX: Final = 60  # for a long poll
+RECEIVE_TIMEOUT_S: Final = 30  # for a request's head, and again for its body
+IDLE_TIMEOUT_S: Final = 75  # between requests; above the 60 s after which common proxies drop idle connections
+SEND_TIMEOUT_S: Final = 60  # a client that reads nothing for this long is disconnected
+BROKER_TIMEOUT_MS: Final = 10_000  # for one step in the broker, including its retries
+
+TRANSACTIONS_IN_FLIGHT_MAX: Final = 64  # further ones wait for a free transactional id
+IDEMPOTENCY_KEYS_MAX: Final = 1_000_000  # about 200 bytes of memory each
+IDEMPOTENCY_KEY_RETENTION_MS: Final = 24 * 60 * 60 * 1_000
+LAG_BATCHES_MAX: Final = 50_000  # batch headers that one request scans to count lag; about 0.2 s

@@ -1,0 +1,406 @@
+"""The types of the HTTP API. They validate requests, encode responses and generate the OpenAPI document.
+
+Docstrings and descriptions in this module are published in that document.
+"""
+
+from typing import Annotated, Literal
+
+from msgspec import UNSET, Meta, Raw, Struct, UnsetType, field
+
+from exactlog.core.config.definition import INT_MAX, LONG_MAX
+from exactlog.core.deltalog.timestamps import TIMESTAMP_MS_MAX
+from exactlog.core.model.limits import PARTITIONS_PER_TOPIC_MAX, TOPIC_NAME_LENGTH_MAX, TXN_ID_LENGTH_MAX
+from exactlog.http.limits import NAME_LENGTH_MAX, RECORDS_PER_REQUEST_MAX, WAIT_S_MAX
+
+Count = Annotated[int, Meta(ge=0, le=LONG_MAX)]
+PartitionIndex = Annotated[int, Meta(ge=0, le=INT_MAX)]
+PartitionCount = Annotated[int, Meta(ge=1, le=PARTITIONS_PER_TOPIC_MAX)]
+TopicName = Annotated[str, Meta(pattern=r"^[a-zA-Z0-9._-]+$", max_length=TOPIC_NAME_LENGTH_MAX)]
+Name = Annotated[str, Meta(min_length=1, max_length=NAME_LENGTH_MAX)]
+ShortText = Annotated[str, Meta(max_length=NAME_LENGTH_MAX)]
+IdempotencyKey = Annotated[str, Meta(min_length=1, max_length=TXN_ID_LENGTH_MAX)]
+Isolation = Literal["read_committed", "read_uncommitted"]
+Limit = Annotated[int, Meta(ge=1, le=RECORDS_PER_REQUEST_MAX)]
+Start = Annotated[str, Meta(pattern=r"^(start|end|[0-9]{1,19})$", description="An offset, `start` or `end`.")]
+
+_ONE_OR_MORE = Meta(min_length=1, max_length=RECORDS_PER_REQUEST_MAX)
+_ANY_NUMBER = Meta(max_length=RECORDS_PER_REQUEST_MAX)
+
+
+class Input(Struct, frozen=True, kw_only=True, forbid_unknown_fields=True):
+    """A part of a request. Unknown fields are rejected, because a misspelled condition must not be ignored."""
+
+
+# --- request bodies ---
+
+
+class Encoded(Input, frozen=True):
+    """Bytes in base64, or a JSON value that is stored as compact JSON text. Set exactly one of them."""
+
+    base64: bytes | UnsetType = UNSET
+    json: Raw = field(default_factory=Raw)
+
+
+Content = str | Annotated[Encoded, Meta(extra_json_schema={"minProperties": 1, "maxProperties": 1})] | None
+
+
+class RecordInput(Input, frozen=True):
+    """A record to write. A string is stored as UTF-8. The timestamp is in ms since 1970, and defaults to now."""
+
+    key: Content = None
+    value: Content = None
+    headers: list[tuple[ShortText, Content]] | dict[ShortText, Content] = []
+    timestamp: Annotated[int, Meta(ge=0, le=TIMESTAMP_MS_MAX)] | None = None
+
+
+class BatchInput(Input, frozen=True):
+    """Records for one partition. `expected_version` must be its newest version; `txn_id` is an idempotency key."""
+
+    records: Annotated[list[RecordInput], _ONE_OR_MORE]
+    expected_version: Count | None = None
+    txn_id: IdempotencyKey | None = None
+
+
+class RecordsInput(Input, frozen=True):
+    """Records for a topic. Each key selects a partition, as in Kafka's Java client."""
+
+    records: Annotated[list[RecordInput], _ONE_OR_MORE]
+
+
+class TopicRecordInput(RecordInput, frozen=True, kw_only=True):
+    """A record and its topic. Without `partition`, the key selects one."""
+
+    topic: TopicName
+    partition: PartitionIndex | None = None
+
+
+class OffsetInput(Input, frozen=True):
+    """A consumer group's new position, which is the offset of the next record to read."""
+
+    group: Name
+    topic: TopicName
+    partition: PartitionIndex
+    offset: Count
+
+
+class TransactionInput(Input, frozen=True):
+    """Records and offsets that commit together. At least one of the lists must not be empty."""
+
+    records: Annotated[list[TopicRecordInput], _ANY_NUMBER] = []
+    offsets: Annotated[list[OffsetInput], _ANY_NUMBER] = []
+
+
+class NewTopic(Input, frozen=True):
+    """A topic to create. `partitions` defaults to the broker's num.partitions."""
+
+    name: TopicName
+    partitions: PartitionCount | None = None
+    config: Annotated[dict[Name, ShortText | bool | int | float], Meta(max_length=100)] = {}
+
+
+class TopicChange(Input, frozen=True):
+    """A larger partition count, configuration changes, or both. A null value restores the key's default."""
+
+    partitions: PartitionCount | None = None
+    config: Annotated[dict[Name, ShortText | bool | int | float | None], Meta(max_length=100)] = {}
+
+
+# --- query parameters ---
+
+
+class NoQuery(Input, frozen=True):
+    """The parameters of an operation that has none."""
+
+
+class TopicsQuery(Input, frozen=True):
+    internal: Annotated[bool, Meta(description="Include the broker's internal topics.")] = False
+
+
+class StreamQuery(Input, frozen=True, rename={"start": "from"}):
+    start: Start = "start"
+    isolation: Isolation = "read_committed"
+
+
+class ReadQuery(StreamQuery, frozen=True):
+    limit: Limit = 100
+    version: Annotated[Count, Meta(description="Read the partition as it was at this version.")] | UnsetType = UNSET
+    as_of: (
+        Annotated[str, Meta(description="Read the partition as it was at this time: RFC 3339, or ms since 1970.")]
+        | UnsetType
+    ) = UNSET
+    min_version: Annotated[Count, Meta(description="Fail unless this version exists before `wait` ends.")] = 0
+    wait: Annotated[
+        str,
+        Meta(
+            pattern=r"^[0-9]{1,9}(\.[0-9]{1,9})?(s|ms)?$",
+            description=f"How long to wait for a record: `500ms`, `5s` or `5` (seconds). At most {WAIT_S_MAX} s.",
+        ),
+    ] = "0"
+
+
+class VersionsQuery(Input, frozen=True):
+    limit: Annotated[int, Meta(ge=1, le=1_000)] = 100
+    before: Annotated[Count, Meta(description="List only versions below this one.")] | UnsetType = UNSET
+
+
+# --- responses ---
+
+
+class Base64(Struct, frozen=True):
+    """Bytes that are not valid UTF-8."""
+
+    base64: bytes
+
+
+Stored = str | Base64 | None
+
+
+class Record(Struct, frozen=True, kw_only=True):
+    """A stored record. `delta_version` is set in reads by version or time."""
+
+    topic: str
+    partition: int
+    offset: int
+    timestamp: int | None
+    timestamp_type: Literal["CreateTime", "LogAppendTime"]
+    key: Stored
+    value: Stored
+    headers: list[tuple[str, Stored]]
+    transactional: bool
+    control: bool
+    producer_id: int | None
+    producer_epoch: int | None
+    sequence: int | None
+    delta_version: int | None
+
+
+class RecordPage(Struct, frozen=True):
+    """Records in offset order. Continue from `next_offset`; the reader has caught up when it reaches `end_offset`."""
+
+    records: list[Record]
+    next_offset: int
+    version: int
+    end_offset: int
+
+
+class BatchResult(Struct, frozen=True):
+    """A committed batch. `offset_end` is the offset of its last record."""
+
+    version: int
+    offset_start: int
+    offset_end: int
+
+
+class Written(Struct, frozen=True):
+    """Where a record was written."""
+
+    topic: str
+    partition: int
+    offset: int
+
+
+class WriteResult(Struct, frozen=True):
+    """The position of each record, in request order. `replayed` means that an earlier request wrote them."""
+
+    records: list[Written]
+    replayed: bool = False
+
+
+class Version(Struct, frozen=True, kw_only=True):
+    """A delta commit. It appended `offset_start` to `offset_end` (inclusive), which are null if it appended nothing."""
+
+    topic: str
+    partition: int
+    version: int
+    timestamp: str
+    txn_id: str
+    adds: int
+    removes: int
+    offset_start: int | None
+    offset_end: int | None
+    added_bytes: int
+    idempotency_keys: list[str]
+    end_offset: int
+    last_stable_offset: int
+    log_start_offset: int
+    leader_epoch: int
+    changes_metadata: bool
+
+
+class VersionList(Struct, frozen=True):
+    """Delta commits, newest first."""
+
+    versions: list[Version]
+    oldest_version: int
+    version: int
+
+
+class Topic(Struct, frozen=True):
+    topic: str
+    topic_id: str
+    partitions: int
+    internal: bool
+
+
+class TopicList(Struct, frozen=True):
+    topics: list[Topic]
+
+
+class Partition(Struct, frozen=True, kw_only=True):
+    """A partition's state. If it is offline or still recovering, `error` says so and the numbers are null."""
+
+    partition: int
+    version: int | None = None
+    log_start_offset: int | None = None
+    last_stable_offset: int | None = None
+    end_offset: int | None = None
+    size_bytes: int | None = None
+    error: str | None = None
+
+
+class TopicConfig(Struct, frozen=True):
+    name: str
+    value: str | None
+    source: str
+    is_default: bool
+
+
+class TopicDetail(Struct, frozen=True):
+    topic: str
+    topic_id: str
+    internal: bool
+    partitions: list[Partition]
+    configs: list[TopicConfig]
+
+
+class PartitionName(Struct, frozen=True):
+    topic: str
+    partition: int
+
+
+class Group(Struct, frozen=True):
+    group: str
+    state: str | None
+    protocol_type: str
+    type: str | None
+
+
+class GroupList(Struct, frozen=True):
+    groups: list[Group]
+
+
+class Member(Struct, frozen=True):
+    member_id: str
+    instance_id: str | None
+    client_id: str
+    host: str
+    assigned: list[PartitionName] | None
+
+
+class GroupOffset(PartitionName, frozen=True, kw_only=True):
+    """A group's position in a partition.
+
+    `lag` counts the committed records that the group has not read, without markers and aborted records. If
+    `lag_is_exact` is false, the group is too far behind to count them and `lag` is an upper bound.
+    """
+
+    committed_offset: int | None
+    last_stable_offset: int | None
+    end_offset: int | None
+    lag: int | None
+    lag_is_exact: bool
+    member_id: str | None
+    metadata: str | None
+
+
+class GroupDetail(Struct, frozen=True, kw_only=True):
+    group: str
+    state: str
+    protocol_type: str
+    protocol: str | None
+    lag: int | None
+    members: list[Member]
+    offsets: list[GroupOffset]
+
+
+class TransactionPartition(PartitionName, frozen=True, kw_only=True):
+    """A partition in an open transaction. `waiting_groups` have read up to its first record and cannot continue."""
+
+    start_offset: int | None
+    last_stable_offset: int | None
+    end_offset: int | None
+    waiting_groups: list[str]
+
+
+class Transaction(Struct, frozen=True, kw_only=True):
+    """A transactional id. `started_at` (ms since 1970) and `open_for_ms` are null unless a transaction is open."""
+
+    transactional_id: str
+    state: str
+    producer_id: int
+    producer_epoch: int
+    timeout_ms: int
+    started_at: int | None
+    open_for_ms: int | None
+    partitions: list[TransactionPartition]
+
+    @property
+    def waiting_groups(self) -> list[str]:
+        return sorted({group for partition in self.partitions for group in partition.waiting_groups})
+
+
+class TransactionList(Struct, frozen=True):
+    transactions: list[Transaction]
+
+
+class AbortResult(Struct, frozen=True, kw_only=True):
+    """An aborted transaction. Its producer is fenced."""
+
+    transactional_id: str
+    aborted: bool
+    partitions: list[PartitionName]
+    producer_id: int
+    producer_epoch: int
+    unblocked_groups: list[str]
+
+
+class BrokerAddress(Struct, frozen=True):
+    node_id: int
+    host: str
+    port: int
+
+
+class Cluster(Struct, frozen=True, kw_only=True):
+    cluster_id: str
+    controller_id: int | None
+    brokers: list[BrokerAddress]
+    version: str
+    flush_mode: str
+
+
+class Health(Struct, frozen=True):
+    """The result of a health check. `notes` name problems that affect only some partitions."""
+
+    status: Literal["ok"]
+    notes: list[str]
+
+
+class Problem(Struct, frozen=True, kw_only=True):
+    """An error (RFC 9457). `code` is stable, and `retryable` says whether it is safe and useful to repeat the request.
+
+    With the code `partly-done`, `records` has the position of each record, or null if it was not acknowledged.
+    """
+
+    type: str
+    title: str
+    status: int
+    detail: str
+    code: str
+    retryable: bool
+    hint: str
+    kafka_error: int | None = None
+    expected_version: int | UnsetType = UNSET
+    current_version: int | UnsetType = UNSET
+    oldest_version: int | UnsetType = UNSET
+    oldest_offset: int | UnsetType = UNSET
+    records: list[Written | None] | UnsetType = UNSET

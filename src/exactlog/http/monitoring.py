@@ -1,0 +1,193 @@
+"""Serves /metrics, /livez and /readyz.
+
+The broker's own registry is exported unchanged. Metrics per topic, partition and group are computed at each scrape, so
+they cost nothing on the write path. They use the names of Kafka's JMX exporter and of kafka_exporter.
+"""
+
+import logging
+import shutil
+from collections import Counter as Totals
+from collections.abc import Iterable
+
+from prometheus_client import CollectorRegistry, ProcessCollector, generate_latest
+from prometheus_client.core import Metric
+from starlette.responses import Response
+
+from exactlog.broker.services import BrokerServices
+from exactlog.broker.topics.partition_lookup import offline_reason
+from exactlog.client.transactions import OPEN_STATES
+from exactlog.core.model.authorization import CLUSTER_NAME, Operation, ResourceType
+from exactlog.core.model.errors import ExactlogError
+from exactlog.core.model.metrics import Histogram
+from exactlog.http.exchange import Exchange, json_response
+from exactlog.http.models import GroupDetail, Health
+from exactlog.http.operations.groups import describe_groups
+from exactlog.http.problems import unavailable
+from exactlog.storage.rate_limited_log import RateLimitedLog
+
+_scrape_errors = RateLimitedLog(logging.getLogger(__name__), logging.WARNING)
+
+_MEDIA_TYPE = "text/plain; version=0.0.4; charset=utf-8"
+
+
+async def live(_: Exchange) -> Response:
+    """Respond as long as the event loop runs."""
+    return json_response(Health("ok", []))
+
+
+async def ready(exchange: Exchange) -> Response:
+    """Respond with 503 while the coordinators cannot serve requests.
+
+    Offline partitions and failed writes are only noted. A broker that stopped receiving requests because of them could
+    not serve its other partitions, and would never see a write succeed again.
+    """
+    services = exchange.caller.services
+    if exchange.server.waits.is_stopping:
+        raise unavailable("the broker is shutting down")
+    for name, coordinator in (("transaction", services.transactions), ("group", services.groups)):
+        is_used = coordinator.partition_of("") is not None and (name == "group" or services.transactions.is_enabled)
+        if is_used and (await coordinator.load_each()).missing:
+            raise unavailable(f"the {name} coordinator is not loaded", "If this lasts, see the broker's log.")
+    return json_response(Health("ok", health_notes(services)))
+
+
+def health_notes(services: BrokerServices) -> list[str]:
+    """Describe the problems of partitions. Probes need no token, so this names no topics or paths."""
+    failing = sum(log.failure is None and log.storage_error is not None for log in services.topics.open_partitions())
+    counts = {"offline partitions": _offline_count(services), "partitions whose last write failed": failing}
+    return [f"{what}: {count}" for what, count in counts.items() if count]
+
+
+async def metrics(exchange: Exchange) -> Response:
+    """Respond with all metrics in Prometheus's text format."""
+    caller = exchange.caller
+    caller.require(Operation.DESCRIBE, ResourceType.CLUSTER, CLUSTER_NAME)
+    scrape = _Scrape()
+    groups: list[GroupDetail] | None = None
+    try:
+        groups = await describe_groups(caller)
+    except (ExactlogError, OSError) as error:  # the other metrics matter most when something is broken
+        _scrape_errors.log("groups", f"/metrics omits consumer groups: {error}")
+    scrape.gauge("exactlog_group_metrics_available", "1 if this scrape includes the groups.", groups is not None)
+    _add_groups(scrape, groups or ())
+    _add_registry(scrape, caller.services)
+    _add_broker(scrape, caller.services)
+    _add_partitions(scrape, caller.services)
+    registry = CollectorRegistry()
+    registry.register(scrape)
+    ProcessCollector(registry=registry)
+    return Response(generate_latest(registry), media_type=_MEDIA_TYPE)
+
+
+class _Scrape:
+    """The samples of one scrape, as a prometheus-client collector."""
+
+    def __init__(self) -> None:
+        self._families: dict[str, Metric] = {}
+
+    def collect(self) -> Iterable[Metric]:
+        return self._families.values()
+
+    def family(self, name: str, description: str, kind: str) -> Metric:
+        if name not in self._families:
+            self._families[name] = Metric(name.removesuffix("_total") if kind == "counter" else name, description, kind)
+        return self._families[name]
+
+    def gauge(self, name: str, description: str, value: float, **labels: str) -> None:
+        self.family(name, description, "gauge").add_sample(name, labels, value)
+
+    def counter(self, name: str, description: str, value: float, **labels: str) -> None:
+        self.family(name, description, "counter").add_sample(name, labels, value)
+
+
+def _add_registry(scrape: _Scrape, services: BrokerServices) -> None:
+    for family, labels, instrument in services.metrics.instruments():
+        metric = scrape.family(family.name, family.description, family.kind.value)
+        if isinstance(instrument, Histogram):
+            for bound, count in zip(
+                (*map(str, instrument.bounds), "+Inf"), instrument.cumulative_counts(), strict=True
+            ):
+                metric.add_sample(f"{family.name}_bucket", {**labels, "le": bound}, count)
+            metric.add_sample(f"{family.name}_sum", labels, instrument.sum)
+            metric.add_sample(f"{family.name}_count", labels, instrument.count)
+            continue
+        metric.add_sample(family.name, labels, instrument.value)
+        if family.name == "exactlog_requests_total":
+            name = "kafka_network_requestmetrics_requests_total"
+            scrape.counter(name, family.description, instrument.value, request=labels["api"])
+
+
+def _add_broker(scrape: _Scrape, services: BrokerServices) -> None:
+    topics = services.topics.topics()
+    for topic in topics:
+        scrape.gauge("kafka_topic_partitions", "Partitions of the topic.", topic.partition_count, topic=topic.name)
+    count = sum(topic.partition_count for topic in topics)
+    scrape.gauge("kafka_brokers", "Brokers in the cluster.", 1)
+    scrape.gauge("kafka_server_replicamanager_partitioncount", "Partitions on this broker.", count)
+    scrape.gauge(
+        "kafka_controller_kafkacontroller_offlinepartitionscount", "Offline partitions.", _offline_count(services)
+    )
+    now_ms = services.clock.now_ms()
+    started = [each.start_time_ms for each in services.transactions.descriptions() if each.state in OPEN_STATES]
+    age_s = max(0, now_ms - min((at_ms for at_ms in started if at_ms >= 0), default=now_ms)) / 1000
+    scrape.gauge("exactlog_transaction_age_seconds_max", "The age of the oldest open transaction.", age_s)
+    if services.config.data_dir is not None and services.config.data_dir.exists():
+        usage = shutil.disk_usage(services.config.data_dir)
+        scrape.gauge("exactlog_disk_size_bytes", "The size of the data directory's file system.", usage.total)
+        scrape.gauge("exactlog_disk_free_bytes", "Free space on the data directory's file system.", usage.free)
+
+
+def _add_partitions(scrape: _Scrape, services: BrokerServices) -> None:
+    records: Totals[str] = Totals()
+    sizes: Totals[str] = Totals()
+    for log in services.topics.open_partitions():
+        topic, partition = log.topic_partition
+        records[topic] += log.high_watermark - log.committed.opened_end_offset
+        sizes[topic] += log.committed.size_bytes
+        for name, description, value in (
+            ("kafka_log_log_size", "Bytes in the partition's segments.", sum(each.size for each in log.segments)),
+            ("kafka_topic_partition_oldest_offset", "The log start offset.", log.log_start_offset),
+            ("kafka_topic_partition_current_offset", "The high watermark.", log.high_watermark),
+            ("kafka_log_log_logstartoffset", "The log start offset.", log.log_start_offset),
+            ("kafka_log_log_logendoffset", "The high watermark.", log.high_watermark),
+            (
+                "kafka_cluster_partition_laststableoffsetlag",
+                "Offsets that open transactions hide from read_committed consumers.",
+                log.high_watermark - log.last_stable_offset,
+            ),
+            ("exactlog_partition_version", "The newest delta version.", log.table.version),
+        ):
+            scrape.gauge(name, description, value, topic=topic, partition=str(partition))
+    prefix = "kafka_server_brokertopicmetrics"
+    for topic, count in records.items():
+        scrape.counter(f"{prefix}_messagesin_total", "Records and markers appended.", count, topic=topic)
+        scrape.counter(f"{prefix}_bytesin_total", "Bytes appended.", sizes[topic], topic=topic)
+
+
+def _add_groups(scrape: _Scrape, groups: Iterable[GroupDetail]) -> None:
+    for group in groups:
+        scrape.gauge(
+            "kafka_consumergroup_members", "Members of the group.", len(group.members), consumergroup=group.group
+        )
+        sums: Totals[str] = Totals()
+        for offset in group.offsets:
+            labels = {"consumergroup": group.group, "topic": offset.topic, "partition": str(offset.partition)}
+            if offset.committed_offset is not None:
+                name = "kafka_consumergroup_current_offset"
+                scrape.gauge(name, "The committed offset.", offset.committed_offset, **labels)
+            if offset.lag is not None:
+                sums[offset.topic] += offset.lag
+                scrape.gauge("kafka_consumergroup_lag", "Committed records not yet read.", offset.lag, **labels)
+        for topic, lag in sums.items():
+            scrape.gauge(
+                "kafka_consumergroup_lag_sum", "Lag in the topic.", lag, consumergroup=group.group, topic=topic
+            )
+
+
+def _offline_count(services: BrokerServices) -> int:
+    topics = services.topics
+    return sum(
+        offline_reason(topics, topic.name, index) is not None
+        for topic in topics.topics()
+        for index in range(topic.partition_count)
+    )

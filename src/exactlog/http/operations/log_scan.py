@@ -1,0 +1,141 @@
+"""Scans a partition's committed log, and determines the outcome of each record's transaction."""
+
+from collections import defaultdict
+from collections.abc import Iterator
+from typing import Final, Literal
+
+from msgspec import Struct
+
+from exactlog.client.wire.fetched_batches import classify_batches
+from exactlog.core.log.aborted_index_format import AbortedTransaction
+from exactlog.core.model.errors import OffsetOutOfRangeError
+from exactlog.core.model.ids import Offset
+from exactlog.core.model.isolation_level import IsolationLevel
+from exactlog.core.record.batch_format import BatchHeader
+from exactlog.core.record.control_record_format import decode_marker
+from exactlog.core.record.record_format import Record
+from exactlog.http.limits import RECORD_BYTES_PER_READ_MAX
+from exactlog.storage.partition.partition_log import PartitionLog
+from exactlog.storage.segments.lookup import segment_of
+
+State = Literal["committed", "open", "aborted", "commit marker", "abort marker"]
+
+ALL_STATES: Final[frozenset[State]] = frozenset({"committed", "open", "aborted", "commit marker", "abort marker"})
+DATA_STATES: Final[frozenset[State]] = frozenset({"committed", "open", "aborted"})
+COMMITTED_ONLY: Final[frozenset[State]] = frozenset({"committed"})
+
+_CHUNK_BYTES: Final = 128 * 1024  # bounds the time for which one scan occupies the event loop
+
+
+class Found(Struct, frozen=True):
+    """A record with its batch header and state. A record outside transactions is committed."""
+
+    record: Record
+    batch: BatchHeader
+    state: State
+    delta_version: int | None = None
+
+
+def size_of(record: Record) -> int:
+    """Estimate a record's share of a response."""
+    headers = sum(len(name) + len(value or b"") + 8 for name, value in record.headers)
+    return len(record.key or b"") + len(record.value or b"") + headers
+
+
+def scan(log: PartitionLog, start: int, end: int, *, states: frozenset[State], limit: int) -> tuple[list[Found], int]:
+    """Read one chunk from `start`, and return its records in the given states and the offset at which to continue.
+
+    `end` is exclusive and must be a batch boundary above `start`, such as the last stable offset.
+
+    Raises:
+        OffsetOutOfRangeError: `start` has been deleted.
+        DamageError, DecodeError, OSError: the log is corrupt or unreadable.
+    """
+    if start < log.log_start_offset:
+        raise OffsetOutOfRangeError(str(log.topic_partition), oldest=log.log_start_offset)
+    content = log.committed.read(start, end_offset=end, bytes_max=_CHUNK_BYTES, at_least_one_batch=True)
+    if not len(content):  # compaction has removed the rest
+        return [], end
+    chunk_end = log.committed.end_of_batches(start, content)
+    outcomes = _Outcomes(log, start, chunk_end)
+    found: list[Found] = []
+    size = 0
+    for batch in classify_batches(
+        content, (), place=log.topic_partition, from_offset=Offset(start), isolation=IsolationLevel.READ_UNCOMMITTED
+    ):
+        header = batch.header
+        if header.is_control and states is not ALL_STATES:
+            continue
+        state = _marker_state(batch.records()) if header.is_control else outcomes.state(header)
+        if state not in states:
+            continue
+        for record in batch.records():
+            if record.offset < start:
+                continue
+            if len(found) >= limit or size >= RECORD_BYTES_PER_READ_MAX:
+                return found, record.offset
+            found.append(Found(record, header, state))
+            size += size_of(record)
+    return found, min(chunk_end, end)
+
+
+def count_committed(log: PartitionLog, start: int, *, batches_max: int) -> tuple[int, bool, int]:
+    """Count the committed records from `start` to the last stable offset, using only batch headers.
+
+    Returns:
+        The count, whether it is exact, and the number of batches scanned. After `batches_max` batches, every remaining
+        offset counts as a record.
+    """
+    position, end = max(start, log.log_start_offset), log.last_stable_offset
+    if position >= end:
+        return 0, True, 0
+    headers: list[BatchHeader] = []
+    for header in _headers_from(log, position):
+        if header.base_offset >= end or len(headers) == batches_max:
+            rest = max(0, end - max(position, header.base_offset))
+            break
+        headers.append(header)
+    else:
+        rest = 0
+    outcomes = _Outcomes(log, position, end - rest)
+    count = sum(
+        min(header.record_count, header.next_offset - position)
+        for header in headers
+        if not header.is_control and outcomes.state(header) == "committed"
+    )
+    return count + rest, rest == 0, len(headers)
+
+
+def _headers_from(log: PartitionLog, offset: int) -> Iterator[BatchHeader]:
+    for segment in log.segments[segment_of(log.segments, offset) :]:
+        if offset < segment.next_offset:
+            position = segment.locate(offset)[0] if offset > segment.base_offset else 0
+            yield from (header for _, header in segment.headers_from(position))
+
+
+def _marker_state(records: Iterator[Record]) -> State:
+    marker = next(map(decode_marker, records), None)
+    return "abort marker" if marker is not None and not marker.is_commit else "commit marker"
+
+
+class _Outcomes:
+    """The outcomes of the transactions in an offset range. Query it in offset order, and before the next `await`."""
+
+    def __init__(self, log: PartitionLog, start: int, end: int) -> None:
+        self._producers = log.committed.producers
+        self._aborted: defaultdict[int, list[AbortedTransaction]] = defaultdict(list)  # by producer, newest first
+        if log.committed.has_aborted_transactions and start < end:
+            for aborted in reversed(log.committed.aborted_transactions(Offset(start), Offset(end))):
+                self._aborted[aborted.producer_id].append(aborted)
+
+    def state(self, header: BatchHeader) -> State:
+        if not header.is_transactional:
+            return "committed"
+        producer = self._producers.get(header.producer_id)
+        open_from = None if producer is None else producer.txn_start_offset
+        if open_from is not None and open_from <= header.base_offset:
+            return "open"
+        aborted = self._aborted[header.producer_id]
+        while aborted and aborted[-1].last_offset < header.base_offset:
+            aborted.pop()
+        return "aborted" if aborted and aborted[-1].first_offset <= header.base_offset else "committed"

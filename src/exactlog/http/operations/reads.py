@@ -1,0 +1,129 @@
+"""Reads a partition's current records, and waits for new ones."""
+
+import asyncio
+from collections.abc import Iterator
+from contextlib import contextmanager
+from typing import Final
+
+from msgspec import Struct
+
+from exactlog.core.model.errors import NotFoundError
+from exactlog.http.limits import RECORD_BYTES_PER_READ_MAX, STREAMS_MAX
+from exactlog.http.models import Isolation
+from exactlog.http.operations.log_scan import COMMITTED_ONLY, DATA_STATES, Found, State, scan, size_of
+from exactlog.http.problems import ProblemError, unavailable
+from exactlog.storage.partition.partition_log import DELETED, PartitionLog
+from exactlog.storage.partition.waiters import await_callback
+
+_STATES: Final = {"read_committed": COMMITTED_ONLY, "read_uncommitted": DATA_STATES}
+
+
+class Page(Struct, frozen=True):
+    """The result of a read. `end_offset` is the exclusive end of the offsets that the reader could see."""
+
+    found: list[Found]
+    next_offset: int
+    version: int
+    end_offset: int
+
+
+class Waits:
+    """Limits the event streams and long polls, and wakes them.
+
+    Attributes:
+        count: the open streams and long polls.
+        is_stopping: whether the server is shutting down, so that all of them must end.
+    """
+
+    def __init__(self) -> None:
+        self.count = 0
+        self.is_stopping = False
+        self._events: set[asyncio.Event] = set()
+
+    @contextmanager
+    def slot(self) -> Iterator[None]:
+        """Count one stream or long poll, or raise a 503 problem at the limit."""
+        if self.count >= STREAMS_MAX:
+            raise unavailable(f"the limit of {STREAMS_MAX} open streams and long polls is reached")
+        self.count += 1
+        try:
+            yield
+        finally:
+            self.count -= 1
+
+    async def changed(self, log: PartitionLog, timeout_s: float) -> None:
+        """Wait until the partition's end or last stable offset moves, the timeout passes, or the server stops."""
+        if self.is_stopping:
+            return
+        event = asyncio.Event()
+        timer = asyncio.get_running_loop().call_later(timeout_s, event.set)
+        self._events.add(event)
+        log.committed.watch(event.set)
+        try:
+            await event.wait()
+        finally:
+            log.committed.unwatch(event.set)
+            self._events.discard(event)
+            timer.cancel()
+
+    def stop(self) -> None:
+        """End all waits, now and in future."""
+        self.is_stopping = True
+        for event in self._events:
+            event.set()
+
+
+def readable_end(log: PartitionLog, isolation: Isolation) -> int:
+    """Return the exclusive end of the offsets that a reader at this isolation level can see."""
+    return log.last_stable_offset if isolation == "read_committed" else log.high_watermark
+
+
+def resolve_start(log: PartitionLog, start: str, isolation: Isolation) -> int:
+    """Convert `start`, `end` or digits to an offset. Raise a 404 problem for an offset past the end of the log."""
+    if start == "start":
+        return log.log_start_offset
+    if start == "end":
+        return readable_end(log, isolation)
+    if int(start) > log.high_watermark:
+        detail = f"offset {start} is past the end of {log.topic_partition}, which is offset {log.high_watermark}"
+        raise ProblemError(404, "offset-out-of-range", detail, hint="Use from=end to wait for new records.")
+    return int(start)
+
+
+def check_online(log: PartitionLog) -> None:
+    """Raise if the partition was deleted or went offline while a reader was waiting."""
+    if log.failure == DELETED:
+        raise NotFoundError(f"topic {log.topic_partition.topic} was deleted")
+    if log.failure is not None:
+        raise unavailable(f"partition {log.topic_partition} is offline: {log.failure}")
+
+
+async def publish(log: PartitionLog) -> None:
+    """Give the committed records their delta version now instead of within 100 ms.
+
+    Otherwise a reader would get a version that is older than its records, and a conditional append with that version
+    would conflict. If publishing fails, the older version is still valid, so the read continues.
+    """
+    if log.table.next_offset < log.high_watermark:
+        await await_callback(log.when_published)
+
+
+async def read_page(
+    log: PartitionLog, start: int, *, isolation: Isolation, limit: int, states: frozenset[State] | None = None
+) -> Page:
+    """Read up to `limit` records from `start`. `states` overrides those that the isolation level selects.
+
+    The version is taken first, so it never includes an offset above the end that the records were read to.
+    """
+    check_online(log)
+    version, end = log.table.version, readable_end(log, isolation)
+    found: list[Found] = []
+    position, size = start, 0
+    while position < end and len(found) < limit and size < RECORD_BYTES_PER_READ_MAX:
+        if position != start:
+            await asyncio.sleep(0)
+            check_online(log)
+        chunk, position = scan(log, position, end, states=states or _STATES[isolation], limit=limit - len(found))
+        found += chunk
+        size += sum(size_of(each.record) for each in chunk)
+    return Page(found, position, version, end)

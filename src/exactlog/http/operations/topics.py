@@ -1,0 +1,88 @@
+"""Lists, describes, creates, changes and deletes topics."""
+
+from exactlog.client.ports import TopicListing
+from exactlog.core.config.definition import format_config_value
+from exactlog.core.model.authorization import Operation
+from exactlog.core.model.errors import ExactlogError
+from exactlog.core.model.ids import TopicPartition
+from exactlog.http.caller import Caller
+from exactlog.http.models import NewTopic, Partition, Topic, TopicChange, TopicConfig, TopicDetail
+from exactlog.http.operations.idempotency_keys import KEYS_TOPIC
+from exactlog.http.problems import ProblemError, as_problem, invalid
+
+
+async def list_topics(caller: Caller, *, include_internal: bool = False) -> list[Topic]:
+    """Return the topics that the caller may describe, sorted by name."""
+    listings = await (await caller.client()).list_topics(include_internal=True)
+    return [topic for topic in map(_topic_of, listings) if include_internal or not topic.internal]
+
+
+async def describe_topic(caller: Caller, name: str) -> TopicDetail:
+    """Return a topic's partitions and configuration."""
+    caller.topic(name, Operation.DESCRIBE)
+    found = await (await caller.client()).describe_topic(name)
+    configs = [TopicConfig(each.name, each.value, each.source.name.lower(), each.is_default) for each in found.configs]
+    partitions = await describe_partitions(caller, name, len(found.partitions))
+    return TopicDetail(name, str(found.topic_id), found.is_internal or name == KEYS_TOPIC, partitions, configs)
+
+
+async def describe_partitions(caller: Caller, name: str, count: int) -> list[Partition]:
+    """Return the state of a topic's partitions. The caller must have checked the permission."""
+    keys = [TopicPartition(name, index) for index in range(count)]
+    await caller.open(keys)
+    return [_partition_of(caller, key) for key in keys]
+
+
+async def create_topic(caller: Caller, new: NewTopic) -> Topic:
+    """Create a topic. It is usable on return."""
+    if new.name == KEYS_TOPIC:
+        raise invalid(f"the topic name {KEYS_TOPIC} is reserved")
+    configs = {name: format_config_value(value) for name, value in new.config.items()}
+    client = await caller.client()
+    return _topic_of(await client.create_topic(new.name, partition_count=new.partitions or -1, configs=configs))
+
+
+async def change_topic(caller: Caller, name: str, change: TopicChange) -> TopicDetail:
+    """Change a topic's configuration, then add partitions. The second step comes last because it cannot be undone."""
+    count = caller.topic(name, Operation.DESCRIBE).partition_count
+    if change.partitions is not None and change.partitions < count:
+        raise invalid(f"topic {name} has {count} partitions, and partitions cannot be removed")
+    client = await caller.client()
+    if change.config:
+        changes = {key: None if value is None else format_config_value(value) for key, value in change.config.items()}
+        await client.alter_topic_configs(name, changes)
+    if change.partitions is not None and change.partitions > count:
+        try:
+            await client.create_partitions(name, change.partitions)
+        except ExactlogError as error:
+            if not change.config:
+                raise
+            detail = f"the configuration of topic {name} was changed, but adding partitions failed: {error}"
+            raise ProblemError(as_problem(error).problem.status, "partly-done", detail, hint=error.hint) from error
+    return await describe_topic(caller, name)
+
+
+async def delete_topic(caller: Caller, name: str) -> None:
+    """Delete a topic and its records."""
+    if caller.topic(name, Operation.DELETE).is_internal or name == KEYS_TOPIC:
+        raise invalid(f"topic {name} is internal, so it cannot be deleted over HTTP")
+    await (await caller.client()).delete_topic(name)
+
+
+def _topic_of(listing: TopicListing) -> Topic:
+    is_internal = listing.is_internal or listing.name == KEYS_TOPIC
+    return Topic(listing.name, str(listing.topic_id), listing.partition_count, is_internal)
+
+
+def _partition_of(caller: Caller, key: TopicPartition) -> Partition:
+    log = caller.open_log(key)
+    if log is None:
+        return Partition(partition=key.partition, error=caller.why_unusable(key))
+    return Partition(
+        partition=key.partition,
+        version=log.table.version,
+        log_start_offset=log.log_start_offset,
+        last_stable_offset=log.last_stable_offset,
+        end_offset=log.high_watermark,
+        size_bytes=sum(segment.size for segment in log.segments),
+    )

@@ -1,0 +1,237 @@
+"""Runs one request as one Kafka transaction, exactly once if it has an idempotency key.
+
+Requests borrow transactional ids from a fixed pool, so that the coordinator's state does not grow with their number.
+Every attempt begins with InitProducerId, which ends any transaction that the id's previous borrower left behind.
+
+A request with a key looks up the key's newest receipt (see `idempotency_keys`):
+
+    none, aborted or expired   run a new attempt
+    committed                  return the stored result, or 422 if the request differs
+    open                       fence the abandoned attempt, wait for its marker, and look again
+
+An attempt sends EndTxn only after its receipt is acknowledged. An attempt without a visible receipt can therefore never
+commit, and one with an open receipt is decided by the fence. Requests with the same key run one after another.
+"""
+
+import asyncio
+import hashlib
+import logging
+from collections import defaultdict
+from collections.abc import AsyncIterator, Sequence
+from contextlib import asynccontextmanager
+from typing import Final
+
+import msgspec
+from msgspec import Struct
+
+from exactlog.client.transactions import ONGOING, OutcomeUnknownError, TransactionalProducer
+from exactlog.client.wire.record_distributor import stamp
+from exactlog.core.model.authorization import Operation
+from exactlog.core.model.errors import ExactlogError
+from exactlog.core.model.ids import Offset, TopicPartition
+from exactlog.core.model.topic_name import TRANSACTION_STATE
+from exactlog.core.record.batch_builder import NewRecord
+from exactlog.http.caller import Caller
+from exactlog.http.limits import BROKER_TIMEOUT_MS, TRANSACTIONS_IN_FLIGHT_MAX
+from exactlog.http.models import OffsetInput, WriteResult, Written
+from exactlog.http.operations.appends import choose_partitions, writable_topic
+from exactlog.http.operations.idempotency_keys import KEYS_TOPIC, KeyIndex, Receipt, receipt_record, valid_receipt
+from exactlog.http.problems import ProblemError, invalid, outcome_unknown
+
+_logger = logging.getLogger(__name__)
+
+_IDS: Final = tuple(f"exactlog-http-{number}" for number in range(TRANSACTIONS_IN_FLIGHT_MAX))
+_TRANSACTION_TIMEOUT_MS: Final = 60_000
+_POLL_S: Final = 0.005
+
+
+class TopicRecord(Struct, frozen=True):
+    """A record and its destination. Without a partition, the key selects one."""
+
+    topic: str
+    partition: int | None
+    record: NewRecord
+
+
+class TransactionRunner:
+    """The transactional ids and idempotency keys of one HTTP server."""
+
+    def __init__(self) -> None:
+        self._free_ids = list(reversed(_IDS))
+        self._has_free_id = asyncio.Semaphore(len(_IDS))
+        self._keys = KeyIndex()
+        self._running: dict[str, asyncio.Event] = {}
+
+    async def run(
+        self, caller: Caller, records: Sequence[TopicRecord], offsets: Sequence[OffsetInput], key: str | None
+    ) -> WriteResult:
+        """Commit the records and offsets together. After any error except an unknown outcome, neither is committed."""
+        if not records and not offsets:
+            raise invalid("the transaction has no records and no offsets")
+        if not caller.services.transactions.is_enabled:
+            raise ProblemError(403, "not-allowed", "transactions are disabled", hint="Set transactions.enabled=true.")
+        if key is None:
+            return _result(records, await self._attempt(caller, records, offsets, None))
+        fingerprint = hashlib.sha256(_canonical(records, offsets)).hexdigest()
+        async with self._exclusive(key):
+            receipt = await self._earlier_receipt(caller, key)
+            if receipt is None:
+                self._keys.check_has_room()
+                return _result(records, await self._attempt(caller, records, offsets, (key, fingerprint)))
+        if receipt.request != fingerprint:
+            detail = f"idempotency key {key!r} was already used for a different request; nothing was written"
+            raise ProblemError(422, "payload-differs", detail, hint="Use a new key for a new request.")
+        return _result(records, receipt.positions, replayed=True)
+
+    async def recover(self, caller: Caller) -> None:
+        """Abort the transactions that a crash left open, so that consumers need not wait for their timeout."""
+        services = caller.services
+        if services.transactions.is_enabled and services.topics.by_name(TRANSACTION_STATE) is not None:
+            try:
+                await self._fence_abandoned(caller)
+            except ExactlogError as error:
+                _logger.warning("interrupted HTTP transactions stay open until a retry or their timeout: %s", error)
+
+    @asynccontextmanager
+    async def _exclusive(self, key: str) -> AsyncIterator[None]:
+        while key in self._running:
+            await self._running[key].wait()
+        self._running[key] = asyncio.Event()
+        try:
+            yield
+        finally:
+            self._running.pop(key).set()
+
+    @asynccontextmanager
+    async def _borrow_id(self, wanted: str | None = None) -> AsyncIterator[str]:
+        """Borrow a transactional id, preferably `wanted`."""
+        async with self._has_free_id:
+            borrowed = wanted if wanted is not None and wanted in self._free_ids else self._free_ids[-1]
+            self._free_ids.remove(borrowed)
+            try:
+                yield borrowed
+            finally:
+                self._free_ids.append(borrowed)
+
+    async def _earlier_receipt(self, caller: Caller, key: str) -> Receipt | None:
+        """Return the receipt of the key's committed attempt, or None once it is certain that there is none."""
+        log = await self._keys.catch_up(caller)
+        found = self._keys.newest(log, key)
+        if found is not None and found.state == "open":
+            try:
+                async with asyncio.timeout(BROKER_TIMEOUT_MS / 1000):
+                    await self._fence_abandoned(caller)
+                    while (found := self._keys.newest(log, key)) is not None and found.state == "open":  # noqa: ASYNC110
+                        await asyncio.sleep(_POLL_S)
+            except (TimeoutError, ExactlogError) as error:
+                cause = f"an earlier attempt with this key could not be settled ({str(error) or 'timed out'})"
+                raise outcome_unknown(cause, has_key=True) from error
+        return None if found is None or found.state == "aborted" else valid_receipt(caller, found)
+
+    async def _fence_abandoned(self, caller: Caller) -> None:
+        """Abort the open transactions of the pool that no request is running. The coordinator finishes decided ones."""
+        client = await caller.client()
+        for listing in await client.list_transactions(states=[ONGOING]):
+            if listing.transactional_id in self._free_ids:
+                async with self._borrow_id(listing.transactional_id) as borrowed:
+                    await client.fence_producers(borrowed, timeout_ms=_timeout_ms(caller))
+
+    async def _attempt(
+        self,
+        caller: Caller,
+        records: Sequence[TopicRecord],
+        offsets: Sequence[OffsetInput],
+        key_and_fingerprint: tuple[str, str] | None,
+    ) -> list[tuple[int, int]]:
+        """Run one transaction, and return the partition and offset of each record."""
+        batches = _batches(caller, records)
+        groups: defaultdict[str, dict[TopicPartition, Offset]] = defaultdict(dict)
+        for offset in offsets:
+            caller.topic(offset.topic, Operation.READ, offset.partition)
+            groups[offset.group][TopicPartition(offset.topic, offset.partition)] = Offset(offset.offset)
+        client = await caller.client()
+        async with self._borrow_id() as transactional_id:
+            async with client.transactional_producer(transactional_id, timeout_ms=_timeout_ms(caller)) as producer:
+                try:
+                    await producer.begin()
+                    now_ms = caller.services.clock.now_ms()
+                    positions = await _produce(producer, records, batches, now_ms=now_ms)
+                    for group, group_offsets in groups.items():
+                        await producer.send_offsets(group, group_offsets)
+                    if key_and_fingerprint is not None:
+                        key, fingerprint = key_and_fingerprint
+                        record = receipt_record(key, Receipt(fingerprint, positions))
+                        now_ms = caller.services.clock.now_ms()
+                        await producer.produce(KEYS_TOPIC, [stamp(record, now_ms=now_ms)], partition=0)
+                except ExactlogError as error:
+                    error.hint = "Nothing was committed."
+                    raise
+                try:
+                    await producer.commit()
+                except OutcomeUnknownError as error:
+                    raise outcome_unknown(error, has_key=key_and_fingerprint is not None) from error
+            await _wait_for_markers(caller, transactional_id)
+        return positions
+
+
+def _batches(caller: Caller, records: Sequence[TopicRecord]) -> dict[TopicPartition, list[int]]:
+    """Check every destination before anything is written, and return the indexes of each partition's records."""
+    by_topic: defaultdict[str, list[int]] = defaultdict(list)
+    for index, each in enumerate(records):
+        by_topic[each.topic].append(index)
+    batches: defaultdict[TopicPartition, list[int]] = defaultdict(list)
+    for name, indexes in by_topic.items():
+        topic = writable_topic(caller, name, max(records[index].partition or 0 for index in indexes))
+        chosen = choose_partitions(topic, [records[index].record for index in indexes])
+        for index, by_key in zip(indexes, chosen, strict=True):
+            given = records[index].partition
+            batches[TopicPartition(name, by_key if given is None else given)].append(index)
+    return batches
+
+
+async def _produce(
+    producer: TransactionalProducer,
+    records: Sequence[TopicRecord],
+    batches: dict[TopicPartition, list[int]],
+    *,
+    now_ms: int,
+) -> list[tuple[int, int]]:
+    positions = [(0, 0)] * len(records)
+
+    async def produce_to(key: TopicPartition, indexes: list[int]) -> None:
+        stamped = [stamp(records[index].record, now_ms=now_ms) for index in indexes]
+        produced = await producer.produce(key.topic, stamped, partition=key.partition)
+        for index, each in zip(indexes, produced, strict=True):
+            assert each.offset is not None, "this broker reports the offsets of a retried batch"
+            positions[index] = (key.partition, each.offset)
+
+    # Wait for all of them, because no write may be in flight when the transaction is aborted.
+    for outcome in await asyncio.gather(*(produce_to(*batch) for batch in batches.items()), return_exceptions=True):
+        if outcome is not None:
+            raise outcome
+    return positions
+
+
+async def _wait_for_markers(caller: Caller, transactional_id: str) -> None:
+    """Wait briefly for the commit markers, which may follow the response to EndTxn, so that reads see the records."""
+    for _ in range(int(1 / _POLL_S)):
+        if not caller.services.transactions.is_ending(transactional_id):
+            return
+        await asyncio.sleep(_POLL_S)
+
+
+def _canonical(records: Sequence[TopicRecord], offsets: Sequence[OffsetInput]) -> bytes:
+    """Encode a request independently of its JSON formatting. Receipts store a hash of this, so it must not change."""
+    rows = [
+        (each.topic, each.partition, each.record.key, each.record.value, each.record.headers, each.record.timestamp_ms)
+        for each in records
+    ]
+    return msgspec.msgpack.encode((rows, [(each.group, each.topic, each.partition, each.offset) for each in offsets]))
+
+
+def _result(records: Sequence[TopicRecord], positions: list[tuple[int, int]], *, replayed: bool = False) -> WriteResult:
+    return WriteResult([Written(each.topic, *at) for each, at in zip(records, positions, strict=True)], replayed)
+
+
+def _timeout_ms(caller: Caller) -> int:
+    return min(_TRANSACTION_TIMEOUT_MS, caller.services.config.transaction_max_timeout_ms)

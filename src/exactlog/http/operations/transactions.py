@@ -1,0 +1,117 @@
+"""Describes transactions and the consumer groups that wait on them, and aborts them."""
+
+from collections import defaultdict
+from collections.abc import Collection
+
+from exactlog.client.ports import Client
+from exactlog.client.transactions import ONGOING, TransactionDescription
+from exactlog.core.model.errors import NotFoundError
+from exactlog.core.model.ids import TopicPartition
+from exactlog.core.model.topic_name import TRANSACTION_STATE
+from exactlog.http.caller import Caller
+from exactlog.http.models import AbortResult, PartitionName, Transaction, TransactionPartition
+from exactlog.http.operations.groups import list_groups
+from exactlog.http.operations.log_scan import count_committed
+from exactlog.http.problems import ProblemError
+
+_Positions = dict[TopicPartition, list[tuple[str, int]]]
+"""The groups that have a committed offset in each partition, with that offset."""
+
+_BATCHES_BEFORE_WAITING_MAX = 32  # a consumer's offset usually precedes a few markers and aborted batches
+
+
+async def list_transactions(caller: Caller, states: Collection[str] = ()) -> list[Transaction]:
+    """Describe the transactional ids that the caller may describe, sorted by name."""
+    if not _has_transactions(caller):
+        return []
+    client = await caller.client()
+    listings = await client.list_transactions(states=states)
+    described = await client.describe_transactions([listing.transactional_id for listing in listings])
+    return await _with_partitions(caller, client, described.values())
+
+
+async def describe_transaction(caller: Caller, transactional_id: str) -> Transaction:
+    """Describe one transactional id. Raise `NotFoundError` if it does not exist."""
+    if not _has_transactions(caller):
+        raise NotFoundError(f"transactional id {transactional_id} does not exist")
+    client = await caller.client()
+    return (await _with_partitions(caller, client, [await client.describe_transaction(transactional_id)]))[0]
+
+
+async def abort_transaction(caller: Caller, transactional_id: str, *, started_at: int | None = None) -> AbortResult:
+    """Abort an id's open transaction and fence its producer. With `started_at`, only the one that began then."""
+    found = await describe_transaction(caller, transactional_id)
+    if found.state != ONGOING:
+        detail = f"transaction {transactional_id} is {found.state}, so there is nothing to abort"
+        raise ProblemError(409, "transaction-state", detail)
+    if started_at is not None and started_at != found.started_at:
+        detail = f"that transaction of {transactional_id} has ended and a new one is open; nothing was aborted"
+        raise ProblemError(409, "transaction-state", detail)
+    taken = await (await caller.client()).fence_producers(transactional_id, timeout_ms=found.timeout_ms)
+    return AbortResult(
+        transactional_id=transactional_id,
+        aborted=True,
+        partitions=[PartitionName(each.topic, each.partition) for each in found.partitions],
+        producer_id=taken.producer_id,
+        producer_epoch=taken.producer_epoch,
+        unblocked_groups=found.waiting_groups,
+    )
+
+
+def _has_transactions(caller: Caller) -> bool:
+    """Return whether any transactional id can exist. Querying the coordinator earlier would create its topic."""
+    services = caller.services
+    return services.transactions.is_enabled and services.topics.by_name(TRANSACTION_STATE) is not None
+
+
+async def _with_partitions(
+    caller: Caller, client: Client, descriptions: Collection[TransactionDescription]
+) -> list[Transaction]:
+    keys = {key for each in descriptions for key in each.partitions}
+    positions: _Positions = defaultdict(list)
+    if keys:
+        await caller.open(list(keys))
+        for group in await list_groups(caller):
+            for key, committed in (await client.list_committed_offsets(group.group)).items():
+                positions[key].append((group.group, committed.offset))
+    now_ms = caller.services.clock.now_ms()
+    transactions = []
+    for each in descriptions:
+        started_at = each.started_at_ms if each.is_open else None
+        transactions.append(
+            Transaction(
+                transactional_id=each.transactional_id,
+                state=each.state,
+                producer_id=each.producer_id,
+                producer_epoch=each.producer_epoch,
+                timeout_ms=each.timeout_ms,
+                started_at=started_at,
+                open_for_ms=None if started_at is None else max(0, now_ms - started_at),
+                partitions=[_partition_of(caller, each, key, positions[key]) for key in each.partitions],
+            )
+        )
+    return transactions
+
+
+def _partition_of(
+    caller: Caller, transaction: TransactionDescription, key: TopicPartition, positions: list[tuple[str, int]]
+) -> TransactionPartition:
+    log = caller.open_log(key)
+    producer = None if log is None else log.committed.producers.get(transaction.producer_id)
+    start_offset = None if producer is None else producer.txn_start_offset
+    waiting = []
+    if log is not None and start_offset is not None and start_offset <= log.last_stable_offset:  # the oldest open one
+        waiting = [
+            group
+            for group, offset in positions
+            if offset <= log.last_stable_offset
+            and count_committed(log, offset, batches_max=_BATCHES_BEFORE_WAITING_MAX)[0] == 0
+        ]
+    return TransactionPartition(
+        key.topic,
+        key.partition,
+        start_offset=start_offset,
+        last_stable_offset=None if log is None else log.last_stable_offset,
+        end_offset=None if log is None else log.high_watermark,
+        waiting_groups=waiting,
+    )

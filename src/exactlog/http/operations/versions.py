@@ -1,0 +1,107 @@
+"""Lists a partition's delta commits, and reads it as of a version or a time.
+
+These read the commit files, so they run in a worker thread. A commit file can exist shortly before the broker has
+acknowledged its version, so every result is limited to the version that the broker had published at the start.
+"""
+
+import asyncio
+
+from msgspec import UNSET
+
+from exactlog.core.deltalog.commit_format import DeltaCommit
+from exactlog.core.model.errors import VersionExpiredError, VersionUnknownError
+from exactlog.core.model.ids import DeltaVersion, TopicPartition
+from exactlog.core.model.isolation_level import IsolationLevel
+from exactlog.http.caller import Caller
+from exactlog.http.limits import RECORD_BYTES_PER_READ_MAX
+from exactlog.http.models import Isolation, Version, VersionList
+from exactlog.http.operations.log_scan import Found, size_of
+from exactlog.http.operations.reads import Page, publish
+from exactlog.storage.deltalog.files import DeltaLogFiles
+from exactlog.storage.deltalog.table_reader import TableReader
+from exactlog.storage.deltalog.table_versions import TableVersions
+from exactlog.storage.partition.partition_log import PartitionLog
+
+
+async def list_versions(caller: Caller, log: PartitionLog, *, limit: int, before: int | None = None) -> VersionList:
+    """Return the newest commits below `before`."""
+    await publish(log)
+    newest = log.table.version
+    last = newest if before is None else DeltaVersion(min(newest, before - 1))
+
+    def work() -> VersionList:
+        versions = TableVersions(DeltaLogFiles(caller.filesystem, log.directory), table=str(key), newest=last)
+        commits = versions.commits(limit=limit, newest_first=True)
+        return VersionList([_version_of(key, commit) for commit in commits], versions.oldest, newest)
+
+    key = log.topic_partition
+    return await asyncio.to_thread(work)
+
+
+async def describe_version(caller: Caller, log: PartitionLog, version: int) -> Version:
+    """Return one commit. Raise `VersionUnknownError` or `VersionExpiredError` if it does not exist."""
+    listed = await list_versions(caller, log, limit=1, before=version + 1)
+    if version > listed.version:
+        raise VersionUnknownError(str(log.topic_partition), newest=listed.version)
+    if not listed.versions:
+        raise VersionExpiredError(str(log.topic_partition), oldest=max(listed.oldest_version, version + 1))
+    return listed.versions[0]
+
+
+async def read_as_of(
+    caller: Caller,
+    log: PartitionLog,
+    start: str,
+    *,
+    isolation: Isolation,
+    limit: int,
+    version: int | None = None,
+    timestamp_ms: int | None = None,
+) -> Page:
+    """Read the records that were visible at a version, or at a time if no version is given.
+
+    With read_uncommitted, the states in the result are not meaningful.
+    """
+    await publish(log)
+    newest = log.table.version
+    if version is not None and version > newest:
+        raise VersionUnknownError(str(log.topic_partition), newest=newest)
+
+    def work() -> Page:
+        table = TableReader(caller.filesystem, log.directory)
+        number = min(newest, table.version_at(timestamp_ms or 0)) if version is None else version
+        bounds = table.bounds(number)
+        end = bounds.last_stable_offset if isolation == "read_committed" else bounds.end_offset
+        first = bounds.log_start_offset if start == "start" else end if start == "end" else int(start)
+        found: list[Found] = []
+        size = 0
+        for stored in table.read_stored(first, as_of_version=number, isolation=IsolationLevel[isolation.upper()]):
+            if len(found) == limit or size >= RECORD_BYTES_PER_READ_MAX:
+                return Page(found, stored.record.offset, number, end)
+            found.append(Found(stored.record, stored.batch, "committed", stored.delta_version))
+            size += size_of(stored.record)
+        return Page(found, max(first, end), number, end)
+
+    return await asyncio.to_thread(work)
+
+
+def _version_of(key: TopicPartition, commit: DeltaCommit) -> Version:
+    appends = commit.appends
+    return Version(
+        topic=key.topic,
+        partition=key.partition,
+        version=commit.version,
+        timestamp=commit.timestamp,
+        txn_id=commit.txn_id,
+        adds=sum(operation.type == "add" for operation in commit.operations),
+        removes=sum(operation.type == "remove" for operation in commit.operations),
+        offset_start=appends[0].offset_start if appends else None,
+        offset_end=appends[-1].offset_end if appends else None,
+        added_bytes=sum(operation.size for operation in appends),
+        idempotency_keys=[operation.txn_id for operation in appends if operation.txn_id is not UNSET],
+        end_offset=commit.end_offset,
+        last_stable_offset=commit.last_stable_offset,
+        log_start_offset=commit.log_start_offset,
+        leader_epoch=commit.leader_epoch,
+        changes_metadata=commit.metadata is not UNSET,
+    )

@@ -1,0 +1,91 @@
+"""Converts records between their JSON form and their stored form."""
+
+import msgspec
+from msgspec import UNSET
+
+from exactlog.core.model.ids import NO_SEQUENCE, NO_TIMESTAMP, TimestampMs, TopicPartition
+from exactlog.core.model.sequences import add_to_sequence
+from exactlog.core.record.batch_builder import NewRecord
+from exactlog.core.record.batch_format import BatchHeader
+from exactlog.core.record.record_format import Record as StoredRecord
+from exactlog.http.limits import JSON_DEPTH_MAX
+from exactlog.http.models import Base64, Content, Record, RecordInput, Stored
+from exactlog.http.problems import ProblemError, invalid
+
+_AS_SQUARE = bytes.maketrans(b"{}", b"[]")
+_NOT_BRACKETS = bytes(byte for byte in range(256) if byte not in b"[]{}")
+
+
+def new_record(record: RecordInput) -> NewRecord:
+    """Convert a record of a request. It has no timestamp unless the request gave one."""
+    headers = record.headers.items() if isinstance(record.headers, dict) else record.headers
+    return NewRecord(
+        _to_bytes(record.value),
+        _to_bytes(record.key),
+        tuple((name, _to_bytes(value)) for name, value in headers),
+        NO_TIMESTAMP if record.timestamp is None else TimestampMs(record.timestamp),
+    )
+
+
+def json_record(
+    topic_partition: TopicPartition, record: StoredRecord, batch: BatchHeader, delta_version: int | None = None
+) -> Record:
+    """Convert a stored record to the form that `exactlog consume -o jsonl` prints."""
+    has_producer = batch.has_producer_id
+    has_sequence = has_producer and batch.base_sequence != NO_SEQUENCE
+    return Record(
+        topic=topic_partition.topic,
+        partition=topic_partition.partition,
+        offset=record.offset,
+        timestamp=None if record.timestamp_ms == NO_TIMESTAMP else record.timestamp_ms,
+        timestamp_type="LogAppendTime" if batch.is_log_append_time else "CreateTime",
+        key=_from_bytes(record.key),
+        value=_from_bytes(record.value),
+        headers=[(name, _from_bytes(value)) for name, value in record.headers],
+        transactional=batch.is_transactional,
+        control=batch.is_control,
+        producer_id=batch.producer_id if has_producer else None,
+        producer_epoch=batch.producer_epoch if has_producer else None,
+        sequence=add_to_sequence(batch.base_sequence, record.offset - batch.base_offset) if has_sequence else None,
+        delta_version=delta_version,
+    )
+
+
+def too_deep() -> ProblemError:
+    """Return the error for JSON that exceeds the depth limit."""
+    return invalid(f"the JSON is nested more than {JSON_DEPTH_MAX} levels deep", "Send the value as a string.")
+
+
+def _to_bytes(content: Content) -> bytes | None:
+    if content is None:
+        return None
+    if isinstance(content, str):
+        return content.encode()
+    if (content.base64 is UNSET) == (len(content.json) == 0):
+        raise invalid('a key or value that is an object must have exactly one of "base64" and "json"')
+    if content.base64 is not UNSET:
+        return content.base64
+    compact = msgspec.json.format(bytes(content.json), indent=-1)
+    if _is_too_deep(compact):
+        raise too_deep()
+    return compact
+
+
+def _is_too_deep(compact: bytes) -> bool:
+    if compact.count(b"[") + compact.count(b"{") <= JSON_DEPTH_MAX:
+        return False
+    # Remove the strings, then repeatedly remove the innermost brackets. Each step runs in C.
+    unescaped = compact.replace(b"\\\\", b"").replace(b'\\"', b"")
+    brackets = b"".join(unescaped.split(b'"')[::2]).translate(_AS_SQUARE, _NOT_BRACKETS)
+    for _ in range(JSON_DEPTH_MAX):
+        brackets = brackets.replace(b"[]", b"")
+    return bool(brackets)
+
+
+def _from_bytes(content: bytes | None) -> Stored:
+    if content is None:
+        return None
+    try:
+        return content.decode()
+    except UnicodeDecodeError:
+        return Base64(content)

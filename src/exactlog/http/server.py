@@ -1,0 +1,180 @@
+"""Runs the HTTP application in the broker's event loop.
+
+This uses uvicorn's protocol without its `Server`, which would take over signals, exit the process on errors, and wake
+up ten times a second. The subclass adds the connection limits that uvicorn leaves to a proxy.
+"""
+
+import asyncio
+from typing import Any, Final
+
+import msgspec
+from uvicorn import Config
+from uvicorn.protocols.http.httptools_impl import HttpToolsProtocol
+from uvicorn.server import ServerState
+
+from exactlog.broker.dispatch import Dispatcher
+from exactlog.broker.services import BrokerServices
+from exactlog.core.model.errors import ConfigError
+from exactlog.http.application import Application
+from exactlog.http.guard import is_loopback
+from exactlog.http.limits import HEAD_BYTES_MAX, IDLE_TIMEOUT_S, RECEIVE_TIMEOUT_S, SEND_TIMEOUT_S
+from exactlog.http.local_connection import LocalBroker
+from exactlog.http.problems import MEDIA_TYPE, RETRY_AFTER_S, ProblemError, unavailable
+from exactlog.network.connection import Peer
+from exactlog.network.server import LISTEN_BACKLOG, bind
+from exactlog.storage.fs.filesystem import Filesystem
+
+_STOP_POLL_S: Final = 0.005
+
+
+class HttpServer:
+    """The HTTP listener of one broker. It can be started once."""
+
+    def __init__(
+        self, services: BrokerServices, dispatcher: Dispatcher, filesystem: Filesystem, *, connections_max: int
+    ) -> None:
+        self._config = services.config
+        self._connections_max = connections_max
+        self._broker = LocalBroker(dispatcher)
+        self._application = Application(services, self._broker, filesystem)
+        self._state = ServerState()
+        self._listener: asyncio.AbstractServer | None = None
+        services.metrics.gauge(
+            "exactlog_http_connections", "Open HTTP connections.", read=lambda: len(self._state.connections)
+        )
+
+    async def start(self) -> tuple[str, int]:
+        """Start listening, and return the bound address.
+
+        Raises:
+            ListenError: the address cannot be bound.
+            ConfigError: the address is not loopback, and there is no token.
+        """
+        listening = await bind(self._config.http_host, self._config.http_port)
+        host, port = listening.getsockname()[:2]
+        if not self._config.http_token and not is_loopback(host):
+            listening.close()
+            raise ConfigError(
+                f"http.host {self._config.http_host} is reachable from other machines, so http.token must be set",
+                hint="Set EXACTLOG_HTTP_TOKEN to a long random secret, or use --http-host 127.0.0.1.",
+            )
+        config = Config(
+            self._application,
+            http=_Protocol,
+            ws="none",
+            lifespan="off",
+            interface="asgi3",
+            log_config=None,
+            proxy_headers=False,
+            timeout_keep_alive=IDLE_TIMEOUT_S,
+        )
+        config.load()
+        loop = asyncio.get_running_loop()
+        self._listener = await loop.create_server(
+            lambda: _Protocol(config, self._state, self._connections_max), sock=listening, backlog=LISTEN_BACKLOG
+        )
+        caller = self._application.caller(Peer(host, port))
+        recovery = loop.create_task(self._application.state.transactions.recover(caller))
+        self._state.tasks.add(recovery)
+        recovery.add_done_callback(self._state.tasks.discard)
+        return host, port
+
+    async def stop(self, *, drain_ms: int) -> None:
+        """End the streams, give requests in flight `drain_ms` to finish, and close all connections."""
+        self._stop_accepting()
+        for connection in tuple(self._state.connections):
+            connection.shutdown()
+        now = asyncio.get_running_loop().time
+        deadline = now() + drain_ms / 1000
+        while (self._state.tasks or self._state.connections) and now() < deadline:  # noqa: ASYNC110  uvicorn has no event
+            await asyncio.sleep(_STOP_POLL_S)
+        self.abort()
+        if self._state.tasks:
+            await asyncio.wait(self._state.tasks)
+
+    def abort(self) -> None:
+        """Drop every connection without responding, as a crash would."""
+        self._stop_accepting()
+        self._broker.is_closed = True
+        for connection in tuple(self._state.connections):
+            assert isinstance(connection, _Protocol)
+            connection.transport.abort()
+        for task in self._state.tasks:
+            task.cancel()
+
+    def _stop_accepting(self) -> None:
+        self._application.state.waits.stop()
+        if self._listener is not None:
+            self._listener.close()
+            self._listener = None
+
+
+class _Protocol(HttpToolsProtocol):
+    """A connection with limits on the size of a request's head, and on how long a client may stall."""
+
+    def __init__(self, config: Config, server_state: ServerState, connections_max: int) -> None:
+        super().__init__(config, server_state, {})
+        self.access_log = False
+        self._connections_max = connections_max
+        self._head_bytes: int | None = 0  # None while a body is being received
+        self._head_timer: asyncio.TimerHandle | None = None
+        self._send_timer: asyncio.TimerHandle | None = None
+
+    def connection_made(self, transport: Any) -> None:  # noqa: ANN401  uvicorn narrows the type
+        super().connection_made(transport)
+        if len(self.connections) > self._connections_max:
+            self._reject(unavailable(f"the limit of {self._connections_max} HTTP connections is reached"))
+        else:
+            self._head_timer = self.loop.call_later(RECEIVE_TIMEOUT_S, transport.abort)
+
+    def connection_lost(self, exc: Exception | None) -> None:
+        for timer in (self._head_timer, self._send_timer):
+            if timer is not None:
+                timer.cancel()
+        super().connection_lost(exc)
+
+    def data_received(self, data: bytes) -> None:
+        # Feed the parser in pieces, so that an oversized head is rejected before the application sees it.
+        while data and not self.transport.is_closing():
+            room = HEAD_BYTES_MAX - (self._head_bytes or 0)
+            if not room:
+                self._reject(ProblemError(431, "usage", f"the URL and headers exceed {HEAD_BYTES_MAX} bytes"))
+                return
+            piece, data = data[:room], data[room:]
+            if self._head_bytes is not None:
+                self._head_bytes += len(piece)
+            super().data_received(piece)
+        # uvicorn stops its idle timer at any byte, even if no request follows.
+        if self._head_timer is None and (self.cycle is None or self.cycle.response_complete):  # type: ignore[redundant-expr]
+            self._head_timer = self.loop.call_later(RECEIVE_TIMEOUT_S, self.transport.abort)
+
+    def on_headers_complete(self) -> None:
+        self._head_bytes = None
+        if self._head_timer is not None:
+            self._head_timer.cancel()
+            self._head_timer = None
+        super().on_headers_complete()
+
+    def on_message_complete(self) -> None:
+        self._head_bytes = 0
+        super().on_message_complete()
+
+    def pause_writing(self) -> None:
+        super().pause_writing()
+        self._send_timer = self.loop.call_later(SEND_TIMEOUT_S, self.transport.abort)
+
+    def resume_writing(self) -> None:
+        super().resume_writing()
+        if self._send_timer is not None:
+            self._send_timer.cancel()
+
+    def _reject(self, error: ProblemError) -> None:
+        """Respond without the application, and close the connection."""
+        body = msgspec.json.encode(error.problem)
+        retry_after = f"retry-after: {RETRY_AFTER_S}\r\n" if error.retryable else ""
+        head = (
+            f"HTTP/1.1 {error.problem.status} {error.problem.title}\r\ncontent-type: {MEDIA_TYPE}\r\n"
+            f"content-length: {len(body)}\r\n{retry_after}connection: close\r\n\r\n"
+        )
+        self.transport.write(head.encode() + body)
+        self.transport.close()

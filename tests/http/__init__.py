@@ -1,0 +1,1 @@
+"""Tests of the HTTP API, metrics and console, through real sockets."""

@@ -1,0 +1,207 @@
+"""`transactions:run`: atomicity, idempotency keys, and retries through crashes."""
+
+import random
+import time
+from concurrent.futures import ThreadPoolExecutor
+from http.client import HTTPException
+from threading import Event
+
+import pytest
+
+from demo.served_broker import ServedBroker
+from exactlog.core.model.error_code import ErrorCode
+from exactlog.http.operations import idempotency_keys
+from exactlog.http.operations.idempotency_keys import KEYS_TOPIC
+from exactlog.testing import Broker
+from tests.http.support import Http, committed_values, wait_until
+
+DAY_MS = 86_400_000
+
+
+def writing(topic, *values):
+    return {"records": [{"topic": topic, "partition": 0, "value": value} for value in values]}
+
+
+def test_records_and_offsets_commit_together_and_a_retry_replays_the_result(http, topic):
+    http.post("topics", {"name": f"{topic}-b", "partitions": 2})
+    records = [{"topic": topic, "value": "a"}, {"topic": f"{topic}-b", "partition": 1, "value": "b"}]
+    body = {"records": records, "offsets": [{"group": topic, "topic": topic, "partition": 0, "offset": 1}]}
+
+    first, second = http.run(body, topic), http.run(dict(reversed(body.items())), topic)
+
+    positions = [{"topic": topic, "partition": 0, "offset": 0}, {"topic": f"{topic}-b", "partition": 1, "offset": 0}]
+    assert (first.status, first.json) == (201, {"records": positions, "replayed": False})
+    assert (second.status, second.json) == (201, {"records": positions, "replayed": True})
+    assert second.headers["idempotency-replayed"] == "true"
+    assert (http.values(topic), http.values(f"{topic}-b", partition=1)) == (["a"], ["b"])
+    assert http.get(f"groups/{topic}").json["offsets"][0]["committed_offset"] == 1
+    assert http.run({"records": records}, topic).problem == (422, "payload-differs")
+
+
+def test_receipt_has_the_documented_format(http):
+    http.post("topics", {"name": "orders"})
+    http.run(writing("orders", "paid"), "order-17")
+
+    receipts = {each["key"]: each["value"] for each in http.read(KEYS_TOPIC).json["records"]}
+
+    digest = "7eda6bb7a161c80dd91f4c0bf1a67e8d1fb401927872ac7d96175d4c8c48bbb5"  # stored receipts depend on this value
+    assert receipts["order-17"] == '{"request":"' + digest + '","positions":[[0,0]],"format_version":1}'
+
+
+def test_failed_transaction_commits_nothing_and_does_not_use_up_its_key(http, topic):
+    http.post("topics", {"name": f"{topic}-small", "config": {"max.message.bytes": 100}})
+    records = [{"topic": topic, "value": "a"}, {"topic": f"{topic}-small", "value": "x" * 200}]
+    offsets = [{"group": topic, "topic": topic, "partition": 0, "offset": 1}]
+
+    assert http.run({"records": records, "offsets": offsets}, topic).status == 413
+    assert http.run({"records": [records[0], {"topic": "missing"}]}, topic).problem == (404, "not-found")
+    assert http.get(f"groups/{topic}").status == 404
+    assert http.run(writing(topic, "b"), topic).status == 201
+    assert http.values(topic) == ["b"]
+
+
+def test_concurrent_requests_apply_each_key_once(http, topic):
+    with ThreadPoolExecutor(12) as pool:
+        replies = list(pool.map(lambda n: http.run(writing(topic, str(n % 3)), f"{topic}-{n % 3}"), range(12)))
+
+    assert [reply.status for reply in replies] == [201] * 12
+    assert sum(not reply.json["replayed"] for reply in replies) == 3
+    assert sorted(http.values(topic)) == ["0", "1", "2"]
+
+
+def test_records_with_an_idempotency_key_are_written_once(http, topic):
+    for _ in range(2):
+        assert http.post(f"topics/{topic}/records", {"records": [{}]}, {"Idempotency-Key": topic}).status == 201
+
+    assert http.values(topic) == [None]
+
+
+def test_retry_after_an_unknown_outcome_fences_the_open_attempt(broker, http, topic):
+    broker.faults.fail("EndTxn", ErrorCode.UNKNOWN_SERVER_ERROR, times=1)
+
+    first = http.run(writing(topic, "a"), topic)
+    assert (first.problem, first.json["retryable"], http.values(topic)) == ((504, "outcome-unknown"), True, [])
+    second = http.run(writing(topic, "a"), topic)
+
+    assert (second.status, second.json["replayed"]) == (201, False)
+    assert (http.values(topic), http.values(topic, "isolation=read_uncommitted")) == (["a"], ["a", "a"])
+
+
+def test_restart_aborts_an_interrupted_transaction_without_a_retry():
+    with Broker(http=True) as broker:
+        http = Http(broker.http_url)
+        broker.create_topic("t")
+        broker.faults.fail("EndTxn", ErrorCode.UNKNOWN_SERVER_ERROR, times=1)
+        assert http.run(writing("t", "interrupted")).status == 504
+        http.append("t", "later")
+        broker.kill()
+        broker.restart()
+
+        assert http.values("t", "wait=20") == ["later"]
+
+
+def test_keys_expire_after_a_day_and_a_full_index_rejects_only_new_keys(monkeypatch):
+    monkeypatch.setattr(idempotency_keys, "IDEMPOTENCY_KEYS_MAX", 2)
+    with Broker(http=True, config={"in.memory": True}) as broker:
+        http = Http(broker.http_url)
+        broker.create_topic("t")
+        assert [http.run(writing("t", key), key).status for key in "abc"] == [201, 201, 503]
+        broker.clock.advance_ms(DAY_MS - 600_000)
+        assert http.run(writing("t", "a"), "a").json["replayed"]
+        broker.clock.advance_ms(1_200_000)
+        wait_until(lambda: http.get(f"topics/{KEYS_TOPIC}").json["partitions"][0]["log_start_offset"] > 0)
+
+        assert [http.run(writing("t", key), key).json["replayed"] for key in "ac"] == [False, False]
+        assert http.values("t") == ["a", "b", "a", "c"]
+
+
+def test_keys_topic_is_hidden_and_cannot_be_changed_by_accident(http, topic):
+    http.run(writing(topic, "a"), topic)
+
+    assert KEYS_TOPIC not in [each["topic"] for each in http.get("topics").json["topics"]]
+    assert http.append(KEYS_TOPIC, "x").status == http.request("DELETE", f"topics/{KEYS_TOPIC}").status == 400
+
+
+def transfer(number):
+    records = [{"topic": topic, "value": str(number)} for topic in ("debits", "credits")]
+    return {
+        "records": records,
+        "offsets": [{"group": f"g{number % 4}", "topic": "debits", "partition": 0, "offset": number}],
+    }
+
+
+def start(broker, **options):
+    broker.start(**options)
+    return Http(broker.ready["http_url"])
+
+
+@pytest.mark.slow
+@pytest.mark.quick
+def test_retries_through_a_kill_before_and_after_the_commit_leave_each_record_once(tmp_path):
+    broker = ServedBroker(tmp_path / "data", log=tmp_path / "log", options=("--http-port", "0"))
+    try:
+        http = start(broker, kill_at="txn.end.before_prepare")
+        for name in ("debits", "credits"):
+            http.post("topics", {"name": name})
+        with pytest.raises((OSError, HTTPException)):
+            http.run(transfer(1), "key")
+        broker.wait_killed()
+        broker.kill()
+        assert not start(broker).run(transfer(1), "key").json["replayed"]
+        broker.kill()  # the client acts as if this had lost the response
+        http = start(broker)
+
+        assert http.run(transfer(1), "key").json["replayed"]
+        assert http.values("debits", "isolation=read_uncommitted") == ["1", "1"]
+        assert committed_values(broker.address, "debits") == committed_values(broker.address, "credits") == ["1"]
+        assert http.get("groups/g1").json["offsets"][0]["committed_offset"] == 1
+    finally:
+        broker.kill()
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("engine", ["journal", "files"])
+def test_retries_through_ten_kills_leave_each_record_once(tmp_path, engine):
+    options = ("--http-port", "0", "--set", f"commit.engine={engine}")
+    broker = ServedBroker(tmp_path / "data", log=tmp_path / "log", options=options)
+    acknowledged, failures, is_over, gave_up = {}, [], Event(), Event()
+
+    def work(number):
+        while not is_over.is_set():
+            while number not in acknowledged:
+                try:
+                    reply = http.run(transfer(number), f"key-{number}")
+                except (OSError, HTTPException):
+                    failures.append(number)
+                    if gave_up.wait(0.05):
+                        return
+                    continue
+                assert reply.status in {201, 503, 504}, reply
+                if reply.status == 201:
+                    acknowledged[number] = reply.json["records"][0]["offset"]
+            number += 4
+
+    with ThreadPoolExecutor(4) as pool:
+        try:
+            http = start(broker)
+            for name in ("debits", "credits"):
+                http.post("topics", {"name": name})
+            workers = [pool.submit(work, number) for number in range(4)]
+            for _ in range(10):
+                target = len(acknowledged) + 8
+                wait_until(lambda: len(acknowledged) >= target)  # noqa: B023
+                time.sleep(random.uniform(0, 0.02))
+                broker.kill()
+                http = start(broker)
+            is_over.set()
+            for worker in workers:
+                worker.result(60)
+
+            debits = http.read("debits", "limit=10000").json["records"]
+            assert sorted((int(each["value"]), each["offset"]) for each in debits) == sorted(acknowledged.items())
+            assert sorted(map(int, committed_values(broker.address, "credits"))) == sorted(acknowledged)
+            assert len(set(failures)) >= 10
+        finally:
+            is_over.set()
+            gave_up.set()
+            broker.kill()
