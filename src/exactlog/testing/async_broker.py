@@ -84,7 +84,7 @@ class AsyncBroker:
 
     @property
     def http_url(self) -> str:
-        """The URL of the HTTP API and console, with `http=True`."""
+        """The URL of the HTTP API and console, without a final slash. It does not change across restarts."""
         return self._broker.http_url
 
     @property

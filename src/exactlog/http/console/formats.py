@@ -44,7 +44,9 @@ def duration(value_ms: int | None) -> str:
         return MISSING
     minutes, seconds = divmod(value_ms // 1000, 60)
     hours, minutes = divmod(minutes, 60)
-    return f"{hours} h {minutes:02} min" if hours else f"{minutes} min {seconds:02} s" if minutes else f"{seconds} s"
+    if hours:
+        return f"{hours} h {minutes} min".removesuffix(" 0 min")
+    return f"{minutes} min {seconds} s".removesuffix(" 0 s") if minutes else f"{seconds} s"
 
 
 def time(value: int | str | None) -> str:
