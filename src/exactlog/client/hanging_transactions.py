@@ -78,13 +78,15 @@ class HeldPartition(msgspec.Struct, frozen=True):
     waiting_groups: tuple[str, ...]
 
 
-async def open_transactions(client: Client, places: Collection[TopicPartition]) -> tuple[OpenTransaction, ...]:
+async def open_transactions(
+    client: Client, topic_partitions: Collection[TopicPartition]
+) -> tuple[OpenTransaction, ...]:
     """Return the open transactions, sorted by partition and offset, with their coordinators' view.
 
     The partitions are queried before and after the coordinators. A transaction that began or ended in between is
     omitted, because it would look like a hanging one.
     """
-    before = await client.describe_producers(places)
+    before = await client.describe_producers(topic_partitions)
     seen = {
         (topic_partition, producer) for topic_partition, producers in before.items() for producer in _open(producers)
     }
@@ -111,24 +113,30 @@ async def open_transactions(client: Client, places: Collection[TopicPartition]) 
     )
 
 
-async def find_hanging(client: Client, places: Collection[TopicPartition]) -> tuple[OpenTransaction, ...]:
+async def find_hanging(client: Client, topic_partitions: Collection[TopicPartition]) -> tuple[OpenTransaction, ...]:
     """Return the open transactions that hang, or whose coordinator is unavailable."""
-    return tuple(found for found in await open_transactions(client, places) if found.hangs or found.is_undecided)
+    return tuple(
+        found for found in await open_transactions(client, topic_partitions) if found.hangs or found.is_undecided
+    )
 
 
-async def started_at(client: Client, place: TopicPartition, start_offset: Offset) -> TimestampMs | None:
+async def started_at(client: Client, topic_partition: TopicPartition, start_offset: Offset) -> TimestampMs | None:
     """Return the timestamp of a transaction's first record, or None if the record was deleted."""
     try:
-        async for found in client.consume({place: start_offset}, ends={place: Offset(start_offset + 1)}):
+        async for found in client.consume(
+            {topic_partition: start_offset}, ends={topic_partition: Offset(start_offset + 1)}
+        ):
             return found.record.timestamp_ms
     except OffsetOutOfRangeError:
         return None
     return None
 
 
-async def held_partitions(client: Client, places: Collection[TopicPartition]) -> dict[TopicPartition, HeldPartition]:
+async def held_partitions(
+    client: Client, topic_partitions: Collection[TopicPartition]
+) -> dict[TopicPartition, HeldPartition]:
     """Return the read limits and blocked groups of each partition that still exists."""
-    asked = dict.fromkeys(await existing(client, places), LATEST)
+    asked = dict.fromkeys(await existing(client, topic_partitions), LATEST)
     if not asked:
         return {}
     stable = await client.list_offsets(asked, isolation=IsolationLevel.READ_COMMITTED)
@@ -143,14 +151,14 @@ async def held_partitions(client: Client, places: Collection[TopicPartition]) ->
     }
 
 
-async def existing(client: Client, places: Collection[TopicPartition]) -> list[TopicPartition]:
+async def existing(client: Client, topic_partitions: Collection[TopicPartition]) -> list[TopicPartition]:
     """Return the given partitions that exist."""
-    if not places:
+    if not topic_partitions:
         return []
     counts = {topic.name: topic.partition_count for topic in await client.list_topics(include_internal=True)}
     return [
         topic_partition
-        for topic_partition in places
+        for topic_partition in topic_partitions
         if topic_partition.partition < counts.get(topic_partition.topic, 0)
     ]
 

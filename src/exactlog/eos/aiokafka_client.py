@@ -16,12 +16,12 @@ from typing import Any, Final, TypeVar
 from weakref import WeakKeyDictionary
 
 from exactlog.core.model.errors import ConfigError
-from exactlog.eos.client import Membership, Message, Place
+from exactlog.eos.client import Membership, Message, PartitionKey
 from exactlog.eos.errors import RebalancedError, TransactionError, code_of, error_of
 
 Result = TypeVar("Result")
 
-_committed_last: Final[MutableMapping[Any, tuple[Membership, dict[Place, int]]]] = WeakKeyDictionary()
+_committed_last: Final[MutableMapping[Any, tuple[Membership, dict[PartitionKey, int]]]] = WeakKeyDictionary()
 """For each consumer, the offsets last committed and the membership that they belong to."""
 
 
@@ -38,7 +38,7 @@ class AiokafkaClient:
         self._producer = producer
         self._consumer = consumer
         self._deliveries = _Deliveries()
-        self._pending: tuple[Membership, dict[Place, int]] | None = None
+        self._pending: tuple[Membership, dict[PartitionKey, int]] | None = None
         self.has_consumer = consumer is not None
         if self.has_consumer:
             self._check_consumer()
@@ -77,17 +77,19 @@ class AiokafkaClient:
             generation, frozenset(tuple(topic_partition) for topic_partition in self._consumer.assignment())
         )
 
-    async def positions(self, *, timeout_s: float) -> Mapping[Place, int]:
+    async def positions(self, *, timeout_s: float) -> Mapping[PartitionKey, int]:
         """Return the next offset of each partition, except those that are already committed."""
         known = self._remembered(await self.membership())
-        found: dict[Place, int] = {}
+        found: dict[PartitionKey, int] = {}
         for topic_partition in self._consumer.assignment():
             position = await self._with_timeout(self._consumer.position(topic_partition), timeout_s)
             if known.get(tuple(topic_partition)) != position:
                 found[tuple(topic_partition)] = position
         return found
 
-    async def send_offsets(self, offsets: Mapping[Place, int], membership: Membership, *, timeout_s: float) -> None:
+    async def send_offsets(
+        self, offsets: Mapping[PartitionKey, int], membership: Membership, *, timeout_s: float
+    ) -> None:
         """Send the offsets, then confirm with a heartbeat that the consumer is still a member.
 
         A member that gets these partitions after the heartbeat sees the offsets as pending.
@@ -113,7 +115,7 @@ class AiokafkaClient:
             membership, offsets = self._pending
             _committed_last[self._consumer] = (membership, self._remembered(membership) | offsets)
 
-    def _remembered(self, membership: Membership) -> dict[Place, int]:
+    def _remembered(self, membership: Membership) -> dict[PartitionKey, int]:
         as_member, offsets = _committed_last.get(self._consumer, (None, {}))
         return offsets if as_member == membership else {}
 

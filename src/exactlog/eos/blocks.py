@@ -8,7 +8,7 @@ from typing import Any, Self, TypeVar
 
 from exactlog.core.model.errors import ConfigError
 from exactlog.eos.aiokafka_client import AiokafkaClient
-from exactlog.eos.client import Headers, Message, Place, TransactionalClient, library_of
+from exactlog.eos.client import Headers, Message, PartitionKey, TransactionalClient, library_of
 from exactlog.eos.confluent_client import ConfluentClient, called
 from exactlog.eos.errors import TransactionError
 from exactlog.eos.steps import Steps, finished
@@ -76,7 +76,7 @@ class _Block:
         self._retries = retries
         self._steps = self._new_steps()
 
-    def use_offsets(self, offsets: Mapping[Place, int]) -> None:
+    def use_offsets(self, offsets: Mapping[PartitionKey, int]) -> None:
         """Commit these next offsets, keyed by topic and partition, instead of the consumer's positions.
 
         Calls accumulate, and the latest offset of a partition wins. An empty mapping alone commits no offsets.

@@ -5,7 +5,7 @@ from typing import Final, NamedTuple, Protocol, TypeAlias
 
 from exactlog.eos.errors import TransactionError
 
-Place: TypeAlias = tuple[str, int]
+PartitionKey: TypeAlias = tuple[str, int]
 """A topic and a partition."""
 
 Headers: TypeAlias = list[tuple[str, bytes]]
@@ -15,7 +15,7 @@ class Membership(NamedTuple):
     """A consumer's generation and assignment. While it is unchanged, no other member reads these partitions."""
 
     generation: Hashable
-    partitions: frozenset[Place]
+    partitions: frozenset[PartitionKey]
 
 
 class Message(NamedTuple):
@@ -49,10 +49,12 @@ class TransactionalClient(Protocol):
     async def membership(self) -> Membership:
         """Return the consumer's current generation and assignment."""
 
-    async def positions(self, *, timeout_s: float) -> Mapping[Place, int]:
+    async def positions(self, *, timeout_s: float) -> Mapping[PartitionKey, int]:
         """Return the next offset of each partition that the consumer has read from."""
 
-    async def send_offsets(self, offsets: Mapping[Place, int], membership: Membership, *, timeout_s: float) -> None:
+    async def send_offsets(
+        self, offsets: Mapping[PartitionKey, int], membership: Membership, *, timeout_s: float
+    ) -> None:
         """Add offsets to the transaction. Fail with `RebalancedError` if the membership has changed."""
 
     async def commit(self, *, timeout_s: float) -> None:

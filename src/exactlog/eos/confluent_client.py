@@ -7,7 +7,7 @@ from time import monotonic, sleep
 from typing import Any, Final
 
 from exactlog.core.model.error_code import ErrorCode
-from exactlog.eos.client import Membership, Message, Place
+from exactlog.eos.client import Membership, Message, PartitionKey
 from exactlog.eos.errors import TransactionError, code_of, error_of
 
 Call = Callable[..., Awaitable[Any]]
@@ -86,7 +86,7 @@ class ConfluentClient:
         )
         return Membership(self._consumer.consumer_group_metadata(), partitions)
 
-    async def positions(self, *, timeout_s: float) -> Mapping[Place, int]:  # noqa: ARG002  sends no request
+    async def positions(self, *, timeout_s: float) -> Mapping[PartitionKey, int]:  # noqa: ARG002  sends no request
         """See `TransactionalClient`."""
         return {
             (topic_partition.topic, topic_partition.partition): topic_partition.offset
@@ -100,7 +100,9 @@ class ConfluentClient:
             if topic_partition.offset >= 0
         ]
 
-    async def send_offsets(self, offsets: Mapping[Place, int], membership: Membership, *, timeout_s: float) -> None:
+    async def send_offsets(
+        self, offsets: Mapping[PartitionKey, int], membership: Membership, *, timeout_s: float
+    ) -> None:
         """Send offsets with the generation that they were read in, which the coordinator checks (KIP-447)."""
         topic_partitions = [
             self._kafka.TopicPartition(topic, partition, offset) for (topic, partition), offset in offsets.items()

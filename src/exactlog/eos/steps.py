@@ -6,7 +6,7 @@ from time import monotonic
 from typing import Any, Final, TypeVar
 
 from exactlog.core.model.errors import InvariantError
-from exactlog.eos.client import Membership, Message, Place, TransactionalClient
+from exactlog.eos.client import Membership, Message, PartitionKey, TransactionalClient
 from exactlog.eos.errors import (
     AbortableError,
     FatalError,
@@ -33,7 +33,7 @@ class Steps:
         self._client = client
         self._timeout_s = timeout_s
         self._membership: Membership | None = None
-        self.offsets: dict[Place, int] | None = None
+        self.offsets: dict[PartitionKey, int] | None = None
 
     async def begin(self) -> None:
         """Begin the transaction, and record the consumer's membership, which must be unchanged at the commit."""
@@ -90,7 +90,7 @@ class Steps:
                 if membership.partitions
                 else "it had no partitions; with confluent-kafka, poll before the block",
             )
-        offsets: Mapping[Place, int] | None = self.offsets
+        offsets: Mapping[PartitionKey, int] | None = self.offsets
         if offsets is None:
             reading = self._client.positions(timeout_s=self._timeout_s)
             offsets = await self._typed("cannot get the consumer's positions", reading)

@@ -8,7 +8,7 @@ from exactlog.client.blocking_loop import ITEMS_AT_A_TIME, BlockingLoop, Blockin
 from exactlog.core.journal.append_outcome import Appended
 from exactlog.core.journal.errors import JournalError
 from exactlog.core.journal.expectation import ANY, Expectation
-from exactlog.core.journal.keys import Place
+from exactlog.core.journal.keys import LogPosition
 from exactlog.journal.appending import AppendOptions
 from exactlog.journal.entity import Entity
 from exactlog.journal.event_record import EventRecord
@@ -37,7 +37,7 @@ class BlockingJournal(BlockingWrapper[Journal]):
         return self.loop.iterate(self.original.read(from_seq, to_seq))
 
     def read_replicated(
-        self, from_seq: int = 1, to_seq: int | None = None, *, at_least: Appended | Place | None = None
+        self, from_seq: int = 1, to_seq: int | None = None, *, at_least: Appended | LogPosition | None = None
     ) -> Iterator[EventRecord]:
         """See `Journal.read_replicated`."""
         return self.loop.iterate(self.original.read_replicated(from_seq, to_seq, at_least=at_least))

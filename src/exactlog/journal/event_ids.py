@@ -13,7 +13,7 @@ from exactlog.core.journal.append_outcome import Appended
 from exactlog.core.journal.errors import EventIdReused
 from exactlog.core.journal.events import Event, EventRow
 from exactlog.core.journal.expectation import Expectation
-from exactlog.core.journal.keys import SEQ_NR_MAX, JournalKey, Place, SeqNr, SeqRange
+from exactlog.core.journal.keys import SEQ_NR_MAX, JournalKey, LogPosition, SeqNr, SeqRange
 from exactlog.core.journal.new_actions import NewEvent
 from exactlog.core.journal.state import JournalState
 from exactlog.journal.read.reading import EventReader
@@ -25,7 +25,7 @@ _IDS_MAX: Final = 200_000
 
 class _Indexed(NamedTuple):
     seq_nr: int
-    position: Place
+    position: LogPosition
     fingerprint: int
 
 

@@ -15,7 +15,7 @@ from exactlog.core.journal.errors import JournalInputError, NotYetReplicated
 from exactlog.core.journal.events import NO_HEADERS, RecordMetadata
 from exactlog.core.journal.expectation import ANY, Expectation, expectation_of
 from exactlog.core.journal.expiry import ExpireAfter
-from exactlog.core.journal.keys import SEQ_NR_MAX, SEQ_NR_MIN, JournalKey, Place, check_range, check_seq_nr
+from exactlog.core.journal.keys import SEQ_NR_MAX, SEQ_NR_MIN, JournalKey, LogPosition, check_range, check_seq_nr
 from exactlog.core.journal.new_actions import NewEvent, check_event_ids, new_delete
 from exactlog.core.journal.rows import SnapshotRow
 from exactlog.core.journal.validation import (
@@ -189,7 +189,7 @@ class Journal:
             yield event_record_of(row, codec)
 
     async def read_replicated(
-        self, from_seq: int = 1, to_seq: int | None = None, *, at_least: Appended | Place | None = None
+        self, from_seq: int = 1, to_seq: int | None = None, *, at_least: Appended | LogPosition | None = None
     ) -> AsyncIterator[EventRecord]:
         """Yield events from the store alone. The result may lag behind the log, and nothing is written.
 
@@ -223,7 +223,7 @@ class Journal:
         state = (await self._parts.views.load(self.key)).state
         return None if state is None else state.seq_nr
 
-    async def delete(self, to: int) -> Place | None:
+    async def delete(self, to: int) -> LogPosition | None:
         """Delete the existing events up to number `to`. Later events and the numbering are not affected.
 
         Return the position of the delete in the log, or None if the journal does not exist.
@@ -239,7 +239,7 @@ class Journal:
         record = await parts.log.write(self.key, await self._partition_for_write(), replace(delete, expect=expect))
         return record.place
 
-    async def purge(self, *, expect: Expectation | int = ANY) -> Place:
+    async def purge(self, *, expect: Expectation | int = ANY) -> LogPosition:
         """Remove the journal with its snapshots. The next append starts again at event 1.
 
         Raises:
@@ -264,7 +264,7 @@ class Journal:
             self._seen_seq_nr = None
             return record.place
 
-    async def mark(self, mark_id: str) -> Place:
+    async def mark(self, mark_id: str) -> LogPosition:
         """Write a mark with this id and return its position. A mark does not change the journal."""
         check_text(mark_id, what="a mark id")
         return (await self._parts.views.write_mark(self.key, await self._partition_for_write(), mark_id)).place
@@ -381,5 +381,5 @@ class Journal:
         )
 
 
-def _last_seen(partition: int, end: int) -> Place:
-    return Place(partition, Offset(max(0, end - 1)))
+def _last_seen(partition: int, end: int) -> LogPosition:
+    return LogPosition(partition, Offset(max(0, end - 1)))

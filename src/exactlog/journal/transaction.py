@@ -23,7 +23,7 @@ from exactlog.core.journal.actions import ActionRecord, Append
 from exactlog.core.journal.append_outcome import Appended, ExpectationFailed, Overtaken, append_outcomes
 from exactlog.core.journal.errors import EventIdReused, Fenced, ForkedJournalError, Retriable
 from exactlog.core.journal.event_journal_format import encode_action
-from exactlog.core.journal.keys import JournalKey, Place
+from exactlog.core.journal.keys import JournalKey, LogPosition
 from exactlog.core.journal.new_actions import check_event_ids
 from exactlog.core.journal.state import JournalState
 from exactlog.core.journal.validation import check_offsets, check_text
@@ -338,7 +338,7 @@ class Transactor:
             raise _OvertakenError  # the other writer may have used the same ids, which the next attempt checks
         topic_partition = one.known.topic_partition
         records = [
-            ActionRecord(one.key, Place(topic_partition.partition, offset), now_ms, append)
+            ActionRecord(one.key, LogPosition(topic_partition.partition, offset), now_ms, append)
             for offset, append in zip(offsets, one.appends, strict=True)
         ]
         results, after = append_outcomes(records, before)

@@ -134,9 +134,9 @@ class CompactionRun:
             found = {name: self._identify(root, name) for name in names if self._is_known(name)}
             _check_named_topics(found.values(), topics)
             self.places = [
-                self._to_compact(root, name, place, journal, is_dry_run=is_dry_run)
-                for name, place in found.items()
-                if _is_compacted(place) and (not topics or place.topic_partition.topic in topics)
+                self._to_compact(root, name, identity, journal, is_dry_run=is_dry_run)
+                for name, identity in found.items()
+                if _is_compacted(identity) and (not topics or identity.topic_partition.topic in topics)
             ]
         except BaseException:
             self.close()
@@ -172,17 +172,17 @@ class CompactionRun:
         return identify_table(name, TableReader(self._filesystem, f"{root}/{name}").snapshot())
 
     def _to_compact(
-        self, root: str, name: str, place: TableIdentity, journal: ReplayedCommitJournal, *, is_dry_run: bool
+        self, root: str, name: str, identity: TableIdentity, journal: ReplayedCommitJournal, *, is_dry_run: bool
     ) -> PartitionToCompact:
         catalog = self._catalog
         return PartitionToCompact(
             root=root,
             name=name,
-            topic=place.topic_partition.topic,
-            partition=place.topic_partition.partition,
-            topic_id=place.topic_id,
-            config=place.config,
-            leader_epoch=place.leader_epoch,
+            topic=identity.topic_partition.topic,
+            partition=identity.topic_partition.partition,
+            topic_id=identity.topic_id,
+            config=identity.config,
+            leader_epoch=identity.leader_epoch,
             node_id=DEFAULTS.node_id if catalog is None else catalog.node_id,
             boot_epoch=None if catalog is None else catalog.boot_epoch,
             tail=journal.tails.get(name, JournaledTail()),
@@ -192,7 +192,7 @@ class CompactionRun:
 
 
 def compact_partition(
-    place: PartitionToCompact,
+    partition: PartitionToCompact,
     *,
     keys_max: int = COMPACTION_KEYS_MAX,
     filesystem: Filesystem | None = None,
@@ -201,7 +201,7 @@ def compact_partition(
     """Compact one partition while a `CompactionRun` holds its data directory. Blocks.
 
     Args:
-        place: a partition of a `CompactionRun` that is still open.
+        partition: a partition of a `CompactionRun` that is still open.
         keys_max: the maximum number of keys held in memory per pass.
         filesystem: None for the operating system's.
         clock: None for the system clock.
@@ -214,16 +214,16 @@ def compact_partition(
     """
     disk = OsFilesystem() if filesystem is None else filesystem
     clock = SystemClock() if clock is None else clock
-    if place.is_dry_run:
+    if partition.is_dry_run:
         disk = OverlayFilesystem(disk)
-        return _OpenPartition(disk, place, replay_commit_journal(disk, place.root), clock).compact(keys_max)
-    journal = ReplayedCommitJournal(tails={place.name: place.tail})
-    if place.holder is None:
-        return _OpenPartition(disk, place, journal, clock).compact(keys_max)
+        return _OpenPartition(disk, partition, replay_commit_journal(disk, partition.root), clock).compact(keys_max)
+    journal = ReplayedCommitJournal(tails={partition.name: partition.tail})
+    if partition.holder is None:
+        return _OpenPartition(disk, partition, journal, clock).compact(keys_max)
     try:
-        with PartitionHold(place.root, place.name, place.holder) as hold:
+        with PartitionHold(partition.root, partition.name, partition.holder) as hold:
             hold.check()
-            return _OpenPartition(disk, place, journal, clock).compact(keys_max, check=hold.check)
+            return _OpenPartition(disk, partition, journal, clock).compact(keys_max, check=hold.check)
     except FileNotFoundError as error:
         raise NotFoundError(
             f"{error.filename} does not exist", hint="mount the data directory on every machine of the cluster"
@@ -249,9 +249,9 @@ def compact_topics(
     root, names = partitions_at(to_path(path))
     done, failure = list[CompactedPartition](), None
     with CompactionRun(root, names, topics=topics, is_dry_run=dry_run) as run:
-        for place in run.places:
+        for partition in run.places:
             try:
-                done.append(compact_partition(place))
+                done.append(compact_partition(partition))
             except ExactlogError as error:
                 failure = failure or error
     if failure is not None:
@@ -265,42 +265,42 @@ def partitions_at(path: Path) -> tuple[str, list[str]]:
     Raises:
         NotFoundError: the path holds no partition.
     """
-    place = path.resolve()
-    is_partition = (place / DELTA_LOG_DIRECTORY).is_dir() or parse_partition_directory_name(place.name) is not None
-    names = [place.name] if is_partition else [table.name for table in find_tables(place)] if place.is_dir() else []
-    if not names or not place.is_dir():
+    target = path.resolve()
+    is_partition = (target / DELTA_LOG_DIRECTORY).is_dir() or parse_partition_directory_name(target.name) is not None
+    names = [target.name] if is_partition else [table.name for table in find_tables(target)] if target.is_dir() else []
+    if not names or not target.is_dir():
         raise NotFoundError(
             f"{path} is neither a partition directory nor a data directory",
             hint="A partition directory is named topic=NAME-part=N. A data directory contains partition directories.",
         )
-    return os.fspath(place.parent if is_partition else place), names
+    return os.fspath(target.parent if is_partition else target), names
 
 
 class _OpenPartition:
     """One partition, opened for compaction with its own engine and file cache."""
 
     def __init__(
-        self, filesystem: Filesystem, place: PartitionToCompact, journal: ReplayedCommitJournal, clock: Clock
+        self, filesystem: Filesystem, partition: PartitionToCompact, journal: ReplayedCommitJournal, clock: Clock
     ) -> None:
         self._filesystem = filesystem
-        self._place = place
-        self._ownership = Ownership(place.root)
+        self._partition = partition
+        self._ownership = Ownership(partition.root)
         self._clock = clock
         self._open_files = OpenFiles(filesystem, files_max=OPEN_FILES_MAX)
         self._engine = FilesEngine(filesystem, self._open_files)
         store = PartitionStore(
             filesystem,
-            place.root,
+            partition.root,
             open_files=self._open_files,
             clock=self._clock,
             settings=NodeSettings(
-                node_id=place.node_id,
-                leader_epoch=place.leader_epoch,
+                node_id=partition.node_id,
+                leader_epoch=partition.leader_epoch,
                 flush_mode=FlushMode.COMMIT,
                 checkpoint_interval=DEFAULTS.delta_checkpoint_interval,
                 checkpoint_min_interval_ms=DEFAULTS.delta_checkpoint_min_interval_ms,
                 versions_keep=DEFAULTS.delta_versions_keep,
-                boot_epoch=place.boot_epoch,
+                boot_epoch=partition.boot_epoch,
             ),
             background=InlineBackground(on_sync_failed=self._ownership.fail),
             mark_dirty=_ignore_dirty,
@@ -308,13 +308,13 @@ class _OpenPartition:
             journal=journal,
         )
         try:
-            log = store.open(TopicPartition(place.topic, place.partition), place.topic_id, place.config)
+            log = store.open(TopicPartition(partition.topic, partition.partition), partition.topic_id, partition.config)
         except BaseException:
             self._engine.close()
             raise
         self._writer = TableWriter(
             log,
-            place.config,
+            partition.config,
             ownership=self._ownership,
             engine=self._engine,
             open_files=self._open_files,
@@ -323,7 +323,7 @@ class _OpenPartition:
 
     def compact(self, keys_max: int, *, check: Callable[[], None] = lambda: None) -> CompactedPartition:
         """Compact the partition and close it. `check` raises if publishing is no longer allowed."""
-        place, config = self._place, self._place.config
+        partition, config = self._partition, self._partition.config
         files = SegmentFiles(self._filesystem, self._open_files, index_interval_bytes=config.index_interval_bytes)
         rules = CompactionRules(
             now_ms=self._clock.now_ms(),
@@ -334,7 +334,7 @@ class _OpenPartition:
         )
         try:
             before = self._writer.snapshot()
-            compaction = Compaction(self._filesystem, files, f"{place.root}/{place.name}", rules)
+            compaction = Compaction(self._filesystem, files, f"{partition.root}/{partition.name}", rules)
             outcome = self._writer.compact(compaction, check=check)
         finally:
             self._writer.close()
@@ -343,32 +343,32 @@ class _OpenPartition:
             raise UnavailableError(outcome.reason, hint="no records were lost; check the disk, then run it again")
         after = outcome.table
         return CompactedPartition(
-            topic=place.topic,
-            partition=place.partition,
-            version=before.version if place.is_dry_run else after.version,
+            topic=partition.topic,
+            partition=partition.partition,
+            version=before.version if partition.is_dry_run else after.version,
             segments_before=len(before.segments),
             segments=len(after.segments),
             bytes_before=_size_of(before),
             bytes=_size_of(after),
             records_removed=outcome.records_removed,
             passes=outcome.passes,
-            is_dry_run=place.is_dry_run,
+            is_dry_run=partition.is_dry_run,
         )
 
 
-def _is_compacted(place: TableIdentity) -> bool:
+def _is_compacted(identity: TableIdentity) -> bool:
     """Return whether the topic is compacted by key. The coordinators trim internal topics themselves."""
-    return _COMPACT in place.config.cleanup_policy and not is_internal(place.topic_partition.topic)
+    return _COMPACT in identity.config.cleanup_policy and not is_internal(identity.topic_partition.topic)
 
 
-def _check_named_topics(places: Collection[TableIdentity], topics: Collection[str]) -> None:
-    by_topic = {place.topic_partition.topic: place for place in places}
+def _check_named_topics(identities: Collection[TableIdentity], topics: Collection[str]) -> None:
+    by_topic = {identity.topic_partition.topic: identity for identity in identities}
     for topic in sorted(topics):
-        place = by_topic.get(topic)
-        if place is None:
+        identity = by_topic.get(topic)
+        if identity is None:
             raise NotFoundError(f"topic {topic} was not found at this path")
-        if not _is_compacted(place):
-            policy = ",".join(place.config.cleanup_policy)
+        if not _is_compacted(identity):
+            policy = ",".join(identity.config.cleanup_policy)
             raise ConfigError(
                 f"topic {topic} is not compacted: its cleanup.policy is {policy}",
                 hint=f"start the broker and run `exactlog topic alter {topic} -c cleanup.policy=compact`",

@@ -247,7 +247,7 @@ class Partition:
         if not copied:
             raise InvalidArgumentError("there are no records to append", hint="pass at least one record")
         header, batch = build_stamped_batch(copied, writer.config, compression=compression, now_ms=writer.now_ms())
-        terms = AppendConditions(
+        conditions = AppendConditions(
             expected_version=expected_version,
             txn_id=txn_id,
             payload_crc=None if txn_id is None and origin_id is None else payload_crc(copied),
@@ -255,7 +255,7 @@ class Partition:
             origin_seq=origin_seq,
             expected_origin_seq=expected_origin_seq,
         )
-        return writer.append(header, batch, terms)
+        return writer.append(header, batch, conditions)
 
     def append_transactional(self, records: Iterable[RecordLike] = ()) -> "Transaction":
         """Begin a transaction with these records. They are invisible until it commits.

@@ -132,7 +132,7 @@ class TableWriter:
         with self._locked():
             return self._log.table.freeze()
 
-    def append(self, header: BatchHeader, batch: bytearray, terms: AppendConditions) -> Outcome:
+    def append(self, header: BatchHeader, batch: bytearray, conditions: AppendConditions) -> Outcome:
         """Append a validated batch if its conditions hold. A committed batch is durable when this returns.
 
         Raises:
@@ -140,7 +140,7 @@ class TableWriter:
             PartitionStoppedError: this call or an earlier one left the state on disk unknown.
         """
         with self._locked():
-            outcome = self._log.append_conditional(header, memoryview(batch), terms, now_ms=self._clock.now_ms())
+            outcome = self._log.append_conditional(header, memoryview(batch), conditions, now_ms=self._clock.now_ms())
             rejection = self._commit_pending()
             match outcome:
                 case AppendRejected(message=message):

@@ -20,7 +20,7 @@ from exactlog.client.ports import LATEST, Client, ClientSettings
 from exactlog.client.tasks import stop_task
 from exactlog.core.journal.errors import EventIdReused, JournalInputError
 from exactlog.core.journal.expectation import ANY, EXISTS, NO_STREAM, Expectation
-from exactlog.core.journal.keys import Place
+from exactlog.core.journal.keys import LogPosition
 from exactlog.core.model.errors import ExactlogError
 from exactlog.core.model.ids import TopicPartition
 from exactlog.journal.event_record import Envelope, EventRecord
@@ -429,7 +429,7 @@ def _shown(value: object) -> object:
     return encode_bytes(value) if isinstance(value, bytes) else value
 
 
-def _position_row(position: Place | None) -> Row:
+def _position_row(position: LogPosition | None) -> Row:
     if position is None:
         return {"partition": None, "offset": None}
     return {"partition": position.partition, "offset": position.offset}

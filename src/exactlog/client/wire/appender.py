@@ -53,15 +53,15 @@ _NOT_APPENDED: Final = NOT_APPENDED | {ErrorCode.KAFKA_STORAGE_ERROR}
 class _Append(msgspec.Struct, frozen=True):
     """An append, encoded once so that every retry sends the same bytes."""
 
-    place: TopicPartition
+    topic_partition: TopicPartition
     batch: bytearray
     record_count: int
-    terms: ProduceTerms
+    conditions: ProduceTerms
 
     @property
     def is_repeatable(self) -> bool:
         """Whether the broker recognizes a retry and returns the first result."""
-        return self.terms.txn_id is not None
+        return self.conditions.txn_id is not None
 
 
 class WireAppender:
@@ -96,18 +96,18 @@ class WireAppender:
             check_integer("expected_version", expected_version, lowest=0, highest=INT64_MAX)
         if txn_id is not None:
             check_text("txn_id", txn_id)
-        terms = ProduceTerms(
+        conditions = ProduceTerms(
             expected_version=NO_DELTA_VERSION if expected_version is None else expected_version,
             txn_id=txn_id,
             payload_crc=int(payload_crc(records), 16),
         )
         now_ms = self._now_ms()
         stamped = [stamp(record, now_ms=now_ms) for record in records]
-        append = _Append(topic_partition, build_batch(stamped, compression=compression), len(records), terms)
+        append = _Append(topic_partition, build_batch(stamped, compression=compression), len(records), conditions)
         return await self._append(append)
 
     async def _append(self, append: _Append) -> Appended | Unavailable:
-        topic_partition = append.place
+        topic_partition = append.topic_partition
         may_be_appended = False  # whether some attempt had an unknown outcome
 
         async def attempt() -> Appended:
@@ -145,7 +145,9 @@ class WireAppender:
     async def _send(
         self, connection: BrokerConnection, topic: TopicMetadata, append: _Append
     ) -> PartitionProduceResponse:
-        data = PartitionProduceData(index=append.place.partition, records=append.batch, terms=append.terms)
+        data = PartitionProduceData(
+            index=append.topic_partition.partition, records=append.batch, terms=append.conditions
+        )
         response = await exchange_produce(
             connection,
             topic,
@@ -165,14 +167,14 @@ class WireAppender:
             UnavailableError: the error code leaves the outcome unknown.
             DecodeError: the response has no delta version.
         """
-        what, version = f"append to {append.place}", response.delta_version
+        what, version = f"append to {append.topic_partition}", response.delta_version
         match as_error_code(response.error_code):
             case ErrorCode.NONE if version != NO_DELTA_VERSION:
                 return Committed(version, response.base_offset, response.base_offset + append.record_count - 1)
             case ErrorCode.NONE:
                 raise DecodeError(f"{what}: the broker appended the records but returned no delta version")
             case ErrorCode.INVALID_UPDATE_VERSION if version != NO_DELTA_VERSION:
-                return Conflicted(append.terms.expected_version, version)
+                return Conflicted(append.conditions.expected_version, version)
             case ErrorCode.INVALID_REQUEST if version != NO_DELTA_VERSION:
                 return PayloadDiffers(response.error_message or what, version)
             case code if code not in _NOT_APPENDED:
@@ -180,19 +182,19 @@ class WireAppender:
                 unknown.kafka_error, unknown.retryable = code, code.is_retriable
                 raise unknown
             case _:
-                self._cluster.forget(append.place.topic)
+                self._cluster.forget(append.topic_partition.topic)
                 raise refusal(response.error_code, what, detail_of(response))
 
 
 def _may_resend(append: _Append, error: ExactlogError) -> bool:
     """Return whether to retry an append with an unknown outcome. An expected version also prevents a duplicate."""
     has_moved = error.kafka_error is ErrorCode.NOT_LEADER_OR_FOLLOWER
-    return append.is_repeatable or (has_moved and append.terms.expected_version != NO_DELTA_VERSION)
+    return append.is_repeatable or (has_moved and append.conditions.expected_version != NO_DELTA_VERSION)
 
 
 def _outcome_unknown(append: _Append, error: ExactlogError) -> OutcomeUnknownError:
     unknown = OutcomeUnknownError(
-        f"append to {append.place}: outcome unknown: {error}",
+        f"append to {append.topic_partition}: outcome unknown: {error}",
         hint="repeat the append with the same records and txn_id; it returns the first result and adds no duplicates"
         if append.is_repeatable
         else "the records may have been appended; read the partition before appending them again, or use a txn_id",

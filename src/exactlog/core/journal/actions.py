@@ -8,7 +8,7 @@ from msgspec import Struct
 
 from exactlog.core.journal.events import NO_HEADERS
 from exactlog.core.journal.expectation import ANY, Expectation
-from exactlog.core.journal.keys import JournalKey, Place, SeqRange
+from exactlog.core.journal.keys import JournalKey, LogPosition, SeqRange
 
 
 class PayloadType(Enum):
@@ -73,7 +73,7 @@ class ActionRecord(Struct, frozen=True):
     """An action with its journal, log position and timestamp."""
 
     key: JournalKey
-    place: Place
+    place: LogPosition
     timestamp_ms: int
     action: Action
 

@@ -35,7 +35,7 @@ from exactlog.core.journal.events import RecordMetadata
 from exactlog.core.journal.expectation import ANY, Expectation
 from exactlog.core.journal.expire_after_text import parse_expire_after, print_expire_after
 from exactlog.core.journal.json_text import data_of, raw_data
-from exactlog.core.journal.keys import SEQ_NR_MAX, SEQ_NR_MIN, JournalKey, Place, SeqNr, SeqRange
+from exactlog.core.journal.keys import SEQ_NR_MAX, SEQ_NR_MIN, JournalKey, LogPosition, SeqNr, SeqRange
 from exactlog.core.model.errors import DecodeError
 from exactlog.core.model.ids import NO_TIMESTAMP, TimestampMs, TopicPartition
 from exactlog.core.record.batch_builder import NewRecord
@@ -150,7 +150,7 @@ def decode_action(topic_partition: TopicPartition, record: Record) -> ActionReco
         ) from None
     if action is None:
         return None
-    return ActionRecord(key, Place(topic_partition.partition, record.offset), record.timestamp_ms, action)
+    return ActionRecord(key, LogPosition(topic_partition.partition, record.offset), record.timestamp_ms, action)
 
 
 # --- the action header ------------------------------------------------------------------------------------------------

@@ -6,7 +6,7 @@ from uuid import UUID
 from msgspec import Struct
 
 from exactlog.core.journal.expiry import ExpireAfter
-from exactlog.core.journal.keys import Place, SeqNr
+from exactlog.core.journal.keys import LogPosition, SeqNr
 from exactlog.core.journal.payload import Payload
 
 NO_HEADERS: Mapping[str, str] = {}
@@ -57,7 +57,7 @@ class EventRow(Struct, frozen=True, kw_only=True):
 
     event: Event
     timestamp_ms: int
-    place: Place
+    place: LogPosition
     origin: str | None = None
     version: str | None = None
     metadata: RecordMetadata = RecordMetadata()

@@ -46,10 +46,10 @@ class Expectation(Struct, frozen=True):
     def __str__(self) -> str:
         if self.is_any:
             return "anything"
-        life = "" if self.record_id is None else f" in incarnation {self.record_id}"
+        incarnation = "" if self.record_id is None else f" in incarnation {self.record_id}"
         if self.seq_nr is not None:
-            return f"its last event to be {self.seq_nr}{life}"
-        return "no journal" if self.exists is False else f"a journal{life}"
+            return f"its last event to be {self.seq_nr}{incarnation}"
+        return "no journal" if self.exists is False else f"a journal{incarnation}"
 
 
 ANY: Final = Expectation()

@@ -31,7 +31,7 @@ from exactlog.core.journal.event_rows import payload_of, rows_of
 from exactlog.core.journal.events import EventRow
 from exactlog.core.journal.expiry import Expiry, expiry_of
 from exactlog.core.journal.key_plan import Fork, KeyPlan, PlanContext
-from exactlog.core.journal.keys import SEQ_NR_MIN, Place, SeqNr, SeqRange, record_id_of
+from exactlog.core.journal.keys import SEQ_NR_MIN, LogPosition, SeqNr, SeqRange, record_id_of
 from exactlog.core.journal.rows import DeleteRows, DropHead, DropSnapshots, HeadRow, PutHead, Step, WriteRows
 from exactlog.core.model.ids import Offset
 
@@ -138,8 +138,8 @@ class _PlanBuilder:
         if rows_from <= rows_to:
             self._drop_rows(rows_from, rows_to)
         if self._head is not None or batch.dropped_to:
-            place = Place(self._context.topic_partition.partition, Offset(batch.offset))
-            self._steps.append(DropSnapshots(place))
+            position = LogPosition(self._context.topic_partition.partition, Offset(batch.offset))
+            self._steps.append(DropSnapshots(position))
         if self._head is not None:
             self._steps.append(DropHead())
             self._head = None
@@ -149,7 +149,7 @@ class _PlanBuilder:
     def _move_head(self, state: states.JournalState, offset: int, *, origin: str | None, expiry: Expiry | None) -> None:
         head, now_ms = self._head, self._context.now_ms
         self._head = HeadRow(
-            place=Place(self._context.topic_partition.partition, Offset(offset)),
+            place=LogPosition(self._context.topic_partition.partition, Offset(offset)),
             segment_size=self._segment_size,
             seq_nr=state.seq_nr,
             delete_to=state.delete_to or None,

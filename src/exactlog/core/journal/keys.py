@@ -33,15 +33,15 @@ class JournalKey(NamedTuple):
         return f"{self.topic}/{self.id}"
 
 
-class Place(NamedTuple):
+class LogPosition(NamedTuple):
     """The partition and offset of an action in its topic."""
 
     partition: int
     offset: Offset
 
 
-LogPosition = Place
-"""The public name of `Place`."""
+Place = LogPosition
+"""Former name, which applications and third-party stores may import."""
 
 
 class SeqRange(Struct, frozen=True, order=True):

@@ -51,9 +51,6 @@ class OffsetRange(Struct, frozen=True):
     end: int
 
 
-Stretch = OffsetRange
-
-
 class LogPart(Struct, frozen=True, kw_only=True):
     """The offsets to read from the log, and the journal's state before them."""
 

@@ -11,7 +11,7 @@ from msgspec import Struct
 
 from exactlog.core.journal.events import EventRow
 from exactlog.core.journal.expiry import Expiry
-from exactlog.core.journal.keys import JournalKey, Place, SeqRange
+from exactlog.core.journal.keys import JournalKey, LogPosition, SeqRange
 from exactlog.core.journal.payload import Payload
 from exactlog.core.journal.state import JournalState
 
@@ -37,7 +37,7 @@ class HeadRow(Struct, frozen=True, kw_only=True):
         is_reset: the journal started with a delete and has had no event since.
     """
 
-    place: Place
+    place: LogPosition
     segment_size: int
     seq_nr: int
     delete_to: int | None = None
@@ -96,7 +96,7 @@ class SnapshotRow(Struct, frozen=True, kw_only=True):
 
     seq_nr: int
     record_id: UUID | None
-    place: Place
+    place: LogPosition
     timestamp_ms: int
     payload: Payload | None
     metadata: str | None = None
@@ -144,7 +144,7 @@ class DropHead(Struct, frozen=True):
 class DropSnapshots(Struct, frozen=True):
     """Deletes the journal's snapshots that were taken in this partition at or before this offset."""
 
-    place: Place
+    place: LogPosition
 
 
 Step: TypeAlias = WriteRows | DeleteRows | PutHead | DropHead | DropSnapshots

@@ -12,7 +12,7 @@ from exactlog.client.wire.partitioner import partition_of_key
 from exactlog.core.journal.actions import Action, ActionRecord
 from exactlog.core.journal.errors import HeadLost, Repartitioned, Retriable
 from exactlog.core.journal.event_journal_format import ACTION_HEADER, decode_action, encode_action
-from exactlog.core.journal.keys import JournalKey, Place
+from exactlog.core.journal.keys import JournalKey, LogPosition
 from exactlog.core.journal.read_plan import OffsetRange, head_lost
 from exactlog.core.model.clock import Clock
 from exactlog.core.model.errors import OffsetOutOfRangeError, UnavailableError
@@ -102,7 +102,7 @@ class ActionLog:
                 f"{topic_partition}: the broker acknowledged a duplicate record but returned no offset",
                 hint="read the journal, or retry the append with the same event_ids",
             )
-        written = ActionRecord(key, Place(topic_partition.partition, produced.offset), now_ms, action)
+        written = ActionRecord(key, LogPosition(topic_partition.partition, produced.offset), now_ms, action)
         if self._written is not None:
             self._written(topic_partition, written)
         return written

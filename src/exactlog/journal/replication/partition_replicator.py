@@ -224,8 +224,6 @@ class PartitionReplicator:
         """The quarantined and skipped records."""
         return self._applier.quarantine
 
-    parking = quarantine
-
     @property
     def pointer(self) -> int | None:
         """The last replicated offset that this object knows of, or None."""

@@ -33,8 +33,8 @@ class QuarantinedRecord(Struct, frozen=True):
 class Quarantine:
     """The quarantined and skipped records of one partition."""
 
-    def __init__(self, place: TopicPartition) -> None:
-        self._place = place
+    def __init__(self, topic_partition: TopicPartition) -> None:
+        self._topic_partition = topic_partition
         self._records: dict[str | int, QuarantinedRecord] = {}
         self._skipped: set[int] = set()
 
@@ -42,8 +42,6 @@ class Quarantine:
     def records(self) -> tuple[QuarantinedRecord, ...]:
         """The quarantined records, in offset order."""
         return tuple(sorted(self._records.values(), key=lambda record: record.offset))
-
-    parked = records
 
     @property
     def first_offset(self) -> int | None:
@@ -71,7 +69,7 @@ class Quarantine:
         """
         key: str | int = offset if key_id is None else key_id
         if key not in self._records or offset < self._records[key].offset:
-            self._records[key] = QuarantinedRecord(self._place, offset, key_id, reason)
+            self._records[key] = QuarantinedRecord(self._topic_partition, offset, key_id, reason)
         return self._records[key]
 
     def restore(self, records: Iterable[QuarantinedRecord] = ()) -> None:

@@ -205,8 +205,8 @@ class CassandraSchema:
         versions = [await self._version(track) for track in self._tracks]
         for track, version in zip(self._tracks, versions, strict=True):
             if version > track.newest:
-                place = f"{self._session.place} ({track.key})"
-                raise NewerSchemaError(place, version=version, known=track.newest)
+                location = f"{self._session.place} ({track.key})"
+                raise NewerSchemaError(location, version=version, known=track.newest)
         has_all = all(name in tables for name in _KAFKA_JOURNAL_TABLES)
         return has_all and versions == [track.newest for track in self._tracks]
 
@@ -224,12 +224,12 @@ class CassandraSchema:
     # --- changing the schema ------------------------------------------------------------------------------------------
 
     async def _create_keyspace(self) -> None:
-        place = self._session.place
-        factor = place.replication_factor
+        location = self._session.place
+        factor = location.replication_factor
         replication = (
             f"{{'class': 'SimpleStrategy', 'replication_factor': {factor}}}"
-            if place.local_dc is None
-            else f"{{'class': 'NetworkTopologyStrategy', '{place.local_dc}': {factor}}}"
+            if location.local_dc is None
+            else f"{{'class': 'NetworkTopologyStrategy', '{location.local_dc}': {factor}}}"
         )
         await self._session.execute_once(
             f"CREATE KEYSPACE IF NOT EXISTS {self._keyspace} WITH replication = {replication}"

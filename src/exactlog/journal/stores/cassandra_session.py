@@ -72,19 +72,19 @@ _TRANSIENT: Final = (
 class CassandraSession:
     """A session with one Cassandra cluster."""
 
-    def __init__(self, place: CassandraLocation, cluster: Cluster, session: Session) -> None:
-        self.place = place
+    def __init__(self, location: CassandraLocation, cluster: Cluster, session: Session) -> None:
+        self.place = location
         self._cluster = cluster
         self._session = session
         self._slots: asyncio.Semaphore | None = None
         self._slots_loop: asyncio.AbstractEventLoop | None = None
 
     @classmethod
-    async def connect(cls, place: CassandraLocation) -> "CassandraSession":
+    async def connect(cls, location: CassandraLocation) -> "CassandraSession":
         """Connect to the cluster. Raises `Retriable` if no node accepts the connection."""
-        auth = None if place.user is None else PlainTextAuthProvider(place.user, place.password or "")
+        auth = None if location.user is None else PlainTextAuthProvider(location.user, location.password or "")
         profile = ExecutionProfile(
-            load_balancing_policy=TokenAwarePolicy(DCAwareRoundRobinPolicy(place.local_dc or "")),
+            load_balancing_policy=TokenAwarePolicy(DCAwareRoundRobinPolicy(location.local_dc or "")),
             consistency_level=ConsistencyLevel.LOCAL_QUORUM,
             serial_consistency_level=ConsistencyLevel.LOCAL_SERIAL,
             request_timeout=REQUEST_SECONDS_MAX,
@@ -93,8 +93,8 @@ class CassandraSession:
         cluster = None
         try:
             cluster = Cluster(  # resolves the host names
-                list(place.contact_points),
-                port=place.contact_points[0][1],
+                list(location.contact_points),
+                port=location.contact_points[0][1],
                 auth_provider=auth,
                 execution_profiles={EXEC_PROFILE_DEFAULT: profile},
             )
@@ -103,9 +103,9 @@ class CassandraSession:
             if cluster is not None:
                 await asyncio.to_thread(cluster.shutdown)
             raise Retriable(
-                f"cannot connect to {place}: {error}", hint="check the address, the user and the password"
+                f"cannot connect to {location}: {error}", hint="check the address, the user and the password"
             ) from error
-        return cls(place, cluster, session)
+        return cls(location, cluster, session)
 
     async def close(self) -> None:
         """Close all connections."""

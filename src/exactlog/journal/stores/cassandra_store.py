@@ -169,7 +169,7 @@ class CassandraJournalStore:
     async def pointers(self, topic: str) -> Mapping[int, PointerRow]:
         """See `EventualJournal.pointers`."""
         rows = await self._session.execute(self._tables.bound("pointers"))
-        return {place.partition: pointer for place, pointer in pointers_of(rows) if place.topic == topic}
+        return {partition: pointer for (name, partition), pointer in pointers_of(rows) if name == topic}
 
     async def head(self, key: JournalKey) -> HeadRow | None:
         """See `EventualJournal.head`."""
@@ -307,9 +307,9 @@ class CassandraJournalStore:
             case DropHead():  # in both buckets, or a hidden duplicate would become visible
                 keys = [(key.topic, number, key.id) for number in self._head_segments(key)]
                 await session.execute_all([tables.bound("drop_head", at_us, *row_key) for row_key in keys])
-            case DropSnapshots(place=place):
+            case DropSnapshots(place=position):
                 await self._drop_snapshots(
-                    key, lambda found: found.partition == place.partition and found.offset <= place.offset
+                    key, lambda found: found.partition == position.partition and found.offset <= position.offset
                 )
 
     async def save_snapshot(self, key: JournalKey, snapshot: SnapshotRow) -> None:

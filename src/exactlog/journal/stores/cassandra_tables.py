@@ -16,7 +16,7 @@ from cassandra.util import Date, Duration
 from exactlog.core.journal.event_journal_format import decode_row_metadata, encode_row_metadata
 from exactlog.core.journal.events import Event, EventRow
 from exactlog.core.journal.expiry import ExpireAfter, Expiry
-from exactlog.core.journal.keys import JournalKey, Place, SeqNr, SeqRange
+from exactlog.core.journal.keys import JournalKey, LogPosition, SeqNr, SeqRange
 from exactlog.core.journal.rows import DueJournal, HeadRow, PointerRow, SnapshotRow, WriteRows
 from exactlog.core.journal.segments import event_segment
 from exactlog.core.model.ids import Offset, TopicPartition
@@ -213,7 +213,7 @@ def head_of(columns: Row) -> HeadRow:
     """Convert columns to a head row. Older rows and kafka-journal's rows lack some columns."""
     partition, offset, size, seq_nr, delete_to, created, updated, after, on, record_id, origin, properties = columns
     return HeadRow(
-        place=Place(partition, Offset(offset)),
+        place=LogPosition(partition, Offset(offset)),
         segment_size=size,
         seq_nr=seq_nr,
         delete_to=delete_to,
@@ -234,7 +234,7 @@ def event_of(columns: Row) -> EventRow:
     return EventRow(
         event=Event(SeqNr(seq_nr), payload_of(PayloadColumns(*payload)), frozenset(tags or ())),
         timestamp_ms=_ms_of(timestamp),
-        place=Place(partition, Offset(offset)),
+        place=LogPosition(partition, Offset(offset)),
         origin=origin,
         version=version,
         metadata=decode_row_metadata(metadata),
@@ -285,7 +285,7 @@ def snapshot_of(columns: Row) -> SnapshotRow:
     return SnapshotRow(
         seq_nr=seq_nr,
         record_id=incarnation_of_key(UUID(int=record_id.int)),
-        place=Place(partition, Offset(offset)),
+        place=LogPosition(partition, Offset(offset)),
         timestamp_ms=_ms_of(timestamp),
         payload=payload_of(PayloadColumns(*payload)),
         metadata=metadata,

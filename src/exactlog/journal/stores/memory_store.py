@@ -75,7 +75,7 @@ class MemoryJournalStore:
 
     async def pointers(self, topic: str) -> Mapping[int, PointerRow]:
         """See `EventualJournal.pointers`."""
-        return {place.partition: pointer for place, pointer in self._pointers.items() if place.topic == topic}
+        return {partition: pointer for (name, partition), pointer in self._pointers.items() if name == topic}
 
     async def head(self, key: JournalKey) -> HeadRow | None:
         """See `EventualJournal.head`."""
@@ -122,7 +122,7 @@ class MemoryJournalStore:
 
     async def topics(self) -> frozenset[str]:
         """See `ReplicatedJournal.topics`."""
-        return frozenset(place.topic for place in self._pointers)
+        return frozenset(topic for topic, _ in self._pointers)
 
     def topic(self, topic: str) -> TopicTier:
         """See `ReplicatedJournal.topic`."""
@@ -185,11 +185,11 @@ class MemoryJournalStore:
                 self._heads[key] = head
             case DropHead():
                 self._heads.pop(key, None)
-            case DropSnapshots(place=place):
+            case DropSnapshots(place=position):
                 self._drop_snapshots(
                     key,
                     lambda snapshot: (
-                        snapshot.place.partition == place.partition and snapshot.place.offset <= place.offset
+                        snapshot.place.partition == position.partition and snapshot.place.offset <= position.offset
                     ),
                 )
 
@@ -202,7 +202,7 @@ class MemoryJournalStore:
 
     def _drop_snapshots(self, key: JournalKey, is_dropped: Callable[[SnapshotRow], bool]) -> None:
         snapshots = self._snapshots.get(key, {})
-        self._snapshots[key] = {place: row for place, row in snapshots.items() if not is_dropped(row)}
+        self._snapshots[key] = {row_key: row for row_key, row in snapshots.items() if not is_dropped(row)}
 
     def _rows_in(self, key: JournalKey, within: SeqRange) -> Iterator[EventRow]:
         """Yield rows lazily. Concurrent writes and deletes may or may not be seen."""

@@ -9,7 +9,7 @@ from uuid import UUID
 from exactlog.core.journal.event_journal_format import decode_row_metadata, encode_row_metadata
 from exactlog.core.journal.events import Event, EventRow
 from exactlog.core.journal.expiry import ExpireAfter, Expiry
-from exactlog.core.journal.keys import JournalKey, Place, SeqNr, SeqRange
+from exactlog.core.journal.keys import JournalKey, LogPosition, SeqNr, SeqRange
 from exactlog.core.journal.rows import (
     DeleteRows,
     DropHead,
@@ -199,9 +199,9 @@ def carry_out_step(connection: sqlite3.Connection, key: JournalKey, step: Step) 
             connection.execute(_PUT_HEAD, (*key, *_head_columns(head)))
         case DropHead():
             connection.execute("DELETE FROM metajournal WHERE topic = ? AND id = ?", tuple(key))
-        case DropSnapshots(place=place):
+        case DropSnapshots(place=position):
             connection.execute(
-                "DELETE FROM snapshot WHERE topic = ? AND id = ? AND partition = ? AND offset <= ?", (*key, *place)
+                "DELETE FROM snapshot WHERE topic = ? AND id = ? AND partition = ? AND offset <= ?", (*key, *position)
             )
 
 
@@ -246,7 +246,7 @@ def _head_columns(head: HeadRow) -> tuple[object, ...]:
 def _head_of(columns: tuple[Any, ...]) -> HeadRow:
     partition, offset, segment_size, seq_nr, delete_to, created, updated, after, on, record_id, origin, reset = columns
     return HeadRow(
-        place=Place(partition, Offset(offset)),
+        place=LogPosition(partition, Offset(offset)),
         segment_size=segment_size,
         seq_nr=seq_nr,
         delete_to=delete_to,
@@ -284,7 +284,7 @@ def _event_of(columns: tuple[Any, ...]) -> EventRow:
     return EventRow(
         event=Event(SeqNr(seq_nr), payload_of(PayloadColumns(*payload)), tags_of(tags)),
         timestamp_ms=timestamp,
-        place=Place(partition, Offset(offset)),
+        place=LogPosition(partition, Offset(offset)),
         origin=origin,
         version=version,
         metadata=decode_row_metadata(metadata),
@@ -299,7 +299,7 @@ def _snapshot_of(columns: tuple[Any, ...]) -> SnapshotRow:
     return SnapshotRow(
         seq_nr=seq_nr,
         record_id=incarnation_of_key(UUID(record_id)),
-        place=Place(partition, Offset(offset)),
+        place=LogPosition(partition, Offset(offset)),
         timestamp_ms=timestamp,
         payload=payload_of(PayloadColumns(*payload)),
         metadata=metadata,

@@ -85,8 +85,6 @@ class SqliteThread:
             self._queue.put(job)
             return await asyncio.wrap_future(job.future)
 
-    ask = run
-
     async def close(self) -> None:
         """Finish the queued jobs and close the connection."""
         self._is_closed = True

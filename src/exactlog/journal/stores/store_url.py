@@ -45,10 +45,10 @@ def journal_store(url: str, *, segment_size: int = SEGMENT_SIZE_DEFAULT) -> Jour
         case "sqlite":
             return SqliteJournalStore(_sqlite_path(url, rest), segment_size=segment_size)
         case "cassandra":
-            place = cassandra_place(url)
+            location = cassandra_place(url)
             from exactlog.journal.stores.cassandra_store import CassandraJournalStore  # noqa: PLC0415  optional dependency
 
-            return CassandraJournalStore(place, segment_size=segment_size)
+            return CassandraJournalStore(location, segment_size=segment_size)
         case _:
             raise StoreUrlError(f"unknown store URL scheme {scheme + colon!r}", hint=_HINT)
 

@@ -69,11 +69,11 @@ class Transaction(msgspec.Struct):
         """The line of the first commit request, or `NEVER`."""
         return min((end.began for end in self.ends if _is_commit(end)), default=NEVER)
 
-    def touches(self, place: Place) -> bool:
+    def touches(self, topic_partition: Place) -> bool:
         """Return True if the transaction may have written to the partition."""
-        if place.topic == OFFSETS_TOPIC:
+        if topic_partition.topic == OFFSETS_TOPIC:
             return bool(self.offsets)
-        return any(place_of(send) == place for send in self.sends)
+        return any(partition_of(send) == topic_partition for send in self.sends)
 
     def may_end_with(self, marker: Batch) -> bool:
         """Return True if the marker's producer id and epoch match this transaction."""
@@ -152,7 +152,7 @@ def gather(history: History) -> Facts:
     return facts
 
 
-def place_of(operation: Operation) -> Place:
+def partition_of(operation: Operation) -> Place:
     """Return the partition of a send, poll or log read."""
     request = operation.request
     assert isinstance(request, Send | Poll | ReadLog)
@@ -293,5 +293,8 @@ def _views(history: History, transactions: dict[str, Transaction], values: dict[
     reads: dict[Place, list[Operation]] = {}
     for operation in history.operations:
         if isinstance(operation.outcome, LogRead):
-            reads.setdefault(place_of(operation), []).append(operation)
-    return {place: view_log(place, of_place, transaction_of) for place, of_place in reads.items()}
+            reads.setdefault(partition_of(operation), []).append(operation)
+    return {
+        topic_partition: view_log(topic_partition, operations, transaction_of)
+        for topic_partition, operations in reads.items()
+    }

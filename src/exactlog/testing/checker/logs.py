@@ -97,7 +97,9 @@ class LogView(msgspec.Struct):
     stable_at: dict[int, int] = {}
 
 
-def view_log(place: Place, reads: Sequence[Operation], transaction_of: Callable[[Batch], str | None]) -> LogView:
+def view_log(
+    topic_partition: Place, reads: Sequence[Operation], transaction_of: Callable[[Batch], str | None]
+) -> LogView:
     """Merge the full reads of one log. `reads` must be non-empty and in request order.
 
     `transaction_of` returns the name of a batch's transaction, if it is known.
@@ -112,7 +114,7 @@ def view_log(place: Place, reads: Sequence[Operation], transaction_of: Callable[
             start = read.log_start_offset
     request = reads[-1].request
     view = LogView(
-        place=place,
+        place=topic_partition,
         start=start,
         end=latest.high_watermark,
         began=reads[-1].began,

@@ -44,8 +44,8 @@ def group_offsets(facts: Facts) -> Iterator[Finding]:
     """Check that a fetched group offset is the latest committed one, and is not aborted or stale."""
     writes, reads = _writes(facts), _reads(facts)
     for key, of_key in reads.items():
-        group, place = key
-        where = f"group {group}, {place}"
+        group, topic_partition = key
+        where = f"group {group}, {topic_partition}"
         for read in of_key:
             found = _wrong(read, writes.get(key, []))
             if found is not None:
@@ -138,13 +138,13 @@ def copies(facts: Facts) -> Iterator[Finding]:
     """
     copied = _copied(facts)
     reads = _reads(facts)
-    for (group, place), counts in copied.items():
-        stable = [read for read in reads.get((group, place), []) if read.is_stable]
-        view = facts.views.get(place)
+    for (group, topic_partition), counts in copied.items():
+        stable = [read for read in reads.get((group, topic_partition), []) if read.is_stable]
+        view = facts.views.get(topic_partition)
         if not stable or view is None or not _has_no_pending_commit(facts, group, stable[-1]):
             continue
         end = max(stable[-1].offset, 0)
-        start = _first_offset(facts, group, place)
+        start = _first_offset(facts, group, topic_partition)
         lines = (stable[-1].operation.ended, view.ended)
         expected = {found.offset for found in view.stored if found.state.is_visible and start <= found.offset < end}
         for offset in sorted(expected | counts.keys()):
@@ -153,7 +153,7 @@ def copies(facts: Facts) -> Iterator[Finding]:
             )
             if found is not None:
                 kind, what = found
-                yield Finding(kind, f"{place}@{offset}", f"{what} (group {group})", lines)
+                yield Finding(kind, f"{topic_partition}@{offset}", f"{what} (group {group})", lines)
 
 
 def _copy_finding(count: int, offset: int, end: int, *, is_expected: bool, is_known: bool) -> tuple[Kind, str] | None:
@@ -208,12 +208,12 @@ def _is_of(transaction: Transaction, group: str) -> bool:
     return any(request.group == group for request in _offset_requests(transaction))
 
 
-def _first_offset(facts: Facts, group: str, place: Place) -> int:
+def _first_offset(facts: Facts, group: str, topic_partition: Place) -> int:
     """Return the group's starting offset: its first non-transactional commit, or else 0."""
     for operation in facts.history.operations:
         request = operation.request
         if isinstance(request, SendOffsets) and request.transaction is None and request.group == group:
             for offset in request.offsets:
-                if offset.place == place:
+                if offset.place == topic_partition:
                     return offset.offset
     return 0

@@ -5,7 +5,7 @@ from collections.abc import Iterator
 
 import msgspec
 
-from exactlog.testing.checker.facts import Facts, Value, Verdict, place_of
+from exactlog.testing.checker.facts import Facts, Value, Verdict, partition_of
 from exactlog.testing.checker.findings import Finding, Kind
 from exactlog.testing.checker.logs import LogView, State, StoredRecord
 from exactlog.testing.history import Operation
@@ -26,7 +26,7 @@ def aborted_reads(facts: Facts) -> Iterator[Finding]:
     for operation, poll, polled in facts.polls():
         if not poll.is_committed:
             continue
-        view = facts.views.get(place_of(operation))
+        view = facts.views.get(partition_of(operation))
         for offset, text in polled.records:
             value = facts.values.get(text) if text is not None else None
             found = _aborted_read(value, _stored_at(view, offset), operation)
@@ -77,12 +77,12 @@ class _Span(msgspec.Struct, frozen=True):
 def skipped_records(facts: Facts) -> Iterator[Finding]:
     """Check that a poll returns every record in its range that its isolation level makes visible."""
     for span in _spans(facts):
-        place = place_of(span.operation)
+        topic_partition = partition_of(span.operation)
         returned = {offset for offset, _ in span.polled.records}
-        for offset, text, lines in _expected_records(facts, span, facts.views.get(place)):
+        for offset, text, lines in _expected_records(facts, span, facts.views.get(topic_partition)):
             if offset not in returned:
                 what = f"{text!r} is between {span.start} and {span.end}, but the poll of that range did not return it"
-                yield Finding(Kind.SKIPPED_RECORD, f"{place}@{offset}", what, (*lines, span.operation.ended))
+                yield Finding(Kind.SKIPPED_RECORD, f"{topic_partition}@{offset}", what, (*lines, span.operation.ended))
 
 
 def _expected_records(
@@ -96,17 +96,17 @@ def _expected_records(
             if found.state.is_visible or not span.poll.is_committed:
                 yield found.offset, found.value, ()
         return
-    place = place_of(span.operation)
+    topic_partition = partition_of(span.operation)
     for value in facts.values.values():
         is_expected = value.must_survive if span.poll.is_committed else value.send.has_succeeded
-        if is_expected and value.place == place and span.start <= value.offset < span.end:
+        if is_expected and value.place == topic_partition and span.start <= value.offset < span.end:
             yield value.offset, value.text, (value.send.began,)
 
 
 def _spans(facts: Facts) -> Iterator[_Span]:
     position: dict[tuple[str, Place], int] = {}
     for operation, poll, polled in facts.polls():
-        key = (poll.session, place_of(operation))
+        key = (poll.session, partition_of(operation))
         records = polled.records
         start = poll.position if poll.position != NOT_SAID else position.get(key, records[0][0] if records else 0)
         after_last = records[-1][0] + 1 if records else start
@@ -120,7 +120,7 @@ def nonmonotonic_reads(facts: Facts) -> Iterator[Finding]:
     """Check that offsets increase within a consumer session, both within and across polls."""
     reached: dict[tuple[str, Place], tuple[int, int]] = {}
     for operation, poll, polled in facts.polls():
-        key = (poll.session, place_of(operation))
+        key = (poll.session, partition_of(operation))
         last, line = reached.get(key, (NOT_SAID, operation.began))
         last = max(last, poll.position - 1)
         for offset, text in polled.records:
@@ -138,16 +138,16 @@ def values_read(facts: Facts) -> Iterator[Finding]:
         for found in view.stored:
             read[view.place, found.offset] = (found.value, view.ended)
     for operation, _, polled in facts.polls():
-        place = place_of(operation)
+        topic_partition = partition_of(operation)
         for offset, text in polled.records:
-            other, line = read.setdefault((place, offset), (text, operation.ended))
+            other, line = read.setdefault((topic_partition, offset), (text, operation.ended))
             if other != text:
                 what = f"{other!r} and {text!r} were read"
-                yield Finding(Kind.REPLAY_DIFFERS, f"{place}@{offset}", what, (line, operation.ended))
+                yield Finding(Kind.REPLAY_DIFFERS, f"{topic_partition}@{offset}", what, (line, operation.ended))
             value = None if text is None else facts.values.get(text)
-            if text is not None and (value is None or value.place != place):
+            if text is not None and (value is None or value.place != topic_partition):
                 what = f"{text!r} was read, but was never sent to this partition"
-                yield Finding(Kind.PHANTOM_RECORD, f"{place}@{offset}", what, (operation.ended,))
+                yield Finding(Kind.PHANTOM_RECORD, f"{topic_partition}@{offset}", what, (operation.ended,))
 
 
 # Offsets that the broker reports
@@ -157,7 +157,7 @@ class _Reported(msgspec.Struct, frozen=True):
     """The offsets that one response reported for a partition. -1 means not reported."""
 
     operation: Operation
-    place: Place
+    topic_partition: Place
     log_start: int = NOT_SAID
     stable: int = NOT_SAID
     high: int = NOT_SAID
@@ -169,17 +169,17 @@ def _reports(facts: Facts) -> Iterator[_Reported]:
             case Poll() | ReadLog(), Polled() | LogRead() as reported:
                 yield _Reported(
                     operation,
-                    place_of(operation),
+                    partition_of(operation),
                     reported.log_start_offset,
                     reported.last_stable_offset,
                     reported.high_watermark,
                 )
             case EndOffset() as requested, EndOffsetRead(offset=offset):
-                place = Place(requested.topic, requested.partition)
+                topic_partition = Place(requested.topic, requested.partition)
                 yield (
-                    _Reported(operation, place, stable=offset)
+                    _Reported(operation, topic_partition, stable=offset)
                     if requested.is_committed
-                    else _Reported(operation, place, high=offset)
+                    else _Reported(operation, topic_partition, high=offset)
                 )
             case _:
                 pass
@@ -199,14 +199,14 @@ def offsets_going_back(facts: Facts) -> Iterator[Finding]:
         for report, value in zip(reports, values, strict=True):  # in request order
             while done < len(by_end) and by_end[done][0].operation.ended < report.operation.began:
                 earlier, offset = by_end[done]
-                highest[earlier.place] = max(
-                    highest.get(earlier.place, (NOT_SAID, 0)), (offset, earlier.operation.ended)
+                highest[earlier.topic_partition] = max(
+                    highest.get(earlier.topic_partition, (NOT_SAID, 0)), (offset, earlier.operation.ended)
                 )
                 done += 1
-            before, line = highest.get(report.place, (NOT_SAID, 0))
+            before, line = highest.get(report.topic_partition, (NOT_SAID, 0))
             if NOT_SAID < value < before:
                 what = f"the {name} went back from {before} to {value}"
-                yield Finding(kind, str(report.place), what, (line, report.operation.ended))
+                yield Finding(kind, str(report.topic_partition), what, (line, report.operation.ended))
 
 
 def stable_offsets(facts: Facts) -> Iterator[Finding]:
@@ -214,18 +214,18 @@ def stable_offsets(facts: Facts) -> Iterator[Finding]:
     for report in _reports(facts):
         if NOT_SAID in {report.stable, report.high}:
             continue
-        view = facts.views.get(report.place)
+        view = facts.views.get(report.topic_partition)
         highest = report.high if view is None else view.stable_at.get(report.high, report.high)
         if report.stable > highest:
             what = (
                 f"the last stable offset is {report.stable}, but at high watermark {report.high} it can be at most "
                 f"{highest}"
             )
-            yield Finding(Kind.STABLE_OFFSET_TOO_HIGH, str(report.place), what, (report.operation.ended,))
+            yield Finding(Kind.STABLE_OFFSET_TOO_HIGH, str(report.topic_partition), what, (report.operation.ended,))
         is_final = isinstance(report.operation.request, ReadLog) and report.operation.request.is_final
         if is_final and report.stable < highest:
             what = f"the final last stable offset is {report.stable}, but no transaction before {highest} is open"
-            yield Finding(Kind.STABLE_OFFSET_BEHIND, str(report.place), what, (report.operation.ended,))
+            yield Finding(Kind.STABLE_OFFSET_BEHIND, str(report.topic_partition), what, (report.operation.ended,))
 
 
 def aborted_lists(facts: Facts) -> Iterator[Finding]:
@@ -236,7 +236,7 @@ def aborted_lists(facts: Facts) -> Iterator[Finding]:
     """
     for span in _spans(facts):
         reported = span.polled.aborted
-        view = facts.views.get(place_of(span.operation))
+        view = facts.views.get(partition_of(span.operation))
         if reported is None or view is None:
             continue
         for what in _wrong_entries(view, span, reported):
@@ -253,7 +253,7 @@ def aborted_list_order(facts: Facts) -> Iterator[Finding]:
         firsts = [first for _, first in polled.aborted or ()]
         if firsts != sorted(firsts):
             what = f"the list is not in the order of first offsets: {list(polled.aborted or ())}"
-            yield Finding(Kind.ABORTED_LIST_UNSORTED, str(place_of(operation)), what, (operation.ended,))
+            yield Finding(Kind.ABORTED_LIST_UNSORTED, str(partition_of(operation)), what, (operation.ended,))
 
 
 def _wrong_entries(view: LogView, span: _Span, reported: tuple[tuple[int, int], ...]) -> Iterator[str]:
@@ -288,4 +288,4 @@ def _stored_at(view: LogView | None, offset: int) -> StoredRecord | None:
 
 
 def _at(operation: Operation, offset: int) -> str:
-    return f"{place_of(operation)}@{offset}"
+    return f"{partition_of(operation)}@{offset}"

@@ -2,7 +2,7 @@
 
 from collections.abc import Iterator
 
-from exactlog.testing.checker.facts import Facts, Value, place_of
+from exactlog.testing.checker.facts import Facts, Value, partition_of
 from exactlog.testing.checker.findings import Finding, Kind
 from exactlog.testing.checker.logs import LogView, State, StoredRecord
 from exactlog.testing.history import Operation
@@ -36,10 +36,10 @@ def duplicates(facts: Facts) -> Iterator[Finding]:
     for text, stored in facts.stored.items():
         value = facts.values.get(text)
         if len(stored) > 1 and (value is None or value.request.is_idempotent):
-            places = ", ".join(_at(view, found.offset) for view, found in stored)
+            positions = ", ".join(_at(view, found.offset) for view, found in stored)
             lines = () if value is None else (value.send.began,)
             yield Finding(
-                Kind.DUPLICATE, _at(*_first(stored)), f"{text!r} was sent once but is stored at {places}", lines
+                Kind.DUPLICATE, _at(*_first(stored)), f"{text!r} was sent once but is stored at {positions}", lines
             )
 
 
@@ -87,16 +87,16 @@ def reordered_records(facts: Facts) -> Iterator[Finding]:
         request = operation.request
         if not isinstance(request, Send) or not request.is_idempotent:
             continue
-        place = Place(request.topic, request.partition)
+        topic_partition = Place(request.topic, request.partition)
         for text in request.values:
-            offsets = [found.offset for view, found in facts.stored.get(text, ()) if view.place == place]
+            offsets = [found.offset for view, found in facts.stored.get(text, ()) if view.place == topic_partition]
             if not offsets:
                 continue
-            before, by = last.get((request.worker, place), (NOT_SAID, operation))
+            before, by = last.get((request.worker, topic_partition), (NOT_SAID, operation))
             if offsets[0] <= before:
                 what = f"{text!r} of {request.worker} is stored before a value that was sent earlier, at {before}"
-                yield Finding(Kind.REORDERED, f"{place}@{offsets[0]}", what, (by.began, operation.began))
-            last[request.worker, place] = (max(before, offsets[-1]), operation)
+                yield Finding(Kind.REORDERED, f"{topic_partition}@{offsets[0]}", what, (by.began, operation.began))
+            last[request.worker, topic_partition] = (max(before, offsets[-1]), operation)
 
 
 def replay_differences(facts: Facts) -> Iterator[Finding]:
@@ -106,14 +106,14 @@ def replay_differences(facts: Facts) -> Iterator[Finding]:
         read = operation.outcome
         if not isinstance(read, LogRead):
             continue
-        place = place_of(operation)
-        if place in latest:
-            yield from _differences(place, latest[place], (operation, read))
-        latest[place] = (operation, read)
+        topic_partition = partition_of(operation)
+        if topic_partition in latest:
+            yield from _differences(topic_partition, latest[topic_partition], (operation, read))
+        latest[topic_partition] = (operation, read)
 
 
 def _differences(
-    place: Place, first: tuple[Operation, LogRead], second: tuple[Operation, LogRead]
+    topic_partition: Place, first: tuple[Operation, LogRead], second: tuple[Operation, LogRead]
 ) -> Iterator[Finding]:
     (earlier, one), (later, other) = first, second
     start = max(one.log_start_offset, other.log_start_offset)
@@ -123,7 +123,7 @@ def _differences(
     for offset in sorted(ones.keys() | others.keys()):
         if ones.get(offset) != others.get(offset):
             what = f"{_describe_batch(ones.get(offset))} was read first, {_describe_batch(others.get(offset))} later"
-            yield Finding(Kind.REPLAY_DIFFERS, f"{place}@{offset}", what, lines)
+            yield Finding(Kind.REPLAY_DIFFERS, f"{topic_partition}@{offset}", what, lines)
             return  # report only the first difference
 
 

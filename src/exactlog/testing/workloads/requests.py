@@ -262,9 +262,12 @@ def _first_error(error_codes: Iterator[int]) -> Answer:
 def _fetch_offsets(call: FetchOffsets) -> tuple[Message, int, Reply]:
     topics = tuple(
         OffsetFetchRequestTopics(
-            name=topic, partition_indexes=tuple(place.partition for place in call.places if place.topic == topic)
+            name=topic,
+            partition_indexes=tuple(
+                topic_partition.partition for topic_partition in call.places if topic_partition.topic == topic
+            ),
         )
-        for topic in dict.fromkeys(place.topic for place in call.places)
+        for topic in dict.fromkeys(topic_partition.topic for topic_partition in call.places)
     )
     group = OffsetFetchRequestGroup(group_id=call.group, topics=topics)
 
@@ -308,13 +311,13 @@ def _fetch(call: Fetch) -> tuple[Message, int, Reply]:
     return request, 12, reply
 
 
-def _batches(records: bytes, place: Place) -> Iterator[Batch]:
+def _batches(records: bytes, topic_partition: Place) -> Iterator[Batch]:
     for position, header in iter_headers(records, may_be_cut=True):
         marker, coordinator_epoch = None, -1
         values: tuple[str | None, ...] = ()
         if header.is_control:
             marker, coordinator_epoch = _marker(records, position, header)
-        elif not place.topic.startswith("__"):
+        elif not topic_partition.topic.startswith("__"):
             values = tuple(
                 None if record.value is None else record.value.decode(errors="replace")
                 for record in decode_records(records, position, header=header)

@@ -151,17 +151,17 @@ class Copier(Writer):
 
     def _copy(self, number: int) -> Steps[None]:
         assert self._positions is not None
-        place = self.choose.choice(self._source)
-        position = max(self._positions[place], 0)
+        topic_partition = self.choose.choice(self._source)
+        position = max(self._positions[topic_partition], 0)
         session = f"{self.name}/{number}"
         bytes_max = self.choose.choice(SMALL_FETCH_BYTES)
-        polled = yield from self.poll(session, place, position, is_committed=True, bytes_max=bytes_max)
-        self._positions[place] = polled.next_position
+        polled = yield from self.poll(session, topic_partition, position, is_committed=True, bytes_max=bytes_max)
+        self._positions[topic_partition] = polled.next_position
         if not polled.records:
             return
         transaction = self.begin()
-        is_whole = yield from self._write(transaction, place, [offset for offset, _ in polled.records])
-        reached = (PlaceOffset(place.topic, place.partition, polled.next_position),)
+        is_whole = yield from self._write(transaction, topic_partition, [offset for offset, _ in polled.records])
+        reached = (PlaceOffset(topic_partition.topic, topic_partition.partition, polled.next_position),)
         if is_whole:
             is_whole = yield from self.send_offsets(self._group, reached, transaction=transaction)
         is_commit = is_whole and self.choose.random() < 0.8
@@ -171,10 +171,10 @@ class Copier(Writer):
         elif not is_commit:
             self._positions = None
 
-    def _write(self, transaction: str, place: Place, offsets: Sequence[int]) -> Steps[bool]:
+    def _write(self, transaction: str, topic_partition: Place, offsets: Sequence[int]) -> Steps[bool]:
         for first in range(0, len(offsets), 2):
             some = offsets[first : first + 2]
-            sources = tuple(PlaceOffset(place.topic, place.partition, offset) for offset in some)
+            sources = tuple(PlaceOffset(topic_partition.topic, topic_partition.partition, offset) for offset in some)
             target = self.choose.choice(self._target)
             values = self.new_values(len(some))
             if not (yield from self.send(target, values, transaction=transaction, sources=sources)):
@@ -196,17 +196,17 @@ class Reader(Worker):
         """Poll `count` times."""
         sessions: dict[Place, tuple[str, int]] = {}
         for number in range(count):
-            place = self.choose.choice(self._places)
-            session, position = sessions.get(place, (f"{self.name}/{number}", 0))
+            topic_partition = self.choose.choice(self._places)
+            session, position = sessions.get(topic_partition, (f"{self.name}/{number}", 0))
             if self.choose.random() < 0.15:
                 session, position = f"{self.name}/{number}", self.choose.randint(0, position)
             bytes_max = self.choose.choice(SMALL_FETCH_BYTES)
             polled = yield from self.poll(
-                session, place, position, is_committed=self._is_committed, bytes_max=bytes_max
+                session, topic_partition, position, is_committed=self._is_committed, bytes_max=bytes_max
             )
-            sessions[place] = (session, polled.next_position)
+            sessions[topic_partition] = (session, polled.next_position)
             if self.choose.random() < 0.3:
-                yield from self.find_end(place, is_committed=self._is_committed)
+                yield from self.find_end(topic_partition, is_committed=self._is_committed)
 
 
 class Auditor(Worker):
@@ -219,17 +219,17 @@ class Auditor(Worker):
         self._places = places
         self._groups = groups
 
-    def read_logs(self, places: Sequence[Place]) -> Steps[None]:
+    def read_logs(self, topic_partitions: Sequence[Place]) -> Steps[None]:
         """Read each log in full."""
-        for place in places:
-            yield from self.read_log(place)
+        for topic_partition in topic_partitions:
+            yield from self.read_log(topic_partition)
 
     def wait_for_stable_ends(self, *, tries_max: int) -> Steps[None]:
         """Wait until each last stable offset reaches the high watermark. If one does not, the checks report it."""
-        for place in self._places:
+        for topic_partition in self._places:
             for _ in range(tries_max):
-                stable = yield from self.find_end(place, is_committed=True)
-                high = yield from self.find_end(place, is_committed=False)
+                stable = yield from self.find_end(topic_partition, is_committed=True)
+                high = yield from self.find_end(topic_partition, is_committed=False)
                 if stable == high != NOT_SAID:
                     break
 
@@ -237,26 +237,26 @@ class Auditor(Worker):
         """Read all group offsets and logs, then consume each partition from the start and from many other offsets."""
         for group in self._groups:
             yield from self.read_offsets(group, sources, is_stable=True)
-        for place in (*self._places, *internal):
-            yield from self.read_log(place, is_final=True)
-        for place in self._places:
-            yield from self._read_through(place, is_committed=False)
-            yield from self._read_through(place, is_committed=True)
-            yield from self._read_from_everywhere(place)
+        for topic_partition in (*self._places, *internal):
+            yield from self.read_log(topic_partition, is_final=True)
+        for topic_partition in self._places:
+            yield from self._read_through(topic_partition, is_committed=False)
+            yield from self._read_through(topic_partition, is_committed=True)
+            yield from self._read_from_everywhere(topic_partition)
 
-    def _read_through(self, place: Place, *, is_committed: bool) -> Steps[None]:
-        session, position = f"{self.name}/{place}/{is_committed}/{self._recorder.next_op()}", 0
+    def _read_through(self, topic_partition: Place, *, is_committed: bool) -> Steps[None]:
+        session, position = f"{self.name}/{topic_partition}/{is_committed}/{self._recorder.next_op()}", 0
         while True:
-            polled = yield from self.poll(session, place, position, is_committed=is_committed, bytes_max=300)
+            polled = yield from self.poll(session, topic_partition, position, is_committed=is_committed, bytes_max=300)
             if polled.next_position == position:
                 return
             position = polled.next_position
 
-    def _read_from_everywhere(self, place: Place) -> Steps[None]:
+    def _read_from_everywhere(self, topic_partition: Place) -> Steps[None]:
         position = 0
         while True:
-            session = f"{self.name}/{place}/{self._recorder.next_op()}"
-            polled = yield from self.poll(session, place, position, is_committed=True, bytes_max=10_000)
+            session = f"{self.name}/{topic_partition}/{self._recorder.next_op()}"
+            polled = yield from self.poll(session, topic_partition, position, is_committed=True, bytes_max=10_000)
             if polled.next_position == position:
                 return
             position = min(position + self.choose.randint(1, 3), polled.next_position)

@@ -129,20 +129,22 @@ class Worker:
 
     # --- reading ----------------------------------------------------------------------------------------------------
 
-    def poll(self, session: str, place: Place, position: int, *, is_committed: bool, bytes_max: int) -> Steps[Polled]:
+    def poll(
+        self, session: str, topic_partition: Place, position: int, *, is_committed: bool, bytes_max: int
+    ) -> Steps[Polled]:
         """Poll once. Like a real consumer, filter out aborted records using the response's aborted list."""
         op = self._recorder.next_op()
         request = Poll(
             op=op,
             worker=self.name,
             session=session,
-            topic=place.topic,
-            partition=place.partition,
+            topic=topic_partition.topic,
+            partition=topic_partition.partition,
             is_committed=is_committed,
             position=position,
         )
         self._recorder.request(request)
-        answer, was_lost = yield from self._attempt(Fetch(place, position, is_committed, bytes_max))
+        answer, was_lost = yield from self._attempt(Fetch(topic_partition, position, is_committed, bytes_max))
         polled = Polled(op=op, next_position=position)
         outcome = self._failure_of(op, answer, was_lost=was_lost)
         if outcome is None:
@@ -160,13 +162,15 @@ class Worker:
         yield PAUSE
         return polled
 
-    def read_offsets(self, group: str, places: Sequence[Place], *, is_stable: bool) -> Steps[dict[Place, int] | None]:
+    def read_offsets(
+        self, group: str, topic_partitions: Sequence[Place], *, is_stable: bool
+    ) -> Steps[dict[Place, int] | None]:
         """Return a group's offsets, or None if the request failed."""
         op = self._recorder.next_op()
         self._recorder.request(
-            ReadOffsets(op=op, worker=self.name, group=group, places=tuple(places), is_stable=is_stable)
+            ReadOffsets(op=op, worker=self.name, group=group, places=tuple(topic_partitions), is_stable=is_stable)
         )
-        answer, was_lost = yield from self._attempt(FetchOffsets(group, tuple(places), is_stable))
+        answer, was_lost = yield from self._attempt(FetchOffsets(group, tuple(topic_partitions), is_stable))
         outcome = self._failure_of(op, answer, was_lost=was_lost)
         if outcome is not None:
             self._recorder.outcome(outcome)
@@ -177,14 +181,18 @@ class Worker:
         yield PAUSE
         return {offset.place: offset.offset for offset in answer.offsets}
 
-    def find_end(self, place: Place, *, is_committed: bool) -> Steps[int]:
+    def find_end(self, topic_partition: Place, *, is_committed: bool) -> Steps[int]:
         """Return the last stable offset or the high watermark, or -1 if the request failed."""
         op = self._recorder.next_op()
         request = EndOffset(
-            op=op, worker=self.name, topic=place.topic, partition=place.partition, is_committed=is_committed
+            op=op,
+            worker=self.name,
+            topic=topic_partition.topic,
+            partition=topic_partition.partition,
+            is_committed=is_committed,
         )
         self._recorder.request(request)
-        answer, was_lost = yield from self._attempt(FindEnd(place, is_committed))
+        answer, was_lost = yield from self._attempt(FindEnd(topic_partition, is_committed))
         outcome = self._failure_of(op, answer, was_lost=was_lost)
         found = NOT_SAID
         if outcome is None:
@@ -195,15 +203,19 @@ class Worker:
         yield PAUSE
         return found
 
-    def read_log(self, place: Place, *, start: int = 0, is_final: bool = False, bytes_max: int = 2**20) -> Steps[None]:
+    def read_log(
+        self, topic_partition: Place, *, start: int = 0, is_final: bool = False, bytes_max: int = 2**20
+    ) -> Steps[None]:
         """Read all batches from `start` to the high watermark."""
         op = self._recorder.next_op()
-        request = ReadLog(op=op, worker=self.name, topic=place.topic, partition=place.partition, is_final=is_final)
+        request = ReadLog(
+            op=op, worker=self.name, topic=topic_partition.topic, partition=topic_partition.partition, is_final=is_final
+        )
         self._recorder.request(request)
         batches: list[Batch] = []
         position, first = start, NOT_SAID
         while True:
-            answer, was_lost = yield from self._attempt(Fetch(place, position, False, bytes_max))  # noqa: FBT003
+            answer, was_lost = yield from self._attempt(Fetch(topic_partition, position, False, bytes_max))  # noqa: FBT003
             outcome = self._failure_of(op, answer, was_lost=was_lost)
             if outcome is not None:
                 break
@@ -307,7 +319,7 @@ class Writer(Worker):
 
     def send(
         self,
-        place: Place,
+        topic_partition: Place,
         values: tuple[str, ...],
         *,
         transaction: str | None = None,
@@ -320,26 +332,26 @@ class Writer(Worker):
         request = Send(
             op=op,
             worker=self.name,
-            topic=place.topic,
-            partition=place.partition,
+            topic=topic_partition.topic,
+            partition=topic_partition.partition,
             values=values,
             transaction=transaction,
             is_idempotent=is_idempotent,
             sources=sources,
         )
         self._recorder.request(request)
-        sequence = self._sequences.get(place, 0) if is_idempotent else NOT_SAID
+        sequence = self._sequences.get(topic_partition, 0) if is_idempotent else NOT_SAID
         answer: Answer | None = Answer()
         was_lost = False
         if transaction is not None and self._version < 2:
-            answer, was_lost = yield from self._attempt(AddPartitions(producer, place))
+            answer, was_lost = yield from self._attempt(AddPartitions(producer, topic_partition))
         if answer is not None and not answer.error_code:
-            answer, was_lost = yield from self._attempt(Produce(producer, place, values, sequence))
+            answer, was_lost = yield from self._attempt(Produce(producer, topic_partition, values, sequence))
         outcome = self._failure_of(op, answer, was_lost=was_lost)
         if outcome is None:
             assert isinstance(answer, Produced)
             outcome = Sent(op=op, base_offset=answer.base_offset)
-            self._sequences[place] = (sequence + len(values)) % 2**31
+            self._sequences[topic_partition] = (sequence + len(values)) % 2**31
         self._recorder.outcome(outcome)
         yield PAUSE
         return isinstance(outcome, Sent)
