@@ -91,6 +91,8 @@ async def test_commit_lost_once_is_retried_and_stored_once(lose, region, way):
     assert await payloads(region) == [(1, b"first"), (2, b"second"), (3, b"third")]
 
 
+@pytest.mark.sample(1)
+@pytest.mark.quick
 @pytest.mark.slow
 @pytest.mark.parametrize("way", WAYS)
 async def test_unknown_commit_is_resolved_later_and_stored_once(lose, region, way):
@@ -106,6 +108,8 @@ async def test_unknown_commit_is_resolved_later_and_stored_once(lose, region, wa
     assert await payloads(region) == [(1, b"first"), (2, b"second"), (3, b"third")]
 
 
+@pytest.mark.sample(1)
+@pytest.mark.quick
 @pytest.mark.slow
 @pytest.mark.parametrize("way", WAYS)
 async def test_takeover_resolves_an_unknown_commit_of_the_previous_owner(lose, other, wal, region, way):

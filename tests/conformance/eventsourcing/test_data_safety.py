@@ -49,6 +49,8 @@ def test_replication_factor_is_used_for_the_new_topic(env):
         Application(env=env | {"EXACTLOG_REPLICATION_FACTOR": "3"})
 
 
+@pytest.mark.sample(1)
+@pytest.mark.quick
 @pytest.mark.slow
 @pytest.mark.parametrize("named", [{}, {"EXACTLOG_TRANSACTIONAL_ID": "single-instance"}])
 def test_first_save_after_transactional_id_expired_succeeds(own_broker, env, named):
