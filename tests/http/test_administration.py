@@ -5,7 +5,7 @@ from urllib.parse import quote
 
 from prometheus_client.parser import text_string_to_metric_families
 
-from exactlog.http.operations import groups
+from exactlog.http.operations import groups, topics
 from exactlog.node.node import Node
 from exactlog.testing import Broker, FailingFilesystem
 from tests.http.support import Http, commit_offset, transact, wait_until
@@ -29,6 +29,16 @@ def test_topic_is_created_changed_and_deleted(http):
     assert http.request("PATCH", "topics/life", {"config": {"no.such.key": "1"}}).status == 400
     assert http.request("DELETE", "topics/life").status == 204
     assert http.get("topics/life").problem == http.append("life", "a").problem == (404, "not-found")
+
+
+def test_topic_change_that_times_out_is_unknown_because_it_may_be_applied(broker, http, monkeypatch):
+    monkeypatch.setattr(topics, "TOPIC_CHANGE_TIMEOUT_MS", 20)
+    broker.faults.delay("CreateTopics", 5_000, times=1)
+
+    reply = http.post("topics", {"name": "slow"})
+
+    assert (reply.problem, reply.json["retryable"]) == ((504, "outcome-unknown"), False)
+    wait_until(lambda: http.get("topics/slow").status == 200)
 
 
 def test_cluster_names_the_kafka_address(broker, http):
@@ -164,7 +174,7 @@ def test_append_whose_version_cannot_be_published_is_unknown_and_safe_to_retry(t
         broker.create_topic("t")
         with files.fail("link", "rename", path_pattern="*/_delta_log/*", error=errno.ENOSPC, times=None):
             reply = http.append("t", "a", txn_id="key")
-            assert reply.problem == (504, "outcome-unknown")
+            assert (reply.problem, http.values("t")) == ((504, "outcome-unknown"), ["a"])
 
         wait_until(lambda: http.append("t", "a", txn_id="key").status == 201)
         assert http.values("t") == ["a"]

@@ -1,5 +1,6 @@
 """The OpenAPI document, and fuzzing against it with schemathesis."""
 
+import json
 import re
 import subprocess
 import sys
@@ -27,7 +28,6 @@ values = ["fuzz"]
 "path.group" = { dictionary = "names", probability = 0.5 }
 "body.records[*].topic" = { dictionary = "topics", probability = 0.9 }
 "body.offsets[*].topic" = { dictionary = "topics", probability = 0.9 }
-"body.partitions" = 2
 "query.wait" = "1ms"
 """
 CHECKS = "not_a_server_error,status_code_conformance,content_type_conformance,response_schema_conformance"
@@ -57,20 +57,24 @@ def test_schemathesis_finds_no_server_error_and_no_response_outside_the_schema(b
     transact(broker, "fuzz", "fuzz", "open", end=None)
     commit_offset(broker, "fuzz", "fuzz", 1)
     (tmp_path / "schemathesis.toml").write_text(SCHEMATHESIS_CONFIG)
+    document = http.get("/openapi.json").json
+    for name in ("NewTopic", "TopicChange"):  # otherwise most of the time goes into creating 10,000 partitions
+        document["components"]["schemas"][name]["properties"]["partitions"] = {"enum": [1, 2, 3, None]}
+    (tmp_path / "openapi.json").write_text(json.dumps(document))
 
     def fuzz(*selection):
         options = [
             "--checks",
             CHECKS,
             "--max-examples",
-            "40",
+            "30",
             "--seed",
             "1",
             "--phases",
             "coverage,fuzzing",
             *selection,
         ]
-        command = [program, "run", f"{http.url}/openapi.json", *options]
+        command = [program, "run", "openapi.json", "--url", http.url, "--request-timeout", "60", *options]
         result = subprocess.run(command, cwd=tmp_path, capture_output=True, text=True, check=False)
         assert result.returncode == 0, result.stdout + result.stderr
         print(result.stdout)

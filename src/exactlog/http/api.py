@@ -4,9 +4,11 @@ import asyncio
 import re
 from collections.abc import Awaitable, Callable, Mapping
 from datetime import UTC, datetime, timedelta
+from functools import cache
 from typing import Annotated, Any, Final, TypeVar
 
-from msgspec import UNSET, Meta, Struct
+from msgspec import UNSET, Meta, Struct, defstruct
+from msgspec.structs import asdict
 from starlette.responses import Response
 
 from exactlog import __version__
@@ -23,14 +25,14 @@ from exactlog.storage.partition.partition_log import PartitionLog
 PREFIX: Final = "/api/v1"
 EVENT_STREAM: Final = "text/event-stream"
 
-PATH_PARAMETERS: Final[Mapping[str, object]] = {
+PATH_PARAMETERS: Final[Mapping[str, Any]] = {
     "topic": models.TopicName,
     "partition": models.PartitionIndex,
     "version": models.Count,
     "id": models.Name,
     "group": models.Name,
 }
-HEADER_PARAMETERS: Final[Mapping[str, object]] = {
+HEADER_PARAMETERS: Final[Mapping[str, Any]] = {
     "Idempotency-Key": Annotated[models.IdempotencyKey, Meta(description="Makes a retry safe.")],
     "If-Match": Annotated[
         str, Meta(pattern=r'^(\*|v?[0-9]{1,18}|"v?[0-9]{1,18}")$', description='The expected version, as in "v17".')
@@ -62,17 +64,16 @@ class Endpoint(Struct, frozen=True, kw_only=True):
 
     async def __call__(self, exchange: Exchange) -> Response | None:
         """Validate the request, run the function, and encode its result."""
-        arguments = {name: convert(text, PATH_PARAMETERS[name], name) for name, text in exchange.path.items()}
+        given = dict(exchange.path)
+        for name in self.headers:
+            if (text := exchange.header(name.lower().encode())) is not None:
+                given[name] = text
+        if self.method != "GET" and "If-Match" not in self.headers and b"if-match" in exchange.headers:
+            raise invalid("If-Match is not supported here", "Only a batch for one partition can have a condition.")
+        arguments = asdict(convert(given, _parameters_type(self.path, self.headers), "parameter"))
         query: object = exchange.query(self.query)
         if self.query is not models.NoQuery:
             arguments["query"] = query
-        for name in HEADER_PARAMETERS:
-            text = exchange.header(name.lower().encode())
-            if name in self.headers:
-                value = None if text is None else convert(text, HEADER_PARAMETERS[name], name)
-                arguments[name.lower().replace("-", "_")] = value
-            elif text is not None and name == "If-Match" and self.method != "GET":
-                raise invalid("If-Match is not supported here", "Only a batch for one partition can have a condition.")
         if self.body is not None:
             arguments["body"] = await exchange.json(self.body)
         result = await self.function(exchange, **arguments)
@@ -93,6 +94,15 @@ def _endpoint(method: str, path: str, result: type | str | None, **options: Any)
         return function
 
     return register
+
+
+@cache
+def _parameters_type(path: str, headers: tuple[str, ...]) -> type[Struct]:
+    """Combine the path and header parameters in a struct, because msgspec analyzes any other type at every call."""
+    names = {name.lower().replace("-", "_"): name for name in headers}
+    in_path = [(name, PATH_PARAMETERS[name]) for name in re.findall(r"{(\w+)", path)]
+    in_headers = [(field, HEADER_PARAMETERS[name] | None, None) for field, name in names.items()]
+    return defstruct("Parameters", [*in_path, *in_headers], rename=names)
 
 
 def _result_headers(result: object) -> dict[str, str] | None:

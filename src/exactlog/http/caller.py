@@ -1,18 +1,21 @@
 """Gives one HTTP request access to the broker, subject to the broker's authorizer."""
 
-from typing import Final
+import asyncio
+from collections.abc import AsyncIterator
+from contextlib import asynccontextmanager, suppress
 
 from msgspec import Struct
 
 from exactlog.broker.request_context import ANONYMOUS
 from exactlog.broker.services import BrokerServices
-from exactlog.broker.topics.partition_lookup import closed_partitions, offline_reason, open_partitions
+from exactlog.broker.topics.partition_lookup import OPENING_WAIT_S, closed_partitions, offline_reason
 from exactlog.broker.topics.topic_registry import Topic
 from exactlog.client.ports import Client, ClientSettings
 from exactlog.client.wire.addresses import Address
 from exactlog.client.wire.client import WireClient
 from exactlog.core.model.authorization import Operation, Requester, ResourceType
-from exactlog.core.model.errors import NotFoundError
+from exactlog.core.model.error_code import ErrorCode
+from exactlog.core.model.errors import NotFoundError, UnavailableError
 from exactlog.core.model.ids import TopicPartition
 from exactlog.http.limits import BROKER_TIMEOUT_MS
 from exactlog.http.local_connection import CLIENT_ID, LocalBroker, LocalConnection
@@ -20,8 +23,6 @@ from exactlog.http.problems import ProblemError, unavailable
 from exactlog.network.connection import Peer
 from exactlog.storage.fs.filesystem import Filesystem
 from exactlog.storage.partition.partition_log import PartitionLog
-
-_SETTINGS: Final = ClientSettings(client_id=CLIENT_ID, deadline_ms=BROKER_TIMEOUT_MS, backoff_ms=5)
 
 
 class Caller(Struct, frozen=True):
@@ -36,12 +37,25 @@ class Caller(Struct, frozen=True):
     filesystem: Filesystem
     peer: Peer
 
-    async def client(self) -> Client:
+    async def client(self, timeout_ms: int = BROKER_TIMEOUT_MS) -> Client:
         """Return a Kafka client for this request. It has no sockets to close, and no stale metadata."""
         advertised = self.services.advertised()
         address = Address(advertised.host, advertised.port)
-        connection = LocalConnection(self.broker, self.peer, address, await self.broker.versions(self.peer))
-        return WireClient([address], _SETTINGS, connection=connection)
+        connection = LocalConnection(self.broker, self.peer, address, await self.broker.versions(self.peer), timeout_ms)
+        settings = ClientSettings(client_id=CLIENT_ID, deadline_ms=timeout_ms, backoff_ms=5)
+        return WireClient([address], settings, connection=connection)
+
+    @asynccontextmanager
+    async def changing(self, timeout_ms: int = BROKER_TIMEOUT_MS) -> AsyncIterator[Client]:
+        """Provide a client for an administrative change. The broker continues after a timeout, so that is a 504."""
+        client = await self.client(timeout_ms)
+        try:
+            yield client
+        except UnavailableError as error:
+            if error.kafka_error is ErrorCode.KAFKA_STORAGE_ERROR:
+                raise
+            detail = f"the outcome is unknown, so the change may still take effect: {error}"
+            raise ProblemError(504, "outcome-unknown", detail, hint="Check the state before you retry.") from error
 
     def allows(self, operation: Operation, resource_type: ResourceType, name: str) -> bool:
         """Return whether the authorizer allows the operation."""
@@ -82,9 +96,12 @@ class Caller(Struct, frozen=True):
         return found
 
     async def open(self, keys: list[TopicPartition]) -> None:
-        """Open those of the partitions that are closed, waiting a few seconds at most."""
+        """Open as many closed partitions as `OPENING_WAIT_S` allows, one at a time so that clients can open theirs."""
         if closed := closed_partitions(self.services.topics, keys):
-            await open_partitions(self.services.topics, closed)
+            with suppress(TimeoutError):
+                async with asyncio.timeout(OPENING_WAIT_S):
+                    for key in closed:
+                        await self.services.topics.open(*key)
 
     def open_log(self, key: TopicPartition) -> PartitionLog | None:
         """Return a partition if it is open and online. This does not check permissions."""
@@ -94,4 +111,8 @@ class Caller(Struct, frozen=True):
     def why_unusable(self, key: TopicPartition) -> str:
         """Explain why `open_log` returns nothing for an existing partition."""
         reason = offline_reason(self.services.topics, *key)
-        return f"partition {key} is still recovering" if reason is None else f"partition {key} is offline: {reason}"
+        return (
+            f"partition {key} is still being opened or recovered"
+            if reason is None
+            else f"partition {key} is offline: {reason}"
+        )

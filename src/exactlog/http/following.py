@@ -1,6 +1,7 @@
 """Reads that wait for new records: long polls and server-sent events."""
 
 import asyncio
+from functools import partial
 from typing import Final
 
 import msgspec
@@ -16,6 +17,7 @@ from exactlog.storage.partition.partition_log import PartitionLog
 _HEARTBEAT_S: Final = 15  # keeps proxies from closing a quiet stream
 _VERSION_POLL_S: Final = 0.25  # a version without records, such as a configuration change, wakes no reader
 _EVENTS_PER_WRITE_MAX: Final = 500
+_BYTES_PER_WRITE_MAX: Final = 64 * 1024  # a write ends after the batch that reaches this
 _STREAM_HEADERS: Final = [(b"content-type", b"text/event-stream; charset=utf-8"), (b"x-accel-buffering", b"no")]
 
 
@@ -53,7 +55,8 @@ async def stream(exchange: Exchange, log: PartitionLog, start: int, isolation: I
     client falls behind in the log instead of using memory.
     """
     waits, send = exchange.server.waits, exchange.send
-    page = await read_page(log, start, isolation=isolation, limit=_EVENTS_PER_WRITE_MAX)  # can still fail with a status
+    read = partial(read_page, log, isolation=isolation, limit=_EVENTS_PER_WRITE_MAX, bytes_max=_BYTES_PER_WRITE_MAX)
+    page = await read(start)  # can still fail with a status
     await send({"type": "http.response.start", "status": 200, "headers": _STREAM_HEADERS})
     # An id without data sets the position to resume from, even if the client reconnects before the first record.
     content, last = b"id: %d\n\n" % (start - 1) + _events(log, page), b""
@@ -64,7 +67,7 @@ async def stream(exchange: Exchange, log: PartitionLog, start: int, isolation: I
                 await waits.changed(log, _HEARTBEAT_S)
             else:
                 await asyncio.sleep(0)
-            page = await read_page(log, page.next_offset, isolation=isolation, limit=_EVENTS_PER_WRITE_MAX)
+            page = await read(page.next_offset)
             content = _events(log, page)
     except (ExactlogError, OSError) as error:
         last = b"event: error\ndata: %b\n\n" % msgspec.json.encode(as_problem(error).problem)

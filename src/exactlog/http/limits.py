@@ -19,6 +19,7 @@ RECEIVE_TIMEOUT_S: Final = 30  # for a request's head, and again for its body
 IDLE_TIMEOUT_S: Final = 75  # between requests; above the 60 s after which common proxies drop idle connections
 SEND_TIMEOUT_S: Final = 60  # a client that reads nothing for this long is disconnected
 BROKER_TIMEOUT_MS: Final = 10_000  # for one step in the broker, including its retries
+TOPIC_CHANGE_TIMEOUT_MS: Final = 120_000  # each new partition takes a few syncs
 
 TRANSACTIONS_IN_FLIGHT_MAX: Final = 64  # further ones wait for a free transactional id
 IDEMPOTENCY_KEYS_MAX: Final = 1_000_000  # about 200 bytes of memory each

@@ -55,7 +55,15 @@ class LocalBroker:
             self._versions = served_versions("this broker", response)
         return self._versions
 
-    async def request(self, peer: Peer, request: Message, response: type[Response], *, version: int) -> Response:
+    async def request(
+        self,
+        peer: Peer,
+        request: Message,
+        response: type[Response],
+        *,
+        version: int,
+        timeout_ms: int = BROKER_TIMEOUT_MS,
+    ) -> Response:
         """Execute a request on behalf of the HTTP client at `peer`, and return its response.
 
         Raises:
@@ -68,7 +76,7 @@ class LocalBroker:
         loop = asyncio.get_running_loop()
         connection = _OneRequest(peer, loop.create_future())
         reply = Reply(connection)
-        timer = loop.call_later(BROKER_TIMEOUT_MS / 1000, connection.close, f"waited {BROKER_TIMEOUT_MS} ms")
+        timer = loop.call_later(timeout_ms / 1000, connection.close, "timeout")
         try:
             self._dispatch(connection, frame, reply)
             failure = await connection.finished
@@ -96,9 +104,10 @@ class LocalBroker:
 class LocalConnection:
     """The client's view of a `LocalBroker`. It implements `BrokerConnection` for one HTTP client."""
 
-    request_timeout_ms = BROKER_TIMEOUT_MS
-
-    def __init__(self, broker: LocalBroker, peer: Peer, address: Address, versions: BrokerVersions) -> None:
+    def __init__(
+        self, broker: LocalBroker, peer: Peer, address: Address, versions: BrokerVersions, timeout_ms: int
+    ) -> None:
+        self.request_timeout_ms = timeout_ms
         self.address = address
         self.versions = versions
         self._broker = broker
@@ -110,10 +119,12 @@ class LocalConnection:
         response: type[Response],
         *,
         version: int,
-        timeout_ms: int | None = None,  # noqa: ARG002  only Fetch and JoinGroup need their own, and HTTP sends neither
+        timeout_ms: int | None = None,
     ) -> Response:
         """See `BrokerConnection`."""
-        return await self._broker.request(self._peer, request, response, version=version)
+        return await self._broker.request(
+            self._peer, request, response, version=version, timeout_ms=timeout_ms or self.request_timeout_ms
+        )
 
     async def send_without_response(self, request: Message, *, version: int) -> None:
         """Reject acks=0, because every HTTP write waits for its commit."""

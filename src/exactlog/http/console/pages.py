@@ -93,12 +93,9 @@ async def _overview(exchange: Exchange) -> Response:
 
 
 async def _topics(exchange: Exchange) -> Response:
-    caller = exchange.caller
-    rows = [
-        (topic, await topics.describe_partitions(caller, topic.topic, topic.partitions))
-        for topic in await topics.list_topics(caller)
-    ]
-    return _render("topics", rows=rows)
+    listed = await topics.list_topics(exchange.caller)
+    partitions = await topics.describe_partitions(exchange.caller, {each.topic: each.partitions for each in listed})
+    return _render("topics", rows=[(each, partitions[each.topic]) for each in listed])
 
 
 async def _create_topic(exchange: Exchange) -> Response:

@@ -109,7 +109,13 @@ async def publish(log: PartitionLog) -> None:
 
 
 async def read_page(
-    log: PartitionLog, start: int, *, isolation: Isolation, limit: int, states: frozenset[State] | None = None
+    log: PartitionLog,
+    start: int,
+    *,
+    isolation: Isolation,
+    limit: int,
+    states: frozenset[State] | None = None,
+    bytes_max: int = RECORD_BYTES_PER_READ_MAX,
 ) -> Page:
     """Read up to `limit` records from `start`. `states` overrides those that the isolation level selects.
 
@@ -119,7 +125,7 @@ async def read_page(
     version, end = log.table.version, readable_end(log, isolation)
     found: list[Found] = []
     position, size = start, 0
-    while position < end and len(found) < limit and size < RECORD_BYTES_PER_READ_MAX:
+    while position < end and len(found) < limit and size < bytes_max:
         if position != start:
             await asyncio.sleep(0)
             check_online(log)

@@ -1,11 +1,14 @@
 """Lists, describes, creates, changes and deletes topics."""
 
+from collections.abc import Mapping
+
 from exactlog.client.ports import TopicListing
 from exactlog.core.config.definition import format_config_value
 from exactlog.core.model.authorization import Operation
 from exactlog.core.model.errors import ExactlogError
 from exactlog.core.model.ids import TopicPartition
 from exactlog.http.caller import Caller
+from exactlog.http.limits import TOPIC_CHANGE_TIMEOUT_MS
 from exactlog.http.models import NewTopic, Partition, Topic, TopicChange, TopicConfig, TopicDetail
 from exactlog.http.operations.idempotency_keys import KEYS_TOPIC
 from exactlog.http.problems import ProblemError, as_problem, invalid
@@ -22,15 +25,15 @@ async def describe_topic(caller: Caller, name: str) -> TopicDetail:
     caller.topic(name, Operation.DESCRIBE)
     found = await (await caller.client()).describe_topic(name)
     configs = [TopicConfig(each.name, each.value, each.source.name.lower(), each.is_default) for each in found.configs]
-    partitions = await describe_partitions(caller, name, len(found.partitions))
+    partitions = (await describe_partitions(caller, {name: len(found.partitions)}))[name]
     return TopicDetail(name, str(found.topic_id), found.is_internal or name == KEYS_TOPIC, partitions, configs)
 
 
-async def describe_partitions(caller: Caller, name: str, count: int) -> list[Partition]:
-    """Return the state of a topic's partitions. The caller must have checked the permission."""
-    keys = [TopicPartition(name, index) for index in range(count)]
-    await caller.open(keys)
-    return [_partition_of(caller, key) for key in keys]
+async def describe_partitions(caller: Caller, counts: Mapping[str, int]) -> dict[str, list[Partition]]:
+    """Return the state of the partitions of topics with these partition counts. This does not check permissions."""
+    keys = {name: [TopicPartition(name, index) for index in range(count)] for name, count in counts.items()}
+    await caller.open([key for of_topic in keys.values() for key in of_topic])
+    return {name: [_partition_of(caller, key) for key in of_topic] for name, of_topic in keys.items()}
 
 
 async def create_topic(caller: Caller, new: NewTopic) -> Topic:
@@ -38,8 +41,8 @@ async def create_topic(caller: Caller, new: NewTopic) -> Topic:
     if new.name == KEYS_TOPIC:
         raise invalid(f"the topic name {KEYS_TOPIC} is reserved")
     configs = {name: format_config_value(value) for name, value in new.config.items()}
-    client = await caller.client()
-    return _topic_of(await client.create_topic(new.name, partition_count=new.partitions or -1, configs=configs))
+    async with caller.changing(TOPIC_CHANGE_TIMEOUT_MS) as client:
+        return _topic_of(await client.create_topic(new.name, partition_count=new.partitions or -1, configs=configs))
 
 
 async def change_topic(caller: Caller, name: str, change: TopicChange) -> TopicDetail:
@@ -47,13 +50,14 @@ async def change_topic(caller: Caller, name: str, change: TopicChange) -> TopicD
     count = caller.topic(name, Operation.DESCRIBE).partition_count
     if change.partitions is not None and change.partitions < count:
         raise invalid(f"topic {name} has {count} partitions, and partitions cannot be removed")
-    client = await caller.client()
     if change.config:
         changes = {key: None if value is None else format_config_value(value) for key, value in change.config.items()}
-        await client.alter_topic_configs(name, changes)
+        async with caller.changing(TOPIC_CHANGE_TIMEOUT_MS) as client:
+            await client.alter_topic_configs(name, changes)
     if change.partitions is not None and change.partitions > count:
         try:
-            await client.create_partitions(name, change.partitions)
+            async with caller.changing(TOPIC_CHANGE_TIMEOUT_MS) as client:
+                await client.create_partitions(name, change.partitions)
         except ExactlogError as error:
             if not change.config:
                 raise
@@ -66,7 +70,8 @@ async def delete_topic(caller: Caller, name: str) -> None:
     """Delete a topic and its records."""
     if caller.topic(name, Operation.DELETE).is_internal or name == KEYS_TOPIC:
         raise invalid(f"topic {name} is internal, so it cannot be deleted over HTTP")
-    await (await caller.client()).delete_topic(name)
+    async with caller.changing(TOPIC_CHANGE_TIMEOUT_MS) as client:
+        await client.delete_topic(name)
 
 
 def _topic_of(listing: TopicListing) -> Topic:

@@ -47,7 +47,8 @@ async def abort_transaction(caller: Caller, transactional_id: str, *, started_at
     if started_at is not None and started_at != found.started_at:
         detail = f"that transaction of {transactional_id} has ended and a new one is open; nothing was aborted"
         raise ProblemError(409, "transaction-state", detail)
-    taken = await (await caller.client()).fence_producers(transactional_id, timeout_ms=found.timeout_ms)
+    async with caller.changing() as client:
+        taken = await client.fence_producers(transactional_id, timeout_ms=found.timeout_ms)
     return AbortResult(
         transactional_id=transactional_id,
         aborted=True,
