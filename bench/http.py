@@ -51,7 +51,7 @@ def is_kafka_response(received: bytes) -> bool:
 
 
 def is_http_response(received: bytes) -> bool:
-    return received.endswith(b"}") and b"\r\n\r\n" in received
+    return received.endswith(b"}\n")
 
 
 def load(port: int, request: bytes, is_complete: Callable[[bytes], bool], seconds: float) -> tuple[int, float]:

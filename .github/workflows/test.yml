@@ -43,4 +43,6 @@ jobs:
         with:
           go-version-file: bench/loadgen/go.mod
       - run: sudo apt-get update && sudo apt-get install -y kcat
+      # Ubuntu packages Chromium only as a snap, which this installs.
+      - run: sudo apt-get install -y chromium-browser
       - run: make test-full

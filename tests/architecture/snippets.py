@@ -9,7 +9,7 @@ A page's fenced blocks run from top to bottom in one shell, in an empty director
 
 Blocks in other languages do not run. To skip a block, put `<!-- not run: the reason -->` before it. Port 9092 is
 replaced by a free port, which also becomes the default. After a command that ends with `&`, the script waits until
-that port accepts connections.
+that port accepts connections. Port 8080 is replaced by another free port.
 """
 
 import re
@@ -19,6 +19,7 @@ from pathlib import Path
 from typing import NamedTuple
 
 USUAL_PORT = "9092"
+USUAL_HTTP_PORT = "8080"
 RUNNABLE = {"sh", "console", "python"}
 
 fence = re.compile(
@@ -81,7 +82,7 @@ def page_commands(page: Path) -> list[Command]:
     ]
 
 
-def shell_script(to_run: list[Command], *, port: int) -> str:
+def shell_script(to_run: list[Command], *, port: int, http_port: int = 8080) -> str:
     """Build a bash script that prints a numbered line before the output of each command."""
     parts = [
         "set -euo pipefail",
@@ -91,7 +92,7 @@ def shell_script(to_run: list[Command], *, port: int) -> str:
         f"is_serving() {{ (: </dev/tcp/127.0.0.1/{port}) 2>/dev/null; }}",
     ]
     for number, command in enumerate(to_run):
-        script = command.script.rstrip().replace(USUAL_PORT, str(port))
+        script = _replace_ports(command.script.rstrip(), {USUAL_PORT: str(port), USUAL_HTTP_PORT: str(http_port)})
         parts += [
             f"printf '\\n@@ {number}\\n'",
             _in_background(script, number, command) if script.endswith("&") else script,
@@ -110,10 +111,15 @@ def _in_background(script: str, number: int, command: Command) -> str:
     )
 
 
-def printed(output: str, *, port: int) -> dict[str, str]:
+def printed(output: str, *, port: int, http_port: int = 8080) -> dict[str, str]:
     """Return each command's output by its number. The key "end" is present only if all commands succeeded."""
-    pieces = re.split(r"^@@ (\w+)\n", output.replace(str(port), USUAL_PORT), flags=re.MULTILINE)
+    output = _replace_ports(output, {str(port): USUAL_PORT, str(http_port): USUAL_HTTP_PORT})
+    pieces = re.split(r"^@@ (\w+)\n", output, flags=re.MULTILINE)
     return dict(zip(pieces[1::2], pieces[2::2], strict=True))
+
+
+def _replace_ports(text: str, ports: dict[str, str]) -> str:
+    return re.sub("|".join(ports), lambda match: ports[match[0]], text)
 
 
 def output_matches(expected: str, actual: str) -> bool:

@@ -73,12 +73,13 @@ def read_to_end(terminal: int) -> bytes:
 
 @pytest.mark.parametrize("page", PAGES, ids=shown)
 def test_page_examples_run_and_print_the_documented_output(page: Path, tmp_path: Path) -> None:
-    port = free_port()
+    with socket.create_server(("127.0.0.1", 0)) as held:  # holding one port makes the two differ
+        port, http_port = free_port(), held.getsockname()[1]
     to_run = page_commands(page)
 
-    output = run_script(shell_script(to_run, port=port), tmp_path)
+    output = run_script(shell_script(to_run, port=port, http_port=http_port), tmp_path)
 
-    sections = printed(output, port=port)
+    sections = printed(output, port=port, http_port=http_port)
     assert "end" in sections, f"{shown(page)}: a command failed:\n{output}"
     for number, command in enumerate(to_run):
         if command.expected is not None:

@@ -3,6 +3,7 @@
 import errno
 from urllib.parse import quote
 
+from confluent_kafka import Consumer
 from prometheus_client.parser import text_string_to_metric_families
 
 from exactlog.http.operations import groups, topics
@@ -178,3 +179,32 @@ def test_append_whose_version_cannot_be_published_is_unknown_and_safe_to_retry(t
 
         wait_until(lambda: http.append("t", "a", txn_id="key").status == 201)
         assert http.values("t") == ["a"]
+
+
+def test_every_console_page_renders_for_a_broker_in_memory_with_a_group_member():
+    with Broker(http=True, config={"in.memory": True}) as broker:
+        http = Http(broker.http_url)
+        assert [http.get(path).status for path in ("/", "/topics", "/transactions", "/groups")] == [200] * 4
+        broker.create_topic("t", 2)
+        http.post("topics/t/partitions/0/batch", {"records": [{"value": {"base64": "/w=="}, "key": "\u202e" * 999}]})
+        transact(broker, "id", "t", "open", end=None)
+        consumer = Consumer({"bootstrap.servers": broker.bootstrap_servers, "group.id": "g", "client.id": "reader-1"})
+        consumer.subscribe(["t"])
+        wait_until(lambda: consumer.poll(0.01) or consumer.assignment())
+        expected = {
+            "/groups": b"Stable",
+            "/group?id=g": b"reader-1",
+            "/topics/t?live=true": b"\\u202e\xe2\x80\xa6 (2.9 KiB)",
+            "/topics/t?version=1": b"0xff",
+            "/topics/t/versions": b"Appended offset 1",
+            "/topics/t/details": b"retention.ms",
+            "/transaction?id=id": b"Ongoing",
+            "/transaction/abort?id=id": b"Abort the transaction",
+            "/topics/missing": b"Topic missing does not exist",
+            "/static/htmx-LICENSE.txt": b"Zero-Clause BSD",
+        }
+
+        pages = {path: http.get(path, {"Accept": "text/html"}).body for path in expected}
+        consumer.close()
+
+    assert [path for path, text in expected.items() if text not in pages[path]] == []

@@ -138,14 +138,14 @@ def convert(value: object, kind: Any, what: str) -> Any:  # noqa: ANN401  `kind`
 
 
 def json_response(content: object, status: int = 200, headers: Mapping[str, str] | None = None) -> Response:
-    """Encode a value of `http.models` as a response."""
-    return Response(msgspec.json.encode(content), status, headers, "application/json")
+    """Encode a value of `http.models` as a response. The final newline is for terminals."""
+    return Response(msgspec.json.encode(content) + b"\n", status, headers, "application/json")
 
 
 def problem_response(error: ProblemError) -> Response:
     """Encode an error as a response."""
     headers = {**error.headers, "retry-after": str(RETRY_AFTER_S)} if error.retryable else error.headers
-    return Response(msgspec.json.encode(error.problem), error.problem.status, headers, MEDIA_TYPE)
+    return Response(msgspec.json.encode(error.problem) + b"\n", error.problem.status, headers, MEDIA_TYPE)
 
 
 def _check_size(size: int) -> None:
