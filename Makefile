@@ -159,7 +159,7 @@ $(VENV)/.run: requirements/run.txt pyproject.toml | $(VENV)/bin/python
 	@echo "Installing exactlog and what it needs into $(VENV)"
 	@$(INSTALL_LOCKED) requirements/run.txt
 	@$(PIP) install --no-deps --no-build-isolation -e .
-	@$(BIN)/python -m compileall -q src  # pip does not compile an editable install
+	@$(BIN)/python -m compileall -q src  # an editable package is not compiled otherwise
 	@touch $@
 
 $(VENV)/.spark: requirements/spark.txt $(VENV)/.run

@@ -33,7 +33,7 @@ def test_every_contract_holds() -> None:
     [
         ("core/model/ids.py", "import time", "The core does no I/O"),
         ("core/model/ids.py", "import exactlog.broker", "Imports go down only"),
-        ("core/codec/varint.py", "import exactlog.core.record", "Inside the core too"),
+        ("core/codec/varint.py", "import exactlog.core.record", "Imports inside the core"),
         ("storage/fs/filesystem.py", "import exactlog.network", "Imports go down only"),
     ],
 )
