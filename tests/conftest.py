@@ -8,6 +8,7 @@ from collections.abc import Generator, Iterator
 from operator import attrgetter
 from pathlib import Path
 from random import Random
+from typing import Any
 
 import pytest
 from _pytest._code.code import ExceptionChainRepr
@@ -20,6 +21,7 @@ from tests.peers.gate import in_ci, skip_without_peer
 from tests.peers.go_programs import build_go_program
 from tests.peers.java_options import QUICK_START, start_spark_quickly
 from tests.support.commit_engine import ENGINES, use_engine
+from tests.support.scheduling import GroupScheduling, offer_groups_file, write_groups
 from tests.support.standstill import brokers_of, tell_standstill
 
 LONG_TIMEOUT_SECONDS = 3_600  # each property runs thousands of examples
@@ -79,7 +81,15 @@ def pytest_configure(config: pytest.Config) -> None:
     settings.load_profile(os.environ.get("HYPOTHESIS_PROFILE", tier_of_run(config)))
 
 
-@pytest.hookimpl(tryfirst=True)  # xdist reads the `xdist_group` markers in its own hook
+def pytest_configure_node(node: Any) -> None:
+    offer_groups_file(node)
+
+
+def pytest_xdist_make_scheduler(config: pytest.Config, log: Any) -> GroupScheduling:
+    return GroupScheduling(config, log)
+
+
+@pytest.hookimpl(tryfirst=True)  # before `-m` and `-k`, so that they do not change which cases are sampled
 def pytest_collection_modifyitems(config: pytest.Config, items: list[pytest.Item]) -> None:
     tier = tier_of_run(config)
     selected = tests_of_tier(items, tier)
@@ -94,6 +104,7 @@ def pytest_collection_modifyitems(config: pytest.Config, items: list[pytest.Item
         for fixture, group in (("apache_kafka", "kafka"), ("spark", "spark")):
             if fixture in getattr(item, "fixturenames", ()) and not item.get_closest_marker("xdist_group"):
                 item.add_marker(pytest.mark.xdist_group(group))
+    write_groups(config, items)
 
 
 def pytest_collection_finish() -> None:

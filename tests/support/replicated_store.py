@@ -40,9 +40,10 @@ def replicate(broker, store, topic):
 
 
 def rows_in(path):
-    """Return all rows of all tables in a SQLite store."""
+    """Return all rows of all tables in a SQLite store, except the store's own random id."""
     with closing(sqlite3.connect(path)) as connection:
-        return {table: sorted(connection.execute(f"SELECT * FROM {table}"), key=repr) for table in TABLES}
+        rows = {table: sorted(connection.execute(f"SELECT * FROM {table}"), key=repr) for table in TABLES}
+    return rows | {"setting": [row for row in rows["setting"] if row[0] != "exactlog-store-id"]}
 
 
 async def rows_of_table(url, table, columns):
