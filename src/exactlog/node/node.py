@@ -434,7 +434,7 @@ def _load_http_server() -> "type[HttpServer]":
     except ModuleNotFoundError as error:
         raise ConfigError(
             f"http.port is set, but the package {error.name} is not installed",
-            hint="Install the extra: pip install 'exactlog[http]'",
+            hint="Run `pip install '.[http]'` in a clone of exactlog.",
         ) from error
     return HttpServer
 
