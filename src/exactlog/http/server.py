@@ -8,6 +8,7 @@ import asyncio
 from typing import Any, Final
 
 import msgspec
+from httptools import HttpParserError, HttpParserUpgrade, HttpRequestParser
 from uvicorn import Config
 from uvicorn.protocols.http.httptools_impl import HttpToolsProtocol
 from uvicorn.server import ServerState
@@ -19,7 +20,7 @@ from exactlog.http.application import Application
 from exactlog.http.guard import is_loopback
 from exactlog.http.limits import HEAD_BYTES_MAX, IDLE_TIMEOUT_S, RECEIVE_TIMEOUT_S, SEND_TIMEOUT_S
 from exactlog.http.local_connection import LocalBroker
-from exactlog.http.problems import MEDIA_TYPE, RETRY_AFTER_S, ProblemError, unavailable
+from exactlog.http.problems import MEDIA_TYPE, RETRY_AFTER_S, ProblemError, invalid, unavailable
 from exactlog.network.connection import Peer
 from exactlog.network.server import LISTEN_BACKLOG, bind
 from exactlog.storage.fs.filesystem import Filesystem
@@ -143,12 +144,36 @@ class _Protocol(HttpToolsProtocol):
             piece, data = data[:room], data[room:]
             if self._head_bytes is not None:
                 self._head_bytes += len(piece)
-            super().data_received(piece)
+            self._parse(piece)
         # uvicorn stops its idle timer at any byte, even if no request follows.
         if self._head_timer is None and (self.cycle is None or self.cycle.response_complete):  # type: ignore[redundant-expr]
             self._head_timer = self.loop.call_later(RECEIVE_TIMEOUT_S, self.transport.abort)
 
+    def _parse(self, data: bytes) -> None:
+        """Feed the parser, and ignore any offer to switch protocols.
+
+        Java's HttpClient and `curl --http2` offer HTTP/2 with an Upgrade header. The parser then stops after the head,
+        and uvicorn would drop the body. Such a request is therefore parsed again without that header.
+        """
+        self._unset_keepalive_if_required()
+        while data:
+            try:
+                self.parser.feed_data(data)
+            except HttpParserError:
+                self._reject(invalid("the request is not valid HTTP/1.1", "Use http://, and percent-encode the URL."))
+            except HttpParserUpgrade as upgrade:
+                method, version = self.parser.get_method(), self.parser.get_http_version().encode()
+                if method != b"CONNECT":  # the parser treats this method as an upgrade even without the header
+                    headers = b"".join(b"%b: %b\r\n" % header for header in self.headers if header[0] != b"upgrade")
+                    data = b"%b %b HTTP/%b\r\n%b\r\n%b" % (method, self.url, version, headers, data[upgrade.args[0] :])
+                    self.parser = HttpRequestParser(self)
+                    continue
+                self._reject(invalid("CONNECT is not supported"))
+            return
+
     def on_headers_complete(self) -> None:
+        if self.parser.should_upgrade():
+            return
         self._head_bytes = None
         if self._head_timer is not None:
             self._head_timer.cancel()
@@ -156,6 +181,8 @@ class _Protocol(HttpToolsProtocol):
         super().on_headers_complete()
 
     def on_message_complete(self) -> None:
+        if self.parser.should_upgrade():
+            return
         self._head_bytes = 0
         super().on_message_complete()
 
