@@ -13,7 +13,7 @@ from exactlog.core.model.error_code import ErrorCode
 from exactlog.http.operations import idempotency_keys
 from exactlog.http.operations.idempotency_keys import KEYS_TOPIC
 from exactlog.testing import Broker
-from tests.http.support import Http, committed_values, wait_until
+from tests.http.support import Http, committed_values, wait_until, with_client
 
 DAY_MS = 86_400_000
 
@@ -120,6 +120,36 @@ def test_keys_topic_is_hidden_and_cannot_be_changed_by_accident(http, topic):
 
     assert KEYS_TOPIC not in [each["topic"] for each in http.get("topics").json["topics"]]
     assert http.append(KEYS_TOPIC, "x").status == http.request("DELETE", f"topics/{KEYS_TOPIC}").status == 400
+
+
+def test_keys_work_again_after_a_kafka_client_deletes_their_topic(broker, http, topic):
+    http.run(writing(topic, "a"), f"{topic}-a")
+    with_client(broker.bootstrap_servers, lambda client: client.delete_topic(KEYS_TOPIC))
+
+    assert [http.run(writing(topic, "b"), f"{topic}-b").json["replayed"] for _ in range(2)] == [False, True]
+    assert http.values(topic) == ["a", "b"]
+
+
+def test_key_whose_receipt_was_compacted_away_does_not_get_the_next_receipt(broker, http, topic, monkeypatch):
+    broker.faults.fail("EndTxn", ErrorCode.UNKNOWN_SERVER_ERROR, times=1)
+    assert http.run(writing(topic, "same"), f"{topic}-aborted").status == 504
+    assert http.run(writing(topic, "same"), f"{topic}-committed").status == 201
+    scan = idempotency_keys.scan
+
+    def without_aborted(*arguments, states, limit):
+        return scan(*arguments, states=states - {"aborted"}, limit=limit)
+
+    monkeypatch.setattr(idempotency_keys, "scan", without_aborted)
+
+    assert not http.run(writing(topic, "same"), f"{topic}-aborted").json["replayed"]
+    assert http.values(topic) == ["same", "same"]
+
+
+def test_retry_of_a_conditional_batch_gets_its_first_result_instead_of_a_conflict(http, topic):
+    replies = [http.append(topic, "a", expected_version=0, txn_id="key") for _ in range(2)]
+
+    assert [(reply.status, reply.json["version"]) for reply in replies] == [(201, 1)] * 2
+    assert http.values(topic) == ["a"]
 
 
 def transfer(number):

@@ -5,6 +5,8 @@ import socket
 import subprocess
 import sys
 import tracemalloc
+from contextlib import closing
+from http.client import HTTPConnection
 
 import pytest
 
@@ -122,6 +124,7 @@ def test_invalid_bodies_are_rejected_and_write_nothing(http, topic):
 def test_invalid_queries_and_routes_are_rejected(http, topic):
     queries = [
         "from=-1",
+        "from=end%0A",
         "limit=0",
         "wait=61",
         "isolation=x",
@@ -136,6 +139,46 @@ def test_invalid_queries_and_routes_are_rejected(http, topic):
     assert http.read(topic, partition=1).problem == http.get("nothing").problem == (404, "not-found")
     assert http.request("PUT", "topics").headers["allow"] == "GET, POST"
     assert http.get("/static/..%2fpages.py").status == 404
+
+
+def test_body_saved_on_windows_gives_the_same_record(http, topic):
+    text = '{\r\n"records": [{"value": "Zoë"}]\r\n}\r\n'
+    for encoding in ("utf-8", "utf-8-sig", "utf-16", "utf-16-le", "utf-16-be"):
+        assert http.post(f"topics/{topic}/records", text.encode(encoding)).status == 201
+
+    assert http.values(topic) == ["Zoë"] * 5
+
+
+def test_error_for_a_bad_body_or_time_names_the_cause(http, topic):
+    text = '{"records": [{"value": "Zoë"}]}'
+    for body, cause in (
+        (text.encode("cp1252"), "Windows-1252"),
+        (text.encode("utf-16").replace(b"\0", b""), "UTF-16"),
+        (b"\r\n", "empty"),
+        (f"```json\n{text}\n```".encode(), "```json"),
+        (b'{"records": [{"value": {"total": 3}}]}', '{"json": ...}'),
+    ):
+        reply = http.post(f"topics/{topic}/records", body)
+        assert reply.problem == (400, "usage")
+        assert cause in reply.json["detail"] + reply.json["hint"]
+
+    too_early = http.read(topic, "as_of=1700000000")
+    assert (too_early.problem, too_early.json["oldest_version"]) == ((410, "version-expired"), 0)
+    assert "as_of" in too_early.json["detail"]
+
+
+def test_request_that_offers_http2_keeps_its_body_and_its_connection(http, topic):
+    offer = {"Connection": "Upgrade, HTTP2-Settings", "Upgrade": "h2c", "HTTP2-Settings": "AAMAAABk"}
+    body = b'{"records": [{"value": "a"}]}'
+    with closing(HTTPConnection(*http.address, timeout=TIMEOUT_S)) as connection:
+        for content in (body, iter([body[:9], body[9:]]), body + b" " * 200_000):  # the second is sent in chunks
+            connection.request("POST", f"/api/v1/topics/{topic}/records", content, offer)
+            with connection.getresponse() as response:
+                assert response.status == 201, response.read()
+                response.read()
+
+    assert http.values(topic) == ["a"] * 3
+    assert http.request("CONNECT", "topics").problem == http.request("NONSENSE", "topics").problem == (400, "usage")
 
 
 def connect(http, request=b""):

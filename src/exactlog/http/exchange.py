@@ -1,6 +1,8 @@
 """One HTTP request with the server state that its handler needs, and helpers for parsing and responding."""
 
 import asyncio
+import json
+import re
 from collections.abc import Awaitable, Callable, Coroutine, Mapping
 from typing import Any, Final, TypeVar
 from urllib.parse import parse_qsl
@@ -24,6 +26,7 @@ _JSON_MEDIA_TYPES: Final = frozenset(
     {"", "application/json", "application/merge-patch+json", "application/x-www-form-urlencoded"}
 )
 _FIELDS_MAX: Final = 32
+_CONTENT_HINT: Final = 'A key or value is a string, null, {"base64": "..."}, or any JSON value inside {"json": ...}.'
 
 
 class ServerState(msgspec.Struct):
@@ -74,12 +77,17 @@ class Exchange(msgspec.Struct):
         """Read and validate a JSON body."""
         media_type = (self.header(b"content-type") or "").partition(";")[0].strip().lower()
         if media_type not in _JSON_MEDIA_TYPES or self.headers.get(b"content-encoding", b"identity") != b"identity":
-            raise ProblemError(415, "usage", "the body must be uncompressed application/json")
-        body = await self._body()
+            hint = "Send the header `Content-Type: application/json`, and no Content-Encoding."
+            raise ProblemError(415, "usage", "the body must be uncompressed application/json", hint=hint)
+        text = _json_text(await self._body())
         try:
-            return msgspec.json.decode(body if body.isascii() else body.decode(), type=kind)
-        except (msgspec.DecodeError, UnicodeDecodeError) as error:
-            raise invalid(f"invalid body: {error}", "/openapi.json describes the request.") from error
+            return msgspec.json.decode(text, type=kind)
+        except msgspec.ValidationError as error:
+            is_content = re.search(r"\.(key|value|headers)\b[^`]*`$", str(error))
+            hint = _CONTENT_HINT if is_content else "/openapi.json describes the request."
+            raise invalid(f"invalid body: {error}", hint) from error
+        except msgspec.DecodeError as error:
+            raise _syntax_error(text, error) from error
         except RecursionError as error:
             raise too_deep() from error
 
@@ -152,6 +160,35 @@ def _check_size(size: int) -> None:
     if size > BODY_BYTES_MAX:
         detail = f"the body is larger than the limit of {BODY_BYTES_MAX} bytes"
         raise ProblemError(413, "usage", detail, hint="Send the records in several requests.")
+
+
+def _json_text(body: bytes) -> str:
+    """Decode a body. Windows tools save JSON with a byte order mark or as UTF-16, and both are unambiguous."""
+    encoding = json.detect_encoding(body)
+    try:
+        text = body.decode(encoding)
+    except UnicodeDecodeError as error:
+        if encoding.startswith("utf-8"):
+            detail = f"the body is not valid UTF-8 (byte {error.start + len(body) - len(error.object)})"
+            raise invalid(detail, "Save it as UTF-8, not in a code page such as Windows-1252.") from error
+        text = ""
+    if not encoding.startswith("utf-8") and not text.lstrip().startswith("{"):
+        hint = "Save it as UTF-8, or send it with `curl --data-binary`, because `curl -d` drops bytes of such a file."
+        raise invalid(f"the body starts like {encoding[:6].upper()}, but is not a JSON object in that encoding", hint)
+    if not text or text.isspace():
+        raise invalid("the body is empty", "Send a JSON object. /openapi.json describes the request.")
+    return text
+
+
+def _syntax_error(text: str, error: msgspec.DecodeError) -> ProblemError:
+    """Describe malformed JSON, with the text at the position that msgspec reports."""
+    detail = f"the body is not valid JSON: {error}"
+    if position := re.search(r"\(byte (\d+)\)", str(error)):
+        start = int(position[1])
+        detail += f", at {text.encode()[start : start + 20].decode(errors='ignore')!r}"
+    return invalid(
+        detail, "Send one JSON object, without comments or surrounding text. For a file, use `curl -d @FILE`."
+    )
 
 
 def _fields(encoded: bytes) -> dict[str, str]:

@@ -120,6 +120,10 @@ class StreamQuery(Input, frozen=True, rename={"start": "from"}):
     start: Start = "start"
     isolation: Isolation = "read_committed"
 
+    def __post_init__(self) -> None:
+        if self.start.endswith("\n"):  # Python's `$` in the pattern allows this
+            raise ValueError("`from` ends with a line break")
+
 
 class ReadQuery(StreamQuery, frozen=True):
     limit: Limit = 100

@@ -84,7 +84,9 @@ class KeyIndex:
         offset = self._offsets.get(_digest(key.encode()))
         if offset is None or offset < log.log_start_offset:
             return None
-        return scan(log, offset, log.high_watermark, states=DATA_STATES, limit=1)[0][0]
+        found, _ = scan(log, offset, log.high_watermark, states=DATA_STATES, limit=1)
+        # If an operator enabled compaction, an aborted receipt may be removed, and the next one is another key's.
+        return found[0] if found and found[0].record.offset == offset else None
 
     def check_has_room(self) -> None:
         """Raise a 503 problem if the index is full. Forgetting a key early instead could duplicate records."""

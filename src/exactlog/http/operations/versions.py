@@ -17,6 +17,7 @@ from exactlog.http.limits import RECORD_BYTES_PER_READ_MAX
 from exactlog.http.models import Isolation, Version, VersionList
 from exactlog.http.operations.log_scan import Found, size_of
 from exactlog.http.operations.reads import Page, publish
+from exactlog.http.problems import ProblemError
 from exactlog.storage.deltalog.files import DeltaLogFiles
 from exactlog.storage.deltalog.table_reader import TableReader
 from exactlog.storage.deltalog.table_versions import TableVersions
@@ -69,7 +70,12 @@ async def read_as_of(
 
     def work() -> Page:
         table = TableReader(caller.filesystem, log.directory)
-        number = min(newest, table.version_at(timestamp_ms or 0)) if version is None else version
+        try:
+            number = min(newest, table.version_at(timestamp_ms or 0)) if version is None else version
+        except VersionExpiredError as error:
+            detail = f"as_of is before version {error.oldest}, the oldest readable version of {log.topic_partition}"
+            hint = "Use a later time. A number is in milliseconds since 1970, not in seconds."
+            raise ProblemError(410, error.code, detail, hint=hint, oldest_version=error.oldest) from error
         bounds = table.bounds(number)
         end = bounds.last_stable_offset if isolation == "read_committed" else bounds.end_offset
         first = bounds.log_start_offset if start == "start" else end if start == "end" else int(start)
