@@ -6,7 +6,8 @@ from urllib.parse import quote
 from confluent_kafka import Consumer
 from prometheus_client.parser import text_string_to_metric_families
 
-from exactlog.http.operations import groups, topics
+from exactlog.client import NewRecord
+from exactlog.http.operations import groups, topics, transactions
 from exactlog.node.node import Node
 from exactlog.testing import Broker, FailingFilesystem
 from tests.http.support import Http, commit_offset, transact, wait_until
@@ -79,6 +80,23 @@ def test_open_transaction_names_the_waiting_groups_and_can_be_aborted(broker, ht
     assert name in [each["transactional_id"] for each in http.get("transactions").json["transactions"]]
     assert http.post(f"{path}:abort").problem == (409, "transaction-state")
     assert http.post("transactions/unknown:abort").problem == (404, "not-found")
+
+
+def test_abort_fails_if_the_producer_commits_first(http, topic, monkeypatch):
+    describe = transactions.describe_transaction
+
+    async def describe_and_commit(caller, name):
+        producer = (await caller.client()).transactional_producer(name)
+        await producer.begin()
+        await producer.produce(topic, [NewRecord(b"paid")], partition=0)
+        found = await describe(caller, name)
+        await producer.commit()
+        return found
+
+    monkeypatch.setattr(transactions, "describe_transaction", describe_and_commit)
+
+    assert http.post(f"transactions/{topic}:abort").problem == (409, "transaction-state")
+    assert http.values(topic) == ["paid"]
 
 
 def test_metrics_parse_and_have_the_right_values(broker, http, topic):

@@ -11,7 +11,7 @@ from exactlog.core.model.topic_name import TRANSACTION_STATE
 from exactlog.http.caller import Caller
 from exactlog.http.models import AbortResult, PartitionName, Transaction, TransactionPartition
 from exactlog.http.operations.groups import list_groups
-from exactlog.http.operations.log_scan import count_committed
+from exactlog.http.operations.log_scan import DATA_STATES, count_committed, scan
 from exactlog.http.problems import ProblemError
 
 _Positions = dict[TopicPartition, list[tuple[str, int]]]
@@ -49,6 +49,9 @@ async def abort_transaction(caller: Caller, transactional_id: str, *, started_at
         raise ProblemError(409, "transaction-state", detail)
     async with caller.changing() as client:
         taken = await client.fence_producers(transactional_id, timeout_ms=found.timeout_ms)
+    if any(_has_committed(caller, each) for each in found.partitions):
+        detail = f"transaction {transactional_id} committed before it could be aborted; its producer is now fenced"
+        raise ProblemError(409, "transaction-state", detail)
     return AbortResult(
         transactional_id=transactional_id,
         aborted=True,
@@ -57,6 +60,15 @@ async def abort_transaction(caller: Caller, transactional_id: str, *, started_at
         producer_epoch=taken.producer_epoch,
         unblocked_groups=found.waiting_groups,
     )
+
+
+def _has_committed(caller: Caller, partition: TransactionPartition) -> bool:
+    """Return whether the transaction that was open in the partition has committed since it was described."""
+    log, start = caller.open_log(TopicPartition(partition.topic, partition.partition)), partition.start_offset
+    if log is None or start is None or start < log.log_start_offset:
+        return False
+    found, _ = scan(log, start, log.high_watermark, states=DATA_STATES, limit=1)
+    return bool(found) and found[0].state == "committed"
 
 
 def _has_transactions(caller: Caller) -> bool:
