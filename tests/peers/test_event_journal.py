@@ -278,22 +278,21 @@ async def test_stale_replicator_does_not_overwrite_its_successor(store, monkeypa
         if late == "delete"
         else [script.append(1, 2, 3, 4, 5), script.append(6)]
     )
-    goes_on, looked = asyncio.Event(), store.located_head
+    has_read, successor_is_done, read_head = asyncio.Event(), asyncio.Event(), store.head_with_write_time
 
-    async def located_head(_):
-        found = await looked(key)
-        goes_on.set()
-        await next_is_done.wait()
+    async def read_head_and_pause(_):
+        found = await read_head(key)
+        has_read.set()
+        await successor_is_done.wait()
         return found
 
-    next_is_done = asyncio.Event()
-    monkeypatch.setattr(store, "located_head", located_head)
+    monkeypatch.setattr(store, "head_with_write_time", read_head_and_pause)
     zombie = asyncio.create_task(apply(store, do_late))
-    await goes_on.wait()
-    monkeypatch.setattr(store, "located_head", looked)
+    await asyncio.wait_for(has_read.wait(), 60)
+    monkeypatch.setattr(store, "head_with_write_time", read_head)
     await apply(store, do_late, *then, at_once=False)
     head, stored = await store.head(key), await seq_nrs(store, key)
-    next_is_done.set()
+    successor_is_done.set()
     await zombie
 
     assert await store.head(key) == head
