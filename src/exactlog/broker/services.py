@@ -1,6 +1,6 @@
 """The broker components that API handlers can use."""
 
-from collections.abc import Callable
+from collections.abc import Callable, Mapping
 from uuid import UUID, uuid4
 
 from msgspec import Struct, field
@@ -39,6 +39,20 @@ class Address(Struct, frozen=True):
     port: int
 
 
+class ClusterView(Struct, frozen=True):
+    """The brokers as clients see them.
+
+    Attributes:
+        brokers: the address of each broker, by node id.
+        replicas: the node ids of all brokers, the leader first. Each one holds every partition.
+        in_sync: the node ids of those that have all committed data.
+    """
+
+    brokers: Mapping[int, Address]
+    replicas: tuple[int, ...]
+    in_sync: tuple[int, ...]
+
+
 class BrokerServices(Struct, frozen=True, kw_only=True):
     """The components of one broker, assembled at startup."""
 
@@ -60,6 +74,8 @@ class BrokerServices(Struct, frozen=True, kw_only=True):
     """Returns the advertised address, which is known once the server is listening."""
     api_versions: tuple[ApiVersion, ...]
     """The version ranges in the ApiVersions response."""
+    cluster: Callable[[], ClusterView] | None = None
+    """Returns the current view if this broker leads a cluster. It is None on a single node."""
     first_sequences: FirstSequences = field(default_factory=FirstSequences)
     new_topic_id: Callable[[], UUID] = random_topic_id
     authorizer: Authorizer = AllowAll()
@@ -78,3 +94,10 @@ class BrokerServices(Struct, frozen=True, kw_only=True):
     def node_id(self) -> int:
         """The id of this broker in its cluster."""
         return self.config.node_id
+
+    def view(self) -> ClusterView:
+        """Return the brokers as clients see them. This broker leads all partitions and coordinators."""
+        if self.cluster is not None:
+            return self.cluster()
+        alone = (self.node_id,)
+        return ClusterView({self.node_id: self.advertised()}, alone, alone)

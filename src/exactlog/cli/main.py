@@ -24,6 +24,7 @@ COMMANDS: Final = {
     "wal": ("exactlog.cli.commands.wal", "Inspect and clean the regions of a write-ahead log."),
     "journal": ("exactlog.cli.commands.journal", "Append to, read and replicate event journals."),
     "pipeline": ("exactlog.cli.commands.pipeline", "Run Apache Spark jobs that export, analyze or copy a log."),
+    "cluster": ("exactlog.cli.commands.cluster", "Create a cluster, add members and show its state."),
     "doctor": ("exactlog.cli.commands.doctor", "Diagnose this machine and a running broker."),
     "completion": ("exactlog.cli.commands.completion", "Print a shell completion script."),
 }

@@ -8,6 +8,7 @@ import logging
 from collections.abc import Callable, Coroutine
 from concurrent.futures import Executor
 from functools import partial
+from typing import Protocol
 
 from exactlog.broker.timers import Timers
 from exactlog.broker.topics.topic_registry import TopicRegistry
@@ -19,6 +20,7 @@ from exactlog.storage.engines.commit_journal import CommitJournal
 from exactlog.storage.engines.commit_journal_engine import CommitJournalEngine
 from exactlog.storage.engines.commit_journal_replay import remove_replayed_files, replay_commit_journal
 from exactlog.storage.engines.files_engine import FilesEngine
+from exactlog.storage.engines.port import DurabilityEngine
 from exactlog.storage.fs.atomic_write import SyncFailedError
 from exactlog.storage.fs.filesystem import Filesystem
 from exactlog.storage.fs.open_files import OpenFiles
@@ -28,6 +30,13 @@ from exactlog.storage.group_commit.committer import CommitScheduler
 _logger = logging.getLogger(__name__)
 
 _CLEANUP_INTERVAL_MS = 1_000
+
+
+class ClosableEngine(DurabilityEngine, Protocol):
+    """An engine that may own threads."""
+
+    def close(self) -> None:
+        """Wait for the threads to exit."""
 
 
 class Durability:
@@ -47,7 +56,7 @@ class Durability:
         self._root = root
         self.redone = replay_commit_journal(filesystem, root)
         self.is_journaled = is_journaled
-        self.engine: FilesEngine | CommitJournalEngine = FilesEngine(filesystem, open_files)
+        self.engine: ClosableEngine = FilesEngine(filesystem, open_files)
         self._cleaner: CommitJournalCleaner | None = None
         self._opening: asyncio.Task[None] | None = None
         if is_journaled:

@@ -21,7 +21,7 @@ from exactlog.broker.faults.response_faults import AnswerFaults
 from exactlog.broker.maintenance import TopicMaintenance
 from exactlog.broker.producer_ids import ProducerIds
 from exactlog.broker.running_config import RunningConfig
-from exactlog.broker.services import Address, BrokerServices, random_topic_id
+from exactlog.broker.services import Address, BrokerServices, ClusterView, random_topic_id
 from exactlog.broker.state.fetch_budget import FetchBudget
 from exactlog.broker.state.fetch_sessions import Sessions
 from exactlog.broker.timers import Timers
@@ -32,6 +32,7 @@ from exactlog.core.model.clock import Clock
 from exactlog.core.model.errors import ConfigError, ExactlogError, InvariantError
 from exactlog.core.model.limits import HTTP_CONNECTIONS_MAX, UNCOMMITTED_BYTES_PER_BROKER_MAX
 from exactlog.core.model.metrics import Registry
+from exactlog.network.connection import FrameHandler
 from exactlog.network.limits import NetworkLimits
 from exactlog.network.server import TcpServer
 from exactlog.node.clock import SystemClock
@@ -130,8 +131,7 @@ class Node:
         if self._parts is not None or self._stopped.is_set():
             raise InvariantError("a node can be started only once")
         http_server = _load_http_server() if self.config.has_http else None  # may fail, so before any file is written
-        if self.config.data_dir is not None:
-            self._lock = DirectoryLock(str(self.config.data_dir))
+        self._lock = self.lock_directory()
         try:
             self._parts = _Parts(self)
             self.cluster_id = self._parts.services.cluster_id
@@ -192,6 +192,35 @@ class Node:
             _logger.critical("%s", self.stop_reason)
             self.kill()
 
+    # --- steps of the startup that the leader of a cluster overrides ---
+
+    cluster_view: Callable[[], ClusterView] | None = None
+
+    def lock_directory(self) -> DirectoryLock | None:
+        """Lock the data directory, if there is one."""
+        if self.config.cluster_etcd:
+            raise ConfigError(
+                "cluster.etcd is set, but an embedded broker cannot join a cluster",
+                hint="Use `exactlog serve`, or exactlog.testing.Cluster in tests.",
+            )
+        return None if self.config.data_dir is None else DirectoryLock(str(self.config.data_dir))
+
+    def open_catalog(self) -> Catalog:
+        """Open the catalog. Its `node_id` is the id under which delta versions are written."""
+        return _open_catalog(self.config)
+
+    def make_durability(self, root: str, open_files: OpenFiles) -> Durability:
+        """Choose the commit engine. The commit journal is used only if it is configured and commits are synced."""
+        config = self.config
+        is_synced = config.data_dir is not None and FlushMode(config.flush_mode) is FlushMode.COMMIT
+        return Durability(
+            self.filesystem, root, open_files, is_journaled=is_synced and config.commit_engine == "journal"
+        )
+
+    def frame_handler(self, dispatcher: Dispatcher) -> FrameHandler:
+        """Return the object that receives the clients' requests."""
+        return dispatcher
+
     def _release(self) -> None:
         if self._lock is not None:
             self._lock.release()
@@ -215,12 +244,12 @@ class _Parts:
         self._http_connections_max = min(HTTP_CONNECTIONS_MAX, (connections_max + 1) // 2) if config.has_http else 0
         connections_max = max(1, connections_max - self._http_connections_max)
         node.filesystem.make_directories(self._root)
-        self.catalog = _open_catalog(config)
+        self.catalog = node.open_catalog()
         leader_epoch = self.catalog.advance_owner_epoch()
         self.running = RunningConfig(config, self.catalog, self._executor)
         self.background = BackgroundWork(self._loop, self._executor, on_sync_failed=node.on_sync_failed)
         self._open_files = OpenFiles(node.filesystem, files_max=config.open_files_max)
-        self.durability = self._make_durability()
+        self.durability = node.make_durability(self._root, self._open_files)
         self.engine = self.durability.engine
         self.committer = self._make_committer()
         self.topics = self._load_topics(leader_epoch)
@@ -251,7 +280,10 @@ class _Parts:
         self.services = self._assemble_services(leader_epoch)
         self.dispatcher = Dispatcher(self.services, node.faults)
         self.server = TcpServer(
-            self.dispatcher, _network_limits(config, connections_max), node.metrics_registry, node.clock
+            node.frame_handler(self.dispatcher),
+            _network_limits(config, connections_max),
+            node.metrics_registry,
+            node.clock,
         )
         self.committer.bound_uncommitted(
             UNCOMMITTED_BYTES_PER_BROKER_MAX, pause=self.server.pause_reading, resume=self.server.resume_reading
@@ -262,13 +294,6 @@ class _Parts:
         self._every(_PRODUCER_EXPIRY_CHECK_MS, self._expire_producers)
         self._every(config.retention_check_interval_ms, self.upkeep.start_retention)
         self._every(_SWEEP_MS, self.upkeep.sweep)
-
-    def _make_durability(self) -> Durability:
-        """Choose the commit engine. The commit journal is used only if it is configured and commits are synced."""
-        config = self._node.config
-        is_synced = config.data_dir is not None and self._flush_mode is FlushMode.COMMIT
-        is_journaled = is_synced and config.commit_engine == "journal"
-        return Durability(self._node.filesystem, self._root, self._open_files, is_journaled=is_journaled)
 
     def _make_committer(self) -> CommitScheduler:
         node = self._node
@@ -325,7 +350,7 @@ class _Parts:
             open_files=self._open_files,
             clock=self._node.clock,
             settings=NodeSettings(
-                node_id=config.node_id,
+                node_id=int(self.catalog.get("node_id") or config.node_id),
                 leader_epoch=leader_epoch,
                 flush_mode=self._flush_mode,
                 checkpoint_interval=config.delta_checkpoint_interval,
@@ -372,6 +397,7 @@ class _Parts:
             advertised=lambda: Address(*(config.advertised_address or (node.host, node.port))),
             api_versions=ADVERTISED_VERSIONS,
             authorizer=node.authorizer,
+            cluster=node.cluster_view,
         )
 
     def _every(self, interval_ms: int, work: Callable[[], None]) -> None:

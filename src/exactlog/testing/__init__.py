@@ -11,6 +11,7 @@ if TYPE_CHECKING:
     from exactlog.testing.async_broker import AsyncBroker
     from exactlog.testing.broker import Broker, BrokerNotRunningError
     from exactlog.testing.clock import MovableClock
+    from exactlog.testing.cluster import Cluster
     from exactlog.testing.fs.failing_filesystem import FailingFilesystem
     from exactlog.testing.fs.operation_log import Operation
     from exactlog.testing.fs.ordered_failures import Crashed
@@ -20,6 +21,7 @@ __all__ = [
     "AsyncBroker",
     "Broker",
     "BrokerNotRunningError",
+    "Cluster",
     "Crashed",
     "ErrorCode",
     "FailingFilesystem",
@@ -34,6 +36,7 @@ _MODULES = {
     "AsyncBroker": "exactlog.testing.async_broker",
     "Broker": "exactlog.testing.broker",
     "BrokerNotRunningError": "exactlog.testing.broker",
+    "Cluster": "exactlog.testing.cluster",
     "Crashed": "exactlog.testing.fs.ordered_failures",
     "ErrorCode": "exactlog.core.model.error_code",
     "FailingFilesystem": "exactlog.testing.fs.failing_filesystem",

@@ -11,6 +11,7 @@ id), REBOOTSTRAP_REQUIRED (the client expects another cluster or node, KIP-1242)
 import re
 
 from exactlog.broker.request_context import RequestContext
+from exactlog.core.config.broker_configs import BrokerConfig
 from exactlog.core.model.error_code import ErrorCode
 from exactlog.core.protocol.messages.api_versions import (
     ApiVersion,
@@ -49,21 +50,20 @@ def handle(request: ApiVersionsRequest, context: RequestContext) -> ApiVersionsR
         return ApiVersionsResponse(error_code=ErrorCode.REBOOTSTRAP_REQUIRED)
     return ApiVersionsResponse(
         api_keys=context.broker.api_versions,
-        supported_features=_supported_features(context),
+        supported_features=supported_features(context.broker.config, context.api_version),
         finalized_features_epoch=context.broker.leader_epoch,
-        finalized_features=_finalized_features(context),
+        finalized_features=finalized_features(context.broker.config),
     )
 
 
-def _supported_features(context: RequestContext) -> tuple[SupportedFeatureKey, ...]:
-    knows_zero = context.api_version >= FEATURES_FROM_ZERO_SINCE
-    has_transactions = knows_zero and context.broker.config.transactions_enabled
+def supported_features(config: BrokerConfig, api_version: int) -> tuple[SupportedFeatureKey, ...]:
+    """Return the feature ranges that a client of this ApiVersions version can parse."""
+    has_transactions = api_version >= FEATURES_FROM_ZERO_SINCE and config.transactions_enabled
     return (*SUPPORTED_FEATURES, TRANSACTION_FEATURE_LEVELS) if has_transactions else SUPPORTED_FEATURES
 
 
-def _finalized_features(context: RequestContext) -> tuple[FinalizedFeatureKey, ...]:
+def finalized_features(config: BrokerConfig) -> tuple[FinalizedFeatureKey, ...]:
     """Return the transaction version. Clients use it, not the API versions, to decide to skip AddPartitionsToTxn."""
-    config = context.broker.config
     if not config.transactions_enabled:
         return ()
     level = config.transaction_version

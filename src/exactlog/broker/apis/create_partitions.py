@@ -70,7 +70,7 @@ async def _grow(requested: CreatePartitionsTopic, context: RequestContext, *, va
                 "assignment(s) were specified.",
             )
         for assignment in requested.assignments:
-            check_replicas(assignment.broker_ids, node_id=context.broker.node_id)
+            check_replicas(assignment.broker_ids, node_ids=context.broker.view().replicas)
     if not validate_only:
         await context.broker.topics.grow(topic, requested.count)
 

@@ -33,7 +33,6 @@ from exactlog.core.protocol.messages.create_topics import (
     CreateTopicsResponse,
 )
 
-_REPLICATION_FACTOR = 1
 _DEFAULT = -1
 
 
@@ -83,7 +82,7 @@ async def _create(topic: CreatableTopic, context: RequestContext, *, validate_on
         topic_id=topic_id,
         error_message=None,
         num_partitions=count,
-        replication_factor=_REPLICATION_FACTOR,
+        replication_factor=len(context.broker.view().replicas),
         configs=_describe(config, context),
     )
 
@@ -98,7 +97,7 @@ def _partition_count(topic: CreatableTopic, context: RequestContext) -> int:
     """Return the requested number of partitions.
 
     Raises:
-        KafkaError: the count is invalid, or a single broker cannot satisfy the replication factor or assignment.
+        KafkaError: the count is invalid, or the brokers cannot satisfy the replication factor or assignment.
     """
     count = _assigned_count(topic, context) if topic.assignments else _requested_count(topic, context)
     if count < 1:
@@ -125,7 +124,7 @@ def _assigned_count(topic: CreatableTopic, context: RequestContext) -> int:
                 ErrorCode.INVALID_REPLICA_ASSIGNMENT,
                 f"Found multiple manual partition assignments for partition {assignment.partition_index}",
             )
-        check_replicas(assignment.broker_ids, node_id=context.broker.node_id)
+        check_replicas(assignment.broker_ids, node_ids=context.broker.view().replicas)
         assigned.add(assignment.partition_index)
     if assigned != set(range(len(assigned))):
         raise KafkaError(
@@ -140,10 +139,12 @@ def _requested_count(topic: CreatableTopic, context: RequestContext) -> int:
             ErrorCode.INVALID_REPLICATION_FACTOR,
             "Replication factor must be larger than 0, or -1 to use the default value.",
         )
-    if topic.replication_factor not in (_DEFAULT, _REPLICATION_FACTOR):
+    broker_count = len(context.broker.view().replicas)
+    if topic.replication_factor > broker_count:
+        reason = "this broker is the only one" if broker_count == 1 else f"the cluster has {broker_count} members"
         raise KafkaError(
             ErrorCode.INVALID_REPLICATION_FACTOR,
-            f"Unable to replicate the partition {topic.replication_factor} time(s): this broker is the only one.",
+            f"Unable to replicate the partition {topic.replication_factor} time(s): {reason}.",
         )
     return context.broker.config.num_partitions if topic.num_partitions == _DEFAULT else topic.num_partitions
 

@@ -81,7 +81,7 @@ def _describe(
     topic: Topic, indexes: range, operations: int, context: RequestContext
 ) -> DescribeTopicPartitionsResponseTopic:
     broker = context.broker
-    nodes = (broker.node_id,)
+    view = broker.view()
     return DescribeTopicPartitionsResponseTopic(
         name=topic.name,
         topic_id=topic.topic_id,
@@ -92,8 +92,8 @@ def _describe(
                     partition_index=index,
                     leader_id=broker.node_id,
                     leader_epoch=broker.leader_epoch,
-                    replica_nodes=nodes,
-                    isr_nodes=nodes,
+                    replica_nodes=view.replicas,
+                    isr_nodes=view.in_sync,
                     eligible_leader_replicas=(),
                     last_known_elr=(),
                 )

@@ -22,6 +22,7 @@ from exactlog.broker.handling.authorized_operations import (
 from exactlog.broker.handling.topic_creation import create_topic
 from exactlog.broker.rejection_log import log_rejection
 from exactlog.broker.request_context import RequestContext
+from exactlog.broker.services import ClusterView
 from exactlog.broker.topics.topic_registry import Topic
 from exactlog.core.model.authorization import CLUSTER_NAME, Operation, ResourceType
 from exactlog.core.model.error_code import ErrorCode
@@ -118,14 +119,16 @@ def _requested(topics: Iterable[MetadataRequestTopic]) -> list[MetadataRequestTo
 
 def _respond(request: MetadataRequest, context: RequestContext, errors: Found) -> MetadataResponse:
     broker = context.broker
-    address = broker.advertised()
+    view = broker.view()
     if request.topics is None or (context.api_version == 0 and not request.topics):
         found = [topic for topic in broker.topics.topics() if _may_describe(topic.name, context)]
-        topics = tuple([_describe(topic, request, context) for topic in found])
+        topics = tuple([_describe(topic, request, context, view) for topic in found])
     else:
-        topics = tuple([_look_up(requested, request, context, errors) for requested in _requested(request.topics)])
+        topics = tuple([_look_up(each, request, context, view, errors) for each in _requested(request.topics)])
     return MetadataResponse(
-        brokers=(MetadataResponseBroker(node_id=broker.node_id, host=address.host, port=address.port),),
+        brokers=tuple(
+            [MetadataResponseBroker(node_id=node, host=at.host, port=at.port) for node, at in view.brokers.items()]
+        ),
         cluster_id=broker.cluster_id,
         controller_id=broker.node_id,
         topics=topics,
@@ -136,7 +139,7 @@ def _respond(request: MetadataRequest, context: RequestContext, errors: Found) -
 
 
 def _look_up(
-    requested: MetadataRequestTopic, request: MetadataRequest, context: RequestContext, errors: Found
+    requested: MetadataRequestTopic, request: MetadataRequest, context: RequestContext, view: ClusterView, errors: Found
 ) -> MetadataResponseTopic:
     topics = context.broker.topics
     if requested.topic_id != ZERO_UUID or requested.name is None:
@@ -145,12 +148,12 @@ def _look_up(
             return _unknown(None, ErrorCode.UNKNOWN_TOPIC_ID, requested.topic_id)
         if not _may_describe(topic.name, context):
             return _unknown(None, ErrorCode.TOPIC_AUTHORIZATION_FAILED, requested.topic_id)
-        return _describe(topic, request, context)
+        return _describe(topic, request, context, view)
     if not _may_describe(requested.name, context):
         return _unknown(requested.name, ErrorCode.TOPIC_AUTHORIZATION_FAILED)
     topic = topics.by_name(requested.name)
     if topic is not None:
-        return _describe(topic, request, context)
+        return _describe(topic, request, context, view)
     error = errors.get(requested.name, ErrorCode.UNKNOWN_TOPIC_OR_PARTITION)
     if reason_name_is_invalid(requested.name) is not None:
         error = ErrorCode.INVALID_TOPIC_EXCEPTION
@@ -178,8 +181,9 @@ def _operations(topic: str, request: MetadataRequest, context: RequestContext) -
     return authorized_operations(context, ResourceType.TOPIC, topic)
 
 
-def _describe(topic: Topic, request: MetadataRequest, context: RequestContext) -> MetadataResponseTopic:
-    node = (context.broker.node_id,)
+def _describe(
+    topic: Topic, request: MetadataRequest, context: RequestContext, view: ClusterView
+) -> MetadataResponseTopic:
     return MetadataResponseTopic(
         name=topic.name,
         topic_id=topic.topic_id,
@@ -189,8 +193,8 @@ def _describe(topic: Topic, request: MetadataRequest, context: RequestContext) -
                 partition_index=index,
                 leader_id=context.broker.node_id,
                 leader_epoch=context.broker.leader_epoch,
-                replica_nodes=node,
-                isr_nodes=node,
+                replica_nodes=view.replicas,
+                isr_nodes=view.in_sync,
             )
             for index in range(topic.partition_count)
         ),

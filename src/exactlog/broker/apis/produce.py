@@ -235,9 +235,10 @@ class _PendingProduce(Struct, eq=False):
         if topic_name in INTERNAL_TOPICS and self.context.client_id != INTERNAL_WRITER:
             raise KafkaError(ErrorCode.INVALID_TOPIC_EXCEPTION, f"Cannot write to internal topic '{topic_name}'.")
         if acks == -1 and config.min_insync_replicas > 1:
-            raise KafkaError(
-                ErrorCode.NOT_ENOUGH_REPLICAS, "min.insync.replicas is above 1 and this broker is the only replica."
-            )
+            in_sync = len(self.context.broker.view().in_sync)
+            if config.min_insync_replicas > in_sync:
+                reason = "this broker is the only replica" if in_sync == 1 else f"only {in_sync} replicas are in sync"
+                raise KafkaError(ErrorCode.NOT_ENOUGH_REPLICAS, f"min.insync.replicas is above {in_sync} and {reason}.")
         if part.terms is not None and acks == 0:
             raise KafkaError(ErrorCode.INVALID_REQUEST, "A conditional append needs a response, so acks cannot be 0.")
 

@@ -107,6 +107,10 @@ async def _alter_broker(alteration: Alteration, context: RequestContext, *, vali
     scope = _scope_of(alteration.resource_name, node_id=context.broker.node_id)
     if not context.allows(Operation.ALTER_CONFIGS, ResourceType.CLUSTER, CLUSTER_NAME):
         raise KafkaError(ErrorCode.CLUSTER_AUTHORIZATION_FAILED)
+    if scope is BrokerScope.NODE and context.broker.cluster is not None:
+        raise KafkaError(
+            ErrorCode.INVALID_REQUEST, "Members of a cluster share their dynamic settings. Alter the cluster default."
+        )
 
     def change(before: Mapping[str, str]) -> Mapping[str, str]:
         return change_broker_config(before, alteration.changes, is_replacing=alteration.is_replacing)

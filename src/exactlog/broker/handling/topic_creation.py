@@ -26,20 +26,20 @@ def check_is_not_internal(name: str) -> None:
         )
 
 
-def check_replicas(broker_ids: Sequence[int], *, node_id: int) -> None:
-    """Check that a replica assignment lists exactly this broker.
+def check_replicas(broker_ids: Sequence[int], *, node_ids: Sequence[int]) -> None:
+    """Check that a replica assignment lists only registered brokers, each once. It is otherwise ignored.
 
     Raises:
         KafkaError: INVALID_REPLICA_ASSIGNMENT.
     """
     reason = None
-    unknown_ids = [broker_id for broker_id in broker_ids if broker_id != node_id]
+    unknown_ids = [broker_id for broker_id in broker_ids if broker_id not in node_ids]
     if not broker_ids:
         reason = "includes an empty replica list."
     elif unknown_ids:
         reason = f"includes broker {unknown_ids[0]}, but no such broker is registered."
-    elif len(broker_ids) > 1:
-        reason = f"includes the broker {node_id} more than once."
+    elif len(set(broker_ids)) < len(broker_ids):
+        reason = f"includes the broker {max(node_ids, key=broker_ids.count)} more than once."
     if reason is not None:
         raise KafkaError(ErrorCode.INVALID_REPLICA_ASSIGNMENT, f"The manual partition assignment {reason}")
 

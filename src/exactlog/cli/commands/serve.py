@@ -119,6 +119,10 @@ def serve(
 
     settings.start_logging()
     with asyncio.Runner(loop_factory=new_event_loop) as runner:
+        if config.cluster_etcd:
+            from exactlog.cluster.node import ClusterNode  # noqa: PLC0415  a single node never loads it
+
+            return runner.run(_serve(ClusterNode(config), on_ready))
         return runner.run(_serve(Node(config), on_ready))
 
 

@@ -87,6 +87,16 @@ class BrokerConfig(Struct, frozen=True, kw_only=True):
     socket_request_max_bytes: int = limits.FRAME_BYTES_MAX
     fetch_bytes_in_flight_max: int = limits.FETCH_BYTES_IN_FLIGHT_MAX
     open_files_max: int = limits.OPEN_FILES_MAX
+    cluster_etcd: str = ""
+    cluster_name: str = "default"
+    cluster_listen: str = "127.0.0.1:9093"
+    cluster_advertised: str = ""
+    cluster_insecure: bool = False
+    cluster_min_in_sync: int = 2
+    cluster_timeout_ms: int = 1_500
+    cluster_lag_ms: int = 5_000
+    cluster_hints_bytes: int = 1024**3
+    cluster_hints_ms: int = 3 * 3_600_000
 
     @property
     def has_http(self) -> bool:

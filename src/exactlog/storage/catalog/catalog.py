@@ -29,6 +29,8 @@ from exactlog.core.model.limits import PRODUCER_ID_BLOCK_SIZE
 CATALOG_NAME = "catalog.db"
 
 _FORMAT_VERSION = 1
+MEMBER_FORMAT_VERSION = 2
+"""The format of a cluster member's catalog. The tables are the same, but releases without clusters reject it."""
 _STRICT_TABLES_SINCE = (3, 37)
 _HINTS = {
     sqlite3.SQLITE_BUSY: "stop the other program that has the file open",
@@ -90,7 +92,8 @@ class Catalog:
         DamageError: the file cannot be opened, is corrupt, or was written by a newer version.
     """
 
-    def __init__(self, path: str | None) -> None:
+    def __init__(self, path: str | None, *, allow_member: bool = False) -> None:
+        self._allow_member = allow_member
         self._lock = threading.Lock()
         self._path = path or "in memory"
         try:
@@ -257,10 +260,10 @@ class Catalog:
 
     def _check_format(self) -> None:
         found = self._number("format_version", default=0)
-        if found > _FORMAT_VERSION:
+        if found > (MEMBER_FORMAT_VERSION if self._allow_member else _FORMAT_VERSION):
             raise DamageError(
                 f"{self._path}: catalog format {found} is newer than {_FORMAT_VERSION}, the newest supported one",
-                hint="open it with the version of exactlog that wrote it",
+                hint="open it with the version of exactlog that wrote it; format 2 belongs to a cluster member",
             )
         if found < _FORMAT_VERSION:
             self._put("format_version", str(_FORMAT_VERSION))

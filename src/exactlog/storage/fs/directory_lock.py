@@ -8,9 +8,11 @@ from types import TracebackType
 from typing import Self
 from weakref import WeakSet
 
-from exactlog.core.model.errors import DirectoryLockedError
+from exactlog.core.model.errors import ConfigError, DirectoryLockedError
 
 LOCK_NAME = "lock"
+MEMBER_FILE = "cluster/member.json"
+"""Marks the data directory of a cluster member."""
 
 
 class DirectoryLock:
@@ -18,11 +20,15 @@ class DirectoryLock:
 
     A forked child closes its copy of the descriptor immediately, so that it cannot keep the lock alive.
 
+    Args:
+        allow_member: whether the directory may belong to a cluster member. Only replicated changes may be made there.
+
     Raises:
         DirectoryLockedError: another process holds the lock. The error names that process.
+        ConfigError: the directory belongs to a cluster member.
     """
 
-    def __init__(self, directory: str) -> None:
+    def __init__(self, directory: str, *, allow_member: bool = False) -> None:
         self._descriptor = -1
         os.makedirs(directory, exist_ok=True)
         path = f"{directory}/{LOCK_NAME}"
@@ -33,6 +39,12 @@ class DirectoryLock:
             owner = _read_owner(descriptor)
             os.close(descriptor)
             raise DirectoryLockedError(directory, owner_pid=owner.get("pid"), owner_host=owner.get("host")) from None
+        if not allow_member and os.path.exists(f"{directory}/{MEMBER_FILE}"):
+            os.close(descriptor)
+            raise ConfigError(
+                f"data directory {directory} belongs to a cluster member, so only the cluster may change it",
+                hint="Serve it with cluster.etcd set, or make it a single node again with `exactlog cluster detach`.",
+            )
         self._descriptor = descriptor
         _held.add(self)
         os.ftruncate(descriptor, 0)

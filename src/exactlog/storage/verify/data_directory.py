@@ -26,7 +26,7 @@ from exactlog.core.model.errors import DamageError, UnavailableError
 from exactlog.core.model.limits import PARTITIONS_PER_TOPIC_MAX
 from exactlog.storage.catalog.catalog import CATALOG_NAME, CatalogTopic, TopicState, open_catalog_copy
 from exactlog.storage.engines.commit_journal_replay import JournaledTail, ReplayedCommitJournal, replay_commit_journal
-from exactlog.storage.fs.directory_lock import LOCK_NAME
+from exactlog.storage.fs.directory_lock import LOCK_NAME, MEMBER_FILE
 from exactlog.storage.fs.filesystem import Filesystem
 from exactlog.storage.fs.overlay_filesystem import OverlayFilesystem
 from exactlog.storage.verify.findings import (
@@ -70,6 +70,7 @@ def verify_data_directory(
     findings = Findings()
     names = filesystem.list_names(directory)
     partitions = sorted(name for name in names if parse_partition_directory_name(name) is not None)
+    is_member = filesystem.exists(f"{directory}/{MEMBER_FILE}")
     topics = _read_topics(filesystem, directory, findings)
     journal = _ReplayedCommitJournal(filesystem, directory, findings)
     verified = None if verify_tables is None else verify_tables(partitions)
@@ -83,7 +84,8 @@ def verify_data_directory(
             _check_owner(name, table, topics, findings)
     if topics is not None:
         _check_missing(filesystem, directory, topics, findings)
-    for name in sorted(set(names) - _KNOWN_NAMES - set(partitions)):
+    member_names = {MEMBER_FILE.partition("/")[0]} if is_member else set()
+    for name in sorted(set(names) - _KNOWN_NAMES - member_names - set(partitions)):
         findings.add(make_finding(Kind.FOREIGN_FILE, name, "exactlog did not create this file"))
     for folder in _UNFINISHED_DIRECTORIES:
         for name in sorted(filesystem.list_names(f"{directory}/{folder}")) if folder in names else ():

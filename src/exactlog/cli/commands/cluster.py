@@ -1,0 +1,129 @@
+"""`exactlog cluster`: create a cluster, add and remove members, and show its state."""
+
+from functools import partial
+from pathlib import Path
+from typing import Final
+
+import click
+
+from exactlog.cli.errors import InvalidUsageError
+from exactlog.cli.formats.output import write_line, write_object, write_rows
+from exactlog.cli.settings import Group, Settings
+from exactlog.cluster.admin import detach_directory, init_cluster, join_cluster, read_record, remove_member
+from exactlog.cluster.protocol.record_store import EtcdRecordStore
+from exactlog.core.cluster.cluster_record_format import ClusterRecord
+
+_ETCD_TIMEOUT_S: Final = 5.0
+_NODE_ID: Final = click.IntRange(0, 2**31 - 1)
+_MEMBER_COLUMNS: Final = ("node_id", "role", "in_sync", "bootstrap_servers", "link_address")
+
+_data_dir = click.option(
+    "--data-dir", type=click.Path(path_type=Path, file_okay=False), required=True, help="The member's data directory."
+)
+_etcd = click.option("--etcd", metavar="URL[,URL]", required=True, help="Client URLs of etcd.")
+_name = click.option("--name", default="default", help="Name of the cluster in etcd. Default: default.")
+
+
+def _store(etcd: str, name: str) -> EtcdRecordStore:
+    return EtcdRecordStore(etcd, name, timeout_s=_ETCD_TIMEOUT_S)
+
+
+@click.group(cls=Group)
+def cluster() -> None:
+    """Create a cluster, add members and show its state."""
+
+
+@cluster.command()
+@_data_dir
+@_etcd
+@_name
+@click.option("--node-id", type=_NODE_ID, help="Id of this member. Default: the directory's node id, or 1.")
+@click.pass_obj
+def init(settings: Settings, /, *, data_dir: Path, etcd: str, name: str, node_id: int | None) -> None:
+    """Create a cluster from an empty directory, or from that of a stopped single node, whose data it keeps."""
+    _show(init_cluster(data_dir, _store(etcd, name), node_id=node_id), settings)
+    _say_how_to_serve(settings, data_dir, etcd, name)
+
+
+@cluster.command()
+@_data_dir
+@_etcd
+@_name
+@click.option("--node-id", type=_NODE_ID, required=True, help="Id of the new member.")
+@click.option("--replace", is_flag=True, help="Take over the node id of a member whose directory is lost.")
+@click.option("--discard", is_flag=True, help="Delete any data in the directory.")
+@click.pass_obj
+def join(
+    settings: Settings, /, *, data_dir: Path, etcd: str, name: str, node_id: int, replace: bool, discard: bool
+) -> None:
+    """Register a directory as a member. It copies the data from the leader when it is first served."""
+    _show(join_cluster(data_dir, _store(etcd, name), node_id=node_id, replaces=replace, discards=discard), settings)
+    _say_how_to_serve(settings, data_dir, etcd, name)
+
+
+@cluster.command()
+@_etcd
+@_name
+@click.pass_obj
+def status(settings: Settings, /, *, etcd: str, name: str) -> None:
+    """Show the epoch, the leader and the in-sync set, as etcd records them."""
+    _show(read_record(_store(etcd, name)).record, settings)
+
+
+@cluster.command()
+@click.argument("node_id", type=_NODE_ID)
+@_etcd
+@_name
+@click.pass_obj
+def remove(settings: Settings, /, *, node_id: int, etcd: str, name: str) -> None:
+    """Unregister a member that is stopped and no longer in sync."""
+    _show(remove_member(_store(etcd, name), node_id), settings)
+
+
+@cluster.command()
+@_data_dir
+@click.option("--etcd", metavar="URL[,URL]", help="Client URLs of etcd, to check that the directory is in sync.")
+@click.option("--accept-data-loss", is_flag=True, help="Skip that check. The directory may lack acknowledged records.")
+@click.pass_obj
+def detach(settings: Settings, /, *, data_dir: Path, etcd: str | None, accept_data_loss: bool) -> None:
+    """Turn a stopped member's directory into a single node's. This cannot be undone."""
+    if etcd is None and not accept_data_loss:
+        raise InvalidUsageError(
+            "detach needs --etcd to check that the directory has all acknowledged records",
+            hint="If etcd's data is lost, add --accept-data-loss instead.",
+        )
+    node_id = detach_directory(data_dir, None if accept_data_loss or etcd is None else partial(_store, etcd))
+    write_object({"data_dir": str(data_dir), "node_id": node_id}, output=settings.output_of_list())
+    settings.say(f"start it with: exactlog serve --data-dir {data_dir} --node-id {node_id}")
+
+
+def _say_how_to_serve(settings: Settings, data_dir: Path, etcd: str, name: str) -> None:
+    named = "" if name == "default" else f" --set cluster.name={name}"
+    settings.say(f"start it with: exactlog serve --data-dir {data_dir} --set cluster.etcd={etcd}{named}")
+
+
+def _show(record: ClusterRecord, settings: Settings) -> None:
+    leader = record.member(record.leader)
+    members = [
+        {
+            "node_id": member.node_id,
+            "role": "leader" if member is leader else "follower",
+            "in_sync": member.directory_id in record.in_sync,
+            "bootstrap_servers": member.bootstrap_servers or None,
+            "link_address": member.link_address or None,
+        }
+        for member in record.members
+    ]
+    summary = {
+        "cluster_id": record.cluster_id,
+        "epoch": record.epoch,
+        "leader": None if leader is None else leader.node_id,
+        "in_sync": [member.node_id for member in record.members if member.directory_id in record.in_sync],
+    }
+    output = settings.output_of_list()
+    if output == "table":
+        write_object(summary, output=output)
+        write_line("")
+        write_rows(members, columns=_MEMBER_COLUMNS, output=output)
+    else:
+        write_object({**summary, "members": members}, output=output)

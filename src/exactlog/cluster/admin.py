@@ -1,0 +1,337 @@
+"""Creates a cluster, registers and removes members, and turns a member's directory back into a single node's."""
+
+import asyncio
+import secrets
+import uuid
+from collections.abc import Callable
+from concurrent.futures import ThreadPoolExecutor
+from contextlib import closing
+from pathlib import Path
+from typing import Final
+
+from msgspec.structs import replace
+
+from exactlog.broker.topics.topic_registry import TopicRegistry
+from exactlog.cluster.disk.member_file import (
+    CLUSTER_DIRECTORY,
+    MemberFile,
+    inode_of,
+    read_member_file,
+    write_member_file,
+)
+from exactlog.cluster.disk.partitions import committed_tails
+from exactlog.cluster.disk.replica import Replica, remove_replicated_files, replicated_names
+from exactlog.cluster.disk.replication_log import create_log
+from exactlog.cluster.errors import EtcdUnavailableError
+from exactlog.cluster.protocol.record_store import RecordStore, StoredRecord
+from exactlog.core.cluster.cluster_record_format import ClusterRecord, MemberEntry
+from exactlog.core.config.broker_configs import BrokerConfig
+from exactlog.core.model.errors import ConfigError, NotFoundError
+from exactlog.core.model.ids import TopicPartition
+from exactlog.core.model.metrics import Registry
+from exactlog.node.clock import SystemClock
+from exactlog.storage.catalog.catalog import CATALOG_NAME, MEMBER_FORMAT_VERSION, Catalog
+from exactlog.storage.engines.commit_journal_replay import remove_replayed_files, replay_commit_journal
+from exactlog.storage.fs.atomic_write import SyncFailedError, remove_tree
+from exactlog.storage.fs.background import BackgroundWork
+from exactlog.storage.fs.directory_lock import MEMBER_FILE, DirectoryLock
+from exactlog.storage.fs.filesystem import OsFilesystem
+from exactlog.storage.fs.open_files import OpenFiles
+from exactlog.storage.partition_store import NodeSettings, PartitionStore
+from exactlog.storage.settings import FlushMode
+
+_ATTEMPTS_MAX: Final = 20
+_DETACH_EPOCHS: Final = 1_000
+_DETACH_PRODUCER_IDS: Final = 2**32
+"""A detached directory skips this many leader epochs and producer ids, which the cluster may have used without it."""
+
+_DISK: Final = OsFilesystem()
+
+
+def read_record(store: RecordStore) -> StoredRecord:
+    """Return the cluster record.
+
+    Raises:
+        NotFoundError: there is no such cluster.
+        EtcdUnavailableError: etcd cannot be reached.
+    """
+    stored = store.read()
+    if stored is None:
+        raise NotFoundError(
+            f"etcd has no cluster named {store.name!r}",
+            hint="Check the etcd address and the cluster name, or create the cluster with `exactlog cluster init`.",
+        )
+    return stored
+
+
+def update_record(store: RecordStore, change: Callable[[ClusterRecord], ClusterRecord]) -> StoredRecord:
+    """Apply an idempotent `change` to the record, and retry if another write came first or the outcome is unknown."""
+    for _ in range(_ATTEMPTS_MAX):
+        stored = read_record(store)
+        changed = change(stored.record)
+        if changed == stored.record:
+            return stored
+        try:
+            written = store.compare_and_set(stored.revision, changed)
+        except EtcdUnavailableError:
+            continue  # the next read fails too if etcd is down
+        if written is not None:
+            return written
+    raise EtcdUnavailableError(f"cannot confirm a change to the record of cluster {store.name!r}", hint="Try again.")
+
+
+def init_cluster(data_dir: Path, store: RecordStore, *, node_id: int | None) -> ClusterRecord:
+    """Create a cluster whose only member is an empty directory or that of a stopped single node.
+
+    The record is written last. If that fails, running this again finishes the job.
+
+    Args:
+        node_id: defaults to the directory's node id, or to 1.
+
+    Raises:
+        ConfigError: the cluster exists, or the directory belongs to one.
+    """
+    root = str(data_dir.absolute())
+    if store.read() is not None:
+        raise ConfigError(
+            f"etcd already has a cluster named {store.name!r}",
+            hint="Add a member with `exactlog cluster join`, or choose another --name.",
+        )
+    with DirectoryLock(root, allow_member=True):
+        member = read_member_file(_DISK, root)
+        if member is None:
+            member = _convert(root, store.name, node_id)
+        elif (member.epoch, member.settled, member.cluster_name) != (0, 1, store.name) or member.is_detaching:
+            raise ConfigError(
+                f"data directory {root} already belongs to cluster {member.cluster_name!r}",
+                hint="To create a new cluster from its data, run `exactlog cluster detach` first.",
+            )
+        with closing(Catalog(f"{root}/{CATALOG_NAME}", allow_member=True)) as catalog:
+            catalog.put("format_version", str(MEMBER_FORMAT_VERSION))
+            cluster_id = str(catalog.get("cluster_id"))
+        record = ClusterRecord(
+            cluster_id=cluster_id,
+            history=member.history,
+            epoch=1,
+            leader=None,
+            in_sync=(member.directory_id,),
+            members=(MemberEntry(node_id=member.node_id, directory_id=member.directory_id),),
+        )
+        if store.compare_and_set(0, record) is None:
+            raise ConfigError(
+                f"a cluster named {store.name!r} was created concurrently",
+                hint=f"Run `exactlog cluster detach --accept-data-loss` on {root}. It has lost nothing.",
+            )
+        return record
+
+
+def _convert(root: str, cluster_name: str, node_id: int | None) -> MemberFile:
+    """Recover a single node's directory completely, and make it the state after entry 1."""
+    if replicated_names(_DISK, root) and not _DISK.exists(f"{root}/{CATALOG_NAME}"):
+        raise ConfigError(
+            f"{root} is neither empty nor a broker's data directory", hint="Use another directory for --data-dir."
+        )
+    with closing(Catalog(f"{root}/{CATALOG_NAME}")) as catalog:
+        if catalog.get("node_id") is None:
+            catalog.put("node_id", str(1 if node_id is None else node_id))
+        if catalog.get("cluster_id") is None:
+            catalog.put("cluster_id", uuid.uuid4().hex[:22])
+        own_id = int(catalog.get("node_id") or 1) if node_id is None else node_id
+        asyncio.run(_recover_partitions(root, catalog, is_member=False))
+    member = _new_identity(root, cluster_name, secrets.token_hex(8), own_id)
+    create_log(_DISK, root, sequence=1, epoch=1)
+    _DISK.open_tree(root).sync_all()
+    member = replace(member, settled=1)
+    write_member_file(_DISK, root, member)
+    return member
+
+
+def _new_identity(root: str, cluster_name: str, history: str, node_id: int) -> MemberFile:
+    _DISK.make_directories(f"{root}/{CLUSTER_DIRECTORY}")
+    _DISK.sync_directory(root)
+    _DISK.sync_directory(str(Path(root).parent))
+    return MemberFile(
+        cluster_name=cluster_name,
+        history=history,
+        node_id=node_id,
+        directory_id=secrets.token_hex(8),
+        inode=inode_of(root),
+    )
+
+
+async def _recover_partitions(root: str, catalog: Catalog, *, is_member: bool) -> None:
+    """Open every partition, so that each committed batch has a version and no other bytes remain."""
+    replayed = replay_commit_journal(_DISK, root)
+    if is_member:
+        replayed.tails = committed_tails(_DISK, root)
+    defaults, clock, metrics = BrokerConfig(), SystemClock(), Registry()
+    failures: list[str] = []
+    with ThreadPoolExecutor(1) as executor:
+        background = BackgroundWork(asyncio.get_running_loop(), executor, on_sync_failed=failures.append)
+        store = PartitionStore(
+            _DISK,
+            root,
+            open_files=OpenFiles(_DISK, files_max=64),
+            clock=clock,
+            settings=NodeSettings(
+                node_id=int(catalog.get("node_id") or defaults.node_id),
+                leader_epoch=catalog.advance_owner_epoch(),
+                flush_mode=FlushMode.COMMIT,
+                checkpoint_interval=defaults.delta_checkpoint_interval,
+                checkpoint_min_interval_ms=defaults.delta_checkpoint_min_interval_ms,
+                is_journaled=True,
+            ),
+            background=background,
+            mark_dirty=lambda _partition, _size: None,  # nothing is appended
+            metrics=metrics,
+            journal=replayed,
+        )
+        registry = TopicRegistry(
+            catalog=catalog, store=store, topic_defaults=defaults.topic_defaults, clock=clock, metrics=metrics
+        )
+        with closing(registry):
+            registry.load()
+            for topic in registry.topics():
+                for index in range(topic.partition_count):
+                    store.open(TopicPartition(topic.name, index), topic.topic_id, topic.config)
+        await background.wait()
+    if failures:
+        raise SyncFailedError(failures[0])
+    remove_replayed_files(_DISK, root, replayed)
+
+
+def join_cluster(data_dir: Path, store: RecordStore, *, node_id: int, replaces: bool, discards: bool) -> ClusterRecord:
+    """Register a directory as a member. It gets a copy of the data when it is first served.
+
+    Args:
+        replaces: whether the directory may take over a registered node id, as after a lost disk.
+        discards: whether existing data in the directory may be deleted.
+
+    Raises:
+        ConfigError: the node id is taken, or the directory is not empty.
+    """
+    root = str(data_dir.absolute())
+    record = read_record(store).record
+    _check_node_id(record, node_id, replaces=replaces)
+    with DirectoryLock(root, allow_member=True):
+        if replicated_names(_DISK, root):
+            _check_discardable(root, record, node_id, discards=discards)
+        member = _new_identity(root, store.name, record.history, node_id)
+        entry = MemberEntry(node_id=node_id, directory_id=member.directory_id)
+
+        def register(current: ClusterRecord) -> ClusterRecord:
+            if current.member(entry.directory_id) is None:
+                _check_node_id(current, node_id, replaces=replaces)
+            return current.with_member(entry)
+
+        record = update_record(store, register).record  # first, so that a rejection leaves the old data in place
+        write_member_file(_DISK, root, member)
+        remove_replicated_files(_DISK, root)
+        return record
+
+
+def _check_node_id(record: ClusterRecord, node_id: int, *, replaces: bool) -> None:
+    if not any(member.node_id == node_id for member in record.members):
+        return
+    if not replaces:
+        raise ConfigError(
+            f"node id {node_id} is already registered in the cluster",
+            hint="Choose another --node-id, or add --replace if that member's directory is lost.",
+        )
+    if not any(member.node_id != node_id and member.directory_id in record.in_sync for member in record.members):
+        raise ConfigError(
+            f"node {node_id} cannot be replaced, because no other member is in sync",
+            hint="Start that member and let another catch up. If its data is lost, see docs/cluster.md.",
+        )
+
+
+def _check_discardable(root: str, record: ClusterRecord, node_id: int, *, discards: bool) -> None:
+    is_member = _DISK.exists(f"{root}/{MEMBER_FILE}")
+    if not is_member and not _DISK.exists(f"{root}/{CATALOG_NAME}"):
+        raise ConfigError(f"{root} is neither empty nor a broker's data directory", hint="Use an empty directory.")
+    if not discards:
+        raise ConfigError(
+            f"data directory {root} is not empty, and joining replaces its data with the cluster's",
+            hint="Use an empty directory, or add --discard to delete the data.",
+        )
+    old = read_member_file(_DISK, root)
+    if old is None or old.node_id == node_id or old.directory_id not in record.in_sync:
+        return
+    if old.inode == inode_of(root):
+        raise ConfigError(
+            f"data directory {root} is in sync as node {old.node_id}, so its data cannot be discarded",
+            hint=f"Use --node-id {old.node_id} --replace, or wait until it has left the in-sync set.",
+        )
+
+
+def remove_member(store: RecordStore, node_id: int) -> ClusterRecord:
+    """Unregister a member that has left the in-sync set.
+
+    Raises:
+        NotFoundError: there is no such member.
+        ConfigError: it is still in the set.
+    """
+    if all(member.node_id != node_id for member in read_record(store).record.members):
+        raise NotFoundError(f"cluster {store.name!r} has no node {node_id}")
+
+    def unregister(record: ClusterRecord) -> ClusterRecord:
+        if any(member.node_id == node_id and member.directory_id in record.in_sync for member in record.members):
+            raise ConfigError(
+                f"node {node_id} is in the in-sync set",
+                hint="Stop it and wait until `exactlog cluster status` no longer shows it in sync.",
+            )
+        return replace(record, members=tuple(member for member in record.members if member.node_id != node_id))
+
+    return update_record(store, unregister).record
+
+
+def detach_directory(data_dir: Path, open_store: Callable[[str], RecordStore] | None) -> int:
+    """Turn a stopped member's directory into a single node's, and return the node id to serve it with.
+
+    Args:
+        open_store: returns the store of a cluster name, to check that the directory is in sync. None skips the check.
+
+    Raises:
+        ConfigError: it is not a member's directory, has no data, or may lack committed data.
+    """
+    root = str(data_dir.absolute())
+    _require_member(root)
+    with DirectoryLock(root, allow_member=True):
+        member = _require_member(root)
+        if not member.is_detaching:
+            if open_store is not None:
+                _check_in_sync(root, member, read_record(open_store(member.cluster_name)).record)
+            # Once the last entry is applied, the directory must never again act as a member: a leader could drop it.
+            member = replace(member, is_detaching=True)
+        replica = Replica(_DISK, root, member, min_in_sync=1)
+        replica.apply_through(replica.log.last)
+        replica.applier.settle()
+        with closing(Catalog(f"{root}/{CATALOG_NAME}", allow_member=True)) as catalog:
+            catalog.put("owner_epoch", str(catalog.next_owner_epoch() + _DETACH_EPOCHS))
+            catalog.reserve_producer_ids(_DETACH_PRODUCER_IDS)
+            asyncio.run(_recover_partitions(root, catalog, is_member=True))
+            catalog.put("format_version", "1")
+            node_id = int(catalog.get("node_id") or 1)
+        _DISK.open_tree(root).sync_all()
+        _DISK.remove(f"{root}/{MEMBER_FILE}")
+        _DISK.sync_directory(f"{root}/{CLUSTER_DIRECTORY}")
+        remove_tree(_DISK, f"{root}/{CLUSTER_DIRECTORY}")
+        return node_id
+
+
+def _require_member(root: str) -> MemberFile:
+    member = read_member_file(_DISK, root)
+    if member is None:
+        raise ConfigError(f"data directory {root} does not belong to a cluster")
+    if member.settled == 0:
+        raise ConfigError(f"data directory {root} has no complete copy of the data", hint="Detach another member.")
+    return member
+
+
+def _check_in_sync(root: str, member: MemberFile, record: ClusterRecord) -> None:
+    is_original = member.inode == inode_of(root)
+    if record.history != member.history or member.directory_id not in record.in_sync or not is_original:
+        raise ConfigError(
+            f"data directory {root} is not in the in-sync set, so it may lack acknowledged records",
+            hint="Detach a member that `exactlog cluster status` shows in sync, or add --accept-data-loss.",
+        )

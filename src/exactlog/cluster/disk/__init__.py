@@ -1,0 +1,1 @@
+"""A member's data directory: its identity, its replication log, and the code that applies entries."""

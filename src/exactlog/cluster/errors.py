@@ -1,0 +1,18 @@
+"""The errors of a cluster."""
+
+from exactlog.core.model.errors import ExactlogError, UnavailableError
+from exactlog.storage.fs.atomic_write import SyncFailedError
+
+
+class EtcdUnavailableError(UnavailableError):
+    """No etcd endpoint gave a usable response. A write that fails this way may still be applied later."""
+
+
+class MemberStoppedError(ExactlogError):
+    """A member stopped itself, because it cannot safely continue."""
+
+    code = "node-stopped"
+
+
+class DeposedError(SyncFailedError):
+    """This member is no longer the leader. Whether its last entry commits is unknown, so no client may be answered."""

@@ -1,0 +1,290 @@
+"""A cluster member as `exactlog serve` runs it.
+
+The member owns the directory lock and the protocol threads for its whole life. Its Kafka port is served by a
+`FollowerFront`, except while it leads. Each takeover starts a new broker on the up-to-date directory, so a failover is
+an ordinary startup. When the leadership ends, that broker is killed and its clients get no further response.
+"""
+
+import asyncio
+import socket
+from collections.abc import Callable
+from contextlib import ExitStack, suppress
+from pathlib import Path
+from typing import Final, TypeVar
+
+from msgspec.structs import replace
+
+from exactlog.cluster.admin import read_record, update_record
+from exactlog.cluster.disk.member_file import MemberFile, inode_of, read_member_file
+from exactlog.cluster.disk.replica import Replica
+from exactlog.cluster.disk.replication_log import FILE_BYTES, REJOIN_HINT
+from exactlog.cluster.disk.snapshot import SNAPSHOTS
+from exactlog.cluster.errors import MemberStoppedError
+from exactlog.cluster.protocol.leader import Leader
+from exactlog.cluster.protocol.link import Dial
+from exactlog.cluster.protocol.member import Member, check_membership
+from exactlog.cluster.protocol.record_store import EtcdRecordStore, RecordStore
+from exactlog.cluster.serving.follower_front import FollowerFront
+from exactlog.cluster.serving.leader_node import LeaderNode
+from exactlog.cluster.settings import check_cluster_config, listen_address, print_address
+from exactlog.core.cluster.cluster_record_format import ClusterRecord, MemberEntry
+from exactlog.core.config.broker_configs import BrokerConfig
+from exactlog.core.model.errors import ConfigError
+from exactlog.core.model.metrics import Registry
+from exactlog.network.limits import NetworkLimits
+from exactlog.network.server import ListenError, TcpServer
+from exactlog.node.clock import SystemClock
+from exactlog.storage.fs.atomic_write import remove_tree
+from exactlog.storage.fs.descriptor_limit import RESERVED_DESCRIPTORS, raise_descriptor_limit
+from exactlog.storage.fs.directory_lock import DirectoryLock
+from exactlog.storage.fs.filesystem import OsFilesystem
+
+T = TypeVar("T")
+
+_INFORM_FOLLOWERS_S: Final = 2.0
+
+
+class ClusterNode:
+    """One member. It can be started once, and belongs to the event loop that runs `start`.
+
+    Args:
+        store: defaults to the etcd of `cluster.etcd`.
+        dial: opens links to the leader.
+        log_file_bytes: the size of a replication log file.
+
+    Raises:
+        ConfigError: a cluster does not support this configuration.
+    """
+
+    def __init__(
+        self,
+        config: BrokerConfig,
+        *,
+        store: RecordStore | None = None,
+        dial: Dial = socket.create_connection,
+        log_file_bytes: int = FILE_BYTES,
+    ) -> None:
+        check_cluster_config(config)
+        assert config.data_dir is not None
+        self._root = str(config.data_dir.absolute())
+        self.config = replace(config, data_dir=Path(self._root))
+        self._store = store or EtcdRecordStore(
+            config.cluster_etcd, config.cluster_name, timeout_s=config.cluster_timeout_ms / 3000
+        )
+        self._dial = dial
+        self._log_file_bytes = log_file_bytes
+        self.host, self.port, self.node_id, self.cluster_id = config.host, config.port, config.node_id, ""
+        self._resources = ExitStack()
+        self._replica: Replica | None = None
+        self._member: Member | None = None
+        self._front: TcpServer | None = None
+        self._serving: tuple[LeaderNode, Leader] | None = None
+        self._takeovers: asyncio.Queue[Leader] = asyncio.Queue()
+        self._roles: asyncio.Task[None] | None = None
+        self._failure: Exception | None = None
+        self._stopped = asyncio.Event()
+
+    @property
+    def bootstrap_servers(self) -> str:
+        """The `bootstrap.servers` value of this member."""
+        return self.config.advertised or print_address(self.host, self.port)
+
+    @property
+    def http_url(self) -> None:
+        """None, because a member does not serve HTTP."""
+
+    @property
+    def is_leader(self) -> bool:
+        """Whether this member is serving as the leader."""
+        serving = self._serving
+        return serving is not None and not serving[1].is_closed
+
+    async def start(self) -> None:
+        """Open the directory and the sockets, and join the protocol. The cluster may have no leader yet.
+
+        Raises:
+            ConfigError: the directory is not a registered member of this cluster.
+            EtcdUnavailableError, DirectoryLockedError, DamageError, ListenError: as their names say.
+        """
+        try:
+            await self._start()
+        except BaseException:
+            self.kill()
+            raise
+
+    async def _start(self) -> None:
+        loop, filesystem = asyncio.get_running_loop(), OsFilesystem()
+        self._read_identity()  # before the lock, which would create the directory
+        self._resources.enter_context(DirectoryLock(self._root, allow_member=True))
+        identity = self._read_identity()
+        stored = read_record(self._store)
+        check_membership(stored.record, identity, self._root)
+        self.node_id, self.cluster_id = identity.node_id, stored.record.cluster_id
+        listener = self._resources.enter_context(_listen(*listen_address(self.config)))
+        if filesystem.exists(f"{self._root}/{SNAPSHOTS}"):
+            remove_tree(filesystem, f"{self._root}/{SNAPSHOTS}")
+        self._replica = Replica(
+            filesystem,
+            self._root,
+            identity,
+            min_in_sync=self.config.cluster_min_in_sync,
+            file_bytes=self._log_file_bytes,
+        )
+        self._member = Member(
+            self._replica,
+            self._store,
+            stored,
+            config=self.config,
+            listener=listener,
+            dial=self._dial,
+            on_leading=lambda leader: _call_soon(loop, self._takeovers.put_nowait, leader),
+            on_failure=lambda error: _call_soon(loop, self._fail, error),
+        )
+        await self._start_front()
+        self.config = replace(self.config, node_id=self.node_id, host=self.host, port=self.port)
+        entry = MemberEntry(
+            node_id=self.node_id,
+            directory_id=identity.directory_id,
+            bootstrap_servers=self.bootstrap_servers,
+            link_address=self.config.cluster_advertised or print_address(*listener.getsockname()[:2]),
+        )
+
+        def register(record: ClusterRecord) -> ClusterRecord:
+            check_membership(record, identity, self._root)
+            return record.with_member(entry)
+
+        self._member.start(update_record(self._store, register))
+        self._resources.callback(self._member.close)
+        self._roles = asyncio.ensure_future(self._change_roles())
+
+    def _read_identity(self) -> MemberFile:
+        root, config = self._root, self.config
+        identity = read_member_file(OsFilesystem(), root)
+        if identity is None:
+            raise ConfigError(
+                f"cluster.etcd is set, but data directory {root} does not belong to a cluster",
+                hint="Run `exactlog cluster init` on the first member's directory, and `cluster join` on the others.",
+            )
+        if identity.is_detaching:
+            raise ConfigError(f"data directory {root} is partly detached", hint="Run `exactlog cluster detach` again.")
+        if identity.cluster_name != self._store.name:
+            raise ConfigError(
+                f"data directory {root} belongs to cluster {identity.cluster_name!r}, but cluster.name is "
+                f"{self._store.name!r}",
+                hint=f"Set cluster.name={identity.cluster_name}.",
+            )
+        if config.node_id not in (identity.node_id, BrokerConfig().node_id):
+            raise ConfigError(
+                f"data directory {root} belongs to node {identity.node_id}, but node.id is {config.node_id}",
+                hint="Omit node.id. A member takes its id from its directory.",
+            )
+        if identity.inode != inode_of(root):
+            raise ConfigError(
+                f"data directory {root} is a copy or a restored backup of node {identity.node_id}'s directory, so it "
+                "may lack committed data",
+                hint=REJOIN_HINT,
+            )
+        return identity
+
+    async def _start_front(self) -> None:
+        member, config = self._member, self.config
+        assert member is not None
+        front = FollowerFront(config, leader_address=lambda: member.leader_address, record=lambda: member.stored.record)
+        # A forwarded request takes a second descriptor, and clients must never take those that replication needs.
+        descriptors = raise_descriptor_limit(2 * config.connections_max + RESERVED_DESCRIPTORS)
+        limits = NetworkLimits(
+            frame_bytes_max=config.socket_request_max_bytes,
+            connections_max=max(1, min(config.connections_max, (descriptors - RESERVED_DESCRIPTORS) // 2)),
+            idle_ms_max=config.connections_max_idle_ms,
+        )
+        self._front = TcpServer(front, limits, Registry(), SystemClock())
+        self.host, self.port = await self._front.start(self.host, self.port)
+
+    async def _change_roles(self) -> None:
+        try:
+            while True:
+                leader = await self._takeovers.get()
+                assert self._front is not None
+                self._front.abort()
+                await self._front.stop(drain_ms=0)
+                await self._lead(leader)
+                await self._start_front()
+        except Exception as error:  # noqa: BLE001  `wait_stopped` raises it
+            self._fail(error)
+
+    async def _lead(self, leader: Leader) -> None:
+        """Serve clients until the leadership ends."""
+        loop, node = asyncio.get_running_loop(), LeaderNode(self.config, leader)
+        try:
+            await node.start()
+        except Exception:
+            if leader.is_closed:
+                return
+            raise
+        self._serving = node, leader
+        # The kill is scheduled before any commit fails, so no client gets an error for a write in doubt.
+        leader.when_closed(lambda: _call_soon(loop, LeaderNode.kill, node))
+        await node.wait_stopped()
+        self._serving = None
+
+    async def stop(self) -> None:
+        """Respond to the requests in flight, sync the directory and unlock it. Another member then takes over."""
+        if self._stopped.is_set():
+            return
+        if self._roles is not None:
+            self._roles.cancel()
+            await asyncio.wait([self._roles])
+        if self._serving is not None:
+            node, leader = self._serving
+            await node.stop()
+            leader.wait_followers_informed(_INFORM_FOLLOWERS_S)
+        try:
+            if self._member is not None and self._replica is not None and not self._stopped.is_set():
+                self._member.close()
+                self._replica.applier.settle()
+        finally:
+            self.kill()
+
+    def kill(self) -> None:
+        """Drop every socket immediately, without responding or syncing, as a crash would."""
+        if self._roles is not None:
+            self._roles.cancel()
+        if self._front is not None:
+            self._front.abort()
+        if self._serving is not None:
+            node, leader = self._serving
+            leader.resign()  # releases the broker's threads, which `kill` waits for
+            node.kill()
+        self._resources.close()
+        self._stopped.set()
+
+    def _fail(self, error: Exception) -> None:
+        if not self._stopped.is_set():
+            self._failure = error
+            self.kill()
+
+    async def wait_stopped(self) -> None:
+        """Wait until the member has stopped, for any reason.
+
+        Raises:
+            MemberStoppedError: it stopped itself. The message gives the reason.
+        """
+        await self._stopped.wait()
+        if self._failure is not None:
+            hint = getattr(self._failure, "hint", "") or "Check the disk and its free space, then restart the member."
+            raise MemberStoppedError(f"node {self.node_id} stopped: {self._failure}", hint=hint) from self._failure
+
+
+def _call_soon(loop: asyncio.AbstractEventLoop, function: Callable[[T], None], argument: T) -> None:
+    with suppress(RuntimeError):  # the loop is closed, so the member has been killed
+        loop.call_soon_threadsafe(function, argument)
+
+
+def _listen(host: str, port: int) -> socket.socket:
+    try:
+        return socket.create_server((host, port), family=socket.AF_INET6 if ":" in host else socket.AF_INET)
+    except OSError as error:
+        raise ListenError(
+            f"cannot listen on {print_address(host, port)} (cluster.listen): {error.strerror or error}",
+            hint="Give each member on this machine its own cluster.listen port.",
+        ) from error

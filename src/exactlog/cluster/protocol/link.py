@@ -1,0 +1,72 @@
+"""A blocking TCP connection between two members."""
+
+import socket
+from collections.abc import Callable
+from contextlib import suppress
+from typing import Final, TypeAlias, TypeVar
+
+from exactlog.core.cluster.link_format import FRAME, LinkMessage, decode_message, encode_message
+from exactlog.core.model.errors import DecodeError
+
+M = TypeVar("M")
+
+Dial: TypeAlias = Callable[[tuple[str, int], float], socket.socket]
+"""Opens a connection to an address within a timeout in seconds, like `socket.create_connection`."""
+
+TRANSFER_TIMEOUT_S: Final = 600.0
+"""The timeout on a link for entries. It only has to outlast the sync of a copy, since heartbeats detect failures."""
+
+
+class LinkError(Exception):
+    """A link failed. It is not an `OSError`, so that it cannot be mistaken for a failure of the disk."""
+
+
+class Link:
+    """One thread sends, receives and closes. Any thread may `interrupt`."""
+
+    def __init__(self, connection: socket.socket, *, timeout_s: float) -> None:
+        self._socket = connection
+        self._reader = connection.makefile("rb")
+        with suppress(OSError):  # a connection that is already reset fails at its first use
+            connection.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
+        self.set_timeout(timeout_s)
+
+    def set_timeout(self, timeout_s: float) -> None:
+        self._socket.settimeout(timeout_s)
+
+    def send(self, message: LinkMessage) -> None:
+        try:
+            self._socket.sendall(encode_message(message))
+        except OSError as error:
+            raise LinkError(str(error)) from error
+
+    def receive(self, *, bytes_max: int = 2**32) -> LinkMessage:
+        try:
+            size, crc = FRAME.unpack(self._read(FRAME.size))
+            if size > bytes_max:
+                raise LinkError(f"a message of {size} bytes exceeds the limit of {bytes_max}")
+            return decode_message(self._read(size), crc)
+        except (OSError, DecodeError) as error:
+            raise LinkError(str(error)) from error
+
+    def expect(self, kind: type[M]) -> M:
+        """Receive a small message of one kind."""
+        message = self.receive(bytes_max=4096)
+        if not isinstance(message, kind):
+            raise LinkError(f"expected {kind.__name__}, but received {type(message).__name__}")
+        return message
+
+    def _read(self, size: int) -> bytes:
+        content = self._reader.read(size)
+        if len(content) < size:
+            raise LinkError("the other member closed the connection")
+        return content
+
+    def interrupt(self) -> None:
+        """Make the current and all later calls fail."""
+        with suppress(OSError):
+            self._socket.shutdown(socket.SHUT_RDWR)
+
+    def close(self) -> None:
+        self._reader.close()
+        self._socket.close()

@@ -1,0 +1,320 @@
+"""A running member: reads the cluster record, follows the leader that it names, and takes over when that one is silent.
+
+Three threads last as long as the member. The control thread changes roles and talks to etcd, the listener accepts
+links, and the maintenance thread settles the directory and trims the hints.
+"""
+
+import logging
+import random
+import selectors
+import socket
+import threading
+import time
+from collections.abc import Callable
+from typing import Final
+
+from msgspec.structs import replace
+
+from exactlog.cluster.disk.member_file import MemberFile
+from exactlog.cluster.disk.replica import Replica
+from exactlog.cluster.errors import EtcdUnavailableError
+from exactlog.cluster.protocol.follower import Follower
+from exactlog.cluster.protocol.leader import Leader
+from exactlog.cluster.protocol.link import Dial, Link, LinkError
+from exactlog.cluster.protocol.record_store import RecordStore, StoredRecord
+from exactlog.cluster.protocol.timing import HEARTBEAT_INTERVAL_S, RECORD_POLL_S, Timing
+from exactlog.core.cluster.cluster_record_format import ClusterRecord
+from exactlog.core.cluster.link_format import Hello
+from exactlog.core.config.broker_configs import BrokerConfig, parse_host_port
+from exactlog.core.model.errors import ConfigError
+
+_logger = logging.getLogger(__name__)
+
+_TICK_S: Final = 0.05
+_TAKEOVER_WAIT_S_MAX: Final = 10.0
+_SETTLE_INTERVAL_S: Final = 30.0
+_LINKS_MAX: Final = 32  # two for each follower
+_WARNING_INTERVAL_S: Final = 30.0
+
+
+def check_membership(record: ClusterRecord, member: MemberFile, root: str) -> None:
+    """Check that a record belongs to a directory's cluster and still lists the directory.
+
+    Raises:
+        ConfigError: it does not, or it is older than what the directory has seen.
+    """
+    if record.history != member.history:
+        raise ConfigError(
+            f"data directory {root} belongs to another cluster than the one that etcd has as {member.cluster_name!r}",
+            hint="Check cluster.etcd, or run `exactlog cluster join --discard` to delete its data and join this one.",
+        )
+    if record.member(member.directory_id) is None:
+        raise ConfigError(
+            f"data directory {root} is not registered as node {member.node_id}: it was replaced or removed, or "
+            "`exactlog cluster join` did not finish",
+            hint="Run `exactlog cluster join --discard` on it, with --replace or a free node id.",
+        )
+    if record.epoch < member.epoch:
+        raise ConfigError(
+            f"etcd has epoch {record.epoch}, but data directory {root} has seen epoch {member.epoch}",
+            hint="etcd must not be restored from a backup. docs/cluster.md describes how to rebuild the cluster.",
+        )
+
+
+class Member:
+    """One member's protocol. `start` starts the threads, and `close` ends them.
+
+    Args:
+        stored: a recently read record.
+        listener: the listening socket for links. `close` closes it.
+        on_leading: called on the control thread when this member has taken over and its broker may start.
+        on_failure: called once, on any thread, with an error after which the member must be closed.
+    """
+
+    def __init__(
+        self,
+        replica: Replica,
+        store: RecordStore,
+        stored: StoredRecord,
+        *,
+        config: BrokerConfig,
+        listener: socket.socket,
+        dial: Dial,
+        on_leading: Callable[[Leader], None],
+        on_failure: Callable[[Exception], None],
+    ) -> None:
+        self._replica = replica
+        self._store = store
+        self.stored = stored
+        self._config = config
+        self._timing = Timing(config.cluster_timeout_ms / 1000, config.cluster_lag_ms / 1000)
+        self._listener = listener
+        self._dial = dial
+        self._on_leading = on_leading
+        self._on_failure = on_failure
+        self._stopping = threading.Event()
+        self._first_failure = threading.Lock()
+        self._link_slots = threading.Semaphore(_LINKS_MAX)
+        self._leader: Leader | None = None
+        self._follower: Follower | None = None
+        self._waiting_since = time.monotonic()
+        """The start of the wait before a takeover. A previous run may have answered a heartbeat just before this."""
+        self._read_at = 0.0
+        self._warned_at: dict[str, float] = {}
+        self._takeover_wait_s = self._timing.takeover_s
+        self._threads = [
+            threading.Thread(target=self._guard, args=(work,), name=f"exactlog-cluster-{name}", daemon=True)
+            for name, work in (("control", self._control), ("listener", self._listen), ("maintenance", self._maintain))
+        ]
+
+    def start(self, stored: StoredRecord) -> None:
+        """Start the threads, with the record in which this member's addresses are registered."""
+        self.stored = stored
+        for thread in self._threads:
+            thread.start()
+
+    def close(self) -> None:
+        """Stop all threads, without syncing or notifying anything."""
+        self._stopping.set()
+        if (leader := self._leader) is not None:
+            leader.resign()
+        for thread in self._threads:
+            thread.join()
+        self._listener.close()
+
+    @property
+    def leader_address(self) -> tuple[str, int] | None:
+        """The Kafka address of the leader that this member follows and hears, or None."""
+        follower, record = self._follower, self.stored.record
+        if follower is None or follower.is_ended or time.monotonic() - follower.answered_at > self._timing.lease_s:
+            return None
+        leader = record.member(record.leader)
+        return None if leader is None else parse_host_port(leader.bootstrap_servers)
+
+    def _guard(self, work: Callable[[], None]) -> None:
+        try:
+            work()
+        except Exception as error:  # noqa: BLE001  the owner reports it
+            self._fail(error)
+
+    def _fail(self, error: Exception) -> None:
+        self._stopping.set()
+        if self._first_failure.acquire(blocking=False):
+            self._on_failure(error)
+
+    def _warn(self, message: str, *arguments: object) -> None:
+        """Log a lasting condition now and then."""
+        now = time.monotonic()
+        if message not in self._warned_at or now - self._warned_at[message] >= _WARNING_INTERVAL_S:
+            self._warned_at[message] = now
+            _logger.warning(message, *arguments)
+
+    # --- the record ---
+
+    def _read(self) -> bool:
+        """Read the record into `stored`, and return whether that worked."""
+        try:
+            stored = self._store.read()
+        except EtcdUnavailableError as error:
+            self._warn("no failover or change of the in-sync set is possible: %s", error)
+            return False
+        finally:
+            self._read_at = time.monotonic()
+        if stored is None:
+            self._warn("no failover is possible, because etcd has lost the record of cluster %r", self._store.name)
+            return False
+        check_membership(stored.record, self._replica.member, self._replica.root)
+        self.stored = stored
+        return True
+
+    def _write(self, revision: int, record: ClusterRecord) -> bool:
+        """Try to replace the record, and return whether that clearly worked."""
+        try:
+            stored = self._store.compare_and_set(revision, record)
+        except EtcdUnavailableError as error:
+            self._warn("no failover or change of the in-sync set is possible: %s", error)
+            return False
+        self.stored = stored or self.stored
+        return stored is not None
+
+    # --- following ---
+
+    def _control(self) -> None:
+        try:
+            while not self._stopping.is_set():
+                self._step()
+                self._stopping.wait(_TICK_S)
+        finally:
+            self._end_session()
+
+    def _step(self) -> None:
+        if self._follower is not None and self._follower.is_ended:
+            self._end_session()
+        answered_at = 0.0 if self._follower is None else self._follower.answered_at
+        is_hearing = time.monotonic() - answered_at < 3 * HEARTBEAT_INTERVAL_S
+        is_due = time.monotonic() - self._read_at >= (RECORD_POLL_S if is_hearing else HEARTBEAT_INTERVAL_S)
+        is_fresh = is_due and self._read()
+        record, replica = self.stored.record, self._replica
+        if record.epoch > replica.state.epoch:
+            self._end_session()
+            replica.accept_epoch(record.epoch)
+            self._waiting_since = time.monotonic()
+        if is_fresh and self._may_take_over():
+            self._end_session()
+            # The session may have answered one more heartbeat while it was closing.
+            successor = replica.state.takeover(record) if self._may_take_over() else None
+            if successor is not None and self._write(self.stored.revision, successor):
+                self._lead()
+        elif self._follower is None and record.leader != replica.member.directory_id:
+            leader = record.member(record.leader)
+            address = None if leader is None else parse_host_port(leader.link_address)
+            if address is not None and replica.state.may_follow(record.epoch):
+                self._follower = Follower(replica, address, dial=self._dial, timing=self._timing, on_failure=self._fail)
+
+    def _end_session(self) -> None:
+        follower = self._follower
+        if follower is not None:
+            follower.close()
+            self._waiting_since = max(self._waiting_since, follower.answered_at)
+            self._follower = None
+
+    def _may_take_over(self) -> bool:
+        record, state = self.stored.record, self._replica.state
+        if state.last == 0 or state.takeover(record) is None:
+            return False
+        if record.in_sync == (state.directory_id,):  # no other member can be leading
+            return True
+        since = max(self._waiting_since, 0.0 if self._follower is None else self._follower.answered_at)
+        return time.monotonic() - since >= self._takeover_wait_s
+
+    # --- leading ---
+
+    def _lead(self) -> None:
+        """Lead until this member is deposed, resigns or stops."""
+        _logger.warning("node %d takes over in epoch %d", self._replica.member.node_id, self.stored.record.epoch)
+        self._leader = leader = Leader(self._replica, self.stored, timing=self._timing, on_failure=self._fail)
+        is_serving, began_at = False, time.monotonic()
+        try:
+            while not leader.is_closed and not self._stopping.is_set():
+                self._maintain_set(leader)
+                if is_serving and leader.has_lost_lease:
+                    _logger.warning("resigning, because an in-sync follower is silent and cannot be removed")
+                    break
+                if not is_serving and leader.finish_takeover():
+                    is_serving = True
+                    self._on_leading(leader)
+                if time.monotonic() - began_at > self._timing.resign_s:
+                    self._warn_of_small_set(is_serving=is_serving)
+                self._stopping.wait(_TICK_S)
+        finally:
+            leader.close()
+            self._leader = None
+        self._waiting_since = time.monotonic()
+        # Members that cannot reach each other would otherwise depose each other forever, at the same pace.
+        doubled = min(self._takeover_wait_s * random.uniform(1.5, 2.5), _TAKEOVER_WAIT_S_MAX)  # noqa: S311  jitter
+        self._takeover_wait_s = self._timing.takeover_s if is_serving else max(doubled, self._timing.takeover_s)
+
+    def _maintain_set(self, leader: Leader) -> None:
+        proposed = leader.review()
+        if proposed is not None:
+            seen = leader.stored
+            if not self._write(seen.revision, replace(seen.record, in_sync=tuple(sorted(proposed)))):
+                self._read()
+        elif time.monotonic() - self._read_at >= RECORD_POLL_S or time.monotonic() >= leader.lease_until:
+            self._read()
+        leader.observe(self.stored)
+
+    def _warn_of_small_set(self, *, is_serving: bool) -> None:
+        size, minimum = len(self.stored.record.in_sync), self._config.cluster_min_in_sync
+        if not is_serving:
+            self._warn("not serving clients until %d members are in sync (cluster.min.in.sync)", min(size, minimum))
+        elif size < minimum:
+            self._warn("only %d of %d members are in sync (cluster.min.in.sync); join another", size, minimum)
+
+    def _listen(self) -> None:
+        self._listener.settimeout(0)
+        with selectors.DefaultSelector() as selector:
+            selector.register(self._listener, selectors.EVENT_READ)
+            while not self._stopping.is_set():
+                if not selector.select(_TICK_S):
+                    continue
+                try:
+                    connection, _ = self._listener.accept()
+                except OSError as error:
+                    self._warn("cannot accept a link from another member: %s", error)
+                    self._stopping.wait(_TICK_S)
+                    continue
+                if self._leader is None or not self._link_slots.acquire(blocking=False):
+                    connection.close()
+                    continue
+                link = Link(connection, timeout_s=self._timing.takeover_s)
+                threading.Thread(target=self._serve, args=(link,), name="exactlog-leader", daemon=True).start()
+
+    def _serve(self, link: Link) -> None:
+        try:
+            hello = link.expect(Hello)
+            if (leader := self._leader) is not None:
+                leader.serve(link, hello)
+        except LinkError as error:
+            _logger.debug("closing a connection to cluster.listen: %s", error)
+        finally:
+            link.close()
+            self._link_slots.release()
+
+    # --- maintenance ---
+
+    def _maintain(self) -> None:
+        replica, settled_at = self._replica, time.monotonic()
+        while not self._stopping.wait(RECORD_POLL_S):
+            with replica.maintenance:
+                has_ended_file = replica.log.current_first > replica.applier.settled + 1
+                if has_ended_file or time.monotonic() - settled_at >= _SETTLE_INTERVAL_S:
+                    replica.applier.settle()
+                    settled_at = time.monotonic()
+                settled, leader = replica.applier.settled, self._leader
+                replica.log.retire(
+                    settled=settled,
+                    keep_from=settled + 1 if leader is None else int(min(settled, leader.first_pinned)) + 1,
+                    bytes_max=self._config.cluster_hints_bytes,
+                    age_ms_max=self._config.cluster_hints_ms,
+                )

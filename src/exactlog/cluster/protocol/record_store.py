@@ -1,0 +1,162 @@
+"""Stores the cluster record in etcd, or in memory for tests.
+
+etcd is reached through the JSON gateway of its v3 API, so no client library is needed. There are no leases or watches.
+"""
+
+import base64
+import http.client
+import json
+import re
+import threading
+from typing import Any, Final, Protocol
+from urllib.parse import urlsplit
+
+from msgspec import Struct
+
+from exactlog.cluster.errors import EtcdUnavailableError
+from exactlog.core.cluster.cluster_record_format import ClusterRecord, decode_record, encode_record, record_key
+from exactlog.core.model.errors import ConfigError
+
+_NAME: Final = re.compile(r"[A-Za-z0-9._-]{1,100}")
+_RESPONSE_BYTES_MAX: Final = 4 * 1024 * 1024
+_DEFAULT_PORT: Final = 2379
+
+
+class StoredRecord(Struct, frozen=True):
+    """A record and the revision at which it was written."""
+
+    record: ClusterRecord
+    revision: int
+
+
+class RecordStore(Protocol):
+    """A linearizable register for one record. Both methods block, and raise `EtcdUnavailableError`."""
+
+    @property
+    def name(self) -> str:
+        """The name of the cluster."""
+
+    def read(self) -> StoredRecord | None:
+        """Return the record, or None if there is none."""
+
+    def compare_and_set(self, revision: int, record: ClusterRecord) -> StoredRecord | None:
+        """Write `record` if the stored one still has `revision`, which is 0 for no record. Otherwise return None.
+
+        After an error the outcome is unknown, and the write can even be applied after a later read.
+        """
+
+
+class MemoryRecordStore:
+    """A `RecordStore` for members that share a process."""
+
+    name = "default"
+
+    def __init__(self) -> None:
+        self._lock = threading.Lock()
+        self._stored: StoredRecord | None = None
+
+    def read(self) -> StoredRecord | None:
+        return self._stored
+
+    def compare_and_set(self, revision: int, record: ClusterRecord) -> StoredRecord | None:
+        with self._lock:
+            if revision != (0 if self._stored is None else self._stored.revision):
+                return None
+            self._stored = StoredRecord(record, revision + 1)
+            return self._stored
+
+
+class EtcdRecordStore:
+    """A `RecordStore` in etcd 3.4 or later.
+
+    Args:
+        urls: the client URLs of etcd's members, separated by commas.
+        timeout_s: how long to wait for each of them.
+
+    Raises:
+        ConfigError: a URL or the name is invalid.
+    """
+
+    def __init__(self, urls: str, name: str, *, timeout_s: float) -> None:
+        if not _NAME.fullmatch(name):
+            raise ConfigError(
+                f"{name!r} is not a valid cluster name", hint="Use 1 to 100 letters, digits, '.', '_' and '-'."
+            )
+        self.name = name
+        self._endpoints = [_parse_url(url.strip()) for url in urls.split(",")]
+        self._key = _to_base64(record_key(name).encode())
+        self._timeout_s = timeout_s
+
+    def read(self) -> StoredRecord | None:
+        failures = []
+        for _ in self._endpoints:
+            try:
+                pairs = self._post("range", {"key": self._key}).get("kvs")
+            except EtcdUnavailableError as error:
+                failures.append(str(error))
+                continue
+            if not pairs:
+                return None
+            return StoredRecord(
+                decode_record(base64.b64decode(pairs[0].get("value", ""))), int(pairs[0]["mod_revision"])
+            )
+        raise EtcdUnavailableError(
+            "; ".join(failures), hint="Check that etcd is running and that this is its client URL."
+        )
+
+    def compare_and_set(self, revision: int, record: ClusterRecord) -> StoredRecord | None:
+        # Only one endpoint is tried. A second attempt could fail its comparison because the first one succeeded.
+        request = {
+            "compare": [{"key": self._key, "target": "MOD", "result": "EQUAL", "mod_revision": str(revision)}],
+            "success": [{"request_put": {"key": self._key, "value": _to_base64(encode_record(record))}}],
+        }
+        response = self._post("txn", request)
+        # The gateway omits `succeeded` when it is false.
+        return StoredRecord(record, int(response["header"]["revision"])) if response.get("succeeded") else None
+
+    def _post(self, method: str, request: object) -> dict[str, Any]:
+        """Send a request to the first endpoint. If that fails, the endpoint moves to the end of the list."""
+        host, port = self._endpoints[0]
+        connection = http.client.HTTPConnection(host, port, timeout=self._timeout_s)
+        try:
+            connection.request("POST", f"/v3/kv/{method}", json.dumps(request), {"Content-Type": "application/json"})
+            response = connection.getresponse()
+            return _parse_response(response.status, response.read(_RESPONSE_BYTES_MAX))
+        except (OSError, ValueError, http.client.HTTPException) as error:
+            self._endpoints = [*self._endpoints[1:], self._endpoints[0]]
+            raise EtcdUnavailableError(f"cannot use etcd at {host}:{port}: {error}") from error
+        finally:
+            connection.close()
+
+
+def _parse_response(status: int, body: bytes) -> dict[str, Any]:
+    if status != http.client.OK:
+        raise ValueError(f"HTTP status {status}: {body[:200].decode(errors='replace').strip()!r}")
+    try:
+        response = json.loads(body)
+    except ValueError:
+        response = None
+    if not isinstance(response, dict) or "header" not in response:
+        raise ValueError("the response is not from etcd's v3 API")
+    return response
+
+
+def _parse_url(url: str) -> tuple[str, int]:
+    hint = "Use etcd's client URLs, such as http://127.0.0.1:2379, separated by commas."
+    try:
+        parts = urlsplit(url)
+        port = parts.port or _DEFAULT_PORT
+    except ValueError as error:
+        raise ConfigError(f"{url!r} is not a valid etcd URL: {error}", hint=hint) from error
+    if parts.scheme == "https" or parts.username is not None:
+        raise ConfigError(
+            "TLS and authentication for etcd are not supported",
+            hint="Use an http:// URL, for example that of a TLS proxy on this machine.",
+        )
+    if parts.scheme != "http" or not parts.hostname or parts.path not in ("", "/"):
+        raise ConfigError(f"{url!r} is not a valid etcd URL", hint=hint)
+    return parts.hostname, port
+
+
+def _to_base64(content: bytes) -> str:
+    return base64.b64encode(content).decode("ascii")

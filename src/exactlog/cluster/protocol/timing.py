@@ -1,0 +1,32 @@
+"""The timeouts of the protocol. They affect availability, but never which entries commit."""
+
+from typing import Final
+
+from msgspec import Struct
+
+HEARTBEAT_INTERVAL_S: Final = 0.1
+RECORD_POLL_S: Final = 1.0
+"""The interval between reads of the record. Without a leader, a member reads it once per heartbeat interval."""
+
+
+class Timing(Struct, frozen=True):
+    """The configured timeouts, in seconds.
+
+    Attributes:
+        takeover_s: a follower takes over after this long without answering a heartbeat.
+        lag_s: a follower that has not synced an entry after this long leaves the set. A leader that is stuck for this
+            long stops its heartbeats.
+    """
+
+    takeover_s: float
+    lag_s: float
+
+    @property
+    def lease_s(self) -> float:
+        """The lease that an answered heartbeat gives the leader. It ends well before the follower may take over."""
+        return self.takeover_s * 2 / 3
+
+    @property
+    def resign_s(self) -> float:
+        """A leader resigns after this long without a lease."""
+        return self.takeover_s * 2

@@ -1,0 +1,150 @@
+"""The broker of a leader: an ordinary `Node` on a replicated file system. It lives for one epoch."""
+
+import asyncio
+import time
+from collections.abc import Callable
+from concurrent.futures import Executor
+from contextlib import suppress
+from typing import Final
+
+from exactlog.broker.dispatch import Dispatcher
+from exactlog.broker.services import Address, ClusterView
+from exactlog.broker.timers import Timers
+from exactlog.broker.topics.topic_registry import TopicRegistry
+from exactlog.cluster.disk.partitions import committed_tails
+from exactlog.cluster.errors import DeposedError
+from exactlog.cluster.protocol.leader import Leader
+from exactlog.cluster.serving.engine import ClusterEngine
+from exactlog.cluster.serving.replicated_catalog import ReplicatedCatalog
+from exactlog.cluster.serving.replicated_filesystem import ReplicatedFilesystem
+from exactlog.core.config.broker_configs import BrokerConfig, parse_host_port
+from exactlog.core.model.clock import Clock
+from exactlog.network import Connection, Reply
+from exactlog.network.connection import FrameHandler
+from exactlog.node.durability import Durability
+from exactlog.node.node import Node
+from exactlog.storage.catalog.catalog import Catalog
+from exactlog.storage.fs.open_files import OpenFiles
+from exactlog.storage.group_commit.committer import CommitScheduler
+
+_TICK_MS: Final = 250
+
+
+class LeaderNode(Node):
+    """Serves clients until it is stopped, or killed because the leadership has ended."""
+
+    def __init__(self, config: BrokerConfig, leader: Leader) -> None:
+        self._leader = leader
+        self._replicated = ReplicatedFilesystem(leader.replica.filesystem, leader.replica.root, leader.commit)
+        super().__init__(config, filesystem=self._replicated)
+        self.cluster_view = self._view
+
+    async def stop(self) -> None:
+        await super().stop()
+        with suppress(DeposedError):  # no request depends on changes that are still queued
+            self._replicated.sync_all()
+
+    def lock_directory(self) -> None:
+        """Take no lock, because the member holds it."""
+
+    def open_catalog(self) -> Catalog:
+        return ReplicatedCatalog(self._replicated, self._leader.replica.root)
+
+    def make_durability(self, root: str, open_files: OpenFiles) -> Durability:
+        return _ReplicatedDurability(self._replicated, root, open_files, self._leader)
+
+    def frame_handler(self, dispatcher: Dispatcher) -> FrameHandler:
+        return _LeaseGate(dispatcher, self._leader)
+
+    def on_sync_failed(self, reason: str) -> None:
+        if not self._leader.is_closed:
+            self._leader.fail(OSError(reason))
+        self.kill()
+
+    def _view(self) -> ClusterView:
+        """Describe the cluster. Unlike Kafka's, the view includes the members that are down.
+
+        If the previous leader disappears from the metadata, librdkafka 2.16 keeps it as its cached group coordinator
+        and blocks forever in `send_offsets_to_transaction`. If connecting to it fails, the client looks it up again.
+        """
+        record = self._leader.stored.record
+        members = sorted(record.members, key=lambda member: member.node_id != self.node_id)
+        addresses = {member.node_id: parse_host_port(member.bootstrap_servers) for member in members}
+        return ClusterView(
+            brokers={node_id: Address(*address) for node_id, address in addresses.items() if address is not None},
+            replicas=tuple(member.node_id for member in members),
+            in_sync=tuple(member.node_id for member in members if member.directory_id in record.in_sync),
+        )
+
+
+class _ReplicatedDurability(Durability):
+    """Uses the replication log in place of a commit journal."""
+
+    def __init__(self, filesystem: ReplicatedFilesystem, root: str, open_files: OpenFiles, leader: Leader) -> None:
+        super().__init__(filesystem, root, open_files, is_journaled=False)
+        self.engine.close()
+        self.engine = ClusterEngine(filesystem)
+        self.is_journaled = True  # so versions are published after their group commit
+        self.redone.tails = committed_tails(filesystem, root)
+        self._replicated = filesystem
+        self._leader = leader
+        self._flushing: asyncio.Future[None] | None = None
+
+    def start(
+        self,
+        topics: TopicRegistry,
+        rounds: CommitScheduler,
+        *,
+        executor: Executor,
+        timers: Timers,
+        clock: Clock,
+        on_sync_failed: Callable[[str], None],
+    ) -> None:
+        del rounds, clock, on_sync_failed
+        loop = asyncio.get_running_loop()
+
+        def tick() -> None:
+            timers.set(self, _TICK_MS, tick)
+            self._leader.loop_seen_at = time.monotonic()
+            if self._flushing is None or self._flushing.done():
+                self._flushing = loop.run_in_executor(executor, self._flush)
+
+        tick()
+        self._opening = asyncio.ensure_future(self._open_all(topics))
+
+    def _flush(self) -> None:
+        with suppress(DeposedError):  # the broker is being killed
+            self._replicated.sync_all()
+
+    async def _open_all(self, topics: TopicRegistry) -> None:
+        """Open every partition, which publishes the versions that the previous leader had no time for."""
+        for topic in topics.topics():
+            for index in range(topic.partition_count):
+                await topics.open(topic.name, index)
+
+
+class _LeaseGate:
+    """Passes requests to the dispatcher only while no other member can have taken over, so that no read is stale.
+
+    Without a lease it blocks the event loop, which pauses all clients. The protocol has its own threads, and either
+    renews the lease or ends the leadership within a few seconds.
+    """
+
+    def __init__(self, dispatcher: Dispatcher, leader: Leader) -> None:
+        self._dispatcher = dispatcher
+        self._leader = leader
+
+    def connection_opened(self, connection: Connection) -> None:
+        self._dispatcher.connection_opened(connection)
+
+    def frame_received(self, connection: Connection, frame: bytearray, reply: Reply) -> None:
+        if time.monotonic() < self._leader.lease_until or self._leader.wait_for_lease():
+            self._dispatcher.frame_received(connection, frame, reply)
+        else:
+            connection.close("not-leader")
+
+    def frames_handled(self, connection: Connection) -> None:
+        self._dispatcher.frames_handled(connection)
+
+    def connection_closed(self, connection: Connection) -> None:
+        self._dispatcher.connection_closed(connection)

@@ -1,0 +1,57 @@
+"""A leader's catalog. It is kept in memory, and each change replaces `catalog.db` on all members through an entry."""
+
+import sqlite3
+import tempfile
+from collections.abc import Iterator
+from contextlib import closing, contextmanager
+from pathlib import Path
+
+from exactlog.cluster.serving.replicated_filesystem import ReplicatedFilesystem
+from exactlog.core.cluster.replication_log_format import Put
+from exactlog.core.model.errors import DamageError
+from exactlog.storage.catalog.catalog import CATALOG_NAME, Catalog, open_catalog_copy
+
+
+class ReplicatedCatalog(Catalog):
+    """A `Catalog` whose changes are committed by the cluster before their calls return.
+
+    Producer id blocks and the owner epoch are replicated like topics, so no later leader assigns one of them again.
+
+    Raises:
+        DamageError: the file is corrupt.
+    """
+
+    def __init__(self, filesystem: ReplicatedFilesystem, root: str) -> None:
+        super().__init__(None, allow_member=True)
+        self._filesystem = filesystem
+        self._path = f"{root}/{CATALOG_NAME}"
+        try:
+            with open_catalog_copy(filesystem.read_file(self._path)) as stored:
+                stored.backup(self._connection)
+            self._check_format()
+        except sqlite3.DatabaseError as error:
+            self._connection.close()
+            raise DamageError(f"{self._path}: cannot open the catalog: {error}") from error
+        self._replicated_changes = self._connection.total_changes
+
+    @contextmanager
+    def _locked(self) -> Iterator[None]:
+        with super()._locked():
+            yield
+            if self._connection.total_changes != self._replicated_changes:
+                self._filesystem.commit([Put(CATALOG_NAME, _serialize(self._connection))])
+                self._replicated_changes = self._connection.total_changes
+
+    def close(self) -> None:
+        with self._lock:
+            self._connection.close()
+
+
+def _serialize(connection: sqlite3.Connection) -> bytes:
+    if hasattr(connection, "serialize"):  # SQLite 3.36 or later
+        return connection.serialize()
+    with tempfile.TemporaryDirectory(prefix="exactlog-catalog-") as directory:
+        path = Path(directory, CATALOG_NAME)
+        with closing(sqlite3.connect(path)) as copy:
+            connection.backup(copy)
+        return path.read_bytes()

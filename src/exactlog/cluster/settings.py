@@ -1,0 +1,70 @@
+"""Checks a broker configuration for use in a cluster."""
+
+import ipaddress
+from typing import Final
+
+from exactlog.core.config.broker_configs import BrokerConfig, parse_host_port
+from exactlog.core.model.errors import ConfigError
+
+_ANY_ADDRESS: Final = ("0.0.0.0", "::")  # noqa: S104  compared, not bound
+
+
+def check_cluster_config(config: BrokerConfig) -> None:
+    """Reject settings that a cluster does not support.
+
+    Raises:
+        ConfigError: the message names the key.
+    """
+    for is_set, setting, reason in (
+        (config.data_dir is None, "in.memory=true", "a member needs a data directory"),
+        (config.flush_mode != "commit", f"flush.mode={config.flush_mode}", "a cluster syncs every commit"),
+        (config.commit_engine != "journal", "commit.engine=files", "a cluster commits through its replication log"),
+        (config.has_http, "http.port", "a member does not serve HTTP"),
+    ):
+        if is_set:
+            raise ConfigError(f"{setting} cannot be used with cluster.etcd: {reason}", hint="Remove that setting.")
+    host, _ = listen_address(config)
+    if not config.cluster_insecure and not _is_loopback(host):
+        raise ConfigError(
+            f"cluster.listen={config.cluster_listen} is not a loopback address, and links between members have no "
+            "encryption or authentication",
+            hint="If only trusted machines can reach that address, set cluster.insecure=true.",
+        )
+    if config.cluster_advertised and parse_host_port(config.cluster_advertised) is None:
+        raise ConfigError(f"cluster.advertised={config.cluster_advertised} is not of the form HOST:PORT")
+    for listening, advertised, key in (
+        (host, config.cluster_advertised, "cluster.advertised"),
+        (config.host, config.advertised, "advertised"),
+    ):
+        if listening in _ANY_ADDRESS and not advertised:
+            raise ConfigError(
+                f"a member that listens on {listening} needs {key}, because others cannot connect to that address",
+                hint=f"Set {key}=HOST:PORT.",
+            )
+
+
+def listen_address(config: BrokerConfig) -> tuple[str, int]:
+    """Parse `cluster.listen`, in which port 0 is allowed.
+
+    Raises:
+        ConfigError: it is malformed.
+    """
+    text = config.cluster_listen
+    is_any_port = text.endswith(":0")
+    address = parse_host_port(f"{text[:-1]}1" if is_any_port else text)
+    if address is None:
+        raise ConfigError(
+            f"cluster.listen={text} is not of the form HOST:PORT", hint="Use a value like 127.0.0.1:9093."
+        )
+    return (address[0], 0) if is_any_port else address
+
+
+def print_address(host: str, port: int) -> str:
+    return f"[{host}]:{port}" if ":" in host else f"{host}:{port}"
+
+
+def _is_loopback(host: str) -> bool:
+    try:
+        return ipaddress.ip_address(host).is_loopback
+    except ValueError:
+        return host == "localhost"

@@ -1,0 +1,77 @@
+"""The cluster record: the one JSON value in etcd that names the leader, the in-sync set and the members."""
+
+from typing import Final
+
+import msgspec
+from msgspec import Struct
+
+from exactlog.core.model.errors import DecodeError
+
+FORMAT_VERSION: Final = 1
+
+
+class MemberEntry(Struct, frozen=True, kw_only=True):
+    """A registered member. Its addresses are empty until it first starts.
+
+    Attributes:
+        directory_id: a random id of its data directory. A replaced disk gets a new one.
+        bootstrap_servers: the HOST:PORT for Kafka clients.
+        link_address: the HOST:PORT for the other members.
+    """
+
+    node_id: int
+    directory_id: str
+    bootstrap_servers: str = ""
+    link_address: str = ""
+
+
+class ClusterRecord(Struct, frozen=True, kw_only=True):
+    """The cluster record. It changes only by compare-and-set.
+
+    Attributes:
+        history: a random id from `cluster init`. It distinguishes two clusters that were created from the same data.
+        epoch: rises with every takeover.
+        leader: the directory id of the epoch's leader, or None before the first takeover.
+        in_sync: the sorted ids of the directories that hold every committed entry.
+    """
+
+    format: int = FORMAT_VERSION
+    cluster_id: str
+    history: str
+    epoch: int
+    leader: str | None
+    in_sync: tuple[str, ...]
+    members: tuple[MemberEntry, ...]
+
+    def member(self, directory_id: str | None) -> MemberEntry | None:
+        """Return the member that owns a directory, or None if it is not registered."""
+        return next((member for member in self.members if member.directory_id == directory_id), None)
+
+    def with_member(self, entry: MemberEntry) -> "ClusterRecord":
+        """Add a member, or replace the one with the same node id."""
+        members = [member for member in self.members if member.node_id != entry.node_id]
+        return msgspec.structs.replace(self, members=tuple(sorted([*members, entry], key=lambda each: each.node_id)))
+
+
+def record_key(cluster_name: str) -> str:
+    """Return the etcd key of a cluster's record."""
+    return f"/exactlog/{cluster_name}/shards/0"
+
+
+def encode_record(record: ClusterRecord) -> bytes:
+    return msgspec.json.encode(record)
+
+
+def decode_record(content: bytes) -> ClusterRecord:
+    """Decode a record.
+
+    Raises:
+        DecodeError: it is malformed, or has another format version.
+    """
+    try:
+        record = msgspec.json.decode(content, type=ClusterRecord)
+    except msgspec.DecodeError as error:
+        raise DecodeError(f"the cluster record is malformed: {error}") from error
+    if record.format != FORMAT_VERSION:
+        raise DecodeError(f"the cluster record has format {record.format}, but only {FORMAT_VERSION} is supported")
+    return record

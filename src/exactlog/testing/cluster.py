@@ -1,0 +1,252 @@
+"""A cluster in the test's own process, for testing an application against failover. It needs no etcd."""
+
+import shutil
+import socket
+import tempfile
+import threading
+import time
+from collections.abc import Callable, Coroutine, Mapping
+from concurrent.futures import ThreadPoolExecutor
+from contextlib import suppress
+from functools import partial
+from pathlib import Path
+from types import TracebackType
+from typing import Final, Self
+from weakref import WeakKeyDictionary
+
+from msgspec.structs import replace
+
+from exactlog.cluster.admin import init_cluster, join_cluster, read_record
+from exactlog.cluster.disk.replication_log import FILE_BYTES
+from exactlog.cluster.errors import EtcdUnavailableError
+from exactlog.cluster.node import ClusterNode
+from exactlog.cluster.protocol.record_store import MemoryRecordStore, StoredRecord
+from exactlog.cluster.settings import check_cluster_config, print_address
+from exactlog.core.cluster.cluster_record_format import ClusterRecord
+from exactlog.core.config.definition import format_config_value
+from exactlog.core.model.errors import ConfigError, NotFoundError, UnavailableError
+from exactlog.node.config import load_config
+from exactlog.testing.loop_thread import LoopThread
+
+_TIMEOUT_S: Final = 60.0
+_POLL_S: Final = 0.02
+
+
+class Cluster:
+    """Members with node ids 1 to `size`, each on its own thread, with real sockets and files.
+
+    Use it as a context manager. Entering waits until a leader serves and all members are in sync.
+
+        with Cluster(size=3) as cluster:
+            producer = Producer({"bootstrap.servers": cluster.bootstrap_servers})
+            cluster.kill(cluster.leader)
+
+    Args:
+        config: broker configuration keys for all members.
+        log_file_bytes: the size of a replication log file. A small one makes hints appear sooner.
+
+    Raises:
+        ConfigError: a key is invalid, or is not supported in a cluster.
+    """
+
+    def __init__(
+        self,
+        size: int = 3,
+        *,
+        config: Mapping[str, str | int | bool] | None = None,
+        log_file_bytes: int = FILE_BYTES,
+    ) -> None:
+        if size < 1:
+            raise ConfigError(f"a cluster needs at least one member, not {size}")
+        overrides = [(key, format_config_value(value)) for key, value in (config or {}).items()]
+        self._config = replace(load_config(overrides=overrides, overrides_from="config"), cluster_listen="127.0.0.1:0")
+        check_cluster_config(self._config)
+        self._log_file_bytes = log_file_bytes
+        self._ports = dict.fromkeys(range(1, size + 1), 0)
+        self._store = MemoryRecordStore()
+        self._root: Path | None = None
+        self._running: dict[int, tuple[ClusterNode, LoopThread]] = {}
+        self._network_lock = threading.Lock()
+        self._isolated: set[int] = set()
+        self._links: WeakKeyDictionary[socket.socket, set[int]] = WeakKeyDictionary()
+
+    def __enter__(self) -> Self:
+        self._root = Path(tempfile.mkdtemp(prefix="exactlog-cluster-"))
+        try:
+            # On a thread, because `init_cluster` runs an event loop and the test may already have one.
+            with ThreadPoolExecutor(1) as executor:
+                executor.submit(init_cluster, self.data_dir(1), self._store, node_id=1).result()
+            for node_id in self._ports:
+                if node_id > 1:
+                    join_cluster(self.data_dir(node_id), self._store, node_id=node_id, replaces=False, discards=False)
+                self.restart(node_id)
+            self.wait_in_sync()
+        except BaseException:
+            self.close()
+            raise
+        return self
+
+    def __exit__(
+        self, kind: type[BaseException] | None, error: BaseException | None, trace: TracebackType | None
+    ) -> None:
+        self.close()
+
+    def close(self) -> None:
+        """Kill all members and delete their directories."""
+        for node_id in list(self._running):
+            self.kill(node_id)
+        if self._root is not None:
+            shutil.rmtree(self._root)
+            self._root = None
+
+    @property
+    def bootstrap_servers(self) -> str:
+        """The addresses of all members. A restarted member keeps its address."""
+        return ",".join(map(self.address, self._ports))
+
+    def address(self, node_id: int) -> str:
+        """Return the HOST:PORT of one member."""
+        return print_address(self._config.host, self._ports[self._known(node_id)])
+
+    def data_dir(self, node_id: int) -> Path:
+        """Return the data directory of one member."""
+        if self._root is None:
+            raise ConfigError("the cluster is not running", hint="Use it in a `with` statement.")
+        return self._root / f"node-{self._known(node_id)}"
+
+    @property
+    def leader(self) -> int:
+        """The node id of the leader. During a failover, this waits for the next one.
+
+        Raises:
+            UnavailableError: no member took over within a minute.
+        """
+        deadline = time.monotonic() + _TIMEOUT_S
+        while (leader := self._serving_leader()) is None:
+            _pause(deadline, "no member is serving as the leader")
+        return leader
+
+    @property
+    def in_sync(self) -> list[int]:
+        """The node ids of the in-sync set."""
+        record = self._record()
+        return [member.node_id for member in record.members if member.directory_id in record.in_sync]
+
+    def wait_in_sync(self) -> None:
+        """Wait until a leader serves and every running member that is not isolated is in sync.
+
+        Raises:
+            UnavailableError: that did not happen within a minute.
+        """
+        deadline = time.monotonic() + _TIMEOUT_S
+        while self._serving_leader() is None or not set(self._running) - self._isolated <= set(self.in_sync):
+            _pause(deadline, f"the in-sync set is {self.in_sync}, or there is no leader")
+
+    def kill(self, node_id: int) -> None:
+        """Stop a member as `kill -9` would. Does nothing if it is not running."""
+        self._end(node_id, _kill)
+
+    def stop(self, node_id: int) -> None:
+        """Shut a member down gracefully. Does nothing if it is not running."""
+        self._end(node_id, ClusterNode.stop)
+
+    def restart(self, node_id: int) -> None:
+        """Start a member on its directory and address, killing it first if it is running."""
+        self.kill(node_id)
+        node = ClusterNode(
+            replace(self._config, data_dir=self.data_dir(node_id), port=self._ports[node_id]),
+            store=_IsolatableStore(self._store, lambda: node_id in self._isolated),
+            dial=partial(self._dial, node_id),
+            log_file_bytes=self._log_file_bytes,
+        )
+        thread = LoopThread(f"exactlog-node-{node_id}", on_death=node.kill)
+        try:
+            thread.call(node.start, timeout_s=_TIMEOUT_S)
+        except BaseException:
+            thread.close()
+            raise
+        self._ports[node_id], self._running[node_id] = node.port, (node, thread)
+
+    def wipe(self, node_id: int) -> None:
+        """Kill a member and replace its disk with an empty one. After `restart` it gets a copy of the data."""
+        self.kill(node_id)
+        join_cluster(self.data_dir(node_id), self._store, node_id=node_id, replaces=True, discards=True)
+
+    def isolate(self, node_id: int) -> None:
+        """Cut a member off from the other members and from the cluster record. Clients can still reach it."""
+        with self._network_lock:
+            self._isolated.add(self._known(node_id))
+            for link, ends in list(self._links.items()):
+                if node_id in ends:
+                    with suppress(OSError):  # it is already closed
+                        link.shutdown(socket.SHUT_RDWR)
+
+    def heal(self) -> None:
+        """Reconnect all isolated members."""
+        with self._network_lock:
+            self._isolated.clear()
+
+    def _known(self, node_id: int) -> int:
+        if node_id not in self._ports:
+            raise NotFoundError(f"the cluster has no node {node_id!r}; its node ids are {list(self._ports)}")
+        return node_id
+
+    def _record(self) -> ClusterRecord:
+        return read_record(self._store).record
+
+    def _serving_leader(self) -> int | None:
+        record = self._record()
+        leader = record.member(record.leader)
+        if leader is None or leader.node_id in self._isolated or leader.node_id not in self._running:
+            return None
+        return leader.node_id if self._running[leader.node_id][0].is_leader else None
+
+    def _end(self, node_id: int, end: Callable[[ClusterNode], Coroutine[None, None, None]]) -> None:
+        if self._known(node_id) in self._running:
+            node, thread = self._running.pop(node_id)
+            try:
+                thread.call(partial(end, node), timeout_s=_TIMEOUT_S)
+                thread.call(node.wait_stopped)  # raises if the member had stopped itself
+            finally:
+                thread.close()
+
+    def _dial(self, node_id: int, address: tuple[str, int], timeout_s: float) -> socket.socket:
+        members = self._record().members
+        ends = {node_id, *(member.node_id for member in members if member.link_address == print_address(*address))}
+        with self._network_lock:
+            if ends & self._isolated:
+                raise ConnectionRefusedError("the member is isolated")
+            link = socket.create_connection(address, timeout_s)
+            self._links[link] = ends
+        return link
+
+
+class _IsolatableStore:
+    """One member's access to the record."""
+
+    def __init__(self, store: MemoryRecordStore, is_isolated: Callable[[], bool]) -> None:
+        self.name = store.name
+        self._store = store
+        self._is_isolated = is_isolated
+
+    def read(self) -> StoredRecord | None:
+        self._check()
+        return self._store.read()
+
+    def compare_and_set(self, revision: int, record: ClusterRecord) -> StoredRecord | None:
+        self._check()
+        return self._store.compare_and_set(revision, record)
+
+    def _check(self) -> None:
+        if self._is_isolated():
+            raise EtcdUnavailableError("the member is isolated")
+
+
+async def _kill(node: ClusterNode) -> None:
+    node.kill()
+
+
+def _pause(deadline: float, problem: str) -> None:
+    if time.monotonic() > deadline:
+        raise UnavailableError(f"after {_TIMEOUT_S:g} s, {problem}")
+    time.sleep(_POLL_S)
