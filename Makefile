@@ -44,6 +44,10 @@ demo-wal: $(VENV)/.run ## the flights in a write-ahead log of four regions whose
 demo-journal: $(VENV)/.run ## 4,043 aircraft in the event journal, read with and without replication lag
 	@$(BIN)/python -m demo.journal_flights $(ARGS)
 
+.PHONY: demo-cluster
+demo-cluster: $(VENV)/.run ## transactions on three members whose leader is killed (fetches etcd if it is not installed)
+	@$(BIN)/python -m demo.cluster_failover
+
 .PHONY: spark-jars
 spark-jars: $(VENV)/.spark ## download Spark's Kafka and Delta connectors into .cache/spark-jars (needs JDK 17+, Maven)
 	@$(BIN)/python -m tests.peers.spark_jars

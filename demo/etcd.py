@@ -1,0 +1,110 @@
+"""Runs a real one-member etcd on loopback. The program comes from the PATH, or is fetched into `.cache/etcd`."""
+
+import shutil
+import socket
+import subprocess
+import time
+from contextlib import ExitStack
+from pathlib import Path
+from types import TracebackType
+from typing import Self
+
+from demo.story import DemoFailedError
+from exactlog.cluster.errors import EtcdUnavailableError
+from exactlog.cluster.protocol.record_store import EtcdRecordStore
+
+CACHE = Path(__file__).parent.parent / ".cache" / "etcd"
+READY_SECONDS_MAX = 60
+
+
+class EtcdMissingError(DemoFailedError):
+    """etcd is not installed and cannot be fetched."""
+
+
+def find_etcd() -> Path:
+    """Return the etcd program. If it is not installed, fetch conda-forge's or Debian's build."""
+    if (installed := shutil.which("etcd")) is not None:
+        return Path(installed)
+    conda, debian = CACHE / "conda" / "bin" / "etcd", CACHE / "debian" / "usr" / "bin" / "etcd"
+    if not conda.exists() and not debian.exists():
+        CACHE.mkdir(parents=True, exist_ok=True)
+        if (tool := shutil.which("micromamba") or shutil.which("conda")) is not None:
+            _fetch([tool, "create", "-y", "-q", "-p", str(CACHE / "conda"), "-c", "conda-forge", "etcd"])
+        elif shutil.which("apt-get") is not None:
+            _fetch(["apt-get", "download", "etcd-server"])
+            _fetch(["dpkg", "-x", str(max(CACHE.glob("etcd-server*.deb"))), "debian"])
+        else:
+            raise EtcdMissingError("etcd is not on the PATH; install it with your package manager")
+    return conda if conda.exists() else debian
+
+
+def _fetch(command: list[str]) -> None:
+    done = subprocess.run(command, cwd=CACHE, capture_output=True, text=True, check=False)
+    if done.returncode:
+        raise EtcdMissingError(f"etcd is not on the PATH, and `{' '.join(command)}` failed: {done.stderr.strip()}")
+
+
+def free_ports(count: int) -> list[int]:
+    """Return distinct loopback ports that are free now."""
+    with ExitStack() as stack:
+        return [stack.enter_context(socket.create_server(("127.0.0.1", 0))).getsockname()[1] for _ in range(count)]
+
+
+class Etcd:
+    """An etcd process with its data and log in `folder`. As a context manager, it always ends the process."""
+
+    def __init__(self, program: Path, folder: Path) -> None:
+        self._program = program
+        self._folder = folder
+        self.port, self._peer_port = free_ports(2)
+        self.url = f"http://127.0.0.1:{self.port}"
+        self._process: subprocess.Popen[bytes] | None = None
+
+    def __enter__(self) -> Self:
+        try:
+            self.start()
+        except BaseException:
+            self.kill()
+            raise
+        return self
+
+    def __exit__(
+        self, kind: type[BaseException] | None, error: BaseException | None, trace: TracebackType | None
+    ) -> None:
+        self.kill()
+
+    def start(self) -> None:
+        """Start etcd, with its earlier data if it has any, and wait until it serves reads."""
+        peer, log = f"http://127.0.0.1:{self._peer_port}", self._folder / "etcd.log"
+        options = {
+            "data-dir": self._folder / "etcd",
+            "listen-client-urls": self.url,
+            "advertise-client-urls": self.url,
+            "listen-peer-urls": peer,
+            "initial-advertise-peer-urls": peer,
+            "initial-cluster": f"default={peer}",
+        }
+        with log.open("ab") as output:
+            self._process = subprocess.Popen(
+                [self._program, *(f"--{name}={value}" for name, value in options.items())],
+                stdin=subprocess.DEVNULL,
+                stdout=output,
+                stderr=output,
+                start_new_session=True,
+            )
+        deadline = time.monotonic() + READY_SECONDS_MAX
+        while self._process.poll() is None and time.monotonic() < deadline:
+            try:
+                EtcdRecordStore(self.url, "probe", timeout_s=1).read()
+            except EtcdUnavailableError:
+                time.sleep(0.1)
+            else:
+                return
+        raise DemoFailedError(f"etcd did not start; its log:\n{log.read_text(errors='replace')[-2000:]}")
+
+    def kill(self) -> None:
+        """Kill etcd with SIGKILL."""
+        if self._process is not None:
+            self._process.kill()
+            self._process.wait()
+            self._process = None

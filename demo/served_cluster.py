@@ -1,0 +1,111 @@
+"""Three `exactlog serve` processes that form a cluster, set up with the command line."""
+
+import subprocess
+import time
+from collections.abc import Mapping
+from pathlib import Path
+from types import TracebackType
+from typing import Self
+
+from demo.etcd import free_ports
+from demo.served_broker import EXACTLOG, ServedBroker
+from demo.story import DemoFailedError
+from exactlog.cluster.admin import read_record
+from exactlog.cluster.protocol.record_store import EtcdRecordStore
+
+NODE_IDS = (1, 2, 3)
+WAIT_SECONDS_MAX = 90
+
+
+class ServedCluster:
+    """As a context manager, it waits until all members are in sync, and always ends their processes.
+
+    Args:
+        settings: configuration keys for each node id.
+
+    Attributes:
+        members: the processes, by node id.
+    """
+
+    def __init__(
+        self,
+        folder: Path,
+        etcd_url: str,
+        *,
+        name: str = "default",
+        settings: Mapping[int, Mapping[str, str]] | None = None,
+    ) -> None:
+        self._etcd = ("--etcd", etcd_url, "--name", name)
+        self._store = EtcdRecordStore(etcd_url, name, timeout_s=10)
+        self.directories = {node_id: folder / f"node-{node_id}" for node_id in NODE_IDS}
+        shared = {"cluster.etcd": etcd_url, "cluster.name": name, "cluster.listen": "127.0.0.1:0"}
+        keys = {node_id: {**shared, **(settings or {}).get(node_id, {})} for node_id in NODE_IDS}
+        self.members = {
+            node_id: ServedBroker(
+                self.directories[node_id],
+                log=folder / f"node-{node_id}.log",
+                port=port,
+                options=[f"--set={key}={value}" for key, value in keys[node_id].items()],
+            )
+            for node_id, port in zip(NODE_IDS, free_ports(len(NODE_IDS)), strict=True)
+        }
+
+    def __enter__(self) -> Self:
+        try:
+            for node_id, member in self.members.items():
+                self.register("init" if node_id == NODE_IDS[0] else "join", node_id)
+                member.start()
+            self.wait_in_sync()
+        except BaseException:
+            self._kill_all()
+            raise
+        return self
+
+    def __exit__(
+        self, kind: type[BaseException] | None, error: BaseException | None, trace: TracebackType | None
+    ) -> None:
+        self._kill_all()
+
+    def _kill_all(self) -> None:
+        for member in self.members.values():
+            member.kill()
+
+    def register(self, command: str, node_id: int, *options: str) -> None:
+        """Run `exactlog cluster init` or `join` on a member's directory."""
+        where = ("--data-dir", str(self.directories[node_id]), "--node-id", str(node_id))
+        done = subprocess.run(
+            [EXACTLOG, "cluster", command, *where, *self._etcd, *options], capture_output=True, text=True, check=False
+        )
+        if done.returncode:
+            raise DemoFailedError(f"exactlog cluster {command} failed: {done.stderr}")
+
+    @property
+    def bootstrap_servers(self) -> str:
+        return ",".join(member.address for member in self.members.values())
+
+    @property
+    def leader(self) -> int | None:
+        """The node id of the leader that etcd names."""
+        record = read_record(self._store).record
+        leader = record.member(record.leader)
+        return None if leader is None else leader.node_id
+
+    @property
+    def in_sync(self) -> list[int]:
+        record = read_record(self._store).record
+        return [member.node_id for member in record.members if member.directory_id in record.in_sync]
+
+    def wait_in_sync(self) -> int:
+        """Wait until all members are in sync, and return the leader's node id."""
+        deadline = time.monotonic() + WAIT_SECONDS_MAX
+        while self.in_sync != list(NODE_IDS) or (leader := self.leader) is None:
+            if time.monotonic() > deadline:
+                raise DemoFailedError(f"after {WAIT_SECONDS_MAX} s, only nodes {self.in_sync} are in sync")
+            time.sleep(0.05)
+        return leader
+
+    def stop(self) -> None:
+        """Shut the members down, the leader first, so that the followers apply everything that it wrote."""
+        leader = self.wait_in_sync()
+        for node_id in sorted(NODE_IDS, key=lambda each: each != leader):
+            self.members[node_id].stop()

@@ -1,0 +1,202 @@
+"""Creating, joining and leaving a cluster, and the errors that protect a data directory."""
+
+import socket
+import subprocess
+import sys
+import tarfile
+from contextlib import closing
+from pathlib import Path
+
+import pytest
+from msgspec.structs import replace
+
+from exactlog.cli.exit_codes import ExitCode
+from exactlog.cli.main import main
+from exactlog.cluster.admin import detach_directory, init_cluster, join_cluster, read_record, remove_member
+from exactlog.cluster.errors import EtcdUnavailableError
+from exactlog.cluster.node import ClusterNode
+from exactlog.cluster.protocol.record_store import EtcdRecordStore, MemoryRecordStore
+from exactlog.core.config.broker_configs import BrokerConfig
+from exactlog.core.model.errors import ConfigError, DamageError, NotFoundError
+from exactlog.storage.catalog.catalog import Catalog
+from exactlog.testing import Broker
+from exactlog.testing.loop_thread import LoopThread
+from tests.cluster.support import new_producer, numbered, produce, replicated_files, values_of
+
+FIXTURE = Path(__file__).parent.parent / "compatibility" / "cluster_member_1.tar.gz"
+
+
+@pytest.fixture
+def store(tmp_path):
+    store = MemoryRecordStore()
+    init_cluster(tmp_path / "one", store, node_id=1)
+    return store
+
+
+def member_config(directory, **changes):
+    return replace(BrokerConfig(data_dir=directory, port=0, cluster_listen="127.0.0.1:0"), **changes)
+
+
+def serve(node, work):
+    """Start a member, call `work`, and kill the member."""
+
+    async def kill():
+        node.kill()
+
+    with closing(LoopThread("member", on_death=node.kill)) as thread:
+        thread.call(node.start)
+        try:
+            return work()
+        finally:
+            thread.call(kill)
+
+
+def test_killed_single_node_becomes_a_cluster_and_a_single_node_again(tmp_path):
+    directory, store = tmp_path / "data", MemoryRecordStore()
+    with Broker(data_dir=directory) as broker:
+        produce(new_producer(broker.bootstrap_servers), "orders", numbered(0, 10))
+        broker.kill()
+    record = init_cluster(directory, store, node_id=7)
+    node = ClusterNode(member_config(directory), store=store)
+    serve(node, lambda: produce(new_producer(node.bootstrap_servers), "orders", numbered(10, 20)))
+    assert (node.node_id, node.cluster_id) == (7, record.cluster_id)
+    assert detach_directory(directory, lambda _: store) == 1
+    with Broker(data_dir=directory) as broker:
+        produce(new_producer(broker.bootstrap_servers), "orders", numbered(20, 30))
+        assert values_of(broker.bootstrap_servers, "orders") == numbered(0, 30)
+
+
+def test_member_directory_of_format_1_keeps_its_records(tmp_path):
+    """The fixture is a killed follower. Its partition files lack the last records, which only its log holds."""
+    with tarfile.open(FIXTURE) as archive:
+        for entry in archive:
+            path = tmp_path / entry.name
+            (path if entry.isdir() else path.parent).mkdir(parents=True, exist_ok=True)
+            if entry.isfile():
+                path.write_bytes(archive.extractfile(entry).read())
+    detach_directory(tmp_path / "member", None)
+    with Broker(data_dir=tmp_path / "member", config={"retention.ms": -1}) as broker:
+        assert values_of(broker.bootstrap_servers, "orders") == numbered(0, 20)
+
+
+@pytest.mark.parametrize(
+    "command",
+    [
+        ["serve", "--port", "0", "--data-dir"],
+        ["log", "vacuum", "--keep-versions", "1"],
+        ["log", "repair"],
+        ["log", "compact"],
+    ],
+)
+def test_single_node_writers_reject_a_members_directory(tmp_path, capsys, command):
+    directory, store = tmp_path / "data", MemoryRecordStore()
+    with Broker(data_dir=directory) as broker:
+        produce(new_producer(broker.bootstrap_servers), "orders", [b"x"])
+    init_cluster(directory, store, node_id=None)
+    before = replicated_files(directory)
+    target = directory if command[0] == "serve" else directory / "topic=orders-part=0"
+    assert main([*command, str(target)]) == ExitCode.USAGE
+    assert "invalid-config" in capsys.readouterr().err
+    assert replicated_files(directory) == before
+
+
+@pytest.mark.usefixtures("store")
+def test_members_catalog_has_a_format_that_a_single_node_rejects(tmp_path):
+    with pytest.raises(DamageError):
+        Catalog(str(tmp_path / "one" / "catalog.db"))
+
+
+def test_second_init_and_duplicate_node_id_change_nothing(tmp_path, store):
+    before = store.read()
+    with pytest.raises(ConfigError):
+        init_cluster(tmp_path / "two", store, node_id=2)
+    for replaces in (False, True):  # the only member that is in sync cannot be replaced either
+        with pytest.raises(ConfigError):
+            join_cluster(tmp_path / "two", store, node_id=1, replaces=replaces, discards=False)
+    assert store.read() == before
+    assert not (tmp_path / "two").exists()
+
+
+def test_init_that_could_not_write_the_record_can_be_repeated(tmp_path):
+    class Unreachable(MemoryRecordStore):
+        def compare_and_set(self, _revision, _record):
+            raise EtcdUnavailableError("timed out")
+
+    with pytest.raises(EtcdUnavailableError):
+        init_cluster(tmp_path, Unreachable(), node_id=3)
+    assert init_cluster(tmp_path, MemoryRecordStore(), node_id=3).members[0].node_id == 3
+
+
+def test_directory_of_another_cluster_is_rejected_and_unchanged(tmp_path, store):
+    other = tmp_path / "other"
+    init_cluster(other, MemoryRecordStore(), node_id=2)
+    before = replicated_files(other), store.read()
+    with pytest.raises(ConfigError):
+        serve(ClusterNode(member_config(other), store=store), lambda: None)
+    with pytest.raises(ConfigError):
+        join_cluster(other, store, node_id=2, replaces=False, discards=False)
+    with pytest.raises(ConfigError):
+        detach_directory(other, lambda _: store)
+    assert (replicated_files(other), store.read()) == before
+
+
+def test_join_never_discards_foreign_files_or_an_in_sync_directory(tmp_path, store):
+    (tmp_path / "home").mkdir()
+    (tmp_path / "home" / "notes.txt").write_text("keep")
+    for name in ("home", "one"):
+        before = replicated_files(tmp_path / name)
+        with pytest.raises(ConfigError):
+            join_cluster(tmp_path / name, store, node_id=2, replaces=False, discards=True)
+        assert replicated_files(tmp_path / name) == before
+
+
+def test_only_a_member_outside_the_set_can_be_removed(tmp_path, store):
+    join_cluster(tmp_path / "two", store, node_id=2, replaces=False, discards=False)
+    with pytest.raises(ConfigError):
+        remove_member(store, 1)
+    remove_member(store, 2)
+    assert [member.node_id for member in read_record(store).record.members] == [1]
+    with pytest.raises(NotFoundError):
+        remove_member(store, 2)
+    with pytest.raises(ConfigError):
+        serve(ClusterNode(member_config(tmp_path / "two"), store=store), lambda: None)
+
+
+@pytest.mark.parametrize(
+    ("changes", "named"),
+    [
+        ({"flush_mode": "interval"}, "flush.mode"),
+        ({"flush_mode": "none"}, "flush.mode"),
+        ({"commit_engine": "files"}, "commit.engine"),
+        ({"data_dir": None}, "in.memory"),
+        ({"http_port": 0}, "http.port"),
+        ({"cluster_listen": "9093"}, "cluster.listen"),
+        ({"cluster_listen": "0.0.0.0:9093"}, "cluster.listen"),
+    ],
+)
+def test_unsupported_setting_is_rejected_by_name(tmp_path, changes, named):
+    with pytest.raises(ConfigError, match=named):
+        ClusterNode(member_config(tmp_path, **changes), store=MemoryRecordStore())
+
+
+@pytest.mark.parametrize("url", ["127.0.0.1:2379", "https://127.0.0.1:2379", "http://127.0.0.1:x", "http://127.0.0.1,"])
+def test_invalid_etcd_url_is_rejected(url):
+    with pytest.raises(ConfigError):
+        EtcdRecordStore(url, "default", timeout_s=1)
+
+
+@pytest.mark.parametrize("command", ["init", "join"])
+def test_unreachable_etcd_is_reported_and_creates_no_directory(tmp_path, capsys, command):
+    with socket.socket() as reserved:  # bound but not listening, so connections are rejected
+        reserved.bind(("127.0.0.1", 0))
+        address = f"127.0.0.1:{reserved.getsockname()[1]}"
+        arguments = ["--data-dir", str(tmp_path / "data"), "--etcd", f"http://{address}", "--node-id", "1"]
+        assert main(["cluster", command, *arguments]) == ExitCode.UNAVAILABLE
+    assert address in capsys.readouterr().err
+    assert not (tmp_path / "data").exists()
+
+
+def test_single_node_loads_no_cluster_code():
+    program = "import sys, exactlog.cli.commands.serve, exactlog.node.node; print(*sys.modules)"
+    loaded = subprocess.run([sys.executable, "-c", program], capture_output=True, text=True, check=True).stdout.split()
+    assert [name for name in loaded if name.startswith(("exactlog.cluster", "exactlog.core.cluster"))] == []
