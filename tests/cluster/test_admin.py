@@ -12,13 +12,26 @@ from msgspec.structs import replace
 
 from exactlog.cli.exit_codes import ExitCode
 from exactlog.cli.main import main
-from exactlog.cluster.admin import detach_directory, init_cluster, join_cluster, read_record, remove_member
+from exactlog.cluster.admin import (
+    detach_directory,
+    init_cluster,
+    join_cluster,
+    read_record,
+    remove_member,
+    update_record,
+)
+from exactlog.cluster.disk.member_file import read_member_file
+from exactlog.cluster.disk.replica import Replica
+from exactlog.cluster.disk.replication_log import create_log
 from exactlog.cluster.errors import EtcdUnavailableError
 from exactlog.cluster.node import ClusterNode
+from exactlog.cluster.protocol.leader import Leader
 from exactlog.cluster.protocol.record_store import EtcdRecordStore, MemoryRecordStore
+from exactlog.cluster.protocol.timing import Timing
 from exactlog.core.config.broker_configs import BrokerConfig
 from exactlog.core.model.errors import ConfigError, DamageError, NotFoundError
 from exactlog.storage.catalog.catalog import Catalog
+from exactlog.storage.fs.filesystem import OsFilesystem
 from exactlog.testing import Broker
 from exactlog.testing.loop_thread import LoopThread
 from tests.cluster.support import new_producer, numbered, produce, replicated_files, values_of
@@ -148,6 +161,51 @@ def test_join_never_discards_foreign_files_or_an_in_sync_directory(tmp_path, sto
         with pytest.raises(ConfigError):
             join_cluster(tmp_path / name, store, node_id=2, replaces=False, discards=True)
         assert replicated_files(tmp_path / name) == before
+
+
+def test_discard_removes_a_symbolic_link_but_not_the_files_that_it_points_to(tmp_path, store):
+    directory, backups = tmp_path / "two", tmp_path / "backups"
+    init_cluster(directory, MemoryRecordStore(), node_id=2)
+    backups.mkdir()
+    (backups / "monday.tar").write_text("keep")
+    (directory / "backups").symlink_to(backups)
+    (directory / "dangling").symlink_to(tmp_path / "missing")
+    join_cluster(directory, store, node_id=2, replaces=False, discards=True)
+    assert (backups / "monday.tar").read_text() == "keep"
+    assert sorted(path.name for path in directory.iterdir()) == ["cluster", "lock"]
+
+
+@pytest.mark.parametrize("name", ["node-1/catalog.db", "log/server.txt"])
+def test_init_and_join_reject_a_directory_with_a_users_folder_named_cluster(tmp_path, store, name):
+    directory = tmp_path / "srv"
+    file = directory / "cluster" / name
+    file.parent.mkdir(parents=True)
+    file.write_text("keep")
+    with pytest.raises(ConfigError):
+        init_cluster(directory, MemoryRecordStore(), node_id=2)
+    with pytest.raises(ConfigError):
+        join_cluster(directory, store, node_id=2, replaces=False, discards=True)
+    assert [path for path in (directory / "cluster").rglob("*") if path.is_file()] == [file]
+
+
+def test_init_that_was_killed_before_it_wrote_the_member_file_can_be_repeated(tmp_path):
+    create_log(OsFilesystem(), str(tmp_path), sequence=1, epoch=1)
+    (tmp_path / "cluster" / ".member.json.tmp").touch()
+    assert init_cluster(tmp_path, MemoryRecordStore(), node_id=3).members[0].node_id == 3
+
+
+def test_leader_does_not_add_a_member_that_was_removed_while_it_caught_up(tmp_path, store):
+    root = str(tmp_path / "one")
+    joined = join_cluster(tmp_path / "two", store, node_id=2, replaces=False, discards=False).members[1].directory_id
+    replica = Replica(OsFilesystem(), root, read_member_file(OsFilesystem(), root), min_in_sync=2)
+    stored = update_record(store, replica.state.takeover)
+    leader = Leader(replica, stored, timing=Timing(takeover_s=600, lag_s=600), on_failure=pytest.fail)
+    replica.state = replica.state.on_synced(joined, replica.state.last).begin_add(joined)
+    assert joined in leader.review()
+    remove_member(store, 2)  # so the leader's compare-and-set fails
+    leader.observe(store.read())
+    assert leader.review() is None
+    assert joined not in replica.state.awaited
 
 
 def test_only_a_member_outside_the_set_can_be_removed(tmp_path, store):

@@ -17,6 +17,7 @@ from exactlog.core.cluster.replication_log_format import (
     Put,
     Remove,
     Rename,
+    Write,
     decode_changes,
     encode_changes,
     print_log_name,
@@ -148,6 +149,25 @@ def test_copy_taken_while_entries_are_applied_converges(seed):
     follower.end_copy(sequence=snapshot.sequence, epoch=1)
     follow(follower, entries, chance, [])
     assert contents(follower.filesystem) == expected
+
+
+def test_copy_from_a_restarted_leader_may_already_include_the_next_entry():
+    disk = FailingFilesystem(empty_member())
+    leader, follower = open_replica(disk), open_replica(empty_member())
+    last = Entry(3, 1, encode_changes([Write("a", 0, b"y"), Remove("a")]))
+    leader.append([put(2, "a"), last], leader_committed=3)
+    leader.apply_through(2)
+    leader.applier.settle()
+    leader.apply_through(3)
+    snapshot = Snapshot(open_replica(disk.after_kill()))  # entry 3 is in doubt again, though it was applied
+    snapshot.take()
+    follower.begin_copy()
+    for part in snapshot.parts():
+        follower.applier.apply_copy(part)
+    follower.end_copy(sequence=snapshot.sequence, epoch=1)
+    follower.append([last], leader_committed=3)
+    follower.apply_through(3)
+    assert (snapshot.sequence, follower.applier.applied, contents(follower.filesystem)) == (2, 3, {})
 
 
 def put(sequence, name):

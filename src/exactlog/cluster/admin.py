@@ -22,10 +22,13 @@ from exactlog.cluster.disk.member_file import (
 from exactlog.cluster.disk.partitions import committed_tails
 from exactlog.cluster.disk.replica import Replica, remove_replicated_files, replicated_names
 from exactlog.cluster.disk.replication_log import create_log
+from exactlog.cluster.disk.snapshot import SNAPSHOTS
 from exactlog.cluster.errors import EtcdUnavailableError
 from exactlog.cluster.protocol.record_store import RecordStore, StoredRecord
 from exactlog.core.cluster.cluster_record_format import ClusterRecord, MemberEntry
+from exactlog.core.cluster.replication_log_format import parse_log_name
 from exactlog.core.config.broker_configs import BrokerConfig
+from exactlog.core.deltalog.log_path import is_temporary_name
 from exactlog.core.model.errors import ConfigError, NotFoundError
 from exactlog.core.model.ids import TopicPartition
 from exactlog.core.model.metrics import Registry
@@ -127,6 +130,7 @@ def init_cluster(data_dir: Path, store: RecordStore, *, node_id: int | None) -> 
 
 def _convert(root: str, cluster_name: str, node_id: int | None) -> MemberFile:
     """Recover a single node's directory completely, and make it the state after entry 1."""
+    _check_cluster_directory(root)
     if replicated_names(_DISK, root) and not _DISK.exists(f"{root}/{CATALOG_NAME}"):
         raise ConfigError(
             f"{root} is neither empty nor a broker's data directory", hint="Use another directory for --data-dir."
@@ -144,6 +148,19 @@ def _convert(root: str, cluster_name: str, node_id: int | None) -> MemberFile:
     member = replace(member, settled=1)
     write_member_file(_DISK, root, member)
     return member
+
+
+def _check_cluster_directory(root: str) -> None:
+    """Reject a user's own `cluster/`, because a member deletes files there. An interrupted command's files may stay."""
+    if _DISK.exists(f"{root}/{MEMBER_FILE}"):
+        return
+    for path in Path(root, CLUSTER_DIRECTORY).rglob("*"):
+        is_ours = is_temporary_name(path.name) or parse_log_name(path.name) is not None
+        if not is_ours and not path.is_dir() and not path.is_relative_to(Path(root, SNAPSHOTS)):
+            raise ConfigError(
+                f"{root}/{CLUSTER_DIRECTORY} is reserved for a member's own files, but it holds {path}",
+                hint="Use another directory for --data-dir, or move that folder away.",
+            )
 
 
 def _new_identity(root: str, cluster_name: str, history: str, node_id: int) -> MemberFile:
@@ -214,6 +231,7 @@ def join_cluster(data_dir: Path, store: RecordStore, *, node_id: int, replaces: 
     record = read_record(store).record
     _check_node_id(record, node_id, replaces=replaces)
     with DirectoryLock(root, allow_member=True):
+        _check_cluster_directory(root)
         if replicated_names(_DISK, root):
             _check_discardable(root, record, node_id, discards=discards)
         member = _new_identity(root, store.name, record.history, node_id)

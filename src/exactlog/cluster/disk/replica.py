@@ -44,14 +44,15 @@ class Replica:
         self._open()
         self.apply_through(self.state.committed)
 
-    def _open(self) -> None:
+    def _open(self, *, is_copy: bool = False) -> None:
         settled = self.member.settled
         self.log = ReplicationLog(self.filesystem, self.root, settled=settled, file_bytes=self._file_bytes)
         self.applier = Applier(
             self.filesystem,
             self.root,
             settled=settled,
-            redo_until=self.log.last,
+            # A leader that restarted may have applied its last entry before, so its copy can include that entry early.
+            redo_until=self.log.last + 1 if is_copy else self.log.last,
             store_settled=lambda sequence: self._store(settled=sequence),
         )
         # A log file is started only for a new entry, which proves that all entries of the earlier files committed.
@@ -115,7 +116,7 @@ class Replica:
             self.applier.sync_all()
             create_log(self.filesystem, self.root, sequence=sequence, epoch=epoch)
             self._store(settled=sequence)
-            self._open()
+            self._open(is_copy=True)
 
 
 def is_directory(filesystem: Filesystem, path: str) -> bool:
@@ -137,9 +138,9 @@ def replicated_names(filesystem: Filesystem, root: str) -> list[str]:
 
 
 def remove_replicated_files(filesystem: Filesystem, root: str) -> None:
-    """Remove everything in a data directory that all members share."""
+    """Remove everything in a data directory that all members share. Symbolic links are not followed."""
     for name in replicated_names(filesystem, root):
-        if is_directory(filesystem, f"{root}/{name}"):
-            remove_tree(filesystem, f"{root}/{name}")
-        else:
+        try:
             filesystem.remove(f"{root}/{name}")
+        except (IsADirectoryError, FileNotFoundError, PermissionError):  # how `remove` can report a directory
+            remove_tree(filesystem, f"{root}/{name}")

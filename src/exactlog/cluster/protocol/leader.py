@@ -223,7 +223,8 @@ class Leader:
                 return None
             state = self.replica.state
             leading = state.leadership
-            if leading.adding is not None and self._has_failed(leading.adding):
+            adding = leading.adding
+            if adding is not None and (self.stored.record.member(adding) is None or self._has_failed(adding)):
                 state = state.abandon_add()
             for follower in sorted(leading.in_sync - {state.directory_id}):
                 if self._has_failed(follower):
