@@ -105,6 +105,7 @@ async def test_written_entries_are_read_back(region):
     assert await region.sequence_num(3) == 10
 
 
+@pytest.mark.sample(3)
 @pytest.mark.parametrize("size", [1, 2, 4, 10, 100])
 async def test_scan_batches_honours_the_batch_size(region, size):
     await region.write(3, payloads(10))
@@ -163,6 +164,7 @@ async def test_read_ranges_can_span_two_writes(region):
     assert await sequences(region.read(3)) == list(range(1, 51))
 
 
+@pytest.mark.sample(1)
 async def test_multi_table_batch_is_stored_contiguously_in_table_order(region):
     assert await region.write_batch({1: payloads(2), 2: payloads(3)}) == {1: 2, 2: 3}
     assert await region.write_batch({2: payloads(1), 1: payloads(1)}) == {1: 3, 2: 4}
@@ -267,6 +269,7 @@ async def test_empty_region_can_be_reopened(wal, region):
 # --- owners ------------------------------------------------------------------------------------------------------
 
 
+@pytest.mark.sample(1)
 async def test_region_moves_to_another_owner_and_back(backend, namespace, wal):
     async with Wal.open(backend, namespace=namespace) as other:
         a = await wal.open_region(REGION, create=True)

@@ -47,6 +47,7 @@ def tell(where: str, name: str = "SIGINT") -> subprocess.CompletedProcess[str]:
     )
 
 
+@pytest.mark.sample(5)
 @pytest.mark.parametrize("name", ["SIGINT", "SIGTERM"])
 @pytest.mark.parametrize("where", ["in_our_own_code", "in_a_callback_of_the_client", *DISGUISES])
 def test_interrupted_demo_exits_with_130_from_any_code_path(where: str, name: str) -> None:

@@ -107,6 +107,7 @@ def crashed_at(log, step):
     return filesystem
 
 
+@pytest.mark.slow
 def test_kill_at_any_operation_leaves_the_old_or_the_new_log(log, expectation):
     steps = steps_of(log)
     assert steps > 50
@@ -114,6 +115,7 @@ def test_kill_at_any_operation_leaves_the_old_or_the_new_log(log, expectation):
         expectation.check(crashed_at(log, step).after_kill())
 
 
+@pytest.mark.sample(1)
 @pytest.mark.parametrize("first", range(3))
 def test_power_cut_at_any_operation_leaves_the_old_or_the_new_log(log, expectation, first):
     for step in range(first, steps_of(log), 3):
@@ -145,6 +147,7 @@ def test_full_disk_leaves_the_old_or_the_new_log(log, expectation):
     assert needed > 500
 
 
+@pytest.mark.sample(1)
 @pytest.mark.parametrize("operation", ["sync", "sync_data", "sync_directory"])
 def test_failed_sync_leaves_the_old_or_the_new_log(log, expectation, operation):
     for number in range(100):

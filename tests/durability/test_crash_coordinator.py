@@ -223,6 +223,7 @@ async def check_what_is_left(content, mode, script, *, answered):
     assert life.state() == expected[-1]
 
 
+@pytest.mark.sample(1)
 @pytest.mark.parametrize("mode", [FILES, JOURNAL, UNSYNCED], ids=NAMES)
 @pytest.mark.parametrize("script", SCRIPTS.values(), ids=SCRIPTS)
 async def test_acknowledged_offsets_survive_a_kill_at_any_operation(mode, script):
@@ -237,6 +238,7 @@ async def test_acknowledged_offsets_survive_a_kill_at_any_operation(mode, script
     assert step > 100
 
 
+@pytest.mark.sample(1)
 @pytest.mark.parametrize("mode", [FILES, JOURNAL], ids=NAMES[:2])
 @pytest.mark.parametrize("chance", [None, 1])
 @pytest.mark.parametrize("script", SCRIPTS.values(), ids=SCRIPTS)

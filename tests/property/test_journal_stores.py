@@ -18,11 +18,12 @@ from tests.support.journal_replication import IDS, LOGS, POLLS, TOPIC, Crashing,
 from tests.support.opened_stores import OpenedMemory, OpenedSqlite
 
 
+@pytest.mark.sample(1)
 @pytest.mark.parametrize("segment_size", [2, 5, 10_000])
 @given(log=LOGS, polls=POLLS)
 def test_non_transactional_store_matches_the_log_despite_crashes(segment_size, log, polls):
     store = MemoryJournalStore(segment_size=segment_size)
-    crashing = store._carry_out = Crashing(store._carry_out)
+    crashing = store._execute = Crashing(store._execute)
 
     asyncio.run(replicate(OpenedMemory(store), written(log), polls, crashing.at))
 

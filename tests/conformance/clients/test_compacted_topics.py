@@ -14,6 +14,7 @@ KEYS = 7
 RECORDS = [Sent(b"%d" % number, key=b"key-%d" % (number % KEYS)) for number in range(200)]
 
 
+@pytest.mark.sample(1)
 @pytest.mark.usefixtures("refused_sockets_are_closed")
 @pytest.mark.only_exactlog
 @pytest.mark.needs("produce", "consume")
@@ -36,6 +37,7 @@ def test_client_reads_the_newest_record_of_each_key_at_its_original_offset(clien
         assert client.produce("t", [Sent(b"after", key=b"key-0")]) == [len(RECORDS)]
 
 
+@pytest.mark.sample(1)
 @pytest.mark.usefixtures("refused_sockets_are_closed")
 @pytest.mark.only_exactlog
 @pytest.mark.needs("produce", "idempotence", "consume")
@@ -56,6 +58,7 @@ def test_client_reads_past_empty_batches(client_of_its_own, tmp_path):
         assert (first.offset, first.value) == (offsets[0], b"new")
 
 
+@pytest.mark.sample(1)
 @pytest.mark.usefixtures("refused_sockets_are_closed")
 @pytest.mark.only_exactlog
 @pytest.mark.needs("produce", "consume")

@@ -29,6 +29,7 @@ def numbered(count, **fields):
     return [Sent(b"%d" % index, timestamp_ms=FIRST_MS + 10 * index, **fields) for index in range(count)]
 
 
+@pytest.mark.sample(4)
 @pytest.mark.parametrize("codec", CODECS)
 @pytest.mark.needs("produce", "consume")
 def test_records_of_every_kind_round_trip(client, topic, codec):
@@ -54,6 +55,7 @@ def test_record_without_key_and_value_can_be_read(bootstrap_servers, client, top
     assert client.consume(topic, 0, 1) == [Received(0, None, None, (("only", b"headers"),), FIRST_MS)]
 
 
+@pytest.mark.sample(4)
 @pytest.mark.parametrize("codec", CODECS)
 @pytest.mark.needs("produce", "idempotence")
 def test_idempotent_producer_stores_each_record_once_and_in_order(client, topic, codec):
@@ -66,6 +68,7 @@ def test_idempotent_producer_stores_each_record_once_and_in_order(client, topic,
     assert client.consume(topic, 0, 500) == as_received(records)
 
 
+@pytest.mark.sample(3)
 @pytest.mark.parametrize("acks", ["0", "1", "all"])
 @pytest.mark.needs("produce", "consume")
 def test_records_are_stored_with_every_acks_setting(client, topic, acks):
@@ -78,6 +81,7 @@ def test_records_are_stored_with_every_acks_setting(client, topic, acks):
         assert offsets == list(range(50))
 
 
+@pytest.mark.sample(1)
 @pytest.mark.parametrize("codec", ["none", "lz4"])
 @pytest.mark.needs("produce", "consume")
 def test_record_of_10_megabytes_round_trips(client, new_name, codec):
@@ -89,6 +93,7 @@ def test_record_of_10_megabytes_round_trips(client, new_name, codec):
     assert client.consume(new_name, 0, 3) == as_received([Sent(b"before"), large, Sent(b"after")])
 
 
+@pytest.mark.sample(1)
 @pytest.mark.parametrize("codec", ["none", "gzip"])
 @pytest.mark.needs("produce", "consume")
 def test_consumer_can_start_anywhere_in_a_batch(client, topic, codec):

@@ -25,6 +25,7 @@ def test_consumer_at_the_end_receives_new_records(exactlog_broker, client, topic
         assert [record.value for record in consuming.result()] == [b"first", b"second"]
 
 
+@pytest.mark.sample(1)
 @pytest.mark.usefixtures("refused_sockets_are_closed")
 @pytest.mark.only_exactlog
 @pytest.mark.needs("idempotence")

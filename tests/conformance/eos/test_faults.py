@@ -17,6 +17,7 @@ def broker_name(request):
     return request.param
 
 
+@pytest.mark.sample(1)
 async def test_commit_with_a_lost_response_is_applied_once(shop, exactlog_faults):
     producer, consumer = await shop.producer(), await shop.consumer()
 
@@ -54,6 +55,7 @@ async def test_commit_without_any_response_is_unknown_and_offsets_show_the_outco
     assert shop.sent() == ALL
 
 
+@pytest.mark.sample(1)
 async def test_offset_commit_with_a_lost_response_is_applied_once(shop, exactlog_faults):
     producer, consumer = await shop.producer(), await shop.consumer()
 

@@ -13,6 +13,7 @@ pytestmark = pytest.mark.xdist_group("kafka")
 NOTHING = [-1001, -1001]
 
 
+@pytest.mark.sample(1)
 async def test_records_of_several_topics_and_offsets_commit_together(shop):
     audit = shop.judge.create_topic(f"{shop.name}-audit", partitions=2)
     producer, consumer = await shop.producer(), await shop.consumer()
@@ -27,6 +28,7 @@ async def test_records_of_several_topics_and_offsets_commit_together(shop):
     assert shop.committed() == [3, 3]
 
 
+@pytest.mark.sample(1)
 async def test_error_in_the_block_aborts_and_rewinds(shop):
     producer, consumer = await shop.producer(), await shop.consumer()
     mistake = ValueError("a mistake")
@@ -97,6 +99,7 @@ async def test_client_crash_before_the_commit_loses_and_duplicates_no_record(sho
     assert shop.committed() == [3, 3]
 
 
+@pytest.mark.sample(1)
 async def test_fenced_producer_raises_fenced_error_and_commits_nothing(shop):
     zombie, consumer = await shop.producer(), await shop.consumer()
     heirs = []
@@ -163,6 +166,7 @@ async def test_rebalance_during_the_block_aborts_the_transaction(shop):
     assert shop.committed() == [3, 3]
 
 
+@pytest.mark.sample(1)
 async def test_removed_member_cannot_commit(shop, expel):
     producer, consumer = await shop.producer(), await shop.consumer()
 
@@ -223,6 +227,7 @@ async def test_offsets_of_unassigned_partitions_are_rejected(shop):
     assert shop.judge.committed(shop.name, shop.invoices) == [-1001]
 
 
+@pytest.mark.sample(1)
 async def test_undeliverable_record_aborts_the_whole_transaction(shop):
     small = shop.judge.create_topic(f"{shop.name}-small", max_message_bytes=1_000)
     producer = await shop.producer()
@@ -242,6 +247,7 @@ async def test_undeliverable_record_aborts_the_whole_transaction(shop):
     assert shop.judge.values(small) == [b"next"]
 
 
+@pytest.mark.sample(1)
 async def test_cancellation_aborts_and_rewinds(shop):
     producer, consumer = await shop.producer(), await shop.consumer()
     has_sent = asyncio.Event()

@@ -91,6 +91,7 @@ class TestSnapshotsOnABroker(OnABroker, OfSnapshots, persistence.AggregateRecord
 class TestApplicationEmbedded(Embedded, AnApplication, persistence.ApplicationRecorderTestCase): ...
 
 
+@pytest.mark.slow
 class TestApplicationOnABroker(OnABroker, AnApplication, persistence.ApplicationRecorderTestCase): ...
 
 

@@ -84,6 +84,7 @@ class Totals(ProcessApplication[UUID]):
             return 0
 
 
+@pytest.mark.sample(1)
 @pytest.mark.parametrize("runner_class", [SingleThreadedRunner, MultiThreadedRunner])
 def test_followers_count_each_event_once_across_two_runs(runner_class, tmp_path):
     env = {

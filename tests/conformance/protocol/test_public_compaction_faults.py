@@ -214,6 +214,7 @@ def test_tombstone_is_removed_only_after_its_retention(compacted):
             assert (b"kept", b"new") in found
 
 
+@pytest.mark.sample(1)
 @pytest.mark.parametrize("isolation", [UNCOMMITTED, COMMITTED])
 def test_reader_advances_over_empty_batches_and_gaps(compacted, isolation):
     """kafka-go #807, #653, #781: readers got stuck at a batch that yields no records."""

@@ -414,6 +414,7 @@ def test_transaction_without_data_survives_a_restart(tmp_path, outcome):
 ID_SHAPES = list(itertools.product((None, "mine", "unknown", ""), ("none", "known", "unknown"), (-1, "old", "now", 9)))
 
 
+@pytest.mark.sample(5)
 @pytest.mark.parametrize(("transactional_id", "producer_id", "epoch"), ID_SHAPES)
 def test_init_producer_id_handles_every_combination_of_id_and_epoch(raw, transactional_id, producer_id, epoch):
     """nisshi 632789b: unusual combinations caused a panic."""

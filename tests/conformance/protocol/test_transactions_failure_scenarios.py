@@ -382,6 +382,7 @@ def test_concurrent_transactions_of_many_ids_share_a_partition(raw, topic, conne
 # --- a broker process that is killed with SIGKILL -------------------------------------------------------------------
 
 
+@pytest.mark.sample(1)
 @both
 def test_committed_transaction_survives_sigkill_and_an_open_one_stays_hidden(tmp_path, flow):
     served = ServedBroker(tmp_path / "data", log=tmp_path / "broker.log")

@@ -75,6 +75,7 @@ def error_of(response):
     return ErrorCode(topic.results_by_partition[0].partition_error_code)
 
 
+@pytest.mark.sample(7)
 @pytest.mark.parametrize("outcomes", list(product((COMMIT, ABORT), repeat=4)), ids=str)
 def test_pipelined_write_joins_its_own_transaction_or_is_rejected(raw, outcomes):
     topic = raw.create_topic("topic", partitions=2)
@@ -102,6 +103,7 @@ def test_pipelined_write_joins_its_own_transaction_or_is_rejected(raw, outcomes)
     assert sorted(set(values(everything))) == [b"%d" % number for number in taken]
 
 
+@pytest.mark.sample(2)
 @pytest.mark.parametrize("length", [1, 2, 3, 4])
 def test_pipelined_requests_behave_like_sequential_ones(raw, length):
     topic = raw.create_topic("topic", partitions=2)

@@ -161,6 +161,7 @@ def test_client_applies_log_append_time_to_all_records(client):
     assert {record.timestamp_ms for record in theirs} == {FIRST_MS + 5}
 
 
+@pytest.mark.sample(2)
 @EACH_CLIENT
 @EACH_CODEC
 @given(

@@ -145,6 +145,7 @@ def test_consume_exits_quietly_when_its_output_pipe_closes(start):
     assert err == ""
 
 
+@pytest.mark.sample(1)
 @pytest.mark.parametrize("number", [signal.SIGTERM, signal.SIGINT])
 def test_group_member_commits_printed_records_and_leaves_on_a_signal(start, number):
     _, ready = start("--in-memory")

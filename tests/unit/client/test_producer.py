@@ -342,6 +342,7 @@ async def test_partial_failure_reports_the_appended_count():
     assert "2 of 3" in error.value.hint
 
 
+@pytest.mark.sample(1)
 async def test_partition_count_auto_creates_the_topic():
     cluster = cluster_with(1, 1, 1)
     async with running(cluster) as client:

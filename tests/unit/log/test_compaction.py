@@ -33,6 +33,7 @@ def opened(root, **settings):
         return state_of(disk.open(PLACE[0]))
 
 
+@pytest.mark.sample(3)
 @pytest.mark.parametrize("seed", SEEDS)
 def test_readers_verification_and_recovery_agree_on_a_compacted_log(tmp_path, seed):
     write_log(tmp_path, seed=seed, places=PLACE)
@@ -52,6 +53,7 @@ def test_readers_verification_and_recovery_agree_on_a_compacted_log(tmp_path, se
     assert state[3:5] == state_before[3:5], "high watermark and last stable offset"
 
 
+@pytest.mark.sample(4)
 @pytest.mark.parametrize("seed", SEEDS)
 def test_second_run_publishes_nothing_and_keeps_every_segment(tmp_path, seed):
     write_log(tmp_path, seed=seed, places=PLACE)
@@ -72,6 +74,7 @@ def test_full_replay_matches_recovery_from_the_checkpoint(tmp_path, seed):
     assert opened(tmp_path) == by_checkpoint
 
 
+@pytest.mark.sample(2)
 @pytest.mark.parametrize("seed", SEEDS)
 def test_earlier_versions_keep_their_records(tmp_path, seed):
     write_log(tmp_path, seed=seed, places=PLACE, removes=False)

@@ -42,6 +42,7 @@ def test_unknown_name_raises_attribute_error():
         pipeline.nosuch  # noqa: B018
 
 
+@pytest.mark.sample(1)
 @pytest.mark.parametrize(
     "command",
     [

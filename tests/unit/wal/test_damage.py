@@ -6,7 +6,7 @@ import random
 import pytest
 from msgspec import structs
 
-from exactlog.client.wire.consumer import Reading
+from exactlog.client.wire.consumer import FetchLoop
 from exactlog.core.model.ids import TopicPartition
 from exactlog.core.record.batch_format import BATCH_OVERHEAD, iter_headers
 from exactlog.core.wal.errors import RegionDataLostError, RegionMetaLostError, UnreadableRecordError
@@ -33,7 +33,7 @@ def opened(exactlog_broker, topics):
 def damage(monkeypatch):
     """Corrupt fetched batches. The returned dict maps (topic, base offset) to the (byte, bit) to flip."""
     flips = {}
-    fetch = Reading._fetch
+    fetch = FetchLoop._fetch
 
     async def damaging(self, connection, places, topics):
         answers = await fetch(self, connection, places, topics)
@@ -46,7 +46,7 @@ def damage(monkeypatch):
             answers[place] = structs.replace(answer, records=bytes(content))
         return answers
 
-    monkeypatch.setattr(Reading, "_fetch", damaging)
+    monkeypatch.setattr(FetchLoop, "_fetch", damaging)
     return flips
 
 

@@ -240,6 +240,7 @@ async def a_purge_on_terms_and_another_life(journal):
     return await journal.append(["new 1", "new 2"])
 
 
+@pytest.mark.sample(1)
 @pytest.mark.parametrize("steps", range(1, 8))
 async def test_crash_around_conditional_purge_keeps_next_incarnation(journals, log_url, topic, steps):
     journal = journals[topic, "a"]

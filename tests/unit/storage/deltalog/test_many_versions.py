@@ -123,6 +123,7 @@ def follow(filesystem, newest):
     assert table.snapshot().version == newest
 
 
+@pytest.mark.sample(1)
 @both
 @pytest.mark.parametrize("work", [open_table, list_newest, state_oldest, follow])
 def test_operation_cost_is_independent_of_the_version_count(tables, is_packed, work):

@@ -81,6 +81,7 @@ def left_by_a_kill_before_a_document_was_synced():
     return filesystem
 
 
+@pytest.mark.sample(2)
 @pytest.mark.parametrize("seed", range(10))
 def test_power_cut_at_any_step_of_replaying_an_unsynced_record_is_not_corruption(seed):
     """The record must be durable before it is replayed, or a commit file could keep its name and lose its bytes."""

@@ -75,6 +75,7 @@ def recovered(filesystem):
 # --- the files of removed segments still exist --------------------------------------------------------------------
 
 
+@pytest.mark.sample(31)
 @pytest.mark.parametrize("flush_mode", FlushMode)
 @pytest.mark.parametrize("log_start", [1, 2, 5, 8, 9])
 @pytest.mark.parametrize("after", [0, 1, 5, 14])
