@@ -87,7 +87,7 @@ class EventJournalReads(RuleBasedStateMachine):
         self.log = []
         self.journals = {key: NaiveJournal() for key in KEYS}
         self.replicator = Replicator(self.log)
-        self.cache = PartitionCache(TOPIC_PARTITION, start=0, steps_max=4, dropped_share=0.5)
+        self.cache = PartitionCache(TOPIC_PARTITION, start=0, steps_max=4, evicted_fraction=0.5)
 
     # --- writing ------------------------------------------------------------------------------------------------------
 

@@ -145,7 +145,9 @@ class PartitionLogMachine(RuleBasedStateMachine):
         if self.flush_mode is FlushMode.COMMIT:
             groups_stored = data.draw(st.integers(0, len(write.groups) - 1), "groups stored")
             done = write.groups[:groups_stored]
-            self.disk.engine.commit([type(write)(write.name, write.directory, done, 0, durable=True)])
+            self.disk.engine.commit(
+                [type(write)(name=write.name, directory=write.directory, groups=done, size_bytes=0, durable=True)]
+            )
         stored_batches = sum(
             len(group.headers) for carried in self.partition._in_flight[:groups_stored] for group in carried.groups
         )

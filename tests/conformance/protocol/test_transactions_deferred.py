@@ -126,6 +126,7 @@ def test_response_waits_for_earlier_deferred_writes_with_acks_0(parked):
 @pytest.mark.parametrize("acks", [0, -1])
 def test_rejected_writes_no_longer_count_against_the_limit(parked, acks):
     parked.send(1, size=2 * BYTES_MAX, acks=acks).join()
+    wait_until(lambda: parked.kept)  # opening the partition also pauses the connection, before the write is held
     parked.settle()
 
     parked.let_go(ErrorCode.CONCURRENT_TRANSACTIONS)
