@@ -10,6 +10,7 @@ from exactlog.core.journal.batch_optimizer import optimize_actions
 from exactlog.core.journal.expectation import ANY, EXISTS, NO_STREAM, Expectation
 from exactlog.core.journal.expiry import ExpireAfter
 from exactlog.core.journal.keys import JournalKey, SeqRange
+from exactlog.core.journal.purge_cuts import cut_at_purges, is_conditional_purge
 from exactlog.core.journal.rows import DeleteRows, WriteRows
 from exactlog.core.journal.segments import event_segments
 from exactlog.core.model.ids import TopicPartition
@@ -92,17 +93,20 @@ async def replicate(opened, records, polls, crashing, *, topic=TOPIC):
 
     The check is skipped while an earlier, crashed poll reached further, because the store may then be partly ahead.
     """
-    pointer = tried = 0  # indexes into `records`
+    pointer = tried = replayable_from = 0  # indexes into `records`
     whole = {"records": len(records), "told_again": 0, "crash_at": None, "part": 0}
     for poll in [*polls, whole, {**whole, "told_again": len(records)}]:
-        start = max(pointer - poll["told_again"], 0)
+        start = max(pointer - poll["told_again"], replayable_from)
         end = min(pointer + poll["records"], len(records))
         tried = max(tried, end)
         try:
             with crashing(poll["crash_at"], poll["part"]):
-                await apply_to_all(opened.store, records[start:end], topic=topic, now_ms=end)
+                for group in cut_at_purges(records[start:end]):
+                    if any(map(is_conditional_purge, group)):  # the real replicator moves its pointer here too
+                        replayable_from = records.index(group[0])
+                    await apply_to_all(opened.store, group, topic=topic, now_ms=end)
         except CrashError:
-            pointer = start  # the pointer at which this poll started
+            pointer = max(start, replayable_from)
             await check_between(opened, topic=topic)
             continue
         pointer = end
