@@ -72,8 +72,6 @@ def tests_of_tier(items: list[pytest.Item], tier: str) -> set[pytest.Item]:
 def pytest_configure(config: pytest.Config) -> None:
     if config.getoption("--engine"):
         use_engine(config.getoption("--engine"))
-    if signal.getsignal(signal.SIGINT) is signal.SIG_IGN:  # started with `&` in a script; children would inherit that
-        signal.signal(signal.SIGINT, signal.default_int_handler)
     start_spark_quickly()
     ApacheKafka.java_options = QUICK_START
     # Test records have old timestamps, so Kafka's retention must not run.
@@ -105,6 +103,15 @@ def pytest_collection_modifyitems(config: pytest.Config, items: list[pytest.Item
             if fixture in getattr(item, "fixturenames", ()) and not item.get_closest_marker("xdist_group"):
                 item.add_marker(pytest.mark.xdist_group(group))
     write_groups(config, items)
+
+
+def pytest_runtest_setup() -> None:
+    """Give each test, and the processes that it starts, Python's default handling of Ctrl-C.
+
+    A run that is started with `&` ignores SIGINT, and libraries that earlier tests used may have replaced the handler.
+    """
+    signal.signal(signal.SIGINT, signal.default_int_handler)
+    signal.pthread_sigmask(signal.SIG_UNBLOCK, {signal.SIGINT})
 
 
 def pytest_collection_finish() -> None:
