@@ -41,9 +41,10 @@ class Counter:
             self.is_closed = True
 
     async def interrupt(self):
-        signal.pthread_kill(threading.main_thread().ident, signal.SIGINT)
         try:
-            await asyncio.Event().wait()
+            while True:  # CPython misses a signal that arrives just before a thread blocks on a lock, so repeat it
+                signal.pthread_kill(threading.main_thread().ident, signal.SIGINT)
+                await asyncio.sleep(5)
         except asyncio.CancelledError:
             self.is_cancelled.set()
             raise
