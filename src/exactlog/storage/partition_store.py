@@ -49,7 +49,7 @@ from exactlog.storage.partition.partition_log import PartitionLog
 from exactlog.storage.partition.pending_versions import TableChange
 from exactlog.storage.partition.version_chain import NO_CHANGE, VersionChain
 from exactlog.storage.partition.write_group import WriteGroup
-from exactlog.storage.recovery.log_recovery import RecoveredLog, recover
+from exactlog.storage.recovery.log_recovery import PublishedLog, RecoveredLog, recover
 from exactlog.storage.segments.segment import SegmentFiles
 from exactlog.storage.settings import FLUSH_MODE_KEY, FlushMode, LogSettings, recorded_flush_mode
 
@@ -198,7 +198,7 @@ class PartitionStore:
         tail = self._journaled.get(name, JournaledTail())
         if tail.damage is not None:
             raise DamageError(f"{topic_partition}: {tail.damage}", hint="restore the file from a backup")
-        files = SegmentFiles(self._filesystem, self._open_files, index_interval_bytes=config.index_interval_bytes)
+        files = self._segment_files(config)
         boot_epoch = self._settings.boot_epoch
         log = recover(
             self._filesystem,
@@ -214,6 +214,30 @@ class PartitionStore:
         _publish_recovered(self._filesystem, directory, log, settings, metadata, now_ms=self._clock.now_ms())
         self._journaled.pop(name, None)
         self._replayed.inc(log.replayed_versions)
+        return self.assemble(topic_partition, log, config)
+
+    def load_published(self, topic_partition: TopicPartition, topic_id: UUID, config: TopicConfig) -> PublishedLog:
+        """Load a partition that another writer appends to, without changing its files. Raises as `open` does."""
+        directory, files = self._directory_of(topic_partition), self._segment_files(config)
+        published = PublishedLog(self._filesystem, files, directory, name=str(topic_partition))
+        log = published.log
+        _check_belongs(log, f"{topic_partition}: {directory}", topic_id=topic_id, leader_epoch=log.table.leader_epoch)
+        return published
+
+    def close_files(self, topic_partition: TopicPartition) -> None:
+        """Close the cached files of a partition whose directory another writer has changed."""
+        self._open_files.forget_directory(self._directory_of(topic_partition))
+
+    def _directory_of(self, topic_partition: TopicPartition) -> str:
+        return f"{self._root}/{print_partition_directory_name(topic_partition.topic, topic_partition.partition)}"
+
+    def _segment_files(self, config: TopicConfig) -> SegmentFiles:
+        return SegmentFiles(self._filesystem, self._open_files, index_interval_bytes=config.index_interval_bytes)
+
+    def assemble(self, topic_partition: TopicPartition, log: RecoveredLog, config: TopicConfig) -> PartitionLog:
+        """Build a partition from its loaded state."""
+        directory, settings = self._directory_of(topic_partition), self._log_settings(config)
+        files = self._segment_files(config)
         background = self._background.lane()
         checkpointer = Checkpointer(
             self._filesystem,

@@ -178,6 +178,17 @@ class CommittedLog:
         self.size_bytes += size
         self.unpublished_bytes += size
 
+    def follow(
+        self, table: TableState, producers: KnownProducers, segments: list[Segment], *, added_bytes: int
+    ) -> None:
+        """Adopt a newer version that another writer has published. Such a log is never appended to."""
+        self.table, self.producers, self.segments = table, producers, segments
+        self.end_offset, self._stable_end_offset = table.next_offset, table.last_stable_offset
+        self._move_stable_end()
+        self.size_bytes += added_bytes
+        self.has_aborted_transactions = self.has_aborted_transactions or any(len(each.aborted) for each in segments)
+        self.notify()
+
     def _move_stable_end(self) -> None:
         """Update the last stable offset. It is at least the log start, even if a transaction began before that."""
         self.last_stable_offset = Offset(max(self._stable_end_offset, self.table.log_start_offset))

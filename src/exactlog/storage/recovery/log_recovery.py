@@ -17,6 +17,7 @@ What happens to bytes after the last version depends on how they were written:
 import logging
 from collections.abc import Mapping, Sequence
 from types import MappingProxyType
+from typing import TypeAlias
 
 import crc32c
 import msgspec
@@ -283,7 +284,7 @@ class _Recovery:
     def _rewrite(self, added: Sequence[Segment]) -> None:
         """Swap in the segments of a compaction. The producer state already reflects their batches."""
         for segment in added:
-            segment.seal_now()
+            self._seal(segment)
         self._rewritten.update(added)
         segments = {segment.name: segment for segment in (*self.log.segments, *added)}
         self.log.segments = [segments[entry.name] for entry in self.log.table.segments]
@@ -436,8 +437,11 @@ class _Recovery:
     def _begin_segment(self, segment: Segment) -> None:
         """Seal the current last segment and add a new one."""
         if self.log.segments:
-            self.log.segments[-1].seal_now()
+            self._seal(self.log.segments[-1])
         self.log.segments.append(segment)
+
+    def _seal(self, segment: Segment) -> None:
+        segment.seal_now()
 
     def _follow_producer(self, header: BatchHeader, marker: TransactionMarker | None, segment: Segment | None) -> None:
         """Apply a batch to the producer state, and to its segment's aborted index unless the segment was removed."""
@@ -447,3 +451,58 @@ class _Recovery:
             _, aborted = self.log.producers.replay_marker(header, marker)
             if aborted is not None and segment is not None:
                 segment.aborted.append(aborted)
+
+
+NewVersions: TypeAlias = Sequence[tuple[DecodedCommit, _Added]]
+
+
+class PublishedLog(_Recovery):
+    """Follows the versions that another writer publishes in flush mode `commit`. It never writes.
+
+    Loading is a recovery that stops at the newest version. Index rows after the checkpoint stay in memory, so the
+    caller should load a new object now and then.
+
+    Raises:
+        DamageError, OSError: the partition is corrupt, or the writer removed a file that was about to be read.
+    """
+
+    def __init__(self, filesystem: Filesystem, files: SegmentFiles, directory: str, *, name: str) -> None:
+        history = PartitionHistory(filesystem, directory, name=name)
+        super().__init__(filesystem, files, history, {})
+        checkpoint = choose_checkpoint(history, files, boot_epoch=None)
+        if checkpoint is not None:
+            self.start_from(checkpoint)
+        self.replay_commits()
+        segments = self.log.segments
+        rebuild_aborted(segments, [each for each in segments if each in self._rewritten or not each.aborted.is_good()])
+
+    def read_new(self, *, versions_max: int) -> NewVersions | None:
+        """Read the next versions for `apply`. This changes nothing that readers use, so any thread may call it.
+
+        Returns:
+            The versions, or None if one of them replaces segments. The log must then be loaded again.
+        """
+        found: list[tuple[DecodedCommit, _Added]] = []
+        while len(found) < versions_max:
+            decoded = self._delta_log.read_next(DeltaVersion(self.log.table.version + len(found) + 1))
+            if decoded is None:
+                break
+            if decoded.commit.is_rewriting:
+                return None
+            try:
+                found.append((decoded, self._check_bytes(decoded.commit)))
+            except UnusableBytesError as error:
+                raise self._history.version_error(decoded.commit.version, str(error), hint=RESTORE_BYTES) from error
+        return found
+
+    def apply(self, versions: NewVersions) -> None:
+        """Advance `log` by the result of `read_new`. After an error, the log must be loaded again."""
+        for decoded, added in versions:
+            self._apply_version(decoded, added)
+
+    @property
+    def _is_lenient(self) -> bool:
+        return False
+
+    def _seal(self, segment: Segment) -> None:
+        """Do nothing, because the writer completes the index files."""
