@@ -1,7 +1,7 @@
 """A member's copy of the data: its member file, replication log, applier and protocol state, kept consistent."""
 
 import threading
-from collections.abc import Iterable, Sequence
+from collections.abc import Callable, Iterable, Sequence
 
 from msgspec.structs import replace
 
@@ -9,7 +9,7 @@ from exactlog.cluster.disk.applier import Applier
 from exactlog.cluster.disk.member_file import MemberFile, write_member_file
 from exactlog.cluster.disk.replication_log import FILE_BYTES, REJOIN_HINT, ReplicationLog, create_log
 from exactlog.core.cluster.member import MemberState, Tail
-from exactlog.core.cluster.replication_log_format import PRIVATE_NAMES, Entry, decode_changes
+from exactlog.core.cluster.replication_log_format import PRIVATE_NAMES, Change, Entry, decode_changes
 from exactlog.core.model.errors import DamageError
 from exactlog.storage.fs.atomic_write import remove_tree
 from exactlog.storage.fs.filesystem import Filesystem
@@ -23,6 +23,8 @@ class Replica:
     Attributes:
         state: the protocol state. The current role replaces it.
         maintenance: held while the directory is settled in the background, or replaced by a copy.
+        on_applied: called on a follower's thread with the changes of each applied entry, and with None before and
+            after a copy replaces the directory. It must not block.
 
     Raises:
         DamageError: the replication log is corrupt.
@@ -36,6 +38,7 @@ class Replica:
         self.member = member
         self.state = MemberState(directory_id=member.directory_id, min_in_sync=min_in_sync)
         self.maintenance = threading.Lock()
+        self.on_applied: Callable[[Sequence[Change] | None], None] = lambda _: None
         self._file_bytes = file_bytes
         self._member_lock = threading.Lock()
         write_member_file(filesystem, root, member)  # the previous process may have died before syncing it
@@ -95,7 +98,9 @@ class Replica:
         while True:
             for entry in entries:
                 if entry.sequence == applier.applied + 1 <= sequence:
-                    applier.apply(entry.sequence, decode_changes(entry.payload))
+                    changes = decode_changes(entry.payload)
+                    applier.apply(entry.sequence, changes)
+                    self.on_applied(changes)
             if applier.applied >= sequence:
                 return
             entries = self.log.read(applier.applied + 1)
@@ -106,6 +111,7 @@ class Replica:
         """Empty the directory. It is marked as having no data until `end_copy`, also after a crash."""
         with self.maintenance:
             self._store(settled=0)
+            self.on_applied(None)
             remove_replicated_files(self.filesystem, self.root)
             create_log(self.filesystem, self.root, sequence=0, epoch=0)
             self._open()
@@ -117,6 +123,7 @@ class Replica:
             create_log(self.filesystem, self.root, sequence=sequence, epoch=epoch)
             self._store(settled=sequence)
             self._open(is_copy=True)
+            self.on_applied(None)
 
 
 def is_directory(filesystem: Filesystem, path: str) -> bool:

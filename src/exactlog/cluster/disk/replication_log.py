@@ -105,6 +105,8 @@ class ReplicationLog:
         self._paths = {**self._list(self._hints), **self._list(self._directory)}
         """The path of each file, by its first sequence number."""
         self._indexes: dict[int, _Index] = {}
+        self.hint_bytes = 0
+        """The size of the hints that the last `retire` kept."""
         self._current = self._load_unsettled(settled)
         path = self._paths[self._current.header.first_sequence]
         self._file = filesystem.open(path)
@@ -261,17 +263,20 @@ class ReplicationLog:
                     self._filesystem.make_directories(self._hints)
                     self._filesystem.rename(self._paths[first], f"{self._hints}/{print_log_name(first)}")
                     self._paths[first] = f"{self._hints}/{print_log_name(first)}"
-        total, oldest_ms = 0, int(time.time() * 1000) - age_ms_max
+        total, kept, oldest_ms = 0, 0, int(time.time() * 1000) - age_ms_max
         for first, after in reversed(ended):
             path = f"{self._hints}/{print_log_name(first)}"
             with suppress(FileNotFoundError):  # an operator may delete hints
-                total += self._filesystem.file_size(path)
+                size = self._filesystem.file_size(path)
+                total += size
                 if after > keep_from or (total <= bytes_max and self._created_ms(after) >= oldest_ms):
+                    kept += size
                     continue
                 self._filesystem.remove(path)
             with self._lock:
                 self._paths.pop(first, None)
                 self._indexes.pop(first, None)
+        self.hint_bytes = kept
 
     def _created_ms(self, first: int) -> int:
         """Return when a file was started, which is when the previous one ended. An unreadable file counts as old."""

@@ -18,7 +18,17 @@ from exactlog.cluster.errors import DeposedError
 from exactlog.cluster.protocol.link import TRANSFER_TIMEOUT_S, Link, LinkError
 from exactlog.cluster.protocol.record_store import StoredRecord
 from exactlog.cluster.protocol.timing import HEARTBEAT_INTERVAL_S, Timing
-from exactlog.core.cluster.link_format import CopyBegin, CopyEnd, CopyPart, Drop, Entries, Heartbeat, Hello, Synced
+from exactlog.core.cluster.link_format import (
+    CopyBegin,
+    CopyEnd,
+    CopyPart,
+    Drop,
+    Entries,
+    Forward,
+    Heartbeat,
+    Hello,
+    Synced,
+)
 from exactlog.core.cluster.member import MemberState, Tail, Verdict
 from exactlog.core.cluster.replication_log_format import Change, Entry, encode_changes
 from exactlog.core.model.errors import DamageError
@@ -40,6 +50,7 @@ class Leader:
         is_closed: whether the leadership has ended. It is never cleared.
         lease_until: the monotonic time until which no other member can have taken over.
         loop_seen_at: when the broker's event loop last showed that it runs, or None if there is no broker yet.
+        serve_forwarded: serves a link on which a follower forwards a request. It is set once there is a broker.
     """
 
     def __init__(
@@ -50,6 +61,7 @@ class Leader:
         self.is_closed = False
         self.lease_until = 0.0
         self.loop_seen_at: float | None = None
+        self.serve_forwarded: Callable[[Link, Forward], None] | None = None
         self._timing = timing
         self._on_failure = on_failure
         self._changed = threading.Condition()
@@ -195,6 +207,16 @@ class Leader:
         """The oldest entry that a follower needs after its copy, or infinity."""
         with self._changed:
             return min(self._pins.values(), default=math.inf)
+
+    def entries_behind(self, directory_id: str) -> int | None:
+        """Return how many committed entries a member lacks, or None if it has not connected in this epoch."""
+        with self._changed:
+            state = self.replica.state
+            if directory_id == state.directory_id:
+                return 0
+            if self.is_closed or directory_id not in self._knows_committed:
+                return None
+            return max(0, state.committed - state.leadership.synced_by(directory_id))
 
     def observe(self, stored: StoredRecord) -> None:
         """Process a record that was read or written."""

@@ -23,8 +23,8 @@ from exactlog.cluster.protocol.leader import Leader
 from exactlog.cluster.protocol.link import Dial, Link, LinkError
 from exactlog.cluster.protocol.record_store import RecordStore, StoredRecord
 from exactlog.cluster.protocol.timing import HEARTBEAT_INTERVAL_S, RECORD_POLL_S, Timing
-from exactlog.core.cluster.cluster_record_format import ClusterRecord
-from exactlog.core.cluster.link_format import Hello
+from exactlog.core.cluster.cluster_record_format import ClusterRecord, MemberEntry
+from exactlog.core.cluster.link_format import Forward, Hello
 from exactlog.core.config.broker_configs import BrokerConfig, parse_host_port
 from exactlog.core.model.errors import ConfigError
 
@@ -33,7 +33,8 @@ _logger = logging.getLogger(__name__)
 _TICK_S: Final = 0.05
 _TAKEOVER_WAIT_S_MAX: Final = 10.0
 _SETTLE_INTERVAL_S: Final = 30.0
-_LINKS_MAX: Final = 32  # two for each follower
+_LINKS_MAX: Final = 128  # each follower has two, and a few more while it forwards requests
+_FIRST_MESSAGE_BYTES_MAX: Final = 64 * 1024
 _WARNING_INTERVAL_S: Final = 30.0
 
 
@@ -125,11 +126,30 @@ class Member:
     @property
     def leader_address(self) -> tuple[str, int] | None:
         """The Kafka address of the leader that this member follows and hears, or None."""
+        leader = self.heard_leader
+        return None if leader is None else parse_host_port(leader.bootstrap_servers)
+
+    @property
+    def heard_leader(self) -> MemberEntry | None:
+        """The leader that this member follows and hears, or None."""
         follower, record = self._follower, self.stored.record
         if follower is None or follower.is_ended or time.monotonic() - follower.answered_at > self._timing.lease_s:
             return None
-        leader = record.member(record.leader)
-        return None if leader is None else parse_host_port(leader.bootstrap_servers)
+        return record.member(record.leader)
+
+    def open_link(self, other: MemberEntry) -> Link:
+        """Connect to another member. This blocks.
+
+        Raises:
+            LinkError: the member cannot be reached.
+        """
+        address = parse_host_port(other.link_address)
+        if address is None:
+            raise LinkError(f"node {other.node_id} has no link address")
+        try:
+            return Link(self._dial(address, self._timing.takeover_s / 3), timeout_s=self._timing.takeover_s)
+        except OSError as error:
+            raise LinkError(str(error)) from error
 
     def _guard(self, work: Callable[[], None]) -> None:
         try:
@@ -292,9 +312,11 @@ class Member:
 
     def _serve(self, link: Link) -> None:
         try:
-            hello = link.expect(Hello)
-            if (leader := self._leader) is not None:
-                leader.serve(link, hello)
+            first, leader = link.receive(bytes_max=_FIRST_MESSAGE_BYTES_MAX), self._leader
+            if leader is not None and isinstance(first, Hello):
+                leader.serve(link, first)
+            elif leader is not None and isinstance(first, Forward) and leader.serve_forwarded is not None:
+                leader.serve_forwarded(link, first)
         except LinkError as error:
             _logger.debug("closing a connection to cluster.listen: %s", error)
         finally:

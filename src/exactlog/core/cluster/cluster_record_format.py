@@ -10,19 +10,23 @@ from exactlog.core.model.errors import DecodeError
 FORMAT_VERSION: Final = 1
 
 
-class MemberEntry(Struct, frozen=True, kw_only=True):
+class MemberEntry(Struct, frozen=True, kw_only=True, omit_defaults=True):
     """A registered member. Its addresses are empty until it first starts.
 
     Attributes:
         directory_id: a random id of its data directory. A replaced disk gets a new one.
         bootstrap_servers: the HOST:PORT for Kafka clients.
         link_address: the HOST:PORT for the other members.
+        rack: its `broker.rack`, or empty.
+        http_url: the URL for HTTP clients, or empty if it serves none.
     """
 
     node_id: int
     directory_id: str
     bootstrap_servers: str = ""
     link_address: str = ""
+    rack: str = ""
+    http_url: str = ""
 
 
 class ClusterRecord(Struct, frozen=True, kw_only=True):

@@ -62,7 +62,25 @@ class CopyEnd(Struct, frozen=True, tag="copy-end"):
     epoch: int
 
 
-LinkMessage: TypeAlias = Hello | Heartbeat | Entries | Synced | Drop | CopyBegin | CopyPart | CopyEnd
+class Forward(Struct, frozen=True, tag="forward"):
+    """Opens a link for one request of the client that it describes. A serving leader returns it, to accept the link."""
+
+    history: str
+    host: str
+    port: int
+    principal: str
+    listener: str
+
+
+class KafkaFrame(Struct, frozen=True, tag="kafka-frame"):
+    """A forwarded Kafka request or its response, without the size prefix."""
+
+    content: bytes
+
+
+LinkMessage: TypeAlias = (
+    Hello | Heartbeat | Entries | Synced | Drop | CopyBegin | CopyPart | CopyEnd | Forward | KafkaFrame
+)
 
 _MESSAGES: Final[msgspec.msgpack.Decoder[LinkMessage]] = msgspec.msgpack.Decoder(LinkMessage)
 
