@@ -22,6 +22,7 @@ from exactlog.core.config.broker_configs import (
 from exactlog.core.config.broker_keys import BROKER_CONFIG_KEYS
 from exactlog.core.config.definition import ConfigKey, InvalidConfig, format_config_value, unknown_key_hint
 from exactlog.core.model.errors import ConfigError
+from exactlog.core.text.decoding import InputError, decode_text
 
 __all__ = ["BrokerConfig", "load_config"]
 
@@ -152,10 +153,14 @@ def _variable_suffix(name: str) -> str:
 
 def _settings_of_file(file: Path) -> list[Setting]:
     try:
-        document = tomllib.loads(file.read_text(encoding="utf-8"))
+        document = tomllib.loads(decode_text(file.read_bytes()))
     except OSError as error:
         raise ConfigError(f"cannot read configuration file {file}: {error.strerror}") from error
-    except ValueError as error:  # not UTF-8, or not TOML
+    except InputError as error:
+        raise ConfigError(f"cannot read configuration file {file}: {error}", hint=error.hint) from error
+    except RecursionError:
+        raise ConfigError(f"configuration file {file} is not valid TOML: it is nested too deeply") from None
+    except ValueError as error:
         hint = _hint_for_invalid_toml(file, error)
         raise ConfigError(f"configuration file {file} is not valid TOML: {error}", hint=hint) from error
     foreign = [name for name in document if name != FILE_TABLE]
@@ -170,8 +175,6 @@ def _settings_of_file(file: Path) -> list[Setting]:
 
 
 def _hint_for_invalid_toml(file: Path, error: ValueError) -> str:
-    if isinstance(error, UnicodeDecodeError):
-        return "Save the file as UTF-8."
     if file.suffix == ".properties":
         return f"Java properties are not supported. Write TOML: a [{FILE_TABLE}] line, then lines like port = 9092."
     if "Cannot overwrite a value" in str(error):

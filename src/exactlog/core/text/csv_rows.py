@@ -1,0 +1,222 @@
+"""Reads CSV as spreadsheets save it: with any usual separator, title lines above the header, and empty rows."""
+
+import csv
+import re
+from collections import Counter
+from collections.abc import Iterator, Sequence
+from itertools import islice
+from typing import Final
+
+from msgspec import Struct
+
+from exactlog.core.text.decoding import ITEM_LENGTH_MAX, InputError, check_length
+
+SEPARATORS: Final = "\t;,|"  # in the order that breaks a tie, because commas also occur in numbers and prose
+_SAMPLE_ROWS: Final = 200
+_ONE_COLUMN_ROWS: Final = 3
+_DOUBTFUL_ROWS: Final = 10
+_LAYOUT_HINT: Final = "If the header or the separator was not recognized, set --skip-lines or --separator."
+_DECLARATION: Final = re.compile(r'"?sep=(.)"?\n?')  # Excel's way to state the separator
+_NUMBER: Final = re.compile(r"\s*[-+]?[0-9]+([.,][0-9]+)*\s*")
+_YEAR: Final = re.compile(r"(19|20)[0-9][0-9]")
+
+
+class CsvLayout(Struct, frozen=True):
+    """The shape of a CSV file.
+
+    Attributes:
+        header_line: the number of the header's first line, counted from 1. The lines above it are titles or blank.
+        columns: the names, without surrounding spaces. A column without a name is called `_cN`, as in Spark.
+        has_spaces: whether a space follows each separator.
+    """
+
+    separator: str
+    header_line: int
+    columns: tuple[str, ...]
+    has_spaces: bool
+
+
+class _Row(Struct, frozen=True):
+    line: int
+    cells: list[str]
+
+    @property
+    def extent(self) -> int:
+        """The number of cells up to the last one that is not empty."""
+        return max(index for index, cell in enumerate(self.cells, 1) if cell.strip())
+
+
+def detect_layout(text: str, *, separator: str | None = None, skip_lines: int | None = None) -> CsvLayout | None:
+    """Find the separator and the header in the first lines of a file. Return None if all of them are blank.
+
+    Args:
+        text: complete lines from `TextDecoder`.
+        separator: overrides the detected separator.
+        skip_lines: overrides the detected number of lines above the header.
+
+    Raises:
+        InputError: the header repeats a name or looks like data.
+    """
+    found = _find_table(text, separator, skip_lines)
+    return None if found is None else _layout_of(*found, is_header_stated=skip_lines is not None)
+
+
+class CsvReader:
+    """Turns chunks of text from `TextDecoder` into rows. Every cell stays text.
+
+    Attributes:
+        layout: None until the header and one row have arrived, or the input has ended.
+    """
+
+    def __init__(self, *, separator: str | None = None, skip_lines: int | None = None) -> None:
+        self.layout: CsvLayout | None = None
+        self._separator = separator
+        self._skip_lines = skip_lines
+        self._text = ""
+        self._line = 1
+        self._is_in_quotes = False
+
+    def feed(self, text: str, *, is_last: bool = False) -> list[tuple[int, dict[str, str]]]:
+        """Return each completed row by column name, with its first line's number. Raises `InputError`."""
+        self._text += text
+        rows = []
+        self._is_in_quotes &= '"' not in text
+        if is_last or ("\n" in text and not self._is_in_quotes):
+            end = len(self._text) if is_last else self._text.rfind("\n") + 1
+            lines = _lines(self._text[:end])
+            if self.layout is None:
+                found = _find_table(self._text[:end], self._separator, self._skip_lines)
+                if found is not None and (is_last or _is_settled(found[1])):
+                    self.layout = _layout_of(*found, is_header_stated=self._skip_lines is not None)
+                    self._line = self.layout.header_line
+                    del lines[: self._line - 1]
+            if self.layout is not None:
+                first = self._line
+                rows = list(self._read(lines, self.layout, is_last=is_last))
+                self._is_in_quotes &= '"' not in self._text[end:]
+                self._text = "".join(lines[self._line - first :]) + self._text[end:]
+        check_length(len(self._text), line=self._line)
+        return rows
+
+    def _read(self, lines: list[str], layout: CsvLayout, *, is_last: bool) -> Iterator[tuple[int, dict[str, str]]]:
+        first, header, width = self._line, list(layout.columns), len(layout.columns)
+        reader = csv.reader(lines, delimiter=layout.separator, skipinitialspace=layout.has_spaces, strict=True)
+        try:
+            for cells in reader:
+                line, self._line = self._line, first + reader.line_num
+                is_repeated_header = width > 1 and cells == header  # from concatenated files
+                if line == layout.header_line or is_repeated_header or _is_blank(cells):
+                    continue
+                if len(cells) < width or not _is_blank(cells[width:]):
+                    raise InputError(
+                        f"line {line} has {len(cells)} field(s), but the header in line {layout.header_line} has "
+                        f"{width}, separated by {layout.separator!r}",
+                        hint=f"Quote a field that contains the separator. {_LAYOUT_HINT}",
+                    )
+                yield line, dict(zip(header, cells, strict=False))
+        except csv.Error as error:
+            self._is_in_quotes = "unexpected end" in str(error)
+            if is_last or not self._is_in_quotes:
+                reason = "a quote is never closed" if self._is_in_quotes else str(error)
+                raise InputError(
+                    f"line {self._line} is not valid CSV: {reason}", hint='Write a quote inside a quoted field as "".'
+                ) from None
+
+
+def _lines(text: str) -> list[str]:
+    """Split text after each newline. `str.splitlines` would also split at form feeds and other characters."""
+    *lines, rest = text.split("\n")
+    return [line + "\n" for line in lines] + ([rest] if rest else [])
+
+
+def _is_blank(cells: Sequence[str]) -> bool:
+    return not "".join(cells).strip()
+
+
+def _find_table(text: str, separator: str | None, skip_lines: int | None) -> tuple[str, list[_Row]] | None:
+    """Return the separator, and the sampled rows from the header on."""
+    csv.field_size_limit(ITEM_LENGTH_MAX)
+    lines, skipped = _lines(text), skip_lines or 0
+    if lines and (declared := _DECLARATION.fullmatch(lines[0])) and declared[1] != '"':
+        separator, skipped = separator or declared[1], max(skipped, 1)
+    best, best_score = None, (0, 0)
+    for candidate in separator or SEPARATORS:
+        rows = list(islice(_sample(lines, candidate, skipped), _SAMPLE_ROWS))
+        if skip_lines is None:
+            rows = _without_titles(rows)
+        widths = [len(row.cells) for row in rows]
+        if widths and widths[0] > 1 and (len(rows[0].cells) in widths[1:] or rows[0].line <= skipped + 1 or separator):
+            score = (widths.count(widths[0]), widths[0])
+            if score > best_score:
+                best, best_score = (candidate, rows), score
+    if best is not None:
+        return best
+    rows = list(islice(_sample(lines, separator or ",", skipped), _SAMPLE_ROWS))  # one column
+    return (separator or ",", rows) if rows else None
+
+
+def _is_settled(rows: list[_Row]) -> bool:
+    """Return whether these rows are enough to fix the layout. Rows with one cell may still turn out to be titles."""
+    if rows[0].extent > 1:
+        return len(rows) > 1
+    has_separator = any(len(row.cells) > 1 or not set(SEPARATORS).isdisjoint(row.cells[0]) for row in rows)
+    return len(rows) >= (_DOUBTFUL_ROWS if has_separator else _ONE_COLUMN_ROWS)
+
+
+def _sample(lines: list[str], separator: str, skipped: int) -> Iterator[_Row]:
+    reader = csv.reader(lines[skipped:], delimiter=separator)
+    line = skipped + 1
+    for cells in reader:
+        if not _is_blank(cells):
+            yield _Row(line, cells)
+        line = skipped + reader.line_num + 1
+
+
+def _without_titles(rows: list[_Row]) -> list[_Row]:
+    """Drop the leading rows that are clearly not the header. A doubtful row stays, so that no data is dropped."""
+    extents = Counter(row.extent for row in rows if row.extent > 1)
+    if not extents:
+        return rows
+    usual = max(extents, key=lambda extent: (extents[extent], extent))
+    start = 0
+    while start + 1 < len(rows) and _is_title(rows[start:], usual):
+        start += 1
+    is_table = 2 * sum(len(row.cells) > 1 for row in rows[start:]) > len(rows) - start
+    return rows[start:] if is_table else rows
+
+
+def _is_title(rows: list[_Row], usual_extent: int) -> bool:
+    row, following, *data = rows
+    is_set_apart = following.line > row.line + 1 + "".join(row.cells).count("\n")
+    if row.extent < usual_extent:
+        is_prose = row.cells[0].startswith("#") or any(cell.startswith(" ") for cell in row.cells[1:])
+        return row.extent == 1 or is_set_apart or is_prose or 2 * row.extent <= usual_extent
+    # A title as wide as the table shows only in the row after it, which has names above the columns of numbers.
+    names = [
+        name
+        for index, name in enumerate(following.cells)
+        if data and all(_NUMBER.fullmatch("".join(other.cells[index : index + 1])) for other in data)
+    ]
+    is_data_contiguous = bool(data) and data[0].line == following.line + 1
+    return is_set_apart and is_data_contiguous and bool(names) and all(name[:1].isalpha() for name in names)
+
+
+def _layout_of(separator: str, rows: list[_Row], *, is_header_stated: bool) -> CsvLayout:
+    header = rows[0]
+    width = min(len(header.cells), max(row.extent for row in rows))
+    cells = header.cells[:width]
+    has_spaces = width > 1 and all(cell.startswith(" ") for cell in cells[1:])
+    names = [cell.strip().strip('"') if has_spaces else cell.strip() for cell in cells]
+    for name, count in Counter(filter(None, names)).items():
+        if not is_header_stated and _NUMBER.fullmatch(name) and not _YEAR.fullmatch(name):
+            raise InputError(
+                f"line {header.line} looks like data, not a header: it has the number {name}",
+                hint=f"Add a line of column names, or confirm this header with --skip-lines {header.line - 1}.",
+            )
+        if count > 1:
+            raise InputError(
+                f"line {header.line} has the column name {name!r} {count} times",
+                hint=f"Give each column its own name. {_LAYOUT_HINT}",
+            )
+    columns = tuple(name or f"_c{index}" for index, name in enumerate(names))
+    return CsvLayout(separator, header.line, columns, has_spaces)

@@ -1,0 +1,127 @@
+"""Splits JSON text into values: JSON Lines, indented values one after another, or the elements of an array."""
+
+import json
+import re
+from enum import Enum, auto
+from typing import Final
+
+from exactlog.core.text.decoding import InputError, check_length
+
+_SPACE: Final = re.compile(r"[ \t\n]*")
+_NUMBER_TAIL: Final = re.compile(r"[-+.eE0-9]*\Z")
+_VALUE_END: Final = re.compile(r"[ \t]*(\n|\Z)")
+_DOCUMENT_START: Final = re.compile(r"\[[ \t]*[\n{\]]")
+_UNDECIDED_START: Final = re.compile(r"\[[ \t]*\Z")
+_LARGE_VALUE_LENGTH: Final = 1024 * 1024
+# Only the end of a value is needed. `len` avoids Python's limit on the digits of an integer.
+_scan: Final = json.JSONDecoder(parse_int=len, parse_float=len).raw_decode
+
+
+class Arrays(Enum):
+    """Which top-level arrays stand for their elements."""
+
+    ALL = auto()
+    DOCUMENT = auto()  # an array that is the whole input, if it is empty or starts with an object or a line end
+    NONE = auto()
+
+
+class _Expect(Enum):
+    TOP_LEVEL = auto()
+    FIRST_ELEMENT = auto()
+    ELEMENT = auto()
+    COMMA = auto()
+    END_OF_INPUT = auto()
+
+
+class JsonSplitter:
+    """Finds the values in chunks of text from `TextDecoder`, and holds at most one unfinished value in memory."""
+
+    def __init__(self, arrays: Arrays, *, hint: str | None = None) -> None:
+        self._arrays = arrays
+        self._hint = hint
+        self._expect = _Expect.TOP_LEVEL
+        self._is_first = True
+        self._text = ""
+        self._position = 0
+        self._line = 1
+        self._scanned_length = 0
+
+    def feed(self, text: str, *, is_last: bool = False) -> list[tuple[int, str]]:
+        """Return each completed value as written, with its first line's number. Raises `InputError`."""
+        self._text += text
+        # A large unfinished value is scanned again only when it has doubled, which keeps the total work linear.
+        is_due = is_last or text.endswith("\n") or not _LARGE_VALUE_LENGTH < len(self._text) < 2 * self._scanned_length
+        values: list[tuple[int, str]] = []
+        if is_due:
+            while self._skip_space() and self._step(values, is_last=is_last):
+                pass
+            self._text, self._position = self._text[self._position :], 0
+            self._scanned_length = len(self._text)
+        check_length(len(self._text), line=self._line)
+        if is_last and self._expect not in {_Expect.TOP_LEVEL, _Expect.END_OF_INPUT}:
+            raise self._invalid("the input ends before the array's closing bracket")
+        return values
+
+    def _skip_space(self) -> bool:
+        space = _SPACE.match(self._text, self._position)
+        assert space is not None
+        self._advance(space.end())
+        return self._position < len(self._text)
+
+    def _advance(self, position: int) -> None:
+        self._line += self._text.count("\n", self._position, position)
+        self._position = position
+
+    def _step(self, values: list[tuple[int, str]], *, is_last: bool) -> bool:
+        """Consume one bracket, comma or value. Return False if that needs more input."""
+        match self._expect, self._text[self._position]:
+            case _Expect.END_OF_INPUT, _:
+                raise InputError(
+                    f"line {self._line} follows a JSON array, so it is unclear whether that array is one value",
+                    hint="Use --format json for a record per element, or --format lines for a record per line.",
+                )
+            case _Expect.TOP_LEVEL, "[" if not is_last and _UNDECIDED_START.match(self._text, self._position):
+                return False
+            case _Expect.TOP_LEVEL, "[" if self._is_unwrapped():
+                self._expect = _Expect.FIRST_ELEMENT
+            case _Expect.FIRST_ELEMENT | _Expect.COMMA, "]":
+                self._expect = _Expect.TOP_LEVEL if self._arrays is Arrays.ALL else _Expect.END_OF_INPUT
+            case _Expect.COMMA, ",":
+                self._expect = _Expect.ELEMENT
+            case _Expect.COMMA, _:
+                raise self._invalid("a comma or the array's closing bracket is missing")
+            case _:
+                return self._take_value(values, is_last=is_last)
+        self._position += 1
+        return True
+
+    def _is_unwrapped(self) -> bool:
+        if self._arrays is Arrays.DOCUMENT:
+            return self._is_first and _DOCUMENT_START.match(self._text, self._position) is not None
+        return self._arrays is Arrays.ALL
+
+    def _take_value(self, values: list[tuple[int, str]], *, is_last: bool) -> bool:
+        text, start = self._text, self._position
+        try:
+            _, end = _scan(text, start)
+        except RecursionError:
+            raise self._invalid("it is nested too deeply") from None
+        except json.JSONDecodeError as error:
+            if not is_last and text.find("\n", error.pos) < 0:  # no token spans lines, so only the last can be cut off
+                return False
+            line = self._line + text.count("\n", start, error.pos)
+            reason = error.msg.removesuffix(" at").removesuffix(" starting")
+            raise self._invalid(reason if line == self._line else f"{reason} in line {line}") from None
+        if not is_last and _NUMBER_TAIL.match(text, end):
+            return False
+        if self._expect is not _Expect.TOP_LEVEL:
+            self._expect = _Expect.COMMA
+        elif text[start] != "{" and not _VALUE_END.match(text, end):  # 2026-01-02 must not become three numbers
+            raise self._invalid("there is more text after the value")
+        values.append((self._line, text[start:end]))
+        self._is_first = False
+        self._advance(end)
+        return True
+
+    def _invalid(self, reason: str) -> InputError:
+        return InputError(f"line {self._line} is not valid JSON: {reason}", hint=self._hint)

@@ -1,0 +1,147 @@
+import json
+
+import pytest
+
+from exactlog.core.text import decoding
+from exactlog.core.text.csv_rows import CsvLayout, CsvReader, detect_layout
+from exactlog.core.text.decoding import InputError, LineSplitter, TextDecoder, decode_text
+from exactlog.core.text.json_values import Arrays, JsonSplitter
+
+TEXT = "Zoë pays\n\n日本\x0c\u2028\n"
+ROWS = [{"id": "007", "name": "Zoë", "sum": "1,5"}, {"id": "8", "name": 'a\n"b"', "sum": ""}]
+CSV = 'id,name,sum\n007,Zoë,"1,5"\n8,"a\n""b""",\n'
+SEMICOLONS = 'id;name;sum\n007;Zoë;1,5\n8;"a\n""b""";\n'
+
+
+def feed(reader, content, size=None):
+    """Return what the reader yields for each chunk of `size`, and at the end of the input."""
+    size = size or len(content) or 1
+    results = [reader.feed(content[start : start + size]) for start in range(0, len(content), size)]
+    return [item for result in [*results, reader.feed(content[:0], is_last=True)] for item in result]
+
+
+@pytest.mark.parametrize("end", ["\n", "\r\n", "\r"])
+@pytest.mark.parametrize("encoding", ["utf-8", "utf-8-sig", "utf-16", "utf-32"])
+def test_decoder_gives_the_clean_text_for_any_chunk_size(encoding, end):
+    content = TEXT.replace("\n", end).encode(encoding)
+
+    assert {"".join(feed(TextDecoder(), content, size)) for size in (1, 3, None)} == {TEXT}
+
+
+@pytest.mark.parametrize(
+    ("content", "encoding", "text"),
+    [
+        (TEXT.encode("utf-16-le"), None, TEXT),
+        (TEXT.encode("utf-16-be"), None, TEXT),
+        ("да\nдд\n".encode("utf-16-le"), "utf-16", "да\nдд\n"),
+        (b"Zo\xeb", "windows-1252", "Zoë"),
+        ("Zoë".encode("utf-8-sig"), "windows-1252", "Zoë"),
+        ("a\n".encode("utf-8-sig") * 2, None, "a\na\n"),
+        (b"ab\0\nc\0d\n", None, "ab\0\nc\0d\n"),
+    ],
+)
+def test_encoding_is_detected_or_stated(content, encoding, text):
+    assert decode_text(content, encoding) == text
+
+
+@pytest.mark.parametrize(
+    ("content", "encoding", "cause"),
+    [
+        (b"a\r\nb\rZo\xeb\n", None, "line 3 .*0xeb.*Windows-1252"),
+        ("да\nдд\n".encode("utf-16-le"), None, "UTF-16"),
+        ("ab".encode("utf-16")[:-1], None, "line 1 .*UTF-16"),
+        (b"\x1f\x8b\x08\x00", None, "gzip"),
+        (b"a", "base64", "base64"),
+    ],
+)
+def test_undecodable_input_is_rejected_with_its_cause(content, encoding, cause):
+    with pytest.raises(InputError, match=cause):
+        decode_text(content, encoding)
+
+
+def test_complete_items_are_returned_without_more_input():
+    assert TextDecoder().feed(b"a\r") == "a\n"
+    assert LineSplitter().feed(b"a\nb") == [(1, b"a")]
+    assert JsonSplitter(Arrays.ALL).feed("[1,\n{}\n,2") == [(1, "1"), (2, "{}")]
+    assert CsvReader().feed("a;b\n1;2\n3") == [(2, {"a": "1", "b": "2"})]
+
+
+@pytest.mark.parametrize(
+    ("reader", "content"),
+    [(LineSplitter(), b"a\n" + b"x" * 99), (JsonSplitter(Arrays.ALL), '1\n"' + "x" * 99), (CsvReader(), "x" * 99)],
+)
+def test_overlong_item_is_rejected_before_it_fills_memory(monkeypatch, reader, content):
+    monkeypatch.setattr(decoding, "ITEM_LENGTH_MAX", 10)
+
+    with pytest.raises(InputError, match="10 bytes"):
+        feed(reader, content, 3)
+
+
+@pytest.mark.parametrize("size", [1, 7, None])
+def test_json_layouts_give_the_same_values(size):
+    values = [{"a": ["]", 1.5e10]}, -12.5, "x\n", None]
+    lines = "\n\n".join(map(json.dumps, values))
+    indented = "\n".join(json.dumps(value, indent=2) for value in values)
+
+    for text in (lines, indented, json.dumps(values), json.dumps(values, indent=1)):
+        assert [json.loads(value) for _, value in feed(JsonSplitter(Arrays.DOCUMENT), text, size)] == values
+
+
+def test_json_lines_of_arrays_stay_arrays():
+    assert feed(JsonSplitter(Arrays.DOCUMENT), "[1]\n[{}]\n", 1) == [(1, "[1]"), (2, "[{}]")]
+
+
+@pytest.mark.parametrize(
+    "text",
+    ['{}\n{"a":1\n{}\n', "1\n2026-01-02\n", "[{},\n{}", "[{},\n]", "[{}\n{}]", "[{}]\n[{}]", "1\n" + "[" * 99_999],
+)
+def test_invalid_json_is_rejected_with_its_line(text):
+    with pytest.raises(InputError, match=r"^line 2 "):
+        feed(JsonSplitter(Arrays.DOCUMENT), text)
+
+
+@pytest.mark.parametrize("size", [1, None])
+@pytest.mark.parametrize(
+    "text",
+    [
+        CSV,
+        CSV.rstrip(),
+        SEMICOLONS,
+        SEMICOLONS.replace(";", "\t"),
+        "sep=;\n" + SEMICOLONS,
+        "Payments\n" + CSV,
+        "Payments;;\n;;\n" + SEMICOLONS + ";;\n\n",
+        "\n" + CSV.replace("sum\n", "sum\n\n"),
+        'id;name;sum;\n007;Zoë;1,5;\n8;"a\n""b""";;\n',
+    ],
+)
+def test_csv_variants_give_the_clean_rows(text, size):
+    assert [row for _, row in feed(CsvReader(), text, size)] == ROWS
+
+
+def test_csv_titles_with_separators_are_skipped():
+    assert detect_layout("Payments, March\nBy: Zoë\n\n" + SEMICOLONS) == CsvLayout(";", 4, tuple(ROWS[0]), False)
+    assert detect_layout("Payments, March\n\nname,sum\na,1\nb,2\n").header_line == 3
+
+
+def test_csv_with_one_column_keeps_every_row():
+    assert [row["note"] for _, row in feed(CsvReader(), "note\na;b\nc\nd|e\n")] == ["a;b", "c", "d|e"]
+
+
+@pytest.mark.parametrize(
+    ("text", "cause"),
+    [
+        ("a,b\n1,2\n3\n", "line 3 has 1 "),
+        ("a,b\nx,y,z\nu,v,w\n", "line 2 has 3 "),
+        ('a,b\n1,"2\n3,4\n', "line 2 .*quote"),
+        ("a,a\n1,2\n", "line 1 .*'a'"),
+        ("alice,10\nbob,20\n", "line 1 .*header"),
+    ],
+)
+def test_ambiguous_csv_is_rejected_with_its_line(text, cause):
+    with pytest.raises(InputError, match=cause):
+        feed(CsvReader(), text)
+
+
+def test_stated_csv_layout_overrides_detection():
+    assert feed(CsvReader(separator=":", skip_lines=1), "a:b\nx:10\n1,2:3\n") == [(3, {"x": "1,2", "10": "3"})]
