@@ -161,15 +161,15 @@ def run_transactions(loadgen: Path, case: TransactionCase, system: System, *, se
         MeasurementError: a transaction failed.
     """
     command = [*_command(loadgen, "txn", system), "-topic", f"txn-{uuid4().hex}", *case.options]
-    return _run([*command, "-n", str(NO_END), "-max", f"{seconds}s"], case.name)
+    return run_loadgen([*command, "-n", str(NO_END), "-max", f"{seconds}s"], case.name)
 
 
 def measure_initialisations(loadgen: Path, kind: SystemKind, measurements: Measurements, *, seconds: float) -> None:
     """Measure InitProducerId requests per second for new transactional ids."""
     with kind.start() as system:
         command = [*_command(loadgen, "init", system), "-conc", "32"]
-        _run([*command, "-n", str(WARM_UP_IDS)], INITIALISATIONS)
-        result = _run([*command, "-n", str(NO_END), "-max", f"{seconds}s"], INITIALISATIONS)
+        run_loadgen([*command, "-n", str(WARM_UP_IDS)], INITIALISATIONS)
+        result = run_loadgen([*command, "-n", str(NO_END), "-max", f"{seconds}s"], INITIALISATIONS)
     measurements.add(INITIALISATIONS, kind, result["ops_per_s"])
 
 
@@ -185,14 +185,14 @@ def measure_recovery(loadgen: Path, kind: SystemKind, measurements: Measurements
     with kind.start() as system:
         records = LOG_AT_RECOVERY_BYTES // 1_024
         fill = [*_command(loadgen, "produce", system), "-topic", "large", "-size", "1024", "-n", str(records)]
-        _run([*fill, "-max", "300s"], "recovery: fill")
+        run_loadgen([*fill, "-max", "300s"], "recovery: fill")
         _open(loadgen, system, count=OPEN_AT_RECOVERY)
         start_ms = system.kill_and_restart_ms()
         measurements.add(f"kill -9 to first Metadata, 1 GiB and {OPEN_AT_RECOVERY:,} open, ms", kind, start_ms)
         began = time.monotonic()
         case = TransactionCase("raw", "TV2", producers=1, partitions=1)
         command = [*_command(loadgen, "txn", system), "-topic", "open", *case.options, "-n", "1"]
-        _run(command, "recovery: one transaction")
+        run_loadgen(command, "recovery: one transaction")
         measurements.add(
             "the same to a transaction committed there, ms", kind, start_ms + (time.monotonic() - began) * 1_000
         )
@@ -201,7 +201,7 @@ def measure_recovery(loadgen: Path, kind: SystemKind, measurements: Measurements
 def _open(loadgen: Path, system: System, *, count: int) -> None:
     options = ("-raw", "-tv2", "-n", str(count), "-conc", "32", "-partitions", "10", "-size", str(VALUE_BYTES))
     command = [*_command(loadgen, "opentxns", system), "-topic", "open", *options, "-hold", "0s", "-end", "none"]
-    result = _run([*command, "-max", "300s"], "open transactions")
+    result = run_loadgen([*command, "-max", "300s"], "open transactions")
     if result["ops"] != count:
         raise MeasurementError(f"{result['ops']} of {count} transactions could be opened")
 
@@ -210,7 +210,8 @@ def _command(loadgen: Path, verb: str, system: System) -> list[str]:
     return [str(loadgen), verb, "-broker", system.address, "-pid", str(system.pid)]
 
 
-def _run(command: list[str], name: str) -> dict[str, Any]:
+def run_loadgen(command: list[str], name: str) -> dict[str, Any]:
+    """Run the load generator and return its figures. Raises `MeasurementError` if any operation failed."""
     result = subprocess.run(command, stdin=subprocess.DEVNULL, capture_output=True, check=False, text=True)
     if result.returncode != 0:
         raise MeasurementError(f"{name}: {result.stderr.strip()}")

@@ -155,10 +155,10 @@ CLUSTER_PROPERTIES = {
 class ClusterNode(ApacheKafka):
     """A broker and controller of a cluster. `ports` has the client port and the controller port of each node id."""
 
-    def __init__(self, node_id: int, cluster_id: str, ports: Mapping[int, Sequence[int]]) -> None:
+    def __init__(self, node_id: int, cluster_id: str, ports: Mapping[int, Sequence[int]], *, heap: str) -> None:
         voters = ",".join(f"{voter}@127.0.0.1:{controller}" for voter, (_, controller) in ports.items())
         properties = CLUSTER_PROPERTIES | {"node.id": str(node_id), "controller.quorum.voters": voters}
-        super().__init__(heap="256m", properties=properties)
+        super().__init__(heap=heap, properties=properties)
         port, controller_port = ports[node_id]
         self._identity = (cluster_id, port, controller_port)
 
@@ -183,11 +183,11 @@ class ClusterNode(ApacheKafka):
 
 
 @contextmanager
-def three_broker_cluster() -> Iterator[dict[int, ClusterNode]]:
+def three_broker_cluster(*, heap: str = "256m") -> Iterator[dict[int, ClusterNode]]:
     """Run three nodes with replication factor 3 and min.insync.replicas=2, and yield them by node id."""
     free, cluster_id = iter(free_ports(6)), _cluster_id()
     ports = {node_id: (next(free), next(free)) for node_id in (1, 2, 3)}
-    nodes = {node_id: ClusterNode(node_id, cluster_id, ports) for node_id in ports}
+    nodes = {node_id: ClusterNode(node_id, cluster_id, ports, heap=heap) for node_id in ports}
     with ExitStack() as stack:
         with ThreadPoolExecutor() as pool:  # no node comes up before a quorum runs
             list(pool.map(stack.enter_context, nodes.values()))

@@ -87,6 +87,8 @@ import java.util.concurrent.atomic.AtomicBoolean;
  * and commit as a JSON line, and leaves the group when standard input closes.
  *
  * ClientCases BOOTSTRAP copy SETTINGS: copies one topic to another in transactions. See TransactionCases.
+ *
+ * ClientCases BOOTSTRAP commits TOPIC: prints a line for each committed transaction. See TransactionCases.
  */
 public class ClientCases {
     static final Duration PATIENCE = Duration.ofSeconds(30);
@@ -110,6 +112,8 @@ public class ClientCases {
         ClientCases cases = new ClientCases(arguments[0]);
         if (arguments.length > 1 && arguments[1].equals("copy"))
             cases.transactions.copy(JSON.readTree(arguments[2]));
+        else if (arguments.length > 1 && arguments[1].equals("commits"))
+            cases.transactions.commitForever(arguments[2]);
         else if (arguments.length > 1)
             cases.beMember(JSON.readTree(arguments[2]));
         else

@@ -6,7 +6,9 @@ import org.apache.kafka.clients.consumer.KafkaConsumer;
 import org.apache.kafka.clients.consumer.OffsetAndMetadata;
 import org.apache.kafka.clients.producer.KafkaProducer;
 import org.apache.kafka.clients.producer.ProducerRecord;
+import org.apache.kafka.common.KafkaException;
 import org.apache.kafka.common.TopicPartition;
+import org.apache.kafka.common.errors.TimeoutException;
 import org.apache.kafka.common.serialization.ByteArrayDeserializer;
 import org.apache.kafka.common.serialization.ByteArraySerializer;
 
@@ -58,6 +60,36 @@ class TransactionCases {
         settings.put("transaction.timeout.ms", asked.get("timeout_ms").asInt());
         settings.put("max.block.ms", ClientCases.PATIENCE.toMillis());
         return new KafkaProducer<>(settings, new ByteArraySerializer(), new ByteArraySerializer());
+    }
+
+    /** Commits a one-record transaction every 50 ms with the default settings, and prints a line for each. */
+    void commitForever(String topic) throws Exception {
+        Map<String, Object> settings = Map.of("bootstrap.servers", bootstrap, "transactional.id", "java-" + topic);
+        try (var producer = new KafkaProducer<>(settings, new ByteArraySerializer(), new ByteArraySerializer())) {
+            producer.initTransactions();
+            while (true) {
+                producer.beginTransaction();
+                producer.send(new ProducerRecord<>(topic, new byte[] {'x'}));
+                if (commitOrAbort(producer))
+                    ClientCases.say(Map.of("committed", 1));
+                Thread.sleep(50);
+            }
+        }
+    }
+
+    private static boolean commitOrAbort(KafkaProducer<byte[], byte[]> producer) {
+        while (true) {
+            try {
+                producer.commitTransaction();
+                return true;
+            } catch (TimeoutException error) {
+                System.err.println("retrying after: " + error); // a commit that timed out may only be repeated
+            } catch (KafkaException error) {
+                System.err.println("aborting after: " + error);
+                producer.abortTransaction();
+                return false;
+            }
+        }
     }
 
     /**

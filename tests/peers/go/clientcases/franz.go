@@ -5,6 +5,7 @@ import (
 	"errors"
 	"fmt"
 	"strconv"
+	"strings"
 	"time"
 
 	"github.com/twmb/franz-go/pkg/kadm"
@@ -23,6 +24,11 @@ func newFranz(bootstrap string) *franz {
 	return &franz{bootstrap: bootstrap, writers: map[string]*kgo.Client{}}
 }
 
+// seeds returns the option for a comma-separated list of bootstrap addresses.
+func seeds(bootstrap string) kgo.Opt {
+	return kgo.SeedBrokers(strings.Split(bootstrap, ",")...)
+}
+
 func (f *franz) codeOf(err error) (int, bool) {
 	var refusal *kerr.Error
 	if errors.As(err, &refusal) {
@@ -32,7 +38,7 @@ func (f *franz) codeOf(err error) (int, bool) {
 }
 
 func (f *franz) carryOut(ctx context.Context, asked asked) (any, error) {
-	client, err := kgo.NewClient(kgo.SeedBrokers(f.bootstrap))
+	client, err := kgo.NewClient(seeds(f.bootstrap))
 	if err != nil {
 		return nil, err
 	}
@@ -115,7 +121,7 @@ func (f *franz) produce(ctx context.Context, asked asked) (any, error) {
 		"lz4": kgo.Lz4Compression(), "zstd": kgo.ZstdCompression(),
 	}[asked.Compression]
 	options := []kgo.Opt{
-		kgo.SeedBrokers(f.bootstrap), kgo.RequiredAcks(acks), kgo.ProducerBatchCompression(codec),
+		seeds(f.bootstrap), kgo.RequiredAcks(acks), kgo.ProducerBatchCompression(codec),
 		kgo.ProducerLinger(20 * time.Millisecond), kgo.ProducerBatchMaxBytes(bytesMax),
 		kgo.RecordPartitioner(kgo.ManualPartitioner()), kgo.AllowAutoTopicCreation(),
 	}
@@ -154,7 +160,7 @@ func (f *franz) produce(ctx context.Context, asked asked) (any, error) {
 func (f *franz) consume(ctx context.Context, asked asked) (any, error) {
 	start := kgo.NewOffset().At(asked.Start)
 	client, err := kgo.NewClient(
-		kgo.SeedBrokers(f.bootstrap), kgo.FetchMaxBytes(bytesMax), kgo.FetchMaxPartitionBytes(bytesMax),
+		seeds(f.bootstrap), kgo.FetchMaxBytes(bytesMax), kgo.FetchMaxPartitionBytes(bytesMax),
 		kgo.ConsumePartitions(map[string]map[int32]kgo.Offset{asked.Topic: {asked.Partition: start}}),
 		kgo.ConsumeResetOffset(kgo.NoResetOffset()), kgo.FetchIsolationLevel(isolation(asked)),
 	)
@@ -332,7 +338,7 @@ func (f *franz) committed(ctx context.Context, asked asked) (any, error) {
 
 func (f *franz) consumeInGroup(ctx context.Context, asked asked) (any, error) {
 	client, err := kgo.NewClient(
-		kgo.SeedBrokers(f.bootstrap), kgo.ConsumerGroup(asked.Group), kgo.ConsumeTopics(asked.Topic),
+		seeds(f.bootstrap), kgo.ConsumerGroup(asked.Group), kgo.ConsumeTopics(asked.Topic),
 		kgo.ConsumeResetOffset(kgo.NewOffset().AtStart()), kgo.DisableAutoCommit(),
 	)
 	if err != nil {
@@ -372,7 +378,7 @@ func groupOptions(bootstrap string, wanted membership) []kgo.Opt {
 		"cooperative-sticky": kgo.CooperativeStickyBalancer(),
 	}[wanted.Assignor]
 	options := []kgo.Opt{
-		kgo.SeedBrokers(bootstrap), kgo.ConsumerGroup(wanted.Group), kgo.ConsumeTopics(wanted.Topics...),
+		seeds(bootstrap), kgo.ConsumerGroup(wanted.Group), kgo.ConsumeTopics(wanted.Topics...),
 		kgo.Balancers(balancer), kgo.ClientID(wanted.ClientID),
 		kgo.SessionTimeout(time.Duration(wanted.SessionTimeoutMS) * time.Millisecond),
 		kgo.HeartbeatInterval(500 * time.Millisecond),

@@ -44,7 +44,7 @@ func (f *franz) transact(ctx context.Context, asked asked) error {
 
 func (f *franz) transactionalOptions(transactionalID string, timeoutMS int) []kgo.Opt {
 	return []kgo.Opt{
-		kgo.SeedBrokers(f.bootstrap), kgo.TransactionalID(transactionalID),
+		seeds(f.bootstrap), kgo.TransactionalID(transactionalID),
 		kgo.TransactionTimeout(time.Duration(timeoutMS) * time.Millisecond),
 		kgo.RecordPartitioner(kgo.ManualPartitioner()), kgo.RetryTimeout(patience),
 	}
