@@ -53,11 +53,11 @@ def free_ports(count: int) -> list[int]:
 class Etcd:
     """An etcd process with its data and log in `folder`. As a context manager, it always ends the process."""
 
-    def __init__(self, program: Path, folder: Path) -> None:
+    def __init__(self, program: Path, folder: Path, *, host: str = "127.0.0.1") -> None:
         self._program = program
         self._folder = folder
         self.port, self._peer_port = free_ports(2)
-        self.url = f"http://127.0.0.1:{self.port}"
+        self.url = f"http://{host}:{self.port}"
         self._process: subprocess.Popen[bytes] | None = None
 
     def __enter__(self) -> Self:

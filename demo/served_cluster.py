@@ -2,7 +2,7 @@
 
 import subprocess
 import time
-from collections.abc import Mapping
+from collections.abc import Mapping, Sequence
 from pathlib import Path
 from types import TracebackType
 from typing import Self
@@ -22,6 +22,8 @@ class ServedCluster:
 
     Args:
         settings: configuration keys for each node id.
+        command_prefixes: for each node id, a command that runs `exactlog serve`, such as `ip netns exec NAME`.
+        kill_at: a fault point at which node 1, the first leader, kills itself in its first run.
 
     Attributes:
         members: the processes, by node id.
@@ -34,17 +36,22 @@ class ServedCluster:
         *,
         name: str = "default",
         settings: Mapping[int, Mapping[str, str]] | None = None,
+        command_prefixes: Mapping[int, Sequence[str]] | None = None,
+        kill_at: str | None = None,
     ) -> None:
+        self._kill_at = kill_at
         self._etcd = ("--etcd", etcd_url, "--name", name)
         self._store = EtcdRecordStore(etcd_url, name, timeout_s=10)
         self.directories = {node_id: folder / f"node-{node_id}" for node_id in NODE_IDS}
         shared = {"cluster.etcd": etcd_url, "cluster.name": name, "cluster.listen": "127.0.0.1:0"}
         keys = {node_id: {**shared, **(settings or {}).get(node_id, {})} for node_id in NODE_IDS}
+        self._hosts = {node_id: keys[node_id].get("host", "127.0.0.1") for node_id in NODE_IDS}
         self.members = {
             node_id: ServedBroker(
                 self.directories[node_id],
                 log=folder / f"node-{node_id}.log",
                 port=port,
+                command=(*(command_prefixes or {}).get(node_id, ()), str(EXACTLOG)),
                 options=[f"--set={key}={value}" for key, value in keys[node_id].items()],
             )
             for node_id, port in zip(NODE_IDS, free_ports(len(NODE_IDS)), strict=True)
@@ -54,7 +61,7 @@ class ServedCluster:
         try:
             for node_id, member in self.members.items():
                 self.register("init" if node_id == NODE_IDS[0] else "join", node_id)
-                member.start()
+                member.start(kill_at=self._kill_at if node_id == NODE_IDS[0] else None)
             self.wait_in_sync()
         except BaseException:
             self._kill_all()
@@ -81,7 +88,7 @@ class ServedCluster:
 
     @property
     def bootstrap_servers(self) -> str:
-        return ",".join(member.address for member in self.members.values())
+        return ",".join(f"{self._hosts[node_id]}:{member.port}" for node_id, member in self.members.items())
 
     @property
     def leader(self) -> int | None:

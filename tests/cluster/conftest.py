@@ -8,11 +8,15 @@ from tests.peers.gate import skip_without_peer
 
 
 @pytest.fixture(scope="module")
-def etcd(tmp_path_factory):
+def etcd_program():
     with skip_without_peer(), only_one_at_a_time("etcd"):
         try:
-            program = find_etcd()
+            return find_etcd()
         except EtcdMissingError as error:
             raise PeerMissingError(str(error)) from error
-    with Etcd(program, tmp_path_factory.mktemp("etcd")) as running:
+
+
+@pytest.fixture(scope="module")
+def etcd(etcd_program, tmp_path_factory):
+    with Etcd(etcd_program, tmp_path_factory.mktemp("etcd")) as running:
         yield running

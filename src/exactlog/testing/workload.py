@@ -64,6 +64,24 @@ def run(workload: Workload, system: System, path: str | Path) -> None:
         _Run(workload, system, recorder).run()
 
 
+def audit(
+    system: System, recorder: Recorder, partitions: Sequence[Place], *, transactional_ids: Sequence[str] = ()
+) -> None:
+    """Finish a history that other clients recorded: end their open transactions, then read the partitions in full."""
+    auditor = Auditor("auditor", recorder, seed=0, places=partitions, groups=[])
+    _run_alone(system, take_over(transactional_ids, recorder, seed=0, version=system.transaction_version))
+    _run_alone(system, auditor.wait_for_stable_ends(tries_max=100))
+    _run_alone(system, auditor.read_all((), ()))
+
+
+def _run_alone(system: System, steps: Steps[None]) -> None:
+    turn = _Turn(steps, system.connect())
+    while not turn.is_done:
+        turn.begin()
+        turn.finish(is_lost=False)
+    turn.session.drop()
+
+
 class _Turn:
     """A worker, its connection and its next call."""
 
@@ -114,13 +132,14 @@ class _Run:
         for topic in (self._workload.topic, f"{self._workload.topic}-copy"):
             self._system.create_topic(topic, self._workload.partition_count)
         self._take_turns(self._workers(), crashes=self._workload.crashes)
-        self._run_alone(
+        _run_alone(
+            self._system,
             take_over(
                 self._transactional_ids,
                 self._recorder,
                 seed=self._workload.seed,
                 version=self._system.transaction_version,
-            )
+            ),
         )
         self._read_all()
         if self._workload.crashes:
@@ -129,8 +148,8 @@ class _Run:
 
     def _read_all(self) -> None:
         internal = INTERNAL if self._workload.reads_internal and self._workload.copiers else ()
-        self._run_alone(self._auditor.wait_for_stable_ends(tries_max=100))
-        self._run_alone(self._auditor.read_all(self._source, internal))
+        _run_alone(self._system, self._auditor.wait_for_stable_ends(tries_max=100))
+        _run_alone(self._system, self._auditor.read_all(self._source, internal))
 
     def _workers(self) -> list[Steps[None]]:
         workload, recorder = self._workload, self._recorder
@@ -189,7 +208,7 @@ class _Run:
                 turn.begin()
             if number in crash_in:
                 self._crash()
-                self._run_alone(self._auditor.read_logs([*self._source, *self._target]))
+                _run_alone(self._system, self._auditor.read_logs([*self._source, *self._target]))
             self._choose.shuffle(chosen)
             for turn in chosen:
                 turn.finish(is_lost=self._choose.random() < self._workload.lost_answers)
@@ -200,13 +219,6 @@ class _Run:
         # A worker takes about five turns per round, and is chosen for about half of the turns.
         span = max(10, 8 * self._workload.rounds)
         return {self._choose.randint(5, span) for _ in range(crashes)}
-
-    def _run_alone(self, steps: Steps[None]) -> None:
-        turn = _Turn(steps, self._system.connect())
-        while not turn.is_done:
-            turn.begin()
-            turn.finish(is_lost=False)
-        turn.session.drop()
 
     def _crash(self) -> None:
         self._recorder.note("the broker crashes and restarts")
