@@ -1,6 +1,9 @@
 """exactlog: a Kafka-protocol-compatible, exactly-once event log whose storage is an ACID table."""
 
+from exactlog.compiled import install_finder
 from exactlog.core.model.errors import ExactlogError
+
+install_finder()
 
 __version__ = "0.1.0"
 

@@ -8,10 +8,9 @@ becomes the time after which tombstones and markers may be deleted, and the time
 from collections.abc import Sequence
 from typing import Final, NamedTuple
 
-from exactlog.core.codec.compression import Compression, compress, decompress
+from exactlog.core.codec.compression import Compression, compress
 from exactlog.core.codec.wire_types import Buffer
-from exactlog.core.codec.zigzag import decode_varint, decode_varlong, encode_varint, encode_varlong
-from exactlog.core.model.errors import DecodeError
+from exactlog.core.codec.zigzag import encode_varint, encode_varlong
 from exactlog.core.model.ids import (
     NO_PRODUCER_EPOCH,
     NO_PRODUCER_ID,
@@ -34,6 +33,7 @@ from exactlog.core.record.batch_format import (
     BatchHeader,
     checksum,
 )
+from exactlog.core.record.record_format import open_records
 
 _COMPRESSION_BITS: Final = 0x07
 _ATTRIBUTES_SIZE: Final = 1
@@ -74,20 +74,22 @@ def index_records(batch: Buffer, header: BatchHeader) -> StoredRecords:
     Raises:
         DecodeError: the records are malformed, or do not match the header's record count.
     """
-    stored = memoryview(batch)[BATCH_OVERHEAD : header.size_bytes]
-    content = decompress(header.compression, stored) if stored else b""
+    cursor = open_records(batch, header)
     spans: list[RecordSpan] = []
-    at = 0
-    for index in range(header.record_count):
-        try:
-            span = _find_span(content, at, header.base_offset)
-        except IndexError:
-            raise DecodeError(f"the batch ends inside record {index} of {header.record_count}") from None
-        spans.append(span)
-        at = span.end
-    if at != len(content):
-        raise DecodeError(f"{len(content) - at} bytes follow the last of {header.record_count} records")
-    return StoredRecords(content, spans)
+    while cursor.advance():
+        spans.append(
+            RecordSpan(
+                Offset(header.base_offset + cursor.offset_delta),
+                cursor.timestamp_delta,
+                cursor.key(),
+                cursor.value_length < 0,
+                cursor.start,
+                cursor.body,
+                cursor.timestamp_end,
+                cursor.position,
+            )
+        )
+    return StoredRecords(cursor.content, spans)
 
 
 def keep_records(
@@ -157,21 +159,6 @@ def filler_batch(header: BatchHeader) -> bytes:
 def is_filler(header: BatchHeader) -> bool:
     """Return whether the batch has the form that `filler_batch` builds."""
     return header.record_count == 0 and not header.has_producer_id
-
-
-def _find_span(content: bytes, start: int, base_offset: int) -> RecordSpan:
-    length, body = decode_varint(content, start)
-    end = body + length
-    timestamp_delta, timestamp_end = decode_varlong(content, body + _ATTRIBUTES_SIZE)
-    offset_delta, at = decode_varint(content, timestamp_end)
-    key_length, at = decode_varint(content, at)
-    key = None if key_length < 0 else content[at : at + key_length]
-    at += max(0, key_length)
-    value_length, at = decode_varint(content, at)
-    if not body < at + max(0, value_length) <= end <= len(content):
-        raise DecodeError(f"the record with offset delta {offset_delta} does not match its declared length")
-    offset = Offset(base_offset + offset_delta)
-    return RecordSpan(offset, timestamp_delta, key, value_length < 0, start, body, timestamp_end, end)
 
 
 def _shift_time(content: bytes, span: RecordSpan, shift: int) -> bytes:

@@ -26,10 +26,11 @@ import msgspec
 
 from exactlog.core.codec.compression import decompress
 from exactlog.core.codec.wire_types import Buffer
-from exactlog.core.codec.zigzag import decode_varint, decode_varlong, encode_varint, encode_varlong
+from exactlog.core.codec.zigzag import encode_varint, encode_varlong
 from exactlog.core.model.errors import DecodeError
 from exactlog.core.model.ids import Offset, TimestampMs
 from exactlog.core.record.batch_format import BATCH_OVERHEAD, BatchHeader, decode_header
+from exactlog.core.record.record_scan import RecordCursor, build_records
 
 Headers: TypeAlias = Sequence[tuple[str, bytes | None]]
 
@@ -90,6 +91,13 @@ def decode_records(buffer: Buffer, position: int = 0, *, header: BatchHeader | N
             than `RECORDS_DECOMPRESSED_BYTES_MAX`.
     """
     header = header or decode_header(buffer, position)
+    append_time_ms = header.max_timestamp if header.is_log_append_time else None
+    cursor = open_records(buffer, header, position)
+    yield from build_records(cursor, header.base_offset, header.base_timestamp, append_time_ms, Record)
+
+
+def open_records(buffer: Buffer, header: BatchHeader, position: int = 0) -> RecordCursor:
+    """Decompress the batch at ``position``, and return a cursor before its first record. Raises as `decode_records`."""
     end = position + header.size_bytes
     if end > len(buffer):
         raise DecodeError(f"the batch needs {header.size_bytes} bytes, but {len(buffer) - position} remain")
@@ -97,55 +105,4 @@ def decode_records(buffer: Buffer, position: int = 0, *, header: BatchHeader | N
         raise DecodeError(f"the batch declares {header.record_count} records")
     stored = memoryview(buffer)[position + BATCH_OVERHEAD : end]
     # A batch that compaction has emptied has nothing to decompress.
-    content = decompress(header.compression, stored) if stored else b""
-    append_time_ms = header.max_timestamp if header.is_log_append_time else None
-    at = 0
-    for index in range(header.record_count):
-        try:
-            record, at = _decode_record(content, at, header, append_time_ms)
-        except IndexError:
-            raise DecodeError(f"the batch ends inside record {index} of {header.record_count}") from None
-        yield record
-    if at != len(content):
-        raise DecodeError(f"{len(content) - at} bytes follow the last of {header.record_count} records")
-
-
-def _decode_record(
-    content: bytes, at: int, batch: BatchHeader, append_time_ms: TimestampMs | None
-) -> tuple[Record, int]:
-    length, at = decode_varint(content, at)
-    end = at + length
-    timestamp_delta, at = decode_varlong(content, at + len(_NO_ATTRIBUTES))
-    offset_delta, at = decode_varint(content, at)
-    key, at = _decode_nullable(content, at)
-    value, at = _decode_nullable(content, at)
-    header_count, at = decode_varint(content, at)
-    headers: tuple[tuple[str, bytes | None], ...] = ()
-    if header_count:
-        headers, at = _decode_headers(content, at, count=header_count)
-    if at != end or at > len(content):
-        raise DecodeError(f"the record with offset delta {offset_delta} does not match its declared length")
-    timestamp_ms = TimestampMs(batch.base_timestamp + timestamp_delta) if append_time_ms is None else append_time_ms
-    return Record(Offset(batch.base_offset + offset_delta), timestamp_ms, key, value, headers), at
-
-
-def _decode_nullable(content: bytes, at: int) -> tuple[bytes | None, int]:
-    length, at = decode_varint(content, at)
-    if length < 0:
-        return None, at
-    end = at + length
-    return content[at:end], end
-
-
-def _decode_headers(content: bytes, at: int, *, count: int) -> tuple[tuple[tuple[str, bytes | None], ...], int]:
-    # A header needs at least two bytes, so an impossible count is detected before anything is allocated.
-    if not 0 <= 2 * count <= len(content) - at:
-        raise DecodeError(f"a record declares {count} headers, but only {len(content) - at} bytes remain")
-    headers: list[tuple[str, bytes | None]] = []
-    for _ in range(count):
-        name, at = _decode_nullable(content, at)
-        if name is None:
-            raise DecodeError("a record header has no name")
-        value, at = _decode_nullable(content, at)
-        headers.append((name.decode(errors="replace"), value))
-    return tuple(headers), at
+    return RecordCursor(decompress(header.compression, stored) if stored else b"", 0, header.record_count)

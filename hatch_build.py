@@ -1,0 +1,19 @@
+"""The build hook that adds the compiled modules to a wheel. Without them, the wheel is pure Python."""
+
+import runpy
+from pathlib import Path
+from typing import Any
+
+from hatchling.builders.hooks.plugin.interface import BuildHookInterface
+
+
+class CompileHook(BuildHookInterface[Any]):
+    """Runs `tools/compile.py`. An editable install uses the extensions where that script leaves them."""
+
+    def initialize(self, version: str, build_data: dict[str, Any]) -> None:
+        root = Path(self.root).resolve()
+        files = runpy.run_path(str(root / "tools" / "compile.py"))["compile_in_place"]()
+        if files and version != "editable":
+            build_data["force_include"] |= {str(file): str(file.relative_to(root / "src")) for file in files}
+            build_data["pure_python"] = False
+            build_data["infer_tag"] = True
