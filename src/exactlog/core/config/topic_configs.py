@@ -44,12 +44,36 @@ TOPIC_CONFIG_KEYS: Final = (
         acts=True,
     ),
     ConfigKey(
+        name="compression.gzip.level",
+        type=ConfigType.INT,
+        default=-1,
+        valid=Between(-1, 9),
+        documentation="The level at which the broker recompresses batches if `compression.type` is `gzip`.",
+        acts=True,
+    ),
+    ConfigKey(
+        name="compression.lz4.level",
+        type=ConfigType.INT,
+        default=9,
+        valid=Between(1, 17),
+        documentation="The level at which the broker recompresses batches if `compression.type` is `lz4`.",
+        acts=True,
+    ),
+    ConfigKey(
         name="compression.type",
         type=ConfigType.STRING,
         default="producer",
         valid=OneOf(("uncompressed", "zstd", "lz4", "snappy", "gzip", "producer")),
         documentation="The codec of stored batches. `producer` keeps the producer's codec.",
-        acts=False,
+        acts=True,
+    ),
+    ConfigKey(
+        name="compression.zstd.level",
+        type=ConfigType.INT,
+        default=3,
+        valid=Between(-131_072, 22),
+        documentation="The level at which the broker recompresses batches if `compression.type` is `zstd`.",
+        acts=True,
     ),
     ConfigKey(
         name="delete.retention.ms",
@@ -236,7 +260,10 @@ class TopicConfig(Struct, frozen=True, kw_only=True):
 
     overrides: Mapping[str, str] = {}
     cleanup_policy: tuple[str, ...] = ("delete",)
+    compression_gzip_level: int = -1
+    compression_lz4_level: int = 9
     compression_type: str = "producer"
+    compression_zstd_level: int = 3
     delete_retention_ms: int = DAY_MS
     file_delete_delay_ms: int = 60_000
     flush_messages: int = LONG_MAX
