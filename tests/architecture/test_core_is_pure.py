@@ -6,7 +6,7 @@ from collections.abc import Iterator
 
 from tests.architecture.tree import python_files, shown, syntax_tree
 
-THIRD_PARTIES = {"msgspec", "crc32c", "cramjam"}
+THIRD_PARTIES = {"msgspec", "crc32c", "cramjam", "mypy_extensions"}  # the last is imported only for type checking
 
 # The core receives time and randomness as arguments, and does no I/O.
 IMPURE_CALLS = {

@@ -11,6 +11,7 @@ from importlib import metadata
 from pathlib import Path
 from typing import Final
 
+from exactlog import compiled
 from exactlog.cli.diagnostics.findings import Finding, fail, ok, warn
 from exactlog.core.model.limits import OPEN_FILES_MAX
 from exactlog.storage.fs.descriptor_limit import descriptor_limits
@@ -53,8 +54,21 @@ def check_python() -> Finding:
     return ok("python", f"{platform.python_implementation()} {version} on {platform.system()} {platform.machine()}")
 
 
+def check_compiled() -> Finding:
+    """Check that the record scanner runs compiled."""
+    if compiled.WHY_INTERPRETED is None:
+        return ok("record scanner", "it runs compiled")
+    return warn(
+        "record scanner",
+        f"it runs interpreted, because {compiled.WHY_INTERPRETED}",
+        why="the broker validates each record about 50 times more slowly",
+        hint=f"Install a C compiler and Python's headers, reinstall exactlog, and unset {compiled.FORCE_INTERPRETED}.",
+    )
+
+
 def check_packages() -> Iterator[Finding]:
-    """Check that the optional packages are installed."""
+    """Check that the compiled modules and the optional packages are installed."""
+    yield check_compiled()
     for package, (extra, use) in OPTIONAL_PACKAGES.items():
         try:
             yield ok(package, f"{package} {metadata.version(package)} is installed")
