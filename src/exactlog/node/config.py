@@ -31,6 +31,7 @@ ENVIRONMENT_PREFIX: Final = "EXACTLOG_"
 ENVIRONMENT_OTHERS: Final = frozenset(
     {
         "EXACTLOG_BOOTSTRAP",
+        "EXACTLOG_INTERPRETED",
         "EXACTLOG_JOURNAL_STORE",
         "EXACTLOG_KILL_AT",
         # read by exactlog.journal.eventsourcing
