@@ -25,7 +25,7 @@ SPARK_CLASSES_IF_JAVA := $(if $(SPARK_IF_JAVA),.cache/spark-classes.jsa)
 
 ##@ Use
 .PHONY: setup
-setup: $(VENV)/.run ## create .venv with exactlog, its HTTP server and a Kafka client
+setup: compile ## create .venv with exactlog, its HTTP server and a Kafka client
 	@echo "Ready: $(BIN)/exactlog"
 
 .PHONY: demo
@@ -73,12 +73,12 @@ test-long: static $(VENV)/.full $(SPARK_CLASSES_IF_JAVA) ## as test-full, with e
 
 .PHONY: check
 check: static ## static checks and coverage floors
-	$(PYTEST) -n $(JOBS) -q -m "not peer and not slow" --cov --cov-report= $(ARGS)
+	EXACTLOG_INTERPRETED=1 $(PYTEST) -n $(JOBS) -q -m "not peer and not slow" --cov --cov-report= $(ARGS)
 	@$(BIN)/python tools/coverage_floors.py
 
 # mypy runs without its cache, because the cache misses a class that no longer satisfies a protocol.
 .PHONY: static
-static: $(VENV)/.dev ## formatting, lint, types and import contracts
+static: $(VENV)/.dev compile ## formatting, lint, types and import contracts
 	$(BIN)/ruff format --check --quiet .
 	$(BIN)/ruff check --quiet .
 	$(BIN)/mypy --no-error-summary --no-incremental
@@ -126,6 +126,10 @@ soak: $(VENV)/.dev ## half an hour of load: memory, descriptors and P99 stay fla
 fix: $(VENV)/.dev ## format, and apply the linter's fixes
 	@$(BIN)/ruff check --fix --quiet . ; $(BIN)/ruff format .
 
+.PHONY: compile
+compile: $(VENV)/.run ## compile the hot modules again if their source has changed (needs a C compiler)
+	@$(BIN)/python tools/compile.py
+
 .PHONY: docs
 docs: $(VENV)/.dev ## regenerate the generated parts of the manual
 	@$(BIN)/python -m tools.api_table --write
@@ -144,7 +148,8 @@ lock: $(VENV)/.run ## pin the newest allowed versions in requirements/
 
 .PHONY: clean
 clean: ## remove .venv, caches and results
-	rm -rf $(VENV) .cache .mypy_cache .ruff_cache .pytest_cache .hypothesis .import_linter_cache .coverage* dist bench/results
+	rm -rf $(VENV) .cache .mypy_cache .ruff_cache .pytest_cache .hypothesis .import_linter_cache .coverage* dist bench/results \
+		src/exactlog/_extensions
 
 .PHONY: help
 help: ## this list
