@@ -57,9 +57,13 @@ class BrokerConfig(Struct, frozen=True, kw_only=True):
     retention_bytes: int = -1
     retention_check_interval_ms: int = 300_000
     file_delete_delay_ms: int = 60_000
+    log_cleaner_enable: bool = True
+    log_cleaner_backoff_ms: int = 15_000
+    log_cleaner_dedupe_buffer_size: int = 128 * 1024 * 1024
     delta_checkpoint_interval: int = 10
     delta_checkpoint_min_interval_ms: int = 1_000
     delta_versions_keep: int = 1_000
+    delta_versions_retention_ms: int = 0
     transactions_enabled: bool = True
     transaction_version: int = 2
     transaction_max_timeout_ms: int = TRANSACTION_TIMEOUT_MS_MAX

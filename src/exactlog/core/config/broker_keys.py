@@ -182,6 +182,30 @@ BROKER_CONFIG_KEYS: Final = (
         is_dynamic=True,
         aliases=("log.segment.delete.delay.ms",),
     ),
+    ConfigKey(
+        name="log.cleaner.enable",
+        type=ConfigType.BOOLEAN,
+        default=True,
+        documentation="Compact the topics with cleanup.policy=compact while serving.",
+        acts=True,
+    ),
+    ConfigKey(
+        name="log.cleaner.backoff.ms",
+        type=ConfigType.LONG,
+        default=15_000,
+        valid=Between(0),
+        documentation="The time between checks for partitions to compact.",
+        acts=True,
+    ),
+    ConfigKey(
+        name="log.cleaner.dedupe.buffer.size",
+        type=ConfigType.LONG,
+        default=128 * 1024 * 1024,
+        valid=Between(1),
+        documentation="The memory for the keys of one compaction pass, at about 150 bytes a key. More keys need more "
+        "passes.",
+        acts=True,
+    ),
     # --- delta log --------------------------------------------------------------------------------------------
     ConfigKey(
         name="delta.checkpoint.interval",
@@ -207,6 +231,15 @@ BROKER_CONFIG_KEYS: Final = (
         valid=Between(1),
         documentation="The number of recent versions that keep their own commit file. Older versions are packed "
         "together.",
+        acts=True,
+    ),
+    ConfigKey(
+        name="delta.versions.retention.ms",
+        type=ConfigType.LONG,
+        default=0,
+        valid=Between(-1),
+        documentation="A version whose records were deleted or compacted expires once it is this old and has been "
+        "packed. -1 keeps all versions until `exactlog log vacuum` runs.",
         acts=True,
     ),
     # --- transactions and producers ---------------------------------------------------------------------------
