@@ -24,7 +24,7 @@ def run_with_client(settings: Settings, work: Callable[[Client], Awaitable[Resul
 
     async def run() -> Result:
         _cancel_on_sigterm()
-        async with _connect(settings.bootstrap) as client:
+        async with connect_to(settings.bootstrap) as client:
             return await work(client)
 
     settings.start_logging()
@@ -34,14 +34,15 @@ def run_with_client(settings: Settings, work: Callable[[Client], Awaitable[Resul
         raise KeyboardInterrupt from None
 
 
-def _connect(bootstrap: str) -> Client:
+def connect_to(bootstrap: str, *, option: str = "--bootstrap") -> Client:
+    """Return a client for the addresses that were given with `option`."""
     try:
         return connect(f"kafka://{bootstrap}", ClientSettings(deadline_ms=DEADLINE_MS))
     except ClientUrlError as error:
         # The client's hint describes a URL, but the option takes plain addresses.
         raise ClientUrlError(
             f"{bootstrap!r} is not a valid broker address",
-            hint="Set --bootstrap to HOST:PORT, or to several addresses separated by commas.",
+            hint=f"Set {option} to HOST:PORT, or to several addresses separated by commas.",
         ) from error
 
 

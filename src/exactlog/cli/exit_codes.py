@@ -68,6 +68,7 @@ _BY_CODE: Final = {
     "version-conflict": ExitCode.CONFLICT,
     "payload-differs": ExitCode.CONFLICT,
     "schema-differs": ExitCode.CONFLICT,
+    "copy-differs": ExitCode.CONFLICT,
     "export-conflict": ExitCode.CONFLICT,
     "log-replaced": ExitCode.CONFLICT,
     "fenced": ExitCode.CONFLICT,

@@ -13,6 +13,7 @@ from exactlog.cli.arguments.offsets import ends_of, find_partitions, resolve, st
 from exactlog.cli.arguments.positions import Position, parse_position
 from exactlog.cli.arguments.targets import split_target
 from exactlog.cli.client import run_with_client
+from exactlog.cli.commands.group_copy import copy_offsets
 from exactlog.cli.errors import InvalidUsageError
 from exactlog.cli.formats.output import Row, write_line, write_object, write_rows
 from exactlog.cli.settings import Group, Settings
@@ -48,6 +49,9 @@ class DescribedGroup(Struct, frozen=True):
 @click.group(cls=Group)
 def group() -> None:
     """List, describe, reset and delete consumer groups."""
+
+
+group.add_command(copy_offsets)
 
 
 @group.command("list")
