@@ -10,7 +10,8 @@ from exactlog.storage.fs.filesystem import OsFilesystem
 from exactlog.storage.verify.data_directory import verify_data_directory
 from tests.support.transactional_clients import consume
 
-FAST = {"cluster.timeout.ms": 900}
+FAST = {"cluster.timeout.ms": 900, "controlled.shutdown.enable": False}
+"""Without a handover at shutdown, no member changes its files after the leader has stopped."""
 WAIT_S = 60
 
 

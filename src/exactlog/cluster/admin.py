@@ -2,10 +2,12 @@
 
 import asyncio
 import secrets
+import socket
+import time
 import uuid
 from collections.abc import Callable
 from concurrent.futures import ThreadPoolExecutor
-from contextlib import closing
+from contextlib import closing, suppress
 from pathlib import Path
 from typing import Final
 
@@ -25,15 +27,15 @@ from exactlog.cluster.disk.replication_log import create_log
 from exactlog.cluster.disk.snapshot import SNAPSHOTS
 from exactlog.cluster.errors import EtcdUnavailableError
 from exactlog.cluster.protocol.record_store import RecordStore, StoredRecord
-from exactlog.core.cluster.cluster_record_format import ClusterRecord, MemberEntry
+from exactlog.core.cluster.cluster_record_format import FORMAT_VERSION, ClusterRecord, MemberEntry
 from exactlog.core.cluster.replication_log_format import parse_log_name
-from exactlog.core.config.broker_configs import BrokerConfig
+from exactlog.core.config.broker_configs import BrokerConfig, parse_host_port
 from exactlog.core.deltalog.log_path import is_temporary_name
-from exactlog.core.model.errors import ConfigError, NotFoundError
+from exactlog.core.model.errors import ConfigError, NotFoundError, UnavailableError
 from exactlog.core.model.ids import TopicPartition
 from exactlog.core.model.metrics import Registry
 from exactlog.node.clock import SystemClock
-from exactlog.storage.catalog.catalog import CATALOG_NAME, MEMBER_FORMAT_VERSION, Catalog
+from exactlog.storage.catalog.catalog import CATALOG_NAME, MEMBER_FORMAT_VERSION, Catalog, open_catalog_copy
 from exactlog.storage.engines.commit_journal_replay import remove_replayed_files, replay_commit_journal
 from exactlog.storage.fs.atomic_write import SyncFailedError, remove_tree
 from exactlog.storage.fs.background import BackgroundWork
@@ -44,6 +46,8 @@ from exactlog.storage.partition_store import NodeSettings, PartitionStore
 from exactlog.storage.settings import FlushMode
 
 _ATTEMPTS_MAX: Final = 20
+_POLL_S: Final = 0.05
+_PROBE_TIMEOUT_S: Final = 1.0
 _DETACH_EPOCHS: Final = 1_000
 _DETACH_PRODUCER_IDS: Final = 2**32
 """A detached directory skips this many leader epochs and producer ids, which the cluster may have used without it."""
@@ -109,23 +113,28 @@ def init_cluster(data_dir: Path, store: RecordStore, *, node_id: int | None) -> 
                 f"data directory {root} already belongs to cluster {member.cluster_name!r}",
                 hint="To create a new cluster from its data, run `exactlog cluster detach` first.",
             )
-        with closing(Catalog(f"{root}/{CATALOG_NAME}", allow_member=True)) as catalog:
-            catalog.put("format_version", str(MEMBER_FORMAT_VERSION))
-            cluster_id = str(catalog.get("cluster_id"))
-        record = ClusterRecord(
-            cluster_id=cluster_id,
-            history=member.history,
-            epoch=1,
-            leader=None,
-            in_sync=(member.directory_id,),
-            members=(MemberEntry(node_id=member.node_id, directory_id=member.directory_id),),
-        )
+        record = _first_record(root, member, epoch=1)
         if store.compare_and_set(0, record) is None:
             raise ConfigError(
                 f"a cluster named {store.name!r} was created concurrently",
                 hint=f"Run `exactlog cluster detach --accept-data-loss` on {root}. It has lost nothing.",
             )
         return record
+
+
+def _first_record(root: str, member: MemberFile, *, epoch: int) -> ClusterRecord:
+    """Mark a converted directory's catalog as a member's, and return a record with that one member."""
+    with closing(Catalog(f"{root}/{CATALOG_NAME}", allow_member=True)) as catalog:
+        catalog.put("format_version", str(MEMBER_FORMAT_VERSION))
+        cluster_id = str(catalog.get("cluster_id"))
+    return ClusterRecord(
+        cluster_id=cluster_id,
+        history=member.history,
+        epoch=epoch,
+        leader=None,
+        in_sync=(member.directory_id,),
+        members=(MemberEntry(node_id=member.node_id, directory_id=member.directory_id, format_max=FORMAT_VERSION),),
+    )
 
 
 def _convert(root: str, cluster_name: str, node_id: int | None) -> MemberFile:
@@ -235,7 +244,7 @@ def join_cluster(data_dir: Path, store: RecordStore, *, node_id: int, replaces: 
         if replicated_names(_DISK, root):
             _check_discardable(root, record, node_id, discards=discards)
         member = _new_identity(root, store.name, record.history, node_id)
-        entry = MemberEntry(node_id=node_id, directory_id=member.directory_id)
+        entry = MemberEntry(node_id=node_id, directory_id=member.directory_id, format_max=FORMAT_VERSION)
 
         def register(current: ClusterRecord) -> ClusterRecord:
             if current.member(entry.directory_id) is None:
@@ -289,8 +298,7 @@ def remove_member(store: RecordStore, node_id: int) -> ClusterRecord:
         NotFoundError: there is no such member.
         ConfigError: it is still in the set.
     """
-    if all(member.node_id != node_id for member in read_record(store).record.members):
-        raise NotFoundError(f"cluster {store.name!r} has no node {node_id}")
+    _find_member(store, read_record(store).record, node_id)
 
     def unregister(record: ClusterRecord) -> ClusterRecord:
         if any(member.node_id == node_id and member.directory_id in record.in_sync for member in record.members):
@@ -301,6 +309,115 @@ def remove_member(store: RecordStore, node_id: int) -> ClusterRecord:
         return replace(record, members=tuple(member for member in record.members if member.node_id != node_id))
 
     return update_record(store, unregister).record
+
+
+def _find_member(store: RecordStore, record: ClusterRecord, node_id: int) -> MemberEntry:
+    found = next((member for member in record.members if member.node_id == node_id), None)
+    if found is None:
+        raise NotFoundError(f"cluster {store.name!r} has no node {node_id}")
+    return found
+
+
+def hand_over(store: RecordStore, node_id: int, *, timeout_s: float) -> ClusterRecord:
+    """Make an in-sync member the leader, and wait until it has taken over.
+
+    Raises:
+        NotFoundError: there is no such member.
+        ConfigError: it is not in sync.
+        UnavailableError: it has not taken over in time, or another member has.
+    """
+    successor = _find_member(store, read_record(store).record, node_id).directory_id
+
+    def request(record: ClusterRecord) -> ClusterRecord:
+        if successor not in record.in_sync:
+            raise ConfigError(
+                f"node {node_id} is not in sync, so it cannot lead",
+                hint="Start it and wait until `exactlog cluster status` shows it in sync.",
+            )
+        return record if record.leader == successor else replace(record, successor=successor)
+
+    def withdraw(record: ClusterRecord) -> ClusterRecord:
+        return replace(record, successor=None) if record.successor == successor else record
+
+    record, deadline = update_record(store, request).record, time.monotonic() + timeout_s
+    while record.successor == successor and time.monotonic() < deadline:
+        time.sleep(_POLL_S)
+        record = read_record(store).record
+    record = update_record(store, withdraw).record
+    if record.leader != successor:
+        raise UnavailableError(
+            f"node {node_id} has not taken over",
+            hint="Check that it and the leader are running, and that the leader's release supports a handover.",
+        )
+    return record
+
+
+def upgrade_cluster(store: RecordStore) -> ClusterRecord:
+    """Raise the record's format to this release's, which keeps older releases out of the cluster.
+
+    Raises:
+        ConfigError: a member last ran an older release.
+    """
+
+    def upgrade(record: ClusterRecord) -> ClusterRecord:
+        outdated = [member.node_id for member in record.members if member.format_max < FORMAT_VERSION]
+        if outdated:
+            raise ConfigError(
+                f"nodes {outdated} last ran a release that does not know format {FORMAT_VERSION}",
+                hint="Restart them on this release, or remove them with `exactlog cluster remove`.",
+            )
+        return replace(record, format=FORMAT_VERSION)
+
+    return update_record(store, upgrade).record
+
+
+def force_leader(data_dir: Path, open_store: Callable[[str], RecordStore]) -> ClusterRecord:
+    """Restart a cluster's history from one stopped member's directory, which may lack acknowledged records.
+
+    The other members stop when they see the new history, and must join again.
+
+    Args:
+        open_store: returns the store of a cluster name.
+
+    Raises:
+        ConfigError: the directory has no data of this cluster, or an in-sync member is running.
+    """
+    root = str(data_dir.absolute())
+    _require_member(root)
+    with DirectoryLock(root, allow_member=True):
+        old = _require_member(root)
+        store = open_store(old.cluster_name)
+        stored = store.read()
+        if stored is not None:
+            _check_is_abandoned(root, old, stored.record)
+        _detach(root, old)
+        # The directory is now a single node's. If the rest fails, `init` under another name keeps its data.
+        epoch = max(old.epoch, 0 if stored is None else stored.record.epoch) + _DETACH_EPOCHS
+        record = _first_record(root, _convert(root, old.cluster_name, old.node_id), epoch=epoch)
+        if store.compare_and_set(0 if stored is None else stored.revision, record) is None:
+            raise ConfigError(
+                f"the record of cluster {store.name!r} was changed concurrently, so a member is still running",
+                hint="Stop all members, and run this command again.",
+            )
+        return record
+
+
+def _check_is_abandoned(root: str, member: MemberFile, record: ClusterRecord) -> None:
+    with open_catalog_copy(_DISK.read_file(f"{root}/{CATALOG_NAME}")) as catalog:
+        (cluster_id,) = catalog.execute("SELECT value FROM settings WHERE name = 'cluster_id'").fetchone()
+    if cluster_id != record.cluster_id:
+        raise ConfigError(
+            f"data directory {root} belongs to another cluster than the one that etcd has as {member.cluster_name!r}",
+            hint="Check --etcd.",
+        )
+    for other in record.members:
+        address = parse_host_port(other.link_address)
+        if other.directory_id in record.in_sync and address is not None:
+            with suppress(OSError), socket.create_connection(address, _PROBE_TIMEOUT_S):
+                raise ConfigError(
+                    f"node {other.node_id} is running and in sync, so it has all acknowledged records",
+                    hint="Stop it, and run this command on its directory instead.",
+                )
 
 
 def detach_directory(data_dir: Path, open_store: Callable[[str], RecordStore] | None) -> int:
@@ -316,25 +433,28 @@ def detach_directory(data_dir: Path, open_store: Callable[[str], RecordStore] | 
     _require_member(root)
     with DirectoryLock(root, allow_member=True):
         member = _require_member(root)
-        if not member.is_detaching:
-            if open_store is not None:
-                _check_in_sync(root, member, read_record(open_store(member.cluster_name)).record)
-            # Once the last entry is applied, the directory must never again act as a member: a leader could drop it.
-            member = replace(member, is_detaching=True)
-        replica = Replica(_DISK, root, member, min_in_sync=1)
-        replica.apply_through(replica.log.last)
-        replica.applier.settle()
-        with closing(Catalog(f"{root}/{CATALOG_NAME}", allow_member=True)) as catalog:
-            catalog.put("owner_epoch", str(catalog.next_owner_epoch() + _DETACH_EPOCHS))
-            catalog.reserve_producer_ids(_DETACH_PRODUCER_IDS)
-            asyncio.run(_recover_partitions(root, catalog, is_member=True))
-            catalog.put("format_version", "1")
-            node_id = int(catalog.get("node_id") or 1)
-        _DISK.open_tree(root).sync_all()
-        _DISK.remove(f"{root}/{MEMBER_FILE}")
-        _DISK.sync_directory(f"{root}/{CLUSTER_DIRECTORY}")
-        remove_tree(_DISK, f"{root}/{CLUSTER_DIRECTORY}")
-        return node_id
+        if not member.is_detaching and open_store is not None:
+            _check_in_sync(root, member, read_record(open_store(member.cluster_name)).record)
+        return _detach(root, member)
+
+
+def _detach(root: str, member: MemberFile) -> int:
+    # Once the last entry is applied, the directory must never again act as a member: a leader could drop it.
+    member = replace(member, is_detaching=True)
+    replica = Replica(_DISK, root, member, min_in_sync=1)
+    replica.apply_through(replica.log.last)
+    replica.applier.settle()
+    with closing(Catalog(f"{root}/{CATALOG_NAME}", allow_member=True)) as catalog:
+        catalog.put("owner_epoch", str(catalog.next_owner_epoch() + _DETACH_EPOCHS))
+        catalog.reserve_producer_ids(_DETACH_PRODUCER_IDS)
+        asyncio.run(_recover_partitions(root, catalog, is_member=True))
+        catalog.put("format_version", "1")
+        node_id = int(catalog.get("node_id") or 1)
+    _DISK.open_tree(root).sync_all()
+    _DISK.remove(f"{root}/{MEMBER_FILE}")
+    _DISK.sync_directory(f"{root}/{CLUSTER_DIRECTORY}")
+    remove_tree(_DISK, f"{root}/{CLUSTER_DIRECTORY}")
+    return node_id
 
 
 def _require_member(root: str) -> MemberFile:

@@ -6,6 +6,7 @@ an ordinary startup. When the leadership ends, that broker is killed and its cli
 """
 
 import asyncio
+import shutil
 import socket
 from collections.abc import Callable
 from contextlib import ExitStack, suppress
@@ -26,8 +27,8 @@ from exactlog.cluster.protocol.member import Member, check_membership
 from exactlog.cluster.protocol.record_store import EtcdRecordStore, RecordStore
 from exactlog.cluster.serving.follower_front import FollowerFront
 from exactlog.cluster.serving.leader_node import LeaderNode
-from exactlog.cluster.settings import check_cluster_config, listen_address, print_address
-from exactlog.core.cluster.cluster_record_format import ClusterRecord, MemberEntry
+from exactlog.cluster.settings import check_cluster_config, cluster_tls, listen_address, print_address
+from exactlog.core.cluster.cluster_record_format import FORMAT_VERSION, ClusterRecord, MemberEntry
 from exactlog.core.config.broker_configs import BrokerConfig
 from exactlog.core.model.errors import ConfigError
 from exactlog.core.model.metrics import Registry
@@ -68,8 +69,9 @@ class ClusterNode:
         assert config.data_dir is not None
         self._root = str(config.data_dir.absolute())
         self.config = replace(config, data_dir=Path(self._root))
+        self._tls = cluster_tls(config)
         self._store = store or EtcdRecordStore(
-            config.cluster_etcd, config.cluster_name, timeout_s=config.cluster_timeout_ms / 3000
+            config.cluster_etcd, config.cluster_name, timeout_s=config.cluster_timeout_ms / 3000, tls=self._tls
         )
         self._dial = dial
         self._log_file_bytes = log_file_bytes
@@ -81,6 +83,8 @@ class ClusterNode:
         self._serving: tuple[LeaderNode, Leader] | None = None
         self._takeovers: asyncio.Queue[Leader] = asyncio.Queue()
         self._roles: asyncio.Task[None] | None = None
+        self._handover: asyncio.Task[None] | None = None
+        self._is_stopping = False
         self._failure: Exception | None = None
         self._stopped = asyncio.Event()
 
@@ -137,7 +141,10 @@ class ClusterNode:
             config=self.config,
             listener=listener,
             dial=self._dial,
+            tls=self._tls,
+            free_bytes=lambda: shutil.disk_usage(self._root).free,
             on_leading=lambda leader: _call_soon(loop, self._takeovers.put_nowait, leader),
+            on_handover=lambda leader: _call_soon(loop, self._begin_handover, leader),
             on_failure=lambda error: _call_soon(loop, self._fail, error),
         )
         await self._start_front()
@@ -147,6 +154,7 @@ class ClusterNode:
             directory_id=identity.directory_id,
             bootstrap_servers=self.bootstrap_servers,
             link_address=self.config.cluster_advertised or print_address(*listener.getsockname()[:2]),
+            format_max=FORMAT_VERSION,
         )
 
         def register(record: ClusterRecord) -> ClusterRecord:
@@ -227,10 +235,28 @@ class ClusterNode:
         await node.wait_stopped()
         self._serving = None
 
+    def _begin_handover(self, leader: Leader) -> None:
+        is_busy = self._handover is not None and not self._handover.done()
+        if not is_busy and not self._is_stopping and self._serving is not None and self._serving[1] is leader:
+            self._handover = asyncio.ensure_future(self._hand_over(*self._serving))
+
+    async def _hand_over(self, node: LeaderNode, leader: Leader) -> None:
+        """Finish the requests in flight, then give up the leadership."""
+        assert self._member is not None
+        try:
+            await node.stop()
+            self._member.hand_over(leader, is_leaving=False)
+        except Exception as error:  # noqa: BLE001  `wait_stopped` raises it
+            if not leader.is_closed:
+                self._fail(error)
+
     async def stop(self) -> None:
         """Respond to the requests in flight, sync the directory and unlock it. Another member then takes over."""
         if self._stopped.is_set():
             return
+        self._is_stopping = True
+        if self._handover is not None:
+            await asyncio.wait([self._handover])
         if self._roles is not None:
             self._roles.cancel()
             await asyncio.wait([self._roles])
@@ -238,6 +264,8 @@ class ClusterNode:
             node, leader = self._serving
             await node.stop()
             leader.wait_followers_informed(_INFORM_FOLLOWERS_S)
+            if self._member is not None and self.config.controlled_shutdown_enable:
+                self._member.hand_over(leader, is_leaving=True)
         try:
             if self._member is not None and self._replica is not None and not self._stopped.is_set():
                 self._member.close()
@@ -247,8 +275,9 @@ class ClusterNode:
 
     def kill(self) -> None:
         """Drop every socket immediately, without responding or syncing, as a crash would."""
-        if self._roles is not None:
-            self._roles.cancel()
+        for task in (self._roles, self._handover):
+            if task is not None:
+                task.cancel()
         if self._front is not None:
             self._front.abort()
         if self._serving is not None:

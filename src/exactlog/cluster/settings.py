@@ -3,10 +3,13 @@
 import ipaddress
 from typing import Final
 
+from exactlog.cluster.protocol.record_store import parse_etcd_urls
+from exactlog.cluster.protocol.tls import ClusterTls, load_cluster_tls
 from exactlog.core.config.broker_configs import BrokerConfig, parse_host_port
 from exactlog.core.model.errors import ConfigError
 
 _ANY_ADDRESS: Final = ("0.0.0.0", "::")  # noqa: S104  compared, not bound
+_TLS_KEYS: Final = "cluster.tls.ca, cluster.tls.cert and cluster.tls.key"
 
 
 def check_cluster_config(config: BrokerConfig) -> None:
@@ -24,12 +27,8 @@ def check_cluster_config(config: BrokerConfig) -> None:
         if is_set:
             raise ConfigError(f"{setting} cannot be used with cluster.etcd: {reason}", hint="Remove that setting.")
     host, _ = listen_address(config)
-    if not config.cluster_insecure and not _is_loopback(host):
-        raise ConfigError(
-            f"cluster.listen={config.cluster_listen} is not a loopback address, and links between members have no "
-            "encryption or authentication",
-            hint="If only trusted machines can reach that address, set cluster.insecure=true.",
-        )
+    if not config.cluster_insecure:
+        _check_is_protected(config, host)
     if config.cluster_advertised and parse_host_port(config.cluster_advertised) is None:
         raise ConfigError(f"cluster.advertised={config.cluster_advertised} is not of the form HOST:PORT")
     for listening, advertised, key in (
@@ -41,6 +40,33 @@ def check_cluster_config(config: BrokerConfig) -> None:
                 f"a member that listens on {listening} needs {key}, because others cannot connect to that address",
                 hint=f"Set {key}=HOST:PORT.",
             )
+
+
+def _check_is_protected(config: BrokerConfig, listening: str) -> None:
+    hint = "or, if only trusted machines can reach that address, set cluster.insecure=true."
+    if cluster_tls(config) is None:
+        if not _is_loopback(listening):
+            raise ConfigError(
+                f"cluster.listen={config.cluster_listen} is not a loopback address, and links between members have no "
+                "encryption or authentication",
+                hint=f"Set {_TLS_KEYS}; {hint}",
+            )
+    elif config.cluster_etcd:
+        for endpoint in parse_etcd_urls(config.cluster_etcd):
+            if not endpoint.is_tls and not _is_loopback(endpoint.host):
+                raise ConfigError(
+                    f"cluster.tls.* is set, but cluster.etcd reaches {endpoint.host} without TLS",
+                    hint=f"Use an https:// URL; {hint}",
+                )
+
+
+def cluster_tls(config: BrokerConfig) -> ClusterTls | None:
+    """Return the member's certificates, or None if it has none.
+
+    Raises:
+        ConfigError: they are incomplete or cannot be loaded.
+    """
+    return load_cluster_tls(config.cluster_tls_ca, config.cluster_tls_cert, config.cluster_tls_key, names=_TLS_KEYS)
 
 
 def listen_address(config: BrokerConfig) -> tuple[str, int]:

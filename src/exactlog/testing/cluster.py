@@ -16,7 +16,7 @@ from weakref import WeakKeyDictionary
 
 from msgspec.structs import replace
 
-from exactlog.cluster.admin import init_cluster, join_cluster, read_record
+from exactlog.cluster.admin import hand_over, init_cluster, join_cluster, read_record
 from exactlog.cluster.disk.replication_log import FILE_BYTES
 from exactlog.cluster.errors import EtcdUnavailableError
 from exactlog.cluster.node import ClusterNode
@@ -58,7 +58,8 @@ class Cluster:
     ) -> None:
         if size < 1:
             raise ConfigError(f"a cluster needs at least one member, not {size}")
-        overrides = [(key, format_config_value(value)) for key, value in (config or {}).items()]
+        settings = {"cluster.disk.reserve.bytes": 0, **(config or {})}  # temporary directories are often small
+        overrides = [(key, format_config_value(value)) for key, value in settings.items()]
         self._config = replace(load_config(overrides=overrides, overrides_from="config"), cluster_listen="127.0.0.1:0")
         check_cluster_config(self._config)
         self._log_file_bytes = log_file_bytes
@@ -166,6 +167,11 @@ class Cluster:
             thread.close()
             raise
         self._ports[node_id], self._running[node_id] = node.port, (node, thread)
+
+    def handover(self, node_id: int) -> None:
+        """Make an in-sync member the leader, as `exactlog cluster handover` does, and wait until it serves."""
+        hand_over(self._store, node_id, timeout_s=_TIMEOUT_S)
+        _ = self.leader
 
     def wipe(self, node_id: int) -> None:
         """Kill a member and replace its disk with an empty one. After `restart` it gets a copy of the data."""

@@ -1,31 +1,73 @@
 """`exactlog cluster`: create a cluster, add and remove members, and show its state."""
 
-from functools import partial
+from collections.abc import Callable
+from dataclasses import dataclass
+from functools import wraps
 from pathlib import Path
-from typing import Final
+from typing import Final, TypeAlias
 
 import click
 
 from exactlog.cli.errors import InvalidUsageError
 from exactlog.cli.formats.output import write_line, write_object, write_rows
 from exactlog.cli.settings import Group, Settings
-from exactlog.cluster.admin import detach_directory, init_cluster, join_cluster, read_record, remove_member
+from exactlog.cluster.admin import (
+    detach_directory,
+    force_leader,
+    hand_over,
+    init_cluster,
+    join_cluster,
+    read_record,
+    remove_member,
+    upgrade_cluster,
+)
 from exactlog.cluster.protocol.record_store import EtcdRecordStore
+from exactlog.cluster.protocol.tls import ClusterTls, load_cluster_tls
 from exactlog.core.cluster.cluster_record_format import ClusterRecord
 
 _ETCD_TIMEOUT_S: Final = 5.0
+_HANDOVER_TIMEOUT_S: Final = 30.0
 _NODE_ID: Final = click.IntRange(0, 2**31 - 1)
 _MEMBER_COLUMNS: Final = ("node_id", "role", "in_sync", "bootstrap_servers", "link_address")
 
 _data_dir = click.option(
     "--data-dir", type=click.Path(path_type=Path, file_okay=False), required=True, help="The member's data directory."
 )
-_etcd = click.option("--etcd", metavar="URL[,URL]", required=True, help="Client URLs of etcd.")
 _name = click.option("--name", default="default", help="Name of the cluster in etcd. Default: default.")
 
 
-def _store(etcd: str, name: str) -> EtcdRecordStore:
-    return EtcdRecordStore(etcd, name, timeout_s=_ETCD_TIMEOUT_S)
+_Command: TypeAlias = Callable[..., None]
+
+
+@dataclass(frozen=True)
+class _Etcd:
+    """How to reach etcd."""
+
+    urls: str
+    tls: ClusterTls | None
+
+    def store(self, name: str) -> EtcdRecordStore:
+        return EtcdRecordStore(self.urls, name, timeout_s=_ETCD_TIMEOUT_S, tls=self.tls)
+
+
+def _etcd(*, required: bool = True, explanation: str = "Client URLs of etcd.") -> Callable[[_Command], _Command]:
+    """Add the options for reaching etcd. The command receives them as one `_Etcd`, or None without --etcd."""
+
+    def decorate(command: _Command) -> _Command:
+        @click.option("--etcd", metavar="URL[,URL]", required=required, help=explanation)
+        @click.option("--tls-ca", metavar="FILE", help="Authority that signed the certificate of an https:// etcd.")
+        @click.option("--tls-cert", metavar="FILE", help="Client certificate for etcd.")
+        @click.option("--tls-key", metavar="FILE", help="Private key of that certificate.")
+        @wraps(command)
+        def run(
+            etcd: str | None, tls_ca: str | None, tls_cert: str | None, tls_key: str | None, **rest: object
+        ) -> None:
+            tls = load_cluster_tls(tls_ca, tls_cert, tls_key, names="--tls-ca, --tls-cert and --tls-key")
+            command(etcd=None if etcd is None else _Etcd(etcd, tls), **rest)
+
+        return run
+
+    return decorate
 
 
 @click.group(cls=Group)
@@ -35,71 +77,108 @@ def cluster() -> None:
 
 @cluster.command()
 @_data_dir
-@_etcd
+@_etcd()
 @_name
 @click.option("--node-id", type=_NODE_ID, help="Id of this member. Default: the directory's node id, or 1.")
 @click.pass_obj
-def init(settings: Settings, /, *, data_dir: Path, etcd: str, name: str, node_id: int | None) -> None:
+def init(settings: Settings, /, *, data_dir: Path, etcd: _Etcd, name: str, node_id: int | None) -> None:
     """Create a cluster from an empty directory, or from that of a stopped single node, whose data it keeps."""
-    _show(init_cluster(data_dir, _store(etcd, name), node_id=node_id), settings)
+    _show(init_cluster(data_dir, etcd.store(name), node_id=node_id), settings)
     _say_how_to_serve(settings, data_dir, etcd, name)
 
 
 @cluster.command()
 @_data_dir
-@_etcd
+@_etcd()
 @_name
 @click.option("--node-id", type=_NODE_ID, required=True, help="Id of the new member.")
 @click.option("--replace", is_flag=True, help="Take over the node id of a member whose directory is lost.")
 @click.option("--discard", is_flag=True, help="Delete any data in the directory.")
 @click.pass_obj
 def join(
-    settings: Settings, /, *, data_dir: Path, etcd: str, name: str, node_id: int, replace: bool, discard: bool
+    settings: Settings, /, *, data_dir: Path, etcd: _Etcd, name: str, node_id: int, replace: bool, discard: bool
 ) -> None:
     """Register a directory as a member. It copies the data from the leader when it is first served."""
-    _show(join_cluster(data_dir, _store(etcd, name), node_id=node_id, replaces=replace, discards=discard), settings)
+    _show(join_cluster(data_dir, etcd.store(name), node_id=node_id, replaces=replace, discards=discard), settings)
     _say_how_to_serve(settings, data_dir, etcd, name)
 
 
 @cluster.command()
-@_etcd
+@_etcd()
 @_name
 @click.pass_obj
-def status(settings: Settings, /, *, etcd: str, name: str) -> None:
+def status(settings: Settings, /, *, etcd: _Etcd, name: str) -> None:
     """Show the epoch, the leader and the in-sync set, as etcd records them."""
-    _show(read_record(_store(etcd, name)).record, settings)
+    _show(read_record(etcd.store(name)).record, settings)
 
 
 @cluster.command()
 @click.argument("node_id", type=_NODE_ID)
-@_etcd
+@_etcd()
 @_name
 @click.pass_obj
-def remove(settings: Settings, /, *, node_id: int, etcd: str, name: str) -> None:
+def remove(settings: Settings, /, *, node_id: int, etcd: _Etcd, name: str) -> None:
     """Unregister a member that is stopped and no longer in sync."""
-    _show(remove_member(_store(etcd, name), node_id), settings)
+    _show(remove_member(etcd.store(name), node_id), settings)
+
+
+@cluster.command()
+@click.argument("node_id", type=_NODE_ID)
+@_etcd()
+@_name
+@click.pass_obj
+def handover(settings: Settings, /, *, node_id: int, etcd: _Etcd, name: str) -> None:
+    """Make an in-sync member the leader. The old leader finishes its requests first."""
+    _show(hand_over(etcd.store(name), node_id, timeout_s=_HANDOVER_TIMEOUT_S), settings)
+
+
+@cluster.command()
+@_etcd()
+@_name
+@click.pass_obj
+def upgrade(settings: Settings, /, *, etcd: _Etcd, name: str) -> None:
+    """Finish a rolling upgrade. Older releases can no longer be members afterwards."""
+    _show(upgrade_cluster(etcd.store(name)), settings)
 
 
 @cluster.command()
 @_data_dir
-@click.option("--etcd", metavar="URL[,URL]", help="Client URLs of etcd, to check that the directory is in sync.")
+@_etcd(required=False, explanation="Client URLs of etcd, to check that the directory is in sync.")
 @click.option("--accept-data-loss", is_flag=True, help="Skip that check. The directory may lack acknowledged records.")
 @click.pass_obj
-def detach(settings: Settings, /, *, data_dir: Path, etcd: str | None, accept_data_loss: bool) -> None:
+def detach(settings: Settings, /, *, data_dir: Path, etcd: _Etcd | None, accept_data_loss: bool) -> None:
     """Turn a stopped member's directory into a single node's. This cannot be undone."""
     if etcd is None and not accept_data_loss:
         raise InvalidUsageError(
             "detach needs --etcd to check that the directory has all acknowledged records",
             hint="If etcd's data is lost, add --accept-data-loss instead.",
         )
-    node_id = detach_directory(data_dir, None if accept_data_loss or etcd is None else partial(_store, etcd))
+    node_id = detach_directory(data_dir, None if accept_data_loss or etcd is None else etcd.store)
     write_object({"data_dir": str(data_dir), "node_id": node_id}, output=settings.output_of_list())
     settings.say(f"start it with: exactlog serve --data-dir {data_dir} --node-id {node_id}")
 
 
-def _say_how_to_serve(settings: Settings, data_dir: Path, etcd: str, name: str) -> None:
+@cluster.command("force-leader")
+@_data_dir
+@_etcd()
+@click.option("--accept-data-loss", is_flag=True, help="Confirm that the directory may lack acknowledged records.")
+@click.pass_obj
+def force(settings: Settings, /, *, data_dir: Path, etcd: _Etcd, accept_data_loss: bool) -> None:
+    """Continue from one stopped member, after etcd's data or the whole in-sync set is lost."""
+    if not accept_data_loss:
+        raise InvalidUsageError(
+            "force-leader discards every record that this directory lacks",
+            hint="Add --accept-data-loss if no in-sync member can be started.",
+        )
+    _show(force_leader(data_dir, etcd.store), settings)
+    settings.say("start this member, then run `exactlog cluster join --discard` on the directories of the others")
+
+
+def _say_how_to_serve(settings: Settings, data_dir: Path, etcd: _Etcd, name: str) -> None:
     named = "" if name == "default" else f" --set cluster.name={name}"
-    settings.say(f"start it with: exactlog serve --data-dir {data_dir} --set cluster.etcd={etcd}{named}")
+    files = {} if etcd.tls is None else {"ca": etcd.tls.ca, "cert": etcd.tls.cert, "key": etcd.tls.key}
+    tls = "".join(f" --set cluster.tls.{key}={path}" for key, path in files.items())
+    settings.say(f"start it with: exactlog serve --data-dir {data_dir} --set cluster.etcd={etcd.urls}{named}{tls}")
 
 
 def _show(record: ClusterRecord, settings: Settings) -> None:
@@ -116,6 +195,7 @@ def _show(record: ClusterRecord, settings: Settings) -> None:
     ]
     summary = {
         "cluster_id": record.cluster_id,
+        "format": record.format,
         "epoch": record.epoch,
         "leader": None if leader is None else leader.node_id,
         "in_sync": [member.node_id for member in record.members if member.directory_id in record.in_sync],

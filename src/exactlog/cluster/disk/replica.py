@@ -22,6 +22,7 @@ class Replica:
 
     Attributes:
         state: the protocol state. The current role replaces it.
+        free_bytes: the free space on its disk when it was last measured, or None.
         maintenance: held while the directory is settled in the background, or replaced by a copy.
         on_applied: called on a follower's thread with the changes of each applied entry, and with None before and
             after a copy replaces the directory. It must not block.
@@ -37,6 +38,7 @@ class Replica:
         self.root = root
         self.member = member
         self.state = MemberState(directory_id=member.directory_id, min_in_sync=min_in_sync)
+        self.free_bytes: int | None = None
         self.maintenance = threading.Lock()
         self.on_applied: Callable[[Sequence[Change] | None], None] = lambda _: None
         self._file_bytes = file_bytes

@@ -6,8 +6,7 @@ import time
 from collections.abc import Callable
 
 from exactlog.cluster.disk.replica import Replica
-from exactlog.cluster.protocol.link import TRANSFER_TIMEOUT_S, Dial, Link, LinkError
-from exactlog.cluster.protocol.timing import Timing
+from exactlog.cluster.protocol.link import TRANSFER_TIMEOUT_S, Link, LinkError
 from exactlog.core.cluster.link_format import CopyBegin, CopyEnd, CopyPart, Drop, Entries, Heartbeat, Hello, Synced
 from exactlog.core.cluster.member import Tail
 from exactlog.core.cluster.replication_log_format import Entry, decode_changes
@@ -20,30 +19,25 @@ class Follower:
 
     Args:
         replica: it must have stored the leader's epoch.
+        connect: opens a link to the leader.
         on_failure: called with an error after which the member must stop.
 
     Attributes:
         answered_at: the monotonic time of the last answer to a heartbeat, or 0.
+        link_error: why the session ended, if a link failed.
     """
 
     def __init__(
-        self,
-        replica: Replica,
-        address: tuple[str, int],
-        *,
-        dial: Dial,
-        timing: Timing,
-        on_failure: Callable[[Exception], None],
+        self, replica: Replica, connect: Callable[[], Link], *, on_failure: Callable[[Exception], None]
     ) -> None:
         self._replica = replica
-        self._address = address
-        self._dial = dial
-        self._timing = timing
+        self._open_link = connect
         self._on_failure = on_failure
         self._lock = threading.Lock()
         self._links: list[Link] = []
         self.is_ended = False
         self.answered_at = 0.0
+        self.link_error: LinkError | None = None
         self._threads = [
             threading.Thread(target=self._run, args=arguments, name="exactlog-follower", daemon=True)
             for arguments in ((self._answer_heartbeats, None), (self._receive_entries, replica.tail))
@@ -70,7 +64,9 @@ class Follower:
             link.send(Hello(member.history, member.epoch, member.directory_id, tail))
             work(link)
         except LinkError as error:
-            _logger.debug("the link to the leader at %s:%d ended: %s", *self._address, error)
+            _logger.debug("the link to the leader ended: %s", error)
+            if not self.is_ended:
+                self.link_error = error
         except Exception as error:  # noqa: BLE001  the member reports it and stops
             self._on_failure(error)
         finally:
@@ -81,10 +77,7 @@ class Follower:
                 link.close()
 
     def _connect(self) -> Link:
-        try:
-            link = Link(self._dial(self._address, self._timing.takeover_s / 3), timeout_s=self._timing.takeover_s)
-        except OSError as error:
-            raise LinkError(str(error)) from error
+        link = self._open_link()
         with self._lock:
             self._links.append(link)
             if self.is_ended:
@@ -93,9 +86,9 @@ class Follower:
 
     def _answer_heartbeats(self, link: Link) -> None:
         while True:
-            heartbeat = link.expect(Heartbeat)
+            link.expect(Heartbeat)
             self.answered_at = time.monotonic()
-            link.send(heartbeat)
+            link.send(Heartbeat(self._replica.free_bytes))
 
     def _receive_entries(self, link: Link) -> None:
         link.set_timeout(TRANSFER_TIMEOUT_S)

@@ -51,6 +51,7 @@ class Leader:
         lease_until: the monotonic time until which no other member can have taken over.
         loop_seen_at: when the broker's event loop last showed that it runs, or None if there is no broker yet.
         serve_forwarded: serves a link on which a follower forwards a request. It is set once there is a broker.
+        disk_shortage: why producers are rejected, while an awaited member's disk is nearly full.
     """
 
     def __init__(
@@ -62,6 +63,7 @@ class Leader:
         self.lease_until = 0.0
         self.loop_seen_at: float | None = None
         self.serve_forwarded: Callable[[Link, Forward], None] | None = None
+        self.disk_shortage: str | None = None
         self._timing = timing
         self._on_failure = on_failure
         self._changed = threading.Condition()
@@ -75,6 +77,9 @@ class Leader:
         self._links: dict[Link, Hello] = {}
         self._answered: dict[str, float] = {}
         """For each follower, when the last heartbeat that it answered was sent."""
+        self._hung_up: set[str] = set()
+        """The followers whose last link for heartbeats has ended."""
+        self._free_bytes: dict[str, int | None] = {}
         self._caught_up: set[str] = set()
         self._knows_committed: dict[str, int] = {}
         self._pins: dict[Link, int] = {}
@@ -260,15 +265,44 @@ class Leader:
                 self._set(state)
             return state.leadership.proposed
 
+    def ready_successors(self) -> list[str]:
+        """Return the followers that could take over now."""
+        with self._changed:
+            if self.is_closed:
+                return []
+            in_sync = self.replica.state.leadership.in_sync
+            return sorted(each for each in in_sync & self._caught_up if not self._has_failed(each))
+
+    def check_disks(self, reserve_bytes: int) -> None:
+        """Update `disk_shortage`. All disks fill at the same pace, and a member stops when its disk is full."""
+        with self._changed:
+            if self.is_closed:
+                return
+            state = self.replica.state
+            free = {**self._free_bytes, state.directory_id: self.replica.free_bytes}
+            nodes = [
+                str(member.node_id)
+                for member in self.stored.record.members
+                if member.directory_id in state.awaited
+                and (found := free.get(member.directory_id)) is not None
+                and found < reserve_bytes
+            ]
+        self.disk_shortage = (
+            f"The disk of node {', '.join(nodes)} has less than {reserve_bytes} bytes free "
+            "(cluster.disk.reserve.bytes). Delete topics or records, or enlarge the disk."
+            if nodes
+            else None
+        )
+
     def _is_alive(self, follower: str) -> bool:
         return time.monotonic() - self._answered.get(follower, -math.inf) < self._timing.lease_s
 
     def _has_failed(self, follower: str) -> bool:
-        """Return whether a follower is silent, or too slow to sync the last entry."""
+        """Return whether a follower is silent, has disconnected, or is too slow to sync the last entry."""
         now, state = time.monotonic(), self.replica.state
         is_silent = now - self._answered.get(follower, self._began_at) >= self._timing.lease_s
         is_behind = state.leadership.synced_by(follower) < state.last
-        return is_silent or (is_behind and now - self._appended_at >= self._timing.lag_s)
+        return is_silent or follower in self._hung_up or (is_behind and now - self._appended_at >= self._timing.lag_s)
 
     # --- one thread per link ---
 
@@ -298,6 +332,8 @@ class Leader:
                 self._pins.pop(link, None)
                 if hello.tail is not None:
                     self._caught_up.discard(follower)
+                elif hello not in self._links.values():
+                    self._hung_up.add(follower)
                 self._changed.notify_all()
 
     def _send_heartbeats(self, link: Link, follower: str) -> None:
@@ -306,10 +342,11 @@ class Leader:
             oldest = min(self._busy_since or sent_at, self.loop_seen_at or sent_at)
             if sent_at - oldest < self._timing.lag_s:  # a stuck leader falls silent, so that a follower takes over
                 link.send(Heartbeat())
-                link.expect(Heartbeat)
+                answer = link.expect(Heartbeat)
                 with self._changed:
                     self._check_open()
-                    self._answered[follower] = sent_at
+                    self._answered[follower], self._free_bytes[follower] = sent_at, answer.free_bytes
+                    self._hung_up.discard(follower)
                     self._renew_lease()
             time.sleep(HEARTBEAT_INTERVAL_S)
 

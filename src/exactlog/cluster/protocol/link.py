@@ -5,6 +5,7 @@ from collections.abc import Callable
 from contextlib import suppress
 from typing import Final, TypeAlias, TypeVar
 
+from exactlog.cluster.protocol.tls import ClusterTls
 from exactlog.core.cluster.link_format import FRAME, LinkMessage, decode_message, encode_message
 from exactlog.core.model.errors import DecodeError
 
@@ -15,6 +16,7 @@ Dial: TypeAlias = Callable[[tuple[str, int], float], socket.socket]
 
 TRANSFER_TIMEOUT_S: Final = 600.0
 """The timeout on a link for entries. It only has to outlast the sync of a copy, since heartbeats detect failures."""
+_TLS_HANDSHAKE: Final = 0x1603  # the first two bytes of a TLS connection
 
 
 class LinkError(Exception):
@@ -25,11 +27,29 @@ class Link:
     """One thread sends, receives and closes. Any thread may `interrupt`."""
 
     def __init__(self, connection: socket.socket, *, timeout_s: float) -> None:
-        self._socket = connection
+        self._connection = self._socket = connection
         self._reader = connection.makefile("rb")
         with suppress(OSError):  # a connection that is already reset fails at its first use
             connection.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
         self.set_timeout(timeout_s)
+
+    def secure(self, tls: ClusterTls, *, server_host: str | None) -> None:
+        """Do the TLS handshake, as the client if `server_host` is given. Call this before any message.
+
+        Raises:
+            LinkError: it failed, and the link is closed.
+        """
+        is_server = server_host is None
+        try:
+            context = tls.context(is_server=is_server)
+            # TLS gets a duplicate, so that `interrupt` can shut the connection down without touching TLS state.
+            with self._connection.dup() as duplicate:
+                self._socket = context.wrap_socket(duplicate, server_side=is_server, server_hostname=server_host)
+        except (OSError, ValueError) as error:
+            self.close()
+            raise LinkError(f"the TLS handshake failed: {error}") from error
+        self._reader.close()
+        self._reader = self._socket.makefile("rb")
 
     def set_timeout(self, timeout_s: float) -> None:
         self._socket.settimeout(timeout_s)
@@ -44,6 +64,8 @@ class Link:
         try:
             size, crc = FRAME.unpack(self._read(FRAME.size))
             if size > bytes_max:
+                if size >> 16 == _TLS_HANDSHAKE:
+                    raise LinkError("the other member uses TLS, but cluster.tls.* is not set here")
                 raise LinkError(f"a message of {size} bytes exceeds the limit of {bytes_max}")
             return decode_message(self._read(size), crc)
         except (OSError, DecodeError) as error:
@@ -65,8 +87,9 @@ class Link:
     def interrupt(self) -> None:
         """Make the current and all later calls fail."""
         with suppress(OSError):
-            self._socket.shutdown(socket.SHUT_RDWR)
+            self._connection.shutdown(socket.SHUT_RDWR)
 
     def close(self) -> None:
         self._reader.close()
         self._socket.close()
+        self._connection.close()

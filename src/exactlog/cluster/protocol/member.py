@@ -11,6 +11,7 @@ import socket
 import threading
 import time
 from collections.abc import Callable
+from functools import partial
 from typing import Final
 
 from msgspec.structs import replace
@@ -23,6 +24,7 @@ from exactlog.cluster.protocol.leader import Leader
 from exactlog.cluster.protocol.link import Dial, Link, LinkError
 from exactlog.cluster.protocol.record_store import RecordStore, StoredRecord
 from exactlog.cluster.protocol.timing import HEARTBEAT_INTERVAL_S, RECORD_POLL_S, Timing
+from exactlog.cluster.protocol.tls import ClusterTls
 from exactlog.core.cluster.cluster_record_format import ClusterRecord, MemberEntry
 from exactlog.core.cluster.link_format import Forward, Hello
 from exactlog.core.config.broker_configs import BrokerConfig, parse_host_port
@@ -68,7 +70,10 @@ class Member:
     Args:
         stored: a recently read record.
         listener: the listening socket for links. `close` closes it.
+        free_bytes: measures the free space on the member's disk.
         on_leading: called on the control thread when this member has taken over and its broker may start.
+        on_handover: called on the control thread, repeatedly, while the record requests a handover. The owner stops
+            the broker and calls `hand_over`.
         on_failure: called once, on any thread, with an error after which the member must be closed.
     """
 
@@ -81,7 +86,10 @@ class Member:
         config: BrokerConfig,
         listener: socket.socket,
         dial: Dial,
+        tls: ClusterTls | None,
+        free_bytes: Callable[[], int],
         on_leading: Callable[[Leader], None],
+        on_handover: Callable[[Leader], None],
         on_failure: Callable[[Exception], None],
     ) -> None:
         self._replica = replica
@@ -91,7 +99,14 @@ class Member:
         self._timing = Timing(config.cluster_timeout_ms / 1000, config.cluster_lag_ms / 1000)
         self._listener = listener
         self._dial = dial
+        self._tls = tls
+        self._free_bytes = free_bytes
         self._on_leading = on_leading
+        self._on_handover = on_handover
+        self._entry: MemberEntry | None = None
+        self._successor: str | None = None
+        """The follower that the ending leadership is handed over to."""
+        self._is_leaving = False
         self._on_failure = on_failure
         self._stopping = threading.Event()
         self._first_failure = threading.Lock()
@@ -110,12 +125,24 @@ class Member:
 
     def start(self, stored: StoredRecord) -> None:
         """Start the threads, with the record in which this member's addresses are registered."""
-        self.stored = stored
+        self.stored, self._entry = stored, stored.record.member(self._replica.member.directory_id)
+        self._replica.free_bytes = self._free_bytes()
         for thread in self._threads:
             thread.start()
 
+    def hand_over(self, leader: Leader, *, is_leaving: bool) -> None:
+        """End a leadership whose broker has stopped, and let a follower take over without waiting for the timeout.
+
+        Args:
+            is_leaving: whether `close` follows.
+        """
+        ready, requested = leader.ready_successors(), self.stored.record.successor
+        self._successor = requested if requested in ready else next(iter(ready), None)
+        self._is_leaving = is_leaving
+        leader.resign()
+
     def close(self) -> None:
-        """Stop all threads, without syncing or notifying anything."""
+        """Stop all threads, without syncing anything. Only a handover is completed first."""
         self._stopping.set()
         if (leader := self._leader) is not None:
             leader.resign()
@@ -146,10 +173,15 @@ class Member:
         address = parse_host_port(other.link_address)
         if address is None:
             raise LinkError(f"node {other.node_id} has no link address")
+        timeout_s = self._timing.takeover_s / 3  # short, because a takeover waits until this call has returned
         try:
-            return Link(self._dial(address, self._timing.takeover_s / 3), timeout_s=self._timing.takeover_s)
+            link = Link(self._dial(address, timeout_s), timeout_s=timeout_s)
         except OSError as error:
-            raise LinkError(str(error)) from error
+            raise LinkError(f"cannot connect to node {other.node_id} at {other.link_address}: {error}") from error
+        if self._tls is not None:
+            link.secure(self._tls, server_host=address[0])
+        link.set_timeout(self._timing.takeover_s)
+        return link
 
     def _guard(self, work: Callable[[], None]) -> None:
         try:
@@ -185,6 +217,9 @@ class Member:
             return False
         check_membership(stored.record, self._replica.member, self._replica.root)
         self.stored = stored
+        if self._entry is not None and self._entry not in stored.record.members:
+            # An older release has rewritten the record, and dropped the fields that it does not know.
+            self._write(stored.revision, stored.record.with_member(self._entry))
         return True
 
     def _write(self, revision: int, record: ClusterRecord) -> bool:
@@ -227,9 +262,8 @@ class Member:
                 self._lead()
         elif self._follower is None and record.leader != replica.member.directory_id:
             leader = record.member(record.leader)
-            address = None if leader is None else parse_host_port(leader.link_address)
-            if address is not None and replica.state.may_follow(record.epoch):
-                self._follower = Follower(replica, address, dial=self._dial, timing=self._timing, on_failure=self._fail)
+            if leader is not None and replica.state.may_follow(record.epoch):
+                self._follower = Follower(replica, partial(self.open_link, leader), on_failure=self._fail)
 
     def _end_session(self) -> None:
         follower = self._follower
@@ -237,12 +271,15 @@ class Member:
             follower.close()
             self._waiting_since = max(self._waiting_since, follower.answered_at)
             self._follower = None
+            if follower.link_error is not None and time.monotonic() - self._waiting_since > self._timing.lease_s:
+                self._warn("cannot follow the leader: %s", follower.link_error)
 
     def _may_take_over(self) -> bool:
         record, state = self.stored.record, self._replica.state
         if state.last == 0 or state.takeover(record) is None:
             return False
-        if record.in_sync == (state.directory_id,):  # no other member can be leading
+        is_successor = record.leader is None and record.successor == state.directory_id
+        if is_successor or record.in_sync == (state.directory_id,):  # no other member can be leading
             return True
         since = max(self._waiting_since, 0.0 if self._follower is None else self._follower.answered_at)
         return time.monotonic() - since >= self._takeover_wait_s
@@ -257,6 +294,9 @@ class Member:
         try:
             while not leader.is_closed and not self._stopping.is_set():
                 self._maintain_set(leader)
+                leader.check_disks(self._config.cluster_disk_reserve_bytes)
+                if is_serving and self.stored.record.successor in leader.ready_successors():
+                    self._on_handover(leader)
                 if is_serving and leader.has_lost_lease:
                     _logger.warning("resigning, because an in-sync follower is silent and cannot be removed")
                     break
@@ -269,10 +309,19 @@ class Member:
         finally:
             leader.close()
             self._leader = None
+        self._announce_handover()
         self._waiting_since = time.monotonic()
         # Members that cannot reach each other would otherwise depose each other forever, at the same pace.
         doubled = min(self._takeover_wait_s * random.uniform(1.5, 2.5), _TAKEOVER_WAIT_S_MAX)  # noqa: S311  jitter
         self._takeover_wait_s = self._timing.takeover_s if is_serving else max(doubled, self._timing.takeover_s)
+
+    def _announce_handover(self) -> None:
+        """Record the successor, if there is one. If that fails, a follower takes over after the usual timeout."""
+        successor, self._successor = self._successor, None
+        if successor is not None and self._read():
+            record = self._replica.state.handover(self.stored.record, successor, is_leaving=self._is_leaving)
+            if record is not None:
+                self._write(self.stored.revision, record)
 
     def _maintain_set(self, leader: Leader) -> None:
         proposed = leader.review()
@@ -311,14 +360,20 @@ class Member:
                 threading.Thread(target=self._serve, args=(link,), name="exactlog-leader", daemon=True).start()
 
     def _serve(self, link: Link) -> None:
+        first = None
         try:
+            if self._tls is not None:
+                link.secure(self._tls, server_host=None)
             first, leader = link.receive(bytes_max=_FIRST_MESSAGE_BYTES_MAX), self._leader
             if leader is not None and isinstance(first, Hello):
                 leader.serve(link, first)
             elif leader is not None and isinstance(first, Forward) and leader.serve_forwarded is not None:
                 leader.serve_forwarded(link, first)
         except LinkError as error:
-            _logger.debug("closing a connection to cluster.listen: %s", error)
+            if first is None:
+                self._warn("rejected a connection to cluster.listen: %s", error)
+            else:
+                _logger.debug("a link from another member ended: %s", error)
         finally:
             link.close()
             self._link_slots.release()
@@ -328,6 +383,7 @@ class Member:
     def _maintain(self) -> None:
         replica, settled_at = self._replica, time.monotonic()
         while not self._stopping.wait(RECORD_POLL_S):
+            replica.free_bytes = self._free_bytes()
             with replica.maintenance:
                 has_ended_file = replica.log.current_first > replica.applier.settled + 1
                 if has_ended_file or time.monotonic() - settled_at >= _SETTLE_INTERVAL_S:

@@ -8,12 +8,14 @@ import http.client
 import json
 import re
 import threading
+from contextlib import closing
 from typing import Any, Final, Protocol
 from urllib.parse import urlsplit
 
 from msgspec import Struct
 
 from exactlog.cluster.errors import EtcdUnavailableError
+from exactlog.cluster.protocol.tls import ClusterTls
 from exactlog.core.cluster.cluster_record_format import ClusterRecord, decode_record, encode_record, record_key
 from exactlog.core.model.errors import ConfigError
 
@@ -66,24 +68,37 @@ class MemoryRecordStore:
             return self._stored
 
 
+class EtcdEndpoint(Struct, frozen=True):
+    host: str
+    port: int
+    is_tls: bool
+
+
 class EtcdRecordStore:
     """A `RecordStore` in etcd 3.4 or later.
 
     Args:
         urls: the client URLs of etcd's members, separated by commas.
         timeout_s: how long to wait for each of them.
+        tls: the certificates for https:// URLs.
 
     Raises:
         ConfigError: a URL or the name is invalid.
     """
 
-    def __init__(self, urls: str, name: str, *, timeout_s: float) -> None:
+    def __init__(self, urls: str, name: str, *, timeout_s: float, tls: ClusterTls | None = None) -> None:
         if not _NAME.fullmatch(name):
             raise ConfigError(
                 f"{name!r} is not a valid cluster name", hint="Use 1 to 100 letters, digits, '.', '_' and '-'."
             )
         self.name = name
-        self._endpoints = [_parse_url(url.strip()) for url in urls.split(",")]
+        self._endpoints = parse_etcd_urls(urls)
+        if tls is None and any(endpoint.is_tls for endpoint in self._endpoints):
+            raise ConfigError(
+                "an https:// URL for etcd needs an authority, a client certificate and its key",
+                hint="Set cluster.tls.ca, .cert and .key, or pass --tls-ca, --tls-cert and --tls-key.",
+            )
+        self._tls = tls
         self._key = _to_base64(record_key(name).encode())
         self._timeout_s = timeout_s
 
@@ -116,17 +131,21 @@ class EtcdRecordStore:
 
     def _post(self, method: str, request: object) -> dict[str, Any]:
         """Send a request to the first endpoint. If that fails, the endpoint moves to the end of the list."""
-        host, port = self._endpoints[0]
-        connection = http.client.HTTPConnection(host, port, timeout=self._timeout_s)
+        endpoint, headers = self._endpoints[0], {"Content-Type": "application/json"}
         try:
-            connection.request("POST", f"/v3/kv/{method}", json.dumps(request), {"Content-Type": "application/json"})
-            response = connection.getresponse()
-            return _parse_response(response.status, response.read(_RESPONSE_BYTES_MAX))
+            with closing(self._connect(endpoint)) as connection:
+                connection.request("POST", f"/v3/kv/{method}", json.dumps(request), headers)
+                response = connection.getresponse()
+                return _parse_response(response.status, response.read(_RESPONSE_BYTES_MAX))
         except (OSError, ValueError, http.client.HTTPException) as error:
             self._endpoints = [*self._endpoints[1:], self._endpoints[0]]
-            raise EtcdUnavailableError(f"cannot use etcd at {host}:{port}: {error}") from error
-        finally:
-            connection.close()
+            raise EtcdUnavailableError(f"cannot use etcd at {endpoint.host}:{endpoint.port}: {error}") from error
+
+    def _connect(self, endpoint: EtcdEndpoint) -> http.client.HTTPConnection:
+        if self._tls is None or not endpoint.is_tls:
+            return http.client.HTTPConnection(endpoint.host, endpoint.port, timeout=self._timeout_s)
+        context = self._tls.context(is_server=False)
+        return http.client.HTTPSConnection(endpoint.host, endpoint.port, timeout=self._timeout_s, context=context)
 
 
 def _parse_response(status: int, body: bytes) -> dict[str, Any]:
@@ -141,21 +160,29 @@ def _parse_response(status: int, body: bytes) -> dict[str, Any]:
     return response
 
 
-def _parse_url(url: str) -> tuple[str, int]:
+def parse_etcd_urls(urls: str) -> list[EtcdEndpoint]:
+    """Parse URLs that are separated by commas.
+
+    Raises:
+        ConfigError: one is invalid.
+    """
+    if "@" in urls:  # checked first, so that no message repeats a password
+        raise ConfigError(
+            "etcd's password authentication is not supported", hint="Use an https:// URL and a client certificate."
+        )
+    return [_parse_url(url.strip()) for url in urls.split(",")]
+
+
+def _parse_url(url: str) -> EtcdEndpoint:
     hint = "Use etcd's client URLs, such as http://127.0.0.1:2379, separated by commas."
     try:
         parts = urlsplit(url)
         port = parts.port or _DEFAULT_PORT
     except ValueError as error:
         raise ConfigError(f"{url!r} is not a valid etcd URL: {error}", hint=hint) from error
-    if parts.scheme == "https" or parts.username is not None:
-        raise ConfigError(
-            "TLS and authentication for etcd are not supported",
-            hint="Use an http:// URL, for example that of a TLS proxy on this machine.",
-        )
-    if parts.scheme != "http" or not parts.hostname or parts.path not in ("", "/"):
+    if parts.scheme not in ("http", "https") or not parts.hostname or parts.path not in ("", "/"):
         raise ConfigError(f"{url!r} is not a valid etcd URL", hint=hint)
-    return parts.hostname, port
+    return EtcdEndpoint(parts.hostname, port, is_tls=parts.scheme == "https")
 
 
 def _to_base64(content: bytes) -> str:

@@ -7,7 +7,8 @@ from msgspec import Struct
 
 from exactlog.core.model.errors import DecodeError
 
-FORMAT_VERSION: Final = 1
+FORMAT_VERSION: Final = 2
+"""The newest format. Releases that know only an older one cannot be members of a cluster that has this one."""
 
 
 class MemberEntry(Struct, frozen=True, kw_only=True, omit_defaults=True):
@@ -19,6 +20,7 @@ class MemberEntry(Struct, frozen=True, kw_only=True, omit_defaults=True):
         link_address: the HOST:PORT for the other members.
         rack: its `broker.rack`, or empty.
         http_url: the URL for HTTP clients, or empty if it serves none.
+        format_max: the newest format that the release it last ran can use.
     """
 
     node_id: int
@@ -27,6 +29,7 @@ class MemberEntry(Struct, frozen=True, kw_only=True, omit_defaults=True):
     link_address: str = ""
     rack: str = ""
     http_url: str = ""
+    format_max: int = 1
 
 
 class ClusterRecord(Struct, frozen=True, kw_only=True):
@@ -35,7 +38,8 @@ class ClusterRecord(Struct, frozen=True, kw_only=True):
     Attributes:
         history: a random id from `cluster init`. It distinguishes two clusters that were created from the same data.
         epoch: rises with every takeover.
-        leader: the directory id of the epoch's leader, or None before the first takeover.
+        leader: the directory id of the epoch's leader, or None if it has handed over or there has been none.
+        successor: the directory that should lead next. It need not wait for a timeout once `leader` is None.
         in_sync: the sorted ids of the directories that hold every committed entry.
     """
 
@@ -44,6 +48,7 @@ class ClusterRecord(Struct, frozen=True, kw_only=True):
     history: str
     epoch: int
     leader: str | None
+    successor: str | None = None
     in_sync: tuple[str, ...]
     members: tuple[MemberEntry, ...]
 
@@ -70,12 +75,14 @@ def decode_record(content: bytes) -> ClusterRecord:
     """Decode a record.
 
     Raises:
-        DecodeError: it is malformed, or has another format version.
+        DecodeError: it is malformed, or has an unknown format version.
     """
     try:
         record = msgspec.json.decode(content, type=ClusterRecord)
     except msgspec.DecodeError as error:
         raise DecodeError(f"the cluster record is malformed: {error}") from error
-    if record.format != FORMAT_VERSION:
-        raise DecodeError(f"the cluster record has format {record.format}, but only {FORMAT_VERSION} is supported")
+    if not 1 <= record.format <= FORMAT_VERSION:
+        raise DecodeError(
+            f"the cluster record has format {record.format}, but this release supports only 1 to {FORMAT_VERSION}"
+        )
     return record

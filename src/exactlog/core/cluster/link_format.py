@@ -27,6 +27,9 @@ class Hello(Struct, frozen=True, tag="hello"):
 class Heartbeat(Struct, frozen=True, tag="heartbeat"):
     """Sent by the leader and returned by the follower, which thereby promises not to take over for one timeout."""
 
+    free_bytes: int | None = None
+    """The free space on the follower's disk, if it is known."""
+
 
 class Entries(Struct, frozen=True, tag="entries"):
     """The follower's next entries, possibly none, and the leader's last committed entry."""

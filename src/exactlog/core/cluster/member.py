@@ -127,7 +127,23 @@ class MemberState(Struct, frozen=True, kw_only=True):
         in_sync = record.in_sync
         if record.leader != self.directory_id and len(in_sync) > self.min_in_sync:
             in_sync = tuple(each for each in in_sync if each != record.leader)
-        return replace(record, epoch=record.epoch + 1, leader=self.directory_id, in_sync=in_sync)
+        return replace(record, epoch=record.epoch + 1, leader=self.directory_id, successor=None, in_sync=in_sync)
+
+    def handover(self, record: ClusterRecord, successor: str, *, is_leaving: bool) -> ClusterRecord | None:
+        """Return the record that lets `successor` take over immediately, or None if this member cannot hand over.
+
+        The member must have given up its leadership, because the record tells the followers that its lease is over.
+
+        Args:
+            is_leaving: whether it is shutting down. It then leaves the set if the minimum allows.
+        """
+        is_own = (record.epoch, record.leader) == (self.epoch, self.directory_id)
+        if self.leading is not None or not is_own or successor not in record.in_sync:
+            return None
+        in_sync = record.in_sync
+        if is_leaving and len(in_sync) > self.min_in_sync:
+            in_sync = tuple(each for each in in_sync if each != self.directory_id)
+        return replace(record, leader=None, successor=successor, in_sync=in_sync)
 
     def lead(self, record: ClusterRecord, revision: int) -> Self:
         """Become the leader, after the record from `takeover` was written with a clear success.

@@ -96,6 +96,11 @@ class BrokerConfig(Struct, frozen=True, kw_only=True):
     cluster_listen: str = "127.0.0.1:9093"
     cluster_advertised: str = ""
     cluster_insecure: bool = False
+    cluster_tls_ca: str = ""
+    cluster_tls_cert: str = ""
+    cluster_tls_key: str = ""
+    cluster_disk_reserve_bytes: int = 1024**3
+    controlled_shutdown_enable: bool = True
     cluster_min_in_sync: int = 2
     cluster_timeout_ms: int = 1_500
     cluster_lag_ms: int = 5_000

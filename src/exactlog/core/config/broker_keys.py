@@ -495,8 +495,46 @@ BROKER_CONFIG_KEYS: Final = (
         name="cluster.insecure",
         type=ConfigType.BOOLEAN,
         default=False,
-        documentation="Allow cluster.listen on an address other than loopback. Links between members have no "
-        "encryption or authentication.",
+        documentation="Allow cluster.listen on an address other than loopback without cluster.tls.*, and an etcd "
+        "without TLS on another machine.",
+        acts=True,
+    ),
+    ConfigKey(
+        name="cluster.tls.ca",
+        type=ConfigType.STRING,
+        default="",
+        documentation="The PEM file of the authorities that sign the certificates of members and of etcd. The holder "
+        "of any such certificate can read all data.",
+        acts=True,
+    ),
+    ConfigKey(
+        name="cluster.tls.cert",
+        type=ConfigType.STRING,
+        default="",
+        documentation="The PEM file of this member's certificate, for links and for etcd. It must name the host of "
+        "cluster.advertised.",
+        acts=True,
+    ),
+    ConfigKey(
+        name="cluster.tls.key",
+        type=ConfigType.STRING,
+        default="",
+        documentation="The PEM file of that certificate's unencrypted private key.",
+        acts=True,
+    ),
+    ConfigKey(
+        name="cluster.disk.reserve.bytes",
+        type=ConfigType.LONG,
+        default=1024**3,
+        valid=Between(0),
+        documentation="Producers get KAFKA_STORAGE_ERROR while an in-sync member has less free disk space than this.",
+        acts=True,
+    ),
+    ConfigKey(
+        name="controlled.shutdown.enable",
+        type=ConfigType.BOOLEAN,
+        default=True,
+        documentation="Whether a cluster's leader hands over to a follower when it is shut down.",
         acts=True,
     ),
     ConfigKey(
