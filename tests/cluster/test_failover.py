@@ -17,6 +17,7 @@ from exactlog.core.protocol.messages.list_offsets import (
     ListOffsetsResponse,
     ListOffsetsTopic,
 )
+from exactlog.core.protocol.messages.metadata import MetadataRequest, MetadataRequestTopic, MetadataResponse
 from exactlog.storage.verify.findings import Kind
 from exactlog.testing import Cluster, check
 from exactlog.testing.workload import Workload, run
@@ -107,6 +108,20 @@ def test_isolated_leader_serves_no_read_once_another_member_leads(cluster):
         end_offset_error(cluster, old)
 
 
+def test_isolated_member_reports_no_leader_and_closes_so_that_clients_try_another(cluster):
+    request, follower = MetadataRequest(topics=(MetadataRequestTopic(name="orders"),)), a_follower(cluster)
+    cluster.isolate(follower)
+    wait_until(lambda: follower not in cluster.in_sync)
+    session = WireSession(lambda: host_and_port(cluster, follower), transaction_version=2)
+    try:
+        (topic,) = decode(MetadataResponse, 9, session.ask(request, 9)).topics
+        assert topic.error_code == ErrorCode.LEADER_NOT_AVAILABLE
+        with pytest.raises((EOFError, ConnectionError)):
+            session.ask(request, 9)
+    finally:
+        session.drop()
+
+
 @pytest.mark.parametrize("seed", [1, 2])
 def test_history_of_transactions_and_groups_is_clean_across_failovers(cluster, tmp_path, seed):
     def fail_over():
@@ -171,6 +186,33 @@ def test_returning_follower_uses_hints_or_else_gets_a_copy(cluster, caplog, are_
     copies = [record for record in caplog.records if record.args == (str(cluster.data_dir(away)),)]
     assert len(copies) == are_hints_deleted
     stop_and_compare(cluster)
+
+
+def test_follower_behind_hints_checkpoints_and_retention_gets_a_copy(caplog):
+    eager = {"cluster.hints.bytes": 0, "delta.checkpoint.min.interval.ms": 0, "log.retention.check.interval.ms": 100}
+    config = {"segment.bytes": "8192", "retention.bytes": "16384", "file.delete.delay.ms": "0"}
+    with Cluster(config=FAST | eager, log_file_bytes=32 * 1024) as cluster:
+        admin = AdminClient({"bootstrap.servers": cluster.bootstrap_servers, "log_level": 0})
+        admin.create_topics([NewTopic("orders", 1, 3, config=config)])["orders"].result(WAIT_S)
+        producer, away = new_producer(cluster.bootstrap_servers), a_follower(cluster)
+        produce(producer, "orders", numbered(0, 1, 4000))
+        leader_directory = cluster.data_dir(cluster.leader)
+        (first_segment,) = (
+            path.relative_to(leader_directory) for path in leader_directory.glob("topic=orders-part=0/**/*.log")
+        )
+        wait_until((cluster.data_dir(away) / first_segment).exists)
+        cluster.kill(away)
+        for number in range(1, 40):
+            produce(producer, "orders", numbered(number, number + 1, 4000))
+        wait_until(lambda: not (leader_directory / first_segment).exists())
+        wait_until(lambda: len(list(leader_directory.glob("cluster/*/*"))) == 1)
+        wait_until(lambda: any(leader_directory.glob("topic=orders-part=0/**/*checkpoint*")))
+        caplog.clear()
+        cluster.restart(away)
+        cluster.wait_in_sync()
+        assert any(record.args == (str(cluster.data_dir(away)),) for record in caplog.records)
+        assert not (cluster.data_dir(away) / first_segment).exists()
+        stop_and_compare(cluster, expected_notes=(Kind.SEGMENT_REMOVED,))
 
 
 def test_topic_changes_and_deleted_records_reach_a_follower_that_was_away(cluster):

@@ -169,10 +169,10 @@ class FollowerFront:
                         break  # its outcome is unknown, and only a closed connection says so
                 await asyncio.sleep(_POLL_S)
             unavailable = self._response_without_leader(request, header.api_version)
-            if unavailable is None:
-                connection.close("no-leader")
-            else:
+            if unavailable is not None:
                 _send(reply, header, unavailable)
+            # This member may be cut off. The Java client would never try another while this connection is open.
+            connection.close("no-leader")
         finally:
             self._forwarding.pop(connection, None)
             connection.release()
