@@ -176,6 +176,25 @@ JOURNAL_BEFORE_REDO_SYNC: Final = FaultPoint(
     "storage.journal.before_redo_sync", "startup has replayed the commit journal; the restored data is not synced"
 )
 
+# --- a cluster's leader commits an entry -----------------------------------------------------------------------------
+
+ENTRY_BEFORE_WRITE: Final = FaultPoint(
+    "cluster.entry.before_write", "an entry is being sent to the followers; the leader has not written it"
+)
+ENTRY_AFTER_SYNC: Final = FaultPoint(
+    "cluster.entry.after_sync", "an entry is durable on the leader; the followers may not have it yet"
+)
+ENTRY_BEFORE_APPLY: Final = FaultPoint(
+    "cluster.entry.before_apply", "an entry is durable on the whole in-sync set; no member has applied it"
+)
+ENTRY_BEFORE_PUBLISH: Final = FaultPoint(
+    "cluster.entry.before_publish",
+    "a member has applied an entry up to a file that is written whole, such as the commit file after its data",
+)
+ENTRY_AFTER_APPLY: Final = FaultPoint(
+    "cluster.entry.after_apply", "the leader has applied an entry, but has not acknowledged it"
+)
+
 # --- publishing a commit file ----------------------------------------------------------------------------------------
 
 PUBLISH_AFTER_WRITE: Final = FaultPoint(

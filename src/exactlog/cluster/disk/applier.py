@@ -26,6 +26,7 @@ from exactlog.core.cluster.replication_log_format import (
     Write,
 )
 from exactlog.core.model.errors import InvariantError
+from exactlog.storage.fault_points import ENTRY_BEFORE_PUBLISH
 from exactlog.storage.fs.atomic_write import remove_tree, replace
 from exactlog.storage.fs.filesystem import Filesystem
 from exactlog.storage.fs.open_files import OpenFiles
@@ -118,6 +119,7 @@ class Applier:
                 files.add(path)
                 self._files.get(path).truncate(change.size)
             case Put():
+                ENTRY_BEFORE_PUBLISH.reach()
                 files.add(path)
                 self._files.forget(path)
                 replace(self._filesystem, parent, name, change.content, durable=False)

@@ -32,6 +32,7 @@ from exactlog.core.cluster.link_format import (
 from exactlog.core.cluster.member import MemberState, Tail, Verdict
 from exactlog.core.cluster.replication_log_format import Change, Entry, encode_changes
 from exactlog.core.model.errors import DamageError
+from exactlog.storage.fault_points import ENTRY_AFTER_APPLY, ENTRY_AFTER_SYNC, ENTRY_BEFORE_APPLY, ENTRY_BEFORE_WRITE
 
 _logger = logging.getLogger(__name__)
 
@@ -114,13 +115,17 @@ class Leader:
                 self._newest = entry = Entry(state.last, state.epoch, payload)
                 self._appended_at = time.monotonic()
                 self._changed.notify_all()
+            ENTRY_BEFORE_WRITE.reach()
             self._write(lambda: replica.log.append([entry]))
+            ENTRY_AFTER_SYNC.reach()
             with self._changed:
                 self._check_open()
                 self._record_sync(state.directory_id, entry.sequence)
                 self._changed.wait_for(lambda: self.is_closed or replica.state.committed >= entry.sequence)
                 self._check_open()
+            ENTRY_BEFORE_APPLY.reach()
             self._write(lambda: replica.applier.apply(entry.sequence, changes))
+            ENTRY_AFTER_APPLY.reach()
 
     def _record_sync(self, directory_id: str, sequence: int) -> None:
         before = self.replica.state
