@@ -47,6 +47,12 @@ _CONDITION: Final = re.compile(r"^\[[A-Z_0-9.]+\] ")
 _SQL_STATE: Final = re.compile(r"\s*SQLSTATE: \w+.*$")
 
 
+class InvalidOptionError(ExactlogError):
+    """A read or write option is unknown, malformed, missing, or conflicts with another."""
+
+    code = "invalid-option"
+
+
 class SparkFailedError(ExactlogError):
     """A Spark job failed for a reason outside exactlog. The message is Spark's."""
 

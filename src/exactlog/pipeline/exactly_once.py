@@ -16,8 +16,8 @@ from typing import TYPE_CHECKING, Final
 
 from exactlog.client.ports import Client
 from exactlog.core.model.errors import ExactlogError
-from exactlog.pipeline.errors import explain
-from exactlog.pipeline.read.read_options import InvalidOptionError
+from exactlog.pipeline.connection import Connection, connection_to
+from exactlog.pipeline.errors import InvalidOptionError, explain
 from exactlog.pipeline.write.batch_input import fingerprint, input_of_query
 from exactlog.pipeline.write.batch_record import (
     BatchId,
@@ -52,7 +52,7 @@ _HASHES: Final = 2**31
 def write_exactly_once(
     df: "DataFrame",
     *,
-    bootstrap: str,
+    bootstrap: str | Connection,
     topic: str | None = None,
     txn_app_id: str,
     txn_version: int,
@@ -84,7 +84,7 @@ def write_exactly_once(
         ExactlogError: any other failure, as `explain` reports it.
     """
     named = {"topic": topic, "txnAppId": txn_app_id, "txnVersion": str(txn_version), "compression": compression}
-    given = {"bootstrap": bootstrap, "transactionTimeoutMs": str(transaction_timeout_ms), **named}
+    given = {**connection_to(bootstrap).options(), "transactionTimeoutMs": str(transaction_timeout_ms), **named}
     texts = {name: text for name, text in given.items() if text is not None}
     options = parse_write_options(texts)
     _check_arguments(txn_app_id, order_by, tasks_max)
@@ -117,7 +117,7 @@ def write_exactly_once(
 
 def exactly_once_sink(
     *,
-    bootstrap: str,
+    bootstrap: str | Connection,
     topic: str | None = None,
     txn_app_id: str,
     transaction_timeout_ms: int = TRANSACTION_TIMEOUT_MS_DEFAULT,
@@ -141,7 +141,7 @@ def exactly_once_sink(
         order_by=tuple(order_by),
         tasks_max=tasks_max,
     )
-    first = {"bootstrap": bootstrap, "topic": topic, "txnAppId": txn_app_id, "compression": compression}
+    first = {**connection_to(bootstrap).options(), "topic": topic, "txnAppId": txn_app_id, "compression": compression}
     texts = {name: text for name, text in first.items() if text is not None}
     parse_write_options({**texts, "txnVersion": "0", "transactionTimeoutMs": str(transaction_timeout_ms)})
     return sink
@@ -151,7 +151,7 @@ def _write_micro_batch(
     df: "DataFrame",
     batch_id: int,
     *,
-    bootstrap: str,
+    bootstrap: str | Connection,
     topic: str | None,
     txn_app_id: str,
     transaction_timeout_ms: int,
@@ -208,7 +208,7 @@ def _look_up(options: WriteOptions) -> tuple[dict[str, int], dict[str, Recorded]
         assert options.group_id is not None, "txnVersion requires txnAppId"
         return counts, parse_records(await client.list_committed_offsets(options.group_id))
 
-    with ClientThread(options.bootstrap, CONTACT_SETTINGS) as thread:
+    with ClientThread(options.connection, CONTACT_SETTINGS) as thread:
         return thread.run(work)
 
 

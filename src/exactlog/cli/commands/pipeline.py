@@ -17,6 +17,7 @@ from exactlog.cli.settings import Group, Settings, import_command, split_assignm
 if TYPE_CHECKING:
     from pyspark.sql import SparkSession
 
+    from exactlog.pipeline.connection import Connection
     from exactlog.pipeline.read.kafka_connector import Connector
     from exactlog.pipeline.spark.signals import StopOnSignal
 
@@ -53,7 +54,7 @@ class Job(Struct, frozen=True, kw_only=True):
     """The options that all jobs share: the log to read and the session's settings."""
 
     path: str | None
-    bootstrap: str | None
+    bootstrap: "Connection | None"
     topics: tuple[str, ...]
     master: str | None
     config: Mapping[str, str]
@@ -70,6 +71,13 @@ class JobGroup(Group):
         if cmd_name not in _JOB_MODULES:
             return super().get_command(ctx, cmd_name)
         return import_command(_JOB_MODULES[cmd_name], cmd_name)
+
+
+def connection_of(settings: Settings) -> "Connection":
+    """Return the broker that the command line names. Every job reaches it through this value."""
+    from exactlog.pipeline.connection import connection_to  # noqa: PLC0415  keeps startup fast
+
+    return connection_to(settings.bootstrap)
 
 
 def job_options(command: Callable[..., object], *, reads_path: bool = True) -> Callable[..., object]:
@@ -90,7 +98,7 @@ def job_options(command: Callable[..., object], *, reads_path: bool = True) -> C
         config = dict(split_assignment(assignment) for assignment in assignments)
         if settings.verbose:
             config.setdefault("spark.log.level", _LOG_LEVELS[min(settings.verbose, len(_LOG_LEVELS)) - 1])
-        bootstrap = settings.bootstrap if path is None else None
+        bootstrap = connection_of(settings) if path is None else None
         job = Job(path=path, bootstrap=bootstrap, topics=topics, master=master, config=config, jars=jars)
         return command(settings, job=job, **own)
 

@@ -10,7 +10,7 @@ import msgspec
 
 from exactlog.cli.commands.journal import store_option
 from exactlog.cli.commands.log_audit import write_audit
-from exactlog.cli.commands.pipeline import Job, job_options, running, write_report
+from exactlog.cli.commands.pipeline import Job, connection_of, job_options, running, write_report
 from exactlog.cli.errors import InvalidUsageError
 from exactlog.cli.exit_codes import ExitCode
 from exactlog.cli.formats.output import write_object
@@ -109,7 +109,7 @@ def _verify_store(settings: Settings, job: Job, store: str) -> int:
         report = verify_store(
             spark,
             store=store,
-            bootstrap=settings.bootstrap,
+            bootstrap=connection_of(settings),
             topics=job.topics,
             progress=settings.say,
             is_stopping=stop.is_requested,
@@ -186,7 +186,7 @@ def _clean_regions(settings: Settings, job: Job, namespace: str, regions: Sequen
     with running(settings, job) as (spark, stop):
         report = clean_regions(
             spark,
-            bootstrap=settings.bootstrap,
+            bootstrap=connection_of(settings),
             namespace=namespace,
             regions=regions,
             dry_run=dry_run,

@@ -16,7 +16,6 @@ from typing import TYPE_CHECKING, Final
 from msgspec import Struct, field
 from msgspec.structs import replace
 
-from exactlog.client.adapters import connect
 from exactlog.client.ports import ClientSettings
 from exactlog.core.journal.rows import SEGMENT_SIZE_DEFAULT
 from exactlog.core.model.clock import Clock
@@ -253,12 +252,12 @@ class JournalDriver:
 
     @asynccontextmanager
     async def _log_of_gaps(self) -> AsyncIterator[PartitionReader]:
-        if self._options.path is not None:
+        connection = self._options.connection
+        if connection is None:
             with closing(DirectoryLog(self._options)) as directory:
                 yield directory
             return
-        url = f"kafka://{(self._options.bootstrap or '').removeprefix('kafka://')}"
-        async with connect(url, ClientSettings(client_id="exactlog-spark")) as client:
+        async with connection.client(ClientSettings(client_id="exactlog-spark")) as client:
             no_progress_ms = JournalSettings().no_progress_ms
             yield ActionLog(client, self._clock, no_progress_ms=no_progress_ms, metrics=JournalMetrics())
 

@@ -22,6 +22,7 @@ from exactlog.core.journal.keys import JournalKey
 from exactlog.core.model.errors import DecodeError, InvariantError
 from exactlog.journal.store_ports import JournalStore
 from exactlog.journal.stores.event_journal_store_format import payload_columns
+from exactlog.pipeline.errors import InvalidOptionError
 from exactlog.pipeline.event_journal.store_scan import (
     EVERY_EVENT,
     KeyRange,
@@ -37,7 +38,6 @@ from exactlog.pipeline.export.parquet import parquet_target
 from exactlog.pipeline.export.plan import ExportedUpTo, LogReplacedError
 from exactlog.pipeline.export.tasks import DATE, WrittenFile, decode_written, write_rows
 from exactlog.pipeline.jobs.runner import Progress, run_in_waves, wait_for
-from exactlog.pipeline.read.read_options import InvalidOptionError
 from exactlog.pipeline.schema import arrow_schema
 
 if TYPE_CHECKING:

@@ -13,7 +13,6 @@ from typing import TYPE_CHECKING, Final
 
 from msgspec import Struct
 
-from exactlog.client.adapters import connect
 from exactlog.client.ports import LATEST, Client, ClientSettings
 from exactlog.client.wire.partitioner import partition_of_key
 from exactlog.core.journal.errors import Repartitioned
@@ -24,6 +23,7 @@ from exactlog.journal import Journals, JournalSettings
 from exactlog.journal.store_binding import check_topic_id, describe
 from exactlog.journal.store_ports import JournalStore
 from exactlog.node.clock import SystemClock
+from exactlog.pipeline.connection import Connection, connection_to
 from exactlog.pipeline.event_journal.store_scan import (
     KeyRange,
     key_ranges_for,
@@ -88,7 +88,7 @@ class _Arguments(Struct, frozen=True, kw_only=True):
     """The arguments that all tasks of a run share."""
 
     store: str
-    bootstrap: str
+    connection: Connection
     partition_counts: dict[str, int]
     through: date
     is_dry_run: bool
@@ -103,7 +103,7 @@ def purge_expired(
     spark: "SparkSession",
     *,
     store: str,
-    bootstrap: str,
+    bootstrap: str | Connection,
     topics: Sequence[str] = (),
     through: date | None = None,
     dry_run: bool = False,
@@ -137,7 +137,9 @@ def purge_expired(
     url = reachable_url(store, master=spark.sparkContext.master)
     day = through or datetime.fromtimestamp(SystemClock().now_ms() / 1000, UTC).date()
     counts = wait_for(_partition_counts(url, bootstrap, topics))
-    arguments = _Arguments(store=url, bootstrap=bootstrap, partition_counts=counts, through=day, is_dry_run=dry_run)
+    arguments = _Arguments(
+        store=url, connection=connection_to(bootstrap), partition_counts=counts, through=day, is_dry_run=dry_run
+    )
     key_ranges = key_ranges_for(spark, share_count)
     done: list[_TaskResult] = []
     for wave_results in run_in_waves(
@@ -172,9 +174,9 @@ def _report(arguments: _Arguments, done: Sequence[_TaskResult], *, share_count: 
 # --- These functions run in the driver --------------------------------------------------------------------------------
 
 
-async def _partition_counts(url: str, bootstrap: str, topics: Sequence[str]) -> dict[str, int]:
+async def _partition_counts(url: str, bootstrap: str | Connection, topics: Sequence[str]) -> dict[str, int]:
     """Verify that each topic to scan is the one that was replicated, and return its partition count."""
-    async with open_key_range(url) as store, connect(f"kafka://{bootstrap}", CLIENT) as client:
+    async with open_key_range(url) as store, connection_to(bootstrap).client(CLIENT) as client:
         named = await replicated_topics(store, topics)
         return {topic: await require_same_topic(store, client, topic) for topic in named}
 
@@ -222,10 +224,10 @@ async def _purge(arguments: _Arguments, key_range: KeyRange) -> _TaskResult:
     async with (
         open_key_range(arguments.store, key_range) as store,
         Journals.open(
-            f"kafka://{arguments.bootstrap}",
+            arguments.connection.url,
             store=store,
             settings=JournalSettings(head_cache=False),
-            client_settings=CLIENT,
+            client_settings=arguments.connection.settings(CLIENT),
         ) as journals,
     ):
         for topic, partition_count in arguments.partition_counts.items():

@@ -19,6 +19,7 @@ from exactlog.core.model.errors import ExactlogError
 from exactlog.core.model.ids import TopicPartition
 from exactlog.journal.replication.quarantine import QuarantinedRecord, SkippedRecord
 from exactlog.journal.replication.replication_metrics import ReplicationMetrics
+from exactlog.pipeline.connection import Connection
 from exactlog.pipeline.errors import explain
 from exactlog.pipeline.event_journal.checkpoint import KAFKA_SOURCE, JournalCheckpoint
 from exactlog.pipeline.event_journal.driver import JournalDriver, ReplicationSettings, StoppedBeforeBatch
@@ -77,7 +78,7 @@ def replicate_journals(
     store: str,
     checkpoint: str | Path,
     path: str | Path | None = None,
-    bootstrap: str | None = None,
+    bootstrap: str | Connection | None = None,
     topics: Sequence[str] = (),
     topic_prefixes: Collection[str] = (),
     connector: Connector = "exactlog",
@@ -163,7 +164,7 @@ class _Stream:
     def _rows(self, names: Sequence[str]) -> "DataFrame":
         if self._connector == KAFKA:
             return stream_of(self._spark.readStream, self._options, names)
-        log = options_of_log(self._options.path, self._options.bootstrap, names)
+        log = options_of_log(self._options.path, self._options.connection, names)
         bounds = options_of_ordered_batches(self._bytes_per_batch)
         return self._spark.readStream.format("exactlog").schema(columns_ddl()).options(**log, **bounds).load()
 

@@ -17,7 +17,6 @@ from typing import TYPE_CHECKING, Final
 from msgspec import Struct
 from msgspec.structs import replace
 
-from exactlog.client.adapters import connect
 from exactlog.client.ports import Client
 from exactlog.client.wire.partitioner import partition_of_key
 from exactlog.core.journal.errors import ForkedJournalError
@@ -34,6 +33,7 @@ from exactlog.journal.settings import JournalSettings
 from exactlog.journal.store_ports import JournalStore
 from exactlog.journal.stores.sqlite_store import SqliteJournalStore
 from exactlog.node.clock import SystemClock
+from exactlog.pipeline.connection import Connection, connection_to
 from exactlog.pipeline.event_journal.purge import CLIENT, require_same_topic
 from exactlog.pipeline.event_journal.store_scan import EVERY_EVENT, open_key_range, reachable_url, replicated_topics
 from exactlog.pipeline.jobs.runner import Progress, run_in_waves, wait_for
@@ -131,7 +131,7 @@ def verify_store(
     spark: "SparkSession",
     *,
     store: str,
-    bootstrap: str,
+    bootstrap: str | Connection,
     topics: Sequence[str] = (),
     progress: Progress = lambda _: None,
     is_stopping: Callable[[], bool] = lambda: False,
@@ -174,10 +174,10 @@ def _total(partitions: Sequence[VerifiedPartition]) -> Counter[str]:
     return Counter({name: sum(getattr(each, name) for each in partitions) for name in names})
 
 
-async def _replicated(url: str, bootstrap: str, topics: Sequence[str]) -> list[tuple[str, int]]:
+async def _replicated(url: str, bootstrap: str | Connection, topics: Sequence[str]) -> list[tuple[str, int]]:
     """List the partitions that have a pointer."""
     found = []
-    async with open_key_range(url) as store, connect(f"kafka://{bootstrap}", CLIENT) as client:
+    async with open_key_range(url) as store, connection_to(bootstrap).client(CLIENT) as client:
         for topic in await replicated_topics(store, topics):
             await require_same_topic(store, client, topic)
             found += [(topic, partition) for partition in sorted(await store.pointers(topic))]
@@ -187,16 +187,18 @@ async def _replicated(url: str, bootstrap: str, topics: Sequence[str]) -> list[t
 # --- These functions run in tasks -------------------------------------------------------------------------------------
 
 
-def _compare_partition(topic_partition: tuple[str, int], *, store: str, bootstrap: str) -> VerifiedPartition:
+def _compare_partition(
+    topic_partition: tuple[str, int], *, store: str, bootstrap: str | Connection
+) -> VerifiedPartition:
     return wait_for(_compare(TopicPartition(*topic_partition), store, bootstrap))
 
 
-async def _compare(topic_partition: TopicPartition, store: str, bootstrap: str) -> VerifiedPartition:
+async def _compare(topic_partition: TopicPartition, store: str, bootstrap: str | Connection) -> VerifiedPartition:
     with tempfile.TemporaryDirectory(prefix="exactlog-verify-") as folder:
         async with (
             open_key_range(store) as stored,
             SqliteJournalStore(Path(folder) / "made.db") as rebuilt,
-            connect(f"kafka://{bootstrap}", CLIENT) as client,
+            connection_to(bootstrap).client(CLIENT) as client,
         ):
             pointer = await stored.pointer(topic_partition)
             end = 0 if pointer is None else pointer.offset + 1

@@ -13,6 +13,7 @@ from typing import TYPE_CHECKING, Final
 import msgspec
 
 from exactlog.core.model.errors import ExactlogError
+from exactlog.pipeline.connection import Connection
 from exactlog.pipeline.export.columns import ExportColumns, ValueSchemaError
 from exactlog.pipeline.export.delta_progress import DeltaProgress, progress_transactions
 from exactlog.pipeline.export.driver import (
@@ -53,7 +54,7 @@ def export_delta(
     *,
     target: str | Path,
     path: str | Path | None = None,
-    bootstrap: str | None = None,
+    bootstrap: str | Connection | None = None,
     topics: Sequence[str] = (),
     connector: Connector = "exactlog",
     schema: str | None = None,

@@ -15,7 +15,8 @@ from msgspec import Struct
 from exactlog.core.deltalog.log_path import parse_partition_directory_name
 from exactlog.core.model.errors import ExactlogError
 from exactlog.core.model.ids import TopicPartition
-from exactlog.pipeline.errors import explain
+from exactlog.pipeline.connection import Connection
+from exactlog.pipeline.errors import InvalidOptionError, explain
 from exactlog.pipeline.export.columns import ExportColumns, export_columns, parse_json_values
 from exactlog.pipeline.export.plan import (
     BYTES_PER_WAVE_DEFAULT,
@@ -28,7 +29,7 @@ from exactlog.pipeline.export.plan import (
 )
 from exactlog.pipeline.export.tasks import WRITTEN, WrittenFile, decode_written, read_slices, write_rows, write_slices
 from exactlog.pipeline.read.kafka_connector import KAFKA, Connector, require_broker, rows_between
-from exactlog.pipeline.read.read_options import InvalidOptionError, ReadOptions, join_topics, parse_read_options
+from exactlog.pipeline.read.read_options import ReadOptions, options_of_log, parse_read_options
 from exactlog.pipeline.read.source import Extent, Slice
 from exactlog.pipeline.read.source_factory import open_source
 from exactlog.storage.catalog.catalog import CATALOG_NAME
@@ -176,17 +177,15 @@ def read_options_of(
     topics: Sequence[str],
     *,
     path: str | Path | None,
-    bootstrap: str | None,
+    bootstrap: str | Connection | None,
     task_bytes: int | None,
     version: str | int | None = None,
     time: str | int | None = None,
 ) -> ReadOptions:
     """Build the read options of an export, validated like those of `spark.read`."""
-    # Workers may have another working directory.
-    where = None if path is None else Path(str(path).removeprefix("file://")).absolute()
-    named = {"path": where, "bootstrap": bootstrap, "topics": join_topics(topics), "versionAsOf": version}
-    named |= {"timestampAsOf": time, "maxBytesPerPartition": task_bytes}
-    return parse_read_options({name: str(value) for name, value in named.items() if value is not None})
+    log = options_of_log(None if path is None else str(path).removeprefix("file://"), bootstrap, topics)
+    named = {"versionAsOf": version, "timestampAsOf": time, "maxBytesPerPartition": task_bytes}
+    return parse_read_options(log | {name: str(value) for name, value in named.items() if value is not None})
 
 
 def local_target(target: str | Path) -> Path:

@@ -29,6 +29,7 @@ import msgspec
 from msgspec import Struct
 
 from exactlog.core.model.errors import DamageError
+from exactlog.pipeline.connection import Connection
 from exactlog.pipeline.export.columns import ExportColumns
 from exactlog.pipeline.export.driver import (
     ExportReport,
@@ -84,7 +85,7 @@ def export_parquet(
     *,
     target: str | Path,
     path: str | Path | None = None,
-    bootstrap: str | None = None,
+    bootstrap: str | Connection | None = None,
     topics: Sequence[str] = (),
     connector: Connector = "exactlog",
     schema: str | None = None,

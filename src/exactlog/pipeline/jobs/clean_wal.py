@@ -13,6 +13,7 @@ from msgspec import Struct
 
 from exactlog.client.ports import ClientSettings
 from exactlog.core.model.errors import ExactlogError, NotFoundError
+from exactlog.pipeline.connection import Connection, connection_to
 from exactlog.pipeline.jobs.runner import Progress, chunks_of, run_in_waves, wait_for
 from exactlog.wal import Wal
 from exactlog.wal.wal import NAMESPACE_DEFAULT
@@ -69,7 +70,7 @@ class CleanReport(Struct, frozen=True, kw_only=True):
 def clean_regions(
     spark: "SparkSession",
     *,
-    bootstrap: str,
+    bootstrap: str | Connection,
     namespace: str = NAMESPACE_DEFAULT,
     regions: Sequence[int] = (),
     dry_run: bool = False,
@@ -114,7 +115,7 @@ def clean_regions(
     )
 
 
-async def _regions(bootstrap: str, namespace: str, wanted: Sequence[int]) -> list[int]:
+async def _regions(bootstrap: str | Connection, namespace: str, wanted: Sequence[int]) -> list[int]:
     async with _open(bootstrap, namespace) as log:
         existing = await log.regions()
     missing = sorted(set(wanted) - set(existing))
@@ -127,14 +128,17 @@ async def _regions(bootstrap: str, namespace: str, wanted: Sequence[int]) -> lis
     return sorted(set(wanted) or existing)
 
 
-def _open(bootstrap: str, namespace: str) -> Wal[bytes]:
-    return Wal.open(f"kafka://{bootstrap}", namespace=namespace, settings=_CLIENT, clean_interval_s=None)
+def _open(bootstrap: str | Connection, namespace: str) -> Wal[bytes]:
+    connection = connection_to(bootstrap)
+    return Wal.open(connection.url, namespace=namespace, settings=connection.settings(_CLIENT), clean_interval_s=None)
 
 
 # --- These functions run in tasks -------------------------------------------------------------------------------------
 
 
-def _clean_some(regions: Sequence[int], *, bootstrap: str, namespace: str, is_dry_run: bool) -> list[CleanedRegion]:
+def _clean_some(
+    regions: Sequence[int], *, bootstrap: str | Connection, namespace: str, is_dry_run: bool
+) -> list[CleanedRegion]:
     async def clean_all() -> list[CleanedRegion]:
         async with _open(bootstrap, namespace) as log:
             return [await _outcome(log, region, is_dry_run=is_dry_run) for region in regions]

@@ -11,6 +11,7 @@ from msgspec.structs import replace
 
 from exactlog.core.model.errors import ExactlogError
 from exactlog.core.model.isolation_level import IsolationLevel
+from exactlog.pipeline.connection import Connection
 from exactlog.pipeline.errors import explain
 from exactlog.pipeline.jobs.partition_profile import COUNTS, COUNTS_DDL, CountedSlice, count_slices
 from exactlog.pipeline.read.read_options import ReadOptions, options_of_log, parse_read_options
@@ -31,7 +32,7 @@ def register_tables(
     spark: "SparkSession",
     *,
     path: str | Path | None = None,
-    bootstrap: str | None = None,
+    bootstrap: str | Connection | None = None,
     topics: Sequence[str] = (),
     prefix: str = "",
     options: Mapping[str, str] | None = None,
@@ -95,7 +96,7 @@ def profile(
     spark: "SparkSession",
     *,
     path: str | Path | None = None,
-    bootstrap: str | None = None,
+    bootstrap: str | Connection | None = None,
     topics: Sequence[str] = (),
     options: Mapping[str, str] | None = None,
 ) -> "DataFrame":
@@ -132,7 +133,10 @@ def profile(
 
 
 def _options(
-    path: str | Path | None, bootstrap: str | None, topics: Sequence[str], options: Mapping[str, str] | None
+    path: str | Path | None,
+    bootstrap: str | Connection | None,
+    topics: Sequence[str],
+    options: Mapping[str, str] | None,
 ) -> dict[str, str]:
     return {**(options or {}), **options_of_log(path, bootstrap, topics)}
 

@@ -9,6 +9,7 @@ from typing import TYPE_CHECKING, Any, Final
 from msgspec import Struct
 
 from exactlog.core.model.errors import ExactlogError
+from exactlog.pipeline.connection import Connection, connection_to
 from exactlog.pipeline.errors import explain, preserve_hints
 from exactlog.pipeline.exactly_once import exactly_once_sink
 from exactlog.pipeline.read.kafka_connector import KAFKA, Connector, require_broker, stream_of
@@ -62,11 +63,11 @@ class CopyReport(Struct, frozen=True):
 def copy_topics(
     spark: "SparkSession",
     *,
-    to: str,
+    to: str | Connection,
     txn_app_id: str,
     checkpoint: str | Path,
     path: str | Path | None = None,
-    bootstrap: str | None = None,
+    bootstrap: str | Connection | None = None,
     topics: Sequence[str] = (),
     connector: Connector = "exactlog",
     target_topic: str | None = None,
@@ -195,14 +196,14 @@ class _Run:
         }
 
 
-def _reject_loop(read: Mapping[str, str], to: str, target_topic: str | None) -> list[str]:
+def _reject_loop(read: Mapping[str, str], to: str | Connection, target_topic: str | None) -> list[str]:
     """Return the source topics, and raise if one is also a target. This compares ids, because names can match."""
     if not to:
         raise InvalidOptionError("the target broker is missing", hint='Pass to="HOST:PORT".')
     with closing(open_source(parse_read_options(read))) as source:
         found = sorted({topic_partition.topic for topic_partition in source.extents()})
         read_ids = dict(source.topic_ids)
-    with closing(open_source(parse_read_options({"bootstrap": to}))) as target:
+    with closing(open_source(parse_read_options(connection_to(to).options()))) as target:
         target.extents()
         written_ids = dict(target.topic_ids)
     for topic, topic_id in read_ids.items():

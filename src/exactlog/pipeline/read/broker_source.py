@@ -14,10 +14,9 @@ from typing import Any, Final, TypeVar
 
 from msgspec.structs import replace
 
-from exactlog.client.adapters import bootstrap_addresses
 from exactlog.client.ports import EARLIEST, LATEST, ClientSettings
 from exactlog.client.wire.admin import WireAdmin
-from exactlog.client.wire.cluster import Cluster, describe, topic_error
+from exactlog.client.wire.cluster import describe, topic_error
 from exactlog.client.wire.consumer import FetchLoop
 from exactlog.client.wire.fetched_batches import FetchedBatch
 from exactlog.client.wire.retries import retry
@@ -63,14 +62,16 @@ class BrokerSource:
     """
 
     def __init__(self, options: ReadOptions, settings: ClientSettings = SETTINGS) -> None:
-        self.bootstrap = (options.bootstrap or "").removeprefix("kafka://")
+        connection = options.connection
+        assert connection is not None, "the options name a broker"
+        self.bootstrap = connection.bootstrap
         self.cluster_id: str | None = None
         self.topic_ids: dict[str, str] = {}
         self._topics = options.topics
         self._isolation = options.isolation
         self._include_control = options.include_control
         self._settings = settings
-        self._cluster = Cluster(bootstrap_addresses(f"kafka://{self.bootstrap}"), settings)
+        self._cluster = connection.cluster(settings)
         self._admin = WireAdmin(self._cluster, settings)
         self._sizes_admin = WireAdmin(self._cluster, replace(settings, deadline_ms=_SIZES_MS_MAX))
         self._offset_counts: dict[TopicPartition, int] = {}

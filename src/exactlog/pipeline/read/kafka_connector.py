@@ -9,7 +9,8 @@ from collections import defaultdict
 from collections.abc import Iterable, Mapping
 from typing import TYPE_CHECKING, Final, Literal
 
-from exactlog.pipeline.read.read_options import InvalidOptionError, ReadOptions
+from exactlog.pipeline.errors import InvalidOptionError
+from exactlog.pipeline.read.read_options import ReadOptions
 from exactlog.pipeline.read.source import Slice
 from exactlog.pipeline.schema import COLUMNS
 
@@ -78,8 +79,11 @@ def in_our_columns(rows: "DataFrame") -> "DataFrame":
 
 
 def _options(options: ReadOptions) -> dict[str, str]:
+    connection = options.connection
+    assert connection is not None, "require_broker has passed"
     return {
-        "kafka.bootstrap.servers": (options.bootstrap or "").removeprefix("kafka://"),
+        **connection.kafka_options(),
+        "kafka.bootstrap.servers": connection.bootstrap,
         "kafka.isolation.level": options.isolation.name.lower(),
         "includeHeaders": "true",
         "failOnDataLoss": "true",

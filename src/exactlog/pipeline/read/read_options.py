@@ -11,10 +11,12 @@ from typing import Final, Literal, TypeVar
 from urllib.parse import unquote, urlsplit
 
 from msgspec import Struct
+from msgspec.structs import replace
 
 from exactlog.core.config.definition import nearest_name
-from exactlog.core.model.errors import ExactlogError
 from exactlog.core.model.isolation_level import IsolationLevel
+from exactlog.pipeline.connection import Connection, connection_to, split_security_options
+from exactlog.pipeline.errors import InvalidOptionError as InvalidOptionError  # noqa: PLC0414  its released import path
 
 T = TypeVar("T")
 
@@ -54,18 +56,13 @@ READ_OPTION_NAMES: Final = (
 )
 
 
-class InvalidOptionError(ExactlogError):
-    """A read or write option is unknown, malformed, missing, or conflicts with another."""
-
-    code = "invalid-option"
-
-
 class ReadOptions(Struct, frozen=True, kw_only=True):
     """The validated options of a read. Spark sends them to its workers.
 
     Attributes:
         path: a data directory or a partition directory. None if a broker is read.
         bootstrap: comma-separated `host:port` addresses. None if a directory is read.
+        client_properties: see `Connection.properties`.
         topics: the topics to read. Empty means all except internal topics.
         version_as_of: the delta version at which each partition is read.
         timestamp_as_of_ms: the time at which each partition is read, in milliseconds since the epoch.
@@ -84,6 +81,7 @@ class ReadOptions(Struct, frozen=True, kw_only=True):
 
     path: str | None = None
     bootstrap: str | None = None
+    client_properties: tuple[tuple[str, str], ...] = ()
     topics: tuple[str, ...] = ()
     version_as_of: int | None = None
     timestamp_as_of_ms: int | None = None
@@ -97,12 +95,22 @@ class ReadOptions(Struct, frozen=True, kw_only=True):
     rows_per_trigger_max: int | None = None
     bytes_per_trigger_max: int | None = None
 
+    @property
+    def connection(self) -> Connection | None:
+        """Return the broker to read, or None for a directory."""
+        if self.bootstrap is None:
+            return None
+        return replace(connection_to(self.bootstrap), properties=self.client_properties)
 
-def options_of_log(path: str | Path | None, bootstrap: str | None, topics: Iterable[str]) -> dict[str, str]:
+
+def options_of_log(
+    path: str | Path | None, bootstrap: str | Connection | None, topics: Iterable[str]
+) -> dict[str, str]:
     """Build the options that select a log and its topics. No topics means all except internal ones."""
     where = None if path is None else str(Path(path).absolute())  # Workers may have another working directory.
-    named = {"path": where, "bootstrap": bootstrap, "topics": join_topics(topics)}
-    return {name: value for name, value in named.items() if value is not None}
+    named = {"path": where, "topics": join_topics(topics)}
+    broker = {} if bootstrap is None else connection_to(bootstrap).options()
+    return broker | {name: value for name, value in named.items() if value is not None}
 
 
 def join_topics(topics: Iterable[str]) -> str | None:
@@ -125,11 +133,13 @@ def parse_read_options(options: Mapping[str, str], *, is_stream: bool = False) -
     Raises:
         InvalidOptionError: an option is unknown, malformed, missing, or conflicts with another.
     """
-    given = _by_documented_name(options)
+    properties, others = split_security_options(options)
+    given = _by_documented_name(others)
     _reject_misplaced(given, is_stream=is_stream)
     parsed = ReadOptions(
         path=_parse(given, "path", _parse_path),
         bootstrap=_parse(given, "bootstrap", _parse_text),
+        client_properties=properties,
         topics=_parse_or(given, "topics", _parse_topics, ()),
         version_as_of=_parse(given, "versionAsOf", _parse_number),
         timestamp_as_of_ms=_parse(given, "timestampAsOf", _parse_time),

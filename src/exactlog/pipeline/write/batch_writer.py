@@ -13,8 +13,7 @@ from pyspark import TaskContext
 from pyspark.sql.datasource import DataSourceArrowWriter, WriterCommitMessage
 from pyspark.sql.types import StructType
 
-from exactlog.pipeline.errors import preserve_hints
-from exactlog.pipeline.read.read_options import InvalidOptionError
+from exactlog.pipeline.errors import InvalidOptionError, preserve_hints
 from exactlog.pipeline.write.batch_input import fingerprint
 from exactlog.pipeline.write.batch_record import BatchId
 from exactlog.pipeline.write.sink_transaction import (

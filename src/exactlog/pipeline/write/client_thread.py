@@ -5,10 +5,10 @@ from concurrent.futures import Future
 from types import TracebackType
 from typing import Any, Self, TypeVar
 
-from exactlog.client.adapters import connect
 from exactlog.client.blocking_loop import BlockingLoop
 from exactlog.client.ports import Client, ClientSettings
 from exactlog.core.model.errors import InvariantError
+from exactlog.pipeline.connection import Connection
 
 Result = TypeVar("Result")
 
@@ -20,9 +20,9 @@ class ClientThread:
         client: for use only by coroutines that are passed to `submit` or `run`.
     """
 
-    def __init__(self, bootstrap: str, settings: ClientSettings) -> None:
+    def __init__(self, connection: Connection, settings: ClientSettings) -> None:
         """Create the client without connecting. Raises `ClientUrlError` for a malformed address."""
-        self.client: Client = connect(f"kafka://{bootstrap}", settings)
+        self.client: Client = connection.client(settings)
         self._loop: BlockingLoop | None = None
 
     def __enter__(self) -> Self:

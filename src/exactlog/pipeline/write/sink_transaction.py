@@ -180,7 +180,7 @@ def begin(options: WriteOptions, transactional_id: str) -> SinkTransaction:
         recorded = {} if group_id is None else parse_records(await producer.stable_offsets(group_id))
         return SinkTransaction(shared, began_at_ms, recorded)
 
-    with ClientThread(options.bootstrap, CONTACT_SETTINGS) as thread:
+    with ClientThread(options.connection, CONTACT_SETTINGS) as thread:
         return thread.run(work)
 
 
@@ -224,7 +224,7 @@ def commit(options: WriteOptions, ends: Sequence[TaskOutcome | TaskFailure], bat
         except KafkaError as error:
             raise await explained(client, options, transaction, error) from error
 
-    with ClientThread(options.bootstrap, SINK_SETTINGS) as thread:
+    with ClientThread(options.connection, SINK_SETTINGS) as thread:
         thread.run(work)
 
 
@@ -234,7 +234,7 @@ def abort(options: WriteOptions, transaction: SinkTransaction) -> None:
     async def work(client: Client) -> None:
         await client.resume_transaction(transaction.shared, timeout_ms=options.transaction_timeout_ms).abort()
 
-    with ClientThread(options.bootstrap, CONTACT_SETTINGS) as thread:
+    with ClientThread(options.connection, CONTACT_SETTINGS) as thread:
         try:
             thread.run(work)
         except ProducerFencedError:

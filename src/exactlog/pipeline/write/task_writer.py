@@ -127,7 +127,7 @@ def write_rows(
                 pass
         return TaskOutcome(transaction, batch, (), (options.topic,))
     skipped: set[str] = set()
-    with ClientThread(options.bootstrap, SINK_SETTINGS) as thread:
+    with ClientThread(options.connection, SINK_SETTINGS) as thread:
         partitioned = PartitionedRows(
             options.topic,
             lambda topic: thread.run(lambda client: client.partition_count(topic)),

@@ -17,7 +17,8 @@ from exactlog.core.codec.compression import Compression
 from exactlog.core.config.definition import nearest_name
 from exactlog.core.model.errors import ExactlogError
 from exactlog.core.model.topic_name import reason_name_is_invalid
-from exactlog.pipeline.read.read_options import InvalidOptionError
+from exactlog.pipeline.connection import Connection, split_security_options
+from exactlog.pipeline.errors import InvalidOptionError
 
 TRANSACTION_TIMEOUT_MS_DEFAULT: Final = 900_000
 """Fifteen minutes, the default of the broker's `transaction.max.timeout.ms`."""
@@ -61,6 +62,7 @@ class WriteOptions(Struct, frozen=True, kw_only=True):
 
     Attributes:
         bootstrap: comma-separated `host:port` addresses.
+        client_properties: see `Connection.properties`.
         topic: the target of every row. None uses the `topic` column.
         txn_app_id: the name under which batches are recorded. None disables deduplication.
         txn_version: the batch number. None in a stream, which uses the micro-batch number.
@@ -69,12 +71,17 @@ class WriteOptions(Struct, frozen=True, kw_only=True):
     """
 
     bootstrap: str
+    client_properties: tuple[tuple[str, str], ...] = ()
     topic: str | None = None
     txn_app_id: str | None = None
     txn_version: int | None = None
     txn_input: str | None = None
     transaction_timeout_ms: int = TRANSACTION_TIMEOUT_MS_DEFAULT
     compression: Compression = Compression.NONE
+
+    @property
+    def connection(self) -> Connection:
+        return Connection(self.bootstrap, self.client_properties)
 
     @property
     def group_id(self) -> str | None:
@@ -89,7 +96,8 @@ def parse_write_options(options: Mapping[str, str], *, is_stream: bool = False) 
         InvalidOptionError: an option is unknown, malformed, missing, or conflicts with another.
         ClientUrlError: the broker address is malformed.
     """
-    given = _by_documented_name(options, is_stream=is_stream)
+    properties, others = split_security_options(options)
+    given = _by_documented_name(others, is_stream=is_stream)
     bootstrap = given.get("bootstrap", "").removeprefix("kafka://")
     if not bootstrap:
         raise InvalidOptionError("the option bootstrap is missing", hint='Set option("bootstrap", "host:port").')
@@ -104,6 +112,7 @@ def parse_write_options(options: Mapping[str, str], *, is_stream: bool = False) 
         raise InvalidOptionError(f"compression must be one of {', '.join(_CODECS)}, not {codec!r}")
     return WriteOptions(
         bootstrap=bootstrap,
+        client_properties=properties,
         topic=given.get("topic"),
         txn_app_id=given.get("txnAppId"),
         txn_version=txn_version,

@@ -301,7 +301,7 @@ def test_unreported_records_prevent_the_commit(options, sequence):
     """Simulates a zombie attempt that writes to the transaction without reporting it."""
     transaction = begin(options, options.group_id)
     outcome = write(options, transaction, rows([b"x"]))
-    client_thread = sink_transaction.ClientThread(options.bootstrap, sink_transaction.SINK_SETTINGS)
+    client_thread = sink_transaction.ClientThread(options.connection, sink_transaction.SINK_SETTINGS)
     stray = build_batch(
         [NewRecord(b"stray")],
         producer_id=transaction.shared.producer_id,
