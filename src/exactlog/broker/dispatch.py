@@ -7,7 +7,7 @@ unknown version of ApiVersions, which gets a response so that the client can pic
 import asyncio
 import logging
 import sys
-from collections.abc import Callable, Coroutine, Sequence
+from collections.abc import Callable, Coroutine, Mapping, Sequence
 from time import perf_counter
 
 from msgspec import Struct
@@ -75,10 +75,16 @@ class _TimedSlot(Struct):
 
 
 class Dispatcher:
-    """Handles the frames of all of a broker's connections, and applies the injected `faults`, if any."""
+    """Handles the frames of all of a broker's connections, and applies the injected `faults`, if any.
 
-    def __init__(self, broker: BrokerServices, faults: AnswerFaults | None = None) -> None:
+    `handlers` replace those of `API_TABLE`, by API key.
+    """
+
+    def __init__(
+        self, broker: BrokerServices, faults: AnswerFaults | None = None, handlers: Mapping[int, Handler] | None = None
+    ) -> None:
         self._broker = broker
+        self._handlers = handlers or {}
         self._faults = faults
         self._tasks: set[asyncio.Task[None]] = set()
         self._is_reading = False
@@ -154,7 +160,7 @@ class Dispatcher:
         request = APIS[header.api_key].request
         route = _Route(
             decoder(request, header.api_version),
-            api.handler,
+            self._handlers.get(api.key, api.handler),
             ResponseFormat(
                 encoder(APIS[header.api_key].response, header.api_version),
                 RESPONSE_HEADERS[response_header_version(header.api_key, header.api_version)],

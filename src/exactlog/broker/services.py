@@ -1,6 +1,7 @@
 """The broker components that API handlers can use."""
 
 from collections.abc import Callable, Mapping
+from typing import Protocol
 from uuid import UUID, uuid4
 
 from msgspec import Struct, field
@@ -46,11 +47,59 @@ class ClusterView(Struct, frozen=True):
         brokers: the address of each broker, by node id.
         replicas: the node ids of all brokers, the leader first. Each one holds every partition.
         in_sync: the node ids of those that have all committed data.
+        racks: the rack of each broker that has one.
     """
 
     brokers: Mapping[int, Address]
     replicas: tuple[int, ...]
     in_sync: tuple[int, ...]
+    racks: Mapping[int, str] = {}
+
+
+class MemberStatus(Struct, frozen=True, kw_only=True):
+    """One member of a cluster. `entries_behind` counts the committed entries that it lacks, if that is known."""
+
+    node_id: int
+    bootstrap_servers: str
+    http_url: str | None
+    rack: str | None
+    in_sync: bool
+    entries_behind: int | None = None
+
+
+class ClusterStatus(Struct, frozen=True, kw_only=True):
+    """The cluster as one member sees it.
+
+    Attributes:
+        epoch: rises with every takeover.
+        leader: None while this member hears no leader.
+        hint_bytes: the size of this member's hints.
+        failovers: the takeovers since this member started.
+    """
+
+    epoch: int
+    leader: MemberStatus | None
+    members: tuple[MemberStatus, ...]
+    hint_bytes: int
+    failovers: int
+
+
+class Membership(Protocol):
+    """A broker's place in a cluster. A broker keeps one role for its whole life."""
+
+    @property
+    def is_follower(self) -> bool:
+        """Whether the broker only reads what the leader has published."""
+
+    @property
+    def is_current(self) -> bool:
+        """Whether it may serve reads now. A leader needs its lease. A follower must be in sync and hear its leader."""
+
+    def view(self, listener: str = "") -> ClusterView:
+        """Return the brokers as the clients of a listener see them."""
+
+    def status(self) -> ClusterStatus:
+        """Return the state of the cluster, for operators."""
 
 
 class BrokerServices(Struct, frozen=True, kw_only=True):
@@ -74,8 +123,8 @@ class BrokerServices(Struct, frozen=True, kw_only=True):
     """Returns the advertised address, which is known once the server is listening."""
     api_versions: tuple[ApiVersion, ...]
     """The version ranges in the ApiVersions response."""
-    cluster: Callable[[], ClusterView] | None = None
-    """Returns the current view if this broker leads a cluster. It is None on a single node."""
+    cluster: Membership | None = None
+    """None on a single node."""
     first_sequences: FirstSequences = field(default_factory=FirstSequences)
     new_topic_id: Callable[[], UUID] = random_topic_id
     authorizer: Authorizer = AllowAll()
@@ -95,9 +144,15 @@ class BrokerServices(Struct, frozen=True, kw_only=True):
         """The id of this broker in its cluster."""
         return self.config.node_id
 
+    @property
+    def is_follower(self) -> bool:
+        """Whether this broker follows the leader of a cluster, and so has read-only partitions and no coordinators."""
+        return self.cluster is not None and self.cluster.is_follower
+
     def view(self) -> ClusterView:
         """Return the brokers as clients see them. This broker leads all partitions and coordinators."""
         if self.cluster is not None:
-            return self.cluster()
+            return self.cluster.view()
         alone = (self.node_id,)
-        return ClusterView({self.node_id: self.advertised()}, alone, alone)
+        racks = {self.node_id: self.config.broker_rack} if self.config.broker_rack else {}
+        return ClusterView({self.node_id: self.advertised()}, alone, alone, racks)

@@ -1,8 +1,9 @@
 """A cluster member as `exactlog serve` runs it.
 
-The member owns the directory lock and the protocol threads for its whole life. Its Kafka port is served by a
-`FollowerFront`, except while it leads. Each takeover starts a new broker on the up-to-date directory, so a failover is
-an ordinary startup. When the leadership ends, that broker is killed and its clients get no further response.
+The member owns the directory lock, the protocol threads and the HTTP socket for its whole life. Clients are served by a
+`FollowerNode`, except while it leads. Each takeover starts a new broker on the up-to-date directory, so a failover is
+an ordinary startup. When the leadership ends, that broker is killed. Its Kafka clients get no further response, and its
+HTTP clients learn that the outcome of their writes is unknown.
 """
 
 import asyncio
@@ -25,18 +26,21 @@ from exactlog.cluster.protocol.leader import Leader
 from exactlog.cluster.protocol.link import Dial
 from exactlog.cluster.protocol.member import Member, check_membership
 from exactlog.cluster.protocol.record_store import EtcdRecordStore, RecordStore
-from exactlog.cluster.serving.follower_front import FollowerFront
+from exactlog.cluster.serving.follower_node import FollowerNode
 from exactlog.cluster.serving.leader_node import LeaderNode
-from exactlog.cluster.settings import check_cluster_config, cluster_tls, listen_address, print_address
+from exactlog.cluster.serving.membership import MemberView
+from exactlog.cluster.settings import (
+    advertised_http_url,
+    check_cluster_config,
+    cluster_tls,
+    listen_address,
+    print_address,
+)
 from exactlog.core.cluster.cluster_record_format import FORMAT_VERSION, ClusterRecord, MemberEntry
 from exactlog.core.config.broker_configs import BrokerConfig
 from exactlog.core.model.errors import ConfigError
-from exactlog.core.model.metrics import Registry
-from exactlog.network.limits import NetworkLimits
-from exactlog.network.server import ListenError, TcpServer
-from exactlog.node.clock import SystemClock
+from exactlog.network.server import ListenError, bind
 from exactlog.storage.fs.atomic_write import remove_tree
-from exactlog.storage.fs.descriptor_limit import RESERVED_DESCRIPTORS, raise_descriptor_limit
 from exactlog.storage.fs.directory_lock import DirectoryLock
 from exactlog.storage.fs.filesystem import OsFilesystem
 
@@ -76,10 +80,13 @@ class ClusterNode:
         self._dial = dial
         self._log_file_bytes = log_file_bytes
         self.host, self.port, self.node_id, self.cluster_id = config.host, config.port, config.node_id, ""
+        self.http_url: str | None = None
         self._resources = ExitStack()
         self._replica: Replica | None = None
         self._member: Member | None = None
-        self._front: TcpServer | None = None
+        self._view: MemberView | None = None
+        self._http_socket: socket.socket | None = None
+        self._following: FollowerNode | None = None
         self._serving: tuple[LeaderNode, Leader] | None = None
         self._takeovers: asyncio.Queue[Leader] = asyncio.Queue()
         self._roles: asyncio.Task[None] | None = None
@@ -92,10 +99,6 @@ class ClusterNode:
     def bootstrap_servers(self) -> str:
         """The `bootstrap.servers` value of this member."""
         return self.config.advertised or print_address(self.host, self.port)
-
-    @property
-    def http_url(self) -> None:
-        """None, because a member does not serve HTTP."""
 
     @property
     def is_leader(self) -> bool:
@@ -147,14 +150,21 @@ class ClusterNode:
             on_handover=lambda leader: _call_soon(loop, self._begin_handover, leader),
             on_failure=lambda error: _call_soon(loop, self._fail, error),
         )
-        await self._start_front()
-        self.config = replace(self.config, node_id=self.node_id, host=self.host, port=self.port)
+        self._view = MemberView(self._member, self._replica)
+        if self.config.has_http:  # it stays open, so connections wait during a change of role instead of failing
+            self._http_socket = self._resources.enter_context(await bind(self.config.http_host, self.config.http_port))
+        self.config = replace(self.config, node_id=self.node_id)
+        first = await self._follow()
+        self.host, self.port, self.http_url = first.host, first.port, first.http_url
+        self.config = replace(self.config, host=self.host, port=self.port, http_port=first.http_port)
         entry = MemberEntry(
             node_id=self.node_id,
             directory_id=identity.directory_id,
             bootstrap_servers=self.bootstrap_servers,
             link_address=self.config.cluster_advertised or print_address(*listener.getsockname()[:2]),
             format_max=FORMAT_VERSION,
+            rack=self.config.broker_rack,
+            http_url=advertised_http_url(self.config, first.http_url),
         )
 
         def register(record: ClusterRecord) -> ClusterRecord:
@@ -194,35 +204,32 @@ class ClusterNode:
             )
         return identity
 
-    async def _start_front(self) -> None:
-        member, config = self._member, self.config
-        assert member is not None
-        front = FollowerFront(config, leader_address=lambda: member.leader_address, record=lambda: member.stored.record)
-        # A forwarded request takes a second descriptor, and clients must never take those that replication needs.
-        descriptors = raise_descriptor_limit(2 * config.connections_max + RESERVED_DESCRIPTORS)
-        limits = NetworkLimits(
-            frame_bytes_max=config.socket_request_max_bytes,
-            connections_max=max(1, min(config.connections_max, (descriptors - RESERVED_DESCRIPTORS) // 2)),
-            idle_ms_max=config.connections_max_idle_ms,
-        )
-        self._front = TcpServer(front, limits, Registry(), SystemClock())
-        self.host, self.port = await self._front.start(self.host, self.port)
+    async def _follow(self) -> FollowerNode:
+        """Start the broker of a follower."""
+        assert self._view is not None
+        self._view.leading = None
+        node = self._following = FollowerNode(self.config, self._view)
+        node.http_socket = self._http_socket
+        await node.start()
+        return node
 
     async def _change_roles(self) -> None:
         try:
             while True:
                 leader = await self._takeovers.get()
-                assert self._front is not None
-                self._front.abort()
-                await self._front.stop(drain_ms=0)
+                assert self._following is not None
+                self._following.abandon()
                 await self._lead(leader)
-                await self._start_front()
+                await self._follow()
         except Exception as error:  # noqa: BLE001  `wait_stopped` raises it
             self._fail(error)
 
     async def _lead(self, leader: Leader) -> None:
         """Serve clients until the leadership ends."""
-        loop, node = asyncio.get_running_loop(), LeaderNode(self.config, leader)
+        assert self._view is not None
+        self._view.leading, self._following = leader, None
+        loop, node = asyncio.get_running_loop(), LeaderNode(self.config, leader, self._view)
+        node.http_socket = self._http_socket
         try:
             await node.start()
         except Exception:
@@ -231,7 +238,7 @@ class ClusterNode:
             raise
         self._serving = node, leader
         # The kill is scheduled before any commit fails, so no client gets an error for a write in doubt.
-        leader.when_closed(lambda: _call_soon(loop, LeaderNode.kill, node))
+        leader.when_closed(lambda: _call_soon(loop, LeaderNode.abandon, node))
         await node.wait_stopped()
         self._serving = None
 
@@ -260,6 +267,8 @@ class ClusterNode:
         if self._roles is not None:
             self._roles.cancel()
             await asyncio.wait([self._roles])
+        if self._following is not None:
+            await self._following.stop()
         if self._serving is not None:
             node, leader = self._serving
             await node.stop()
@@ -278,8 +287,8 @@ class ClusterNode:
         for task in (self._roles, self._handover):
             if task is not None:
                 task.cancel()
-        if self._front is not None:
-            self._front.abort()
+        if self._following is not None:
+            self._following.kill()
         if self._serving is not None:
             node, leader = self._serving
             leader.resign()  # releases the broker's threads, which `kill` waits for

@@ -1,6 +1,7 @@
 """Checks a broker configuration for use in a cluster."""
 
 import ipaddress
+import re
 from typing import Final
 
 from exactlog.cluster.protocol.record_store import parse_etcd_urls
@@ -10,6 +11,7 @@ from exactlog.core.model.errors import ConfigError
 
 _ANY_ADDRESS: Final = ("0.0.0.0", "::")  # noqa: S104  compared, not bound
 _TLS_KEYS: Final = "cluster.tls.ca, cluster.tls.cert and cluster.tls.key"
+_HTTP_URL: Final = re.compile(r"https?://(\[[0-9A-Fa-f:.]+\]|[A-Za-z0-9._-]+)(:[0-9]{1,5})?/?")
 
 
 def check_cluster_config(config: BrokerConfig) -> None:
@@ -22,7 +24,6 @@ def check_cluster_config(config: BrokerConfig) -> None:
         (config.data_dir is None, "in.memory=true", "a member needs a data directory"),
         (config.flush_mode != "commit", f"flush.mode={config.flush_mode}", "a cluster syncs every commit"),
         (config.commit_engine != "journal", "commit.engine=files", "a cluster commits through its replication log"),
-        (config.has_http, "http.port", "a member does not serve HTTP"),
     ):
         if is_set:
             raise ConfigError(f"{setting} cannot be used with cluster.etcd: {reason}", hint="Remove that setting.")
@@ -31,6 +32,16 @@ def check_cluster_config(config: BrokerConfig) -> None:
         _check_is_protected(config, host)
     if config.cluster_advertised and parse_host_port(config.cluster_advertised) is None:
         raise ConfigError(f"cluster.advertised={config.cluster_advertised} is not of the form HOST:PORT")
+    if config.http_advertised and not _HTTP_URL.fullmatch(config.http_advertised):
+        raise ConfigError(
+            f"http.advertised={config.http_advertised} is not a URL without a path",
+            hint="Use a value like http://node1.example.com:8080.",
+        )
+    if config.has_http and config.http_host in _ANY_ADDRESS and not config.http_advertised:
+        raise ConfigError(
+            f"a member with http.host={config.http_host} needs http.advertised, because followers redirect to it",
+            hint="Set http.advertised=http://HOST:PORT.",
+        )
     for listening, advertised, key in (
         (host, config.cluster_advertised, "cluster.advertised"),
         (config.host, config.advertised, "advertised"),
@@ -67,6 +78,11 @@ def cluster_tls(config: BrokerConfig) -> ClusterTls | None:
         ConfigError: they are incomplete or cannot be loaded.
     """
     return load_cluster_tls(config.cluster_tls_ca, config.cluster_tls_cert, config.cluster_tls_key, names=_TLS_KEYS)
+
+
+def advertised_http_url(config: BrokerConfig, listening_url: str | None) -> str:
+    """Return the URL under which a member registers its HTTP server, or empty text if it has none."""
+    return "" if listening_url is None else config.http_advertised.rstrip("/") or listening_url
 
 
 def listen_address(config: BrokerConfig) -> tuple[str, int]:

@@ -5,6 +5,7 @@ up ten times a second. The subclass adds the connection limits that uvicorn leav
 """
 
 import asyncio
+import socket
 from typing import Any, Final
 
 import msgspec
@@ -20,12 +21,13 @@ from exactlog.http.application import Application
 from exactlog.http.guard import is_loopback
 from exactlog.http.limits import HEAD_BYTES_MAX, IDLE_TIMEOUT_S, RECEIVE_TIMEOUT_S, SEND_TIMEOUT_S
 from exactlog.http.local_connection import LocalBroker
-from exactlog.http.problems import MEDIA_TYPE, RETRY_AFTER_S, ProblemError, invalid, unavailable
+from exactlog.http.problems import MEDIA_TYPE, RETRY_AFTER_S, ProblemError, invalid, outcome_unknown, unavailable
 from exactlog.network.connection import Peer
 from exactlog.network.server import LISTEN_BACKLOG, bind
 from exactlog.storage.fs.filesystem import Filesystem
 
 _STOP_POLL_S: Final = 0.005
+_KEYED_PATH_ENDS: Final = ("/batch", "/records", "/transactions:run")  # the writes that honor an Idempotency-Key
 
 
 class HttpServer:
@@ -35,6 +37,7 @@ class HttpServer:
         self, services: BrokerServices, dispatcher: Dispatcher, filesystem: Filesystem, *, connections_max: int
     ) -> None:
         self._config = services.config
+        self._is_follower = services.is_follower
         self._connections_max = connections_max
         self._broker = LocalBroker(dispatcher)
         self._application = Application(services, self._broker, filesystem)
@@ -44,14 +47,14 @@ class HttpServer:
             "exactlog_http_connections", "Open HTTP connections.", read=lambda: len(self._state.connections)
         )
 
-    async def start(self) -> tuple[str, int]:
-        """Start listening, and return the bound address.
+    async def start(self, bound: socket.socket | None = None) -> tuple[str, int]:
+        """Start listening, and return the bound address. A `bound` socket stays open when the server stops.
 
         Raises:
             ListenError: the address cannot be bound.
             ConfigError: the address is not loopback, and there is no token.
         """
-        listening = await bind(self._config.http_host, self._config.http_port)
+        listening = await bind(self._config.http_host, self._config.http_port) if bound is None else bound.dup()
         host, port = listening.getsockname()[:2]
         if not self._config.http_token and not is_loopback(host):
             listening.close()
@@ -74,10 +77,11 @@ class HttpServer:
         self._listener = await loop.create_server(
             lambda: _Protocol(config, self._state, self._connections_max), sock=listening, backlog=LISTEN_BACKLOG
         )
-        caller = self._application.caller(Peer(host, port))
-        recovery = loop.create_task(self._application.state.transactions.recover(caller))
-        self._state.tasks.add(recovery)
-        recovery.add_done_callback(self._state.tasks.discard)
+        if not self._is_follower:
+            caller = self._application.caller(Peer(host, port))
+            recovery = loop.create_task(self._application.state.transactions.recover(caller))
+            self._state.tasks.add(recovery)
+            recovery.add_done_callback(self._state.tasks.discard)
         return host, port
 
     async def stop(self, *, drain_ms: int) -> None:
@@ -92,6 +96,12 @@ class HttpServer:
         self.abort()
         if self._state.tasks:
             await asyncio.wait(self._state.tasks)
+
+    def fail_requests(self) -> None:
+        """Respond to the requests in flight that this member's role has changed. `abort` must follow immediately."""
+        for connection in tuple(self._state.connections):
+            assert isinstance(connection, _Protocol)
+            connection.fail_request(may_have_written=not self._is_follower)
 
     def abort(self) -> None:
         """Drop every connection without responding, as a crash would."""
@@ -194,6 +204,19 @@ class _Protocol(HttpToolsProtocol):
         super().resume_writing()
         if self._send_timer is not None:
             self._send_timer.cancel()
+
+    def fail_request(self, *, may_have_written: bool) -> None:
+        """Respond to the current request, unless there is none or its response has begun."""
+        cycle = self.cycle
+        if cycle is None or cycle.response_started or self.transport.is_closing():  # type: ignore[redundant-expr]
+            return
+        cycle.disconnected = True
+        if may_have_written and cycle.scope["method"] not in ("GET", "HEAD"):
+            has_key = any(name == b"idempotency-key" for name, _ in cycle.scope["headers"])
+            is_kept = has_key and cycle.scope["path"].endswith(_KEYED_PATH_ENDS)
+            self._reject(outcome_unknown("this member is no longer the leader", has_key=is_kept))
+        else:
+            self._reject(unavailable("the leader of the cluster has changed"))
 
     def _reject(self, error: ProblemError) -> None:
         """Respond without the application, and close the connection."""

@@ -7,12 +7,13 @@ or responding.
 
 import asyncio
 import logging
+import socket
 import uuid
-from collections.abc import Callable
+from collections.abc import Callable, Mapping
 from concurrent.futures import ThreadPoolExecutor
 from typing import TYPE_CHECKING
 
-from exactlog.broker.api_table import ADVERTISED_VERSIONS
+from exactlog.broker.api_table import ADVERTISED_VERSIONS, Handler
 from exactlog.broker.coordinator.groups import GroupCoordinator
 from exactlog.broker.coordinator.transaction_export import TransactionExport
 from exactlog.broker.coordinator.transactions import TransactionCoordinator
@@ -21,7 +22,7 @@ from exactlog.broker.faults.response_faults import AnswerFaults
 from exactlog.broker.maintenance import TopicMaintenance
 from exactlog.broker.producer_ids import ProducerIds
 from exactlog.broker.running_config import RunningConfig
-from exactlog.broker.services import Address, BrokerServices, ClusterView, random_topic_id
+from exactlog.broker.services import Address, BrokerServices, Membership, random_topic_id
 from exactlog.broker.state.fetch_budget import FetchBudget
 from exactlog.broker.state.fetch_sessions import Sessions
 from exactlog.broker.timers import Timers
@@ -136,7 +137,8 @@ class Node:
             self._parts = _Parts(self)
             self.cluster_id = self._parts.services.cluster_id
             self.host, self.port = await self._parts.server.start(self.config.host, self.config.port)
-            self._parts.start_coordinating()
+            if not self.is_follower:
+                self._parts.start_coordinating()
             if http_server is not None:
                 self.http_host, self.http_port = await self._parts.start_http(http_server)
         except BaseException:
@@ -155,6 +157,12 @@ class Node:
             self._is_killed = True
             self._parts.abort()
         self._release()
+
+    def abandon(self) -> None:
+        """Kill the node because its role in a cluster has ended. HTTP requests in flight get an error first."""
+        if self._parts is not None and not self._is_killed:
+            self._parts.fail_http_requests()
+        self.kill()
 
     async def wait_stopped(self) -> None:
         """Wait until the node has stopped, for any reason.
@@ -192,9 +200,19 @@ class Node:
             _logger.critical("%s", self.stop_reason)
             self.kill()
 
-    # --- steps of the startup that the leader of a cluster overrides ---
+    # --- steps of the startup that the members of a cluster override ---
 
-    cluster_view: Callable[[], ClusterView] | None = None
+    membership: Membership | None = None
+    registry_class: type[TopicRegistry] = TopicRegistry
+    handlers: Mapping[int, Handler] | None = None
+    """Handlers that replace the ordinary ones, by API key."""
+    http_socket: socket.socket | None = None
+    """A bound socket for HTTP that outlives the node."""
+
+    @property
+    def is_follower(self) -> bool:
+        """Whether the node only serves reads. It must then start nothing that writes."""
+        return self.membership is not None and self.membership.is_follower
 
     def lock_directory(self) -> DirectoryLock | None:
         """Lock the data directory, if there is one."""
@@ -278,7 +296,7 @@ class _Parts:
         )
         self.export = self._make_export()
         self.services = self._assemble_services(leader_epoch)
-        self.dispatcher = Dispatcher(self.services, node.faults)
+        self.dispatcher = Dispatcher(self.services, node.faults, node.handlers)
         self.server = TcpServer(
             node.frame_handler(self.dispatcher),
             _network_limits(config, connections_max),
@@ -289,6 +307,11 @@ class _Parts:
             UNCOMMITTED_BYTES_PER_BROKER_MAX, pause=self.server.pause_reading, resume=self.server.resume_reading
         )
         self.upkeep = TopicMaintenance(self.topics, node.clock)
+        if not node.is_follower:
+            self._schedule_maintenance()
+
+    def _schedule_maintenance(self) -> None:
+        config = self._node.config
         if self._flush_mode is FlushMode.INTERVAL:
             self._every(config.flush_interval_ms, self.committer.sync)
         self._every(_PRODUCER_EXPIRY_CHECK_MS, self._expire_producers)
@@ -308,8 +331,8 @@ class _Parts:
         )
 
     def _make_export(self) -> TransactionExport | None:
-        """Create the human-readable export of transaction state. An in-memory broker has none."""
-        if self._node.config.data_dir is None:
+        """Create the human-readable export of transaction state. In-memory brokers and followers have none."""
+        if self._node.config.data_dir is None or self._node.is_follower:
             return None
         return TransactionExport(
             self._node.filesystem,
@@ -340,7 +363,11 @@ class _Parts:
         self._http = server_class(
             self.services, self.dispatcher, self._node.filesystem, connections_max=self._http_connections_max
         )
-        return await self._http.start()
+        return await self._http.start(self._node.http_socket)
+
+    def fail_http_requests(self) -> None:
+        if self._http is not None:
+            self._http.fail_requests()
 
     def _load_topics(self, leader_epoch: int) -> TopicRegistry:
         config = self._node.config
@@ -364,7 +391,7 @@ class _Parts:
             metrics=self._node.metrics_registry,
             journal=self.durability.redone,
         )
-        topics = TopicRegistry(
+        topics = self._node.registry_class(
             catalog=self.catalog,
             store=store,
             topic_defaults=self.running.current.topic_defaults,
@@ -397,7 +424,7 @@ class _Parts:
             advertised=lambda: Address(*(config.advertised_address or (node.host, node.port))),
             api_versions=ADVERTISED_VERSIONS,
             authorizer=node.authorizer,
-            cluster=node.cluster_view,
+            cluster=node.membership,
         )
 
     def _every(self, interval_ms: int, work: Callable[[], None]) -> None:

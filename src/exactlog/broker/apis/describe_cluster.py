@@ -26,12 +26,13 @@ def handle(request: DescribeClusterRequest, context: RequestContext) -> Describe
             error_code=ErrorCode.MISMATCHED_ENDPOINT_TYPE if is_known else ErrorCode.UNSUPPORTED_ENDPOINT_TYPE,
             error_message="This node is a broker and supports only endpoint type 1.",
         )
+    view = broker.view()
     return DescribeClusterResponse(
         cluster_id=broker.cluster_id,
         controller_id=broker.node_id,
         brokers=tuple(
-            DescribeClusterBroker(broker_id=node_id, host=address.host, port=address.port)
-            for node_id, address in broker.view().brokers.items()
+            DescribeClusterBroker(broker_id=node_id, host=address.host, port=address.port, rack=view.racks.get(node_id))
+            for node_id, address in view.brokers.items()
         ),
         cluster_authorized_operations=(
             cluster_authorized_operations(context) if request.include_cluster_authorized_operations else NOT_ASKED

@@ -16,6 +16,9 @@ KAFKA_STORAGE_ERROR, LEADER_NOT_AVAILABLE, INVALID_REQUEST (invalid isolation le
 from a replica, or a storage error before version 6).
 
 As in Kafka, an unknown or unauthorized partition does not end the wait for the others. Any other error does.
+
+In a cluster, the leader sends a consumer to an in-sync follower of its rack (KIP-392). A follower responds with
+OFFSET_NOT_AVAILABLE beyond its own end, and leaves every other error but TOPIC_AUTHORIZATION_FAILED to the leader.
 """
 
 from collections.abc import Coroutine, Sequence
@@ -29,7 +32,8 @@ from exactlog.broker.handling.leader_epochs import leader_epoch_error
 from exactlog.broker.refusal import Refusal, refuse
 from exactlog.broker.rejection_log import log_rejection
 from exactlog.broker.request_context import RequestContext
-from exactlog.broker.state.fetch_sessions import FetchScope, Partition, Read
+from exactlog.broker.services import BrokerServices
+from exactlog.broker.state.fetch_sessions import FetchScope, Partition, Read, needs_attention
 from exactlog.broker.topics.partition_lookup import find_partition, open_partitions
 from exactlog.broker.topics.topic_registry import Topic
 from exactlog.core.codec.wire_types import Buffer
@@ -58,12 +62,13 @@ TOPIC_IDS_SINCE = 13
 LEADER_ADDRESS_SINCE = 16
 READ_COMMITTED = IsolationLevel.READ_COMMITTED.value
 ISOLATION_LEVELS = frozenset(IsolationLevel)
-NO_EPOCH = -1
 NON_URGENT_ERRORS = frozenset(
     {ErrorCode.UNKNOWN_TOPIC_OR_PARTITION, ErrorCode.UNKNOWN_TOPIC_ID, ErrorCode.TOPIC_AUTHORIZATION_FAILED}
 )
 """Errors that do not end the wait. They are returned with the other partitions' records."""
 LEADER_HAS_CHANGED = frozenset({ErrorCode.NOT_LEADER_OR_FOLLOWER, ErrorCode.FENCED_LEADER_EPOCH})
+FOLLOWER_ERRORS = frozenset({ErrorCode.OFFSET_NOT_AVAILABLE, ErrorCode.TOPIC_AUTHORIZATION_FAILED})
+"""The errors that a follower reports itself. Others may be due to its lag, and could make a consumer reset."""
 
 
 class _Resolved(Struct, frozen=True):
@@ -104,13 +109,16 @@ def _reject_isolation_level(request: FetchRequest, context: RequestContext) -> F
 class _Fetch:
     """A Fetch request in progress."""
 
-    __slots__ = ("context", "is_replica", "request", "scope")
+    __slots__ = ("context", "is_follower", "is_replica", "nearer", "request", "scope")
 
     def __init__(self, request: FetchRequest, context: RequestContext, scope: FetchScope) -> None:
         self.request = request
         self.context = context
         self.scope = scope
         self.is_replica = max(request.replica_id, request.replica_state.replica_id) >= 0
+        broker = context.broker
+        self.is_follower = broker.is_follower
+        self.nearer = _followers_in_rack(broker, request.rack_id) if request.rack_id and not self.is_follower else ()
 
     # --- resolving partitions ---
 
@@ -153,7 +161,7 @@ class _Fetch:
 
     def _find_partition(self, topic: Topic, part: FetchPartition) -> PartitionLog | ErrorCode:
         found = find_partition(self.context.broker.topics, topic.name, part.partition)
-        if isinstance(found, ErrorCode):
+        if isinstance(found, ErrorCode) or self.is_follower:  # a follower's records are the same in every epoch
             return found
         epoch = part.current_leader_epoch
         rejection = leader_epoch_error(self.context, epoch) if epoch >= 0 else None
@@ -205,15 +213,16 @@ class _Fetch:
         for part in requested:
             partition = part.partition
             if isinstance(partition, ErrorCode):
-                waits = partition in NON_URGENT_ERRORS
-                (unknown if waits else read).append((part.key, self._failed(part.request, partition)))
+                data = self._failed(part.request, partition)
+                waits = data.error_code in NON_URGENT_ERRORS
+                (unknown if waits else read).append((part.key, data))
                 is_urgent = is_urgent or not waits
                 continue
             data = self._read_partition(partition, part.request, bytes_left=bytes_left, is_first=bytes_read == 0)
             size = len(data.records) if data.records is not None else 0
             bytes_read += size
             bytes_left = max(0, bytes_left - size)
-            is_urgent = is_urgent or data.error_code != ErrorCode.NONE or data.diverging_epoch.epoch != NO_EPOCH
+            is_urgent = is_urgent or needs_attention(data)
             read.append((part.key, data))
         return _ReadResult(read + unknown, bytes_read, is_urgent)
 
@@ -224,11 +233,20 @@ class _Fetch:
         if part.last_fetched_epoch >= 0:
             diverged = self._check_history(partition, part)
             if diverged is not None:
-                return diverged
+                return self._failed(part, ErrorCode.OFFSET_NOT_AVAILABLE) if self.is_follower else diverged
         committed, log_start_offset = partition.committed, partition.log_start_offset
         high_watermark, stable_offset = committed.end_offset, committed.last_stable_offset
         if not log_start_offset <= offset <= high_watermark:
-            return self._failed(part, ErrorCode.OFFSET_OUT_OF_RANGE)
+            is_lagging = self.is_follower and offset > high_watermark
+            return self._failed(part, ErrorCode.OFFSET_NOT_AVAILABLE if is_lagging else ErrorCode.OFFSET_OUT_OF_RANGE)
+        if self.nearer:
+            return PartitionData(
+                partition_index=part.partition,
+                high_watermark=high_watermark,
+                last_stable_offset=stable_offset,
+                log_start_offset=log_start_offset,
+                preferred_read_replica=self.nearer[part.partition % len(self.nearer)],
+            )
         is_committed_only = self.request.isolation_level == READ_COMMITTED
         aborted = None
         try:
@@ -280,7 +298,9 @@ class _Fetch:
         if error is ErrorCode.KAFKA_STORAGE_ERROR and version < STORAGE_ERROR_SINCE:
             error = ErrorCode.NOT_LEADER_OR_FOLLOWER
         leader = LeaderIdAndEpoch()
-        if version >= LEADER_ADDRESS_SINCE and error in LEADER_HAS_CHANGED:
+        if self.is_follower:
+            error = error if error in FOLLOWER_ERRORS else ErrorCode.NOT_LEADER_OR_FOLLOWER
+        elif version >= LEADER_ADDRESS_SINCE and error in LEADER_HAS_CHANGED:
             leader = LeaderIdAndEpoch(leader_id=broker.node_id, leader_epoch=broker.leader_epoch)
         return PartitionData(
             partition_index=part.partition,
@@ -301,9 +321,19 @@ class _Fetch:
             and any(data.current_leader.leader_id >= 0 for _, data in found.partitions)
         ):
             broker, address = self.context.broker, self.context.broker.advertised()
-            endpoint = NodeEndpoint(node_id=broker.node_id, host=address.host, port=address.port)
+            endpoint = NodeEndpoint(
+                node_id=broker.node_id, host=address.host, port=address.port, rack=broker.config.broker_rack or None
+            )
             return replace(response, node_endpoints=(endpoint,))
         return response
+
+
+def _followers_in_rack(broker: BrokerServices, rack: str) -> tuple[int, ...]:
+    """Return the in-sync followers of a consumer's rack, or none if the leader is in that rack too."""
+    if broker.cluster is None or rack == broker.config.broker_rack:
+        return ()
+    view = broker.view()
+    return tuple(node_id for node_id in view.in_sync if view.racks.get(node_id) == rack)
 
 
 def _aborted_in(committed: CommittedLog, offset: Offset, records: Buffer) -> tuple[AbortedTransaction, ...]:

@@ -127,7 +127,10 @@ def _respond(request: MetadataRequest, context: RequestContext, errors: Found) -
         topics = tuple([_look_up(each, request, context, view, errors) for each in _requested(request.topics)])
     return MetadataResponse(
         brokers=tuple(
-            [MetadataResponseBroker(node_id=node, host=at.host, port=at.port) for node, at in view.brokers.items()]
+            [
+                MetadataResponseBroker(node_id=node, host=at.host, port=at.port, rack=view.racks.get(node))
+                for node, at in view.brokers.items()
+            ]
         ),
         cluster_id=broker.cluster_id,
         controller_id=broker.node_id,

@@ -181,10 +181,16 @@ class SessionScope(FetchScope):
                 key,
                 _sent_offsets(data),
                 has_records=bool(data.records),
-                force=data.error_code != ErrorCode.NONE or data.diverging_epoch.epoch != NO_EPOCH_END,
+                force=needs_attention(data),
             )
         ]
         return _response(changed, session_id=session.session_id)
+
+
+def needs_attention(data: PartitionData) -> bool:
+    """Return whether the client must act on a partition's result even if it has no records."""
+    is_diverged = data.diverging_epoch.epoch != NO_EPOCH_END
+    return data.error_code != ErrorCode.NONE or is_diverged or data.preferred_read_replica >= 0
 
 
 def _forgotten(request: FetchRequest, *, takes_ids: bool) -> list[PartitionKey]:

@@ -8,16 +8,18 @@ from contextlib import suppress
 from typing import Final
 
 from exactlog.broker.dispatch import Dispatcher
-from exactlog.broker.services import Address, ClusterView
+from exactlog.broker.local_requests import LocalRequests
 from exactlog.broker.timers import Timers
 from exactlog.broker.topics.topic_registry import TopicRegistry
 from exactlog.cluster.disk.partitions import committed_tails
 from exactlog.cluster.errors import DeposedError
 from exactlog.cluster.protocol.leader import Leader
 from exactlog.cluster.serving.engine import ClusterEngine
+from exactlog.cluster.serving.forwarding import ForwardedRequests
+from exactlog.cluster.serving.membership import MemberView
 from exactlog.cluster.serving.replicated_catalog import ReplicatedCatalog
 from exactlog.cluster.serving.replicated_filesystem import ReplicatedFilesystem
-from exactlog.core.config.broker_configs import BrokerConfig, parse_host_port
+from exactlog.core.config.broker_configs import BrokerConfig
 from exactlog.core.model.clock import Clock
 from exactlog.network import Connection, Reply
 from exactlog.network.connection import FrameHandler
@@ -33,13 +35,26 @@ _TICK_MS: Final = 250
 class LeaderNode(Node):
     """Serves clients until it is stopped, or killed because the leadership has ended."""
 
-    def __init__(self, config: BrokerConfig, leader: Leader) -> None:
+    def __init__(self, config: BrokerConfig, leader: Leader, membership: MemberView) -> None:
         self._leader = leader
         self._replicated = ReplicatedFilesystem(leader.replica.filesystem, leader.replica.root, leader.commit)
         super().__init__(config, filesystem=self._replicated)
-        self.cluster_view = self._view
+        self.membership = membership
+        self._forwarded: ForwardedRequests | None = None
+
+    async def start(self) -> None:
+        await super().start()
+        assert self._forwarded is not None
+        self._leader.serve_forwarded = self._forwarded.serve
+
+    def kill(self) -> None:
+        if self._forwarded is not None:
+            self._forwarded.close()
+        super().kill()
 
     async def stop(self) -> None:
+        if self._forwarded is not None:
+            self._forwarded.close()
         await super().stop()
         with suppress(DeposedError):  # no request depends on changes that are still queued
             self._replicated.sync_all()
@@ -54,27 +69,13 @@ class LeaderNode(Node):
         return _ReplicatedDurability(self._replicated, root, open_files, self._leader)
 
     def frame_handler(self, dispatcher: Dispatcher) -> FrameHandler:
+        self._forwarded = ForwardedRequests(LocalRequests(dispatcher), self._leader)
         return _LeaseGate(dispatcher, self._leader)
 
     def on_sync_failed(self, reason: str) -> None:
         if not self._leader.is_closed:
             self._leader.fail(OSError(reason))
         self.kill()
-
-    def _view(self) -> ClusterView:
-        """Describe the cluster. Unlike Kafka's, the view includes the members that are down.
-
-        If the previous leader disappears from the metadata, librdkafka 2.16 keeps it as its cached group coordinator
-        and blocks forever in `send_offsets_to_transaction`. If connecting to it fails, the client looks it up again.
-        """
-        record = self._leader.stored.record
-        members = sorted(record.members, key=lambda member: member.node_id != self.node_id)
-        addresses = {member.node_id: parse_host_port(member.bootstrap_servers) for member in members}
-        return ClusterView(
-            brokers={node_id: Address(*address) for node_id, address in addresses.items() if address is not None},
-            replicas=tuple(member.node_id for member in members),
-            in_sync=tuple(member.node_id for member in members if member.directory_id in record.in_sync),
-        )
 
 
 class _ReplicatedDurability(Durability):

@@ -1,4 +1,4 @@
-"""A leader's catalog. It is kept in memory, and each change replaces `catalog.db` on all members through an entry."""
+"""A member's catalog is kept in memory. On the leader, each change replaces `catalog.db` on all members."""
 
 import sqlite3
 import tempfile
@@ -10,28 +10,39 @@ from exactlog.cluster.serving.replicated_filesystem import ReplicatedFilesystem
 from exactlog.core.cluster.replication_log_format import Put
 from exactlog.core.model.errors import DamageError
 from exactlog.storage.catalog.catalog import CATALOG_NAME, Catalog, open_catalog_copy
+from exactlog.storage.fs.filesystem import Filesystem
 
 
-class ReplicatedCatalog(Catalog):
-    """A `Catalog` whose changes are committed by the cluster before their calls return.
-
-    Producer id blocks and the owner epoch are replicated like topics, so no later leader assigns one of them again.
+class CatalogCopy(Catalog):
+    """An in-memory copy of a member's catalog.
 
     Raises:
         DamageError: the file is corrupt.
+        OSError: the file cannot be read.
     """
 
-    def __init__(self, filesystem: ReplicatedFilesystem, root: str) -> None:
+    def __init__(self, filesystem: Filesystem, root: str) -> None:
+        content = filesystem.read_file(f"{root}/{CATALOG_NAME}")
         super().__init__(None, allow_member=True)
-        self._filesystem = filesystem
         self._path = f"{root}/{CATALOG_NAME}"
         try:
-            with open_catalog_copy(filesystem.read_file(self._path)) as stored:
+            with open_catalog_copy(content) as stored:
                 stored.backup(self._connection)
             self._check_format()
         except sqlite3.DatabaseError as error:
             self._connection.close()
             raise DamageError(f"{self._path}: cannot open the catalog: {error}") from error
+
+
+class ReplicatedCatalog(CatalogCopy):
+    """A `Catalog` whose changes are committed by the cluster before their calls return.
+
+    Producer id blocks and the owner epoch are replicated like topics, so no later leader assigns one of them again.
+    """
+
+    def __init__(self, filesystem: ReplicatedFilesystem, root: str) -> None:
+        super().__init__(filesystem, root)
+        self._filesystem = filesystem
         self._replicated_changes = self._connection.total_changes
 
     @contextmanager

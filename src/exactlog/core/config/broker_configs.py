@@ -39,11 +39,13 @@ class BrokerConfig(Struct, frozen=True, kw_only=True):
     """
 
     node_id: int = 1
+    broker_rack: str = ""
     host: str = "127.0.0.1"
     port: int = 9092
     advertised: str = ""
     http_port: int = -1
     http_host: str = "127.0.0.1"
+    http_advertised: str = ""
     http_token: str = ""
     data_dir: Path | None = None
     flush_mode: FlushMode = "commit"

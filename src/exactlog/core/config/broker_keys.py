@@ -24,6 +24,13 @@ BROKER_CONFIG_KEYS: Final = (
         acts=True,
     ),
     ConfigKey(
+        name="broker.rack",
+        type=ConfigType.STRING,
+        default="",
+        documentation="The broker's rack or zone. In a cluster, consumers with the same client.rack read from it.",
+        acts=True,
+    ),
+    ConfigKey(
         name="host",
         type=ConfigType.STRING,
         default="127.0.0.1",
@@ -58,6 +65,14 @@ BROKER_CONFIG_KEYS: Final = (
         type=ConfigType.STRING,
         default="127.0.0.1",
         documentation="The address on which HTTP listens. Any address but loopback requires http.token.",
+        acts=True,
+    ),
+    ConfigKey(
+        name="http.advertised",
+        type=ConfigType.STRING,
+        default="",
+        documentation="In a cluster, the URL to which other members redirect HTTP clients while this member leads. If "
+        "empty, the listening address.",
         acts=True,
     ),
     ConfigKey(

@@ -1,0 +1,163 @@
+"""The broker of a follower: an ordinary `Node` with read-only partitions, no coordinators and other request handlers.
+
+It lives until the member takes over or stops, so it may follow several leaders.
+"""
+
+import asyncio
+import errno
+import logging
+import os
+from collections.abc import Sequence
+from contextlib import closing, suppress
+from typing import Final, NoReturn
+
+from exactlog.cluster.serving.followed_topics import FollowedTopics
+from exactlog.cluster.serving.follower_front import FollowerFront
+from exactlog.cluster.serving.forwarding import Forwarder
+from exactlog.cluster.serving.membership import MemberView
+from exactlog.cluster.serving.replicated_catalog import CatalogCopy
+from exactlog.core.cluster.replication_log_format import Change, Put, Rename
+from exactlog.core.config.broker_configs import BrokerConfig
+from exactlog.core.model.errors import DamageError
+from exactlog.node.durability import Durability
+from exactlog.node.node import Node
+from exactlog.storage.catalog.catalog import CATALOG_NAME, Catalog, CatalogTopic
+from exactlog.storage.fs.filesystem import MemoryFilesystem, OsFile, OsFilesystem
+from exactlog.storage.fs.open_files import OpenFiles
+from exactlog.storage.partition.partition_log import DELETED
+
+_logger = logging.getLogger(__name__)
+
+_CHECK_INTERVAL_S: Final = 0.25
+_NOT_CURRENT: Final = "this member is out of sync or hears no leader"
+
+
+class FollowerNode(Node):
+    """Serves reads from the member's directory, which only the member's protocol changes."""
+
+    registry_class = FollowedTopics
+
+    def __init__(self, config: BrokerConfig, membership: MemberView) -> None:
+        super().__init__(config, filesystem=_ReadOnlyFilesystem())
+        self.membership = self._membership = membership
+        self._replica = membership.replica
+        self._forwarder = Forwarder(membership.member)
+        self.handlers = FollowerFront(membership, self._forwarder).handlers()
+        self._loop = asyncio.get_running_loop()
+        self._has_new_catalog = asyncio.Event()
+        self._tasks: list[asyncio.Task[None]] = []
+
+    async def start(self) -> None:
+        self._replica.on_applied = self._on_applied  # first, so that no change is missed while the catalog is read
+        await super().start()
+        self._tasks = [asyncio.ensure_future(work()) for work in (self._follow_catalog, self._watch_membership)]
+
+    async def stop(self) -> None:
+        self._stop_following()
+        await super().stop()
+
+    def kill(self) -> None:
+        self._stop_following()
+        super().kill()
+
+    def _stop_following(self) -> None:
+        self._forwarder.close()
+        for task in self._tasks:
+            task.cancel()
+
+    def lock_directory(self) -> None:
+        """Take no lock, because the member holds it."""
+
+    def open_catalog(self) -> Catalog:
+        """Return a copy of the catalog, or an empty one while the member has no data."""
+        if self._replica.member.settled:
+            try:
+                return CatalogCopy(self.filesystem, self._replica.root)
+            except (DamageError, OSError) as error:
+                if self._replica.member.settled:  # otherwise a copy has begun to replace the directory
+                    _logger.error("this follower serves no topics until the catalog changes: %s", error)
+        catalog = Catalog(None)
+        catalog.put("cluster_id", self._membership.record.cluster_id)
+        return catalog
+
+    def make_durability(self, root: str, open_files: OpenFiles) -> Durability:
+        """Return an engine that is never used."""
+        return Durability(MemoryFilesystem(), root, open_files, is_journaled=False)
+
+    @property
+    def _followed(self) -> FollowedTopics:
+        topics = self.services.topics
+        assert isinstance(topics, FollowedTopics)
+        return topics
+
+    def _on_applied(self, changes: Sequence[Change] | None) -> None:
+        """Pass an applied entry to the event loop, if it can concern readers. This runs on the protocol's thread."""
+        found = (
+            None if changes is None else [(type(each), each.path) for each in changes if isinstance(each, Put | Rename)]
+        )
+        if found is None or found:
+            with suppress(RuntimeError):  # the loop is closed, so the member has been killed
+                self._loop.call_soon_threadsafe(self._on_changed, found)
+
+    def _on_changed(self, changes: Sequence[tuple[type[Change], str]] | None) -> None:
+        if self._stopped.is_set():
+            return
+        if changes is None:
+            self._followed.close_partitions(_NOT_CURRENT)
+            self._has_new_catalog.set()
+        for kind, path in changes or ():
+            if kind is Rename:
+                self._followed.close_partition(path, DELETED)
+            elif path == CATALOG_NAME:
+                self._has_new_catalog.set()
+            else:
+                self._followed.on_published(path.partition("/")[0])
+
+    async def _follow_catalog(self) -> None:
+        while True:
+            await self._has_new_catalog.wait()
+            self._has_new_catalog.clear()
+            try:
+                self._followed.adopt(await asyncio.to_thread(self._read_catalog))
+            except (DamageError, OSError) as error:
+                _logger.error("this follower serves no topics until the catalog changes: %s", error)
+                self._followed.adopt(())
+
+    def _read_catalog(self) -> list[CatalogTopic]:
+        with closing(self.open_catalog()) as catalog:
+            return catalog.topics()
+
+    async def _watch_membership(self) -> None:
+        """End the reads that wait for new records while none can arrive, so that their clients try another member."""
+        while True:
+            await asyncio.sleep(_CHECK_INTERVAL_S)
+            if not self._membership.is_current:
+                self._followed.close_partitions(_NOT_CURRENT)
+
+
+class _ReadOnlyFilesystem(OsFilesystem):
+    """Rejects all changes, because one would make this member's copy differ from the others."""
+
+    def open(self, path: str, *, create: bool = False, exclusive: bool = False, read_only: bool = False) -> OsFile:
+        del exclusive, read_only
+        return _reject(path) if create else super().open(path, read_only=True)
+
+    def make_directories(self, path: str) -> None:
+        if not self.exists(path):
+            _reject(path)
+
+    def remove(self, path: str) -> None:
+        _reject(path)
+
+    def remove_directory(self, path: str) -> None:
+        _reject(path)
+
+    def rename(self, source: str, target: str) -> None:
+        _reject(f"{source} or {target}")
+
+    def link(self, source: str, target: str) -> None:
+        _reject(f"{source} or {target}")
+
+
+def _reject(path: str) -> NoReturn:
+    raise OSError(errno.EROFS, os.strerror(errno.EROFS), path)

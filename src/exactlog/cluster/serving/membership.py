@@ -1,0 +1,84 @@
+"""What a member's broker knows about the cluster."""
+
+import time
+
+from exactlog.broker.services import Address, ClusterStatus, ClusterView, MemberStatus
+from exactlog.cluster.disk.replica import Replica
+from exactlog.cluster.protocol.leader import Leader
+from exactlog.cluster.protocol.member import Member
+from exactlog.core.cluster.cluster_record_format import ClusterRecord, MemberEntry
+from exactlog.core.config.broker_configs import parse_host_port
+
+
+class MemberView:
+    """Implements `Membership` for the successive brokers of one member. Create it before the member follows anyone.
+
+    Attributes:
+        leading: the leadership that the current broker serves, or None if that broker is a follower.
+    """
+
+    def __init__(self, member: Member, replica: Replica) -> None:
+        self.member = member
+        self.replica = replica
+        self.leading: Leader | None = None
+        self._first_epoch = max(1, member.stored.record.epoch)
+        # After a restart, entries up to this one are applied a second time, which briefly restores older files.
+        self._redo_until = replica.log.last
+
+    @property
+    def record(self) -> ClusterRecord:
+        """The newest cluster record that this member has seen."""
+        return (self.leading or self.member).stored.record
+
+    @property
+    def is_follower(self) -> bool:
+        return self.leading is None
+
+    @property
+    def is_current(self) -> bool:
+        if self.leading is not None:
+            return time.monotonic() < self.leading.lease_until
+        is_in_sync = self.replica.member.directory_id in self.record.in_sync
+        return is_in_sync and self.member.heard_leader is not None and self.replica.applier.applied >= self._redo_until
+
+    def view(self, listener: str = "") -> ClusterView:
+        """Describe the cluster. Unlike Kafka's, the view includes the members that are down.
+
+        If the previous leader disappears from the metadata, librdkafka 2.16 keeps it as its cached group coordinator
+        and blocks forever in `send_offsets_to_transaction`. If connecting to it fails, the client looks it up again.
+        """
+        del listener
+        record = self.record
+        members = sorted(record.members, key=lambda member: member.directory_id != record.leader)
+        addresses = {member.node_id: parse_host_port(member.bootstrap_servers) for member in members}
+        return ClusterView(
+            brokers={node_id: Address(*address) for node_id, address in addresses.items() if address is not None},
+            replicas=tuple(member.node_id for member in members),
+            in_sync=tuple(member.node_id for member in members if member.directory_id in record.in_sync),
+            racks={member.node_id: member.rack for member in members if member.rack},
+        )
+
+    def status(self) -> ClusterStatus:
+        record, leading = self.record, self.leading
+
+        def status_of(member: MemberEntry) -> MemberStatus:
+            return MemberStatus(
+                node_id=member.node_id,
+                bootstrap_servers=member.bootstrap_servers,
+                http_url=member.http_url or None,
+                rack=member.rack or None,
+                in_sync=member.directory_id in record.in_sync,
+                entries_behind=None if leading is None else leading.entries_behind(member.directory_id),
+            )
+
+        if leading is None:
+            leader = self.member.heard_leader
+        else:
+            leader = record.member(record.leader) if self.is_current else None
+        return ClusterStatus(
+            epoch=record.epoch,
+            leader=None if leader is None else status_of(leader),
+            members=tuple(map(status_of, record.members)),
+            hint_bytes=self.replica.log.hint_bytes,
+            failovers=max(0, record.epoch - self._first_epoch),
+        )
