@@ -15,6 +15,8 @@ from exactlog.cluster.protocol.record_store import EtcdRecordStore
 
 NODE_IDS = (1, 2, 3)
 WAIT_SECONDS_MAX = 90
+HANDOVER = "controlled.shutdown.enable"
+"""Off unless it is set, because a successor would change its files after `stop` has stopped the leader."""
 
 
 class ServedCluster:
@@ -43,19 +45,27 @@ class ServedCluster:
         self._etcd = ("--etcd", etcd_url, "--name", name)
         self._store = EtcdRecordStore(etcd_url, name, timeout_s=10)
         self.directories = {node_id: folder / f"node-{node_id}" for node_id in NODE_IDS}
-        shared = {"cluster.etcd": etcd_url, "cluster.name": name, "cluster.listen": "127.0.0.1:0"}
-        keys = {node_id: {**shared, **(settings or {}).get(node_id, {})} for node_id in NODE_IDS}
-        self._hosts = {node_id: keys[node_id].get("host", "127.0.0.1") for node_id in NODE_IDS}
-        self.members = {
-            node_id: ServedBroker(
-                self.directories[node_id],
-                log=folder / f"node-{node_id}.log",
-                port=port,
-                command=(*(command_prefixes or {}).get(node_id, ()), str(EXACTLOG)),
-                options=[f"--set={key}={value}" for key, value in keys[node_id].items()],
-            )
-            for node_id, port in zip(NODE_IDS, free_ports(len(NODE_IDS)), strict=True)
-        }
+        self._folder = folder
+        self._command_prefixes = command_prefixes or {}
+        shared = {"cluster.etcd": etcd_url, "cluster.name": name, "cluster.listen": "127.0.0.1:0", HANDOVER: "false"}
+        self._keys = {node_id: {**shared, **(settings or {}).get(node_id, {})} for node_id in NODE_IDS}
+        ports = zip(NODE_IDS, free_ports(len(NODE_IDS)), strict=True)
+        self.members = {node_id: self._new_member(node_id, port) for node_id, port in ports}
+
+    def _new_member(self, node_id: int, port: int) -> ServedBroker:
+        return ServedBroker(
+            self.directories[node_id],
+            log=self._folder / f"node-{node_id}.log",
+            port=port,
+            command=(*self._command_prefixes.get(node_id, ()), str(EXACTLOG)),
+            options=[f"--set={key}={value}" for key, value in self._keys[node_id].items()],
+        )
+
+    def start_with(self, node_id: int, changes: Mapping[str, str]) -> None:
+        """Start a stopped member with changed configuration keys."""
+        self._keys[node_id].update(changes)
+        self.members[node_id] = self._new_member(node_id, self.members[node_id].port)
+        self.members[node_id].start()
 
     def __enter__(self) -> Self:
         try:
@@ -79,16 +89,22 @@ class ServedCluster:
 
     def register(self, command: str, node_id: int, *options: str) -> None:
         """Run `exactlog cluster init` or `join` on a member's directory."""
-        where = ("--data-dir", str(self.directories[node_id]), "--node-id", str(node_id))
+        self._run(command, "--data-dir", str(self.directories[node_id]), "--node-id", str(node_id), *options)
+
+    def hand_over(self, node_id: int) -> None:
+        """Run `exactlog cluster handover`."""
+        self._run("handover", str(node_id))
+
+    def _run(self, command: str, *options: str) -> None:
         done = subprocess.run(
-            [EXACTLOG, "cluster", command, *where, *self._etcd, *options], capture_output=True, text=True, check=False
+            [EXACTLOG, "cluster", command, *self._etcd, *options], capture_output=True, text=True, check=False
         )
         if done.returncode:
             raise DemoFailedError(f"exactlog cluster {command} failed: {done.stderr}")
 
     @property
     def bootstrap_servers(self) -> str:
-        return ",".join(f"{self._hosts[node_id]}:{member.port}" for node_id, member in self.members.items())
+        return ",".join(f"{self._keys[n].get('host', '127.0.0.1')}:{member.port}" for n, member in self.members.items())
 
     @property
     def leader(self) -> int | None:

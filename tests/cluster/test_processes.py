@@ -16,7 +16,7 @@ from msgspec.structs import replace
 from demo.cluster_failover import TOPICS, Transfers, read_numbers
 from demo.etcd import free_ports
 from demo.served_broker import EXACTLOG
-from demo.served_cluster import NODE_IDS, ServedCluster
+from demo.served_cluster import HANDOVER, NODE_IDS, ServedCluster
 from exactlog.cluster.protocol.record_store import EtcdRecordStore
 from exactlog.core.cluster.cluster_record_format import ClusterRecord
 from tests.cluster.support import assert_identical_and_clean, wait_until
@@ -76,13 +76,17 @@ def test_transactions_are_exactly_once_when_all_members_are_killed(tmp_path, etc
         transfers.wait_for(10)
 
 
-def test_transactions_are_exactly_once_through_a_rolling_restart(tmp_path, etcd):
-    with under_load(tmp_path, etcd) as (cluster, transfers):
-        for node_id, member in cluster.members.items():
-            member.stop()
+def test_transactions_are_exactly_once_through_handovers_and_a_rolling_restart(tmp_path, etcd):
+    settings = {node_id: {HANDOVER: "true"} for node_id in NODE_IDS}
+    with under_load(tmp_path, etcd, settings=settings) as (cluster, transfers):
+        for node_id in reversed(NODE_IDS):
+            cluster.hand_over(node_id)
+            assert cluster.leader == node_id
+            transfers.wait_for(10)
+            cluster.members[node_id].stop()
             wait_until(lambda node_id=node_id: node_id not in cluster.in_sync)
             transfers.wait_for(10)
-            member.start()
+            cluster.start_with(node_id, {HANDOVER: "false"})
             cluster.wait_in_sync()
 
 
