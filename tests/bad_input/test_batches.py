@@ -14,8 +14,9 @@ from exactlog.core.model.errors import DecodeError
 from exactlog.core.record import record_format
 from exactlog.core.record.batch_builder import NewRecord, build_batch
 from exactlog.core.record.batch_format import BATCH_OVERHEAD, checksum, crc_is_valid, decode_header, iter_headers
-from exactlog.core.record.batch_validation import InvalidRecords, ValidRecords, validate_produced
+from exactlog.core.record.batch_validation import validate_produced
 from exactlog.core.record.record_format import Record, decode_records
+from exactlog.core.record.record_validation import InvalidRecords, RecordRules, ValidRecords
 
 RECORDS = [
     NewRecord(
@@ -50,7 +51,7 @@ def read(batch):
 @EACH_CODEC
 def test_batch_truncated_at_any_byte_is_rejected(batch):
     for size in range(len(batch)):
-        assert isinstance(validate_produced(batch[:size], batch_bytes_max=10_000), InvalidRecords), size
+        assert isinstance(validate_produced(batch[:size], RecordRules(10_000)), InvalidRecords), size
         assert read(batch[:size]) is None, size
 
 
@@ -60,7 +61,7 @@ def test_flipped_bit_is_rejected_unless_it_is_in_the_leader_epoch(batch):
         flipped = bytearray(batch)
         flipped[bit // 8] ^= 1 << bit % 8
 
-        verdict = validate_produced(flipped, batch_bytes_max=10_000)
+        verdict = validate_produced(flipped, RecordRules(10_000))
 
         is_leader_epoch = 12 <= bit // 8 < 16
         assert isinstance(verdict, ValidRecords if is_leader_epoch else InvalidRecords), bit
@@ -85,7 +86,7 @@ def test_compacted_topic_accepts_only_decodable_batches(batch):
         flipped[bit // 8] ^= 1 << bit % 8
         sealed(flipped)
 
-        verdict = validate_produced(flipped, batch_bytes_max=10_000, is_compacted=True)
+        verdict = validate_produced(flipped, RecordRules(10_000, needs_key=True))
 
         assert isinstance(verdict, ValidRecords) == (read(flipped) is not None), bit
 
@@ -98,7 +99,7 @@ def test_decompression_bomb_is_rejected_within_the_memory_limit(codec, monkeypat
     assert len(bomb) < opened_max
 
     tracemalloc.start()
-    verdict = validate_produced(bomb, batch_bytes_max=len(bomb), is_compacted=True)
+    verdict = validate_produced(bomb, RecordRules(len(bomb), needs_key=True))
     _, peak = tracemalloc.get_traced_memory()
     tracemalloc.stop()
 
@@ -114,13 +115,13 @@ def test_huge_record_count_fails_at_the_first_missing_record(count):
     batch[23:27] = (count - 1).to_bytes(4)
     sealed(batch)
 
-    assert isinstance(validate_produced(batch, batch_bytes_max=10_000), ValidRecords)
-    assert isinstance(validate_produced(batch, batch_bytes_max=10_000, is_compacted=True), InvalidRecords)
+    assert isinstance(validate_produced(batch, RecordRules(10_000)), ValidRecords)
+    assert isinstance(validate_produced(batch, RecordRules(10_000, needs_key=True)), InvalidRecords)
     with pytest.raises(DecodeError, match="ends inside record 2"):
         list(decode_records(batch))
 
 
 @pytest.mark.parametrize("junk", [b"", b"\x00", b"GET / HTTP/1.1\r\n\r\n" * 10, bytes(61), bytes(1000), b"\xff" * 1000])
 def test_bytes_that_are_not_a_batch_are_rejected(junk):
-    assert isinstance(validate_produced(memoryview(junk), batch_bytes_max=10_000), InvalidRecords)
-    assert isinstance(validate_produced(memoryview(junk), batch_bytes_max=10_000, is_compacted=True), InvalidRecords)
+    assert isinstance(validate_produced(memoryview(junk), RecordRules(10_000)), InvalidRecords)
+    assert isinstance(validate_produced(memoryview(junk), RecordRules(10_000, needs_key=True)), InvalidRecords)

@@ -7,8 +7,9 @@ from exactlog.core.codec.compression import Compression
 from exactlog.core.model.errors import DecodeError
 from exactlog.core.record.batch_builder import NewRecord, build_batch
 from exactlog.core.record.batch_format import assign_offset, crc_is_valid, decode_header, iter_headers
-from exactlog.core.record.batch_validation import InvalidRecords, ValidRecords, validate_produced
+from exactlog.core.record.batch_validation import validate_produced
 from exactlog.core.record.record_format import Record, decode_records
+from exactlog.core.record.record_validation import InvalidRecords, RecordRules, ValidRecords
 
 NULLABLE_BYTES = st.none() | st.binary(max_size=300)
 HEADERS = st.lists(st.tuples(st.text(max_size=20), NULLABLE_BYTES), max_size=3).map(tuple)
@@ -49,7 +50,7 @@ def test_records_round_trip_at_their_assigned_offsets(batch, base_offset, leader
 def test_every_built_batch_passes_produce_validation(batch):
     encoded = build(batch)
 
-    verdict = validate_produced(encoded, batch_bytes_max=len(encoded))
+    verdict = validate_produced(encoded, RecordRules(len(encoded)))
 
     assert verdict == ValidRecords(decode_header(encoded))
 
@@ -70,7 +71,7 @@ def test_flipped_bit_outside_the_leader_epoch_fails_validation(batch, data):
     position = data.draw(st.integers(0, len(encoded) - 1))
     encoded[position] ^= 1 << data.draw(st.integers(0, 7))
 
-    verdict = validate_produced(encoded, batch_bytes_max=len(encoded))
+    verdict = validate_produced(encoded, RecordRules(len(encoded)))
 
     # The checksum does not cover the leader epoch, because the broker sets it.
     assert isinstance(verdict, ValidRecords if 12 <= position < 16 else InvalidRecords)
@@ -92,4 +93,4 @@ def test_decoding_corrupt_bytes_gives_records_or_a_decode_error(batch, data):
 
 @given(st.binary(max_size=200))
 def test_validation_of_arbitrary_bytes_never_raises(junk):
-    assert isinstance(validate_produced(junk, batch_bytes_max=1000), InvalidRecords | ValidRecords)
+    assert isinstance(validate_produced(junk, RecordRules(1000)), InvalidRecords | ValidRecords)

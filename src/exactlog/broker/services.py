@@ -14,6 +14,7 @@ from exactlog.broker.running_config import RunningConfig
 from exactlog.broker.state.fetch_budget import FetchBudget
 from exactlog.broker.state.fetch_sessions import Sessions
 from exactlog.broker.state.first_sequences import FirstSequences
+from exactlog.broker.state.long_work import LongWork
 from exactlog.broker.timers import Timers
 from exactlog.broker.topics.topic_registry import TopicRegistry
 from exactlog.core.config.broker_configs import BrokerConfig
@@ -126,6 +127,7 @@ class BrokerServices(Struct, frozen=True, kw_only=True):
     cluster: Membership | None = None
     """None on a single node."""
     first_sequences: FirstSequences = field(default_factory=FirstSequences)
+    long_work: LongWork = field(default_factory=LongWork)
     new_topic_id: Callable[[], UUID] = random_topic_id
     authorizer: Authorizer = AllowAll()
     allows_everything: bool = False

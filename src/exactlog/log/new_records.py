@@ -9,7 +9,8 @@ from exactlog.core.model.ids import NO_TIMESTAMP, TimestampMs
 from exactlog.core.model.limits import RECORDS_DECOMPRESSED_BYTES_MAX
 from exactlog.core.record.batch_builder import NewRecord, build_batch
 from exactlog.core.record.batch_format import BatchHeader
-from exactlog.core.record.batch_validation import InvalidRecords, validate_produced
+from exactlog.core.record.batch_validation import validate_produced
+from exactlog.core.record.record_validation import InvalidRecords, RecordRules
 from exactlog.log.errors import InvalidArgumentError
 
 Content: TypeAlias = bytes | bytearray | memoryview | str
@@ -57,13 +58,11 @@ def build_stamped_batch(
         batch = build_batch(stamped, compression=compression)
     except ValueError as error:
         raise InvalidArgumentError(f"the records cannot be encoded: {error}") from error
-    verdict = validate_produced(
-        batch, batch_bytes_max=config.max_message_bytes, is_compacted="compact" in config.cleanup_policy
-    )
+    verdict = validate_produced(batch, RecordRules(config.max_message_bytes, "compact" in config.cleanup_policy))
     if isinstance(verdict, InvalidRecords):
         raise InvalidArgumentError(f"the records were rejected: {verdict.message}")
     _check_timestamps(stamped, config, now_ms=now_ms)
-    return verdict.header, batch
+    return verdict.header, batch if verdict.batch is batch else bytearray(verdict.batch)
 
 
 def _check_uncompressed_size(records: list[NewRecord]) -> None:

@@ -74,7 +74,6 @@ OTHER_PROTOCOL = "EndTxn 5 at the previous epoch is fenced if an older version e
 OWN_FEATURE = "ApiVersions also lists exactlog.append"
 PREPARED = "while markers are written, a request that would fail afterwards fails immediately"
 POLICY_TWICE = "cleanup.policy=delete,delete is rejected"
-RECORD_ERRORS = "Produce names only the first invalid record"
 SERVED_APIS = "unsupported APIs are not listed"
 STABLE_START = "the last stable offset is never below the log start offset"
 RETENTION = "the default retention is shown as log.retention.ms"
@@ -112,8 +111,6 @@ PRODUCE = (
     _known("Produce", CODEC, "attribute bits", "*.Produce/*/error_code", theirs="-1", ours="76"),
     _known("Produce", NEGATIVE_EPOCH, "a negative*", "1.Produce/*/error_code", theirs="0", ours="87"),
     _known("Produce", NEGATIVE_EPOCH, "a negative*", "1.Produce/*/base_offset", theirs="0", ours="-1"),
-    _known("Produce", RECORD_ERRORS, "too old and too new", "*.Produce/*/record_errors/*", ours="missing"),
-    _known("Produce", RECORD_ERRORS, "records without a key*", "2.Produce/*/record_errors/*", ours="missing"),
     _known("Produce", FIRST_SEQUENCE, "a first sequence above 0", "*.Produce/*/error_code", theirs="0", ours="45"),
     _known("Produce", FIRST_SEQUENCE, "a first sequence above 0", "*.Produce/*/base_offset", theirs="0", ours="-1"),
 )

@@ -4,10 +4,12 @@ import struct
 
 from crc32c import crc32c
 
+from exactlog.core.codec.compression import Compression, compress
 from exactlog.core.protocol.api_keys import ApiKey
 from exactlog.core.protocol.messages.produce import PartitionProduceData, ProduceRequest, TopicProduceData
 from exactlog.core.record.batch_builder import NewRecord, build_batch
 from exactlog.core.record.batch_format import HEADER, BatchHeader
+from exactlog.core.record.record_format import encode_record
 from tests.conformance.differential.hostile import NOBODY
 from tests.conformance.differential.scenario import scenario
 from tests.support.raw_client import batch_of, fetch_request, produce_request, sequenced
@@ -168,6 +170,75 @@ def a_batch_cut_short_and_one_with_bytes_behind(peer):
     peer.ask(produce_request(topic, batch + b"\x00"))
     peer.ask(produce_request(topic, batch + batch[:30]))
     peer.read(topic)
+
+
+def _records(*deltas):
+    """Encode a record for each pair of an offset delta and a timestamp delta."""
+    return b"".join(encode_record(offset, time, b"k", b"v", ()) for offset, time in deltas)
+
+
+def _holding(content, count, codec=Compression.NONE, *, stored=None, **fields):
+    """Return a batch with a valid CRC around any content."""
+    stored = compress(codec, content) if stored is None else stored
+    fields |= {"attributes": codec, "batch_length": HEADER.size - 12 + len(stored)}
+    head = bytes(batch_of(b"x", timestamp_ms=1_000)[: HEADER.size])
+    return _with_header(head + stored, record_count=count, last_offset_delta=count - 1, **fields)
+
+
+@scenario(ApiKey.PRODUCE)
+def unreadable_records(peer):
+    topic = peer.topic()
+    two = _records((0, 0), (1, 0))
+    for codec in (Compression.NONE, Compression.GZIP):
+        for content, count in ((two[:-3], 2), (two, 1), (two, 3), (two + b"\0", 2), (two[:-1] + b"\x01", 2)):
+            peer.ask(produce_request(topic, _holding(content, count, codec)))
+    peer.read(topic)
+
+
+@scenario(ApiKey.PRODUCE)
+def garbage_instead_of_records(peer):
+    topic = peer.topic()
+    for codec in (Compression.NONE, Compression.GZIP, Compression.SNAPPY, Compression.LZ4):
+        peer.ask(produce_request(topic, _holding(b"", 1, codec, stored=b"\xff" * 30)))
+    peer.read(topic)
+
+
+@scenario(ApiKey.PRODUCE)
+def offset_deltas_that_jump(peer):
+    topic = peer.topic()
+    for codec in (Compression.GZIP, Compression.NONE):
+        peer.ask(produce_request(topic, _holding(_records((0, 0), (5, 0), (2, 0), (1, 0)), 4, codec)))
+
+
+@scenario(ApiKey.PRODUCE)
+def records_with_different_faults(peer):
+    topic = peer.topic(cleanup_policy="compact")
+    far = 4_000_000_000_000
+    records = [
+        NewRecord(b"v", key, timestamp_ms=time) for key, time in ((b"k", 1), (None, 1), (b"k", far), (None, far))
+    ]
+    for codec in (Compression.NONE, Compression.LZ4):
+        peer.ask(produce_request(topic, build_batch(records, compression=codec)))
+        peer.ask(produce_request(topic, _with_header(build_batch(records[::2], compression=codec), max_timestamp=1)))
+
+
+@scenario(ApiKey.PRODUCE)
+def a_wrong_largest_timestamp_is_corrected(peer):
+    topic = peer.topic()
+    for codec in (Compression.NONE, Compression.GZIP):
+        for max_timestamp in (-1, 1_000, 4_000_000_000_000):
+            batch = _holding(_records((0, 0), (1, 7), (2, 3)), 3, codec, max_timestamp=max_timestamp)
+            peer.ask(produce_request(topic, batch))
+    peer.read(topic)
+
+
+@scenario(ApiKey.PRODUCE)
+def the_codec_of_the_topic(peer):
+    for name in ("uncompressed", "gzip", "snappy", "lz4", "zstd"):
+        topic = peer.topic(name, compression_type=name, max_message_bytes=1_000)
+        for codec, size in ((Compression.NONE, 500), (Compression.GZIP, 500), (Compression.GZIP, 2_000)):
+            peer.ask(produce_request(topic, build_batch([NewRecord(b"a" * size, timestamp_ms=1)], compression=codec)))
+        peer.read(topic)
 
 
 # --- idempotent producers -----------------------------------------------------------------------------------------

@@ -12,9 +12,10 @@ from exactlog.core.codec.compression import Compression
 from exactlog.core.log.producer_state import Decision, Duplicate, Fresh, ProducerEntry, ProducerStates, Refused
 from exactlog.core.record.batch_builder import NewRecord, build_batch
 from exactlog.core.record.batch_format import crc_is_valid, decode_header
-from exactlog.core.record.batch_validation import ValidRecords, validate_produced
+from exactlog.core.record.batch_validation import validate_produced
 from exactlog.core.record.control_record_format import TransactionMarker, build_marker_batch, decode_marker
 from exactlog.core.record.record_format import decode_records
+from exactlog.core.record.record_validation import RecordRules, ValidRecords
 from tests.peers.apache_kafka import kafka_jars
 from tests.peers.gate import skip_without_peer
 
@@ -104,7 +105,7 @@ def test_kafkas_batches_of_every_codec_are_decoded(ask_kafka):
     batches = [bytes.fromhex(batch) for batch in ask_kafka("write", asked)]
 
     for codec, batch in zip(Compression, batches, strict=True):
-        verdict = validate_produced(batch, batch_bytes_max=len(batch))
+        verdict = validate_produced(batch, RecordRules(len(batch)))
         assert isinstance(verdict, ValidRecords)
         assert verdict.header.compression is codec
         assert [in_json(record, record.offset) for record in decode_records(batch)] == [

@@ -19,9 +19,10 @@ from exactlog.core.codec.compression import Compression
 from exactlog.core.model.error_code import ErrorCode
 from exactlog.core.record.batch_builder import NewRecord, build_batch
 from exactlog.core.record.batch_format import assign_offset, crc_is_valid, decode_header, set_log_append_time
-from exactlog.core.record.batch_validation import InvalidRecords, ValidRecords, validate_produced
+from exactlog.core.record.batch_validation import validate_produced
 from exactlog.core.record.control_record_format import TransactionMarker, build_marker_batch
 from exactlog.core.record.record_format import Record, decode_records
+from exactlog.core.record.record_validation import InvalidRecords, RecordRules, ValidRecords
 
 with warnings.catch_warnings():
     warnings.filterwarnings("ignore", "(read|open)_text is deprecated", DeprecationWarning)  # on 3.11
@@ -90,7 +91,7 @@ def as_read(records, *, base_offset=0):
 def test_client_batch_is_valid_and_decodes_to_its_records(client, codec):
     batch = build_theirs(client, RECORDS, codec, is_transactional=True, producer_id=9, producer_epoch=2, sequence=40)
 
-    verdict = validate_produced(memoryview(batch), batch_bytes_max=10_000_000, is_compacted=False)
+    verdict = validate_produced(memoryview(batch), RecordRules(10_000_000, needs_key=False))
 
     assert isinstance(verdict, ValidRecords)
     header = verdict.header
@@ -198,7 +199,7 @@ def test_legacy_message_format_is_rejected_by_its_magic(magic, builder):
     legacy.append(0, FIRST_MS, b"key", b"value")
     message = bytes(legacy.build())
 
-    verdict = validate_produced(memoryview(message), batch_bytes_max=10_000)
+    verdict = validate_produced(memoryview(message), RecordRules(10_000))
 
     assert isinstance(verdict, InvalidRecords)
     assert verdict.error_code is ErrorCode.INVALID_RECORD

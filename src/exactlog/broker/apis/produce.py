@@ -1,6 +1,6 @@
 """Produce (key 0), versions 3 to 13.
 
-Does: validates each batch completely before assigning offsets, appends it, and responds when the result is committed. A
+Does: validates every record of each batch, stores the batch in the topic's codec, and responds after the commit. A
 duplicate batch of an idempotent producer gets its original offsets (KIP-98). A transactional batch is appended once the
 coordinator has registered its partition. A conditional append (feature `exactlog.append`) is appended if its conditions
 hold, and is acknowledged when its delta version is published. A retry with the same txn_id gets the original result.
@@ -33,6 +33,9 @@ from exactlog.broker.handling.transactional_produce import (
 from exactlog.broker.request_context import RequestContext
 from exactlog.broker.topics.partition_lookup import find_partition, open_partitions
 from exactlog.broker.topics.topic_registry import Stopped, Topic
+from exactlog.core.codec.compression import Compression
+from exactlog.core.codec.wire_types import Buffer
+from exactlog.core.config.definition import LONG_MAX
 from exactlog.core.config.topic_configs import TopicConfig
 from exactlog.core.deltalog.append_conditions import AppendConditions, Committed, Conflicted, PayloadDiffers, Superseded
 from exactlog.core.model.authorization import Operation, ResourceType
@@ -51,7 +54,15 @@ from exactlog.core.protocol.messages.produce import (
     TopicProduceResponse,
 )
 from exactlog.core.record.batch_format import TRANSACTIONAL_BIT, BatchHeader, decode_header
-from exactlog.core.record.batch_validation import InvalidRecords, validate_produced
+from exactlog.core.record.batch_validation import validate_header
+from exactlog.core.record.record_validation import (
+    InvalidRecords,
+    RecordRules,
+    RecordsVerdict,
+    RequestBudget,
+    validate_in_steps,
+    validate_quickly,
+)
 from exactlog.storage.partition.partition_log import Appended, AppendRejected, PartitionLog
 from exactlog.storage.rate_limited_log import RateLimitedLog
 
@@ -81,6 +92,11 @@ INTERNAL_WRITER = "__admin_client"
 _WRITE: Final = Operation.WRITE
 _TOPIC: Final = ResourceType.TOPIC
 
+_CODECS: Final = {"producer": None, "uncompressed": Compression.NONE} | {
+    codec.name.lower(): codec for codec in Compression
+}
+"""The codec for each value of `compression.type`."""
+
 _ACKS_0_FAILED: Final = "acks-0-failed"
 _NOT_COMMITTED: Final = "The write was not committed. Retry it."
 _NO_RESULT: Final = PartitionProduceResponse()
@@ -89,7 +105,7 @@ _NO_RESULT: Final = PartitionProduceResponse()
 
 def handle(request: ProduceRequest, context: RequestContext) -> Coroutine[None, None, None] | None:
     """Append the request's batches. The response is sent when the last partition has a result."""
-    produce = _PendingProduce(request, context, context.broker.clock.now_ms())
+    produce = _PendingProduce(request, context, context.broker.clock.now_ms(), RequestBudget())
     producers = transactional_producers(request)
     if producers:
         refusal = check_transactional_request(request, context, producers)
@@ -97,18 +113,29 @@ def handle(request: ProduceRequest, context: RequestContext) -> Coroutine[None, 
             produce.refuse(refusal)
             return None
     writes, closed = produce.check()
-    if closed:
-        return _handle_when_open(request, context, closed)
+    if closed or produce.unchecked:
+        return _handle_slowly(produce, closed)
     produce.append(writes)
     return None
 
 
-async def _handle_when_open(request: ProduceRequest, context: RequestContext, closed: list[TopicPartition]) -> None:
-    """Try to open the closed partitions, then validate the request again and append it."""
-    await open_partitions(context.broker.topics, closed)
-    produce = _PendingProduce(request, context, context.broker.clock.now_ms())
-    writes, _ = produce.check()
-    produce.append(writes)
+async def _handle_slowly(produce: "_PendingProduce", closed: list[TopicPartition]) -> None:
+    """Open the closed partitions and validate the long batches, then append the request.
+
+    The request is checked again after each wait, because topics may have changed. The connection delivers no other
+    request meanwhile, so a producer's batches stay in order.
+    """
+    broker, budget = produce.context.broker, RequestBudget(quick_bytes=0)
+    await open_partitions(broker.topics, closed)
+    verdicts: dict[int, RecordsVerdict] = {}
+    while True:
+        for result_index, batch, header, rules in produce.unchecked:
+            verdicts[result_index] = await broker.long_work.run(validate_in_steps(batch, header, rules, budget))
+        produce = _PendingProduce(produce.request, produce.context, broker.clock.now_ms(), budget, verdicts)
+        writes, _ = produce.check()
+        if not produce.unchecked:
+            produce.append(writes)
+            return
 
 
 class _PendingProduce(Struct, eq=False):
@@ -118,6 +145,8 @@ class _PendingProduce(Struct, eq=False):
 
     Attributes:
         now_ms: the time of validation, or 0 if queued appends must read the clock again.
+        verdicts: the results of `validate_in_steps`, by result index.
+        unchecked: the arguments for `validate_in_steps` of each batch that `check` found too long.
         may_add: see `Writer`.
         queued: the number of transactional batches that are neither appended nor rejected yet.
     """
@@ -125,6 +154,9 @@ class _PendingProduce(Struct, eq=False):
     request: ProduceRequest
     context: RequestContext
     now_ms: TimestampMs
+    budget: RequestBudget
+    verdicts: dict[int, RecordsVerdict] | None = None
+    unchecked: list[tuple[int, Buffer, BatchHeader, RecordRules]] = []
     may_add: bool = False
     queued: int = 0
     _deferred_bytes: int = 0  # The size of the transactional batches, if any of them had to be queued.
@@ -158,6 +190,8 @@ class _PendingProduce(Struct, eq=False):
                     results.append(_NO_RESULT)
                     continue
                 results.append(checked)
+                if checked is _NO_RESULT:
+                    continue
                 self._has_error = True
                 if ErrorCode(checked.error_code).is_retriable:
                     with suppress(DecodeError):  # A batch without a readable header has no known producer.
@@ -184,42 +218,49 @@ class _PendingProduce(Struct, eq=False):
     def _check_part(
         self, part: PartitionProduceData, topic: Topic, result_index: int
     ) -> "_PartitionAppend | PartitionProduceResponse":
-        """Validate one partition's batch, without the checks that depend on the log. Return it or its rejection."""
+        """Validate one partition's batch, without the checks that depend on the log. Return it or its rejection.
+
+        If validation would take too long, add the batch to `unchecked` and return `_NO_RESULT`.
+        """
         partition = find_partition(self.context.broker.topics, topic.name, part.index)
         if not isinstance(partition, PartitionLog):
             reason = self._offline_reason(topic.name, part.index)
             if reason is not None:
                 _log_rejection(TopicPartition(topic.name, part.index), partition, reason)
             return _refusal(part.index, partition, reason or partition.name)
-        config = topic.config
-        records = part.records
-        if records is None:
-            records = b""
         try:
-            self._check_request(part, topic.name, config)
-            validated = validate_produced(
-                records,
-                batch_bytes_max=config.max_message_bytes,
-                is_compacted="compact" in config.cleanup_policy,
-                is_zstd_known=self.context.api_version >= ZSTD_SINCE,
-            )
-            if isinstance(validated, InvalidRecords):
-                return _refusal(
-                    part.index,
-                    validated.error_code,
-                    validated.message,
-                    partition=partition,
-                    batch_index=validated.batch_index,
-                )
-            _check_batch(validated.header, topic, now_ms=self.now_ms)
+            self._check_request(part, topic.name, topic.config)
         except KafkaError as error:
             if error.error_code is ErrorCode.NOT_ENOUGH_REPLICAS:
                 _log_rejection(partition.topic_partition, error.error_code, str(error))
             return _refusal(part.index, error.error_code, str(error), partition=partition)
-        header = validated.header
+        verdict = self._validate(part.records or b"", topic.config, result_index)
+        if verdict is None:
+            return _NO_RESULT
+        if isinstance(verdict, InvalidRecords):
+            return _refusal(
+                part.index, verdict.error_code, verdict.message, partition=partition, faults=verdict.record_errors
+            )
+        header = verdict.header
+        if topic.name == TRANSACTION_STATE and header.is_transactional:
+            message = f"A transaction cannot write to '{topic.name}'."
+            return _refusal(part.index, ErrorCode.INVALID_TOPIC_EXCEPTION, message, partition=partition)
         if header.base_sequence >= 0 and partition.committed.producers.get(header.producer_id) is None:
             self._note_first(partition.topic_partition, header)
-        return _PartitionAppend(self, result_index, part, partition, header, memoryview(records))
+        return _PartitionAppend(self, result_index, part, partition, header, memoryview(verdict.batch))
+
+    def _validate(self, batch: Buffer, config: TopicConfig, result_index: int) -> RecordsVerdict | None:
+        if self.verdicts and result_index in self.verdicts:
+            return self.verdicts[result_index]
+        is_zstd_known = self.context.api_version >= ZSTD_SINCE
+        header = validate_header(batch, batch_bytes_max=config.max_message_bytes, is_zstd_known=is_zstd_known)
+        if isinstance(header, InvalidRecords):
+            return header
+        rules = _rules_of(config, self.now_ms)
+        verdict = validate_quickly(batch, header, rules, self.budget)
+        if verdict is None:
+            self.unchecked.append((result_index, batch, header, rules))
+        return verdict
 
     def _note_first(self, topic_partition: TopicPartition, header: BatchHeader) -> None:
         self.context.broker.first_sequences.note(
@@ -449,24 +490,15 @@ class _PartitionAppend(Struct, eq=False):
         return _refusal(self.data.index, error_code, message, partition=self.partition, delta_version=delta_version)
 
 
-def _check_batch(header: BatchHeader, topic: Topic, *, now_ms: int) -> None:
-    """Check a batch against the rules of its topic.
-
-    Raises:
-        KafkaError: INVALID_TIMESTAMP, or INVALID_TOPIC_EXCEPTION for a transactional write to `__transaction_state`.
-    """
-    config = topic.config
+def _rules_of(config: TopicConfig, now_ms: int) -> RecordRules:
+    earliest, latest = -LONG_MAX - 1, LONG_MAX
     if config.message_timestamp_type != "LogAppendTime":
-        latest = now_ms + config.message_timestamp_after_max_ms
         earliest = now_ms - config.message_timestamp_before_max_ms
-        if header.max_timestamp > latest or 0 <= header.base_timestamp < earliest:
-            raise KafkaError(
-                ErrorCode.INVALID_TIMESTAMP,
-                f"Timestamps {header.base_timestamp} to {header.max_timestamp} of the batch are out of range. "
-                f"They should be within [{earliest}, {latest}].",
-            )
-    if topic.name == TRANSACTION_STATE and header.is_transactional:
-        raise KafkaError(ErrorCode.INVALID_TOPIC_EXCEPTION, f"A transaction cannot write to '{topic.name}'.")
+        if config.message_timestamp_after_max_ms < LONG_MAX - now_ms:
+            latest = now_ms + config.message_timestamp_after_max_ms
+    codec = _CODECS[config.compression_type]
+    level = getattr(config, f"compression_{config.compression_type}_level", None) if codec else None
+    return RecordRules(config.max_message_bytes, "compact" in config.cleanup_policy, earliest, latest, codec, level)
 
 
 def _terms_of(terms: ProduceTerms) -> AppendConditions:
@@ -513,7 +545,7 @@ def _refusal(
     message: str,
     *,
     partition: PartitionLog | None = None,
-    batch_index: int | None = None,
+    faults: Sequence[tuple[int, str]] = (),
     delta_version: int = NO_DELTA_VERSION,
 ) -> PartitionProduceResponse:
     if error_code in _LOGGED_ERRORS and partition is not None:
@@ -521,16 +553,15 @@ def _refusal(
     log_start_offset = -1
     if error_code in ERRORS_WITH_LOG_START and partition is not None:
         log_start_offset = partition.log_start_offset
-    faults: tuple[BatchIndexAndErrorMessage, ...] = ()
-    if batch_index is not None:
-        faults = (BatchIndexAndErrorMessage(batch_index=batch_index, batch_index_error_message=message),)
     return PartitionProduceResponse(
         index=index,
         error_code=error_code,
         base_offset=-1,
         log_append_time_ms=-1,
         log_start_offset=log_start_offset,
-        record_errors=faults,
+        record_errors=tuple(
+            [BatchIndexAndErrorMessage(batch_index=index, batch_index_error_message=why) for index, why in faults]
+        ),
         error_message=message,
         delta_version=delta_version,
     )

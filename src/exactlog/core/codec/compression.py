@@ -52,6 +52,10 @@ _EXPANSION_MAX: Final = {Compression.GZIP: 1_032, Compression.LZ4: 255, Compress
 _CAPACITY_BYTES_MIN: Final = 4 * 1024
 
 
+class TooLargeError(DecodeError):
+    """The data decompresses to more than the limit."""
+
+
 def compression_of_attributes(attributes: int) -> Compression:
     """Return the codec that a batch's attributes name; raises `DecodeError` for the three unused numbers."""
     codec = attributes & COMPRESSION_MASK
@@ -60,21 +64,23 @@ def compression_of_attributes(attributes: int) -> Compression:
     return Compression(codec)
 
 
-def compress(codec: Compression, content: Buffer) -> bytes:
-    """Compress at the default level of Kafka's producer."""
+def compress(codec: Compression, content: Buffer, *, level: int | None = None) -> bytes:
+    """Compress at a level in the range of Kafka's `compression.*.level`, or at the codec's usual level."""
     match codec:
         case Compression.NONE:
             return bytes(content)
         case Compression.GZIP:
-            return bytes(cramjam.gzip.compress(content, level=6))
+            return bytes(cramjam.gzip.compress(content, level=6 if level is None or level < 0 else level))
         case Compression.SNAPPY:
             return _compress_xerial(content)
         case Compression.LZ4:
-            compressor = cramjam.lz4.Compressor(level=1, content_checksum=False, block_linked=False)
+            # Kafka uses the fast compressor for its default level, 9, and the slow one for all others.
+            level = 1 if level is None or level == 9 else level
+            compressor = cramjam.lz4.Compressor(level=level, content_checksum=False, block_linked=False)
             compressor.compress(bytes(content))
             return bytes(compressor.finish())
         case Compression.ZSTD:
-            return bytes(cramjam.zstd.compress(content, level=3))
+            return bytes(cramjam.zstd.compress(content, level=3 if level is None else level))
 
 
 def decompress(codec: Compression, compressed: Buffer, *, bytes_max: int = RECORDS_DECOMPRESSED_BYTES_MAX) -> bytes:
@@ -114,7 +120,8 @@ def _decompress_within(
         except cramjam.DecompressionError as error:
             if capacity == capacity_max:
                 name = codec.name.lower()
-                raise DecodeError(
+                is_full = capacity == bytes_max and "whole buffer" in str(error)
+                raise (TooLargeError if is_full else DecodeError)(
                     f"{name} data is malformed, or decompresses to more than {capacity_max} bytes: {error}"
                 ) from error
             capacity = min(capacity_max, 8 * capacity)
@@ -155,7 +162,7 @@ def _decompress_snappy(compressed: Buffer, *, bytes_max: int) -> bytes:
 def _decompress_raw_snappy(block: memoryview, *, bytes_max: int) -> bytes:
     try:
         if cramjam.snappy.decompress_raw_len(block) > bytes_max:
-            raise DecodeError("snappy data exceeds the limit on decompressed size")
+            raise TooLargeError("snappy data exceeds the limit on decompressed size")
         return bytes(cramjam.snappy.decompress_raw(block))
     except cramjam.DecompressionError as error:
         raise DecodeError(f"snappy data is malformed: {error}") from error

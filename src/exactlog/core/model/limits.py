@@ -14,6 +14,11 @@ REQUESTS_IN_FLIGHT_PER_CONNECTION_MAX: Final = 64  # reading pauses above this; 
 # Limits a connection's unsent responses, and also its deferred requests.
 PENDING_BYTES_PER_CONNECTION_MAX: Final = 64 * 1024 * 1024
 REQUEST_WITHOUT_RECORDS_BYTES_MAX: Final = 4 * 1024 * 1024  # decoding can expand tiny elements 60-fold
+# Array entries and tagged fields, at all depths together. A request for 10,000 topics of one partition has 20,000.
+REQUEST_ENTRIES_MAX: Final = 25_000
+HEADER_TAGGED_FIELDS_MAX: Final = 1_000  # Kafka defines none
+RESOURCE_MENTIONS_MAX: Final = 4  # how often one request may ask for the description of the same group, topic or id
+PARTIAL_FRAME_BYTES_MAX: Final = 512 * 1024 * 1024  # the buffers of all half-received frames; five of the largest
 SHUTDOWN_LINGER_MS: Final = 500  # how long shutdown waits for a client to close after its last response
 RECEIVE_BUFFER_BYTES: Final = 256 * 1024  # one buffer shared by all connections
 CLOSE_LINGER_MS: Final = 5_000  # how long a closing connection waits for the client to read its last responses
@@ -29,7 +34,12 @@ INDEX_INTERVAL_BYTES: Final = 4096  # Kafka's index.interval.bytes: the bytes of
 BATCHES_REMEMBERED_PER_PRODUCER: Final = 5  # the in-flight limit of an idempotent producer (KIP-98)
 PRODUCERS_PER_PARTITION_MAX: Final = 100_000  # about 700 bytes each; the longest idle are evicted first
 OPEN_TRANSACTIONS_PER_PARTITION_MAX: Final = 50_000  # half the producer limit, as these cannot be evicted
-RECORDS_DECOMPRESSED_BYTES_MAX: Final = 256 * 1024 * 1024  # per batch; a normal 1 MiB batch stays far below
+RECORDS_DECOMPRESSED_BYTES_MAX: Final = 256 * 1024 * 1024  # per stored batch, and per Produce request
+# Or four times max.message.bytes, if that is more. Producers limit their batches to about 1 MiB before compression.
+PRODUCED_BATCH_DECOMPRESSED_BYTES_MAX: Final = 64 * 1024 * 1024
+RECORDS_PER_BATCH_MAX: Final = 1_000_000  # 1 MiB holds at most 150,000 uncompressed records
+HEADERS_PER_RECORD_MAX: Final = 100_000  # a scan cannot pause inside a record; 50 ms if it is interpreted
+RECORD_ERRORS_PER_REQUEST_MAX: Final = 10_000  # invalid records that a Produce response lists; about 100 bytes each
 UNCOMMITTED_BYTES_PER_BROKER_MAX: Final = 256 * 1024 * 1024  # appended but uncommitted; reading pauses above this
 # A partition's committed bytes that have no delta version yet. Group commits wait above this.
 UNPUBLISHED_BYTES_MAX: Final = 64 * 1024 * 1024

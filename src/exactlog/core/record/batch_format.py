@@ -26,7 +26,7 @@ All integers are big-endian:
     6    delete horizon  base_timestamp is when the cleaner may drop tombstones and markers (KIP-534)
 
 The CRC does not cover the fields before it, so the broker can assign an offset and a leader epoch without
-recomputing it. The broker reads this header and stores the rest of the batch unchanged.
+recomputing it. `record_validation` lists the cases in which the broker changes anything else.
 """
 
 import struct
@@ -35,6 +35,7 @@ from typing import Final
 
 import msgspec
 from crc32c import crc32c
+from msgspec.structs import astuple, replace
 
 from exactlog.core.codec.compression import Compression, compression_of_attributes
 from exactlog.core.codec.wire_types import Buffer
@@ -135,6 +136,11 @@ class BatchHeader(msgspec.Struct, frozen=True, gc=False):
     def is_log_append_time(self) -> bool:
         """Whether `max_timestamp` is the time of the append, for every record."""
         return bool(self.attributes & LOG_APPEND_TIME_BIT)
+
+    @property
+    def lacks_max_timestamp(self) -> bool:
+        """Whether the producer left `max_timestamp` at -1. Older versions of the broker stored such batches."""
+        return self.max_timestamp < 0 <= self.base_timestamp
 
     @property
     def is_transactional(self) -> bool:
@@ -239,3 +245,13 @@ def set_log_append_time(buffer: bytearray | memoryview, position: int, *, timest
     _INT16.pack_into(buffer, position + ATTRIBUTES_POSITION, header.attributes | LOG_APPEND_TIME_BIT)
     _INT64.pack_into(buffer, position + MAX_TIMESTAMP_POSITION, timestamp_ms)
     CRC.pack_into(buffer, position + CRC_POSITION, checksum(buffer, position, header.size_bytes))
+
+
+def replace_header(batch: bytearray, header: BatchHeader, *, attributes: int, max_timestamp: int) -> BatchHeader:
+    """Write `header` into a batch with two fields changed, and with the batch's length and CRC. Return the result."""
+    header = replace(
+        header, batch_length=len(batch) - LENGTH_OVERHEAD, attributes=attributes, max_timestamp=max_timestamp
+    )
+    HEADER.pack_into(batch, 0, *astuple(header))
+    CRC.pack_into(batch, CRC_POSITION, checksum(batch, 0, len(batch)))
+    return decode_header(batch)

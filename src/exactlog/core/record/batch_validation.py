@@ -13,18 +13,17 @@ exactlog is stricter than Kafka and also rejects:
 - an unknown compression codec with a specific error, where Kafka returns UNKNOWN_SERVER_ERROR;
 - the LogAppendTime bit, which Kafka rejects only if the topic uses LogAppendTime and otherwise rewrites.
 
-Records are decoded only for a compacted topic, to check that each has a key.
+This module checks the header. `record_validation` then checks the records.
 """
 
-from typing import Final, TypeAlias
-
-import msgspec
+from typing import Final
 
 from exactlog.core.codec.compression import COMPRESSION_MASK, Compression
 from exactlog.core.codec.wire_types import Buffer
 from exactlog.core.model.error_code import ErrorCode
-from exactlog.core.model.errors import DecodeError
 from exactlog.core.model.ids import NO_PRODUCER_ID
+from exactlog.core.model.limits import RECORDS_PER_BATCH_MAX
+from exactlog.core.model.steps import run_steps
 from exactlog.core.record.batch_format import (
     BATCH_OVERHEAD,
     CONTROL_BIT,
@@ -37,42 +36,34 @@ from exactlog.core.record.batch_format import (
     BatchHeader,
     checksum,
 )
-from exactlog.core.record.record_format import decode_records
+from exactlog.core.record.record_validation import (
+    InvalidRecords,
+    RecordRules,
+    RecordsVerdict,
+    RequestBudget,
+    validate_in_steps,
+)
 
 _ZSTD: Final[int] = Compression.ZSTD
 """The highest codec."""
 
 
-class ValidRecords(msgspec.Struct, frozen=True, gc=False):
-    """The batch is valid. Its timestamps must still be checked against the topic's configuration."""
-
-    header: BatchHeader
-
-
-class InvalidRecords(msgspec.Struct, frozen=True, gc=False):
-    """The batch is rejected, with the error code and message for the response.
-
-    ``batch_index`` is the index of the invalid record (BatchIndex in a Produce response), or None if the error concerns
-    the whole batch.
-    """
-
-    error_code: ErrorCode
-    message: str
-    batch_index: int | None = None
+def validate_produced(records: Buffer, rules: RecordRules) -> RecordsVerdict:
+    """Validate a batch's header and records in one call, however long that takes."""
+    header = validate_header(records, batch_bytes_max=rules.batch_bytes_max)
+    if isinstance(header, InvalidRecords):
+        return header
+    return run_steps(validate_in_steps(records, header, rules, RequestBudget()))
 
 
-RecordsVerdict: TypeAlias = ValidRecords | InvalidRecords
-
-
-def validate_produced(
-    records: Buffer, *, batch_bytes_max: int, is_compacted: bool = False, is_zstd_known: bool = True
-) -> RecordsVerdict:
-    """Validate the ``records`` field of one partition in a Produce request of version 3 or later.
+def validate_header(
+    records: Buffer, *, batch_bytes_max: int, is_zstd_known: bool = True
+) -> BatchHeader | InvalidRecords:
+    """Check the header and CRC of one partition's ``records`` field in a Produce request of version 3 or later.
 
     Args:
         records: the field as received, or empty if it was null.
         batch_bytes_max: the topic's ``max.message.bytes``.
-        is_compacted: whether every record needs a key.
         is_zstd_known: false below Produce version 7, where zstd is not allowed (KIP-110).
     """
     if len(records) < BATCH_OVERHEAD or records[MAGIC_POSITION] != MAGIC:
@@ -87,9 +78,7 @@ def validate_produced(
     error = _check_envelope(header, records, batch_bytes_max)
     if error is None:
         error = _check_fields(header)
-    if error is None and is_compacted:
-        error = _find_missing_key(header, records)
-    return ValidRecords(header) if error is None else error
+    return header if error is None else error
 
 
 def _no_batch(records: Buffer) -> InvalidRecords:
@@ -139,6 +128,9 @@ def _check_fields(header: BatchHeader) -> InvalidRecords | None:
         return _invalid(
             f"the batch declares {header.record_count} records, but a last offset delta of {header.last_offset_delta}"
         )
+    if header.record_count > RECORDS_PER_BATCH_MAX:
+        message = f"the batch has {header.record_count} records; the limit is {RECORDS_PER_BATCH_MAX}"
+        return InvalidRecords(ErrorCode.MESSAGE_TOO_LARGE, message)
     if header.attributes & CONTROL_BIT:
         return _invalid("clients are not allowed to write control records")
     if header.producer_id > NO_PRODUCER_ID:
@@ -151,16 +143,6 @@ def _check_fields(header: BatchHeader) -> InvalidRecords | None:
     if header.attributes & LOG_APPEND_TIME_BIT:
         message = "the timestamp type is LogAppendTime, which only the broker may set"
         return InvalidRecords(ErrorCode.INVALID_TIMESTAMP, message)
-    return None
-
-
-def _find_missing_key(header: BatchHeader, records: Buffer) -> InvalidRecords | None:
-    try:
-        for index, record in enumerate(decode_records(records, header=header)):
-            if record.key is None:
-                return InvalidRecords(ErrorCode.INVALID_RECORD, "a compacted topic needs a key on each record", index)
-    except DecodeError as error:
-        return _invalid(f"the records cannot be read: {error}")
     return None
 
 

@@ -20,19 +20,29 @@ As in Kafka, any negative length is read as null, and invalid UTF-8 in a header 
 """
 
 from collections.abc import Iterator, Sequence
-from typing import TypeAlias
+from contextlib import suppress
+from functools import partial
+from typing import Final, TypeAlias
 
 import msgspec
 
-from exactlog.core.codec.compression import decompress
+from exactlog.core.codec.compression import Compression, decompress
 from exactlog.core.codec.wire_types import Buffer
 from exactlog.core.codec.zigzag import encode_varint, encode_varlong
 from exactlog.core.model.errors import DecodeError
 from exactlog.core.model.ids import Offset, TimestampMs
+from exactlog.core.model.limits import RECORDS_DECOMPRESSED_BYTES_MAX
+from exactlog.core.model.steps import Steps
 from exactlog.core.record.batch_format import BATCH_OVERHEAD, BatchHeader, decode_header
-from exactlog.core.record.record_scan import RecordCursor, build_records
+from exactlog.core.record.record_scan import IS_COMPILED, RecordCursor, build_records
 
 Headers: TypeAlias = Sequence[tuple[str, bytes | None]]
+
+SLICE_BYTES: Final = 512 * 1024 if IS_COMPILED else 16 * 1024
+"""The bytes to scan between two pauses. With the smallest possible records, this takes about 5 ms."""
+QUICK_COMPRESSED_BYTES_MAX: Final = 64 * 1024
+"""More input than this is decompressed in a thread. It may consist of tiny frames, which each take microseconds."""
+_QUICK_DECOMPRESSED_BYTES_MAX: Final = 1024 * 1024
 
 _NO_HEADERS = encode_varint(0)
 _NO_ATTRIBUTES = b"\x00"
@@ -106,3 +116,16 @@ def open_records(buffer: Buffer, header: BatchHeader, position: int = 0) -> Reco
     stored = memoryview(buffer)[position + BATCH_OVERHEAD : end]
     # A batch that compaction has emptied has nothing to decompress.
     return RecordCursor(decompress(header.compression, stored) if stored else b"", 0, header.record_count)
+
+
+def decompress_in_steps(
+    codec: Compression, stored: Buffer, *, bytes_max: int = RECORDS_DECOMPRESSED_BYTES_MAX
+) -> Steps[bytes]:
+    """Decompress as `decompress` does, but in a thread unless the result is small."""
+    if codec is Compression.NONE:
+        return bytes(stored)
+    if len(stored) <= QUICK_COMPRESSED_BYTES_MAX:
+        with suppress(DecodeError):  # it may only be too large
+            return decompress(codec, stored, bytes_max=min(bytes_max, _QUICK_DECOMPRESSED_BYTES_MAX))
+    content: bytes = yield partial(decompress, codec, stored, bytes_max=bytes_max)
+    return content

@@ -20,6 +20,8 @@ if TYPE_CHECKING:
 
 T = TypeVar("T")
 
+IS_COMPILED: Final = not __file__.endswith(".py")
+
 MISSING_KEY: Final = 1
 TIMESTAMP_OUT_OF_RANGE: Final = 2
 WRONG_OFFSET: Final = 3

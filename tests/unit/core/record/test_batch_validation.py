@@ -6,19 +6,20 @@ from exactlog.core.codec.compression import Compression
 from exactlog.core.model.error_code import ErrorCode
 from exactlog.core.record.batch_builder import NewRecord, build_batch
 from exactlog.core.record.batch_format import checksum, decode_header
-from exactlog.core.record.batch_validation import InvalidRecords, ValidRecords, validate_produced
+from exactlog.core.record.batch_validation import validate_produced
+from exactlog.core.record.record_validation import InvalidRecords, RecordRules, ValidRecords
 
 RECORDS = [NewRecord(b"a", key=b"k"), NewRecord(b"b", key=b"l"), NewRecord(b"c", key=b"m")]
 IDEMPOTENT = {"producer_id": 7, "producer_epoch": 0, "base_sequence": 0}
 
 
 def judge(records, **settings):
-    return validate_produced(memoryview(records), **({"batch_bytes_max": 10_000} | settings))
+    return validate_produced(memoryview(records), RecordRules(**({"batch_bytes_max": 10_000} | settings)))
 
 
 def assert_invalid(verdict, error_code, fragment, *, batch_index=None):
     assert isinstance(verdict, InvalidRecords)
-    assert (verdict.error_code, verdict.batch_index) == (error_code, batch_index)
+    assert (verdict.error_code, next((index for index, _ in verdict.record_errors), None)) == (error_code, batch_index)
     assert fragment in verdict.message
 
 
@@ -43,7 +44,7 @@ def test_ordinary_producer_batch_is_valid():
 def test_every_codec_and_kind_of_producer_is_accepted(codec, producer, is_compacted):
     batch = build_batch(RECORDS, compression=codec, **producer)
 
-    assert isinstance(judge(batch, is_compacted=is_compacted), ValidRecords)
+    assert isinstance(judge(batch, needs_key=is_compacted), ValidRecords)
 
 
 def test_batch_at_the_size_limit_is_valid_and_one_byte_more_is_too_large():
@@ -178,12 +179,12 @@ def test_zstd_is_rejected_for_old_clients():
 def test_compacted_topic_rejects_a_null_key_and_names_the_record():
     batch = build_batch([*RECORDS, NewRecord(b"d"), NewRecord(b"e")])
 
-    assert_invalid(judge(batch, is_compacted=True), ErrorCode.INVALID_RECORD, "key", batch_index=3)
+    assert_invalid(judge(batch, needs_key=True), ErrorCode.INVALID_RECORD, "key", batch_index=3)
     assert isinstance(judge(batch), ValidRecords)
 
 
 def test_compacted_topic_accepts_an_empty_key():
-    assert isinstance(judge(build_batch([NewRecord(b"v", key=b"")]), is_compacted=True), ValidRecords)
+    assert isinstance(judge(build_batch([NewRecord(b"v", key=b"")]), needs_key=True), ValidRecords)
 
 
 @pytest.mark.parametrize("codec", list(Compression))
@@ -192,7 +193,7 @@ def test_compacted_topic_rejects_undecodable_records(codec):
     batch[-3:] = b"\xff\xff\xff"
     patched(batch, 0, "q", 0)
 
-    verdict = judge(batch, is_compacted=True)
+    verdict = judge(batch, needs_key=True)
 
     assert verdict.error_code is ErrorCode.INVALID_RECORD
     assert "cannot be read" in verdict.message

@@ -1,0 +1,34 @@
+"""Runs long work for requests without stalling the event loop."""
+
+import asyncio
+from typing import Final, TypeVar
+
+from exactlog.core.model.steps import Steps
+
+T = TypeVar("T")
+
+JOBS_MAX: Final = 4
+"""Each job may hold one decompressed batch. A connection runs one job at a time, so it cannot take every place."""
+
+
+class LongWork:
+    """Runs `Steps` on the event loop, serving other requests at each pause."""
+
+    def __init__(self) -> None:
+        self._places = asyncio.Semaphore(JOBS_MAX)
+
+    async def run(self, steps: Steps[T]) -> T:
+        async with self._places:
+            await asyncio.sleep(0)  # a request may consist of many jobs that never pause
+            try:
+                step = next(steps)
+                while True:
+                    try:
+                        result = await (asyncio.sleep(0) if step is None else asyncio.to_thread(step))
+                    except Exception as error:  # noqa: BLE001  the generator handles it or raises it again
+                        step = steps.throw(error)
+                    else:
+                        step = steps.send(result)
+            except StopIteration as finished:
+                value: T = finished.value
+                return value
