@@ -9,14 +9,15 @@ from functools import partial
 
 import pytest
 
-from exactlog.core.codec.compression import Compression, decompress
+from exactlog.core.codec.compression import Compression
+from exactlog.core.model.error_code import ErrorCode
 from exactlog.core.model.errors import DecodeError
-from exactlog.core.record import record_format
+from exactlog.core.record import batch_validation
 from exactlog.core.record.batch_builder import NewRecord, build_batch
 from exactlog.core.record.batch_format import BATCH_OVERHEAD, checksum, crc_is_valid, decode_header, iter_headers
 from exactlog.core.record.batch_validation import validate_produced
 from exactlog.core.record.record_format import Record, decode_records
-from exactlog.core.record.record_validation import InvalidRecords, RecordRules, ValidRecords
+from exactlog.core.record.record_validation import InvalidRecords, RecordRules, RequestBudget, ValidRecords
 
 RECORDS = [
     NewRecord(
@@ -80,21 +81,22 @@ def test_flipped_bit_with_a_valid_checksum_gives_records_or_decode_error(batch):
 
 
 @EACH_CODEC
-def test_compacted_topic_accepts_only_decodable_batches(batch):
+def test_only_decodable_batches_with_consecutive_offsets_are_accepted(batch):
     for bit in range(BATCH_OVERHEAD * 8, len(batch) * 8):
         flipped = bytearray(batch)
         flipped[bit // 8] ^= 1 << bit % 8
         sealed(flipped)
 
-        verdict = validate_produced(flipped, RecordRules(10_000, needs_key=True))
+        verdict = validate_produced(flipped, RecordRules(10_000))
 
-        assert isinstance(verdict, ValidRecords) == (read(flipped) is not None), bit
+        offsets = [record.offset for record in read(flipped) or ()]
+        assert isinstance(verdict, ValidRecords) == (offsets == list(range(len(RECORDS)))), bit
 
 
 @pytest.mark.parametrize("codec", [codec for codec in Compression if codec is not Compression.NONE])
 def test_decompression_bomb_is_rejected_within_the_memory_limit(codec, monkeypatch):
     opened_max = 4 * 1024 * 1024
-    monkeypatch.setattr(record_format, "decompress", partial(decompress, bytes_max=opened_max))
+    monkeypatch.setattr(batch_validation, "RequestBudget", partial(RequestBudget, decompressed_bytes=opened_max))
     bomb = build_batch([NewRecord(bytes(8 * opened_max), key=b"k")], compression=codec)
     assert len(bomb) < opened_max
 
@@ -103,20 +105,26 @@ def test_decompression_bomb_is_rejected_within_the_memory_limit(codec, monkeypat
     _, peak = tracemalloc.get_traced_memory()
     tracemalloc.stop()
 
-    assert isinstance(verdict, InvalidRecords)
-    assert "decompress" in verdict.message
+    assert verdict.error_code is ErrorCode.MESSAGE_TOO_LARGE
+    assert str(opened_max) in verdict.message
     assert peak < 3 * opened_max
 
 
-@pytest.mark.parametrize("count", [2**31 - 1, 2**20])
-def test_huge_record_count_fails_at_the_first_missing_record(count):
+@pytest.mark.parametrize(
+    ("count", "error_code"),
+    [
+        (2**31 - 1, ErrorCode.MESSAGE_TOO_LARGE),
+        (1_000_001, ErrorCode.MESSAGE_TOO_LARGE),
+        (1_000_000, ErrorCode.INVALID_RECORD),
+    ],
+)
+def test_huge_record_count_fails_at_the_first_missing_record(count, error_code):
     batch = build_batch(RECORDS)
     batch[57:61] = count.to_bytes(4)
     batch[23:27] = (count - 1).to_bytes(4)
     sealed(batch)
 
-    assert isinstance(validate_produced(batch, RecordRules(10_000)), ValidRecords)
-    assert isinstance(validate_produced(batch, RecordRules(10_000, needs_key=True)), InvalidRecords)
+    assert validate_produced(batch, RecordRules(10_000)).error_code is error_code
     with pytest.raises(DecodeError, match="ends inside record 2"):
         list(decode_records(batch))
 

@@ -6,13 +6,12 @@ import pytest
 
 from exactlog.core.codec.compression import Compression
 from exactlog.core.model.error_code import ErrorCode
-from exactlog.core.protocol.messages.list_offsets import ListOffsetsPartition, ListOffsetsRequest, ListOffsetsTopic
 from exactlog.core.protocol.messages.produce import PartitionProduceData, ProduceRequest, TopicProduceData
 from exactlog.core.record import batch_format
 from exactlog.core.record.batch_builder import NewRecord, build_batch
 from exactlog.core.record.batch_format import CRC_POSITION, checksum
 from exactlog.core.record.control_record_format import TransactionMarker, build_marker_batch
-from tests.support.raw_client import BY_NAME, base_offsets, batch_of, offsets_and_values, sequenced
+from tests.support.raw_client import BY_NAME, batch_of, sequenced
 
 LENGTH, MAGIC, ATTRIBUTES, LAST_OFFSET_DELTA, PRODUCER_EPOCH, SEQUENCE, COUNT = 8, 16, 21, 23, 51, 53, 57
 
@@ -116,28 +115,9 @@ def unreadable(codec):
 
 
 @pytest.mark.parametrize("codec", list(Compression), ids=[codec.name.lower() for codec in Compression])
-def test_undecodable_records_are_stored_and_fail_only_requests_that_decode_them(raw, codec):
-    topic = raw.create_topic(partitions=2)
-    bad = raw.produce(topic, unreadable(codec))
-    raw.produce(topic, GOOD, partition=1)
-    assert (bad.error_code, bad.base_offset) == (ErrorCode.NONE, 0)
-
-    parts = tuple(ListOffsetsPartition(partition_index=index, timestamp=0) for index in (0, 1))
-    response = raw.ask(
-        ListOffsetsRequest(replica_id=-1, topics=(ListOffsetsTopic(name=topic.name, partitions=parts),)), 7
-    )
-
-    poisoned, healthy = response.topics[0].partitions
-    assert poisoned.error_code != ErrorCode.NONE
-    assert (healthy.error_code, healthy.offset) == (ErrorCode.NONE, 0)
-    assert raw.produce(topic, GOOD).base_offset == 1
-    assert base_offsets(raw.fetch(topic, 0).records) == [0, 1]
-    assert offsets_and_values(raw.fetch(topic, 1).records) == [(1, b"good")]
-
-
-@pytest.mark.parametrize("codec", list(Compression), ids=[codec.name.lower() for codec in Compression])
-def test_compacted_topic_rejects_undecodable_records(raw, codec):
-    topic = raw.create_topic(cleanup_policy="compact")
+@pytest.mark.parametrize("policy", ["delete", "compact"])
+def test_undecodable_records_are_rejected(raw, codec, policy):
+    topic = raw.create_topic(cleanup_policy=policy)
 
     assert raw.produce(topic, unreadable(codec)).error_code == ErrorCode.INVALID_RECORD
     assert raw.fetch(topic, 0).high_watermark == 0

@@ -52,7 +52,7 @@ def test_every_built_batch_passes_produce_validation(batch):
 
     verdict = validate_produced(encoded, RecordRules(len(encoded)))
 
-    assert verdict == ValidRecords(decode_header(encoded))
+    assert verdict == ValidRecords(decode_header(encoded), encoded)
 
 
 @given(st.lists(PRODUCED, max_size=4))

@@ -1,4 +1,5 @@
 import struct
+from functools import partial
 
 import pytest
 
@@ -6,7 +7,7 @@ from exactlog.core.codec.compression import Compression
 from exactlog.core.model.error_code import ErrorCode
 from exactlog.core.record.batch_builder import NewRecord, build_batch
 from exactlog.core.record.batch_format import checksum, decode_header
-from exactlog.core.record.batch_validation import validate_produced
+from exactlog.core.record.batch_validation import validate_header, validate_produced
 from exactlog.core.record.record_validation import InvalidRecords, RecordRules, ValidRecords
 
 RECORDS = [NewRecord(b"a", key=b"k"), NewRecord(b"b", key=b"l"), NewRecord(b"c", key=b"m")]
@@ -33,7 +34,7 @@ def patched(batch, position, code, value):
 def test_ordinary_producer_batch_is_valid():
     batch = build_batch(RECORDS, **IDEMPOTENT)
 
-    assert judge(batch) == ValidRecords(decode_header(batch))
+    assert judge(batch) == ValidRecords(decode_header(batch), batch)
 
 
 @pytest.mark.parametrize("codec", list(Compression))
@@ -172,8 +173,9 @@ def test_unknown_codec_is_unsupported(codec):
 def test_zstd_is_rejected_for_old_clients():
     batch = build_batch(RECORDS, compression=Compression.ZSTD)
 
-    assert judge(batch, is_zstd_known=False).error_code is ErrorCode.UNSUPPORTED_COMPRESSION_TYPE
-    assert isinstance(judge(build_batch(RECORDS), is_zstd_known=False), ValidRecords)
+    check = partial(validate_header, batch_bytes_max=10_000, is_zstd_known=False)
+    assert check(batch).error_code is ErrorCode.UNSUPPORTED_COMPRESSION_TYPE
+    assert check(build_batch(RECORDS)) == decode_header(build_batch(RECORDS))
 
 
 def test_compacted_topic_rejects_a_null_key_and_names_the_record():
