@@ -1,5 +1,6 @@
 """Validation and description of the broker's configuration."""
 
+import re
 from collections.abc import Mapping
 from pathlib import Path
 from typing import Final, Literal
@@ -21,8 +22,11 @@ from exactlog.core.config.definition import (
     parse_config_value,
     unknown_key_hint,
 )
+from exactlog.core.config.listeners import Listener, SecurityProtocol, format_address, parse_listeners
+from exactlog.core.config.security_keys import SASL_MECHANISMS
 from exactlog.core.config.topic_configs import DAY_MS, KAFKA_TOPIC_DEFAULTS, TopicConfig
 from exactlog.core.model import limits
+from exactlog.core.model.errors import ConfigError
 
 FlushMode = Literal["commit", "interval", "none"]
 CommitEngine = Literal["files", "journal"]
@@ -48,6 +52,23 @@ class BrokerConfig(Struct, frozen=True, kw_only=True):
     http_advertised: str = ""
     http_token: str = ""
     data_dir: Path | None = None
+    listeners: tuple[str, ...] = ()
+    advertised_listeners: tuple[str, ...] = ()
+    listener_security_protocol_map: tuple[str, ...] = ()
+    controller_listener_names: tuple[str, ...] = ("CONTROLLER",)
+    http_security_protocol: str = "auto"
+    ssl_certificate_location: str = ""
+    ssl_key_location: str = ""
+    ssl_key_password: str = ""
+    ssl_ca_location: str = ""
+    ssl_client_auth: Literal["none", "requested", "required"] = "none"
+    sasl_enabled_mechanisms: tuple[str, ...] = SASL_MECHANISMS
+    sasl_server_max_receive_size: int = 16_384
+    connection_authentication_timeout_ms: int = 15_000
+    connection_failed_authentication_delay_ms: int = 100
+    acl_enabled: bool = False
+    super_users: str = ""
+    allow_everyone_if_no_acl_found: bool = False
     flush_mode: FlushMode = "commit"
     flush_interval_ms: int = 1_000
     commit_engine: CommitEngine = "journal"
@@ -108,6 +129,34 @@ class BrokerConfig(Struct, frozen=True, kw_only=True):
     cluster_lag_ms: int = 5_000
     cluster_hints_bytes: int = 1024**3
     cluster_hints_ms: int = 3 * 3_600_000
+
+    def __repr__(self) -> str:
+        secret = {key.attribute for key in BROKER_CONFIG_KEYS if key.type is ConfigType.PASSWORD}
+        shown = (f"{name}={'...' if name in secret else repr(getattr(self, name))}" for name in self.__struct_fields__)
+        return f"BrokerConfig({', '.join(shown)})"
+
+    @property
+    def client_listeners(self) -> tuple[Listener, ...]:
+        """The listeners for Kafka clients. There is at least one, and `advertised` applies to the first."""
+        parsed = _parse_listeners(self)
+        if isinstance(parsed, InvalidConfig):
+            raise ConfigError(parsed.reason, hint=parsed.hint)
+        first, *others = parsed
+        return replace(first, advertised=first.advertised or self.advertised_address), *others
+
+    @property
+    def http_protocol(self) -> SecurityProtocol:
+        """The protection of HTTP, where SASL stands for Basic authentication."""
+        if self.http_security_protocol != "auto":
+            return SecurityProtocol(self.http_security_protocol)
+        protocols = [listener.protocol for listener in self.client_listeners]
+        prefix = "SASL_" if any(protocol.has_sasl for protocol in protocols) else ""
+        return SecurityProtocol(prefix + ("SSL" if any(protocol.has_tls for protocol in protocols) else "PLAINTEXT"))
+
+    @property
+    def super_principals(self) -> frozenset[str]:
+        """The principals in `super.users`. A comma separates two of them only if `User:` follows it."""
+        return frozenset(name.strip() for name in re.split(r";|,(?=\s*User:)", self.super_users)) - {""}
 
     @property
     def has_http(self) -> bool:
@@ -225,6 +274,40 @@ def _find_conflict(config: BrokerConfig) -> InvalidConfig | None:
             ("min_timeout_ms", "transaction.max.timeout.ms"),
             "Lower the first or raise the second",
         )
+    if conflict := _find_security_conflict(config):
+        return conflict
+    return None
+
+
+def _parse_listeners(config: BrokerConfig) -> tuple[Listener, ...] | InvalidConfig:
+    if not config.listeners and not config.advertised_listeners:
+        return (Listener("PLAINTEXT", SecurityProtocol.PLAINTEXT, config.host, config.port),)
+    return parse_listeners(
+        config.listeners or (f"PLAINTEXT://{format_address(config.host, config.port)}",),
+        advertised=config.advertised_listeners,
+        protocol_map=config.listener_security_protocol_map,
+        controller_names=config.controller_listener_names,
+        default_host=config.host,
+    )
+
+
+def _find_security_conflict(config: BrokerConfig) -> InvalidConfig | None:
+    listeners = _parse_listeners(config)
+    if isinstance(listeners, InvalidConfig):
+        return listeners
+    protocols = [listener.protocol for listener in listeners] + [config.http_protocol]
+    if any(protocol.has_tls for protocol in protocols) and not config.ssl_certificate_location:
+        hint = "Set it and ssl.key.location to PEM files"
+        return InvalidConfig("TLS needs ssl.certificate.location", ("listeners", "http.security.protocol"), hint)
+    if config.ssl_client_auth != "none" and not config.ssl_ca_location:
+        hint = "Set it to the PEM file of the authority that signs client certificates"
+        return InvalidConfig("ssl.client.auth needs ssl.ca.location", ("ssl.client.auth",), hint)
+    if any(protocol.has_sasl for protocol in protocols) and not config.sasl_enabled_mechanisms:
+        hint = f"Choose from {', '.join(SASL_MECHANISMS)}"
+        return InvalidConfig("sasl.enabled.mechanisms is empty", ("sasl.enabled.mechanisms",), hint)
+    if malformed := sorted(name for name in config.super_principals if not name.startswith("User:")):
+        hint = f"Write User:{malformed[0]}, and separate principals with semicolons"
+        return InvalidConfig(f"Invalid value {malformed[0]} for configuration super.users", ("super.users",), hint)
     return None
 
 

@@ -7,6 +7,7 @@ has Kafka's `log.` name as an alias. The keys with underscores configure transac
 from typing import Final
 
 from exactlog.core.config.definition import Between, ConfigKey, ConfigType, OneOf
+from exactlog.core.config.security_keys import SECURITY_KEYS
 from exactlog.core.config.topic_configs import DAY_MS, SEGMENT_BYTES_LEAST
 from exactlog.core.model import limits
 
@@ -64,7 +65,7 @@ BROKER_CONFIG_KEYS: Final = (
         name="http.host",
         type=ConfigType.STRING,
         default="127.0.0.1",
-        documentation="The address on which HTTP listens. Any address but loopback requires http.token.",
+        documentation="The address on which HTTP listens. Any address but loopback requires users or http.token.",
         acts=True,
     ),
     ConfigKey(
@@ -96,6 +97,7 @@ BROKER_CONFIG_KEYS: Final = (
         documentation="Keep all data in memory and ignore data.dir.",
         acts=True,
     ),
+    *SECURITY_KEYS,
     # --- durability -------------------------------------------------------------------------------------------
     ConfigKey(
         name="flush.mode",
