@@ -6,6 +6,7 @@ from pathlib import Path
 
 from confluent_kafka import Producer
 
+from exactlog.cluster.disk.replica import is_directory, replicated_names
 from exactlog.storage.fs.filesystem import OsFilesystem
 from exactlog.storage.verify.data_directory import verify_data_directory
 from tests.support.transactional_clients import consume
@@ -43,6 +44,19 @@ def values_of(address, topic):
 
 def numbered(start, stop, size=0):
     return [str(number).encode().ljust(size) for number in range(start, stop)]
+
+
+def contents(disk, root):
+    """Return the files that members share, by relative path. A directory's content is None."""
+    found, unvisited = {}, replicated_names(disk, root)
+    while unvisited:
+        name = unvisited.pop()
+        if is_directory(disk, f"{root}/{name}"):
+            found[name] = None
+            unvisited += [f"{name}/{child}" for child in disk.list_names(f"{root}/{name}")]
+        else:
+            found[name] = disk.read_file(f"{root}/{name}")
+    return found
 
 
 def replicated_files(directory: Path):

@@ -6,7 +6,7 @@ from random import Random
 import pytest
 
 from exactlog.cluster.disk.member_file import MemberFile, read_member_file, write_member_file
-from exactlog.cluster.disk.replica import Replica, is_directory, replicated_names
+from exactlog.cluster.disk.replica import Replica
 from exactlog.cluster.disk.replication_log import create_log
 from exactlog.cluster.disk.snapshot import Snapshot
 from exactlog.cluster.serving.replicated_filesystem import ReplicatedFilesystem
@@ -26,6 +26,7 @@ from exactlog.core.model.errors import DamageError, DecodeError, InvariantError
 from exactlog.storage.fs.atomic_write import publish_new, remove_tree, replace
 from exactlog.storage.fs.filesystem import MemoryFilesystem
 from exactlog.testing import Crashed, FailingFilesystem
+from tests.cluster.support import contents
 
 ROOT = "/data"
 FIRST_LOG_FILE = f"{ROOT}/cluster/log/{print_log_name(2)}"
@@ -40,18 +41,6 @@ def empty_member():
 
 def open_replica(disk, file_bytes=400):
     return Replica(disk, ROOT, read_member_file(disk, ROOT), min_in_sync=2, file_bytes=file_bytes)
-
-
-def contents(disk):
-    found, unvisited = {}, replicated_names(disk, ROOT)
-    while unvisited:
-        name = unvisited.pop()
-        if is_directory(disk, f"{ROOT}/{name}"):
-            found[name] = None
-            unvisited += [f"{name}/{child}" for child in disk.list_names(f"{ROOT}/{name}")]
-        else:
-            found[name] = disk.read_file(f"{ROOT}/{name}")
-    return found
 
 
 def change_randomly(filesystem, chance):
@@ -99,8 +88,8 @@ def random_entries(seed, steps=120):
                 outcomes.append(type(error))
         assert outcomes[0] == outcomes[1]
     replicated.sync_all()
-    assert contents(leader.filesystem) == contents(plain)
-    return entries, contents(plain)
+    assert contents(leader.filesystem, ROOT) == contents(plain, ROOT)
+    return entries, contents(plain, ROOT)
 
 
 def follow(replica, entries, chance, synced):
@@ -130,7 +119,7 @@ def test_follower_keeps_synced_entries_and_converges_after_repeated_crashes(seed
                 follow(replica, entries, chance, synced)
             content = chance.choice([disk.after_kill(), disk.after_power_cut(), disk.after_power_cut(chance)])
         follow(open_replica(content), entries, chance, synced)
-        assert contents(content) == expected, seed
+        assert contents(content, ROOT) == expected, seed
 
 
 @pytest.mark.parametrize("seed", range(5))
@@ -148,7 +137,7 @@ def test_copy_taken_while_entries_are_applied_converges(seed):
         follower.applier.apply_copy(part)
     follower.end_copy(sequence=snapshot.sequence, epoch=1)
     follow(follower, entries, chance, [])
-    assert contents(follower.filesystem) == expected
+    assert contents(follower.filesystem, ROOT) == expected
 
 
 def test_copy_from_a_restarted_leader_may_already_include_the_next_entry():
@@ -167,7 +156,7 @@ def test_copy_from_a_restarted_leader_may_already_include_the_next_entry():
     follower.end_copy(sequence=snapshot.sequence, epoch=1)
     follower.append([last], leader_committed=3)
     follower.apply_through(3)
-    assert (snapshot.sequence, follower.applier.applied, contents(follower.filesystem)) == (2, 3, {})
+    assert (snapshot.sequence, follower.applier.applied, contents(follower.filesystem, ROOT)) == (2, 3, {})
 
 
 def put(sequence, name):
@@ -178,7 +167,7 @@ def test_last_entry_is_not_applied_at_startup_and_can_be_dropped():
     disk = FailingFilesystem(empty_member())
     open_replica(disk).append([put(2, "committed"), put(3, "in-doubt")], leader_committed=1)
     replica = open_replica(disk)
-    assert contents(disk) == {"committed": b"x"}
+    assert contents(disk, ROOT) == {"committed": b"x"}
     replica.drop_last()
     with pytest.raises(InvariantError):
         replica.drop_last()

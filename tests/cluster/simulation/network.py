@@ -1,0 +1,174 @@
+"""Simulated TCP connections and a simulated etcd. Both delay, can be cut, and time out."""
+
+import math
+from collections import deque
+
+from exactlog.cluster.errors import EtcdUnavailableError
+from exactlog.cluster.protocol.record_store import MemoryRecordStore
+from tests.cluster.simulation.scheduler import Process, Signal
+
+ETCD = 0
+"""The node id of etcd in cuts."""
+ETCD_TIMEOUT_S = 0.5
+
+
+class Network:
+    """The connections between nodes. A node's address is its id as a port.
+
+    Attributes:
+        cut_until: for each direction, a pair of node ids, the time before which nothing arrives.
+    """
+
+    def __init__(self, scheduler):
+        self.scheduler = scheduler
+        self.cut_until = {}
+        self.listeners = {}
+        self.sockets = []
+
+    def arrival(self, source, target):
+        """Return when something that is sent now arrives. As with TCP, a cut delays it and does not lose it."""
+        chance = self.scheduler.chance
+        delay = chance.expovariate(1000) if chance.random() < 0.995 else chance.uniform(0, 1.2)
+        return max(self.scheduler.now, self.cut_until.get((source, target), 0.0)) + delay
+
+    def dial(self, address, timeout_s):
+        scheduler = self.scheduler
+        source, target = scheduler.process.node_id, address[1]
+        delay = max(self.arrival(source, target), self.arrival(target, source)) - scheduler.now
+        scheduler.sleep(min(delay, timeout_s))
+        listener = self.listeners.get(target)
+        if delay > timeout_s:
+            raise TimeoutError("timed out")
+        if listener is None:
+            raise ConnectionRefusedError("connection refused")
+        ours, theirs = Socket(self, source), Socket(self, target)
+        ours.peer, theirs.peer = theirs, ours
+        self.sockets = [*(each for each in self.sockets if not each.is_shut), ours, theirs]
+        listener.backlog.append(theirs)
+        listener.changed.notify()
+        return ours
+
+    def drop(self, node_id, *, is_silent):
+        """End a node's connections. After a power cut, its peers are not told."""
+        self.listeners.pop(node_id, None)
+        for each in self.sockets:
+            if each.node_id == node_id:
+                each.is_shut = each.is_shut or is_silent
+                each.close()
+
+
+class Listener:
+    """A listening socket, and its own selector."""
+
+    def __init__(self, network, node_id):
+        self.backlog = deque()
+        self.changed = Signal(network.scheduler)
+        network.listeners[node_id] = self
+
+    def settimeout(self, timeout_s):
+        pass
+
+    def accept(self):
+        return self.backlog.popleft(), None
+
+    def close(self):
+        pass
+
+
+class Selector:
+    def __enter__(self):
+        return self
+
+    def __exit__(self, *_):
+        pass
+
+    def register(self, listener, events):
+        self._listener = listener
+
+    def select(self, timeout_s):
+        # A longer wait than requested saves most of the simulation's time, and only delays a shutdown.
+        return self._listener.changed.wait_until(lambda: self._listener.backlog, 10 * timeout_s)
+
+
+class Socket:
+    """One end of a connection, and its own reader."""
+
+    def __init__(self, network, node_id):
+        self._network = network
+        self._changed = Signal(network.scheduler)
+        self._in_flight = deque()
+        self._received = b""
+        self._timeout_s = math.inf
+        self.node_id, self.peer, self.is_shut = node_id, None, False
+
+    def makefile(self, mode):
+        return self
+
+    def setsockopt(self, *_):
+        pass
+
+    def settimeout(self, timeout_s):
+        self._timeout_s = timeout_s
+
+    def sendall(self, content):
+        if self.is_shut:
+            raise BrokenPipeError("broken pipe")
+        self.peer._in_flight.append((self._network.arrival(self.node_id, self.peer.node_id), content))
+        self.peer._changed.notify()
+
+    def read(self, size):
+        scheduler = self._network.scheduler
+        deadline = scheduler.now + self._timeout_s
+        while len(self._received) < size and not self.is_shut:
+            arrival, content = self._in_flight[0] if self._in_flight else (math.inf, None)
+            if arrival <= scheduler.now:
+                if not content:  # the end of the stream
+                    break
+                self._received += self._in_flight.popleft()[1]
+            elif scheduler.now >= deadline:
+                raise TimeoutError("timed out")
+            else:
+                self._changed.wait_once(min(arrival, deadline))
+        content, self._received = self._received[:size], self._received[size:]
+        return content
+
+    def shutdown(self, how=None):
+        if not self.is_shut:
+            self.sendall(b"")
+            self.is_shut = True
+            self._changed.notify()
+
+    close = shutdown
+
+
+class Etcd:
+    """A `RecordStore` whose writes can be applied long after they have timed out."""
+
+    name = "default"
+
+    def __init__(self, network):
+        self._network = network
+        self._process = Process(ETCD)
+        self.memory = MemoryRecordStore()
+
+    def read(self):
+        return self._call(self.memory.read)
+
+    def compare_and_set(self, revision, record):
+        return self._call(lambda: self.memory.compare_and_set(revision, record))
+
+    def _call(self, operation):
+        network, scheduler = self._network, self._network.scheduler
+        node_id, results, answered = scheduler.process.node_id, [], Signal(scheduler)
+
+        def serve():
+            scheduler.wait(network.arrival(node_id, ETCD))
+            result = operation()
+            scheduler.wait(network.arrival(ETCD, node_id))
+            results.append(result)
+            answered.notify()
+
+        scheduler.spawn(self._process, serve)
+        if not answered.wait_until(lambda: results, ETCD_TIMEOUT_S):
+            raise EtcdUnavailableError("timed out")
+        return results[0]

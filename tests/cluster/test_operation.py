@@ -1,0 +1,142 @@
+"""Handover, the disk reserve, upgrades and the forced choice of a leader."""
+
+import json
+import shutil
+from types import SimpleNamespace
+
+import pytest
+from msgspec.structs import replace
+
+from exactlog.cluster.admin import (
+    force_leader,
+    hand_over,
+    init_cluster,
+    join_cluster,
+    read_record,
+    update_record,
+    upgrade_cluster,
+)
+from exactlog.cluster.protocol.record_store import MemoryRecordStore
+from exactlog.core.cluster.cluster_record_format import decode_record
+from exactlog.core.model.errors import ConfigError, DecodeError, NotFoundError, UnavailableError
+from exactlog.testing import Cluster
+from tests.cluster.support import FAST, new_producer, numbered, produce, values_of, wait_until
+
+NO_FAILOVER = {"cluster.timeout.ms": 600_000}
+"""With this timeout, only a handover can change the leader during a test."""
+
+RECORD_OF_FORMAT_1 = {
+    "format": 1,
+    "cluster_id": "c",
+    "history": "h",
+    "epoch": 4,
+    "leader": "a",
+    "in_sync": ["a"],
+    "members": [{"node_id": 1, "directory_id": "a", "bootstrap_servers": "h:1", "link_address": "h:2"}],
+}
+
+
+def test_handover_and_shutdown_change_the_leader_without_waiting_for_the_timeout():
+    with Cluster(config=NO_FAILOVER) as cluster:
+        producer = new_producer(cluster.bootstrap_servers)
+        produce(producer, "t", numbered(0, 5))
+        cluster.handover(3)
+        assert (cluster.leader, cluster.in_sync) == (3, [1, 2, 3])
+        produce(producer, "t", numbered(5, 10))
+        cluster.stop(3)
+        produce(producer, "t", numbered(10, 15))
+        assert cluster.in_sync == [1, 2]
+        assert values_of(cluster.address(cluster.leader), "t") == numbered(0, 15)
+
+
+def test_follower_that_disconnects_leaves_the_set_without_waiting_for_the_timeout():
+    with Cluster(config=NO_FAILOVER) as cluster:
+        cluster.kill(3)
+        wait_until(lambda: cluster.in_sync == [1, 2])
+
+
+def test_handover_to_an_unsuitable_member_leaves_the_record_unchanged(tmp_path):
+    store = MemoryRecordStore()
+    init_cluster(tmp_path / "1", store, node_id=1)
+    before = join_cluster(tmp_path / "2", store, node_id=2, replaces=False, discards=False)
+    for node_id, error in ((3, NotFoundError), (2, ConfigError), (1, UnavailableError)):  # node 1 is not running
+        with pytest.raises(error, match=f"node {node_id}"):
+            hand_over(store, node_id, timeout_s=0)
+        assert read_record(store).record == before
+
+
+def test_producers_are_rejected_while_a_followers_disk_is_below_the_reserve(monkeypatch):
+    full = set()
+    monkeypatch.setattr(
+        shutil, "disk_usage", lambda path: SimpleNamespace(free=999 if path in full else 1000, total=10**9, used=0)
+    )
+
+    def write():
+        errors = []
+        producer = new_producer(cluster.bootstrap_servers, **{"enable.idempotence": False, "retries": 0})
+        producer.produce("t", b"x", partition=0, on_delivery=lambda error, _: errors.append(error))
+        producer.flush(60)
+        return errors[0] and errors[0].name()
+
+    with Cluster(config={**NO_FAILOVER, "cluster.disk.reserve.bytes": 1000}) as cluster:
+        assert write() is None
+        full.add(str(cluster.data_dir(2)))
+        wait_until(lambda: write() == "KAFKA_STORAGE_ERROR")
+        full.clear()
+        wait_until(lambda: write() is None)
+        assert cluster.in_sync == [1, 2, 3]
+
+
+def test_upgrade_raises_the_format_only_when_every_member_knows_it():
+    store = MemoryRecordStore()
+    old = store.compare_and_set(0, decode_record(json.dumps(RECORD_OF_FORMAT_1).encode())).record
+    with pytest.raises(ConfigError, match=r"\[1\]"):
+        upgrade_cluster(store)
+    assert read_record(store).record.format == 1
+    update_record(store, lambda record: record.with_member(replace(old.members[0], format_max=2)))
+    assert upgrade_cluster(store).format == 2
+    with pytest.raises(DecodeError, match="format 3"):
+        decode_record(json.dumps({**RECORD_OF_FORMAT_1, "format": 3}).encode())
+
+
+def test_member_restores_the_fields_that_an_older_release_dropped_from_the_record():
+    with Cluster(size=1) as cluster:
+        store = cluster._store
+        update_record(store, lambda record: record.with_member(replace(record.members[0], format_max=1)))
+        wait_until(lambda: read_record(store).record.members[0].format_max == 2)
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("is_record_lost", [False, True])
+def test_forced_leader_continues_with_its_own_records(is_record_lost):
+    with Cluster(config=FAST) as cluster:
+        store = cluster._store
+        produce(new_producer(cluster.bootstrap_servers), "t", numbered(0, 5))
+        cluster.stop(3)
+        produce(new_producer(cluster.bootstrap_servers), "t", numbered(5, 10))
+        with pytest.raises(ConfigError, match="node 1"):
+            force_leader(cluster.data_dir(3), lambda _: store)
+        cluster.kill(2)
+        cluster.kill(1)
+        before = read_record(store).record
+        if is_record_lost:
+            store._stored = None
+        record = force_leader(cluster.data_dir(3), lambda _: store)
+        assert (record.cluster_id, record.epoch) == (before.cluster_id, before.epoch + 1000)
+        with pytest.raises(ConfigError, match="another cluster"):
+            cluster.restart(1)
+        cluster.restart(3)
+        join_cluster(cluster.data_dir(1), store, node_id=1, replaces=False, discards=True)
+        cluster.restart(1)
+        cluster.wait_in_sync()
+        produce(new_producer(cluster.address(3)), "t", [b"new"])
+        assert values_of(cluster.address(3), "t") == [*numbered(0, 5), b"new"]
+
+
+def test_force_leader_rejects_the_directory_of_another_cluster(tmp_path):
+    ours, theirs = MemoryRecordStore(), MemoryRecordStore()
+    before = init_cluster(tmp_path / "ours", ours, node_id=1)
+    init_cluster(tmp_path / "theirs", theirs, node_id=1)
+    with pytest.raises(ConfigError, match="another cluster"):
+        force_leader(tmp_path / "theirs", lambda _: ours)
+    assert read_record(ours).record == before

@@ -1,0 +1,48 @@
+"""The seeded simulation of three members. Replay a failing seed with `-k`, or with `simulate(seed)`."""
+
+from collections import Counter
+
+import pytest
+
+from exactlog.cluster.protocol.leader import Leader
+from exactlog.core.cluster.member import MemberState
+from tests.cluster.simulation.world import simulate
+
+pytestmark = pytest.mark.same_on_either
+
+
+def seeds(start, stop, *marks):
+    return [pytest.param(seed, marks=marks) for seed in range(start, stop)]
+
+
+@pytest.mark.parametrize("seed", [*seeds(0, 4), *seeds(4, 40, pytest.mark.slow), *seeds(40, 1000, pytest.mark.long)])
+def test_cluster_heals_with_equal_files_and_every_acknowledged_record(seed):
+    _, events = simulate(seed)
+    assert events["takeover"] > 0
+
+
+def test_same_seed_gives_the_same_run():
+    assert simulate(7) == simulate(7)
+
+
+@pytest.mark.slow
+def test_seeds_reach_copies_dropped_entries_and_acknowledged_records():
+    events = sum((simulate(seed)[1] for seed in range(20)), Counter())
+    assert events["copy"] > 40  # each run starts with two
+    assert events["drop"] > 0
+    assert events["acknowledged"] > 200
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize(
+    ("owner", "name", "mutant"),
+    [
+        (MemberState, "awaited", property(lambda state: frozenset({state.directory_id}))),
+        (Leader, "wait_for_lease", lambda leader: not leader.is_closed),
+    ],
+    ids=["commits without followers", "reads without a lease"],
+)
+def test_simulation_detects_a_broken_leader(monkeypatch, owner, name, mutant):
+    monkeypatch.setattr(owner, name, mutant)
+    with pytest.raises(AssertionError):
+        list(map(simulate, range(100)))

@@ -1,0 +1,131 @@
+"""Mutual TLS between members and to etcd."""
+
+import socket
+import subprocess
+from concurrent.futures import ThreadPoolExecutor
+from datetime import UTC, datetime
+
+import pytest
+import trustme
+from msgspec.structs import replace
+
+from demo.etcd import find_etcd, free_ports
+from exactlog.cli.main import main
+from exactlog.cluster.errors import EtcdUnavailableError
+from exactlog.cluster.protocol.link import Link, LinkError
+from exactlog.cluster.protocol.record_store import EtcdRecordStore
+from exactlog.cluster.protocol.tls import ClusterTls
+from exactlog.cluster.settings import check_cluster_config
+from exactlog.core.cluster.link_format import Synced
+from exactlog.core.config.broker_configs import BrokerConfig
+from exactlog.core.model.errors import ConfigError
+from exactlog.testing import Cluster
+from tests.cluster.support import FAST, new_producer, numbered, produce, values_of, wait_until
+
+AUTHORITY = trustme.CA()
+
+
+def issue(folder, host="127.0.0.1", issuer=AUTHORITY, **options):
+    """Write the files of a member that trusts `AUTHORITY`."""
+    folder.mkdir(exist_ok=True)
+    tls = ClusterTls(*(str(folder / name) for name in ("ca.pem", "cert.pem", "key.pem")))
+    leaf = issuer.issue_cert(host, **options)
+    for blob, path in (
+        (AUTHORITY.cert_pem, tls.ca),
+        (leaf.cert_chain_pems[0], tls.cert),
+        (leaf.private_key_pem, tls.key),
+    ):
+        blob.write_to_path(path)
+    return tls
+
+
+def exchange(follower_tls, leader_tls):
+    """Send one message over a link. Return what the leader received, or its error."""
+
+    def use(connection, tls, host, work):
+        link = Link(connection, timeout_s=30)
+        try:
+            if tls is not None:
+                link.secure(tls, server_host=host)
+            return work(link)
+        except LinkError as error:
+            return error
+        finally:
+            link.close()
+
+    def send(link):
+        link.send(Synced(7))
+        return link.expect(Synced)
+
+    ours, theirs = socket.socketpair()
+    with ThreadPoolExecutor(1) as executor:
+        executor.submit(use, ours, follower_tls, "127.0.0.1", send)
+        return use(theirs, leader_tls, None, lambda link: link.expect(Synced))
+
+
+def test_link_accepts_only_a_valid_certificate_of_the_clusters_authority(tmp_path):
+    good = issue(tmp_path / "good")
+    foreign = issue(tmp_path / "foreign", issuer=trustme.CA())
+    expired = issue(tmp_path / "expired", not_after=datetime(2001, 1, 1, tzinfo=UTC))
+    misnamed = issue(tmp_path / "misnamed", host="elsewhere.test")
+    assert exchange(good, good) == Synced(7)
+    for follower, leader in ((foreign, good), (good, foreign), (expired, good), (good, misnamed), (None, good)):
+        assert "TLS handshake" in str(exchange(follower, leader))
+    assert "cluster.tls" in str(exchange(good, None))
+
+
+def test_cluster_with_tls_fails_over_and_uses_a_renewed_certificate(tmp_path):
+    tls = issue(tmp_path)
+    keys = {"cluster.tls.ca": tls.ca, "cluster.tls.cert": tls.cert, "cluster.tls.key": tls.key}
+    with Cluster(config={**FAST, **keys}) as cluster:
+        producer = new_producer(cluster.address(2))
+        produce(producer, "t", numbered(0, 5))
+        issue(tmp_path)
+        cluster.isolate(cluster.leader)
+        produce(new_producer(cluster.address(cluster.leader)), "t", numbered(5, 10))
+        assert values_of(cluster.address(cluster.leader), "t") == numbered(0, 10)
+
+
+def test_configuration_needs_tls_or_consent_beyond_loopback(tmp_path):
+    tls = issue(tmp_path)
+    plain = BrokerConfig(data_dir=tmp_path, cluster_etcd="https://etcd.test", cluster_listen="192.0.2.1:9093")
+    secured = replace(plain, cluster_tls_ca=tls.ca, cluster_tls_cert=tls.cert, cluster_tls_key=tls.key)
+    check_cluster_config(secured)
+    for config, named in (
+        (plain, "cluster.listen"),
+        (replace(secured, cluster_etcd="http://etcd.test"), "etcd.test"),
+        (replace(secured, cluster_tls_key=""), "cluster.tls.key"),
+        (replace(secured, cluster_tls_key=tls.ca), "ca.pem"),
+    ):
+        with pytest.raises(ConfigError, match=named):
+            check_cluster_config(config)
+
+
+@pytest.mark.peer
+@pytest.mark.usefixtures("etcd")  # it fetches the program
+def test_etcd_with_client_certificates_serves_only_our_authority(tmp_path, capsys):
+    tls = issue(tmp_path)
+    url, peer = (f"{scheme}://127.0.0.1:{port}" for scheme, port in zip(("https", "http"), free_ports(2), strict=True))
+    options = {
+        "data-dir": tmp_path / "etcd",
+        "listen-client-urls": url,
+        "advertise-client-urls": url,
+        "listen-peer-urls": peer,
+        "client-cert-auth": "true",
+        "trusted-ca-file": tls.ca,
+        "cert-file": tls.cert,
+        "key-file": tls.key,
+    }
+    command = [find_etcd(), *(f"--{name}={value}" for name, value in options.items())]
+    init = ["cluster", "init", "--data-dir", str(tmp_path / "d"), "--etcd", url]
+    with subprocess.Popen(command, stdout=subprocess.DEVNULL, stderr=subprocess.DEVNULL) as server:
+        try:
+            assert main(init) != 0
+            assert "--tls-ca" in capsys.readouterr().err
+            wait_until(lambda: main([*init, "--tls-ca", tls.ca, "--tls-cert", tls.cert, "--tls-key", tls.key]) == 0)
+            assert EtcdRecordStore(url, "default", timeout_s=10, tls=tls).read().record.epoch == 1
+            foreign = issue(tmp_path / "foreign", issuer=trustme.CA())
+            with pytest.raises(EtcdUnavailableError):
+                EtcdRecordStore(url, "default", timeout_s=10, tls=foreign).read()
+        finally:
+            server.kill()
