@@ -96,6 +96,10 @@ class Membership(Protocol):
     def is_current(self) -> bool:
         """Whether it may serve reads now. A leader needs its lease. A follower must be in sync and hear its leader."""
 
+    @property
+    def disk_shortage(self) -> str | None:
+        """Why producers must be rejected, while the disk of an in-sync member is nearly full."""
+
     def view(self, listener: str = "") -> ClusterView:
         """Return the brokers as the clients of a listener see them."""
 

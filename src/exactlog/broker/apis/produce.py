@@ -231,7 +231,7 @@ class _PendingProduce(Struct, eq=False):
         try:
             self._check_request(part, topic.name, topic.config)
         except KafkaError as error:
-            if error.error_code is ErrorCode.NOT_ENOUGH_REPLICAS:
+            if error.error_code in (ErrorCode.NOT_ENOUGH_REPLICAS, ErrorCode.KAFKA_STORAGE_ERROR):
                 _log_rejection(partition.topic_partition, error.error_code, str(error))
             return _refusal(part.index, error.error_code, str(error), partition=partition)
         verdict = self._validate(part.records or b"", topic.config, result_index)
@@ -280,6 +280,9 @@ class _PendingProduce(Struct, eq=False):
             if config.min_insync_replicas > in_sync:
                 reason = "this broker is the only replica" if in_sync == 1 else f"only {in_sync} replicas are in sync"
                 raise KafkaError(ErrorCode.NOT_ENOUGH_REPLICAS, f"min.insync.replicas is above {in_sync} and {reason}.")
+        cluster = self.context.broker.cluster
+        if cluster is not None and (shortage := cluster.disk_shortage) is not None:
+            raise KafkaError(ErrorCode.KAFKA_STORAGE_ERROR, shortage)
         if part.terms is not None and acks == 0:
             raise KafkaError(ErrorCode.INVALID_REQUEST, "A conditional append needs a response, so acks cannot be 0.")
 

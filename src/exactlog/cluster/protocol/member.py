@@ -60,7 +60,7 @@ def check_membership(record: ClusterRecord, member: MemberFile, root: str) -> No
     if record.epoch < member.epoch:
         raise ConfigError(
             f"etcd has epoch {record.epoch}, but data directory {root} has seen epoch {member.epoch}",
-            hint="etcd must not be restored from a backup. docs/cluster.md describes how to rebuild the cluster.",
+            hint="etcd must not be restored from a backup. docs/cluster.md describes `exactlog cluster force-leader`.",
         )
 
 

@@ -41,6 +41,10 @@ class MemberView:
         is_in_sync = self.replica.member.directory_id in self.record.in_sync
         return is_in_sync and self.member.heard_leader is not None and self.replica.applier.applied >= self._redo_until
 
+    @property
+    def disk_shortage(self) -> str | None:
+        return None if self.leading is None else self.leading.disk_shortage
+
     def view(self, listener: str = "") -> ClusterView:
         """Describe the cluster. Unlike Kafka's, the view includes the members that are down.
 
