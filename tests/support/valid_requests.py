@@ -11,6 +11,8 @@ from exactlog.core.protocol.messages.add_partitions_to_txn import (
     AddPartitionsToTxnTransaction,
 )
 from exactlog.core.protocol.messages.api_versions import ApiVersionsRequest
+from exactlog.core.protocol.messages.consumer_group_describe import ConsumerGroupDescribeRequest
+from exactlog.core.protocol.messages.consumer_group_heartbeat import ConsumerGroupHeartbeatRequest
 from exactlog.core.protocol.messages.create_partitions import CreatePartitionsRequest, CreatePartitionsTopic
 from exactlog.core.protocol.messages.create_topics import CreatableTopic, CreatableTopicConfig, CreateTopicsRequest
 from exactlog.core.protocol.messages.delete_groups import DeleteGroupsRequest
@@ -182,6 +184,16 @@ def _leave_group(topic, version):
     return LeaveGroupRequest(group_id=topic.name, member_id=_member_id(topic))
 
 
+def _consumer_group_heartbeat(topic, version):
+    return ConsumerGroupHeartbeatRequest(
+        group_id=f"{topic.name}-consumers",
+        member_id="a-member",
+        rebalance_timeout_ms=10_000,
+        subscribed_topic_names=(topic.name,),
+        topic_partitions=(),
+    )
+
+
 def _offset_commit(topic, version):
     named = {"topic_id": topic.topic_id} if version >= 10 else {"name": topic.name}
     part = OffsetCommitRequestPartition(partition_index=0, committed_offset=1, committed_metadata="text")
@@ -267,7 +279,8 @@ def _write_txn_markers(topic, version):
 def prepare(raw, topic):
     """Create the state that group and transaction requests need.
 
-    That is a group with one member, a group with only offsets, and a transaction with a partition and those offsets.
+    That is a group of each protocol with one member, a group with only offsets, and a transaction with a partition and
+    those offsets.
     """
     producer = _PRODUCERS[topic.name] = TransactionalProducer(raw, topic.name)
     assert producer.init() == 0
@@ -284,6 +297,7 @@ def prepare(raw, topic):
     joined = raw.ask(join, 3)
     assert joined.error_code == 0
     _MEMBER_IDS[topic.name] = joined.member_id
+    assert raw.ask(_consumer_group_heartbeat(topic, 1), 1).error_code == 0
     committed = raw.ask(_offset_commit(topic, 9), 9)
     assert committed.topics[0].partitions[0].error_code == 0
 
@@ -326,6 +340,10 @@ VALID_REQUESTS = {
     ApiKey.LEAVE_GROUP: _leave_group,
     ApiKey.SYNC_GROUP: _sync_group,
     ApiKey.DESCRIBE_GROUPS: lambda topic, version: DescribeGroupsRequest(groups=(topic.name,)),
+    ApiKey.CONSUMER_GROUP_HEARTBEAT: _consumer_group_heartbeat,
+    ApiKey.CONSUMER_GROUP_DESCRIBE: lambda topic, version: ConsumerGroupDescribeRequest(
+        group_ids=(f"{topic.name}-consumers",)
+    ),
     ApiKey.LIST_GROUPS: lambda topic, version: ListGroupsRequest(),
     ApiKey.DELETE_GROUPS: lambda topic, version: DeleteGroupsRequest(groups_names=(f"{topic.name}-offsets",)),
     ApiKey.OFFSET_DELETE: _offset_delete,

@@ -11,6 +11,8 @@ from exactlog.broker.apis import (
     add_partitions_to_txn,
     alter_configs,
     api_versions,
+    consumer_group_describe,
+    consumer_group_heartbeat,
     create_partitions,
     create_topics,
     delete_groups,
@@ -124,6 +126,12 @@ API_TABLE: Final[Mapping[int, BrokerApi]] = MappingProxyType(
         ApiKey.LEAVE_GROUP: _serve(ApiKey.LEAVE_GROUP, leave_group.handle, leave_group.__doc__),
         ApiKey.SYNC_GROUP: _serve(ApiKey.SYNC_GROUP, sync_group.handle, sync_group.__doc__),
         ApiKey.DESCRIBE_GROUPS: _serve(ApiKey.DESCRIBE_GROUPS, describe_groups.handle, describe_groups.__doc__),
+        ApiKey.CONSUMER_GROUP_HEARTBEAT: _serve(
+            ApiKey.CONSUMER_GROUP_HEARTBEAT, consumer_group_heartbeat.handle, consumer_group_heartbeat.__doc__
+        ),
+        ApiKey.CONSUMER_GROUP_DESCRIBE: _serve(
+            ApiKey.CONSUMER_GROUP_DESCRIBE, consumer_group_describe.handle, consumer_group_describe.__doc__
+        ),
         ApiKey.LIST_GROUPS: _serve(ApiKey.LIST_GROUPS, list_groups.handle, list_groups.__doc__),
         ApiKey.DELETE_GROUPS: _serve(ApiKey.DELETE_GROUPS, delete_groups.handle, delete_groups.__doc__),
         ApiKey.OFFSET_DELETE: _serve(ApiKey.OFFSET_DELETE, offset_delete.handle, offset_delete.__doc__),

@@ -14,8 +14,8 @@ class GroupListing(msgspec.Struct, frozen=True):
     """A summary of a group.
 
     Attributes:
-        state: `Stable`, `PreparingRebalance`, `CompletingRebalance`, `Empty` or `Dead`; None if the broker does not
-            report it.
+        state: `Stable`, `PreparingRebalance`, `CompletingRebalance`, `Empty` or `Dead`, and in a group of type
+            `consumer` also `Assigning` or `Reconciling`; None if the broker does not report it.
         protocol_type: the kind of members, such as `consumer` or `connect`; empty if the group never had members.
         group_type: `classic` or `consumer` (KIP-848); None if the broker does not report it.
     """

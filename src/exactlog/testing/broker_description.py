@@ -54,9 +54,12 @@ def _topic(topic: Topic, services: BrokerServices) -> str:
 
 
 def _group(shard: GroupShard, group: GroupOverview) -> Iterator[str]:
-    described = shard.describe(group.group_id)
-    found = () if described is None else described.members
-    members = ", ".join(member.client_id or member.member_id for member in found) or "no members"
+    names = []
+    if (classic := shard.describe(group.group_id)) is not None:
+        names = [member.client_id or member.member_id for member in classic.members]
+    elif (consumers := shard.describe_consumer_group(group.group_id)) is not None:
+        names = [member.metadata.client_id or member.member_id for member in consumers.members]
+    members = ", ".join(names) or "no members"
     yield f"  group {group.group_id}: {group.state}, {members}"
     offsets = shard.offsets(group.group_id)
     if offsets:

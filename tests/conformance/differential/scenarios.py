@@ -4,6 +4,7 @@ from exactlog.core.codec.wire_types import parse_versions
 from exactlog.core.protocol.api_keys import APIS, ApiKey
 from tests.conformance.differential import (
     scenarios_of_configs,
+    scenarios_of_consumer_groups,
     scenarios_of_groups,
     scenarios_of_offsets,
     scenarios_of_produce,
@@ -19,6 +20,7 @@ from tests.conformance.differential.valid import FRESH, VALID
 
 MODULES = (
     scenarios_of_configs,
+    scenarios_of_consumer_groups,
     scenarios_of_groups,
     scenarios_of_offsets,
     scenarios_of_produce,

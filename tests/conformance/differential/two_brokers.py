@@ -15,8 +15,12 @@ OUR_SETTINGS = {"offsets.topic.num.partitions": 3, "check_interval_ms": 100, "mi
 THEIR_SETTINGS = {
     "offsets.topic.num.partitions": "3",
     "transaction.abort.timed.out.transaction.cleanup.interval.ms": "100",
+    "group.consumer.assignment.interval.ms": "0",
+    "group.consumer.assignor.offload.enable": "false",
+    "group.consumer.migration.policy": "disabled",
 }
-"""Both brokers map groups to the same partitions, and abort timed-out transactions quickly."""
+"""Both brokers map groups to the same partitions, abort timed-out transactions quickly, compute an assignment
+within the heartbeat that needs it, and convert only empty groups to the other protocol."""
 
 
 @contextmanager

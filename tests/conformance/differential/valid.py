@@ -3,6 +3,8 @@
 from exactlog.core.protocol.api_keys import ApiKey
 from exactlog.core.protocol.messages.alter_configs import AlterableConfig, AlterConfigsRequest, AlterConfigsResource
 from exactlog.core.protocol.messages.api_versions import ApiVersionsRequest
+from exactlog.core.protocol.messages.consumer_group_describe import ConsumerGroupDescribeRequest
+from exactlog.core.protocol.messages.consumer_group_heartbeat import ConsumerGroupHeartbeatRequest
 from exactlog.core.protocol.messages.create_partitions import CreatePartitionsRequest, CreatePartitionsTopic
 from exactlog.core.protocol.messages.create_topics import CreatableTopic, CreatableTopicConfig, CreateTopicsRequest
 from exactlog.core.protocol.messages.delete_groups import DeleteGroupsRequest
@@ -178,6 +180,24 @@ def sync_group(peer):
 @valid(ApiKey.DESCRIBE_GROUPS)
 def describe_groups(peer):
     return DescribeGroupsRequest(groups=(peer.member(peer.name("group")).group,))
+
+
+@valid(ApiKey.CONSUMER_GROUP_HEARTBEAT, fresh=True)
+def consumer_group_heartbeat(peer):
+    return ConsumerGroupHeartbeatRequest(
+        group_id=peer.name("group"),
+        member_id="one",
+        rebalance_timeout_ms=10_000,
+        subscribed_topic_names=(peer.topic().name,),
+        topic_partitions=(),
+    )
+
+
+@valid(ApiKey.CONSUMER_GROUP_DESCRIBE)
+def consumer_group_describe(peer):
+    join = consumer_group_heartbeat(peer)
+    peer.quietly(join)
+    return ConsumerGroupDescribeRequest(group_ids=(join.group_id,))
 
 
 @valid(ApiKey.LIST_GROUPS)

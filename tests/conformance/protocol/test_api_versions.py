@@ -91,13 +91,15 @@ def test_feature_with_minimum_level_0_is_listed_only_from_version_4(raw, version
 
     appends = SupportedFeatureKey(name="exactlog.append", min_version=1, max_version=1)
     transactions = SupportedFeatureKey(name="transaction.version", min_version=0, max_version=2)
-    assert response.supported_features == ((appends, transactions) if version >= 4 else (appends,))
+    groups = SupportedFeatureKey(name="group.version", min_version=0, max_version=1)
+    assert response.supported_features == ((appends, transactions, groups) if version >= 4 else (appends,))
 
 
 @pytest.mark.parametrize("version", [3, 4, 5])
-def test_finalized_features_list_the_transaction_version(raw, version):
+def test_finalized_features_list_the_transaction_and_group_versions(raw, version):
     response = raw.ask(ApiVersionsRequest(**NAMED), version)
 
     in_force = FinalizedFeatureKey(name="transaction.version", max_version_level=2, min_version_level=2)
-    assert response.finalized_features == (in_force,)
+    groups = FinalizedFeatureKey(name="group.version", max_version_level=1, min_version_level=1)
+    assert response.finalized_features == (in_force, groups)
     assert response.finalized_features_epoch >= 0

@@ -1,8 +1,8 @@
 """ApiVersions (key 18), versions 0 to 5.
 
-Lists the served APIs and their versions, the conditional append feature, and the active transaction version (KIP-890).
-An unknown request version gets a version 0 response with UNSUPPORTED_VERSION and all version ranges, so that any client
-can retry (KIP-511).
+Lists the served APIs and their versions, the conditional append feature, the active transaction version (KIP-890) and
+the group version (KIP-848). An unknown request version gets a version 0 response with UNSUPPORTED_VERSION and all
+version ranges, so that any client can retry (KIP-511).
 
 Errors: UNSUPPORTED_VERSION, INVALID_REQUEST (invalid client software name or version; only one of cluster id and node
 id), REBOOTSTRAP_REQUIRED (the client expects another cluster or node, KIP-1242).
@@ -33,6 +33,8 @@ SUPPORTED_FEATURES = (
 
 TRANSACTION_FEATURE = "transaction.version"
 TRANSACTION_FEATURE_LEVELS = SupportedFeatureKey(name=TRANSACTION_FEATURE, min_version=0, max_version=2)
+GROUP_FEATURE = "group.version"
+GROUP_FEATURE_LEVELS = SupportedFeatureKey(name=GROUP_FEATURE, min_version=0, max_version=1)
 FEATURES_FROM_ZERO_SINCE = 4
 """Older clients treat a feature with minimum level 0 as malformed (KAFKA-17011)."""
 
@@ -58,16 +60,23 @@ def handle(request: ApiVersionsRequest, context: RequestContext) -> ApiVersionsR
 
 def supported_features(config: BrokerConfig, api_version: int) -> tuple[SupportedFeatureKey, ...]:
     """Return the feature ranges that a client of this ApiVersions version can parse."""
-    has_transactions = api_version >= FEATURES_FROM_ZERO_SINCE and config.transactions_enabled
-    return (*SUPPORTED_FEATURES, TRANSACTION_FEATURE_LEVELS) if has_transactions else SUPPORTED_FEATURES
+    if api_version < FEATURES_FROM_ZERO_SINCE:
+        return SUPPORTED_FEATURES
+    transactions = (TRANSACTION_FEATURE_LEVELS,) if config.transactions_enabled else ()
+    return (*SUPPORTED_FEATURES, *transactions, GROUP_FEATURE_LEVELS)
 
 
 def finalized_features(config: BrokerConfig) -> tuple[FinalizedFeatureKey, ...]:
-    """Return the transaction version. Clients use it, not the API versions, to decide to skip AddPartitionsToTxn."""
-    if not config.transactions_enabled:
-        return ()
-    level = config.transaction_version
-    return (FinalizedFeatureKey(name=TRANSACTION_FEATURE, max_version_level=level, min_version_level=level),)
+    """Return the active levels. Clients use them, not the API versions, to decide to skip AddPartitionsToTxn."""
+    levels = {
+        TRANSACTION_FEATURE: config.transaction_version if config.transactions_enabled else 0,
+        GROUP_FEATURE: int(config.has_consumer_protocol),
+    }
+    return tuple(
+        FinalizedFeatureKey(name=name, max_version_level=level, min_version_level=level)
+        for name, level in levels.items()
+        if level
+    )
 
 
 def unsupported_version_response(api_versions: tuple[ApiVersion, ...]) -> ApiVersionsResponse:

@@ -1,6 +1,7 @@
 """DescribeGroups (key 15), versions 0 to 6.
 
-Returns each group's state, protocol, members, subscriptions and assignments.
+Returns each classic group's state, protocol, members, subscriptions and assignments. As in Kafka, a group of the
+consumer protocol is reported as unknown; ConsumerGroupDescribe describes it.
 
 Errors, per group: INVALID_GROUP_ID, GROUP_AUTHORIZATION_FAILED, GROUP_ID_NOT_FOUND (before version 6, an unknown group
 is reported as `Dead` without an error), NOT_COORDINATOR, COORDINATOR_NOT_AVAILABLE, COORDINATOR_LOAD_IN_PROGRESS.
@@ -11,6 +12,7 @@ from collections.abc import Iterable, Sequence
 from msgspec import Struct
 
 from exactlog.broker.coordinator.groups import Runner
+from exactlog.broker.handling.authorized_operations import NOT_ASKED, authorized_operations
 from exactlog.broker.handling.coordinator_requests import Later, OutcomeCollector, read_latest
 from exactlog.broker.request_context import RequestContext
 from exactlog.core.codec.message_schema import Message
@@ -27,15 +29,6 @@ from exactlog.core.protocol.messages.describe_groups import (
 
 NOT_FOUND_SINCE = 6
 DEAD = "Dead"
-NOT_ASKED = -(2**31)
-GROUP_OPERATIONS = (
-    Operation.READ,
-    Operation.DELETE,
-    Operation.DESCRIBE,
-    Operation.DESCRIBE_CONFIGS,
-    Operation.ALTER_CONFIGS,
-)
-"""The operations that apply to a group."""
 
 
 class _Found(Struct, frozen=True):
@@ -86,7 +79,8 @@ def _describe(
     if isinstance(outcome, ErrorCode):
         return DescribedGroup(group_id=group_id, error_code=outcome)
     assert isinstance(outcome, _Found)
-    operations = _operations(group_id, context) if request.include_authorized_operations else NOT_ASKED
+    wants_operations = request.include_authorized_operations
+    operations = authorized_operations(context, ResourceType.GROUP, group_id) if wants_operations else NOT_ASKED
     group = outcome.group
     if group is None:
         is_error = context.api_version >= NOT_FOUND_SINCE
@@ -114,11 +108,4 @@ def _describe(
             for member in group.members
         ),
         authorized_operations=operations,
-    )
-
-
-def _operations(group_id: str, context: RequestContext) -> int:
-    """Return the bit field of authorized operations (KIP-430)."""
-    return sum(
-        1 << operation for operation in GROUP_OPERATIONS if context.allows(operation, ResourceType.GROUP, group_id)
     )

@@ -1,7 +1,6 @@
 """ListGroups (key 16), versions 0 to 5.
 
-Lists the groups that the client may describe, optionally filtered by state (KIP-518) and type (KIP-848). All groups
-have the type `classic`.
+Lists the groups that the client may describe, optionally filtered by state (KIP-518) and type (KIP-848).
 
 Errors: NOT_COORDINATOR, COORDINATOR_NOT_AVAILABLE, COORDINATOR_LOAD_IN_PROGRESS.
 """
@@ -16,8 +15,6 @@ from exactlog.core.group.requests import GroupOverview
 from exactlog.core.model.authorization import CLUSTER_NAME, Operation, ResourceType
 from exactlog.core.model.error_code import ErrorCode
 from exactlog.core.protocol.messages.list_groups import ListedGroup, ListGroupsRequest, ListGroupsResponse
-
-CLASSIC = "classic"
 
 
 class _Found(Struct, frozen=True):
@@ -47,13 +44,16 @@ def _list(
     types = {group_type.lower() for group_type in request.types_filter}
     listed = [
         ListedGroup(
-            group_id=group.group_id, protocol_type=group.protocol_type, group_state=group.state, group_type=CLASSIC
+            group_id=group.group_id,
+            protocol_type=group.protocol_type,
+            group_state=group.state,
+            group_type=group.group_type,
         )
         for found in outcomes
         if isinstance(found, _Found)
         for group in found.groups
         if (not states or group.state.lower() in states)
-        and (not types or CLASSIC in types)
+        and (not types or group.group_type in types)
         and (sees_all or context.allows(Operation.DESCRIBE, ResourceType.GROUP, group.group_id))
     ]
     return ListGroupsResponse(groups=tuple(listed))

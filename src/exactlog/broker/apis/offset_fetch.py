@@ -5,8 +5,8 @@ topic list selects all topics. A group's error is reported per partition up to v
 2, and per group from version 8.
 
 Errors: GROUP_AUTHORIZATION_FAILED, TOPIC_AUTHORIZATION_FAILED, UNKNOWN_TOPIC_ID, UNSTABLE_OFFSET_COMMIT
-(`require_stable` is set and an open transaction has an offset for the partition, KIP-447), NOT_COORDINATOR,
-COORDINATOR_NOT_AVAILABLE, COORDINATOR_LOAD_IN_PROGRESS.
+(`require_stable` is set and an open transaction has an offset for the partition, KIP-447), UNKNOWN_MEMBER_ID and
+STALE_MEMBER_EPOCH (KIP-848), NOT_COORDINATOR, COORDINATOR_NOT_AVAILABLE, COORDINATOR_LOAD_IN_PROGRESS.
 """
 
 from collections.abc import Iterable, Mapping, Sequence
@@ -18,7 +18,7 @@ from exactlog.broker.coordinator.groups import Runner
 from exactlog.broker.handling.coordinator_requests import Later, OutcomeCollector, read_when_committed
 from exactlog.broker.request_context import RequestContext
 from exactlog.core.codec.message_schema import Message
-from exactlog.core.group.requests import CommittedOffset
+from exactlog.core.group.requests import CommittedOffset, ErrorAnswer
 from exactlog.core.group.shard import GroupShard
 from exactlog.core.model.authorization import Operation, ResourceType
 from exactlog.core.model.decisions import Waiter
@@ -104,7 +104,10 @@ def _read(
     else:
         group_id = group.group_id
 
-        def read(shard: GroupShard) -> _Found:
+        def read(shard: GroupShard) -> _Found | ErrorAnswer:
+            error = shard.check_fetcher(group_id, group.member_id, group.member_epoch)
+            if error is not ErrorCode.NONE:
+                return ErrorAnswer(error)
             unstable = shard.unstable_partitions(group_id) if only_stable else frozenset()
             return _Found(shard.offsets(group_id), unstable)
 
@@ -124,6 +127,8 @@ def _describe(
     group: OffsetFetchRequestGroup, outcome: Struct | ErrorCode, context: RequestContext
 ) -> OffsetFetchResponseGroup:
     """Build one group's result in the format of the newest version."""
+    if isinstance(outcome, ErrorAnswer):
+        return OffsetFetchResponseGroup(group_id=group.group_id, error_code=outcome.error_code)
     if not isinstance(outcome, _Found):
         assert isinstance(outcome, ErrorCode)
         return OffsetFetchResponseGroup(

@@ -7,6 +7,7 @@ from collections.abc import Callable
 from typing import Final
 from uuid import UUID
 
+from exactlog.broker.coordinator.regex_matches import RegexMatches
 from exactlog.broker.coordinator.shard_runner import ShardRunner
 from exactlog.broker.coordinator.shards import Shards
 from exactlog.broker.timers import Timers
@@ -60,6 +61,7 @@ class GroupCoordinator(Shards[GroupShard]):
             on_loaded=self._expire_regularly,
             on_dismissed=lambda runner: timers.cancel((_EXPIRY, runner)),
         )
+        self.regex_matches = RegexMatches(topics)
         self._expiry_interval_ms = config.offsets_retention_check_interval_ms
         self._tasks: set[asyncio.Task[None]] = set()
         topics.when_deleted(self._on_any_topic_deleted)
@@ -68,10 +70,15 @@ class GroupCoordinator(Shards[GroupShard]):
     def force_rebalance(self, group_id: str) -> bool:
         """Rebalance a group now, as if a member had joined. Return False if the group is not loaded."""
         runner = self.find(group_id)
-        if runner is None or runner.machine.describe(group_id) is None:
+        if runner is None or not runner.machine.has_group(group_id):
             return False
         runner.decide(lambda shard, now_ms: shard.force_rebalance(group_id, now_ms=now_ms))
         return True
+
+    def resign(self) -> None:
+        """Stop all shards, and the matching of regex subscriptions."""
+        super().resign()
+        self.regex_matches.stop()
 
     def _expire_regularly(self, runner: Runner) -> None:
         def expire() -> None:
@@ -109,6 +116,11 @@ def _limits(config: BrokerConfig) -> GroupLimits:
         members_max=config.group_max_size,
         offset_metadata_bytes_max=config.offset_metadata_max_bytes,
         offsets_retention_ms=config.offsets_retention_minutes * 60_000,
+        consumer_session_timeout_ms=config.group_consumer_session_timeout_ms,
+        consumer_heartbeat_interval_ms=config.group_consumer_heartbeat_interval_ms,
+        consumer_members_max=config.group_consumer_max_size,
+        assignors=config.group_consumer_assignors,
+        assignment_interval_ms=config.group_consumer_assignment_interval_ms,
     )
 
 

@@ -16,7 +16,7 @@ from exactlog.core.protocol.messages.find_coordinator import FindCoordinatorRequ
 TopicKey: TypeAlias = str | UUID
 """A topic, by its name or by its id."""
 
-_GROUPS: Final = frozenset({"group_id", "groups", "groups_names"})
+_GROUPS: Final = frozenset({"group_id", "group_ids", "groups", "groups_names"})
 _TRANSACTIONAL_IDS: Final = frozenset({"transactional_id", "transactional_ids", "v3_and_below_transactional_id"})
 _PARTITIONS: Final = frozenset({"partition_data", "partition_indexes", "partitions"})
 _PARTITION_KEYS: Final = ("index", "partition", "partition_index")
@@ -61,7 +61,7 @@ def _collect(structure: Structure, names: RequestNames, *, array: str) -> None:
             names.groups |= plain
         elif name in _TRANSACTIONAL_IDS:
             names.transactional_ids |= plain
-        elif name == "topic_names":
+        elif name in {"topic_names", "subscribed_topic_names"}:
             names.topics |= plain
         elif name in _PARTITIONS:
             names.partitions |= {(topic_key, _index(entry)) for topic_key in topic_keys for entry in entries}

@@ -22,6 +22,13 @@ POSSIBLE: Final[Mapping[ResourceType, tuple[Operation, ...]]] = MappingProxyType
             Operation.DESCRIBE_CONFIGS,
             Operation.ALTER_CONFIGS,
         ),
+        ResourceType.GROUP: (
+            Operation.READ,
+            Operation.DELETE,
+            Operation.DESCRIBE,
+            Operation.DESCRIBE_CONFIGS,
+            Operation.ALTER_CONFIGS,
+        ),
         ResourceType.CLUSTER: (
             Operation.CREATE,
             Operation.ALTER,

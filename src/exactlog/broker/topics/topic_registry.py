@@ -93,6 +93,8 @@ class TopicRegistry:
         self._clock = clock
         self._by_name: dict[str, Topic] = {}
         self._by_id: dict[UUID, Topic] = {}
+        self.version = 0
+        """Increases whenever a topic is created, changed or deleted."""
         self._names_taken: dict[str, str] = {}
         """Topic names by their `collision_key`."""
         self._partitions: dict[tuple[str, int], PartitionLog] = {}
@@ -145,6 +147,10 @@ class TopicRegistry:
     def topics(self) -> list[Topic]:
         """Return all topics, sorted by name."""
         return sorted(self._by_name.values(), key=lambda topic: topic.name)
+
+    def names(self) -> frozenset[str]:
+        """Return the names of all topics."""
+        return frozenset(self._by_name)
 
     def by_name(self, name: str) -> Topic | None:
         return self._by_name.get(name)
@@ -358,6 +364,7 @@ class TopicRegistry:
                     "DeleteTopics", ErrorCode.KAFKA_STORAGE_ERROR, f"topic {topic.name} could not be deleted: {error}"
                 ) from error
             del self._by_name[topic.name], self._by_id[topic.topic_id], self._names_taken[collision_key(topic.name)]
+            self.version += 1
             for index in range(topic.partition_count):
                 key = TopicPartition(topic.name, index)
                 if key in self._opening:
@@ -443,6 +450,7 @@ class TopicRegistry:
             _logger.error("cannot remove %s; the next startup retries: %s", directory, error)
 
     def _register(self, topic: Topic) -> None:
+        self.version += 1
         self._by_name[topic.name] = topic
         self._by_id[topic.topic_id] = topic
         self._names_taken[collision_key(topic.name)] = topic.name

@@ -17,6 +17,11 @@ from exactlog.core.model.errors import DecodeError, KafkaError, NotFoundError
 from exactlog.core.model.ids import Offset, TopicPartition
 from exactlog.core.protocol.api_keys import ApiKey
 from exactlog.core.protocol.consumer_protocol_format import PROTOCOL_TYPE, decode_assignment
+from exactlog.core.protocol.messages.consumer_group_describe import (
+    ConsumerGroupDescribeRequest,
+    ConsumerGroupDescribeResponse,
+    DescribedConsumer,
+)
 from exactlog.core.protocol.messages.delete_groups import DeleteGroupsRequest, DeleteGroupsResponse
 from exactlog.core.protocol.messages.describe_groups import (
     DescribedGroup,
@@ -36,6 +41,9 @@ from exactlog.core.protocol.messages.offset_delete import (
 Result = TypeVar("Result")
 
 _DEAD: Final = "Dead"
+_NO_CONSUMER_GROUP: Final = frozenset(
+    {ErrorCode.GROUP_ID_NOT_FOUND, ErrorCode.INVALID_GROUP_ID, ErrorCode.UNSUPPORTED_VERSION}
+)
 _LAST_VERSION_WITH_NAMES: Final = 9
 
 
@@ -75,11 +83,32 @@ class WireGroupAdmin:
             response = await self._coordinators.request(group_id, request, DescribeGroupsResponse, version=version)
             group = single_result(response.groups, what)
             if group.group_state == _DEAD or as_error_code(group.error_code) is ErrorCode.GROUP_ID_NOT_FOUND:
-                raise group_not_found(group_id)
+                return await self._describe_consumer_group(group_id, what)
             self._coordinators.check(group_id, group.error_code, what, group.error_message)
             return _described(group, coordinator=str(connection.address))
 
         return await self._retry(what, attempt)
+
+    async def _describe_consumer_group(self, group_id: str, what: str) -> GroupDescription:
+        """Describe a group of the consumer protocol (KIP-848), which DescribeGroups reports as unknown."""
+        connection = await self._coordinators.connection(group_id)
+        if ApiKey.CONSUMER_GROUP_DESCRIBE not in connection.versions.served:
+            raise group_not_found(group_id)
+        version = connection.versions.pick(ApiKey.CONSUMER_GROUP_DESCRIBE)
+        request = ConsumerGroupDescribeRequest(group_ids=(group_id,))
+        response = await self._coordinators.request(group_id, request, ConsumerGroupDescribeResponse, version=version)
+        group = single_result(response.groups, what)
+        if as_error_code(group.error_code) in _NO_CONSUMER_GROUP:
+            raise group_not_found(group_id)
+        self._coordinators.check(group_id, group.error_code, what, group.error_message)
+        return GroupDescription(
+            group_id=group_id,
+            state=group.group_state,
+            protocol_type=PROTOCOL_TYPE,
+            protocol=group.assignor_name,
+            coordinator=str(connection.address),
+            members=tuple(sorted(map(_consumer, group.members), key=lambda member: member.member_id)),
+        )
 
     async def delete_group(self, group_id: str) -> None:
         """See `GroupAdmin`."""
@@ -188,6 +217,12 @@ def _member(member: DescribedGroupMember, *, is_consumer: bool) -> GroupMember:
         client_host=member.client_host,
         assigned=_assigned(member.member_assignment) if is_consumer else None,
     )
+
+
+def _consumer(member: DescribedConsumer) -> GroupMember:
+    topics = member.assignment.topic_partitions
+    assigned = sorted(TopicPartition(topic.topic_name, index) for topic in topics for index in topic.partitions)
+    return GroupMember(member.member_id, member.instance_id, member.client_id, member.client_host, tuple(assigned))
 
 
 def _assigned(assignment: bytes) -> tuple[TopicPartition, ...] | None:

@@ -103,6 +103,12 @@ class BrokerConfig(Struct, frozen=True, kw_only=True):
     group_min_session_timeout_ms: int = 6_000
     group_max_session_timeout_ms: int = 1_800_000
     group_max_size: int = limits.GROUP_MEMBERS_MAX
+    group_coordinator_rebalance_protocols: tuple[str, ...] = ("classic", "consumer")
+    group_consumer_session_timeout_ms: int = 45_000
+    group_consumer_heartbeat_interval_ms: int = 5_000
+    group_consumer_max_size: int = limits.GROUP_MEMBERS_MAX
+    group_consumer_assignors: tuple[str, ...] = ("uniform", "range")
+    group_consumer_assignment_interval_ms: int = 1_000
     offset_metadata_max_bytes: int = 4_096
     offsets_topic_num_partitions: int = 1
     offsets_retention_minutes: int = 10_080
@@ -167,6 +173,11 @@ class BrokerConfig(Struct, frozen=True, kw_only=True):
     def advertised_address(self) -> tuple[str, int] | None:
         """The host and port advertised to clients, or None to advertise the listening address."""
         return parse_host_port(self.advertised)
+
+    @property
+    def has_consumer_protocol(self) -> bool:
+        """Whether groups may use the consumer protocol (KIP-848)."""
+        return "consumer" in self.group_coordinator_rebalance_protocols
 
     @property
     def topic_defaults(self) -> TopicConfig:
@@ -267,6 +278,15 @@ def _find_conflict(config: BrokerConfig) -> InvalidConfig | None:
             ("advertised",),
             "Use a value such as localhost:9092",
         )
+    if config.group_consumer_heartbeat_interval_ms >= config.group_consumer_session_timeout_ms:
+        return InvalidConfig(
+            f"group.consumer.heartbeat.interval.ms ({config.group_consumer_heartbeat_interval_ms}) is not below "
+            f"group.consumer.session.timeout.ms ({config.group_consumer_session_timeout_ms})",
+            ("group.consumer.heartbeat.interval.ms", "group.consumer.session.timeout.ms"),
+            "Lower the first or raise the second",
+        )
+    if not config.group_consumer_assignors:
+        return InvalidConfig("group.consumer.assignors is empty", ("group.consumer.assignors",), "Use uniform,range")
     if config.min_timeout_ms > config.transaction_max_timeout_ms:
         return InvalidConfig(
             f"min_timeout_ms ({config.min_timeout_ms}) is above "

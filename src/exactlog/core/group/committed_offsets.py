@@ -6,6 +6,7 @@ from typing import Final
 from msgspec.structs import replace
 
 from exactlog.core.group.classic_group import NO_TIMESTAMP, ClassicGroup, GroupState
+from exactlog.core.group.consumer_group import ConsumerGroup
 from exactlog.core.group.draft import Draft
 from exactlog.core.group.group_record import GroupMetadataRecord, OffsetCommitRecord
 from exactlog.core.group.pending_offsets import pending_bytes
@@ -25,24 +26,25 @@ from exactlog.core.model.ids import ZERO_UUID, TopicPartition
 from exactlog.core.model.limits import PENDING_OFFSETS_BYTES_MAX
 
 Offsets = Mapping[TopicPartition, CommittedOffset]
+Group = ClassicGroup | ConsumerGroup
 
 _TIMESTAMP_MS_MAX: Final = 2**63 - 1
 _NO_LEADER_EPOCH: Final = -1
 
 
-def commit_offsets(group: ClassicGroup | None, request: CommitRequest, draft: Draft) -> tuple[ErrorCode, ...]:
+def commit_offsets(group: Group | None, request: CommitRequest, draft: Draft) -> tuple[ErrorCode, ...]:
     """Commit the offsets of a current member, or of a non-member if the group is empty (KIP-211)."""
     error = _check_committer(group, request)
     if error is not ErrorCode.NONE:
         return (error,) * len(request.offsets)
-    if group is not None and group.state in {GroupState.STABLE, GroupState.PREPARING_REBALANCE}:
+    if isinstance(group, ClassicGroup) and group.state in {GroupState.STABLE, GroupState.PREPARING_REBALANCE}:
         restart_session(group, group.members[request.member_id], draft)
     retention_ms = request.retention_ms
     return tuple(_commit_one(request.group_id, new, draft, retention_ms=retention_ms) for new in request.offsets)
 
 
 def commit_transactional_offsets(
-    group: ClassicGroup | None, request: TransactionalCommitRequest, draft: Draft, *, pending_bytes_now: int
+    group: Group | None, request: TransactionalCommitRequest, draft: Draft, *, pending_bytes_now: int
 ) -> tuple[ErrorCode, ...]:
     """Write offsets that take effect when the producer's transaction commits (KIP-98, KIP-447).
 
@@ -58,12 +60,12 @@ def commit_transactional_offsets(
 
 
 def delete_offsets(
-    group: ClassicGroup | None, known: Collection[TopicPartition], request: DeleteOffsetsRequest, draft: Draft
+    group: Group | None, known: Collection[TopicPartition], request: DeleteOffsetsRequest, draft: Draft
 ) -> DeleteOffsetsAnswer:
     """Delete committed and pending offsets (KIP-496), except in topics that a member subscribes to."""
     if group is None:
         return DeleteOffsetsAnswer(error_code=ErrorCode.GROUP_ID_NOT_FOUND)
-    if group.state is not GroupState.EMPTY and not group.is_consumer_group:
+    if isinstance(group, ClassicGroup) and not is_empty(group) and not group.is_consumer_group:
         return DeleteOffsetsAnswer(error_code=ErrorCode.NON_EMPTY_GROUP)
     in_use = group.topics_in_use(topic for topic, _ in request.partitions)
     for topic_partition in request.partitions:
@@ -77,21 +79,44 @@ def delete_offsets(
     )
 
 
-def delete_group(group: ClassicGroup | None, known: Iterable[TopicPartition], draft: Draft) -> ErrorCode:
+def delete_group(group: Group | None, known: Iterable[TopicPartition], draft: Draft) -> ErrorCode:
     """Delete an empty group and all its offsets, including pending ones."""
     if group is None:
         return ErrorCode.GROUP_ID_NOT_FOUND
-    if group.state is not GroupState.EMPTY:
+    if not is_empty(group):
         return ErrorCode.NON_EMPTY_GROUP
     for topic_partition in known:
         draft.record(OffsetCommitRecord(group.group_id, topic_partition, None))
-    draft.record(GroupMetadataRecord(group.group_id, None))
-    for member_id in group.pending:
-        draft.cancel_timer(SessionTimer(group.group_id, member_id))
+    delete_membership(group, draft)
     return ErrorCode.NONE
 
 
-def expire_offsets(group: ClassicGroup, offsets: Offsets, pending: Collection[TopicPartition], draft: Draft) -> None:
+def is_empty(group: Group) -> bool:
+    """Return whether a group may be deleted, or converted to the other protocol."""
+    return not group.members if isinstance(group, ConsumerGroup) else group.state is GroupState.EMPTY
+
+
+def delete_membership(group: Group, draft: Draft) -> None:
+    """Delete all records of an empty group except its offsets."""
+    if isinstance(group, ConsumerGroup):
+        for record in group.tombstones():
+            draft.record(record)
+        return
+    draft.record(GroupMetadataRecord(group.group_id, None))
+    for member_id in group.pending:
+        draft.cancel_timer(SessionTimer(group.group_id, member_id))
+
+
+def check_fetcher(group: ConsumerGroup, member_id: str | None, member_epoch: int) -> ErrorCode:
+    """Validate an OffsetFetch. An admin client names no member."""
+    if member_id is None and member_epoch < 0:
+        return ErrorCode.NONE
+    if member_id not in group.members:
+        return ErrorCode.UNKNOWN_MEMBER_ID
+    return ErrorCode.NONE if member_epoch == group.assignment(member_id).epoch else ErrorCode.STALE_MEMBER_EPOCH
+
+
+def expire_offsets(group: Group, offsets: Offsets, pending: Collection[TopicPartition], draft: Draft) -> None:
     """Delete expired offsets (KIP-211), and the group itself if it has neither members nor offsets.
 
     Retention counts from the time that the group became empty, or from the commit if that time is unknown. Offsets do
@@ -109,15 +134,17 @@ def expire_offsets(group: ClassicGroup, offsets: Offsets, pending: Collection[To
     ]
     for topic_partition in expired:
         draft.record(OffsetCommitRecord(group.group_id, topic_partition, None))
-    has_nothing_left = len(expired) == len(offsets) and not pending and not group.pending
-    if group.state is GroupState.EMPTY and has_nothing_left:
-        draft.record(GroupMetadataRecord(group.group_id, None))
+    has_nothing_left = len(expired) == len(offsets) and not pending
+    if has_nothing_left and is_empty(group) and not (isinstance(group, ClassicGroup) and group.pending):
+        delete_membership(group, draft)
 
 
-def _check_committer(group: ClassicGroup | None, request: CommitRequest) -> ErrorCode:
+def _check_committer(group: Group | None, request: CommitRequest) -> ErrorCode:
     is_of_generation = request.generation_id >= 0
     if group is None:
         return _check_simple_committer(request)
+    if isinstance(group, ConsumerGroup):
+        return _check_consumer(group, request)
     if not is_of_generation and group.state is GroupState.EMPTY:
         return ErrorCode.NONE
     if not is_of_generation and not request.member_id and request.group_instance_id is None:
@@ -138,18 +165,40 @@ def _check_simple_committer(request: CommitRequest | TransactionalCommitRequest)
     return ErrorCode.GROUP_ID_NOT_FOUND if request.understands_missing_group else ErrorCode.ILLEGAL_GENERATION
 
 
-def _check_transactional_committer(group: ClassicGroup | None, request: TransactionalCommitRequest) -> ErrorCode:
+def _check_transactional_committer(group: Group | None, request: TransactionalCommitRequest) -> ErrorCode:
     """Validate like OffsetCommit, but allow commits during a rebalance, and from non-members to an active group."""
     is_of_generation = request.generation_id >= 0
     if group is None:
         return _check_simple_committer(request)
     names_member = bool(request.member_id) or request.group_instance_id is not None
-    if not is_of_generation and (group.state is GroupState.EMPTY or not names_member):
+    if not is_of_generation and (is_empty(group) or not names_member):
         return ErrorCode.NONE
+    if isinstance(group, ConsumerGroup):
+        return _check_consumer(group, request)
     error = group.check_member(request.member_id, request.group_instance_id)
     if error is ErrorCode.NONE and request.generation_id != group.generation_id:
         error = ErrorCode.ILLEGAL_GENERATION
     return error
+
+
+def _check_consumer(group: ConsumerGroup, request: CommitRequest | TransactionalCommitRequest) -> ErrorCode:
+    """Validate a commit by its member epoch.
+
+    An older epoch is accepted for partitions that the member has owned since then (KIP-1251). The epoch rises in the
+    background with every rebalance, and that alone must not abort a transaction.
+    """
+    epoch = request.generation_id
+    if epoch < 0 and not group.members:
+        return ErrorCode.NONE
+    if request.member_id not in group.members:
+        return ErrorCode.UNKNOWN_MEMBER_ID
+    if isinstance(request, CommitRequest) and not request.understands_missing_group:
+        return ErrorCode.UNSUPPORTED_VERSION
+    current = group.assignment(request.member_id)
+    owns_all = (current.has_owned_since(epoch, new.topic_id, new.topic_partition.partition) for new in request.offsets)
+    if epoch == current.epoch or (epoch < current.epoch and all(owns_all)):
+        return ErrorCode.NONE
+    return ErrorCode.STALE_MEMBER_EPOCH if request.understands_missing_group else ErrorCode.ILLEGAL_GENERATION
 
 
 def _commit_one(group_id: str, new: NewOffset, draft: Draft, *, retention_ms: int | None = None) -> ErrorCode:
@@ -171,15 +220,18 @@ def _commit_one(group_id: str, new: NewOffset, draft: Draft, *, retention_ms: in
     return ErrorCode.NONE
 
 
-def _may_expire(group: ClassicGroup) -> bool:
-    if group.protocol_type is None or group.state is GroupState.EMPTY:
+def _may_expire(group: Group) -> bool:
+    if isinstance(group, ConsumerGroup) or group.protocol_type is None or group.state is GroupState.EMPTY:
         return True
     return group.state is GroupState.STABLE and group.subscribed_topics() is not None
 
 
-def _is_expired(group: ClassicGroup, committed: CommittedOffset, draft: Draft) -> bool:
+def _is_expired(group: Group, committed: CommittedOffset, draft: Draft) -> bool:
     if committed.expire_timestamp_ms != NO_EXPIRY:
         return draft.now_ms >= committed.expire_timestamp_ms
+    if isinstance(group, ConsumerGroup):  # an empty group's epoch began when its last member left
+        begin_ms = max(committed.commit_timestamp_ms, NO_TIMESTAMP if group.members else group.epoch.timestamp)
+        return draft.now_ms - begin_ms >= draft.limits.offsets_retention_ms
     became_empty = group.protocol_type is not None and group.state is GroupState.EMPTY
     is_known = became_empty and group.state_timestamp_ms != NO_TIMESTAMP
     begin_ms = group.state_timestamp_ms if is_known else committed.commit_timestamp_ms

@@ -1,7 +1,7 @@
 """The records in `__consumer_offsets`, the group coordinator's log.
 
-The key's version identifies the record type. Types that the classic coordinator does not write, such as those of
-KIP-848 and KIP-932, are preserved as bytes.
+The key's version identifies the record type. Types that exactlog does not write, such as those of share groups
+(KIP-932), are preserved as bytes.
 """
 
 import struct
@@ -9,6 +9,7 @@ from typing import Final, TypeAlias
 
 from msgspec import Struct
 
+from exactlog.core.group.consumer_group_format import KINDS, ConsumerGroupRecord, decode_consumer_group_record
 from exactlog.core.group.group_metadata_format import (
     KEY_VERSION,
     GroupMetadata,
@@ -61,7 +62,7 @@ class GroupMetadataRecord(Struct, frozen=True):
         return None if self.metadata is None else encode_group_metadata(self.metadata)
 
 
-GroupRecord: TypeAlias = OffsetCommitRecord | GroupMetadataRecord | UnknownRecord
+GroupRecord: TypeAlias = OffsetCommitRecord | GroupMetadataRecord | ConsumerGroupRecord | UnknownRecord
 
 
 def decode_record(key: bytes, value: bytes | None) -> GroupRecord:
@@ -80,4 +81,6 @@ def decode_record(key: bytes, value: bytes | None) -> GroupRecord:
     if kind == KEY_VERSION:
         metadata = None if value is None else decode_group_metadata(value)
         return GroupMetadataRecord(decode_group_metadata_key(key), metadata)
+    if kind in KINDS:
+        return decode_consumer_group_record(KINDS[kind], key, value)
     return UnknownRecord(bytes(key), None if value is None else bytes(value))

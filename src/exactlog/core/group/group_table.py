@@ -7,6 +7,7 @@ from collections.abc import Iterator, Mapping
 from types import MappingProxyType
 from typing import Final, TypeVar
 
+from exactlog.core.group.consumer_group_format import ConsumerGroupRecord
 from exactlog.core.group.group_metadata_format import GroupMetadata
 from exactlog.core.group.group_record import GroupMetadataRecord, GroupRecord, OffsetCommitRecord
 from exactlog.core.group.pending_offsets import PendingOffsets
@@ -31,6 +32,7 @@ class GroupTable:
         self.pending = PendingOffsets()
         self._metadata: dict[str, GroupMetadata] = {}
         self._offsets: dict[str, dict[TopicPartition, CommittedOffset]] = {}
+        self._consumer_records: dict[tuple[str, type, str], ConsumerGroupRecord] = {}
         self._unknown: dict[bytes, bytes] = {}
 
     def replay(self, record: GroupRecord, *, producer_id: ProducerId | None = None) -> None:
@@ -46,6 +48,8 @@ class GroupTable:
                     self.pending.add(producer_id, group_id, topic_partition, committed)
             case GroupMetadataRecord(group_id, metadata):
                 _put(self._metadata, group_id, metadata)
+            case ConsumerGroupRecord(group_id, kind, name, stored):
+                _put(self._consumer_records, (group_id, kind, name), None if stored is None else record)
             case UnknownRecord(key, value):
                 _put(self._unknown, key, value)
 
@@ -62,6 +66,7 @@ class GroupTable:
         copy.pending = self.pending.copy()
         copy._metadata = dict(self._metadata)
         copy._offsets = {group_id: dict(offsets) for group_id, offsets in self._offsets.items()}
+        copy._consumer_records = dict(self._consumer_records)
         copy._unknown = dict(self._unknown)
         return copy
 
@@ -81,6 +86,7 @@ class GroupTable:
         """Yield one record per live key. Replaying them rebuilds this table, except for pending offsets."""
         for group_id, metadata in self._metadata.items():
             yield GroupMetadataRecord(group_id, metadata)
+        yield from self._consumer_records.values()
         for group_id, offsets in self._offsets.items():
             for topic_partition, committed in offsets.items():
                 yield OffsetCommitRecord(group_id, topic_partition, committed)

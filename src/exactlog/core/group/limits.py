@@ -12,3 +12,9 @@ class GroupLimits(Struct, frozen=True):
     members_max: int = 2**31 - 1
     offset_metadata_bytes_max: int = 4_096
     offsets_retention_ms: int = 7 * 24 * 60 * 60 * 1_000
+    consumer_session_timeout_ms: int = 45_000
+    consumer_heartbeat_interval_ms: int = 5_000
+    consumer_members_max: int = 2**31 - 1
+    assignors: tuple[str, ...] = ("uniform", "range")
+    """The assignors that members may choose. The first is the default."""
+    assignment_interval_ms: int = 1_000

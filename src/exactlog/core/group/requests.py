@@ -5,6 +5,9 @@ from uuid import UUID
 
 from msgspec import Struct
 
+from exactlog.core.group.assignors import Partitions
+from exactlog.core.group.consumer_group_format import MemberMetadata
+from exactlog.core.group.reconciliation import Assignment
 from exactlog.core.model.decisions import ProducerIdentity
 from exactlog.core.model.error_code import ErrorCode
 from exactlog.core.model.ids import ZERO_UUID, Offset, TopicPartition
@@ -14,6 +17,12 @@ NO_GENERATION = -1
 
 NO_EXPIRY = -1
 """Means that an offset has no expiry time of its own, so the broker's retention applies."""
+
+UNCHANGED_TIMEOUT = -1
+
+CLASSIC = "classic"
+CONSUMER = "consumer"
+"""The two group types, named after their protocols."""
 
 
 class Client(Struct, frozen=True):
@@ -130,7 +139,7 @@ class CommitRequest(Struct, frozen=True, kw_only=True):
     retention_ms: int | None = None
     """The retention that the client requested (versions 2 to 4), or None for the broker's."""
     understands_missing_group: bool = False
-    """Whether an unknown group gives GROUP_ID_NOT_FOUND instead of ILLEGAL_GENERATION (version 9 and later)."""
+    """Whether the client knows GROUP_ID_NOT_FOUND and STALE_MEMBER_EPOCH (version 9 and later, KIP-848)."""
     offsets: tuple[NewOffset, ...]
 
 
@@ -196,6 +205,7 @@ class GroupOverview(Struct, frozen=True):
     group_id: str
     state: str
     protocol_type: str
+    group_type: str = CLASSIC
 
 
 class GroupDescription(Struct, frozen=True, kw_only=True):
@@ -206,3 +216,55 @@ class GroupDescription(Struct, frozen=True, kw_only=True):
     protocol_type: str
     protocol: str
     members: tuple[MemberDescription, ...]
+
+
+class ConsumerHeartbeat(Struct, frozen=True, kw_only=True):
+    """A ConsumerGroupHeartbeat request. A field that is None is unchanged since the member's previous heartbeat."""
+
+    group_id: str
+    member_id: str
+    member_epoch: int
+    client: Client
+    instance_id: str | None = None
+    rack_id: str | None = None
+    rebalance_timeout_ms: int = UNCHANGED_TIMEOUT
+    topic_names: tuple[str, ...] | None = None
+    regex: str | None = None
+    assignor: str | None = None
+    owned: Partitions | None = None
+
+    @property
+    def is_full(self) -> bool:
+        """Whether it repeats all required fields. A client does so to join and after an error."""
+        has_subscription = self.topic_names is not None or self.regex is not None
+        return has_subscription and self.owned is not None and self.rebalance_timeout_ms != UNCHANGED_TIMEOUT
+
+
+class ConsumerHeartbeatAnswer(Struct, frozen=True):
+    """A ConsumerGroupHeartbeat response. `assignment` is None if it is unchanged."""
+
+    error_code: ErrorCode = ErrorCode.NONE
+    error_message: str | None = None
+    member_id: str | None = None
+    member_epoch: int = 0
+    heartbeat_interval_ms: int = 0
+    assignment: Partitions | None = None
+
+
+class ConsumerDescription(Struct, frozen=True):
+    """One member, as ConsumerGroupDescribe shows it."""
+
+    member_id: str
+    metadata: MemberMetadata
+    assignment: Assignment
+    target: Partitions
+
+
+class ConsumerGroupDescription(Struct, frozen=True, kw_only=True):
+    """One group, as ConsumerGroupDescribe shows it."""
+
+    state: str
+    epoch: int
+    assignment_epoch: int
+    assignor: str
+    members: tuple[ConsumerDescription, ...]

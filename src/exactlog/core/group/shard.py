@@ -1,9 +1,11 @@
 """The group coordinator's state machine for one partition of `__consumer_offsets`.
 
-Membership changes apply immediately and are lost on restart. Only completed generations, empty groups and offsets are
-persisted, as the records of a `Decision`. The shard runner must `replay` a decision's records before it requests the
-next decision. When they are committed, it calls `replay_committed` and sends the responses. If the group commit fails,
-`reset` restores the committed state.
+A group uses either the classic protocol or the consumer protocol (KIP-848). An empty group takes the protocol of the
+next member that joins, and keeps its offsets. In a classic group, membership changes apply immediately and are lost on
+restart; only completed generations and empty groups are persisted. A consumer group persists every change.
+
+The shard runner must `replay` a decision's records before it requests the next decision. When they are committed, it
+calls `replay_committed` and sends the responses. If the group commit fails, `reset` restores the committed state.
 
 Offsets in a transaction stay pending until its marker. Until then they are invisible, but their partitions are reported
 as unstable.
@@ -14,11 +16,26 @@ from uuid import UUID
 
 from exactlog.core.group.classic_group import ClassicGroup, GroupState
 from exactlog.core.group.committed_offsets import (
+    Group,
+    check_fetcher,
     commit_offsets,
     commit_transactional_offsets,
     delete_group,
+    delete_membership,
     delete_offsets,
     expire_offsets,
+    is_empty,
+)
+from exactlog.core.group.consumer_group import ConsumerGroup
+from exactlog.core.group.consumer_group_format import ConsumerGroupRecord
+from exactlog.core.group.consumer_heartbeat import (
+    TopicView,
+    cancel_timers,
+    check_heartbeat,
+    consumer_heartbeat,
+    raise_group_epoch,
+    remove_consumer,
+    start_timers,
 )
 from exactlog.core.group.draft import Draft
 from exactlog.core.group.group_record import GroupMetadataRecord, GroupRecord, OffsetCommitRecord, decode_record
@@ -33,10 +50,14 @@ from exactlog.core.group.rebalancing import (
     start_rebalance,
     sync_timed_out,
 )
+from exactlog.core.group.reconciliation import JOIN_EPOCH
 from exactlog.core.group.requests import (
     CommitAnswer,
     CommitRequest,
     CommittedOffset,
+    ConsumerGroupDescription,
+    ConsumerHeartbeat,
+    ConsumerHeartbeatAnswer,
     DeleteOffsetsRequest,
     ErrorAnswer,
     GroupDescription,
@@ -50,7 +71,7 @@ from exactlog.core.group.requests import (
     SyncRequest,
     TransactionalCommitRequest,
 )
-from exactlog.core.group.timer_keys import JoinTimer, SessionTimer, SyncTimer
+from exactlog.core.group.timer_keys import ConsumerSessionTimer, JoinTimer, RevocationTimer, SessionTimer, SyncTimer
 from exactlog.core.model.decisions import CoordinatorRecord, Decision, UnknownRecord, Waiter
 from exactlog.core.model.error_code import ErrorCode
 from exactlog.core.model.errors import InvariantError
@@ -68,14 +89,53 @@ class GroupShard:
         self._latest = GroupTable()
         self._committed = GroupTable()
         self._groups: dict[str, ClassicGroup] = {}
+        self._consumer_groups: dict[str, ConsumerGroup] = {}
+        """No id is in both this and `_groups`."""
 
     # --- member requests ---
 
     def join(self, request: JoinRequest, waiter: Waiter, *, now_ms: int) -> Decision:
         """Handle JoinGroup. The waiter gets a `JoinAnswer` immediately or when the join phase completes."""
         draft = Draft(self._limits, now_ms=now_ms)
+        other = self._consumer_groups.get(request.group_id)
+        if other is not None and other.members:
+            rejected = JoinAnswer(
+                error_code=ErrorCode.INCONSISTENT_GROUP_PROTOCOL,
+                member_id=request.member_id,
+                exceeded_limit="it has members of the consumer protocol; stop them before classic members join",
+            )
+            draft.answer(waiter, rejected)
+            return draft.decision()
         join(self._groups, request, waiter, new_id=self._new_id, draft=draft)
+        if other is not None and request.group_id in self._groups:
+            delete_membership(other, draft)
         return draft.decision()
+
+    def consumer_heartbeat(
+        self, request: ConsumerHeartbeat, topics: TopicView, waiter: Waiter, *, now_ms: int
+    ) -> Decision:
+        """Handle ConsumerGroupHeartbeat. The waiter gets a `ConsumerHeartbeatAnswer`."""
+        draft = Draft(self._limits, now_ms=now_ms)
+        draft.answer(waiter, check_heartbeat(request, self._limits) or self._consumer_heartbeat(request, topics, draft))
+        return draft.decision()
+
+    def _consumer_heartbeat(
+        self, request: ConsumerHeartbeat, topics: TopicView, draft: Draft
+    ) -> ConsumerHeartbeatAnswer:
+        group = self._find(request.group_id)
+        if isinstance(group, ConsumerGroup):
+            return consumer_heartbeat(group, request, topics, draft)
+        if request.member_epoch != JOIN_EPOCH:
+            return ConsumerHeartbeatAnswer(
+                ErrorCode.GROUP_ID_NOT_FOUND, "No group of the consumer protocol has this id."
+            )
+        if group is not None and not is_empty(group):
+            message = "The group has members of the classic protocol. Stop them before members of this protocol join."
+            return ConsumerHeartbeatAnswer(ErrorCode.GROUP_ID_NOT_FOUND, message)
+        answer = consumer_heartbeat(ConsumerGroup(request.group_id), request, topics, draft)
+        if group is not None and answer.error_code is ErrorCode.NONE:
+            delete_membership(group, draft)
+        return answer
 
     def sync(self, request: SyncRequest, waiter: Waiter, *, now_ms: int) -> Decision:
         """Handle SyncGroup. The waiter gets a `SyncAnswer` immediately or when the leader has assigned."""
@@ -109,7 +169,7 @@ class GroupShard:
     def commit_offsets(self, request: CommitRequest, waiter: Waiter, *, now_ms: int) -> Decision:
         """Handle OffsetCommit. The waiter gets a `CommitAnswer`."""
         draft = Draft(self._limits, now_ms=now_ms)
-        errors = commit_offsets(self._groups.get(request.group_id), request, draft)
+        errors = commit_offsets(self._find(request.group_id), request, draft)
         draft.answer(waiter, CommitAnswer(errors))
         return draft.decision()
 
@@ -119,7 +179,7 @@ class GroupShard:
         """Handle TxnOffsetCommit. The waiter gets a `CommitAnswer`."""
         draft = Draft(self._limits, now_ms=now_ms, producer=request.producer)
         pending_bytes = self._latest.pending.size_bytes
-        group = self._groups.get(request.group_id)
+        group = self._find(request.group_id)
         errors = commit_transactional_offsets(group, request, draft, pending_bytes_now=pending_bytes)
         draft.answer(waiter, CommitAnswer(errors))
         return draft.decision()
@@ -130,21 +190,24 @@ class GroupShard:
         """Handle OffsetDelete. The waiter gets a `DeleteOffsetsAnswer`."""
         draft = Draft(self._limits, now_ms=now_ms)
         known = self._latest.partitions(request.group_id)
-        draft.answer(waiter, delete_offsets(self._groups.get(request.group_id), known, request, draft))
+        draft.answer(waiter, delete_offsets(self._find(request.group_id), known, request, draft))
         return draft.decision()
 
     def delete_group(self, group_id: str, waiter: Waiter, *, now_ms: int) -> Decision:
         """Handle DeleteGroups for one group. The waiter gets an `ErrorAnswer`."""
         draft = Draft(self._limits, now_ms=now_ms)
-        error = delete_group(self._groups.get(group_id), self._latest.partitions(group_id), draft)
+        error = delete_group(self._find(group_id), self._latest.partitions(group_id), draft)
         draft.answer(waiter, ErrorAnswer(error))
         return draft.decision()
 
     def force_rebalance(self, group_id: str, *, now_ms: int) -> Decision:
         """Force a rebalance, unless the group is empty or is already preparing one."""
         draft = Draft(self._limits, now_ms=now_ms)
-        group = self._groups.get(group_id)
-        if group is not None and group.state in {GroupState.STABLE, GroupState.COMPLETING_REBALANCE}:
+        group = self._find(group_id)
+        if isinstance(group, ConsumerGroup):
+            if group.members:
+                raise_group_epoch(group, draft)
+        elif group is not None and group.state in {GroupState.STABLE, GroupState.COMPLETING_REBALANCE}:
             start_rebalance(group, draft)
         return draft.decision()
 
@@ -160,12 +223,16 @@ class GroupShard:
                 join_timed_out(self._groups[group_id], draft)
             case SyncTimer(group_id) if group_id in self._groups:
                 sync_timed_out(self._groups[group_id], draft)
+            case ConsumerSessionTimer(group_id, member_id) | RevocationTimer(group_id, member_id):
+                group = self._consumer_groups.get(group_id)
+                if group is not None and member_id in group.members:
+                    remove_consumer(group, member_id, draft)
         return draft.decision()
 
     def expire_offsets(self, *, now_ms: int) -> Decision:
         """Delete expired offsets, and groups that have neither members nor offsets."""
         draft = Draft(self._limits, now_ms=now_ms)
-        for group in self._groups.values():
+        for group in self._all_groups():
             group_id = group.group_id
             expire_offsets(group, self._latest.offsets(group_id), self._latest.pending.of_group(group_id), draft)
         return draft.decision()
@@ -193,18 +260,40 @@ class GroupShard:
     # --- queries ---
 
     def describe(self, group_id: str) -> GroupDescription | None:
-        """Describe a group from the latest state, or return None if it does not exist."""
+        """Describe a classic group from the latest state, or return None if it does not exist."""
         group = self._groups.get(group_id)
         return None if group is None else group.describe()
 
+    def describe_consumer_group(self, group_id: str) -> ConsumerGroupDescription | None:
+        """Like `describe`, for a group of the consumer protocol."""
+        group = self._consumer_groups.get(group_id)
+        return None if group is None else group.describe(default_assignor=self._limits.assignors[0])
+
+    def has_group(self, group_id: str) -> bool:
+        """Return whether a group of either protocol exists in the latest state."""
+        return self._find(group_id) is not None
+
+    def regex_of(self, request: ConsumerHeartbeat) -> str | None:
+        """Return the regex that the member subscribes to after this heartbeat."""
+        group = self._consumer_groups.get(request.group_id)
+        if request.regex is not None or group is None:
+            return request.regex
+        member = group.members.get(group.static_members.get(request.instance_id or "", request.member_id))
+        return None if member is None else member.subscribed_topic_regex
+
+    def check_fetcher(self, group_id: str, member_id: str | None, member_epoch: int) -> ErrorCode:
+        """Validate the member of an OffsetFetch. Only the consumer protocol checks it."""
+        group = self._consumer_groups.get(group_id)
+        return ErrorCode.NONE if group is None else check_fetcher(group, member_id, member_epoch)
+
     def groups(self) -> list[GroupOverview]:
         """List all groups in the latest state."""
-        return [group.overview() for group in self._groups.values()]
+        return [group.overview() for group in self._all_groups()]
 
     @property
     def group_count(self) -> int:
         """The number of groups in the latest state."""
-        return len(self._groups)
+        return len(self._groups) + len(self._consumer_groups)
 
     def offsets(self, group_id: str) -> Mapping[TopicPartition, CommittedOffset]:
         """Return a group's offsets from the committed state. An unknown group has none."""
@@ -244,7 +333,7 @@ class GroupShard:
     def replay_marker(self, producer_id: ProducerId, *, is_commit: bool) -> None:
         """Apply a transaction marker to the latest state, which applies or discards its offsets."""
         for group_id in self._latest.end_transaction(producer_id, is_commit=is_commit):
-            self._group(group_id)
+            self._ensure_group(group_id)
 
     def replay_marker_committed(self, producer_id: ProducerId, *, is_commit: bool) -> None:
         """Apply a transaction marker to the committed state."""
@@ -269,6 +358,8 @@ class GroupShard:
                 restart_session(group, member, draft)
             if len(group.members) > self._limits.members_max:
                 start_rebalance(group, draft)
+        for consumer_group in self._consumer_groups.values():
+            start_timers(consumer_group, draft)
         return draft.decision()
 
     def reset(self, *, now_ms: int) -> Decision:
@@ -276,11 +367,16 @@ class GroupShard:
         draft = Draft(self._limits, now_ms=now_ms)
         for group in self._groups.values():
             _abandon(group, draft)
-        self._latest, self._groups = self._committed.copy(), {}
+        for consumer_group in self._consumer_groups.values():
+            for member_id in consumer_group.members:
+                cancel_timers(consumer_group, member_id, draft)
+        self._latest, self._groups, self._consumer_groups = self._committed.copy(), {}, {}
         for record in self._latest.live_records():
             self._replay_group(record)
         for group_id in self._latest.groups_with_offsets():
-            self._group(group_id)
+            self._ensure_group(group_id)
+        for consumer_group in self._consumer_groups.values():
+            start_timers(consumer_group, draft)
         for group in self._groups.values():
             for member in group.members.values():
                 restart_session(group, member, draft)
@@ -308,9 +404,34 @@ class GroupShard:
                     self._group(group_id).replay(metadata)
             case OffsetCommitRecord(group_id, _, committed):
                 if committed is not None:
-                    self._group(group_id)
+                    self._ensure_group(group_id)
+            case ConsumerGroupRecord():
+                self._replay_consumer_group(record)
             case UnknownRecord():
                 pass
+
+    def _replay_consumer_group(self, record: ConsumerGroupRecord) -> None:
+        group_id = record.group_id
+        group = self._consumer_groups.get(group_id) or ConsumerGroup(group_id)
+        group.replay(record)
+        if record.value is not None:
+            self._consumer_groups[group_id] = group
+            self._groups.pop(group_id, None)
+        elif group.is_deleted:
+            self._consumer_groups.pop(group_id, None)
+            if self._latest.partitions(group_id):
+                self._ensure_group(group_id)
+
+    def _find(self, group_id: str) -> Group | None:
+        return self._groups.get(group_id) or self._consumer_groups.get(group_id)
+
+    def _all_groups(self) -> list[Group]:
+        return [*self._groups.values(), *self._consumer_groups.values()]
+
+    def _ensure_group(self, group_id: str) -> None:
+        """Create an empty classic group for offsets that have no group."""
+        if self._find(group_id) is None:
+            self._group(group_id)
 
     def _group(self, group_id: str) -> ClassicGroup:
         return self._groups.setdefault(group_id, ClassicGroup(group_id))
@@ -323,7 +444,7 @@ class GroupShard:
 
 
 def _group_record(record: CoordinatorRecord) -> GroupRecord:
-    if not isinstance(record, OffsetCommitRecord | GroupMetadataRecord | UnknownRecord):
+    if not isinstance(record, OffsetCommitRecord | GroupMetadataRecord | ConsumerGroupRecord | UnknownRecord):
         raise InvariantError(f"not a group coordinator record: {record!r}")
     return record
 

@@ -20,3 +20,17 @@ class SyncTimer(Struct, frozen=True):
     """The deadline for members to send SyncGroup."""
 
     group_id: str
+
+
+class ConsumerSessionTimer(Struct, frozen=True):
+    """The session timeout of a member of the consumer protocol."""
+
+    group_id: str
+    member_id: str
+
+
+class RevocationTimer(Struct, frozen=True):
+    """The deadline for a member of the consumer protocol to revoke partitions: its rebalance timeout."""
+
+    group_id: str
+    member_id: str

@@ -17,6 +17,14 @@ from exactlog.core.protocol.messages.add_offsets_to_txn import AddOffsetsToTxnRe
 from exactlog.core.protocol.messages.add_partitions_to_txn import AddPartitionsToTxnRequest, AddPartitionsToTxnResponse
 from exactlog.core.protocol.messages.alter_configs import AlterConfigsRequest, AlterConfigsResponse
 from exactlog.core.protocol.messages.api_versions import ApiVersionsRequest, ApiVersionsResponse
+from exactlog.core.protocol.messages.consumer_group_describe import (
+    ConsumerGroupDescribeRequest,
+    ConsumerGroupDescribeResponse,
+)
+from exactlog.core.protocol.messages.consumer_group_heartbeat import (
+    ConsumerGroupHeartbeatRequest,
+    ConsumerGroupHeartbeatResponse,
+)
 from exactlog.core.protocol.messages.create_partitions import CreatePartitionsRequest, CreatePartitionsResponse
 from exactlog.core.protocol.messages.create_topics import CreateTopicsRequest, CreateTopicsResponse
 from exactlog.core.protocol.messages.delete_groups import DeleteGroupsRequest, DeleteGroupsResponse
@@ -105,6 +113,8 @@ class ApiKey(IntEnum):
     DESCRIBE_PRODUCERS = 61
     DESCRIBE_TRANSACTIONS = 65
     LIST_TRANSACTIONS = 66
+    CONSUMER_GROUP_HEARTBEAT = 68
+    CONSUMER_GROUP_DESCRIBE = 69
     LIST_CONFIG_RESOURCES = 74
     DESCRIBE_TOPIC_PARTITIONS = 75
 
@@ -180,6 +190,8 @@ _TABLE: Final = (
     _api(DescribeProducersRequest, DescribeProducersResponse),
     _api(DescribeTransactionsRequest, DescribeTransactionsResponse),
     _api(ListTransactionsRequest, ListTransactionsResponse),
+    _api(ConsumerGroupHeartbeatRequest, ConsumerGroupHeartbeatResponse),
+    _api(ConsumerGroupDescribeRequest, ConsumerGroupDescribeResponse),
     _api(ListConfigResourcesRequest, ListConfigResourcesResponse),
     _api(DescribeTopicPartitionsRequest, DescribeTopicPartitionsResponse),
 )

@@ -161,7 +161,7 @@ def test_tombstone_has_no_value(record):
 
 
 @pytest.mark.parametrize("value", [b"whatever", None])
-@pytest.mark.parametrize("version", [3, 16, -1])
+@pytest.mark.parametrize("version", [10, 17, -1])
 def test_unknown_record_type_is_preserved(version, value):
     key = version.to_bytes(2, "big", signed=True) + b"some key"
     record = decode_record(key, value)

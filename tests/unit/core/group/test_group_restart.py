@@ -155,8 +155,8 @@ def test_live_records_restore_the_whole_state():
     group.stable_group(2)
     group.commit_offset(1, group_id="deleted")
     group.delete_group("deleted")
-    group.carry_out(Decision(records=(UnknownRecord(b"\x00\x03kept", b"1"), UnknownRecord(b"\x00\x03gone", b"1"))))
-    group.carry_out(Decision(records=(UnknownRecord(b"\x00\x03gone", None),)))
+    group.carry_out(Decision(records=(UnknownRecord(b"\x00\x0akept", b"1"), UnknownRecord(b"\x00\x0agone", b"1"))))
+    group.carry_out(Decision(records=(UnknownRecord(b"\x00\x0agone", None),)))
     live = [(record.encode_key(), record.encode_value()) for record in group.shard.live_records()]
 
     restored = group.replayed(live)
