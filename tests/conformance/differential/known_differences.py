@@ -67,6 +67,8 @@ LATE = "topic administration ignores timeout.ms and responds when done"
 NAMED_TWICE = "repeated entries of a request are executed in order"
 NEGATIVE_MARKER = "a marker with a negative producer id or epoch gets INVALID_REQUEST"
 NEGATIVE_EPOCH = "a batch with a producer id and a negative epoch is rejected"
+OFFSET_DELTAS = "a record whose offset delta is not its index gets INVALID_RECORD"
+OWN_COMPRESSOR = "a recompressed batch has another size"
 OLD_VERSIONS = "the request versions of Kafka 3.9 still work"
 OPERATION = "an unknown IncrementalAlterConfigs operation gets INVALID_REQUEST"
 OTHER_SETTINGS = "settings of unsupported features are not shown"
@@ -111,6 +113,11 @@ PRODUCE = (
     _known("Produce", CODEC, "attribute bits", "*.Produce/*/error_code", theirs="-1", ours="76"),
     _known("Produce", NEGATIVE_EPOCH, "a negative*", "1.Produce/*/error_code", theirs="0", ours="87"),
     _known("Produce", NEGATIVE_EPOCH, "a negative*", "1.Produce/*/base_offset", theirs="0", ours="-1"),
+    _known("Produce", CRASH, "garbage instead of records", "*.Produce/*/error_code", theirs="-1", ours="87"),
+    _known("Produce", OFFSET_DELTAS, "offset deltas that jump", "*.Produce/*/error_code", ours="87"),
+    _known("Produce", OFFSET_DELTAS, "offset deltas that jump", "2.Produce/*/base_offset", theirs="0", ours="-1"),
+    _known("Produce", OFFSET_DELTAS, "offset deltas that jump", "*.Produce/*/record_errors/*", theirs="missing"),
+    _known("Produce", OWN_COMPRESSOR, "the codec of the topic", "*.Fetch/*/batch_length"),
     _known("Produce", FIRST_SEQUENCE, "a first sequence above 0", "*.Produce/*/error_code", theirs="0", ours="45"),
     _known("Produce", FIRST_SEQUENCE, "a first sequence above 0", "*.Produce/*/base_offset", theirs="0", ours="-1"),
 )

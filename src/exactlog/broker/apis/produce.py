@@ -126,7 +126,8 @@ async def _handle_slowly(produce: "_PendingProduce", closed: list[TopicPartition
     request meanwhile, so a producer's batches stay in order.
     """
     broker, budget = produce.context.broker, RequestBudget(quick_bytes=0)
-    await open_partitions(broker.topics, closed)
+    if closed:
+        await open_partitions(broker.topics, closed)
     verdicts: dict[int, RecordsVerdict] = {}
     while True:
         for result_index, batch, header, rules in produce.unchecked:
