@@ -17,12 +17,13 @@ from exactlog.broker.apis.api_versions import unsupported_version_response
 from exactlog.broker.faults.response_faults import AnswerFaults, Call
 from exactlog.broker.rejection_log import log_rejection
 from exactlog.broker.request_context import RequestContext, ResponseFormat, ResponseSlot, abandon_requests, context_of
+from exactlog.broker.request_limits import Mentions, check_mentions, mentions_of
 from exactlog.broker.services import BrokerServices
 from exactlog.core.codec.message_codec import decoder, encode, encoder
 from exactlog.core.codec.message_schema import Message, holds_records
 from exactlog.core.codec.wire_types import Buffer
-from exactlog.core.model.errors import DecodeError
-from exactlog.core.model.limits import REQUEST_WITHOUT_RECORDS_BYTES_MAX
+from exactlog.core.model.errors import DecodeError, RequestLimitError
+from exactlog.core.model.limits import REQUEST_ENTRIES_MAX, REQUEST_WITHOUT_RECORDS_BYTES_MAX
 from exactlog.core.model.metrics import Counter, Histogram, Registry
 from exactlog.core.protocol.api_keys import APIS, ApiKey
 from exactlog.core.protocol.headers import (
@@ -38,6 +39,8 @@ _logger = logging.getLogger(__name__)
 
 STOP_WAIT_S = 10.0
 """How long shutdown waits for running requests after their connections have closed."""
+TURN_S = 0.05
+"""After this long, the remaining requests of one socket read wait until other connections have had a turn."""
 LATENCY_BOUNDS_S = (0.0005, 0.001, 0.0025, 0.005, 0.01, 0.025, 0.05, 0.1, 0.25, 0.5, 1.0, 2.5, 10.0)
 
 
@@ -55,8 +58,20 @@ class _Route(Struct, frozen=True):
     response_format: ResponseFormat
     requests: Counter
     bytes_max: int
+    mentions: Mentions | None
     latency: Histogram | None
     """None without HTTP. Nothing would export it then, and timing slows every request."""
+
+    def read(self, frame: bytearray, offset: int) -> Message:
+        """Decode a request's body. Raise `RequestLimitError` if it exceeds a limit."""
+        if len(frame) > self.bytes_max:
+            raise RequestLimitError(
+                f"it has {len(frame)} bytes, and the limit for a request without records is {self.bytes_max}"
+            )
+        request, _ = self.decode(frame, offset)
+        if self.mentions is not None:
+            check_mentions(self.mentions(request))
+        return request
 
 
 class _TimedSlot(Struct):
@@ -88,6 +103,7 @@ class Dispatcher:
         self._faults = faults
         self._tasks: set[asyncio.Task[None]] = set()
         self._is_reading = False
+        self._turn_ends = 0.0
         self._routes: dict[tuple[int, int], _Route] = {}  # filled on first use, which compiles the codecs
 
     def connection_opened(self, connection: RequestSource) -> None:
@@ -106,6 +122,7 @@ class Dispatcher:
         """Decode and execute one request."""
         if not self._is_reading:  # first frame of a socket read: delay the group commit until the last one
             self._is_reading = True
+            self._turn_ends = perf_counter() + TURN_S
             self._broker.rounds.hold()
         try:
             header, body = decode_request_header(frame)
@@ -114,12 +131,11 @@ class Dispatcher:
                 head = encode_response_header(header.correlation_id, header_version=0)
                 reply.send([head, *encode(unsupported_version_response(ADVERTISED_VERSIONS), 0)])
                 return
-            if len(frame) > route.bytes_max:
-                reason = f"it has {len(frame)} bytes, and the limit for a request without records is {route.bytes_max}"
-                log_rejection(APIS[header.api_key].name, "connection closed", f"{connection.peer}: {reason}")
-                connection.close("malformed-request")
-                return
-            request, _ = route.decode(frame, body)
+            request = route.read(frame, body)
+        except RequestLimitError as error:
+            log_rejection(APIS[int.from_bytes(frame[:2])].name, "connection closed", f"{connection.peer}: {error}")
+            connection.close("malformed-request")
+            return
         except DecodeError as error:
             _logger.info("%s: closing the connection: %s", connection.peer, error)
             connection.close("malformed-request")
@@ -135,11 +151,17 @@ class Dispatcher:
         if route.latency is not None:
             slot = _TimedSlot(slot, route.latency, perf_counter())
         context = context_of(header, self._broker, connection, slot, route.response_format)
-        answer = route.handler(request, context)
-        if answer is None:  # the handler responds later
-            return
-        if isinstance(answer, Message):
-            context.answer(answer)
+        self._handle_answer(route.handler(request, context), context, connection)
+
+    def _handle_answer(
+        self, answer: Answer | Coroutine[None, None, Answer], context: RequestContext, connection: RequestSource
+    ) -> None:
+        if answer is None or isinstance(answer, Message):
+            if answer is not None:  # otherwise the handler responds later
+                context.answer(answer)
+            if perf_counter() > self._turn_ends:
+                connection.hold()
+                asyncio.get_running_loop().call_soon(connection.release)
         else:
             connection.hold()
             task = asyncio.get_running_loop().create_task(self._finish(answer, context, connection))
@@ -159,7 +181,7 @@ class Dispatcher:
             raise DecodeError(f"API {header.api_key} version {header.api_version} is not supported")
         request = APIS[header.api_key].request
         route = _Route(
-            decoder(request, header.api_version),
+            decoder(request, header.api_version, entries_max=REQUEST_ENTRIES_MAX),
             self._handlers.get(api.key, api.handler),
             ResponseFormat(
                 encoder(APIS[header.api_key].response, header.api_version),
@@ -167,6 +189,7 @@ class Dispatcher:
             ),
             self._broker.metrics.counter("exactlog_requests_total", "Requests by API.", labels={"api": api.name}),
             sys.maxsize if holds_records(request) else REQUEST_WITHOUT_RECORDS_BYTES_MAX,
+            mentions_of(api.key),
             request_latency(self._broker.metrics, api.name) if self._broker.config.has_http else None,
         )
         self._routes[header.api_key, header.api_version] = route

@@ -13,6 +13,7 @@ from starlette.types import Receive, Scope, Send
 
 from exactlog.http.activity import Activity
 from exactlog.http.caller import Caller
+from exactlog.http.item_counts import check_item_counts
 from exactlog.http.limits import BODY_BYTES_IN_FLIGHT_MAX, BODY_BYTES_MAX, RECEIVE_TIMEOUT_S
 from exactlog.http.operations.reads import Waits
 from exactlog.http.operations.transaction_runner import TransactionRunner
@@ -80,6 +81,7 @@ class Exchange(msgspec.Struct):
             hint = "Send the header `Content-Type: application/json`, and no Content-Encoding."
             raise ProblemError(415, "usage", "the body must be uncompressed application/json", hint=hint)
         text = _json_text(await self._body())
+        check_item_counts(text)
         try:
             return msgspec.json.decode(text, type=kind)
         except msgspec.ValidationError as error:

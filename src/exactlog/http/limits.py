@@ -11,6 +11,7 @@ BODY_BYTES_MAX: Final = 8 * MIB  # several batches of the default max.message.by
 BODY_BYTES_IN_FLIGHT_MAX: Final = 64 * MIB  # across all requests; this also bounds their uncommitted records
 JSON_DEPTH_MAX: Final = 64
 RECORDS_PER_REQUEST_MAX: Final = 10_000
+HEADERS_PER_REQUEST_MAX: Final = 100_000  # of all records together
 RECORD_BYTES_PER_READ_MAX: Final = 4 * MIB  # a read stops after the record that reaches this
 NAME_LENGTH_MAX: Final = 1_000  # characters of a group id, transactional id, header name or configuration text
 

@@ -2,7 +2,8 @@
 
 The output resembles a hand-written decoder. Consecutive fixed-size values are unpacked in one call, together with the
 length or count that follows them. Structures and varints of one or two bytes are decoded inline. Every length is
-checked against the remaining bytes before anything is allocated.
+checked against the remaining bytes before anything is allocated. With `entries_max`, the counts of all arrays and
+tagged fields are also subtracted from one budget before their entries are read.
 
 The generator tracks the read position as a variable plus a constant. The generated code therefore updates `offset` only
 where branches merge and before a loop.
@@ -28,21 +29,36 @@ from exactlog.core.codec.message_schema import (
 from exactlog.core.codec.source_writer import SourceWriter, array_layout
 from exactlog.core.codec.varint import continue_uvarint, skip_tagged_fields
 from exactlog.core.codec.wire_types import STRING_BYTES_MAX, Buffer, Fixed, Sized
-from exactlog.core.model.errors import DecodeError
+from exactlog.core.model.errors import DecodeError, RequestLimitError
 from exactlog.core.model.limits import UUIDS_CACHED_MAX
 
-_RESERVED: Final = ("buffer", "offset", "limit", "view", "len", "range", "tuple", "bytes", "memoryview", "type")
+_RESERVED: Final = (
+    "buffer",
+    "offset",
+    "limit",
+    "view",
+    "len",
+    "range",
+    "tuple",
+    "bytes",
+    "memoryview",
+    "type",
+    "entries",
+)
 
 
-def write_decoder(message: type[Message], version: int, *, from_view: bool) -> tuple[str, dict[str, object]]:
+def write_decoder(
+    message: type[Message], version: int, *, from_view: bool, entries_max: int | None = None
+) -> tuple[str, dict[str, object]]:
     """Return the source of `decode(buffer, offset) -> (message, end offset)` and the globals that it needs.
 
     Args:
         message: the message class.
         version: the API version.
         from_view: whether the buffer is a memoryview, whose slices must be copied before they are decoded as text.
+        entries_max: the array entries and tagged fields that a message may have in total, or None for no limit.
     """
-    writer = _DecoderWriter(message, version, from_view=from_view)
+    writer = _DecoderWriter(message, version, from_view=from_view, entries_max=entries_max)
     writer.write(message)
     return writer.source, writer.namespace
 
@@ -63,9 +79,10 @@ def decode_uuid(encoded: bytes) -> UUID:
 
 
 class _DecoderWriter(SourceWriter):
-    def __init__(self, message: type[Message], version: int, *, from_view: bool) -> None:
+    def __init__(self, message: type[Message], version: int, *, from_view: bool, entries_max: int | None) -> None:
         super().__init__(message, version, reserved=_RESERVED)
         self._from_view = from_view
+        self._entries_max = entries_max
         # Consecutive fixed-size values. They are unpacked together when the first of them is needed.
         self._run: list[tuple[Fixed, str]] = []
         # The read position is the value of the variable named by `_base`, plus `_ahead` bytes.
@@ -83,6 +100,8 @@ class _DecoderWriter(SourceWriter):
                     self.line("return _decode_view(buffer, offset)")
             with self.block("try:"):
                 self.line("limit = len(buffer)")
+                if self._entries_max is not None:
+                    self.line(f"entries = {self._entries_max}")
                 if holds_records(message):
                     self.line("view = buffer" if self._from_view else "view = memoryview(buffer)")
                 decoded = self._structure(message, "")
@@ -131,6 +150,9 @@ class _DecoderWriter(SourceWriter):
             if fields:
                 self._known_tagged_fields(fields, count, path)
             else:
+                self._count_entries(
+                    f"_continue_uvarint(buffer, {self._position}, {count})[0] if {count} > 127 else {count}"
+                )
                 self.constant("_skip_tagged_fields", skip_tagged_fields)
                 self.line(f"offset = _skip_tagged_fields(buffer, {self._position}, {count})")
             # Adjust the variable so that the position expression is the same as in the common case without tagged
@@ -142,6 +164,7 @@ class _DecoderWriter(SourceWriter):
         remaining = self.variable("tags")
         self.line(f"{remaining} = {count}")
         self._continue_uvarint(remaining)
+        self._count_entries(remaining)
         self._store_position()
         with self.block(f"for _ in range({remaining}):"):
             tag = self._uvarint("tag")
@@ -253,6 +276,7 @@ class _DecoderWriter(SourceWriter):
             else f"if not 0 <= {needed_bytes} <= limit - offset:"
         ):
             self._raise_bad_size(path, count)
+        self._count_entries(count)
         if isinstance(element, Fixed) and element.name != "uuid":
             self.constant("_array_layout", array_layout)
             self.line(f"{variable} = _array_layout({element.code!r}, {count}).unpack_from(buffer, offset)")
@@ -355,6 +379,14 @@ class _DecoderWriter(SourceWriter):
                 self.line(f"{variable} = _decode_uuid({variable})")
 
     # --- errors -----------------------------------------------------------------------------------------------
+
+    def _count_entries(self, count: str) -> None:
+        if self._entries_max is None:
+            return
+        self.line(f"entries -= {count}")
+        with self.block("if entries < 0:"):
+            reason = f"it has more than {self._entries_max} array entries and tagged fields"
+            self.line(f"raise {self.constant('_RequestLimitError', RequestLimitError)}({reason!r})")
 
     def _raise(self, text: str, *, cause: str | None = None) -> None:
         self.line(f"raise _DecodeError(f{self.subject + text!r}){f' from {cause}' if cause else ''}")

@@ -18,7 +18,7 @@ from exactlog.core.model.errors import DecodeError, EncodeError
 
 M = TypeVar("M", bound=Message)
 
-_decoders: dict[tuple[type[Message], int, bool], Callable[..., tuple[Any, int]]] = {}
+_decoders: dict[tuple[type[Message], int, bool, int | None], Callable[..., tuple[Any, int]]] = {}
 _encoders: dict[tuple[type[Message], int], Callable[[Any], list[Buffer]]] = {}
 
 
@@ -53,16 +53,20 @@ def encode_bytes(message: Message, version: int) -> bytes:
     return b"".join(encode(message, version))
 
 
-def decoder(message: type[M], version: int) -> Callable[[Buffer, int], tuple[M, int]]:
+def decoder(
+    message: type[M], version: int, *, entries_max: int | None = None
+) -> Callable[[Buffer, int], tuple[M, int]]:
     """Return the compiled decoder, which maps `(buffer, offset)` to the message and its end offset.
+
+    The decoder raises `RequestLimitError` for a message with more than `entries_max` array entries and tagged fields.
 
     Raises:
         DecodeError: the version does not exist. The returned function raises it for malformed bytes.
     """
     try:
-        return _decoders[message, version, False]
+        return _decoders[message, version, False, entries_max]
     except KeyError:
-        return _compile_decoder(message, version, from_view=False)
+        return _compile_decoder(message, version, entries_max, from_view=False)
 
 
 def encoder(message: type[M], version: int) -> Callable[[M], list[Buffer]]:
@@ -77,20 +81,23 @@ def encoder(message: type[M], version: int) -> Callable[[M], list[Buffer]]:
         return _compile_encoder(message, version)
 
 
-def _compile_decoder(message: type[M], version: int, *, from_view: bool) -> Callable[[Buffer, int], tuple[M, int]]:
+def _compile_decoder(
+    message: type[M], version: int, entries_max: int | None, *, from_view: bool
+) -> Callable[[Buffer, int], tuple[M, int]]:
     if version not in versions_of(message):
         raise DecodeError(f"{message.__name__} has no version {version}; its versions are {message.versions}")
-    source, namespace = write_decoder(message, version, from_view=from_view)
+    source, namespace = write_decoder(message, version, from_view=from_view, entries_max=entries_max)
 
     def decode_view(view: memoryview, offset: int) -> tuple[M, int]:
-        compiled = _decoders.get((message, version, True)) or _compile_decoder(message, version, from_view=True)
+        compiled = _decoders.get((message, version, True, entries_max))
+        compiled = compiled or _compile_decoder(message, version, entries_max, from_view=True)
         return compiled(view, offset)
 
     namespace["_decode_view"] = decode_view
     compiled: Callable[[Buffer, int], tuple[M, int]] = _function(
         source, namespace, f"{message.__name__} v{version}", "decode"
     )
-    _decoders[message, version, from_view] = compiled
+    _decoders[message, version, from_view, entries_max] = compiled
     return compiled
 
 

@@ -46,6 +46,10 @@ class DecodeError(ExactlogError):
     code = "malformed"
 
 
+class RequestLimitError(DecodeError):
+    """A request is well formed, but would cause more work than one request may."""
+
+
 class EncodeError(ExactlogError):
     """A message cannot be encoded in the requested version: a field is unsupported, null or out of range."""
 

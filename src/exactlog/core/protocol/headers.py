@@ -17,9 +17,10 @@ from typing import Final
 
 from msgspec import Struct
 
-from exactlog.core.codec.varint import skip_tagged_fields
+from exactlog.core.codec.varint import continue_uvarint, skip_tagged_fields
 from exactlog.core.codec.wire_types import Buffer
 from exactlog.core.model.errors import DecodeError, EncodeError
+from exactlog.core.model.limits import HEADER_TAGGED_FIELDS_MAX
 from exactlog.core.protocol.api_keys import APIS, ApiKey
 
 _CONTROLLED_SHUTDOWN: Final = 7
@@ -170,4 +171,6 @@ def _encode_client_id(client_id: str | None) -> bytes:
 
 def _skip_tags(buffer: Buffer, offset: int) -> int:
     count = buffer[offset]
+    if count > 127 and continue_uvarint(buffer, offset + 1, count)[0] > HEADER_TAGGED_FIELDS_MAX:
+        raise DecodeError(f"A header has more than {HEADER_TAGGED_FIELDS_MAX} tagged fields")
     return skip_tagged_fields(buffer, offset + 1, count) if count else offset + 1
