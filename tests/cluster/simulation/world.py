@@ -68,7 +68,7 @@ class World:
         self.etcd = Etcd(self.network)
         self.disks, self.processes, self.slow_until = {}, {}, {}
         self.promised, self.applied, self.events = {}, {}, Counter()
-        self.is_loaded, self.finished = True, None
+        self.is_loaded, self.finished = True, []
         first = ClusterRecord(cluster_id="c", history="h", epoch=1, leader=None, in_sync=(), members=())
         self.etcd.memory.compare_and_set(0, first)
         for node_id in NODE_IDS:
@@ -127,7 +127,7 @@ class World:
                 if leading in handing_over:
                     running.hand_over(leading, is_leaving=False)
                 else:
-                    self.finished = leading
+                    self.finished.append(leading)
 
         def fail(error):
             self.scheduler.spawn(process, lambda: _raise(error))
@@ -238,7 +238,7 @@ class World:
             self.scheduler.run_for(1)
             record = self.record
             is_whole = set(record.in_sync) == {each.directory_id for each in record.members}
-            if is_whole and self.finished is not None and not self.finished.is_closed:
+            if is_whole and any(not each.is_closed and each.stored.record == record for each in self.finished):
                 for node_id in NODE_IDS:
                     self.disks[node_id].before = lambda _: None
                 if all(contents(self.disks[node_id], ROOT) == contents(self.disks[1], ROOT) for node_id in NODE_IDS):
