@@ -8,13 +8,16 @@ from exactlog.client.arguments import check_offsets, check_text
 from exactlog.client.groups import CommittedOffset, GroupDescription, GroupListing, GroupMember
 from exactlog.client.ports import ClientSettings
 from exactlog.client.wire.cluster import Cluster
+from exactlog.client.wire.connection import BrokerConnection
 from exactlog.client.wire.coordinators import Coordinators
+from exactlog.client.wire.listings import list_from_brokers
 from exactlog.client.wire.offsets import committed_offsets, offset_commit_request
 from exactlog.client.wire.refusals import as_error_code, check, refusal, single_result
 from exactlog.client.wire.retries import retry
 from exactlog.core.model.error_code import ErrorCode
 from exactlog.core.model.errors import DecodeError, KafkaError, NotFoundError
 from exactlog.core.model.ids import Offset, TopicPartition
+from exactlog.core.model.topic_name import CONSUMER_OFFSETS
 from exactlog.core.protocol.api_keys import ApiKey
 from exactlog.core.protocol.consumer_protocol_format import PROTOCOL_TYPE, decode_assignment
 from exactlog.core.protocol.messages.consumer_group_describe import (
@@ -58,12 +61,15 @@ class WireGroupAdmin:
     async def list_groups(self) -> tuple[GroupListing, ...]:
         """See `GroupAdmin`."""
 
+        async def request(connection: BrokerConnection) -> ListGroupsResponse:
+            version = connection.versions.pick(ApiKey.LIST_GROUPS)
+            response = await connection.request(ListGroupsRequest(), ListGroupsResponse, version=version)
+            check(response.error_code, "list groups")
+            return response
+
         async def attempt() -> tuple[GroupListing, ...]:
             found: dict[str, GroupListing] = {}
-            for connection in (await self._cluster.every_connection()).values():
-                version = connection.versions.pick(ApiKey.LIST_GROUPS)
-                response = await connection.request(ListGroupsRequest(), ListGroupsResponse, version=version)
-                check(response.error_code, "list groups")
+            for response in (await list_from_brokers(self._cluster, CONSUMER_OFFSETS, request)).values():
                 for group in response.groups:
                     found[group.group_id] = GroupListing(
                         group.group_id, group.group_state or None, group.protocol_type, group.group_type or None

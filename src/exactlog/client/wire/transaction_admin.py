@@ -12,6 +12,7 @@ from exactlog.client.wire.cluster import Cluster
 from exactlog.client.wire.connection import BrokerConnection
 from exactlog.client.wire.coordinators import Coordinators
 from exactlog.client.wire.leaders import ask_leaders
+from exactlog.client.wire.listings import list_from_brokers
 from exactlog.client.wire.refusals import as_error_code, check, refusal
 from exactlog.client.wire.retries import retry
 from exactlog.client.wire.transaction_descriptions import (
@@ -22,6 +23,7 @@ from exactlog.client.wire.transaction_descriptions import (
 from exactlog.core.model.error_code import ErrorCode
 from exactlog.core.model.errors import KafkaError
 from exactlog.core.model.ids import Offset, ProducerEpoch, ProducerId, TimestampMs, TopicPartition
+from exactlog.core.model.topic_name import TRANSACTION_STATE
 from exactlog.core.protocol.api_keys import ApiKey
 from exactlog.core.protocol.messages import describe_producers
 from exactlog.core.protocol.messages.describe_producers import (
@@ -69,18 +71,22 @@ class WireTransactionAdmin:
             transactional_id_pattern=id_pattern,
         )
 
+        async def list_one(connection: BrokerConnection) -> ListTransactionsResponse:
+            version = connection.versions.pick(ApiKey.LIST_TRANSACTIONS, at_least=at_least)
+            response = await connection.request(request, ListTransactionsResponse, version=version)
+            check(response.error_code, what)
+            if response.unknown_state_filters:
+                unknown = ", ".join(response.unknown_state_filters)
+                raise refusal(ErrorCode.INVALID_REQUEST, what, f"the broker does not know the state {unknown}")
+            for listed in response.transaction_states:
+                self._coordinators.remember(listed.transactional_id, connection.address)
+            return response
+
         async def attempt() -> tuple[TransactionListing, ...]:
             found: dict[str, TransactionListing] = {}
-            for broker_id, connection in (await self._cluster.every_connection()).items():
-                version = connection.versions.pick(ApiKey.LIST_TRANSACTIONS, at_least=at_least)
-                response = await connection.request(request, ListTransactionsResponse, version=version)
-                check(response.error_code, what)
-                if response.unknown_state_filters:
-                    unknown = ", ".join(response.unknown_state_filters)
-                    raise refusal(ErrorCode.INVALID_REQUEST, what, f"the broker does not know the state {unknown}")
+            for broker_id, response in (await list_from_brokers(self._cluster, TRANSACTION_STATE, list_one)).items():
                 for listed in response.transaction_states:
                     transactional_id = listed.transactional_id
-                    self._coordinators.remember(transactional_id, connection.address)
                     found[transactional_id] = TransactionListing(
                         transactional_id, ProducerId(listed.producer_id), listed.transaction_state, broker_id
                     )
