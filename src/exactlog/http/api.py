@@ -11,12 +11,11 @@ from msgspec import UNSET, Meta, Struct, defstruct
 from msgspec.structs import asdict
 from starlette.responses import Response
 
-from exactlog import __version__
 from exactlog.core.model.authorization import Operation
 from exactlog.http import following, models
 from exactlog.http.exchange import Exchange, convert, json_response
-from exactlog.http.limits import WAIT_S_MAX
-from exactlog.http.operations import appends, groups, reads, topics, transactions, versions
+from exactlog.http.limits import FOLLOWER_LAG_WAIT_S, WAIT_S_MAX
+from exactlog.http.operations import appends, cluster, groups, reads, topics, transactions, versions
 from exactlog.http.operations.transaction_runner import TopicRecord
 from exactlog.http.problems import invalid
 from exactlog.http.record_json import json_record, new_record
@@ -209,7 +208,8 @@ async def read_records(exchange: Exchange, *, topic: str, partition: int, query:
 async def _read(exchange: Exchange, log: PartitionLog, query: models.ReadQuery, wait_s: float) -> reads.Page:
     deadline = asyncio.get_running_loop().time() + wait_s
     if query.min_version:
-        await following.wait_for_version(exchange, log, query.min_version, deadline=deadline)
+        lag_s = FOLLOWER_LAG_WAIT_S if exchange.caller.services.is_follower else 0
+        await following.wait_for_version(exchange, log, query.min_version, deadline=deadline + max(0, lag_s - wait_s))
     if query.version is UNSET and query.as_of is UNSET:
         start = reads.resolve_start(log, query.start, query.isolation)
         return await following.poll(
@@ -329,13 +329,5 @@ async def describe_group(exchange: Exchange, *, group: str) -> models.GroupDetai
 
 @_endpoint("GET", "/cluster", models.Cluster)
 async def describe_cluster(exchange: Exchange) -> models.Cluster:
-    """Describe the cluster, with the addresses for Kafka clients."""
-    services = exchange.caller.services
-    cluster = await (await exchange.caller.client()).describe_cluster()
-    return models.Cluster(
-        cluster_id=services.cluster_id,
-        controller_id=cluster.controller_id,
-        brokers=[models.BrokerAddress(broker.id, broker.host, broker.port) for broker in cluster.brokers],
-        version=__version__,
-        flush_mode=services.config.flush_mode,
-    )
+    """Describe the cluster, with the addresses for Kafka clients and the roles of its members."""
+    return cluster.describe_cluster(exchange.caller.services)

@@ -20,6 +20,7 @@ from exactlog.http import monitoring, openapi
 from exactlog.http.activity import Activity
 from exactlog.http.api import ENDPOINTS, PREFIX
 from exactlog.http.caller import Caller
+from exactlog.http.cluster_routing import serve_as_member
 from exactlog.http.console import pages
 from exactlog.http.exchange import ClientGoneError, Exchange, Handler, ServerState, problem_response
 from exactlog.http.guard import SECURITY_HEADERS, check_request
@@ -89,7 +90,10 @@ class Application:
                 route, handler = self._find_handler(exchange)
                 method = scope["method"]
                 self._check_load(route)
-                response = await handler(exchange)
+                cluster = self._services.cluster
+                response = await (
+                    handler(exchange) if cluster is None else serve_as_member(cluster, route, handler, exchange)
+                )
             except ClientGoneError:
                 return
             except Exception as error:

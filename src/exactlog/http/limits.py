@@ -16,6 +16,7 @@ RECORD_BYTES_PER_READ_MAX: Final = 4 * MIB  # a read stops after the record that
 NAME_LENGTH_MAX: Final = 1_000  # characters of a group id, transactional id, header name or configuration text
 
 WAIT_S_MAX: Final = 60  # for a long poll
+FOLLOWER_LAG_WAIT_S: Final = 2  # a follower waits at least this long for `min_version` before it redirects
 RECEIVE_TIMEOUT_S: Final = 30  # for a request's head, and again for its body
 IDLE_TIMEOUT_S: Final = 75  # between requests; above the 60 s after which common proxies drop idle connections
 SEND_TIMEOUT_S: Final = 60  # a client that reads nothing for this long is disconnected

@@ -374,12 +374,31 @@ class BrokerAddress(Struct, frozen=True):
     port: int
 
 
+class ClusterMember(Struct, frozen=True, kw_only=True):
+    """A member of a cluster. `entries_behind` counts the committed entries that it lacks; only the leader knows it."""
+
+    node_id: int
+    bootstrap_servers: str
+    http_url: str | None
+    rack: str | None
+    in_sync: bool
+    entries_behind: int | None
+
+
 class Cluster(Struct, frozen=True, kw_only=True):
+    """The cluster as the broker `node_id` sees it. `leader` is null if it hears none."""
+
     cluster_id: str
     controller_id: int | None
     brokers: list[BrokerAddress]
     version: str
     flush_mode: str
+    node_id: int
+    role: Literal["single", "leader", "follower"]
+    leader: int | None
+    epoch: int | None
+    in_sync: list[int]
+    members: list[ClusterMember]
 
 
 class Health(Struct, frozen=True):

@@ -13,7 +13,7 @@ from prometheus_client import CollectorRegistry, ProcessCollector, generate_late
 from prometheus_client.core import Metric
 from starlette.responses import Response
 
-from exactlog.broker.services import BrokerServices
+from exactlog.broker.services import BrokerServices, Membership
 from exactlog.broker.topics.partition_lookup import offline_reason
 from exactlog.client.transactions import OPEN_STATES
 from exactlog.core.model.authorization import CLUSTER_NAME, Operation, ResourceType
@@ -36,7 +36,7 @@ async def live(_: Exchange) -> Response:
 
 
 async def ready(exchange: Exchange) -> Response:
-    """Respond with 503 while the coordinators cannot serve requests.
+    """Respond with 503 while the coordinators cannot serve requests, or a follower cannot serve reads.
 
     Offline partitions and failed writes are only noted. A broker that stopped receiving requests because of them could
     not serve its other partitions, and would never see a write succeed again.
@@ -44,6 +44,10 @@ async def ready(exchange: Exchange) -> Response:
     services = exchange.caller.services
     if exchange.server.waits.is_stopping:
         raise unavailable("the broker is shutting down")
+    if services.cluster is not None and not services.cluster.is_current:
+        raise unavailable("this member is out of sync, or the cluster has no leader")
+    if services.is_follower:
+        return json_response(Health("ok", []))
     for name, coordinator in (("transaction", services.transactions), ("group", services.groups)):
         is_used = coordinator.partition_of("") is not None and (name == "group" or services.transactions.is_enabled)
         if is_used and (await coordinator.load_each()).missing:
@@ -65,14 +69,17 @@ async def metrics(exchange: Exchange) -> Response:
     scrape = _Scrape()
     groups: list[GroupDetail] | None = None
     try:
-        groups = await describe_groups(caller)
+        groups = None if caller.services.is_follower else await describe_groups(caller)
     except (ExactlogError, OSError) as error:  # the other metrics matter most when something is broken
         _scrape_errors.log("groups", f"/metrics omits consumer groups: {error}")
     scrape.gauge("exactlog_group_metrics_available", "1 if this scrape includes the groups.", groups is not None)
     _add_groups(scrape, groups or ())
     _add_registry(scrape, caller.services)
     _add_broker(scrape, caller.services)
-    _add_partitions(scrape, caller.services)
+    if not caller.services.is_follower:  # its open partitions would be counted twice in sums over all members
+        _add_partitions(scrape, caller.services)
+    if caller.services.cluster is not None:
+        _add_cluster(scrape, caller.services.cluster)
     registry = CollectorRegistry()
     registry.register(scrape)
     ProcessCollector(registry=registry)
@@ -122,7 +129,7 @@ def _add_broker(scrape: _Scrape, services: BrokerServices) -> None:
     for topic in topics:
         scrape.gauge("kafka_topic_partitions", "Partitions of the topic.", topic.partition_count, topic=topic.name)
     count = sum(topic.partition_count for topic in topics)
-    scrape.gauge("kafka_brokers", "Brokers in the cluster.", 1)
+    scrape.gauge("kafka_brokers", "Brokers in the cluster.", len(services.view().brokers))
     scrape.gauge("kafka_server_replicamanager_partitioncount", "Partitions on this broker.", count)
     scrape.gauge(
         "kafka_controller_kafkacontroller_offlinepartitionscount", "Offline partitions.", _offline_count(services)
@@ -135,6 +142,27 @@ def _add_broker(scrape: _Scrape, services: BrokerServices) -> None:
         usage = shutil.disk_usage(services.config.data_dir)
         scrape.gauge("exactlog_disk_size_bytes", "The size of the data directory's file system.", usage.total)
         scrape.gauge("exactlog_disk_free_bytes", "Free space on the data directory's file system.", usage.free)
+
+
+def _add_cluster(scrape: _Scrape, membership: Membership) -> None:
+    status, own_role = membership.status(), "follower" if membership.is_follower else "leader"
+    for role in ("leader", "follower"):
+        scrape.gauge("exactlog_cluster_role", "1 for the role of this member.", role == own_role, role=role)
+    for name, description, value in (
+        ("has_leader", "1 if this member hears the leader, or leads and holds its lease.", status.leader is not None),
+        ("epoch", "The epoch, which rises with every takeover.", status.epoch),
+        ("members", "Registered members.", len(status.members)),
+        ("in_sync_members", "Members of the in-sync set.", sum(member.in_sync for member in status.members)),
+        ("hint_bytes", "The size of this member's hints.", status.hint_bytes),
+    ):
+        scrape.gauge(f"exactlog_cluster_{name}", description, value)
+    scrape.counter("exactlog_cluster_failovers_total", "Takeovers since this member started.", status.failovers)
+    for member in status.members:
+        node = str(member.node_id)
+        scrape.gauge("exactlog_cluster_member_in_sync", "1 if the member is in sync.", member.in_sync, node_id=node)
+        if member.entries_behind is not None:
+            name, description = "exactlog_cluster_follower_lag_entries", "Committed entries that the member lacks."
+            scrape.gauge(name, description, member.entries_behind, node_id=node)
 
 
 def _add_partitions(scrape: _Scrape, services: BrokerServices) -> None:

@@ -15,6 +15,7 @@ from exactlog.http.problems import MEDIA_TYPE
 Json = dict[str, Any]
 
 _ERRORS: Final = {
+    307: "In a cluster: only the leader can serve this request. Send it to the URL in `Location`.",
     400: "The request is invalid.",
     401: "The token is missing or wrong.",
     403: "The host, the origin or the operation is not allowed.",

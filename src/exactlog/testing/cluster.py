@@ -23,6 +23,7 @@ from exactlog.cluster.node import ClusterNode
 from exactlog.cluster.protocol.record_store import MemoryRecordStore, StoredRecord
 from exactlog.cluster.settings import check_cluster_config, print_address
 from exactlog.core.cluster.cluster_record_format import ClusterRecord
+from exactlog.core.config.broker_configs import BrokerConfig
 from exactlog.core.config.definition import format_config_value
 from exactlog.core.model.errors import ConfigError, NotFoundError, UnavailableError
 from exactlog.node.config import load_config
@@ -43,6 +44,8 @@ class Cluster:
 
     Args:
         config: broker configuration keys for all members.
+        member_config: further keys for single members, by node id, such as `{2: {"broker.rack": "b"}}`.
+        http: whether the members serve HTTP. See `http_url`.
         log_file_bytes: the size of a replication log file. A small one makes hints appear sooner.
 
     Raises:
@@ -54,16 +57,22 @@ class Cluster:
         size: int = 3,
         *,
         config: Mapping[str, str | int | bool] | None = None,
+        member_config: Mapping[int, Mapping[str, str | int | bool]] | None = None,
+        http: bool = False,
         log_file_bytes: int = FILE_BYTES,
     ) -> None:
         if size < 1:
             raise ConfigError(f"a cluster needs at least one member, not {size}")
         settings = {"cluster.disk.reserve.bytes": 0, **(config or {})}  # temporary directories are often small
-        overrides = [(key, format_config_value(value)) for key, value in settings.items()]
-        self._config = replace(load_config(overrides=overrides, overrides_from="config"), cluster_listen="127.0.0.1:0")
-        check_cluster_config(self._config)
+        self._configs = {
+            node_id: _member_config({**settings, **(member_config or {}).get(node_id, {})}, http=http)
+            for node_id in range(1, size + 1)
+        }
+        """Once a member has started, its configuration has the ports that it bound."""
+        for node_id in member_config or ():
+            self._known(node_id)
+        self._http_urls: dict[int, str | None] = {}
         self._log_file_bytes = log_file_bytes
-        self._ports = dict.fromkeys(range(1, size + 1), 0)
         self._store = MemoryRecordStore()
         self._root: Path | None = None
         self._running: dict[int, tuple[ClusterNode, LoopThread]] = {}
@@ -77,7 +86,7 @@ class Cluster:
             # On a thread, because `init_cluster` runs an event loop and the test may already have one.
             with ThreadPoolExecutor(1) as executor:
                 executor.submit(init_cluster, self.data_dir(1), self._store, node_id=1).result()
-            for node_id in self._ports:
+            for node_id in self._configs:
                 if node_id > 1:
                     join_cluster(self.data_dir(node_id), self._store, node_id=node_id, replaces=False, discards=False)
                 self.restart(node_id)
@@ -103,11 +112,19 @@ class Cluster:
     @property
     def bootstrap_servers(self) -> str:
         """The addresses of all members. A restarted member keeps its address."""
-        return ",".join(map(self.address, self._ports))
+        return ",".join(map(self.address, self._configs))
 
     def address(self, node_id: int) -> str:
         """Return the HOST:PORT of one member."""
-        return print_address(self._config.host, self._ports[self._known(node_id)])
+        config = self._configs[self._known(node_id)]
+        return print_address(config.host, config.port)
+
+    def http_url(self, node_id: int) -> str:
+        """Return the URL of one member's HTTP API and console. A restarted member keeps it."""
+        url = self._http_urls.get(self._known(node_id))
+        if url is None:
+            raise ConfigError(f"node {node_id} does not serve HTTP", hint="Use `with Cluster(http=True)`.")
+        return url
 
     def data_dir(self, node_id: int) -> Path:
         """Return the data directory of one member."""
@@ -155,7 +172,7 @@ class Cluster:
         """Start a member on its directory and address, killing it first if it is running."""
         self.kill(node_id)
         node = ClusterNode(
-            replace(self._config, data_dir=self.data_dir(node_id), port=self._ports[node_id]),
+            replace(self._configs[node_id], data_dir=self.data_dir(node_id)),
             store=_IsolatableStore(self._store, lambda: node_id in self._isolated),
             dial=partial(self._dial, node_id),
             log_file_bytes=self._log_file_bytes,
@@ -166,7 +183,8 @@ class Cluster:
         except BaseException:
             thread.close()
             raise
-        self._ports[node_id], self._running[node_id] = node.port, (node, thread)
+        self._configs[node_id], self._http_urls[node_id] = node.config, node.http_url
+        self._running[node_id] = node, thread
 
     def handover(self, node_id: int) -> None:
         """Make an in-sync member the leader, as `exactlog cluster handover` does, and wait until it serves."""
@@ -193,8 +211,8 @@ class Cluster:
             self._isolated.clear()
 
     def _known(self, node_id: int) -> int:
-        if node_id not in self._ports:
-            raise NotFoundError(f"the cluster has no node {node_id!r}; its node ids are {list(self._ports)}")
+        if node_id not in self._configs:
+            raise NotFoundError(f"the cluster has no node {node_id!r}; its node ids are {list(self._configs)}")
         return node_id
 
     def _record(self) -> ClusterRecord:
@@ -246,6 +264,15 @@ class _IsolatableStore:
     def _check(self) -> None:
         if self._is_isolated():
             raise EtcdUnavailableError("the member is isolated")
+
+
+def _member_config(settings: Mapping[str, str | int | bool], *, http: bool) -> BrokerConfig:
+    overrides = [(key, format_config_value(value)) for key, value in settings.items()]
+    config = replace(load_config(overrides=overrides, overrides_from="config"), port=0, cluster_listen="127.0.0.1:0")
+    if http and not config.has_http:
+        config = replace(config, http_port=0)
+    check_cluster_config(config)
+    return config
 
 
 async def _kill(node: ClusterNode) -> None:

@@ -21,7 +21,8 @@ class MemberView:
         self.member = member
         self.replica = replica
         self.leading: Leader | None = None
-        self._first_epoch = max(1, member.stored.record.epoch)
+        record = member.stored.record
+        self._first_epoch = record.epoch + (record.leader is None)  # a cluster's first takeover is not a failover
         # After a restart, entries up to this one are applied a second time, which briefly restores older files.
         self._redo_until = replica.log.last
 

@@ -23,7 +23,7 @@ from exactlog.http.console import charts, formats
 from exactlog.http.exchange import Exchange, Handler, convert
 from exactlog.http.models import Count, Input, Name, NewTopic, PartitionCount, PartitionIndex, TopicName
 from exactlog.http.monitoring import health_notes
-from exactlog.http.operations import appends, groups, reads, topics, transactions, versions
+from exactlog.http.operations import appends, cluster, groups, reads, topics, transactions, versions
 from exactlog.http.operations.log_scan import ALL_STATES
 from exactlog.http.problems import ProblemError
 
@@ -200,6 +200,16 @@ async def _group(exchange: Exchange) -> Response:
     return _render("group", group=await groups.describe_group(exchange.caller, exchange.query(_IdQuery).id))
 
 
+async def _cluster(exchange: Exchange) -> Response:
+    services = exchange.caller.services
+    return _render(
+        "cluster",
+        cluster=cluster.describe_cluster(services),
+        status=None if services.cluster is None else services.cluster.status(),
+        min_in_sync=services.config.cluster_min_in_sync,
+    )
+
+
 async def _static(exchange: Exchange) -> Response:
     name = exchange.path["name"]
     if name not in _STATIC_TYPES:
@@ -221,6 +231,7 @@ ROUTES: Final[Sequence[tuple[str, str, Handler]]] = (
     ("POST", "/transaction/abort", _abort),
     ("GET", "/groups", _groups),
     ("GET", "/group", _group),
+    ("GET", "/cluster", _cluster),
     ("GET", "/static/{name}", _static),
 )
 

@@ -1,0 +1,27 @@
+"""Describes the cluster as this broker sees it. A single node is a cluster of one."""
+
+from msgspec.structs import asdict
+
+from exactlog import __version__
+from exactlog.broker.services import BrokerServices
+from exactlog.http.models import BrokerAddress, Cluster, ClusterMember
+
+
+def describe_cluster(services: BrokerServices) -> Cluster:
+    """Return the brokers and, on a member of a cluster, their roles."""
+    status = None if services.cluster is None else services.cluster.status()
+    leader_id = services.node_id if status is None else None if status.leader is None else status.leader.node_id
+    brokers = sorted(services.view().brokers.items())
+    return Cluster(
+        cluster_id=services.cluster_id,
+        controller_id=leader_id,
+        brokers=[BrokerAddress(node_id, address.host, address.port) for node_id, address in brokers],
+        version=__version__,
+        flush_mode=services.config.flush_mode,
+        node_id=services.node_id,
+        role="single" if status is None else "follower" if services.is_follower else "leader",
+        leader=leader_id,
+        epoch=None if status is None else status.epoch,
+        in_sync=[services.node_id] if status is None else [each.node_id for each in status.members if each.in_sync],
+        members=[] if status is None else [ClusterMember(**asdict(each)) for each in status.members],
+    )
