@@ -14,6 +14,7 @@ from confluent_kafka.admin import AdminClient, NewTopic
 from demo.served_broker import NotReadyError, ServedBroker
 from exactlog.core.model.topic_name import CONSUMER_OFFSETS
 from exactlog.testing.faults import points
+from tests.durability.test_crash_maintenance import COMPACTION_POINTS
 from tests.support.idempotent_load import PATIENCE_S, IdempotentLoad, consume, read_directory
 
 KEPT = "kept"
@@ -99,8 +100,8 @@ OUT_OF_REACH = {
     "storage.pack.before_rename": "commits are packed once a partition has more than 1,000 of them",
     "storage.pack.after_rename": "commits are packed once a partition has more than 1,000 of them",
     "storage.pack.before_unlink": "commits are packed once a partition has more than 1,000 of them",
-    "storage.vacuum.before_unlink": "vacuum runs without a broker",
-    "storage.vacuum.after_unlink": "vacuum runs without a broker",
+    "storage.vacuum.before_unlink": "a broker expires only packed versions",
+    "storage.vacuum.after_unlink": "a broker expires only packed versions",
     "storage.journal.before_settle_sync": "needs a large or old commit journal file, or a clean stop",
     "storage.journal.before_remove": "needs a large or old commit journal file, or a clean stop",
 }
@@ -273,6 +274,7 @@ def test_sigkill_during_segment_removal_resumes_it_and_keeps_the_rest(tmp_path, 
 def test_every_storage_fault_point_is_tested_or_exempt():
     died_at = {death.point for deaths in [*DEATHS, DEATHS_IN_REMOVAL] for death in deaths}
 
+    died_at.update(COMPACTION_POINTS)
     assert died_at.isdisjoint(OUT_OF_REACH)
     of_storage = {point.name for point in points() if point.name.startswith("storage.")}
     assert died_at | OUT_OF_REACH.keys() == of_storage

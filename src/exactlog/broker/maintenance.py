@@ -1,30 +1,60 @@
-"""Background maintenance: applies retention, and deletes the files of removed segments and topics."""
+"""Background maintenance: retention, compaction, version expiry, and the deletion of files that they leave."""
 
 import asyncio
-from collections.abc import Sequence
+import logging
+from collections.abc import Callable, Sequence
+from weakref import WeakKeyDictionary
 
+from exactlog.broker.log_cleaner import LogCleaner
 from exactlog.broker.topics.topic_registry import NotOpenYet, Topic, TopicRegistry
+from exactlog.core.config.broker_configs import BrokerConfig
+from exactlog.core.deltalog.version_cleanup import PACK_VERSIONS
 from exactlog.core.model.clock import Clock
+from exactlog.core.model.errors import DamageError
 from exactlog.core.model.limits import MAINTENANCE_PARTITIONS_PER_COMMIT_MAX
+from exactlog.core.model.metrics import Registry
+from exactlog.storage.maintenance.vacuum import expire_obsolete
 from exactlog.storage.partition.partition_log import PartitionLog
 from exactlog.storage.partition.retention import Retention
 from exactlog.storage.partition.waiters import await_callback
+
+_logger = logging.getLogger(__name__)
 
 DELETE = "delete"
 """The `cleanup.policy` value that enables retention."""
 
 
 class TopicMaintenance:
-    """The maintenance tasks of one broker. The owner must call `start_retention` and `sweep` periodically."""
+    """The maintenance tasks of one broker. Call `start_retention`, `sweep` and `cleaner.start` periodically."""
 
-    def __init__(self, topics: TopicRegistry, clock: Clock) -> None:
+    def __init__(
+        self,
+        topics: TopicRegistry,
+        clock: Clock,
+        config: BrokerConfig,
+        metrics: Registry,
+        *,
+        on_sync_failed: Callable[[str], None],
+    ) -> None:
         self._topics = topics
         self._clock = clock
+        self._versions_retention_ms = config.delta_versions_retention_ms
         self._retaining: asyncio.Task[None] | None = None
         self._sweeping: asyncio.Task[None] | None = None
+        self._expiry_limits: WeakKeyDictionary[PartitionLog, tuple[int, int]] = WeakKeyDictionary()
+        """The limits of each partition's last expiry, which need not be repeated until they change."""
+        self._expired = metrics.counter("exactlog_delta_versions_expired_total", "Delta versions that have expired.")
+        self.cleaner = LogCleaner(
+            topics,
+            clock,
+            metrics,
+            memory_bytes=config.log_cleaner_dedupe_buffer_size,
+            on_compacted=self._retain,
+            on_sync_failed=on_sync_failed,
+        )
 
     def start_retention(self) -> None:
-        """Start applying retention to each partition in turn, unless the previous run is still in progress."""
+        """Start applying retention and expiring versions, unless the previous run is still in progress."""
         if self._retaining is None or self._retaining.done():
             self._retaining = asyncio.ensure_future(self._retain_all())
 
@@ -41,6 +71,7 @@ class TopicMaintenance:
 
     def stop(self) -> None:
         """Cancel the running tasks."""
+        self.cleaner.stop()
         for task in (self._retaining, self._sweeping):
             if task is not None:
                 task.cancel()
@@ -56,20 +87,59 @@ class TopicMaintenance:
     async def _retain_all(self) -> None:
         changed = _PublishBatch()
         for topic in self._topics.topics():
-            retention = retention_of(topic)
-            if retention is None:
+            if retention_of(topic) is None:
                 continue
             for index in range(topic.partition_count):
                 # Retention also applies to partitions that have not been used since startup, so open them.
                 if isinstance(self._topics.partition(topic.name, index), NotOpenYet):
                     await self._topics.open(topic.name, index)
                 partition = self._topics.partition(topic.name, index)
-                if isinstance(partition, PartitionLog) and partition.apply_retention(
-                    retention, now_ms=self._clock.now_ms()
-                ):
+                if isinstance(partition, PartitionLog) and self._retain(partition):
                     await changed.add(partition)
                 await asyncio.sleep(0)
+        for partition in self._topics.open_partitions():
+            # Only a table that is long enough to be packed gains from the newer format.
+            if partition.table.version >= PACK_VERSIONS and partition.upgrade_format():
+                await changed.add(partition)
+            await self._expire_versions(partition)
         await changed.wait()
+
+    def _retain(self, partition: PartitionLog) -> bool:
+        """Apply retention, unless the log cleaner does so after its pass. Return whether that creates a version."""
+        topic = self._topics.by_name(partition.topic_partition.topic)
+        retention = None if topic is None else retention_of(topic)
+        if retention is None or partition is self.cleaner.compacting:
+            return False
+        return partition.apply_retention(retention, now_ms=self._clock.now_ms())
+
+    async def _expire_versions(self, partition: PartitionLog) -> None:
+        limits = first_unpacked, gone_offset = partition.committed.expiry_limits
+        if self._versions_retention_ms < 0 or partition.failure is not None or not first_unpacked or not gone_offset:
+            return
+        if self._versions_retention_ms == 0 and self._expiry_limits.get(partition) == limits:
+            return
+        before_ms = self._clock.now_ms() - self._versions_retention_ms
+
+        def work() -> int:
+            try:
+                return expire_obsolete(
+                    partition.files.filesystem,
+                    partition.directory,
+                    first_unpacked=first_unpacked,
+                    gone_offset=gone_offset,
+                    before_ms=before_ms,
+                ).versions_expired
+            except DamageError as error:
+                _logger.error("cannot expire the versions of %s: %s; %s", partition.topic_partition, error, error.hint)
+                return 0
+
+        def then(count: int | None) -> None:
+            if count is not None:
+                self._expiry_limits[partition] = limits
+                self._expired.inc(count)
+
+        partition.background.submit(work, then)
+        await partition.background.wait()
 
 
 class _PublishBatch:

@@ -325,16 +325,10 @@ class _OpenPartition:
         """Compact the partition and close it. `check` raises if publishing is no longer allowed."""
         partition, config = self._partition, self._partition.config
         files = SegmentFiles(self._filesystem, self._open_files, index_interval_bytes=config.index_interval_bytes)
-        rules = CompactionRules(
-            now_ms=self._clock.now_ms(),
-            delete_retention_ms=config.delete_retention_ms,
-            min_lag_ms=config.min_compaction_lag_ms,
-            segment_bytes=config.segment_bytes,
-            keys_max=keys_max,
-        )
+        rules = CompactionRules.of(config, now_ms=self._clock.now_ms(), keys_max=keys_max)
         try:
             before = self._writer.snapshot()
-            compaction = Compaction(self._filesystem, files, f"{partition.root}/{partition.name}", rules)
+            compaction = Compaction(files, f"{partition.root}/{partition.name}", rules)
             outcome = self._writer.compact(compaction, check=check)
         finally:
             self._writer.close()

@@ -18,7 +18,6 @@ from exactlog.core.deltalog.append_conditions import (
     Unavailable,
 )
 from exactlog.core.deltalog.table_state import TableSnapshot
-from exactlog.core.log.compaction import last_of_producers
 from exactlog.core.model.clock import Clock
 from exactlog.core.model.error_code import ErrorCode
 from exactlog.core.model.errors import ExactlogError
@@ -184,7 +183,7 @@ class TableWriter:
         while True:
             with self._locked():
                 try:
-                    part = compaction.run_pass(self._compaction_source(), start)
+                    part = compaction.run_pass(CompactionSource.of(self._log.committed), start)
                 except OSError as error:
                     return Unavailable(f"{self._log.topic_partition} cannot be compacted: {error}")
                 if part is None:
@@ -211,15 +210,6 @@ class TableWriter:
         if rejection is not None:
             compaction.discard()
         return rejection
-
-    def _compaction_source(self) -> CompactionSource:
-        committed = self._log.committed
-        return CompactionSource(
-            segments=committed.segments,
-            last_stable_offset=committed.last_stable_offset,
-            find_aborted=committed.aborted_transactions,
-            last_batches=last_of_producers(committed.producers.snapshot()),
-        )
 
     def checkpoint_if_due(self) -> bool:
         """Checkpoint the newest version if a checkpoint is overdue, and return whether one was written."""

@@ -57,6 +57,7 @@ _logger = logging.getLogger(__name__)
 _ROOT_IN_MEMORY = "/exactlog"
 _BACKGROUND_THREADS = 2
 _SWEEP_MS = 500  # how often to check for files that are due for deletion; nearly always a no-op
+_CLEANER_BACKOFF_MS_LEAST = 10  # Kafka allows 0, which would keep the event loop busy
 _PRODUCER_EXPIRY_CHECK_MS = 600_000  # as in Apache Kafka; producers expire after a day by default
 DRAIN_MS = 5_000
 """How long shutdown waits for requests in flight."""
@@ -306,7 +307,9 @@ class _Parts:
         self.committer.bound_uncommitted(
             UNCOMMITTED_BYTES_PER_BROKER_MAX, pause=self.server.pause_reading, resume=self.server.resume_reading
         )
-        self.upkeep = TopicMaintenance(self.topics, node.clock)
+        self.upkeep = TopicMaintenance(
+            self.topics, node.clock, config, node.metrics_registry, on_sync_failed=node.on_sync_failed
+        )
         if not node.is_follower:
             self._schedule_maintenance()
 
@@ -317,6 +320,8 @@ class _Parts:
         self._every(_PRODUCER_EXPIRY_CHECK_MS, self._expire_producers)
         self._every(config.retention_check_interval_ms, self.upkeep.start_retention)
         self._every(_SWEEP_MS, self.upkeep.sweep)
+        if config.log_cleaner_enable:
+            self._every(max(config.log_cleaner_backoff_ms, _CLEANER_BACKOFF_MS_LEAST), self.upkeep.cleaner.start)
 
     def _make_committer(self) -> CommitScheduler:
         node = self._node
@@ -451,6 +456,7 @@ class _Parts:
         self.transactions.resign()
         await self.server.stop(drain_ms=DRAIN_MS)
         await self.dispatcher.stop()
+        self.upkeep.cleaner.stop()  # before the flush, so that it queues no version afterwards
         await self.committer.flush()
         if self.export is not None:
             await self.export.close()

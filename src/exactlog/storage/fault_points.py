@@ -263,6 +263,18 @@ PACK_BEFORE_UNLINK: Final = FaultPoint(
     "storage.pack.before_unlink", "a pack is durable; the individual commit files are not deleted yet"
 )
 
+# --- compacting a partition ------------------------------------------------------------------------------------------
+
+COMPACTION_AFTER_WRITE: Final = FaultPoint(
+    "storage.compaction.after_write", "a compacted segment is written, but not synced; no version lists it"
+)
+COMPACTION_BEFORE_PUBLISH: Final = FaultPoint(
+    "storage.compaction.before_publish", "a running broker has synced the segments of a pass; no version lists them"
+)
+COMPACTION_AFTER_PUBLISH: Final = FaultPoint(
+    "storage.compaction.after_publish", "a running broker has swapped in compacted segments; the old files still exist"
+)
+
 # --- deleting removed segments and expired versions ------------------------------------------------------------------
 
 REMOVAL_BEFORE_UNLINK: Final = FaultPoint(

@@ -51,7 +51,7 @@ def test_new_partition_has_version_0_with_its_metadata():
         "partition": 0,
         "topic_id": str(TOPIC_ID),
         "created": "2025-11-07T18:15:02.883Z",
-        "format_version": 1,
+        "format_version": 2,
         "config": {"retention.ms": "5", "flush.mode": "interval"},
     }
     assert (document["version"], document["end_offset"], document["operations"]) == (0, 0, [])

@@ -24,6 +24,7 @@ from exactlog.core.deltalog.commit_format import (
     check_metadata,
     check_timestamp,
 )
+from exactlog.core.deltalog.compressed_format import decompress_document
 from exactlog.core.deltalog.log_path import (
     CheckpointName,
     SegmentFileKind,
@@ -202,14 +203,14 @@ def decode_checkpoint(document: bytes, *, path_hint: str) -> Checkpoint:
     """Decode and validate a checkpoint file.
 
     Args:
-        document: the whole file.
+        document: the whole file, plain or compressed.
         path_hint: the path for error messages. If it ends in a checkpoint file name, the version must match.
 
     Raises:
         DamageError: the file is malformed, does not match its `crc` or its name, or has inconsistent segments and
             offsets. The caller can then use an older checkpoint or replay all commits.
     """
-    checkpoint = decode_document(document, _decoder, Checkpoint, path_hint=path_hint)
+    checkpoint = decode_document(decompress_document(document), _decoder, Checkpoint, path_hint=path_hint)
     name = parse_delta_log_name(path_hint.rpartition("/")[2])
     if isinstance(name, CheckpointName) and name.version != checkpoint.version:
         raise DamageError(

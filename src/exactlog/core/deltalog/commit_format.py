@@ -29,7 +29,8 @@ from exactlog.core.deltalog.timestamps import parse_timestamp
 from exactlog.core.model.errors import DamageError, DecodeError
 from exactlog.core.model.ids import BrokerId, DeltaVersion, LeaderEpoch, Offset, TimestampMs
 
-FORMAT_VERSION: Final = 1
+FORMAT_VERSION: Final = 2
+"""Format 2 adds compressed packs and checkpoints, and lets compaction rewrite the last segment."""
 
 _NUMBER_MAX: Final = 2**63 - 1
 Count = Annotated[int, msgspec.Meta(ge=0, le=_NUMBER_MAX)]

@@ -5,24 +5,22 @@ r"""A pack of old delta commits: `_delta_log/{first:020d}.{last:020d}.compacted.
     …                                       last line: the commit of version `last`
 
 Each line is a complete commit in canonical form, identical to its original file unless that was edited by hand. Each
-line has its own checksum, so a corrupt line affects only one version.
+line has its own checksum, so a corrupt line affects only one version. A large pack is stored in compressed blocks
+(`compressed_format`).
 
 See docs/formats/compacted_format.md.
 """
 
 from array import array
-from collections.abc import Callable
 from functools import cached_property
 from typing import Final
 
 from exactlog.core.deltalog.canonical_json import encode_document
 from exactlog.core.deltalog.commit_format import DecodedCommit, DeltaCommit, decode_commit
+from exactlog.core.deltalog.compressed_format import ReadAt, plain_reader
 from exactlog.core.deltalog.log_path import CompactedName
 from exactlog.core.model.errors import DamageError
 from exactlog.core.model.ids import DeltaVersion
-
-ReadAt = Callable[[int, int], bytes]
-"""Reads from a file, given `(size, position)`. It returns fewer bytes only at the end of the file."""
 
 _CHUNK_BYTES: Final = 1024 * 1024
 
@@ -46,9 +44,9 @@ class Pack:
 
     def __init__(self, name: CompactedName, read_at: ReadAt, *, path_hint: str) -> None:
         self.name = name
-        self._read_at = read_at
+        self._read_at = plain_reader(read_at)
         self._path_hint = path_hint
-        self._ends = _find_line_ends(read_at)
+        self._ends = _find_line_ends(self._read_at)
 
     @property
     def is_complete(self) -> bool:

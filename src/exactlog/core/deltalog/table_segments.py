@@ -1,8 +1,8 @@
 """A table's segments, and the effect of a version that rewrites some of them.
 
 Compaction replaces sealed segments with smaller ones through `remove` and `add` operations that cover the same offsets
-in one version. Offsets do not change, so the rest of the table state is unaffected. The active segment is never
-rewritten.
+in one version. Offsets do not change, so the rest of the table state is unaffected. A rewritten segment is sealed even
+if it is the last one, so the next append starts a new segment.
 """
 
 from collections.abc import Sequence
@@ -37,6 +37,17 @@ def is_rewritten(segment_name: str) -> bool:
     return parsed is not None and parsed.generation > 0
 
 
+def last_rewritten(segments: Sequence[TableSegment]) -> TableSegment | None:
+    """Return the last segment that compaction produced, if any."""
+    return next((segment for segment in reversed(segments) if is_rewritten(segment.name)), None)
+
+
+def find_intact_start(segments: Sequence[TableSegment], log_start_offset: int) -> int:
+    """Return the offset from which neither retention nor compaction has touched the log."""
+    last = last_rewritten(segments)
+    return log_start_offset if last is None else max(log_start_offset, last.next_offset)
+
+
 def rewrite_segments(segments: Sequence[TableSegment], operations: Sequence[Operation]) -> list[TableSegment]:
     """Return the table's segments after a rewriting version.
 
@@ -44,14 +55,11 @@ def rewrite_segments(segments: Sequence[TableSegment], operations: Sequence[Oper
         DamageError: the added segments are not a valid replacement for the removed ones.
     """
     by_name = {segment.name: segment for segment in segments}
-    active = segments[-1].name if segments else ""
     for operation in operations:
         if operation.type == "remove":
             removed = by_name.pop(operation.segment, None)
             if removed is None:
                 raise DamageError(f"it rewrites {operation.segment}, which is not in the table")
-            if removed.name == active:
-                raise DamageError(f"it rewrites {active}, the active segment")
             check_removes_whole_segment(operation, removed)
     added = [_added_by(operation) for operation in operations if operation.type == "add"]
     for segment in added:
@@ -63,6 +71,8 @@ def rewrite_segments(segments: Sequence[TableSegment], operations: Sequence[Oper
         if segment.base != next_offset:
             raise DamageError(f"it leaves a gap or overlap: {segment.name} would follow offset {next_offset - 1}")
         next_offset = segment.next_offset
+    if next_offset != segments[-1].next_offset:
+        raise DamageError(f"it moves the end of the table from offset {segments[-1].next_offset} to {next_offset}")
     return rewritten
 
 

@@ -11,9 +11,9 @@ They follow Apache Kafka's ``Cleaner`` (KIP-58, KIP-98, KIP-534; trunk of August
 - A producer's last batch is kept, empty if necessary, so that its sequence can be recovered from the log. A marker that
   is the only evidence of a producer's epoch is kept whole. Kafka removes its record instead.
 
-Keys are identified by a 16-byte BLAKE2b digest, and at most `COMPACTION_KEYS_MAX` are held at a time. More keys need
-several passes. Each pass collects the keys of the next part of the log, then scans the log once from its start and
-removes the older records of those keys.
+A key of 16 bytes or more is identified by a 16-byte BLAKE2b digest. Only a limited number of keys is held at a time,
+and more keys need several passes. Each pass collects the keys of the next part of the log, then scans the log once from
+its start and removes the older records of those keys.
 """
 
 import hashlib
@@ -138,6 +138,7 @@ class BatchFilter:
         last_batches: the last batch of each known producer.
         now_ms: the current time.
         delete_retention_ms: how long from now tombstones and markers are kept.
+        iterate: iterates over the records of a batch. It lets the caller pause within a large batch.
     """
 
     def __init__(
@@ -148,7 +149,9 @@ class BatchFilter:
         *,
         now_ms: int,
         delete_retention_ms: int,
+        iterate: Callable[[Sequence[RecordSpan]], Iterable[RecordSpan]] = iter,
     ) -> None:
+        self._iterate = iterate
         self._keys = keys
         self._aborted = aborted
         self._last_batches = last_batches
@@ -197,7 +200,7 @@ class BatchFilter:
         stored = read()
         has_horizon = bool(header.attributes & DELETE_HORIZON_BIT)
         keeps_tombstones = not has_horizon or self._now_ms < header.base_timestamp
-        kept = [span for span in stored.spans if self._is_kept(span, keeps_tombstones=keeps_tombstones)]
+        kept = [span for span in self._iterate(stored.spans) if self._is_kept(span, keeps_tombstones=keeps_tombstones)]
         if not kept:
             return self._without_records(header)
         needs_horizon = not has_horizon and any(span.is_tombstone for span in kept)
@@ -225,4 +228,4 @@ class BatchFilter:
 
 
 def _digest(key: bytes) -> bytes:
-    return hashlib.blake2b(key, digest_size=_DIGEST_BYTES).digest()
+    return key if len(key) < _DIGEST_BYTES else hashlib.blake2b(key, digest_size=_DIGEST_BYTES).digest()

@@ -11,6 +11,7 @@ from msgspec import Struct
 
 from exactlog.core.deltalog.checkpoint_format import encode_checkpoint
 from exactlog.core.deltalog.checkpoint_policy import LastCheckpoint, decide_checkpoint
+from exactlog.core.deltalog.compressed_format import COMPRESSED_FROM_FORMAT, compress_lines
 from exactlog.core.deltalog.log_path import DELTA_LOG_DIRECTORY, print_checkpoint_name
 from exactlog.core.deltalog.table_state import SegmentDetails, TableState
 from exactlog.core.log.producer_state import KnownProducers, ProducerEntry
@@ -41,6 +42,7 @@ class Checkpointer:
 
     Attributes:
         durable_versions: the versions of the two newest checkpoints known to be durable, in ascending order.
+        first_unpacked: packing no longer reads the versions below this one.
     """
 
     def __init__(
@@ -63,6 +65,7 @@ class Checkpointer:
         self._commit_bytes_since = commit_bytes_since
         self._running = 0
         self._packing: PackingProgress | None = packing
+        self.first_unpacked = packing.first_version
         self._is_packing = False
         self._synced_sizes: Mapping[str, int] = {}
         self.durable_versions: tuple[DeltaVersion, ...] = () if last_version is None else (last_version,)
@@ -111,6 +114,7 @@ class Checkpointer:
         snapshot = table.freeze()
         directory = f"{self._partition_directory}/{DELTA_LOG_DIRECTORY}"
         bytes_before = self._commit_bytes_since
+        compresses = snapshot.metadata.format_version >= COMPRESSED_FROM_FORMAT
         is_synced = self._settings.publishes_in_round
         unsynced = [] if is_synced else sorted(prepared.sizes.items() - self._synced_sizes.items())
 
@@ -125,7 +129,8 @@ class Checkpointer:
             )
             document = encode_checkpoint(checkpoint)
             name = print_checkpoint_name(snapshot.version)
-            replace(self._filesystem, directory, name, document, durable=True, points=CHECKPOINT_RENAME)
+            stored = b"".join(compress_lines([document])) if compresses else document
+            replace(self._filesystem, directory, name, stored, durable=True, points=CHECKPOINT_RENAME)
             CHECKPOINT_AFTER_DIRECTORY_SYNC.reach()
             return len(document)
 
@@ -136,7 +141,7 @@ class Checkpointer:
                 self._synced_sizes = prepared.sizes
                 self._last = LastCheckpoint(written_ms=TimestampMs(now_ms), size_bytes=size_bytes)
                 self._commit_bytes_since -= bytes_before
-                self._pack_covered(snapshot.version)
+                self._pack_covered(snapshot.version, compresses=compresses)
 
         self._background.submit(work, then)
 
@@ -147,7 +152,7 @@ class Checkpointer:
         if paths:
             sync_names(self._filesystem, self._partition_directory)
 
-    def _pack_covered(self, version: DeltaVersion) -> None:
+    def _pack_covered(self, version: DeltaVersion, *, compresses: bool) -> None:
         """Pack, one range at a time, the commits that the durable checkpoint at `version` has made old enough."""
         if self._packing is None or self._is_packing:
             return
@@ -160,12 +165,14 @@ class Checkpointer:
         self._is_packing = True
 
         def work() -> bool:
-            pack(self._filesystem, self._partition_directory, plan)
+            pack(self._filesystem, self._partition_directory, plan, compresses=compresses)
             return True
 
         def then(is_packed: bool | None) -> None:  # noqa: FBT001  the signature that `Lane.submit` calls
             self._is_packing = False
             self._packing = progress if is_packed else None  # after a failure, packing resumes at the next startup
-            self._pack_covered(version)
+            if is_packed:
+                self.first_unpacked = progress.first_version
+            self._pack_covered(version, compresses=compresses)
 
         self._background.submit(work, then)

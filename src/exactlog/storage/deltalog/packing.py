@@ -13,6 +13,7 @@ from msgspec import Struct
 from exactlog.core.deltalog.checkpoint_format import Checkpoint
 from exactlog.core.deltalog.commit_format import DecodedCommit
 from exactlog.core.deltalog.compacted_format import encode_line
+from exactlog.core.deltalog.compressed_format import compress_lines
 from exactlog.core.deltalog.log_path import CompactedName, print_checkpoint_name, print_commit_name
 from exactlog.core.deltalog.version_cleanup import (
     CHECKPOINTS_KEPT,
@@ -81,11 +82,11 @@ def find_pack(delta_log: DeltaLogFiles, *, versions_keep: int, pack_versions: in
     )
 
 
-def pack(filesystem: Filesystem, partition_directory: str, *plans: PackPlan) -> None:
+def pack(filesystem: Filesystem, partition_directory: str, *plans: PackPlan, compresses: bool = False) -> None:
     """Pack ranges of versions, then remove their loose files and the checkpoints that are no longer needed. Blocks.
 
     Each commit is first validated, checked against its predecessor, and compared with its other copies. The directory
-    is listed only once for all ranges.
+    is listed only once for all ranges. Set `compresses` only if the table's format version allows it.
 
     Raises:
         DamageError: a commit is corrupt, missing, or differs from its copy. Nothing in its range was removed.
@@ -95,14 +96,17 @@ def pack(filesystem: Filesystem, partition_directory: str, *plans: PackPlan) -> 
     delta_log = DeltaLogFiles(filesystem, partition_directory)
     kept_from = _kept_from(delta_log)
     for plan in plans:
-        _pack_range(filesystem, delta_log, plan, kept_from=kept_from)
+        _pack_range(filesystem, delta_log, plan, kept_from=kept_from, compresses=compresses)
 
 
-def _pack_range(filesystem: Filesystem, delta_log: DeltaLogFiles, plan: PackPlan, *, kept_from: DeltaVersion) -> None:
+def _pack_range(
+    filesystem: Filesystem, delta_log: DeltaLogFiles, plan: PackPlan, *, kept_from: DeltaVersion, compresses: bool
+) -> None:
     name = CompactedName(first_version=plan.first_version, last_version=plan.last_version)
     commits = _checked_commits(delta_log, plan)
     if name not in delta_log.packs:
-        publish_pack(filesystem, delta_log.directory, name, (encode_line(found.commit) for found in commits))
+        lines = (encode_line(found.commit) for found in commits)
+        publish_pack(filesystem, delta_log.directory, name, compress_lines(lines) if compresses else lines)
     else:  # an interrupted packing already wrote it, so only validate
         for _ in commits:
             pass

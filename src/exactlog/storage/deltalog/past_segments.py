@@ -5,6 +5,8 @@ Replaced segment files are kept for as long as removed ones are. Once they are d
 them is an error, never a short read.
 """
 
+import errno
+import os
 from collections.abc import Sequence
 
 from exactlog.core.deltalog.checkpoint_format import SegmentEntry
@@ -13,6 +15,7 @@ from exactlog.core.deltalog.table_state import TableSnapshot, TableState
 from exactlog.core.model.errors import DamageError, VersionExpiredError
 from exactlog.core.model.ids import NO_TIMESTAMP, DeltaVersion
 from exactlog.storage.deltalog.files import DeltaLogFiles
+from exactlog.storage.deltalog.table_versions import TableVersions
 from exactlog.storage.segments.segment import Segment, SegmentFiles
 
 Layout = tuple[Sequence[Segment], Sequence[TableSegment]]
@@ -40,6 +43,7 @@ class PastSegments:
         Raises:
             VersionExpiredError: replaced segment files have been deleted. The error names the oldest complete version.
             DamageError: a delta commit is corrupt.
+            FileNotFoundError: a segment is missing for another reason.
         """
         if version == snapshot.version or not any(is_rewritten(entry.name) for entry in snapshot.segments):
             return segments, snapshot.segments
@@ -51,7 +55,7 @@ class PastSegments:
         now = {entry.name: (segment, entry) for segment, entry in zip(segments, snapshot.segments, strict=True)}
         first_left = snapshot.segments[0].base if snapshot.segments else snapshot.next_offset
         found = []
-        for entry in self._table_at(version).segments:
+        for entry in self._table_at(version, snapshot.version).segments:
             if entry.next_offset <= first_left:
                 continue  # deleted since; a read of its records raises OffsetOutOfRangeError
             if entry.name not in now:
@@ -59,33 +63,40 @@ class PastSegments:
             found.append(now.get(entry.name) or (self._files.attach(self._directory, _unindexed(entry)), entry))
         return [segment for segment, _ in found], [entry for _, entry in found]
 
-    def _table_at(self, version: DeltaVersion) -> TableState:
+    def _table_at(self, version: DeltaVersion, newest: DeltaVersion) -> TableState:
         state = TableState(table=self._table)
         for checkpoint_version in sorted(self._delta_log.checkpoint_versions, reverse=True):
             if checkpoint_version > version:
                 continue
             try:
                 checkpoint = self._delta_log.read_checkpoint(checkpoint_version)
-            except DamageError:
+            except (DamageError, FileNotFoundError):
                 continue
             state = TableState.from_checkpoint(checkpoint, table=self._table)
             break
         while state.version < version:
-            state.replay(self._delta_log.read_commit(DeltaVersion(state.version + 1))[0])
+            try:
+                state.replay(self._delta_log.read_commit(DeltaVersion(state.version + 1))[0])
+            except DamageError:
+                if state.version + 1 >= self._delta_log.oldest_version:
+                    raise
+                # The commits that lead to this version have expired. The next checkpoint needs none of them.
+                later = [each for each in self._delta_log.checkpoint_versions if each > version]
+                raise VersionExpiredError(self._table, oldest=min(later, default=newest)) from None
         return state
 
     def _check_file_exists(self, entry: TableSegment, version: DeltaVersion, newest: DeltaVersion) -> None:
-        """Raise if a segment's file is missing: `VersionExpiredError` if compaction replaced it, else `DamageError`."""
+        """Raise if a segment's file is missing: `VersionExpiredError` if a known version replaced it."""
         if self._files.filesystem.exists(f"{self._directory}/{entry.name}"):
             return
         for later in map(DeltaVersion, range(newest, version, -1)):
-            commit = self._delta_log.read_commit(later)[0].commit
+            commit = TableVersions(self._delta_log, table=self._table, newest=newest).commit(later)
             removed = [operation.segment for operation in commit.operations if operation.type == "remove"]
             if commit.is_rewriting and not all(
                 self._files.filesystem.exists(f"{self._directory}/{name}") for name in removed
             ):
                 raise VersionExpiredError(self._table, oldest=later)
-        raise DamageError(f"{self._directory}/{entry.name} is missing", hint="restore the file from a backup")
+        raise FileNotFoundError(errno.ENOENT, os.strerror(errno.ENOENT), f"{self._directory}/{entry.name}")
 
 
 def _unindexed(entry: TableSegment) -> SegmentEntry:

@@ -12,6 +12,7 @@ from typing import Final, NamedTuple
 
 import msgspec
 
+from exactlog.core.deltalog.compressed_format import plain_reader
 from exactlog.core.deltalog.log_path import (
     DELTA_LOG_DIRECTORY,
     CheckpointName,
@@ -140,9 +141,9 @@ class DeltaLogListing:
 
     def _lines(self, path: str) -> Iterator[bytes]:
         """Yield a file's lines with their newlines. The last line may have none."""
-        file = self._filesystem.open(path, read_only=True)
+        read_at = plain_reader(self._filesystem.open(path, read_only=True).read_at)
         position, rest = 0, b""
-        while chunk := file.read_at(_CHUNK_BYTES, position):
+        while chunk := read_at(_CHUNK_BYTES, position):
             position += len(chunk)
             *whole, rest = (rest + chunk).split(b"\n")
             yield from (line + b"\n" for line in whole)

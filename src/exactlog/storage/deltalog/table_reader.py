@@ -4,12 +4,13 @@ A reader sees the versions that were published when it was opened or last refres
 read as of a version returns the offsets from that version's log start to its end. With READ_COMMITTED it stops at that
 version's last stable offset and skips aborted transactions.
 
-If retention or vacuum has since removed the data, the read raises an error that names the oldest readable version. It
-never returns a short result.
+If retention, compaction or vacuum has since removed the data, the read raises an error that names the oldest readable
+version. It never returns a short result.
 """
 
 import os
 from collections.abc import Iterator, Mapping, Sequence
+from contextlib import contextmanager
 from pathlib import Path
 
 from msgspec import Struct
@@ -268,9 +269,11 @@ class TableReader:
         """
         self._check_not_deleted(start_offset)
         size = 0
-        for segment, entry in self._overlapping(start_offset, end_offset):
-            start = _locate(segment, entry, start_offset)[0] if start_offset > entry.base else 0
-            size += (_locate(segment, entry, end_offset)[0] if end_offset < entry.next_offset else entry.size) - start
+        with self._explaining_missing(start_offset):
+            for segment, entry in self._overlapping(start_offset, end_offset):
+                start = _locate(segment, entry, start_offset)[0] if start_offset > entry.base else 0
+                end = _locate(segment, entry, end_offset)[0] if end_offset < entry.next_offset else entry.size
+                size += end - start
         return size
 
     def batch_bounds(self, offset: int) -> tuple[Offset, Offset]:
@@ -282,7 +285,8 @@ class TableReader:
             DamageError: a segment is corrupt.
         """
         for segment, entry in self._overlapping(offset, self._snapshot.next_offset):
-            header = _locate(segment, entry, offset)[1]
+            with self._explaining_missing(offset):
+                header = _locate(segment, entry, offset)[1]
             return header.base_offset, header.next_offset
         return self._snapshot.next_offset, self._snapshot.next_offset
 
@@ -298,14 +302,15 @@ class TableReader:
             DamageError: a segment is corrupt.
         """
         version = self._snapshot.version if as_of_version is None else DeltaVersion(as_of_version)
-        for segment, entry in zip(*self._past.of(version, self._snapshot, self._segments), strict=True):
-            known = self._known_rows.get(entry.name)
-            if known is not None and known.size == entry.size and known.max_timestamp < timestamp_ms:
-                continue
-            start, end = max(start_offset, entry.base), min(end_offset, entry.next_offset)
-            for batch in _batches([segment], [entry], start, end):
-                if batch.header.max_timestamp >= timestamp_ms:
-                    return max(start_offset, batch.header.base_offset)
+        with self._explaining_missing(start_offset):
+            for segment, entry in zip(*self._past.of(version, self._snapshot, self._segments), strict=True):
+                known = self._known_rows.get(entry.name)
+                if known is not None and known.size == entry.size and known.max_timestamp < timestamp_ms:
+                    continue
+                start, end = max(start_offset, entry.base), min(end_offset, entry.next_offset)
+                for batch in _batches([segment], [entry], start, end):
+                    if batch.header.max_timestamp >= timestamp_ms:
+                        return max(start_offset, batch.header.base_offset)
         return end_offset
 
     def _extent(
@@ -320,7 +325,8 @@ class TableReader:
         """Resolve the offsets and segments of a read, and check that its records have not been deleted."""
         is_committed_only = isolation is IsolationLevel.READ_COMMITTED
         end = bounds.last_stable_offset if is_committed_only else bounds.end_offset
-        segments, entries = self._past.of(bounds.version, self._snapshot, self._segments)
+        with self._explaining_missing(max(from_offset, bounds.log_start_offset)):
+            segments, entries = self._past.of(bounds.version, self._snapshot, self._segments)
         extent = _Extent(
             segments=segments,
             entries=entries,
@@ -391,6 +397,13 @@ class TableReader:
                 start = batch.header.next_offset
         except FileNotFoundError as error:
             raise self._missing(error, start) from None
+
+    @contextmanager
+    def _explaining_missing(self, offset: int) -> Iterator[None]:
+        try:
+            yield
+        except FileNotFoundError as error:
+            raise self._missing(error, offset) from None
 
     def _missing(self, error: FileNotFoundError, offset: int) -> DamageError:
         """Explain a missing segment file: raise if it was removed legitimately, else return a `DamageError`.

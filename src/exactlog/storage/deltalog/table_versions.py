@@ -119,7 +119,7 @@ class TableVersions:
 
     def first_from(self, log_start_offset: int) -> DeltaVersion:
         """Return the first version whose log start offset is at least the given one, or else the newest version."""
-        found = self._first(lambda bounds: bounds.log_start_offset >= log_start_offset)
+        found = self.first_where(lambda bounds: bounds.log_start_offset >= log_start_offset)
         return self.newest if found is None else found
 
     def first_added(self, version: int) -> Offset:
@@ -140,12 +140,13 @@ class TableVersions:
 
         Its commit is None if only a checkpoint exists.
         """
-        version = self._first(lambda bounds: bounds.end_offset > offset)
+        version = self.first_where(lambda bounds: bounds.end_offset > offset)
         if version is None:
             return None
         return self._bounds(version), self.commit(version) if version in self._delta_log.versions else None
 
-    def _first(self, holds: Callable[[VersionBounds], bool]) -> DeltaVersion | None:
+    def first_where(self, holds: Callable[[VersionBounds], bool]) -> DeltaVersion | None:
+        """Return the first version for which a condition holds, or None. It must hold for all later ones too."""
         return self._search(
             lambda: find_first_version(
                 oldest=self.oldest, newest=self.newest, holds=lambda version: holds(self._bounds(version))
@@ -165,7 +166,13 @@ class TableVersions:
             return VersionBounds(
                 version, commit.timestamp, commit.log_start_offset, commit.last_stable_offset, commit.end_offset
             )
-        checkpoint = self._delta_log.read_checkpoint(version)
+        try:
+            checkpoint = self._delta_log.read_checkpoint(version)
+        except FileNotFoundError:
+            self._delta_log.list_names()
+            if version < self.oldest:
+                raise VersionExpiredError(self._table, oldest=self.oldest) from None
+            raise
         return VersionBounds(
             version,
             checkpoint.timestamp,

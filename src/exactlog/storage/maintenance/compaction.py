@@ -1,8 +1,10 @@
 """Key compaction of one partition: sealed segments are rewritten with fewer records, as a new generation.
 
-`core.log.compaction` decides which records to keep. This module reads the segments, writes the new ones under temporary
-names, syncs and renames them, and builds their indexes. The caller then publishes the delta commit that swaps them in.
-Until then the table is unchanged, and files left by a crash are not part of it.
+`core.log.compaction` decides which records to keep. This module reads the segments, writes and syncs the new ones, and
+builds their indexes. The caller then publishes the delta commit that swaps them in. Until then the table is unchanged,
+and recovery deletes the files that a crash left.
+
+New segments are written under their final names, because a cluster replicates a temporary file only as a whole.
 
 A segment that loses no record is not rewritten. Adjacent small segments are merged, up to `segment.bytes`. The last
 batch of each new segment is always kept, as an empty filler batch without a producer if necessary, so that the segment
@@ -10,14 +12,16 @@ really ends at its recorded end offset.
 """
 
 import logging
-from collections.abc import Callable, Iterator, Mapping, Sequence
+from collections.abc import Iterator, Sequence
 from contextlib import suppress
-from typing import Final
+from functools import partial
+from typing import Final, Self
 
 import crc32c
 from msgspec import Struct
 
-from exactlog.core.deltalog.log_path import parse_segment_file_name, print_segment_file_name, print_temporary_name
+from exactlog.core.config.topic_configs import TopicConfig
+from exactlog.core.deltalog.log_path import parse_segment_file_name, print_segment_file_name
 from exactlog.core.log.aborted_index_format import AbortedTransaction
 from exactlog.core.log.compaction import (
     AbortedRanges,
@@ -25,12 +29,13 @@ from exactlog.core.log.compaction import (
     BatchFilter,
     Fate,
     KeyOffsets,
-    LastOfProducer,
+    last_of_producers,
 )
+from exactlog.core.log.producer_state import ProducerEntry
 from exactlog.core.model.errors import DamageError, DecodeError, InvariantError
-from exactlog.core.model.ids import Offset, ProducerId
+from exactlog.core.model.ids import Offset
 from exactlog.core.model.limits import COMPACTION_KEYS_MAX
-from exactlog.core.record.batch_format import BatchHeader, crc_is_valid
+from exactlog.core.record.batch_format import DELETE_HORIZON_BIT, BatchHeader, crc_is_valid
 from exactlog.core.record.batch_rewriting import (
     StoredRecords,
     empty_batch,
@@ -40,17 +45,20 @@ from exactlog.core.record.batch_rewriting import (
     keep_records,
 )
 from exactlog.core.record.control_record_format import decode_marker_batch
+from exactlog.storage.fault_points import COMPACTION_AFTER_WRITE
 from exactlog.storage.fs.atomic_write import sync_data, sync_names
-from exactlog.storage.fs.filesystem import Filesystem
-from exactlog.storage.maintenance.segment_rewriter import SegmentPiece, copy_bytes
+from exactlog.storage.maintenance.pacing import Pause, no_pause, paced
+from exactlog.storage.maintenance.segment_rewriter import SYNC_BYTES, SegmentPiece
+from exactlog.storage.partition.committed_log import CommittedLog
 from exactlog.storage.partition.pending_versions import Rewriting, TableChange
-from exactlog.storage.segments.aborted_transactions import rebuild_aborted
+from exactlog.storage.segments.aborted_transactions import find_aborted, rebuild_aborted
 from exactlog.storage.segments.batch_scan import walk_batches
 from exactlog.storage.segments.segment import Segment, SegmentFiles
 
 _logger = logging.getLogger(__name__)
 
 _RELATIVE_OFFSET_MAX: Final = 2**31 - 1  # the largest relative offset in an index row
+_INDEXED_BYTES_PER_WRITE: Final = 32 * SYNC_BYTES  # keeps the writes of index rows small too
 
 
 class CompactionRules(Struct, frozen=True, kw_only=True):
@@ -70,6 +78,17 @@ class CompactionRules(Struct, frozen=True, kw_only=True):
     segment_bytes: int
     keys_max: int = COMPACTION_KEYS_MAX
 
+    @classmethod
+    def of(cls, config: TopicConfig, *, now_ms: int, keys_max: int) -> Self:
+        """Take the settings from a topic's configuration."""
+        return cls(
+            now_ms=now_ms,
+            delete_retention_ms=config.delete_retention_ms,
+            min_lag_ms=config.min_compaction_lag_ms,
+            segment_bytes=config.segment_bytes,
+            keys_max=keys_max,
+        )
+
 
 class CompactedPart(Struct, frozen=True, kw_only=True):
     """The result of one pass.
@@ -78,38 +97,52 @@ class CompactedPart(Struct, frozen=True, kw_only=True):
         end_offset: the end of the range whose keys this pass collected. The next pass starts there.
         change: the change to commit, or None if the pass changed nothing.
         records_removed: the number of records removed.
+        horizon_ms: the latest delete horizon of the tombstones and markers that remain, or None if there is none.
     """
 
     end_offset: Offset
     change: TableChange | None
     records_removed: int
+    horizon_ms: int | None
 
 
 class CompactionSource(Struct, frozen=True, kw_only=True):
-    """The state of the partition to compact.
+    """A snapshot of the partition to compact. Another thread can read it while the partition changes.
 
     Attributes:
-        segments: the committed segments in offset order. The last one is active.
+        segments: the committed segments in offset order.
+        sealed_count: how many of them receive no more appends.
         last_stable_offset: the first offset of an open transaction, or the end offset.
-        find_aborted: returns the aborted transactions in an offset range.
-        last_batches: the last batch of each known producer.
+        producers: the known producers.
     """
 
     segments: Sequence[Segment]
+    sealed_count: int
     last_stable_offset: Offset
-    find_aborted: Callable[[Offset, Offset], Sequence[AbortedTransaction]]
-    last_batches: Mapping[ProducerId, LastOfProducer]
+    producers: Sequence[ProducerEntry]
+
+    @classmethod
+    def of(cls, committed: CommittedLog) -> Self:
+        """Take a snapshot. Call this on the thread that owns the partition."""
+        return cls(
+            segments=[segment.snapshot() for segment in committed.segments],
+            sealed_count=committed.sealed_count,
+            last_stable_offset=committed.last_stable_offset,
+            producers=committed.producers.snapshot(),
+        )
 
 
-def compactable_segments(source: CompactionSource, rules: CompactionRules) -> list[Segment]:
-    """Return the leading segments that are sealed, old enough, and below the last stable offset.
+def compactable_segments(
+    sealed: Sequence[Segment], rules: CompactionRules, *, last_stable_offset: int
+) -> list[Segment]:
+    """Return the leading sealed segments that are old enough and below the last stable offset.
 
     This follows `cleanableOffsets` in Apache Kafka, but takes only whole segments.
     """
     found: list[Segment] = []
-    for segment in source.segments[:-1]:
+    for segment in sealed:
         is_too_young = rules.min_lag_ms > 0 and segment.max_timestamp > rules.now_ms - rules.min_lag_ms
-        if segment.next_offset > source.last_stable_offset or is_too_young:
+        if segment.next_offset > last_stable_offset or is_too_young:
             break
         found.append(segment)
     return found
@@ -122,26 +155,32 @@ class Compaction:
     files that the pass created.
 
     Args:
-        filesystem: holds the partition.
-        files: creates its `Segment` objects.
+        files: reads the partition's files and creates its `Segment` objects.
         directory: the partition's directory.
         rules: the compaction settings.
+        pause: called often, so that a pass can share the process with a serving broker.
     """
 
-    def __init__(self, filesystem: Filesystem, files: SegmentFiles, directory: str, rules: CompactionRules) -> None:
-        self._filesystem = filesystem
+    def __init__(self, files: SegmentFiles, directory: str, rules: CompactionRules, *, pause: Pause = no_pause) -> None:
+        self._filesystem = files.filesystem
         self._files = files
         self._directory = directory
         self._rules = rules
-        self._created_paths: list[str] = []
+        self._pause = pause
+        self._new_names: list[str] = []
+        self._horizon_ms: int | None = None
 
     def run_pass(self, source: CompactionSource, start_offset: int) -> CompactedPart | None:
-        """Compact using the keys from `start_offset` on. Return None if nothing compactable is left there."""
-        self._created_paths = []
-        segments = compactable_segments(source, self._rules)
+        """Compact using the keys from `start_offset` on. Return None if nothing compactable is left there.
+
+        No key may occur twice below `start_offset`.
+        """
+        self._new_names, self._horizon_ms = [], None
+        sealed, stable_offset = source.segments[: source.sealed_count], source.last_stable_offset
+        segments = compactable_segments(sealed, self._rules, last_stable_offset=stable_offset)
         if not segments or segments[-1].next_offset <= start_offset:
             return None
-        aborted = source.find_aborted(Offset(segments[0].base_offset), source.last_stable_offset)
+        aborted = find_aborted(source.segments, Offset(segments[0].base_offset), Offset(segments[-1].next_offset))
         try:
             return self._run_pass(source, segments, aborted, start_offset)
         except BaseException:
@@ -150,10 +189,9 @@ class Compaction:
 
     def discard(self) -> None:
         """Delete the files of the last pass, because its commit was not published."""
-        for path in self._created_paths:
-            self._files.forget(path)
+        for name in self._new_names:
             with suppress(OSError):
-                self._filesystem.remove(path)
+                self._files.remove(self._directory, name)
 
     def _run_pass(
         self,
@@ -167,9 +205,10 @@ class Compaction:
         batch_filter = BatchFilter(
             keys,
             AbortedRanges(aborted),
-            source.last_batches,
+            last_of_producers(source.producers),
             now_ms=self._rules.now_ms,
             delete_retention_ms=self._rules.delete_retention_ms,
+            iterate=partial(paced, pause=self._pause),
         )
         pieces = [
             self._compact_segment(segment, batch_filter)
@@ -178,11 +217,13 @@ class Compaction:
         ]
         groups = [group for group in self._group(pieces) if len(group) > 1 or group[0].is_changed]
         removed = sum(piece.records_removed for piece in pieces)
-        if not groups:
-            return CompactedPart(end_offset=keys.end_offset, change=None, records_removed=removed)
-        change = self._finish(source.segments, groups)
-        _logger.info("%s: wrote %d new segments and removed %d records", self._directory, len(groups), removed)
-        return CompactedPart(end_offset=keys.end_offset, change=change, records_removed=removed)
+        change = None
+        if groups:
+            change = self._finish(source.segments, groups, has_aborted=bool(aborted))
+            _logger.info("%s: wrote %d new segments and removed %d records", self._directory, len(groups), removed)
+        return CompactedPart(
+            end_offset=keys.end_offset, change=change, records_removed=removed, horizon_ms=self._horizon_ms
+        )
 
     # --- collecting keys ------------------------------------------------------------------------------------------
 
@@ -192,12 +233,13 @@ class Compaction:
             if segment.next_offset <= start_offset:
                 continue
             for position, header in segment.headers_from(0):
+                self._pause()
                 if header.next_offset <= start_offset:
                     continue
                 if header.is_control or aborted.has(header) or not header.record_count:
                     keys.take(header, ())
                 elif keys.has_room_for(header):
-                    keys.take(header, self._read_records(segment, position, header).spans)
+                    keys.take(header, paced(self._read_records(segment, position, header).spans, self._pause))
                 else:
                     return keys
         return keys
@@ -226,22 +268,24 @@ class Compaction:
     # --- filtering batches ----------------------------------------------------------------------------------------
 
     def _compact_segment(self, segment: Segment, batch_filter: BatchFilter) -> SegmentPiece:
-        """Filter one segment. A temporary copy is created only when the first batch changes."""
-        temporary_path = f"{self._directory}/{print_temporary_name(f'{segment.name}.compacted')}"
-        self._created_paths.append(temporary_path)
-        piece = SegmentPiece(self._filesystem, segment, temporary_path)
+        """Filter one segment. A copy is created only when the first batch changes."""
+        name = _next_generation(segment)
+        self._new_names.append(name)
+        piece = SegmentPiece(self._filesystem, segment, f"{self._directory}/{name}", self._pause)
         for position, header in segment.headers_from(0):
+            self._pause()
             is_last = position + header.size_bytes == segment.size
             decision = self._decide(segment, position, header, batch_filter)
+            self._note_horizon(header, decision)
             match decision.fate:
                 case Fate.AS_IS:
                     piece.keep(position, header)
                 case Fate.WITH_RECORDS:
-                    piece.replace(position, header, _with_records(header, decision), kept=len(decision.kept))
+                    piece.replace(header, _with_records(header, decision), kept=len(decision.kept))
                 case Fate.EMPTY:
-                    piece.replace(position, header, empty_batch(header))
+                    piece.replace(header, empty_batch(header))
                 case Fate.GONE if not is_last:
-                    piece.replace(position, header, b"")
+                    piece.replace(header, b"")
                 case Fate.GONE:
                     piece.end_with_filler(position, header, None if is_filler(header) else filler_batch(header))
         piece.finish()
@@ -259,6 +303,14 @@ class Compaction:
             lambda: self._read_records(segment, position, header),
             is_end_of_transaction=is_end_of_transaction,
         )
+
+    def _note_horizon(self, header: BatchHeader, decision: BatchDecision) -> None:
+        horizon_ms = decision.delete_horizon_ms
+        is_kept = decision.fate in (Fate.AS_IS, Fate.WITH_RECORDS)
+        if is_kept and header.attributes & DELETE_HORIZON_BIT and header.base_timestamp > self._rules.now_ms:
+            horizon_ms = header.base_timestamp
+        if horizon_ms is not None:
+            self._horizon_ms = max(horizon_ms, self._horizon_ms or horizon_ms)
 
     # --- new segments -------------------------------------------------------------------------------------------
 
@@ -280,67 +332,67 @@ class Compaction:
         if group:
             yield group
 
-    def _finish(self, segments: Sequence[Segment], groups: Sequence[Sequence[SegmentPiece]]) -> TableChange:
-        """Make the new segments and their indexes durable under their final names, and return the change to commit."""
+    def _finish(
+        self, segments: Sequence[Segment], groups: Sequence[Sequence[SegmentPiece]], *, has_aborted: bool
+    ) -> TableChange:
+        """Make the new segments and their indexes durable, and return the change to commit."""
         crc, rewritten = 0, list[Rewriting]()
         for group in groups:
             segment, crc = self._make_segment(group, crc)
             rewritten.append(Rewriting([piece.source.in_table() for piece in group], segment))
-        for path in self._temporary_paths(groups):
-            self._filesystem.remove(path)
-        leaving = {piece.source.name for group in groups for piece in group}
+        change = TableChange(rewritten=rewritten, data_crc=crc)
         new = [rewriting.added for rewriting in rewritten]
-        kept = [segment for segment in segments if segment.name not in leaving]
-        rebuild_aborted(sorted([*kept, *new], key=lambda segment: segment.base_offset), new)
+        if has_aborted:
+            rebuild_aborted(change.applied_to(segments), new, pause=self._pause)
         for segment in new:
-            segment.seal_now()
+            for rows in segment.take_new_rows(is_last=True):
+                rows.is_synced = True  # Otherwise a fetch after a power cut would have to scan the whole segment.
+                rows.write(self._filesystem)
+            segment.drop_memory()
         sync_names(self._filesystem, self._directory)
-        return TableChange(rewritten=rewritten, data_crc=crc)
-
-    def _temporary_paths(self, groups: Sequence[Sequence[SegmentPiece]]) -> list[str]:
-        """Return the temporary files that remain after the new segments were renamed."""
-        return [
-            piece.temporary_path for group in groups for piece in group if self._filesystem.exists(piece.temporary_path)
-        ]
+        return change
 
     def _make_segment(self, group: Sequence[SegmentPiece], crc: int) -> tuple[Segment, int]:
         """Build one segment from a group of pieces. Return it with the running CRC-32C of the pass."""
         first, last = group[0].source, group[-1].source
-        parsed = parse_segment_file_name(first.name)
-        if parsed is None:
-            raise InvariantError(f"{first.name!r} is not the name of a segment")
-        name = print_segment_file_name(parsed.base, generation=parsed.generation + 1)
-        path = f"{self._directory}/{name}"
-        temporary_path = (
-            group[0].temporary_path if len(group) == 1 else f"{self._directory}/{print_temporary_name(name)}"
-        )
         if len(group) > 1:
-            self._created_paths.append(temporary_path)
-            self._join(group, temporary_path)
-        sync_data(self._filesystem.open(temporary_path))
-        self._files.forget(path)
-        self._filesystem.rename(temporary_path, path)
-        self._created_paths += [path]
-        segment = self._files.named(self._directory, name, base_offset=first.base_offset)
-        file = self._filesystem.open(path, read_only=True)
+            self._join(group)
+        COMPACTION_AFTER_WRITE.reach()
+        segment = self._files.named(self._directory, _next_generation(first), base_offset=first.base_offset)
+        file = self._filesystem.open(segment.path)
+        sync_data(file)
+        indexed_size = 0
         for found in walk_batches(file, 0, file.size()):
+            self._pause()
             segment.on_appended((found.header,), found.position)
             crc = crc32c.crc32c(found.content, crc)
+            if segment.size - indexed_size >= _INDEXED_BYTES_PER_WRITE:
+                indexed_size = segment.size
+                for rows in segment.take_new_rows():
+                    rows.write(self._filesystem)
         if segment.size != file.size() or segment.next_offset != last.next_offset:
             raise InvariantError(
-                f"{path}: the rewritten segment has {segment.size} bytes up to offset {segment.next_offset}, "
+                f"{segment.path}: the rewritten segment has {segment.size} bytes up to offset {segment.next_offset}, "
                 "which does not match its source"
             )
         return segment, crc
 
-    def _join(self, group: Sequence[SegmentPiece], path: str) -> None:
-        file = self._filesystem.open(path, create=True)
-        file.truncate(0)
-        position = 0
-        for piece in group:
-            size = piece.size if piece is group[-1] else piece.size_within
-            copy_bytes(piece.open(), file, size=size, position=position)
-            position += size
+    def _join(self, group: Sequence[SegmentPiece]) -> None:
+        """Append the other pieces to the copy of the first one, and delete their own copies."""
+        appender = group[0].continue_at(group[0].size_within)
+        for piece in group[1:]:
+            self._pause()
+            appender.copy(piece.open(), piece.size if piece is group[-1] else piece.size_within)
+            if piece.is_changed:
+                self._filesystem.remove(piece.path)
+        appender.flush()
+
+
+def _next_generation(segment: Segment) -> str:
+    parsed = parse_segment_file_name(segment.name)
+    if parsed is None:
+        raise InvariantError(f"{segment.name!r} is not the name of a segment")
+    return print_segment_file_name(parsed.base, generation=parsed.generation + 1)
 
 
 def _with_records(header: BatchHeader, decision: BatchDecision) -> bytes:

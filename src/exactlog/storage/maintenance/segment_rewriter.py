@@ -3,10 +3,52 @@
 from typing import Final
 
 from exactlog.core.record.batch_format import BatchHeader
+from exactlog.storage.fs.atomic_write import sync_data
 from exactlog.storage.fs.filesystem import File, Filesystem
+from exactlog.storage.maintenance.pacing import Pause
 from exactlog.storage.segments.segment import Segment
 
-_CHUNK_BYTES: Final = 1024 * 1024
+WRITE_BYTES: Final = 256 * 1024
+"""The size of one write. In a cluster, a write may travel in the same entry as a group commit."""
+
+SYNC_BYTES: Final = 1024 * 1024
+"""The most that stays unsynced, because a large sync at the end would delay the syncs of group commits."""
+
+
+class FileAppender:
+    """Replaces the content of a file from `position` on, in bounded writes and syncs."""
+
+    def __init__(self, file: File, position: int, pause: Pause) -> None:
+        file.truncate(position)
+        self._file = file
+        self._written = self._synced = position
+        self._pause = pause
+        self._buffer = bytearray()
+
+    def append(self, content: bytes) -> None:
+        self._buffer += content
+        while len(self._buffer) >= WRITE_BYTES:
+            self._write()
+
+    def copy(self, source: File, size: int) -> None:
+        """Append the first `size` bytes of `source`."""
+        for start in range(0, size, WRITE_BYTES):
+            self.append(source.read_at(min(WRITE_BYTES, size - start), start))
+
+    def flush(self) -> None:
+        """Write the buffered bytes."""
+        if self._buffer:
+            self._write()
+
+    def _write(self) -> None:
+        self._pause()
+        content = bytes(self._buffer[:WRITE_BYTES])
+        self._file.write_at((content,), self._written)
+        del self._buffer[:WRITE_BYTES]
+        self._written += len(content)
+        if self._written - self._synced >= SYNC_BYTES:
+            sync_data(self._file)
+            self._synced = self._written
 
 
 class SegmentPiece:
@@ -14,25 +56,22 @@ class SegmentPiece:
 
     Attributes:
         source: the original segment.
-        temporary_path: the path of the temporary copy, which exists once a batch has changed.
+        path: the path of the copy, which exists once a batch has changed.
+        is_changed: whether any batch was changed or removed.
         size: the number of surviving bytes.
         records_removed: the number of records removed, including transaction markers.
     """
 
-    def __init__(self, filesystem: Filesystem, source: Segment, temporary_path: str) -> None:
+    def __init__(self, filesystem: Filesystem, source: Segment, path: str, pause: Pause) -> None:
         self._filesystem = filesystem
-        self._file: File | None = None
-        self._buffer = bytearray()
+        self._pause = pause
+        self._copy: FileAppender | None = None
         self._filler_size = 0
         self.source = source
-        self.temporary_path = temporary_path
+        self.path = path
+        self.is_changed = False
         self.size = 0
         self.records_removed = 0
-
-    @property
-    def is_changed(self) -> bool:
-        """Whether any batch was changed or removed."""
-        return self._file is not None
 
     @property
     def size_within(self) -> int:
@@ -41,54 +80,41 @@ class SegmentPiece:
 
     def keep(self, position: int, header: BatchHeader) -> None:
         """Keep the next batch unchanged."""
-        if self._file is None:
-            self.size += header.size_bytes
-        else:
-            self._add(self.source.read_batch(position, header))
+        if self._copy is not None:
+            self._copy.append(self.source.read_batch(position, header))
+        self.size += header.size_bytes
 
-    def replace(self, position: int, header: BatchHeader, batch: bytes, *, kept: int = 0) -> None:
+    def replace(self, header: BatchHeader, batch: bytes, *, kept: int = 0) -> None:
         """Replace the next batch with `batch`, which keeps `kept` of its records. Empty bytes remove it."""
+        if self._copy is None:
+            self._copy = self.continue_at(self.size)
+            self.is_changed = True
+        self._copy.append(batch)
+        self.size += len(batch)
         self.records_removed += header.record_count - kept
-        if self._file is None:
-            self._file = self._filesystem.open(self.temporary_path, create=True)
-            self._file.truncate(0)
-            copy_bytes(self.open_source(), self._file, size=position, position=0)
-            self.size = position
-        self._add(batch)
 
     def end_with_filler(self, position: int, header: BatchHeader, filler: bytes | None) -> None:
         """Replace the last batch with a filler. Pass None if that batch is already a filler."""
         if filler is None:
             self.keep(position, header)
         else:
-            self.replace(position, header, filler)
+            self.replace(header, filler)
         self._filler_size = header.size_bytes if filler is None else len(filler)
 
     def finish(self) -> None:
-        """Write the buffered batches."""
-        self._write()
+        """Write the buffered batches and close the copy."""
+        if self._copy is not None:
+            self._copy.flush()
+            self._copy = None
+
+    def continue_at(self, size: int) -> FileAppender:
+        """Return an appender that follows the first `size` surviving bytes in the copy. Create the copy if needed."""
+        if self.is_changed:
+            return FileAppender(self._filesystem.open(self.path), size, self._pause)
+        appender = FileAppender(self._filesystem.open(self.path, create=True), 0, self._pause)
+        appender.copy(self.open(), size)
+        return appender
 
     def open(self) -> File:
         """Return the file whose first `size` bytes are the surviving batches."""
-        return self.open_source() if self._file is None else self._file
-
-    def open_source(self) -> File:
-        """Open the original segment file."""
-        return self._filesystem.open(self.source.path, read_only=True)
-
-    def _add(self, batch: bytes) -> None:
-        self._buffer += batch
-        self.size += len(batch)
-        if len(self._buffer) >= _CHUNK_BYTES:
-            self._write()
-
-    def _write(self) -> None:
-        if self._file is not None and self._buffer:
-            self._file.write_at((bytes(self._buffer),), self.size - len(self._buffer))
-            self._buffer.clear()
-
-
-def copy_bytes(source: File, target: File, *, size: int, position: int) -> None:
-    """Copy the first `size` bytes of `source` to `position` in `target`."""
-    for start in range(0, size, _CHUNK_BYTES):
-        target.write_at((source.read_at(min(_CHUNK_BYTES, size - start), start),), position + start)
+        return self._filesystem.open(self.path if self.is_changed else self.source.path, read_only=True)

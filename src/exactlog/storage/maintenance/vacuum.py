@@ -1,4 +1,4 @@
-"""Vacuum, the only operation that expires delta versions. It needs exclusive access to the data directory.
+"""Vacuum, which expires delta versions. An operator runs it offline, and a broker runs it for obsolete versions.
 
 `core.deltalog.version_cleanup` plans the removal. Files are then removed from the lowest version up, so a crash midway
 only raises the oldest version, and the table still opens.
@@ -10,6 +10,7 @@ from msgspec import Struct
 
 from exactlog.core.deltalog.checkpoint_format import Checkpoint
 from exactlog.core.deltalog.log_path import print_checkpoint_name, print_commit_name
+from exactlog.core.deltalog.timestamps import parse_timestamp
 from exactlog.core.deltalog.version_cleanup import (
     CHECKPOINTS_KEPT,
     NothingToExpire,
@@ -22,6 +23,7 @@ from exactlog.core.model.errors import DamageError
 from exactlog.core.model.ids import DeltaVersion
 from exactlog.storage.deltalog.files import DeltaLogFiles
 from exactlog.storage.deltalog.pack_files import print_pack_name
+from exactlog.storage.deltalog.table_versions import TableVersions
 from exactlog.storage.fault_points import VACUUM_AFTER_UNLINK, VACUUM_BEFORE_UNLINK
 from exactlog.storage.fs.atomic_write import sync_names
 from exactlog.storage.fs.filesystem import Filesystem
@@ -50,7 +52,7 @@ class VacuumReport(Struct, frozen=True, kw_only=True):
 def vacuum(
     filesystem: Filesystem, partition_directory: str, *, versions_keep: int, dry_run: bool = False
 ) -> VacuumReport:
-    """Expire all but the newest `versions_keep` versions of a partition. Blocks.
+    """Expire all but the newest `versions_keep` versions of a partition. Blocks, and needs exclusive access.
 
     More versions are kept if necessary, because the remaining history must start at a checkpoint and packs are not
     split.
@@ -67,6 +69,33 @@ def vacuum(
     """
     delta_log = DeltaLogFiles(filesystem, partition_directory)
     cutoff = find_cutoff(delta_log.newest_version, versions_keep=versions_keep)
+    return _expire_below(filesystem, partition_directory, delta_log, cutoff, dry_run=dry_run)
+
+
+def expire_obsolete(
+    filesystem: Filesystem, partition_directory: str, *, first_unpacked: DeltaVersion, gone_offset: int, before_ms: int
+) -> VacuumReport:
+    """Expire the packed versions whose records are gone. Blocks, and raises as `vacuum` does.
+
+    Appends may continue meanwhile, but no checkpoint may be written and nothing may be packed.
+
+    Args:
+        first_unpacked: this version and all later ones are kept.
+        gone_offset: a version that ends after this offset is kept.
+        before_ms: the version that was the newest at this time is kept, and so are all later ones.
+    """
+    delta_log = DeltaLogFiles(filesystem, partition_directory)
+    last = min(first_unpacked, delta_log.newest_version)
+    needed = TableVersions(delta_log, table=partition_directory, newest=last).first_where(
+        lambda bounds: bounds.end_offset > gone_offset or parse_timestamp(bounds.timestamp) > before_ms
+    )
+    cutoff = last if needed is None else DeltaVersion(needed - 1)
+    return _expire_below(filesystem, partition_directory, delta_log, cutoff, dry_run=False)
+
+
+def _expire_below(
+    filesystem: Filesystem, partition_directory: str, delta_log: DeltaLogFiles, cutoff: DeltaVersion, *, dry_run: bool
+) -> VacuumReport:
     base, newest = _find_checkpoints(filesystem, partition_directory, delta_log, cutoff)
     commits = sorted(delta_log.loose_versions)
     plan = plan_vacuum(
@@ -92,7 +121,10 @@ def vacuum(
     )
     if not dry_run:
         VACUUM_BEFORE_UNLINK.reach()
+        packs = {f"{delta_log.directory}/{print_pack_name(pack)}" for pack in plan.packs[1:]}
         for path in paths:
+            if path in packs:  # Otherwise a power cut could undo only an earlier removal, which would leave a gap.
+                sync_names(filesystem, delta_log.directory)
             filesystem.remove(path)
             VACUUM_AFTER_UNLINK.reach()
         sync_names(filesystem, delta_log.directory)

@@ -10,6 +10,7 @@ from collections.abc import Callable, Sequence
 from msgspec import Struct
 
 from exactlog.core.deltalog.commit_format import DecodedCommit
+from exactlog.core.deltalog.table_segments import find_intact_start
 from exactlog.core.deltalog.table_state import TableState
 from exactlog.core.log.aborted_index_format import AbortedTransaction
 from exactlog.core.log.producer_state import KnownProducers, ProducerStates
@@ -18,7 +19,7 @@ from exactlog.storage.deltalog.checkpointer import Checkpointer, PreparedCheckpo
 from exactlog.storage.engines.port import CommitWrite, GroupWrite
 from exactlog.storage.fs.background import Lane
 from exactlog.storage.fs.filesystem import Buffer
-from exactlog.storage.partition.pending_versions import PendingVersion, Rewriting
+from exactlog.storage.partition.pending_versions import PendingVersion, TableChange
 from exactlog.storage.partition.retention import CHECKPOINTS_NEEDED, RemovedFiles, RemovedSegments
 from exactlog.storage.partition.write_group import WriteGroup
 from exactlog.storage.segments.aborted_transactions import find_aborted
@@ -78,6 +79,7 @@ class CommittedLog:
         size_bytes: the bytes committed since the partition was opened. It never decreases.
         unpublished_bytes: the committed bytes that no published version covers.
         has_aborted_transactions: whether the partition has, or has had, an aborted transaction.
+        rewrite_count: the number of compactions published since the partition was opened.
     """
 
     def __init__(
@@ -97,7 +99,10 @@ class CommittedLog:
         self._checkpointer = checkpointer
         self._background = background
         self._removed = RemovedFiles(directory, files, background)
-        self._removed.add(RemovedSegments(opened.table.version, opened.opened_ms, opened.removed_names))
+        intact_start = find_intact_start(self.table.segments, self.table.log_start_offset)
+        self._removed.add(RemovedSegments(self.table.version, opened.opened_ms, opened.removed_names, intact_start))
+        self.rewrite_count = 0
+        self._rolled_offset: int | None = None
         self._watchers: dict[Callable[[], None], None] = {}
 
     # --- reading ------------------------------------------------------------------------------------------------
@@ -205,32 +210,29 @@ class CommittedLog:
         self._move_stable_end()
         self._checkpointer.count(len(version.write.content))
         change = version.pending.change
-        if change is not None and change.removed:
-            count = len(change.removed)
-            self._removed.add(
-                RemovedSegments(self.table.version, now_ms, [segment.name for segment in self.segments[:count]])
-            )
-            self.segments = self.segments[count:]  # Build a new list, because a reader may be using the old one.
-        if change is not None and change.rewritten:
-            self._rewrite(change.rewritten, now_ms=now_ms)
-        prepared = self.prepare_checkpoint(version, now_ms=now_ms) if is_in_round else version.checkpoint
+        if change is not None and (change.removed or change.rewritten):
+            self._change_segments(change, now_ms=now_ms)
+        prepared = self.prepare_checkpoint(version, self.segments, now_ms=now_ms) if is_in_round else version.checkpoint
         if prepared is not None:
             self._checkpointer.write(self.table, prepared, now_ms=now_ms)
         if self.last_stable_offset != stable_before:
             self.notify()
 
-    def _rewrite(self, rewritten: Sequence[Rewriting], *, now_ms: int) -> None:
-        leaving = [segment.name for each in rewritten for segment in each.removed]
-        self._removed.add(RemovedSegments(self.table.version, now_ms, leaving))
-        kept = [segment for segment in self.segments if segment.name not in set(leaving)]
-        self.segments = sorted([*kept, *(each.added for each in rewritten)], key=_base_offset)
+    def _change_segments(self, change: TableChange, *, now_ms: int) -> None:
+        leaving = [*change.removed, *(segment for each in change.rewritten for segment in each.removed)]
+        intact_start = max([self.table.log_start_offset, *(each.added.next_offset for each in change.rewritten)])
+        self._removed.add(RemovedSegments(self.table.version, now_ms, [each.name for each in leaving], intact_start))
+        self.segments = change.applied_to(self.segments)
+        self.rewrite_count += bool(change.rewritten)
 
-    def prepare_checkpoint(self, version: ClosedVersion, *, now_ms: int) -> PreparedCheckpoint | None:
-        """Capture the state for a version's checkpoint. Return None if none is due or later data is committed."""
+    def prepare_checkpoint(
+        self, version: ClosedVersion, segments: Sequence[Segment], *, now_ms: int
+    ) -> PreparedCheckpoint | None:
+        """Capture the state of a version that has these segments. Return None if none is due or more is committed."""
         commit = version.decoded.commit
         if commit.end_offset != self.end_offset or not self._checkpointer.is_wanted(commit.version, now_ms=now_ms):
             return None
-        return self._checkpointer.prepare(self.producers, self.segments)
+        return self._checkpointer.prepare(self.producers, segments)
 
     def write_skipped_checkpoint(self, due: DeltaVersion, *, now_ms: int) -> bool:
         """Write a checkpoint of the newest version if the one due at version `due` was skipped.
@@ -254,9 +256,21 @@ class CommittedLog:
             return 0
         return now_ms - newest
 
+    @property
+    def sealed_count(self) -> int:
+        """The number of segments that receive no more appends. The last one counts if it was rolled or rewritten."""
+        is_active = bool(self.segments) and not self.segments[-1].is_rewritten
+        return len(self.segments) - (is_active and self._rolled_offset != self.end_offset)
+
+    def roll(self) -> None:
+        """Seal the last segment. No write to it may be pending."""
+        self._rolled_offset = self.end_offset
+
     def active_segment(self) -> Segment:
-        """Return the last segment, or a new empty one if there is none."""
-        return self.segments[-1] if self.segments else self._files.new(self._directory, base_offset=self.end_offset)
+        """Return the segment that receives appends, which is a new empty one if all are sealed."""
+        if self.sealed_count < len(self.segments):
+            return self.segments[-1]
+        return self._files.new(self._directory, base_offset=self.end_offset)
 
     def _begin_segment(self, segment: Segment) -> None:
         """Add a segment whose first data is committed, and seal the previous one."""
@@ -285,24 +299,25 @@ class CommittedLog:
         """Whether files of removed segments still exist."""
         return bool(self._removed)
 
+    @property
+    def expiry_limits(self) -> tuple[DeltaVersion, int]:
+        """The first version that is not packed, and the offset below which the original records are deleted."""
+        return self._checkpointer.first_unpacked, self._removed.gone_offset
+
     def sweep_removed(self, *, now_ms: int, delay_ms: int, is_idle: bool) -> bool:
         """Delete the files of removed segments once `delay_ms` has passed and two checkpoints no longer need them.
 
         Call it periodically. If `is_idle` is set (all committed data is published), it writes a missing checkpoint. It
         returns True if the next checkpoint needs a new version first.
         """
-        version = self._removed.due(now_ms=now_ms, delay_ms=delay_ms)
-        if version is None:
-            return False
         durable = self._checkpointer.durable_versions
-        if sum(checkpoint >= version for checkpoint in durable) >= CHECKPOINTS_NEEDED:
+        while (version := self._removed.due(now_ms=now_ms, delay_ms=delay_ms)) is not None:
+            if sum(checkpoint >= version for checkpoint in durable) < CHECKPOINTS_NEEDED:
+                break
             self._removed.unlink_due()
-        elif is_idle and not self._checkpointer.is_running:
-            if durable and durable[-1] >= self.table.version:
-                return True
-            self._write_checkpoint(now_ms=now_ms)
+        if version is None or not is_idle or self._checkpointer.is_running:
+            return False
+        if durable and durable[-1] >= self.table.version:
+            return True
+        self._write_checkpoint(now_ms=now_ms)
         return False
-
-
-def _base_offset(segment: Segment) -> int:
-    return segment.base_offset

@@ -22,6 +22,8 @@ import logging
 from collections.abc import Callable, Sequence
 from typing import Final
 
+from msgspec.structs import replace
+
 from exactlog.core.deltalog.append_conditions import (
     Accepted,
     AppendConditions,
@@ -32,6 +34,7 @@ from exactlog.core.deltalog.append_conditions import (
     PayloadDiffers,
     Superseded,
 )
+from exactlog.core.deltalog.commit_format import FORMAT_VERSION
 from exactlog.core.deltalog.table_state import TableState
 from exactlog.core.log.producer_state import Duplicate, Fresh, ProducerEntry, Refused
 from exactlog.core.model.error_code import NO_ERROR, ErrorCode
@@ -82,6 +85,9 @@ class PartitionLog:
     Attributes:
         failure: why the partition is offline, or None while it works.
         committed: the committed state, which readers use.
+        files: reads the segment files.
+        background: runs the partition's checkpoints, packing and deletions in order.
+        is_being_rewritten: set by the log cleaner while its thread uses the partition's directory.
     """
 
     def __init__(
@@ -107,8 +113,9 @@ class PartitionLog:
         self._write_error: str | None = None
         """Why the last round failed for this partition. None if it succeeded."""
         self._error_log = RateLimitedLog(_logger, logging.ERROR)
-        self._files = files
-        self._background = background
+        self.is_being_rewritten = False
+        self.files = files
+        self.background = background
         self._mark_dirty = mark_dirty
         self._conflicts = conflicts
         self._versions = PendingVersions(opened.table.version)
@@ -141,11 +148,11 @@ class PartitionLog:
         self._publication.rewind()
         self._ids = DecidedIds(self.table, node_id=self.settings.node_id)
         self._head = PendingLog(
-            self.committed, self._versions, self.settings, files=self._files, directory=self.directory
+            self.committed, self._versions, self.settings, files=self.files, directory=self.directory
         )
         self._changes = PendingChanges(self.table, [version.pending for version in self._publication.versions])
         # If the running publication removes every segment, appends must go to a new one.
-        if self._changes.segments_leaving == len(self.segments):
+        if not self._changes.segments_after(self.segments):
             self._head.begin_segment(self.committed.end_offset)
         self._has_markers = False  # Whether the pending writes include a transaction marker.
 
@@ -337,7 +344,7 @@ class PartitionLog:
 
     def apply_retention(self, retention: Retention, *, now_ms: int) -> bool:
         """Remove whole segments that exceed the retention limits. Return whether that creates a version."""
-        start = find_retained_start(self.segments[self._changes.segments_leaving :], retention, now_ms=now_ms)
+        start = find_retained_start(self._changes.segments_after(self.segments), retention, now_ms=now_ms)
         return start is not None and self.move_log_start(start) is NO_ERROR
 
     def sweep_removed(self, *, now_ms: int) -> bool:
@@ -358,14 +365,45 @@ class PartitionLog:
         """
         self.settings = settings
         self._head.apply(settings)
-        self._files.index_interval_bytes = settings.index_interval_bytes
+        self.files.index_interval_bytes = settings.index_interval_bytes
         before = self._changes.metadata
         if self.failure is None and before is not None and not settings.are_recorded_in(before):
             self.change(TableChange(metadata=settings.record_in(before)))
 
-    def _segments_below(self, offset: int) -> list[Segment]:
+    @property
+    def has_current_format(self) -> bool:
+        """Whether the newest published version has this release's table format."""
+        return self.table.metadata is not None and self.table.metadata.format_version == FORMAT_VERSION
+
+    def upgrade_format(self) -> bool:
+        """Raise the table's format version to that of this release. Return whether that creates a version."""
+        before = self._changes.metadata
+        if self.storage_error is not None or before is None or before.format_version == FORMAT_VERSION:
+            return False
+        self.change(TableChange(metadata=replace(before, format_version=FORMAT_VERSION)))
+        return True
+
+    def roll(self) -> None:
+        """Direct the next batch to a new segment. If no write is pending, the last segment is sealed immediately."""
+        self._head.begin_segment(self._head.offset)
+        if self._head.offset == self.committed.end_offset:
+            self.committed.roll()
+
+    def replace_segments(self, change: TableChange) -> bool:
+        """Queue the result of a compaction. Return False if it cannot be used, as when its sources were removed."""
+        present = {segment.in_table() for segment in self._changes.segments_after(self.segments)}
+        if self.failure is not None or not all(present.issuperset(each.removed) for each in change.rewritten):
+            return False
+        self.change(change)
+        return True
+
+    def is_pending(self, change: TableChange) -> bool:
+        """Return whether a queued change has been neither published nor discarded."""
+        return change in self._changes
+
+    def _segments_below(self, offset: int) -> Sequence[Segment]:
         """Return the segments that lie entirely below an offset. The active one counts only if no write is pending."""
-        segments = self.segments[self._changes.segments_leaving :]
+        segments = self._changes.segments_after(self.segments)
         if segments and offset == self.committed.end_offset == self._head.offset:
             self._head.begin_segment(offset)
             return segments
@@ -503,9 +541,9 @@ class PartitionLog:
     async def retire(self) -> None:
         """Stop the partition because its topic is deleted. When this returns, nothing writes to its files any more."""
         self.failure = DELETED
-        while self._is_busy:  # noqa: ASYNC110  an event would cost time in every round
+        while self._is_busy or self.is_being_rewritten:  # noqa: ASYNC110  an event would cost time in every round
             await asyncio.sleep(_RETIRE_POLL_S)
-        await self._background.wait()
+        await self.background.wait()
         self._unsynced.clear()
         self._reset_head(ErrorCode.UNKNOWN_TOPIC_OR_PARTITION)
 

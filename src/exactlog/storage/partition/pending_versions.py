@@ -5,6 +5,8 @@ number to a client as the version to expect. A removal or a change of settings i
 """
 
 from collections.abc import Iterable, Sequence
+from operator import attrgetter
+from typing import Final
 
 from msgspec import Struct
 
@@ -14,6 +16,8 @@ from exactlog.core.model.errors import InvariantError
 from exactlog.core.model.ids import Offset
 from exactlog.storage.partition.write_group import WriteGroup
 from exactlog.storage.segments.segment import Segment
+
+_BASE_OFFSET: Final = attrgetter("base_offset")
 
 
 class Rewriting(Struct, frozen=True):
@@ -35,6 +39,15 @@ class TableChange(Struct, frozen=True, kw_only=True):
     metadata: TableMetadata | None = None
     rewritten: Sequence[Rewriting] = ()
     data_crc: int = 0
+
+    def applied_to(self, segments: Sequence[Segment]) -> list[Segment]:
+        """Return the segments after this change, as a new list, because a reader may be using the old one."""
+        kept = list(segments[len(self.removed) :])
+        if not self.rewritten:
+            return kept
+        leaving = {segment.name for each in self.rewritten for segment in each.removed}
+        added = [each.added for each in self.rewritten]
+        return sorted([*(each for each in kept if each.name not in leaving), *added], key=_BASE_OFFSET)
 
 
 class PendingVersion:
@@ -171,30 +184,38 @@ class PendingChanges:
     Attributes:
         log_start_offset: the future log start offset.
         metadata: the future metadata.
-        segments_leaving: how many of the oldest segments will be removed.
 
     Args:
         publishing: the versions that are currently being published.
     """
 
-    __slots__ = ("log_start_offset", "metadata", "segments_leaving")
+    __slots__ = ("_changes", "log_start_offset", "metadata")
 
     def __init__(self, table: TableState, publishing: Iterable[PendingVersion]) -> None:
         self.log_start_offset: Offset = table.log_start_offset
         self.metadata: TableMetadata | None = table.metadata
-        self.segments_leaving = 0
+        self._changes: list[TableChange] = []
         for version in publishing:
             if version.change is not None:
                 self.decide(version.change)
+
+    def __contains__(self, change: TableChange) -> bool:
+        return any(each is change for each in self._changes)
+
+    def segments_after(self, segments: Sequence[Segment]) -> Sequence[Segment]:
+        """Return the committed `segments` as they will be."""
+        for change in self._changes:
+            segments = change.applied_to(segments)
+        return segments
 
     def decide(self, change: TableChange) -> None:
         """Include a newly queued change."""
         if change.log_start_offset is not None:
             self.log_start_offset = Offset(change.log_start_offset)
-        self.segments_leaving += len(change.removed)
+        self._changes.append(change)
         self.metadata = change.metadata or self.metadata
 
     def publish(self, change: TableChange | None) -> None:
         """Account for the oldest change, which is now part of the table."""
         if change is not None:
-            self.segments_leaving -= len(change.removed)
+            self._changes = [each for each in self._changes if each is not change]

@@ -87,11 +87,16 @@ class Publication:
 
     def begin(self, versions: Sequence[ClosedVersion], *, now_ms: int) -> None:
         """Start publishing these versions."""
-        self.versions = [*versions[:-1], *(self._with_checkpoint(last, now_ms=now_ms) for last in versions[-1:])]
+        self.versions = [*versions[:-1], self._last_with_checkpoint(versions, now_ms=now_ms)] if versions else []
 
-    def _with_checkpoint(self, version: ClosedVersion, *, now_ms: int) -> ClosedVersion:
+    def _last_with_checkpoint(self, versions: Sequence[ClosedVersion], *, now_ms: int) -> ClosedVersion:
         """Prepare the checkpoint now, because more data may be committed by the time the version is published."""
-        checkpoint = self._committed.prepare_checkpoint(version, now_ms=now_ms)
+        segments = self._committed.segments
+        for version in versions:
+            if version.pending.change is not None:
+                segments = version.pending.change.applied_to(segments)
+        version = versions[-1]
+        checkpoint = self._committed.prepare_checkpoint(version, segments, now_ms=now_ms)
         return ClosedVersion(version.pending, version.write, version.decoded, checkpoint)
 
     def take_writes(self) -> list[GroupWrite]:

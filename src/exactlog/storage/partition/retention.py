@@ -12,7 +12,6 @@ from collections.abc import Sequence
 
 from msgspec import Struct
 
-from exactlog.core.deltalog.log_path import SegmentFileKind, parse_segment_file_name, print_segment_file_name
 from exactlog.storage.fault_points import REMOVAL_AFTER_UNLINK, REMOVAL_BEFORE_UNLINK
 from exactlog.storage.fs.atomic_write import sync_names
 from exactlog.storage.fs.background import Lane
@@ -51,21 +50,27 @@ def find_retained_start(segments: Sequence[Segment], retention: Retention, *, no
 
 
 class RemovedSegments(Struct, frozen=True):
-    """The segments that one version removed from the table."""
+    """The segments that one version removed from the table, and that version's `find_intact_start`."""
 
     version: int
     removed_ms: int
     names: Sequence[str]
+    intact_start: int
 
 
 class RemovedFiles:
-    """The queue of removed segments whose files are not deleted yet."""
+    """The queue of removed segments whose files are not deleted yet.
+
+    Attributes:
+        gone_offset: the original files of the records below this offset have been deleted or are being deleted.
+    """
 
     def __init__(self, directory: str, files: SegmentFiles, background: Lane) -> None:
         self._directory = directory
         self._files = files
         self._background = background
         self._waiting: deque[RemovedSegments] = deque()
+        self.gone_offset = 0
 
     def __bool__(self) -> bool:
         return bool(self._waiting)
@@ -73,6 +78,8 @@ class RemovedFiles:
     def add(self, removed: RemovedSegments) -> None:
         if removed.names:
             self._waiting.append(removed)
+        elif not self._waiting:
+            self.gone_offset = max(self.gone_offset, removed.intact_start)
 
     def due(self, *, now_ms: int, delay_ms: int) -> int | None:
         """Return the version that removed the oldest queued segments, or None if their delay has not passed."""
@@ -82,30 +89,19 @@ class RemovedFiles:
 
     def unlink_due(self) -> None:
         """Delete the oldest queued files in the background. If that fails, the next startup finds them again."""
-        names = self._waiting.popleft().names
+        removed = self._waiting.popleft()
+        self.gone_offset = max(self.gone_offset, removed.intact_start)
 
         def work() -> None:
-            for name in names:
+            for name in removed.names:
                 self._unlink(name)
             sync_names(self._files.filesystem, self._directory)
 
         self._background.submit(work, _ignore)
 
     def _unlink(self, segment_name: str) -> None:
-        parsed = parse_segment_file_name(segment_name)
-        if parsed is None:
-            return
         REMOVAL_BEFORE_UNLINK.reach()
-        for kind in reversed(
-            SegmentFileKind
-        ):  # Delete the .log file last, because recovery finds the others through it.
-            name = print_segment_file_name(parsed.base, generation=parsed.generation, kind=kind)
-            path = f"{self._directory}/{name}"
-            self._files.forget(path)
-            try:
-                self._files.filesystem.remove(path)
-            except FileNotFoundError:
-                continue
+        self._files.remove(self._directory, segment_name)
         REMOVAL_AFTER_UNLINK.reach()
         _logger.info("deleted removed segment %s/%s", self._directory, segment_name)
 

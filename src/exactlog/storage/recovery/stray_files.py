@@ -16,7 +16,7 @@ _logger = logging.getLogger(__name__)
 
 
 def remove_stray_files(files: SegmentFiles, directory: str, *, segments: Iterable[str], end_offset: int) -> list[str]:
-    """Remove temporary files, segments past the end of the table, and indexes without a segment.
+    """Remove temporary files, segments past the end, unpublished compacted segments, and indexes without a segment.
 
     Segments below the end that are no longer in the table are kept, because recovery from an older checkpoint may need
     them. Files with unknown names are kept too.
@@ -29,6 +29,7 @@ def remove_stray_files(files: SegmentFiles, directory: str, *, segments: Iterabl
         the names of the kept segments that are no longer in the table, sorted by base offset.
     """
     in_table = set(segments)
+    generations = {each.base: each.generation for each in map(parse_segment_file_name, in_table) if each is not None}
     names = files.filesystem.list_names(directory)
     present = set(names)
     removed = []
@@ -41,7 +42,9 @@ def remove_stray_files(files: SegmentFiles, directory: str, *, segments: Iterabl
         segment = print_segment_file_name(parsed.base, generation=parsed.generation)
         if segment in in_table:
             continue
-        if parsed.base >= end_offset or segment not in present:
+        # The next compaction uses the same name again, so the file must not wait in the queue for deletion.
+        is_unpublished = parsed.generation > generations.get(parsed.base, parsed.generation)
+        if parsed.base >= end_offset or is_unpublished or segment not in present:
             files.forget(f"{directory}/{name}")
             files.filesystem.remove(f"{directory}/{name}")
         elif parsed.kind is SegmentFileKind.LOG:

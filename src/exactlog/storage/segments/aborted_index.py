@@ -8,6 +8,7 @@ and CRC-32C, and the rows are synced before the checkpoint is written.
 """
 
 from collections.abc import Callable, Iterable
+from copy import copy
 from typing import Final
 
 import crc32c
@@ -56,6 +57,12 @@ class AbortedIndex:
         self._taken_bytes = 0  # the prefix of `_memory` that was handed out for writing
         self._file_end: Offset | None = None  # the offset of the last marker in the file, if known
         self._taken = TakenRows()  # a new object, so that writes still in flight are ignored
+
+    def snapshot(self) -> "AbortedIndex":
+        """Return a copy that another thread can search. The rows in the file never change."""
+        frozen = copy(self)
+        frozen._memory = self._memory.copy()  # noqa: SLF001  the same class
+        return frozen
 
     def __len__(self) -> int:
         return self._file_rows + len(self._memory) // ABORTED_INDEX_ROW_SIZE

@@ -1,7 +1,7 @@
 """Finds aborted transactions across a partition's segments, and rebuilds their indexes from the log."""
 
 import logging
-from collections.abc import Collection, Sequence
+from collections.abc import Callable, Collection, Sequence
 
 from exactlog.core.log.aborted_index_format import AbortedInRange, AbortedTransaction
 from exactlog.core.log.producer_state import ProducerStates
@@ -40,10 +40,13 @@ def find_aborted(
     return tuple(found)
 
 
-def rebuild_aborted(segments: Sequence[Segment], damaged: Collection[Segment]) -> None:
+def rebuild_aborted(
+    segments: Sequence[Segment], damaged: Collection[Segment], *, pause: Callable[[], None] = lambda: None
+) -> None:
     """Rebuild the `damaged` segments' indexes in memory, by scanning from the first segment to the last damaged one.
 
-    If the start of a transaction has been deleted, its row records the first offset that remains.
+    If the start of a transaction has been deleted, its row records the first offset that remains. `pause` is
+    called before each batch.
 
     Raises:
         DamageError, OSError: a segment is corrupt or cannot be read.
@@ -54,6 +57,7 @@ def rebuild_aborted(segments: Sequence[Segment], damaged: Collection[Segment]) -
             return
         transactions = []
         for position, header in segment.headers_from(0):
+            pause()
             aborted = _follow(producers, segment, position, header)
             if aborted is not None:
                 transactions.append(aborted)

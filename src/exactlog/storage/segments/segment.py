@@ -10,12 +10,14 @@ rebuild, never a wrong result.
 
 import logging
 from collections.abc import Callable, Iterator, Sequence
+from contextlib import suppress
+from copy import copy
 from typing import TypeVar
 
 from msgspec import UNSET
 
 from exactlog.core.deltalog.checkpoint_format import SegmentEntry
-from exactlog.core.deltalog.log_path import print_segment_file_name
+from exactlog.core.deltalog.log_path import SegmentFileKind, parse_segment_file_name, print_segment_file_name
 from exactlog.core.deltalog.table_segments import is_rewritten
 from exactlog.core.deltalog.table_state import SegmentDetails, TableSegment
 from exactlog.core.log.index_format import IndexRow, TimeIndexRow
@@ -88,6 +90,17 @@ class SegmentFiles:
     def forget(self, path: str) -> None:
         """Evict a file that is about to be removed from the cache."""
         self.open_files.forget(path)
+
+    def remove(self, directory: str, name: str) -> None:
+        """Delete those files of a segment that exist. The `.log` is last, because recovery finds the others by it."""
+        parsed = parse_segment_file_name(name)
+        if parsed is None:
+            raise InvariantError(f"{name!r} is not the name of a segment")
+        for kind in reversed(SegmentFileKind):
+            path = f"{directory}/{print_segment_file_name(parsed.base, generation=parsed.generation, kind=kind)}"
+            self.forget(path)
+            with suppress(FileNotFoundError):
+                self.filesystem.remove(path)
 
 
 class Segment:
@@ -167,6 +180,12 @@ class Segment:
         """Return the segment's entry in the delta log's table state."""
         base, next_offset = Offset(self.base_offset), Offset(self.next_offset)
         return TableSegment(name=self.name, base=base, next_offset=next_offset, size=self.size)
+
+    def snapshot(self) -> "Segment":
+        """Return a copy whose batches and aborted transactions another thread can scan. It must not use the index."""
+        frozen = copy(self)
+        frozen.aborted = self.aborted.snapshot()
+        return frozen
 
     # --- reading ----------------------------------------------------------------------------------------------
 

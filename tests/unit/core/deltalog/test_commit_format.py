@@ -197,10 +197,10 @@ def test_version_is_not_checked_against_a_path_that_is_not_a_commit_file():
 
 
 def test_newer_format_version_is_rejected():
-    metadata = msgspec.structs.replace(History().build().metadata, format_version=2)
+    metadata = msgspec.structs.replace(History().build().metadata, format_version=3)
     document = encode_commit(History().build(metadata=metadata)).document
 
-    with pytest.raises(DamageError, match=r"format version 2, .* 1$") as refused:
+    with pytest.raises(DamageError, match=r"format version 3, .* 2$") as refused:
         decode_commit(document, path_hint="00000000000000000000.json")
 
     assert "newer exactlog" in refused.value.hint

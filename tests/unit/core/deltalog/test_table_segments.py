@@ -62,7 +62,7 @@ def test_rewrite_merges_adjacent_segments_and_replaces_others():
     [
         ([operation("remove", segment(7, 9)), operation("add", JOINED)], "not in the table"),
         ([*REMOVES, *REMOVES, operation("add", JOINED)], "not in the table"),
-        ([operation("remove", ACTIVE), operation("add", segment(30, 35, 9, generation=1))], "active"),
+        ([operation("remove", ACTIVE), operation("add", segment(30, 34, 9, generation=1))], "end of the table"),
         ([operation("remove", FIRST, size=99), operation("add", segment(5, 10, generation=1))], "part of"),
         ([*REMOVES, operation("add", segment(5, 10, generation=1))], "follow offset 9"),
         ([*REMOVES, operation("add", segment(5, 25, generation=1))], "follow offset 24"),

@@ -34,6 +34,10 @@ def test_segments_past_the_end_are_removed(base, kind):
     assert left_of(f"{base}.{kind}") == ([], [])
 
 
+def test_segments_of_an_unpublished_compaction_are_removed():
+    assert left_of(f"{4:020d}.g1.log", f"{8:020d}.g3.log", f"{8:020d}.g3.index") == ([], [])
+
+
 def test_segments_of_the_table_are_kept():
     indexes = [f"{4:020d}.index", f"{4:020d}.timeindex", f"{4:020d}.txnindex", f"{8:020d}.g2.index"]
 
@@ -42,7 +46,7 @@ def test_segments_of_the_table_are_kept():
 
 def test_removed_segments_keep_their_indexes_and_are_reported_in_order():
     removed = [f"{number:020d}.{kind}" for number in (0, 2) for kind in ("index", "log")]
-    other_generations = [f"{4:020d}.g1.log", f"{8:020d}.log", f"{8:020d}.g1.timeindex", f"{8:020d}.g1.log"]
+    other_generations = [f"{2:020d}.g1.log", f"{8:020d}.log", f"{8:020d}.g1.timeindex", f"{8:020d}.g1.log"]
 
     left, named = left_of(*reversed(removed), *other_generations)
 

@@ -1,0 +1,234 @@
+"""Compacts topics while the broker serves them, one partition at a time.
+
+A pass runs on the cleaner's own thread, on a snapshot of the partition, and writes files that no version lists yet.
+The event loop then queues one version that swaps them in. Appends and reads continue throughout.
+"""
+
+import asyncio
+import logging
+from collections.abc import Callable
+from concurrent.futures import ThreadPoolExecutor
+from functools import partial
+from typing import Final, TypeVar
+from weakref import WeakKeyDictionary
+
+from exactlog.broker.topics.topic_registry import TopicRegistry
+from exactlog.core.config.topic_configs import TopicConfig
+from exactlog.core.deltalog.table_segments import last_rewritten
+from exactlog.core.model.clock import Clock
+from exactlog.core.model.errors import DamageError
+from exactlog.core.model.metrics import Registry
+from exactlog.storage.fault_points import COMPACTION_AFTER_PUBLISH, COMPACTION_BEFORE_PUBLISH
+from exactlog.storage.fs.atomic_write import SyncFailedError
+from exactlog.storage.maintenance.compaction import Compaction, CompactionRules, CompactionSource, compactable_segments
+from exactlog.storage.maintenance.pacing import AbandonedError, Pacer
+from exactlog.storage.partition.partition_log import PartitionLog
+from exactlog.storage.partition.pending_versions import TableChange
+from exactlog.storage.partition.waiters import await_callback
+from exactlog.storage.segments.segment import Segment
+
+_logger = logging.getLogger(__name__)
+
+T = TypeVar("T")
+
+COMPACT: Final = "compact"
+"""The `cleanup.policy` value that enables compaction."""
+
+_BYTES_PER_KEY: Final = 150
+_STALLED_POLL_S: Final = 0.1
+
+
+class _Progress:
+    """How far a partition is compacted. After a restart, it is estimated from the last rewritten segment.
+
+    Attributes:
+        keys_offset: no key occurs twice below this offset, so the next pass collects its keys from here.
+        dirty_offset: the segments that end after this offset count as dirty.
+        horizon_ms: when all remaining tombstones and markers may be removed, or None if there are none.
+        is_corrupt: whether a pass has failed in a way that would only repeat.
+    """
+
+    def __init__(self, partition: PartitionLog, config: TopicConfig, *, now_ms: int) -> None:
+        last = last_rewritten(partition.table.segments)
+        # A pass may have run out of memory for keys inside that segment, so only the ones before it are known to be
+        # free of duplicates. Skipping a key could remove its tombstone and keep its older value.
+        self.keys_offset = 0 if last is None else int(last.base)
+        self.dirty_offset = 0 if last is None else int(last.next_offset)
+        self.horizon_ms = None if last is None else now_ms + config.delete_retention_ms
+        self.is_corrupt = False
+
+
+class LogCleaner:
+    """The log cleaner of one broker. Used only on the event loop, which must call `start` periodically.
+
+    Args:
+        memory_bytes: the memory for the keys of one pass (`log.cleaner.dedupe.buffer.size`).
+        on_compacted: called when a partition is no longer `compacting`.
+        on_sync_failed: called with the reason when a sync fails.
+
+    Attributes:
+        compacting: the partition that is being compacted. Removing segments from it would waste the pass.
+    """
+
+    def __init__(
+        self,
+        topics: TopicRegistry,
+        clock: Clock,
+        metrics: Registry,
+        *,
+        memory_bytes: int,
+        on_compacted: Callable[[PartitionLog], object],
+        on_sync_failed: Callable[[str], None],
+    ) -> None:
+        self.compacting: PartitionLog | None = None
+        self._topics = topics
+        self._clock = clock
+        self._keys_max = max(1, memory_bytes // _BYTES_PER_KEY)
+        self._on_compacted = on_compacted
+        self._on_sync_failed = on_sync_failed
+        self._progress: WeakKeyDictionary[PartitionLog, _Progress] = WeakKeyDictionary()
+        self._thread = ThreadPoolExecutor(1, thread_name_prefix="exactlog-cleaner")
+        self._running: asyncio.Task[None] | None = None
+        self._is_stopped = False
+        self._passes = metrics.counter("exactlog_compaction_passes_total", "Compaction passes that completed.")
+        self._removed = metrics.counter("exactlog_compaction_records_removed_total", "Records removed by compaction.")
+        self._failures = metrics.counter("exactlog_compaction_failures_total", "Compactions that ended with an error.")
+
+    def start(self) -> None:
+        """Start compacting the partitions that are due, unless the previous run is still in progress."""
+        if not self._is_stopped and (self._running is None or self._running.done()):
+            self._running = asyncio.ensure_future(self._clean_all())
+
+    def stop(self) -> None:
+        """Abandon the running pass and wait for the thread. The next startup deletes any files that it leaves."""
+        self._is_stopped = True
+        if self._running is not None:
+            self._running.cancel()
+        self._thread.shutdown(wait=True, cancel_futures=True)
+
+    async def _clean_all(self) -> None:
+        for topic in self._topics.topics():
+            if topic.is_internal or COMPACT not in topic.config.cleanup_policy:
+                continue
+            for index in range(topic.partition_count):
+                await self._topics.open(topic.name, index)
+                partition = self._topics.open_partition(topic.name, index)
+                config = None if partition is None else self._config_of(partition)
+                if partition is not None and config is not None:
+                    await self._clean(partition, config)
+                await asyncio.sleep(0)
+
+    def _config_of(self, partition: PartitionLog) -> TopicConfig | None:
+        """Return the partition's current configuration, or None if it must not be compacted any more."""
+        topic = self._topics.by_name(partition.topic_partition.topic)
+        if topic is None or partition.failure is not None or COMPACT not in topic.config.cleanup_policy:
+            return None
+        return topic.config
+
+    async def _clean(self, partition: PartitionLog, config: TopicConfig) -> None:
+        now_ms = self._clock.now_ms()
+        progress = self._progress.get(partition)
+        if progress is None:
+            progress = self._progress[partition] = _Progress(partition, config, now_ms=now_ms)
+        if progress.is_corrupt or partition.storage_error is not None:
+            return
+        rules = CompactionRules.of(config, now_ms=now_ms, keys_max=self._keys_max)
+        name = partition.topic_partition
+        try:
+            await self._roll_if_overdue(partition, config, now_ms=now_ms)
+            if _is_due(partition, config, progress, rules):
+                await self._compact(partition, progress, rules)
+        except AbandonedError:
+            _logger.info("%s: compaction was abandoned because the partition changed", name)
+        except SyncFailedError as error:
+            self._on_sync_failed(f"{name}: {error}")
+        except OSError as error:
+            self._failures.inc()
+            _logger.error("%s: compaction failed and will be retried: %s", name, error)
+        except Exception as error:  # Corruption or a bug. The other partitions must still be compacted.
+            self._failures.inc()
+            progress.is_corrupt = True
+            hint = error.hint if isinstance(error, DamageError) else ""
+            _logger.exception("%s is not compacted again until the broker restarts. %s", name, hint)
+
+    async def _roll_if_overdue(self, partition: PartitionLog, config: TopicConfig, *, now_ms: int) -> None:
+        """Seal the active segment if it has a record that must be compacted by now."""
+        active = partition.segments[partition.committed.sealed_count :]
+        if not any(_is_overdue(segment, config, now_ms=now_ms) for segment in active):
+            return
+        if partition.upgrade_format():  # In format 1, the last segment cannot be rewritten.
+            await await_callback(partition.when_published)
+        if partition.has_current_format:
+            partition.roll()
+
+    async def _compact(self, partition: PartitionLog, progress: _Progress, rules: CompactionRules) -> None:
+        """Run passes until the segments that are compactable now have been covered."""
+        last = _compactable(partition, rules)[-1]
+        pacer = Pacer(lambda: self._is_stopped or partition.failure is not None)
+        compaction = Compaction(partition.files, partition.directory, rules, pause=pacer.pause)
+        # A pass that only removes expired tombstones has no new keys, but it must still reach the last segment.
+        start = max(min(progress.keys_offset, last.base_offset), partition.log_start_offset)
+        self.compacting = partition
+        try:
+            while start < last.next_offset:
+                source = CompactionSource.of(partition.committed)
+                part = await self._on_thread(partition, partial(compaction.run_pass, source, start))
+                if part is None:
+                    break
+                if part.change is not None:
+                    await self._publish(partition, compaction, part.change)
+                start = progress.keys_offset = progress.dirty_offset = part.end_offset
+                progress.horizon_ms = part.horizon_ms
+                self._passes.inc()
+                self._removed.inc(part.records_removed)
+        finally:
+            self.compacting = None
+        self._on_compacted(partition)
+
+    async def _publish(self, partition: PartitionLog, compaction: Compaction, change: TableChange) -> None:
+        """Swap in the segments of a pass, or delete them and raise `AbandonedError`."""
+        COMPACTION_BEFORE_PUBLISH.reach()
+        before = partition.committed.rewrite_count
+        if self._config_of(partition) is not None and partition.replace_segments(change):
+            await await_callback(partition.when_published)
+            # After an error, the version may be durable and waiting for a retry. Its files must then stay.
+            while partition.is_pending(change) and partition.failure is None:  # noqa: ASYNC110  a stall is rare
+                await asyncio.sleep(_STALLED_POLL_S)
+        if partition.committed.rewrite_count > before:
+            COMPACTION_AFTER_PUBLISH.reach()
+            return
+        if partition.failure is None:  # Otherwise the outcome is unknown, and recovery decides.
+            await self._on_thread(partition, compaction.discard)
+        raise AbandonedError
+
+    async def _on_thread(self, partition: PartitionLog, work: Callable[[], T]) -> T:
+        partition.is_being_rewritten = True
+        try:
+            return await asyncio.get_running_loop().run_in_executor(self._thread, work)
+        finally:
+            partition.is_being_rewritten = False
+
+
+def _compactable(partition: PartitionLog, rules: CompactionRules) -> list[Segment]:
+    sealed = partition.segments[: partition.committed.sealed_count]
+    return compactable_segments(sealed, rules, last_stable_offset=partition.last_stable_offset)
+
+
+def _is_due(partition: PartitionLog, config: TopicConfig, progress: _Progress, rules: CompactionRules) -> bool:
+    """Return whether to compact now. As in Kafka, the dirty ratio counts only the segments that can be compacted."""
+    segments = _compactable(partition, rules)
+    dirty = [segment for segment in segments if segment.next_offset > progress.dirty_offset]
+    if not segments or partition.failure is not None:
+        return False
+    ratio = sum(segment.size for segment in dirty) / sum(segment.size for segment in segments)
+    return (
+        (bool(dirty) and ratio >= config.min_cleanable_dirty_ratio)
+        or (progress.horizon_ms is not None and rules.now_ms >= progress.horizon_ms)
+        or any(_is_overdue(segment, config, now_ms=rules.now_ms) for segment in dirty)
+    )
+
+
+def _is_overdue(segment: Segment, config: TopicConfig, *, now_ms: int) -> bool:
+    """Return whether the segment's first batch is older than `max.compaction.lag.ms`."""
+    oldest_ms = now_ms - config.max_compaction_lag_ms
+    return oldest_ms > 0 and 0 <= next(segment.headers_from(0))[1].max_timestamp < oldest_ms

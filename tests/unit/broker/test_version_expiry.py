@@ -1,0 +1,112 @@
+"""A running broker expires the versions whose records are gone, and upgrades long tables to compress their history."""
+
+import pytest
+
+from exactlog.broker import maintenance
+from exactlog.core.deltalog import compressed_format
+from exactlog.core.deltalog.append_conditions import AppendConditions, Committed
+from exactlog.core.model.errors import VersionExpiredError
+from exactlog.core.record.batch_builder import NewRecord, build_batch
+from exactlog.core.record.batch_format import decode_header
+from exactlog.storage import partition_store
+from tests.support.maintained_nodes import COMPACTED, maintained
+
+RETAINED = {"segment.bytes": 200, "retention.bytes": 280}
+
+
+async def trim(node):
+    await node.clean()
+    await node.retain()
+    await node.sweep()
+    await node.retain()
+
+
+def delta_log_names(node):
+    return node.node.filesystem.list_names(f"{node.partition.directory}/_delta_log")
+
+
+@pytest.mark.parametrize("config", [RETAINED, COMPACTED], ids=["retention", "compaction"])
+async def test_delta_log_stays_flat_and_expired_versions_raise_an_error(tmp_path, config):
+    async with maintained(tmp_path, config) as node:
+        for _ in range(3):
+            await node.write_rounds(15)
+            await trim(node)
+            assert len(delta_log_names(node)) < 25
+        oldest, records = node.table().oldest_version, node.records()
+        assert oldest == node.metric("delta_versions_expired_total") >= 70
+        with pytest.raises(VersionExpiredError) as raised:
+            node.records(as_of_version=oldest - 1)
+        assert raised.value.oldest == oldest
+        assert await node.findings() == set()
+    async with maintained(tmp_path, filesystem=node.node.filesystem) as node:
+        assert node.records() == records
+        await node.write_rounds(15)
+        await trim(node)
+        assert node.table().oldest_version > oldest
+
+
+async def test_versions_are_kept_while_their_records_or_files_exist(tmp_path):
+    async with maintained(tmp_path, {"segment.bytes": 200}) as node:
+        await node.write_rounds(25)
+        await trim(node)
+        node.partition.move_log_start(24)
+        await node.published()
+        await node.retain()
+        assert node.table().oldest_version == 0
+        await trim(node)
+        assert node.table().oldest_version == 20
+        assert next(node.table().read_stored()).delta_version == 25
+
+
+@pytest.mark.parametrize(("retention_ms", "oldest"), [(-1, 0), (60_000, 20)])
+async def test_retention_of_versions_keeps_them_longer(tmp_path, retention_ms, oldest):
+    async with maintained(tmp_path, RETAINED, settings={"delta.versions.retention.ms": retention_ms}) as node:
+        await node.write_rounds(12)
+        node.clock.time_ms += 1
+        await node.write_rounds(12)
+        await trim(node)
+        assert node.table().oldest_version == 0
+        node.clock.time_ms += 59_999
+        await node.retain()
+        assert node.table().oldest_version == oldest
+
+
+async def test_idempotency_key_outlives_its_records_and_its_version(tmp_path):
+    async def append(node):
+        batch = build_batch([NewRecord(b"paid", b"a")])
+        conditions = AppendConditions(txn_id="payment", payload_crc="0000abcd")
+        outcome = node.partition.append_conditional(decode_header(batch), memoryview(batch), conditions, now_ms=0)
+        await node.published()
+        return outcome.version, outcome.offset_start, isinstance(outcome, Committed)
+
+    async with maintained(tmp_path) as node:
+        assert await append(node) == (1, 0, True)
+        await node.write_rounds(15)
+        await trim(node)
+        assert node.table().oldest_version > 1
+    async with maintained(tmp_path, filesystem=node.node.filesystem) as node:
+        assert await append(node) == (1, 0, True)
+        assert node.partition.high_watermark == 31
+
+
+async def test_table_of_format_1_is_compressed_only_after_its_upgrade(tmp_path, monkeypatch):
+    def compressed(node):
+        read = node.node.filesystem.read_file
+        paths = [f"{node.partition.directory}/_delta_log/{name}" for name in delta_log_names(node)]
+        return {path.split(".")[-2] for path in paths if read(path).startswith(b"\x1f\x8b")}
+
+    monkeypatch.setattr(partition_store, "FORMAT_VERSION", 1)
+    monkeypatch.setattr(compressed_format, "BLOCK_BYTES", 1_000)
+    monkeypatch.setattr(maintenance, "PACK_VERSIONS", 20)
+    async with maintained(tmp_path, {"segment.bytes": 200}) as node:
+        await node.write_rounds(9)
+        await node.retain()
+        await node.write_rounds(1)
+        await node.partition.background.wait()
+        assert (node.table().metadata.format_version, compressed(node)) == (1, set())
+        await node.retain()
+        await node.write_rounds(5)
+        assert await node.findings() == set()
+        assert (node.table().metadata.format_version, compressed(node)) == (2, {"checkpoint", "compacted"})
+    async with maintained(tmp_path, filesystem=node.node.filesystem) as node:
+        assert [commit.version for commit in node.table().versions()] == list(range(32))
