@@ -67,6 +67,7 @@ class Copying(NamedTuple):
     each: int = 10
     timeout_ms: int = TRANSACTION_TIMEOUT_MS
     session_timeout_ms: int = SESSION_TIMEOUT_MS
+    group_protocol: str = "classic"
 
 
 class Refused(Exception):  # noqa: N818  an expected result in many tests

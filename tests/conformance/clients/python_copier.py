@@ -36,12 +36,13 @@ def copy_with_confluent(bootstrap_servers, wanted):
         common | {"transactional.id": wanted.transactional_id, "transaction.timeout.ms": wanted.timeout_ms}
     )
     producer.init_transactions(PATIENCE_S)
+    timing = {"session.timeout.ms": wanted.session_timeout_ms, "heartbeat.interval.ms": HEARTBEAT_MS}
     consumer = confluent.Consumer(
         common
+        | (timing if wanted.group_protocol == "classic" else {})
         | {
             "group.id": wanted.group,
-            "session.timeout.ms": wanted.session_timeout_ms,
-            "heartbeat.interval.ms": HEARTBEAT_MS,
+            "group.protocol": wanted.group_protocol,
             "auto.offset.reset": "earliest",
             "enable.auto.commit": False,
         }

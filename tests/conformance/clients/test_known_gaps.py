@@ -21,7 +21,6 @@ ATTEMPTS = [
     "CreateDelegationToken", "RenewDelegationToken", "ExpireDelegationToken", "DescribeDelegationToken",
     "DescribeClientQuotas", "AlterClientQuotas", "ElectLeaders", "AlterPartitionReassignments",
     "ListPartitionReassignments", "AlterReplicaLogDirs", "DescribeQuorum", "UnregisterBroker", "UpdateFeatures",
-    "ConsumerGroupHeartbeat",
 ]  # fmt: skip
 """Calls of the Java admin client, named after the API that each one uses."""
 

@@ -57,6 +57,7 @@ COLLIDING = "the second of two colliding topic names is rejected"
 CRASH = "a request that causes an internal error in Kafka gets a specific error code"
 AUTO_CREATED = "an auto-created topic is in the first Metadata response"
 CUT_BATCH = "Fetch returns only whole batches"
+DESCRIBED_ONCE = "ConsumerGroupDescribe returns a group once, however often it is named"
 FEATURES = "unsupported features are not listed"
 FIRST_SEQUENCE = "a producer's first batch must have sequence 0"
 LOG_START = "INVALID_RECORD always comes with the log start offset"
@@ -178,6 +179,7 @@ REST = (
     _known("ApiVersions", FEATURES, "*", "*/finalized_features/*", ours="missing", versions="3+"),
     _known("ApiVersions", OWN_FEATURE, "*", "*/supported_features/exactlog.append", theirs="missing", versions="3+"),
     _known("FindCoordinator", MESSAGES, "*", "*/coordinators/*/error_message", theirs="", ours="<text>", versions="4+"),
+    _known("ConsumerGroupDescribe", DESCRIBED_ONCE, "group_ids twice", "1.*/groups/~group'", ours="missing"),
     _known("JoinGroup", CRASH, "protocols twice", "1.JoinGroup", theirs="no answer", versions="0-3"),
 )
 

@@ -38,13 +38,31 @@ from tests.conformance.differential.scenario import scenario
 HEARTBEAT = ApiKey.CONSUMER_GROUP_HEARTBEAT
 
 
+def assignable_topic(peer, *, partitions=1):
+    """Create a topic, and wait until Kafka's three coordinator shards have learned of it in the background."""
+    topic = peer.topic(partitions=partitions)
+
+    def is_assigned(group_id):
+        join = ConsumerGroupHeartbeatRequest(
+            group_id=group_id,
+            member_id="probe",
+            rebalance_timeout_ms=30_000,
+            subscribed_topic_names=(topic.name,),
+            topic_partitions=(),
+        )
+        return peer.quietly(join).assignment.topic_partitions
+
+    peer.until(lambda: all(is_assigned(f"first-probe-{letter}") for letter in "abc"))  # consecutive hashes
+    return topic
+
+
 class _Group:
     """A group that reads one topic of four partitions. Each method sends one request and records its response."""
 
     def __init__(self, peer):
         self.peer = peer
         self.name = peer.name("group")
-        self.topic = peer.topic(partitions=4)
+        self.topic = assignable_topic(peer, partitions=4)
 
     def beat(self, member_id, epoch, owned=None, **fields):
         if owned is not None:

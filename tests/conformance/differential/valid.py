@@ -59,6 +59,7 @@ from exactlog.core.protocol.messages.offset_for_leader_epoch import (
     OffsetForLeaderTopic,
 )
 from exactlog.core.protocol.messages.sync_group import SyncGroupRequest, SyncGroupRequestAssignment
+from tests.conformance.differential.scenarios_of_consumer_groups import assignable_topic
 from tests.conformance.differential.transaction import ABORT, Transaction, markers_request
 from tests.support.raw_client import batch_of, fetch_request, produce_request, sequenced
 
@@ -188,7 +189,7 @@ def consumer_group_heartbeat(peer):
         group_id=peer.name("group"),
         member_id="one",
         rebalance_timeout_ms=10_000,
-        subscribed_topic_names=(peer.topic().name,),
+        subscribed_topic_names=(assignable_topic(peer).name,),
         topic_partitions=(),
     )
 

@@ -502,20 +502,8 @@ public class ClientCases {
                 Map.of("metadata.version", new FeatureUpdate((short) 1, FeatureUpdate.UpgradeType.UPGRADE)),
                 new UpdateFeaturesOptions()).all());
             case "UnregisterBroker" -> done(admin.unregisterBroker(77).all());
-            case "ConsumerGroupHeartbeat" -> newProtocol(asked);
             default -> throw new IllegalArgumentException(asked.toString());
         };
-    }
-
-    /** Runs a consumer that requests the group protocol of KIP-848. */
-    private Object newProtocol(JsonNode asked) {
-        try (var consumer = consumer(Map.of("group.id", topic(asked), "group.protocol", "consumer"))) {
-            consumer.subscribe(List.of(topic(asked)));
-            long deadline = System.nanoTime() + PATIENCE.toNanos();
-            while (consumer.assignment().isEmpty() && System.nanoTime() < deadline)
-                consumer.poll(Duration.ofMillis(100));
-            return consumer.assignment().size();
-        }
     }
 
     // --- helpers --------------------------------------------------------------------------------------------------

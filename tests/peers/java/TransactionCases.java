@@ -104,8 +104,11 @@ class TransactionCases {
         settings.put("enable.auto.commit", false);
         settings.put("isolation.level", "read_committed");
         settings.put("max.poll.records", wanted.get("each").asInt());
-        settings.put("session.timeout.ms", wanted.get("session_timeout_ms").asInt());
-        settings.put("heartbeat.interval.ms", 500);
+        settings.put("group.protocol", wanted.get("group_protocol").asText());
+        if (settings.get("group.protocol").equals("classic")) {
+            settings.put("session.timeout.ms", wanted.get("session_timeout_ms").asInt());
+            settings.put("heartbeat.interval.ms", 500);
+        }
         try (var producer = producer(wanted);
              var consumer = new KafkaConsumer<>(settings, new ByteArrayDeserializer(), new ByteArrayDeserializer())) {
             producer.initTransactions();

@@ -1,7 +1,7 @@
 """ConsumerGroupDescribe (key 69), versions 0 to 1 (KIP-848).
 
 Returns the state, epochs and members of groups of the consumer protocol, with each member's current and target
-assignment. A group that is named twice is returned once.
+assignment. The current one includes partitions that are being revoked. A group that is named twice is returned once.
 
 Errors, per group: INVALID_GROUP_ID, GROUP_AUTHORIZATION_FAILED, TOPIC_AUTHORIZATION_FAILED (the client may not describe
 an assigned topic), GROUP_ID_NOT_FOUND (also for a classic group), UNSUPPORTED_VERSION (the protocol is turned off),
@@ -77,7 +77,7 @@ def _describe(
     if group is None:
         message = "No group of the consumer protocol has this id."
         return DescribedConsumerGroup(group_id=group_id, error_code=ErrorCode.GROUP_ID_NOT_FOUND, error_message=message)
-    topic_ids = {topic_id for member in group.members for topic_id in (*member.assignment.assigned, *member.target)}
+    topic_ids = {topic_id for member in group.members for topic_id in (*member.assignment.owned, *member.target)}
     names = {topic.topic_id: topic.name for topic in map(context.broker.topics.by_id, topic_ids) if topic is not None}
     if not all(context.allows(Operation.DESCRIBE, ResourceType.TOPIC, name) for name in names.values()):
         message = "The group reads a topic that the client may not describe."
@@ -108,7 +108,7 @@ def _member(member: ConsumerDescription, names: Mapping[UUID, str]) -> Described
         client_host=metadata.client_host,
         subscribed_topic_names=metadata.subscribed_topic_names,
         subscribed_topic_regex=metadata.subscribed_topic_regex,
-        assignment=_assignment(member.assignment.assigned, names),
+        assignment=_assignment(member.assignment.owned, names),
         target_assignment=_assignment(member.target, names),
         member_type=_CONSUMER_MEMBER,
     )

@@ -179,7 +179,7 @@ class ConsumerGroup:
                 self.targets[name] = {topic.topic_id: frozenset(topic.partitions) for topic in topics}
             case MemberAssignment() as stored:
                 assignment = self.assignments[name] = Assignment.restored(stored)
-                for topic_id, partitions in (*assignment.assigned.items(), *assignment.revoking.items()):
+                for topic_id, partitions in assignment.owned.items():
                     self._owners.setdefault(topic_id, {}).update(dict.fromkeys(partitions, name))
             case RegexTopics(topics=names):
                 self.matches[name] = frozenset(names)
@@ -222,7 +222,7 @@ class ConsumerGroup:
 
     def _drop_assignment(self, member_id: str) -> None:
         assignment = self.assignments.pop(member_id, UNASSIGNED)
-        for topic_id, partitions in (*assignment.assigned.items(), *assignment.revoking.items()):
+        for topic_id, partitions in assignment.owned.items():
             owners = self._owners.get(topic_id, {})
             for partition in partitions:
                 if owners.get(partition) == member_id:

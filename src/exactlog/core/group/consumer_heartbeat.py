@@ -116,6 +116,8 @@ def remove_consumer(group: ConsumerGroup, member_id: str, draft: Draft) -> None:
     """Remove a member, which frees its partitions. The next heartbeat of another member reassigns them."""
     _delete_member(group, member_id, draft)
     raise_group_epoch(group, draft)
+    if len(group.members) == 1:  # an empty group needs no assignor
+        draft.record(group.record(replace(group.target_epoch, assignment_epoch=group.epoch.epoch + 1)))
 
 
 def raise_group_epoch(group: ConsumerGroup, draft: Draft) -> None:
@@ -215,14 +217,12 @@ class _Heartbeat:
         before = group.assignment(self._old_id)
         after = self._reconcile(before, target_epoch, target)
         draft.set_timer(ConsumerSessionTimer(group.group_id, self._member_id), draft.limits.consumer_session_timeout_ms)
-        partitions = None
-        if request.is_full or after is not before:
-            partitions = after.partitions
+        has_changed = after is not before and after.partitions != before.partitions
         return ConsumerHeartbeatAnswer(
             member_id=self._member_id,
             member_epoch=after.epoch,
             heartbeat_interval_ms=draft.limits.consumer_heartbeat_interval_ms,
-            assignment=partitions if request.is_full or partitions != before.partitions else None,
+            assignment=after.partitions if request.is_full or has_changed else None,
         )
 
     def _exceeded_limit(self) -> str | None:
@@ -283,7 +283,7 @@ class _Heartbeat:
 
     def _group_epoch(self) -> int:
         group, draft = self._group, self._draft
-        has_changed = self._has_new_subscription or group.is_deleted
+        has_changed = self._has_new_subscription
         if self._member.server_assignor != self._old.server_assignor:
             has_changed |= self._assignor != preferred_assignor(group.votes, draft.limits.assignors[0])
         if not has_changed and group.topics_version == self._topics.version:
@@ -375,4 +375,4 @@ def _stored_target(target: Partitions) -> MemberTarget:
 
 def _hash_of(shapes: Mapping[str, TopicShape]) -> int:
     content = b"".join(topic_id.bytes + partition_count.to_bytes(4) for topic_id, partition_count in shapes.values())
-    return int.from_bytes(blake2b(content, digest_size=8).digest(), signed=True)
+    return int.from_bytes(blake2b(content, digest_size=8).digest(), signed=True) if shapes else 0

@@ -81,6 +81,14 @@ class Assignment(Struct, frozen=True):
         """The partitions that the member may read."""
         return {topic_id: frozenset(epochs) for topic_id, epochs in self.assigned.items()}
 
+    @property
+    def owned(self) -> Partitions:
+        """The partitions that no other member may read."""
+        return {
+            topic_id: frozenset((*self.assigned.get(topic_id, ()), *self.revoking.get(topic_id, ())))
+            for topic_id in (*self.assigned, *self.revoking)
+        }
+
     def is_reconciled(self, target_epoch: int) -> bool:
         """Return whether the member owns exactly its target."""
         return self.epoch == target_epoch and self.state == MemberState.STABLE

@@ -223,10 +223,10 @@ class GroupShard:
                 join_timed_out(self._groups[group_id], draft)
             case SyncTimer(group_id) if group_id in self._groups:
                 sync_timed_out(self._groups[group_id], draft)
-            case ConsumerSessionTimer(group_id, member_id) | RevocationTimer(group_id, member_id):
-                group = self._consumer_groups.get(group_id)
-                if group is not None and member_id in group.members:
-                    remove_consumer(group, member_id, draft)
+            case ConsumerSessionTimer(group_id, member_id) | RevocationTimer(group_id, member_id) if (
+                group := self._consumer_groups.get(group_id)
+            ) and member_id in group.members:
+                remove_consumer(group, member_id, draft)
         return draft.decision()
 
     def expire_offsets(self, *, now_ms: int) -> Decision:

@@ -76,8 +76,12 @@ func sendOffset(ctx context.Context, producer *kgo.Client, asked asked) error {
 }
 
 func (f *franz) copy(ctx context.Context, wanted copying) error {
+	options := f.transactionalOptions(wanted.TransactionalID, wanted.TimeoutMS)
+	if wanted.GroupProtocol == "consumer" {
+		options = append(options, kgo.ServerSideBalancer())
+	}
 	session, err := kgo.NewGroupTransactSession(append(
-		f.transactionalOptions(wanted.TransactionalID, wanted.TimeoutMS),
+		options,
 		kgo.ConsumerGroup(wanted.Group), kgo.ConsumeTopics(wanted.Source), kgo.FetchIsolationLevel(kgo.ReadCommitted()),
 		kgo.ConsumeResetOffset(kgo.NewOffset().AtStart()), kgo.HeartbeatInterval(500*time.Millisecond),
 		kgo.SessionTimeout(time.Duration(wanted.SessionTimeoutMS)*time.Millisecond), kgo.RequireStableFetchOffsets(),

@@ -75,6 +75,7 @@ type copying struct {
 	TimeoutMS        int    `json:"timeout_ms"`
 	SessionTimeoutMS int    `json:"session_timeout_ms"`
 	Each             int    `json:"each"`
+	GroupProtocol    string `json:"group_protocol"`
 }
 
 type record struct {
