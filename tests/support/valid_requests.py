@@ -10,11 +10,17 @@ from exactlog.core.protocol.messages.add_partitions_to_txn import (
     AddPartitionsToTxnTopic,
     AddPartitionsToTxnTransaction,
 )
+from exactlog.core.protocol.messages.alter_user_scram_credentials import (
+    AlterUserScramCredentialsRequest,
+    ScramCredentialUpsertion,
+)
 from exactlog.core.protocol.messages.api_versions import ApiVersionsRequest
 from exactlog.core.protocol.messages.consumer_group_describe import ConsumerGroupDescribeRequest
 from exactlog.core.protocol.messages.consumer_group_heartbeat import ConsumerGroupHeartbeatRequest
+from exactlog.core.protocol.messages.create_acls import AclCreation, CreateAclsRequest
 from exactlog.core.protocol.messages.create_partitions import CreatePartitionsRequest, CreatePartitionsTopic
 from exactlog.core.protocol.messages.create_topics import CreatableTopic, CreatableTopicConfig, CreateTopicsRequest
+from exactlog.core.protocol.messages.delete_acls import DeleteAclsFilter, DeleteAclsRequest
 from exactlog.core.protocol.messages.delete_groups import DeleteGroupsRequest
 from exactlog.core.protocol.messages.delete_records import (
     DeleteRecordsPartition,
@@ -22,6 +28,7 @@ from exactlog.core.protocol.messages.delete_records import (
     DeleteRecordsTopic,
 )
 from exactlog.core.protocol.messages.delete_topics import DeleteTopicsRequest, DeleteTopicState
+from exactlog.core.protocol.messages.describe_acls import DescribeAclsRequest
 from exactlog.core.protocol.messages.describe_cluster import DescribeClusterRequest
 from exactlog.core.protocol.messages.describe_configs import DescribeConfigsRequest, DescribeConfigsResource
 from exactlog.core.protocol.messages.describe_groups import DescribeGroupsRequest
@@ -32,6 +39,7 @@ from exactlog.core.protocol.messages.describe_topic_partitions import (
     DescribeTopicPartitionsTopic,
 )
 from exactlog.core.protocol.messages.describe_transactions import DescribeTransactionsRequest
+from exactlog.core.protocol.messages.describe_user_scram_credentials import DescribeUserScramCredentialsRequest
 from exactlog.core.protocol.messages.find_coordinator import FindCoordinatorRequest
 from exactlog.core.protocol.messages.heartbeat import HeartbeatRequest
 from exactlog.core.protocol.messages.init_producer_id import InitProducerIdRequest
@@ -63,6 +71,8 @@ from exactlog.core.protocol.messages.offset_for_leader_epoch import (
     OffsetForLeaderPartition,
     OffsetForLeaderTopic,
 )
+from exactlog.core.protocol.messages.sasl_authenticate import SaslAuthenticateRequest
+from exactlog.core.protocol.messages.sasl_handshake import SaslHandshakeRequest
 from exactlog.core.protocol.messages.sync_group import SyncGroupRequest, SyncGroupRequestAssignment
 from exactlog.core.protocol.messages.txn_offset_commit import (
     TxnOffsetCommitRequest,
@@ -276,6 +286,18 @@ def _write_txn_markers(topic, version):
     return WriteTxnMarkersRequest(markers=(marker,))
 
 
+def _acl(kind, topic):
+    """Build a message whose fields are those of an ACL: User:reader may read the topic."""
+    return kind(**dict(zip(kind.__struct_fields__, (2, topic.name, 3, "User:reader", "*", 3, 3), strict=True)))
+
+
+def _alter_user(topic, version):
+    user = ScramCredentialUpsertion(
+        name=topic.name, mechanism=1, iterations=4096, salt=b"salt", salted_password=b"hash"
+    )
+    return AlterUserScramCredentialsRequest(upsertions=(user,))
+
+
 def prepare(raw, topic):
     """Create the state that group and transaction requests need.
 
@@ -358,5 +380,12 @@ VALID_REQUESTS = {
     ApiKey.DESCRIBE_TOPIC_PARTITIONS: lambda topic, version: DescribeTopicPartitionsRequest(
         topics=(DescribeTopicPartitionsTopic(name=topic.name),)
     ),
+    ApiKey.SASL_HANDSHAKE: lambda topic, version: SaslHandshakeRequest(mechanism="PLAIN"),
+    ApiKey.SASL_AUTHENTICATE: lambda topic, version: SaslAuthenticateRequest(auth_bytes=b"\0user\0password"),
+    ApiKey.DESCRIBE_ACLS: lambda topic, version: _acl(DescribeAclsRequest, topic),
+    ApiKey.CREATE_ACLS: lambda topic, version: CreateAclsRequest(creations=(_acl(AclCreation, topic),)),
+    ApiKey.DELETE_ACLS: lambda topic, version: DeleteAclsRequest(filters=(_acl(DeleteAclsFilter, topic),)),
+    ApiKey.DESCRIBE_USER_SCRAM_CREDENTIALS: lambda topic, version: DescribeUserScramCredentialsRequest(users=None),
+    ApiKey.ALTER_USER_SCRAM_CREDENTIALS: _alter_user,
 }
 """For each API, a function that builds a request for a topic and a version."""

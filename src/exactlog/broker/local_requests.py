@@ -9,6 +9,7 @@ import logging
 from typing import Any
 
 from exactlog.broker.dispatch import Dispatcher
+from exactlog.core.model.authorization import ANONYMOUS
 from exactlog.network.connection import Peer
 from exactlog.network.reply import Reply
 
@@ -26,7 +27,9 @@ class LocalRequests:
         self.is_closed = False
         self._dispatcher = dispatcher
 
-    async def exchange(self, peer: Peer, frame: bytearray, *, timeout_ms: int) -> bytes | str:
+    async def exchange(
+        self, peer: Peer, frame: bytearray, *, timeout_ms: int, principal: str = ANONYMOUS, listener: str = ""
+    ) -> bytes | str:
         """Execute a request on behalf of the client at `peer`.
 
         Returns:
@@ -35,7 +38,7 @@ class LocalRequests:
         if self.is_closed:
             return "stopped"
         loop = asyncio.get_running_loop()
-        connection = _OneRequest(peer, loop.create_future())
+        connection = _OneRequest(peer, principal, listener, loop.create_future())
         reply = Reply(connection)
         timer = loop.call_later(timeout_ms / 1000, connection.close, "timeout")
         try:
@@ -67,11 +70,13 @@ class _OneRequest:
         finished: resolves to None when the response is ready, or to the reason why none will come.
     """
 
-    __slots__ = ("finished", "id", "is_closing", "peer", "session")
+    __slots__ = ("finished", "id", "is_closing", "listener", "peer", "principal", "session")
 
-    def __init__(self, peer: Peer, finished: asyncio.Future[str | None]) -> None:
+    def __init__(self, peer: Peer, principal: str, listener: str, finished: asyncio.Future[str | None]) -> None:
         self.id = -peer.port  # negative, to differ from the ids of Kafka connections
         self.peer = peer
+        self.principal = principal
+        self.listener = listener
         self.session: Any = None
         self.is_closing = False
         self.finished = finished

@@ -20,6 +20,12 @@ from exactlog.core.codec.message_schema import (
 )
 from exactlog.core.model.error_code import ErrorCode
 from exactlog.core.protocol.api_keys import APIS, ApiKey
+from exactlog.core.protocol.messages.alter_user_scram_credentials import (
+    AlterUserScramCredentialsRequest,
+    AlterUserScramCredentialsResult,
+)
+from exactlog.core.protocol.messages.create_acls import AclCreationResult, CreateAclsRequest
+from exactlog.core.protocol.messages.delete_acls import DeleteAclsFilterResult, DeleteAclsRequest
 
 _ERRORS: Final = frozenset({"error_code", "partition_error_code"})
 
@@ -39,6 +45,7 @@ _KEYS: Final = {
     "topic": "topic",
     "topic_id": "topic_id",
     "transactional_id": "transactional_id",
+    "user": "name",
 }
 
 # Fields that are set to -1, because their schema default would look like a real value.
@@ -73,6 +80,17 @@ def refuse(request: Message, refusal: Refusal) -> Message:
     values = _values(APIS[request.api_key].response, request, refusal)
     if request.api_key == ApiKey.FETCH and values["responses"] and not is_fetch_session_error:
         values.pop("error_code", None)
+    failure: dict[str, Any] = {"error_code": refusal.error_code, "error_message": refusal.message}
+    match request:  # the entries of these responses do not repeat a key of one request array
+        case CreateAclsRequest():
+            values["results"] = (AclCreationResult(**failure),) * len(request.creations)
+        case DeleteAclsRequest():
+            values["filter_results"] = (DeleteAclsFilterResult(**failure),) * len(request.filters)
+        case AlterUserScramCredentialsRequest():
+            users = [each.name for each in request.deletions] + [each.name for each in request.upsertions]
+            values["results"] = tuple(
+                AlterUserScramCredentialsResult(user=user, **failure) for user in dict.fromkeys(users)
+            )
     return APIS[request.api_key].response(**values)
 
 

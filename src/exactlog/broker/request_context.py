@@ -7,7 +7,7 @@ from typing import Protocol
 
 from msgspec import Struct
 
-from exactlog.broker.services import BrokerServices
+from exactlog.broker.services import Address, BrokerServices, ClusterView
 from exactlog.core.codec.message_schema import Message
 from exactlog.core.codec.wire_types import Buffer
 from exactlog.core.model.authorization import Operation, Requester, ResourceType
@@ -15,9 +15,6 @@ from exactlog.core.protocol.headers import RequestHeader
 from exactlog.network import RequestSource
 
 _logger = logging.getLogger(__name__)
-
-ANONYMOUS = "User:ANONYMOUS"
-"""The principal of an unauthenticated connection."""
 
 
 class ResponseFormat(Struct, frozen=True):
@@ -62,8 +59,34 @@ class RequestContext(Struct, eq=False):
         """Return whether the authorizer allows the client to perform this operation."""
         if self.broker.allows_everything:
             return True
-        requester = Requester(ANONYMOUS, self.client_host, self.client_id)
+        connection = self._connection
+        requester = Requester(connection.principal, connection.peer.host, self.client_id)
         return self.broker.authorizer.is_allowed(requester, operation, resource_type, name)
+
+    def allows_any_topic(self, operation: Operation) -> bool:
+        """Return whether the client may perform the operation on some topic. With ACLs, it need not exist yet."""
+        acls = self.broker.access.authorizer
+        if acls is None:
+            return any(self.allows(operation, ResourceType.TOPIC, each.name) for each in self.broker.topics.topics())
+        requester = Requester(self.principal, self.client_host, self.client_id)
+        return acls.allows_any(requester, operation, ResourceType.TOPIC)
+
+    def advertised(self) -> Address:
+        """Return this broker's address for the clients of the request's listener."""
+        return self.broker.advertised(self.listener)
+
+    def view(self) -> ClusterView:
+        """Return the brokers as the clients of the request's listener see them."""
+        return self.broker.view(self.listener)
+
+    @property
+    def principal(self) -> str:
+        return self._connection.principal
+
+    @property
+    def listener(self) -> str:
+        """The name of the listener that received the request. The empty name stands for the first listener."""
+        return self._connection.listener
 
     @property
     def client_host(self) -> str:

@@ -1,6 +1,6 @@
 """The broker components that API handlers can use."""
 
-from collections.abc import Callable, Mapping
+from collections.abc import Callable, Mapping, Sequence
 from typing import Protocol
 from uuid import UUID, uuid4
 
@@ -11,6 +11,7 @@ from exactlog.broker.coordinator.groups import GroupCoordinator
 from exactlog.broker.coordinator.transactions import TransactionCoordinator
 from exactlog.broker.producer_ids import ProducerIds
 from exactlog.broker.running_config import RunningConfig
+from exactlog.broker.security.access import AccessControl
 from exactlog.broker.state.fetch_budget import FetchBudget
 from exactlog.broker.state.fetch_sessions import Sessions
 from exactlog.broker.state.first_sequences import FirstSequences
@@ -18,6 +19,7 @@ from exactlog.broker.state.long_work import LongWork
 from exactlog.broker.timers import Timers
 from exactlog.broker.topics.topic_registry import TopicRegistry
 from exactlog.core.config.broker_configs import BrokerConfig
+from exactlog.core.config.listeners import Listener
 from exactlog.core.model.authorization import AllowAll, Authorizer
 from exactlog.core.model.clock import Clock
 from exactlog.core.model.metrics import Registry
@@ -124,8 +126,9 @@ class BrokerServices(Struct, frozen=True, kw_only=True):
     clock: Clock
     timers: Timers
     metrics: Registry
-    advertised: Callable[[], Address]
-    """Returns the advertised address, which is known once the server is listening."""
+    listeners: Sequence[Listener]
+    """The listeners. Their ports are known once the server is listening."""
+    access: AccessControl
     api_versions: tuple[ApiVersion, ...]
     """The version ranges in the ApiVersions response."""
     cluster: Membership | None = None
@@ -155,10 +158,15 @@ class BrokerServices(Struct, frozen=True, kw_only=True):
         """Whether this broker follows the leader of a cluster, and so has read-only partitions and no coordinators."""
         return self.cluster is not None and self.cluster.is_follower
 
-    def view(self) -> ClusterView:
+    def advertised(self, listener: str = "") -> Address:
+        """Return the address for the clients of a listener. The default is the first listener."""
+        found = next((each for each in self.listeners if each.name == listener), self.listeners[0])
+        return Address(*found.advertised_address)
+
+    def view(self, listener: str = "") -> ClusterView:
         """Return the brokers as clients see them. This broker leads all partitions and coordinators."""
         if self.cluster is not None:
-            return self.cluster.view()
+            return self.cluster.view(listener)
         alone = (self.node_id,)
         racks = {self.node_id: self.config.broker_rack} if self.config.broker_rack else {}
-        return ClusterView({self.node_id: self.advertised()}, alone, alone, racks)
+        return ClusterView({self.node_id: self.advertised(listener)}, alone, alone, racks)

@@ -35,7 +35,7 @@ from exactlog.core.model.errors import ConfigError, NotFoundError, UnavailableEr
 from exactlog.core.model.ids import TopicPartition
 from exactlog.core.model.metrics import Registry
 from exactlog.node.clock import SystemClock
-from exactlog.storage.catalog.catalog import CATALOG_NAME, MEMBER_FORMAT_VERSION, Catalog, open_catalog_copy
+from exactlog.storage.catalog.catalog import CATALOG_NAME, Catalog, open_catalog_copy
 from exactlog.storage.engines.commit_journal_replay import remove_replayed_files, replay_commit_journal
 from exactlog.storage.fs.atomic_write import SyncFailedError, remove_tree
 from exactlog.storage.fs.background import BackgroundWork
@@ -125,7 +125,7 @@ def init_cluster(data_dir: Path, store: RecordStore, *, node_id: int | None) -> 
 def _first_record(root: str, member: MemberFile, *, epoch: int) -> ClusterRecord:
     """Mark a converted directory's catalog as a member's, and return a record with that one member."""
     with closing(Catalog(f"{root}/{CATALOG_NAME}", allow_member=True)) as catalog:
-        catalog.put("format_version", str(MEMBER_FORMAT_VERSION))
+        catalog.set_member(is_member=True)
         cluster_id = str(catalog.get("cluster_id"))
     return ClusterRecord(
         cluster_id=cluster_id,
@@ -448,7 +448,7 @@ def _detach(root: str, member: MemberFile) -> int:
         catalog.put("owner_epoch", str(catalog.next_owner_epoch() + _DETACH_EPOCHS))
         catalog.reserve_producer_ids(_DETACH_PRODUCER_IDS)
         asyncio.run(_recover_partitions(root, catalog, is_member=True))
-        catalog.put("format_version", "1")
+        catalog.set_member(is_member=False)
         node_id = int(catalog.get("node_id") or 1)
     _DISK.open_tree(root).sync_all()
     _DISK.remove(f"{root}/{MEMBER_FILE}")

@@ -24,6 +24,8 @@ def check_cluster_config(config: BrokerConfig) -> None:
         (config.data_dir is None, "in.memory=true", "a member needs a data directory"),
         (config.flush_mode != "commit", f"flush.mode={config.flush_mode}", "a cluster syncs every commit"),
         (config.commit_engine != "journal", "commit.engine=files", "a cluster commits through its replication log"),
+        (bool(config.listeners or config.advertised_listeners), "listeners", "a member has one plaintext listener"),
+        (config.acl_enabled, "acl.enabled", "followers do not check ACLs"),
     ):
         if is_set:
             raise ConfigError(f"{setting} cannot be used with cluster.etcd: {reason}", hint="Remove that setting.")

@@ -6,14 +6,13 @@ from contextlib import asynccontextmanager, suppress
 
 from msgspec import Struct
 
-from exactlog.broker.request_context import ANONYMOUS
 from exactlog.broker.services import BrokerServices
 from exactlog.broker.topics.partition_lookup import OPENING_WAIT_S, closed_partitions, offline_reason
 from exactlog.broker.topics.topic_registry import Topic
 from exactlog.client.ports import Client, ClientSettings
 from exactlog.client.wire.addresses import Address
 from exactlog.client.wire.client import WireClient
-from exactlog.core.model.authorization import Operation, Requester, ResourceType
+from exactlog.core.model.authorization import ANONYMOUS, Operation, Requester, ResourceType
 from exactlog.core.model.error_code import ErrorCode
 from exactlog.core.model.errors import NotFoundError, UnavailableError
 from exactlog.core.model.ids import TopicPartition

@@ -10,8 +10,10 @@ Reading pauses while any of the reasons below applies. Bytes that were already r
 import asyncio
 import logging
 from collections import deque
+from collections.abc import Callable
 from typing import Any, Final, NamedTuple, Protocol, cast
 
+from exactlog.core.model.authorization import ANONYMOUS
 from exactlog.network.frames import FrameReceiver, FrameSizeError
 from exactlog.network.limits import NetworkLimits
 from exactlog.network.network_metrics import NetworkMetrics
@@ -49,6 +51,8 @@ class RequestSource(Protocol):
 
     id: int
     peer: Peer
+    principal: str
+    listener: str
     session: Any
     is_closing: bool
 
@@ -79,6 +83,13 @@ class FrameHandler(Protocol):
 
     def connection_closed(self, connection: "Connection") -> None:
         """Handle the end of a connection. Called exactly once. Later replies are ignored."""
+
+
+class Login(Protocol):
+    """Receives a connection's frames instead of the server's handler, until it calls `Connection.authenticate`."""
+
+    def frame_received(self, connection: "Connection", frame: bytearray, reply: Reply) -> None: ...
+    def connection_closed(self) -> None: ...
 
 
 class ConnectionOwner(Protocol):
@@ -122,6 +133,8 @@ class Connection(asyncio.BufferedProtocol):
     Attributes:
         id: unique within the server.
         peer: the remote address.
+        principal: who the client has proven to be.
+        listener: the name of the listener that accepted the connection.
         session: per-connection state that belongs to the handler.
         is_closing: whether closing has begun. No more frames are read and later responses are ignored.
     """
@@ -134,6 +147,9 @@ class Connection(asyncio.BufferedProtocol):
         "_is_admitted",
         "_is_parsing",
         "_is_reading",
+        "_is_revoked",
+        "_login",
+        "_login_deadline_ms",
         "_outgoing",
         "_outgoing_bytes",
         "_owner",
@@ -149,13 +165,20 @@ class Connection(asyncio.BufferedProtocol):
         "id",
         "is_closing",
         "is_noted_unwritten",
+        "listener",
         "peer",
+        "principal",
         "session",
     )
 
     def __init__(self, owner: ConnectionOwner, connection_id: int, *, now_ms: int) -> None:
         self.id = connection_id
         self.peer = Peer("", 0)
+        self.principal = ANONYMOUS
+        self.listener = ""
+        self._login: Login | None = None
+        self._login_deadline_ms: int | None = None
+        self._is_revoked: Callable[[], bool] | None = None
         self.session: Any = None
         self.is_closing = False
         self.is_noted_unwritten = False  # maintained by the server
@@ -186,6 +209,19 @@ class Connection(asyncio.BufferedProtocol):
     def pending_bytes(self) -> int:
         """The response bytes that have not yet been sent to the peer."""
         return self._unsent_bytes + (self._transport.get_write_buffer_size() if self._transport else 0)
+
+    def require_login(self, login: Login | None, *, timeout_ms: int, frame_bytes_max: int) -> None:
+        """Limit a new connection's frames and lifetime until `authenticate`. `login` is None if TLS alone decides."""
+        self._login = login
+        self._login_deadline_ms = self._quiet_since_ms + timeout_ms
+        self._receiver.frame_bytes_max = frame_bytes_max
+
+    def authenticate(self, principal: str, *, is_revoked: Callable[[], bool] | None = None) -> None:
+        """Deliver further frames to the server's handler. The connection is closed soon after `is_revoked` is true."""
+        self.principal = principal
+        self._is_revoked = is_revoked
+        self._login = self._login_deadline_ms = None
+        self._receiver.frame_bytes_max = self._owner.limits.frame_bytes_max
 
     def hold(self) -> None:
         """Stop delivering frames until `release`. Calls do not nest."""
@@ -277,6 +313,8 @@ class Connection(asyncio.BufferedProtocol):
         if not self.is_closing:
             self._end("closed-by-peer" if exc is None else "lost")
         self._transport = None
+        if self._login is not None:
+            self._login.connection_closed()
         if not self._is_admitted:
             return
         _logger.debug("connection %d from %s closed: %s", self.id, self.peer, self._reason)
@@ -316,8 +354,14 @@ class Connection(asyncio.BufferedProtocol):
         self._flush()
 
     def expire(self, *, now_ms: int) -> None:
-        """Close the connection if the peer has been idle too long and is not waiting for the server."""
+        """Close the connection if its login is overdue or revoked, or if the peer is idle and is owed nothing."""
         if self._transport is None or self.is_closing:
+            return
+        if self._login_deadline_ms is not None and now_ms >= self._login_deadline_ms:
+            self.abort("authentication-timeout")
+            return
+        if self._is_revoked is not None and self._is_revoked():
+            self.close("user-deleted")
             return
         unwritten_bytes = self._transport.get_write_buffer_size()
         is_owed = bool(self._replies) or bool(self._pauses & (_HELD | _SERVER_WIDE))
@@ -337,7 +381,7 @@ class Connection(asyncio.BufferedProtocol):
     def _handle_frames(self) -> bool:
         """Deliver complete frames and write ready responses. Return whether all complete frames were delivered."""
         owner, replies, next_frame = self._owner, self._replies, self._receiver.next_frame
-        frame_received, frames_received = owner.handler.frame_received, owner.metrics.frames_received
+        frame_received, frames_received = (self._login or owner.handler).frame_received, owner.metrics.frames_received
         frames_max = owner.limits.requests_in_flight_max
         has_stopped = True
         self._is_parsing = True
@@ -389,7 +433,7 @@ class Connection(asyncio.BufferedProtocol):
                 self._pause(_WAITING_BYTES)
 
     def _reject_frame(self, error: FrameSizeError) -> None:
-        level = logging.DEBUG if error.foreign_protocol else logging.WARNING
+        level = logging.DEBUG if error.foreign_protocol or self._login is not None else logging.WARNING
         _logger.log(level, "connection %d from %s closed: %s", self.id, self.peer, error)
         self.close("frame-size")
 

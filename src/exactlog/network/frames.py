@@ -67,11 +67,11 @@ class FrameReceiver:
     A caller that stops earlier must call `detach`, because another connection will overwrite the shared buffer.
     """
 
-    __slots__ = ("_end", "_filled", "_frame", "_frame_bytes_max", "_frame_size", "_position", "_shared", "_source")
+    __slots__ = ("_end", "_filled", "_frame", "_frame_size", "_position", "_shared", "_source", "frame_bytes_max")
 
     def __init__(self, shared: memoryview, *, frame_bytes_max: int) -> None:
         self._shared = shared
-        self._frame_bytes_max = frame_bytes_max
+        self.frame_bytes_max = frame_bytes_max
         self._frame: bytearray | None = None  # the incomplete frame, which may not have its full size yet
         self._frame_size = 0
         self._filled = 0
@@ -114,8 +114,8 @@ class FrameReceiver:
         if start > self._end:
             return self._end_frame()
         (size,) = _unpack_size(self._source, self._position)
-        if size > self._frame_bytes_max or size < 1:
-            raise FrameSizeError(size, self._frame_bytes_max, bytes(self._source[self._position : start]))
+        if size > self.frame_bytes_max or size < 1:
+            raise FrameSizeError(size, self.frame_bytes_max, bytes(self._source[self._position : start]))
         stop = start + size
         if stop > self._end:
             self._begin_frame(size, start)

@@ -5,6 +5,7 @@ import errno
 import itertools
 import logging
 import socket
+from collections.abc import Callable
 from typing import Final
 
 from exactlog.core.model.clock import Clock
@@ -33,7 +34,7 @@ class ListenError(ExactlogError):
 
 
 class TcpServer:
-    """Listens on one address and delivers frames to one handler.
+    """Listens on one or more addresses and delivers frames to one handler.
 
     It can be started once, and belongs to the event loop that runs `start`.
     """
@@ -51,7 +52,7 @@ class TcpServer:
         self.is_reading_paused = False
         self._clock = clock
         self._loop: asyncio.AbstractEventLoop | None = None
-        self._listener: asyncio.AbstractServer | None = None
+        self._listeners: list[asyncio.AbstractServer] = []
         self._sweep_timer: asyncio.TimerHandle | None = None
         self._ids = itertools.count(1)
         self._connections: set[Connection] = set()
@@ -94,15 +95,23 @@ class TcpServer:
         """
         if self._loop is not None:
             raise InvariantError("a server can be started only once")
-        self._loop = asyncio.get_running_loop()
-        # Only asyncio's own loops subclass BaseEventLoop. The alternative is uvloop, whose writelines is vectored.
-        self.is_vectored = not isinstance(self._loop, asyncio.BaseEventLoop)
         listening = await bind(host, port)
         address = listening.getsockname()
-        self._is_accepting = True
-        self._listener = await self._loop.create_server(self._make_connection, sock=listening, backlog=LISTEN_BACKLOG)
-        self._schedule_sweep()
+        await self.serve(listening, lambda connection: connection)
         return address[0], address[1]
+
+    async def serve(self, listening: socket.socket, prepare: Callable[[Connection], asyncio.BaseProtocol]) -> None:
+        """Accept connections on a bound socket. `prepare` returns each one's protocol: itself, or a layer around it."""
+        if self._loop is None:
+            self._loop = asyncio.get_running_loop()
+            # Only asyncio's own loops subclass BaseEventLoop. The alternative is uvloop, whose writelines is vectored.
+            self.is_vectored = not isinstance(self._loop, asyncio.BaseEventLoop)
+            self._is_accepting = True
+            self._schedule_sweep()
+        listener = await self._loop.create_server(
+            lambda: prepare(self._make_connection()), sock=listening, backlog=LISTEN_BACKLOG
+        )
+        self._listeners.append(listener)
 
     async def stop(self, *, drain_ms: int) -> None:
         """Stop accepting connections and frames, respond to the requests in flight, and close each connection.
@@ -231,9 +240,8 @@ class TcpServer:
 
     def _stop_accepting(self) -> None:
         self._is_accepting = False
-        if self._listener is not None:
-            self._listener.close()
-            self._listener = None
+        while self._listeners:
+            self._listeners.pop().close()
         if self._sweep_timer is not None:
             self._sweep_timer.cancel()
             self._sweep_timer = None

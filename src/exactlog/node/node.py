@@ -13,6 +13,8 @@ from collections.abc import Callable, Mapping
 from concurrent.futures import ThreadPoolExecutor
 from typing import TYPE_CHECKING
 
+from msgspec.structs import replace
+
 from exactlog.broker.api_table import ADVERTISED_VERSIONS, Handler
 from exactlog.broker.coordinator.groups import GroupCoordinator
 from exactlog.broker.coordinator.transaction_export import TransactionExport
@@ -22,7 +24,8 @@ from exactlog.broker.faults.response_faults import AnswerFaults
 from exactlog.broker.maintenance import TopicMaintenance
 from exactlog.broker.producer_ids import ProducerIds
 from exactlog.broker.running_config import RunningConfig
-from exactlog.broker.services import Address, BrokerServices, Membership, random_topic_id
+from exactlog.broker.security.access import AccessControl
+from exactlog.broker.services import BrokerServices, Membership, random_topic_id
 from exactlog.broker.state.fetch_budget import FetchBudget
 from exactlog.broker.state.fetch_sessions import Sessions
 from exactlog.broker.timers import Timers
@@ -38,6 +41,7 @@ from exactlog.network.limits import NetworkLimits
 from exactlog.network.server import TcpServer
 from exactlog.node.clock import SystemClock
 from exactlog.node.durability import Durability
+from exactlog.node.listeners import check_certificates, open_listeners
 from exactlog.storage.catalog.boot_id import note_boot
 from exactlog.storage.catalog.catalog import CATALOG_NAME, Catalog
 from exactlog.storage.fs.background import BackgroundWork
@@ -76,7 +80,7 @@ class Node:
         config: if its `data_dir` is None, everything is kept in memory.
         clock: defaults to the system clock.
         filesystem: defaults to the operating system's, or to memory if there is no `data_dir`.
-        authorizer: defaults to allowing everything.
+        authorizer: replaces the default, which allows everything. With `acl.enabled`, the stored ACLs decide instead.
         faults: response faults to inject.
     """
 
@@ -93,8 +97,7 @@ class Node:
         self.authorizer: Authorizer = authorizer or AllowAll()
         self.faults = faults
         self.metrics_registry = Registry()
-        self.host = config.host
-        self.port = config.port
+        self.listeners = list(config.client_listeners)
         self.http_host = config.http_host
         self.http_port = config.http_port
         self.cluster_id = ""
@@ -112,6 +115,22 @@ class Node:
         return self.config.node_id
 
     @property
+    def host(self) -> str:
+        """The address of the first listener."""
+        return self.listeners[0].host
+
+    @property
+    def port(self) -> int:
+        """The port of the first listener."""
+        return self.listeners[0].port
+
+    @property
+    def pinned_config(self) -> BrokerConfig:
+        """The configuration with which another node listens on the same ports, even those that were given as 0."""
+        listeners = tuple(map(str, self.listeners)) if self.config.listeners else ()
+        return replace(self.config, listeners=listeners, port=self.port, http_port=self.http_port)
+
+    @property
     def bootstrap_servers(self) -> str:
         """The `bootstrap.servers` value for a client on this machine."""
         return _local_address(self.host, self.port)
@@ -119,7 +138,8 @@ class Node:
     @property
     def http_url(self) -> str | None:
         """The URL of the HTTP server for a client on this machine, or None if HTTP is off."""
-        return f"http://{_local_address(self.http_host, self.http_port)}" if self.config.has_http else None
+        scheme = "https" if self.config.http_protocol.has_tls else "http"
+        return f"{scheme}://{_local_address(self.http_host, self.http_port)}" if self.config.has_http else None
 
     async def start(self) -> None:
         """Open the data directory and the socket. Clients are being served when this returns.
@@ -133,11 +153,12 @@ class Node:
         if self._parts is not None or self._stopped.is_set():
             raise InvariantError("a node can be started only once")
         http_server = _load_http_server() if self.config.has_http else None  # may fail, so before any file is written
+        check_certificates(self.config)
         self._lock = self.lock_directory()
         try:
             self._parts = _Parts(self)
             self.cluster_id = self._parts.services.cluster_id
-            self.host, self.port = await self._parts.server.start(self.config.host, self.config.port)
+            await open_listeners(self.listeners, self._parts.server, self.config, self._parts.access)
             if not self.is_follower:
                 self._parts.start_coordinating()
             if http_server is not None:
@@ -266,6 +287,7 @@ class _Parts:
         self.catalog = node.open_catalog()
         leader_epoch = self.catalog.advance_owner_epoch()
         self.running = RunningConfig(config, self.catalog, self._executor)
+        self.access = AccessControl(config, self.catalog, self._executor)
         self.background = BackgroundWork(self._loop, self._executor, on_sync_failed=node.on_sync_failed)
         self._open_files = OpenFiles(node.filesystem, files_max=config.open_files_max)
         self.durability = node.make_durability(self._root, self._open_files)
@@ -426,9 +448,10 @@ class _Parts:
             clock=node.clock,
             timers=self.timers,
             metrics=node.metrics_registry,
-            advertised=lambda: Address(*(config.advertised_address or (node.host, node.port))),
+            listeners=node.listeners,
+            access=self.access,
             api_versions=ADVERTISED_VERSIONS,
-            authorizer=node.authorizer,
+            authorizer=self.access.authorizer or node.authorizer,
             cluster=node.membership,
         )
 

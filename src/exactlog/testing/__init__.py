@@ -16,6 +16,7 @@ if TYPE_CHECKING:
     from exactlog.testing.fs.operation_log import Operation
     from exactlog.testing.fs.ordered_failures import Crashed
     from exactlog.testing.loop_thread import StalledError, StandsStillError
+    from exactlog.testing.security import Security
 
 __all__ = [
     "AsyncBroker",
@@ -28,6 +29,7 @@ __all__ = [
     "Fault",
     "MovableClock",
     "Operation",
+    "Security",
     "StalledError",
     "StandsStillError",
 ]
@@ -43,6 +45,7 @@ _MODULES = {
     "Fault": "exactlog.broker.faults.response_faults",
     "MovableClock": "exactlog.testing.clock",
     "Operation": "exactlog.testing.fs.operation_log",
+    "Security": "exactlog.testing.security",
     "StalledError": "exactlog.testing.loop_thread",
     "StandsStillError": "exactlog.testing.loop_thread",
 }

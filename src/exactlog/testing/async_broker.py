@@ -14,6 +14,7 @@ from exactlog.core.model.clock import Clock
 from exactlog.testing.broker import Broker, HostedNode
 from exactlog.testing.clock import MovableClock
 from exactlog.testing.faults import Faults
+from exactlog.testing.security import Security
 
 P = ParamSpec("P")
 Result = TypeVar("Result")
@@ -49,9 +50,12 @@ class AsyncBroker:
         config: Mapping[str, ConfigValue] | None = None,
         *,
         http: bool = False,
+        security: Security | bool = False,
         make_node: Callable[[BrokerConfig, Clock], HostedNode] | None = None,
     ) -> None:
-        self._broker = Broker(data_dir, port, config, http=http, make_node=make_node)
+        self._broker = Broker(data_dir, port, config, http=http, security=security, make_node=make_node)
+        self.security = self._broker.security
+        self.client_config = self._broker.client_config
         self.clock: MovableClock = self._broker.clock
         self.faults: Faults = self._broker.faults
         self._lock = asyncio.Lock()

@@ -9,12 +9,14 @@ from typing import Any, Protocol, Self, TypeVar
 
 from msgspec.structs import replace
 
+from exactlog.broker.handling.topic_creation import check_is_not_internal, config_of_new_topic, create_topic
 from exactlog.broker.services import BrokerServices
 from exactlog.client.adapters import connect
 from exactlog.core.config.broker_configs import BrokerConfig
 from exactlog.core.config.definition import ConfigValue, format_config_value
 from exactlog.core.model.clock import Clock
-from exactlog.core.model.errors import ConfigError, ExactlogError
+from exactlog.core.model.error_code import ErrorCode
+from exactlog.core.model.errors import ConfigError, ExactlogError, KafkaError
 from exactlog.node.clock import SystemClock
 from exactlog.node.config import load_config
 from exactlog.node.node import Node
@@ -22,6 +24,7 @@ from exactlog.testing.broker_description import describe
 from exactlog.testing.clock import MovableClock
 from exactlog.testing.faults import Faults
 from exactlog.testing.loop_thread import LoopDiedError, LoopThread, StalledError
+from exactlog.testing.security import Security
 
 Result = TypeVar("Result")
 
@@ -37,6 +40,8 @@ class HostedNode(Protocol):
     def port(self) -> int: ...
     @property
     def bootstrap_servers(self) -> str: ...
+    @property
+    def pinned_config(self) -> BrokerConfig: ...
     @property
     def http_port(self) -> int: ...
     @property
@@ -72,11 +77,13 @@ class Broker:
         config: broker configuration, such as `{"flush.mode": "none", "segment.bytes": 1024}`. Environment variables are
             ignored.
         http: also serve the HTTP API and the console, at `http_url`. This needs the `http` extra.
+        security: TLS and users. True is `Security()`: SASL_SSL with one user. Clients connect with `client_config`.
 
     Raises:
         ConfigError: a key is unknown or a value is invalid.
 
     Attributes:
+        security: the certificates and users, or None.
         clock: the broker's clock. `clock.advance_ms(60_000)` moves it forward by a minute.
         faults: fault injection, such as `faults.fail("Produce", ErrorCode.NOT_LEADER_OR_FOLLOWER, times=1)`.
     """
@@ -88,9 +95,12 @@ class Broker:
         config: Mapping[str, ConfigValue] | None = None,
         *,
         http: bool = False,
+        security: Security | bool = False,
         make_node: Callable[[BrokerConfig, Clock], HostedNode] | None = None,
     ) -> None:
-        overrides = [(name, format_config_value(value)) for name, value in (config or {}).items()]
+        self.security = Security() if security is True else security or None
+        settings = {**(self.security.broker_config(port) if self.security else {}), **(config or {})}
+        overrides = [(name, format_config_value(value)) for name, value in settings.items()]
         self._config = load_config(overrides=[("port", str(port)), *overrides], overrides_from="Broker(config=...)")
         if http and not self._config.has_http:
             self._config = replace(self._config, http_port=0)
@@ -129,6 +139,8 @@ class Broker:
             self._remove_temporary()
             raise
         self._port, self._bootstrap_servers = self._node.port, self._node.bootstrap_servers
+        if config.listeners:
+            self._config = replace(self._config, listeners=self._node.pinned_config.listeners)
         if config.has_http:
             self._config, self._http_url = replace(self._config, http_port=self._node.http_port), self._node.http_url
 
@@ -169,6 +181,11 @@ class Broker:
             raise _not_running()
         return self._bootstrap_servers
 
+    def client_config(self, user: str | None = None) -> dict[str, str]:
+        """Return librdkafka's properties for connecting. With `security`, the default user is the first one."""
+        properties = self.security.client_config(user) if self.security else {}
+        return {"bootstrap.servers": self.bootstrap_servers, **properties}
+
     @property
     def http_url(self) -> str:
         """The URL of the HTTP API and console, without a final slash. It does not change across restarts."""
@@ -201,6 +218,9 @@ class Broker:
         configs = {key: format_config_value(value) for key, value in (config or {}).items()}
 
         async def create() -> None:
+            if self._config.listeners or self._config.acl_enabled:  # a client would need credentials and ACLs
+                await _create_directly(self._running_node().services, name, partitions, configs)
+                return
             async with connect(f"kafka://{self.bootstrap_servers}") as client:
                 await client.create_topic(name, partition_count=partitions, configs=configs)
 
@@ -251,6 +271,8 @@ class Broker:
         node = self._make_node(config, self.clock)
         self._node = node
         await node.start()
+        if (security := self.security) is not None:
+            await node.services.access.change(lambda state: (security.add_users(state), None))
         return node
 
     def _running_node(self) -> HostedNode:
@@ -286,6 +308,13 @@ class Broker:
         if self._temporary is not None:
             self._temporary.cleanup()
             self._temporary = None
+
+
+async def _create_directly(services: BrokerServices, name: str, partitions: int, configs: Mapping[str, str]) -> None:
+    check_is_not_internal(name)
+    if partitions < 1:
+        raise KafkaError(ErrorCode.INVALID_PARTITIONS, f"A topic cannot have {partitions} partitions.")
+    await create_topic(services, name, partition_count=partitions, config=config_of_new_topic(services, configs))
 
 
 def _not_running() -> BrokerNotRunningError:

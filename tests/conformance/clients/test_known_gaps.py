@@ -17,7 +17,6 @@ BETWEEN_BROKERS = range(4, 8), (56, 58, 67)
 and AllocateProducerIds."""
 
 ATTEMPTS = [
-    "DescribeAcls", "CreateAcls", "DeleteAcls", "DescribeUserScramCredentials", "AlterUserScramCredentials",
     "CreateDelegationToken", "RenewDelegationToken", "ExpireDelegationToken", "DescribeDelegationToken",
     "DescribeClientQuotas", "AlterClientQuotas", "ElectLeaders", "AlterPartitionReassignments",
     "ListPartitionReassignments", "AlterReplicaLogDirs", "DescribeQuorum", "UnregisterBroker", "UpdateFeatures",

@@ -17,6 +17,14 @@ SERVED = [
     for api in API_TABLE.values()
     for version in range(APIS[api.key].versions.lowest, api.max_version + 1)
 ]
+WITHOUT_SECURITY = {
+    ApiKey.SASL_HANDSHAKE: f"response.error_code = {ErrorCode.ILLEGAL_SASL_STATE:d}",
+    ApiKey.SASL_AUTHENTICATE: f"response.error_code = {ErrorCode.ILLEGAL_SASL_STATE:d}",
+    ApiKey.DESCRIBE_ACLS: f"response.error_code = {ErrorCode.SECURITY_DISABLED:d}",
+    ApiKey.CREATE_ACLS: f"response.results[0].error_code = {ErrorCode.SECURITY_DISABLED:d}",
+    ApiKey.DELETE_ACLS: f"response.filter_results[0].error_code = {ErrorCode.SECURITY_DISABLED:d}",
+}
+"""The errors of a broker without SASL and ACLs, as in Kafka. tests/security has the successful cases."""
 
 
 def errors_in(value, path="response"):
@@ -48,7 +56,7 @@ def test_valid_request_succeeds_in_every_version(raw, topic, api_key, version):
         assert response.error_code == ErrorCode.MEMBER_ID_REQUIRED
         return
     assert isinstance(response, APIS[api_key].response)
-    assert errors_in(response) == []
+    assert errors_in(response) == ([WITHOUT_SECURITY[api_key]] if api_key in WITHOUT_SECURITY else [])
 
 
 @pytest.mark.parametrize(("api_key", "version"), SERVED)

@@ -26,7 +26,7 @@ def handle(request: DescribeClusterRequest, context: RequestContext) -> Describe
             error_code=ErrorCode.MISMATCHED_ENDPOINT_TYPE if is_known else ErrorCode.UNSUPPORTED_ENDPOINT_TYPE,
             error_message="This node is a broker and supports only endpoint type 1.",
         )
-    view = broker.view()
+    view = context.view()
     return DescribeClusterResponse(
         cluster_id=broker.cluster_id,
         controller_id=broker.node_id,

@@ -320,7 +320,7 @@ class _Fetch:
             and not self.is_replica
             and any(data.current_leader.leader_id >= 0 for _, data in found.partitions)
         ):
-            broker, address = self.context.broker, self.context.broker.advertised()
+            broker, address = self.context.broker, self.context.advertised()
             endpoint = NodeEndpoint(
                 node_id=broker.node_id, host=address.host, port=address.port, rack=broker.config.broker_rack or None
             )

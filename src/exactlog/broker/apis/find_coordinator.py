@@ -100,7 +100,7 @@ def _find(key: str, key_type: int, context: RequestContext) -> Coordinator:
         )
     if not key and key_type == TRANSACTION and context.api_version < SEVERAL_KEYS_SINCE:  # as in Kafka
         return _rejected(key, "The transactional id is empty.")
-    address = context.broker.advertised()
+    address = context.advertised()
     return Coordinator(
         key=key,
         node_id=context.broker.node_id,

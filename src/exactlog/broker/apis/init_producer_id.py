@@ -108,7 +108,5 @@ def _authorization_error(request: InitProducerIdRequest, context: RequestContext
         if context.allows(Operation.WRITE, ResourceType.TRANSACTIONAL_ID, request.transactional_id):
             return None
         return ErrorCode.TRANSACTIONAL_ID_AUTHORIZATION_FAILED
-    is_allowed = context.allows(Operation.IDEMPOTENT_WRITE, ResourceType.CLUSTER, CLUSTER_NAME) or any(
-        context.allows(Operation.WRITE, ResourceType.TOPIC, topic.name) for topic in context.broker.topics.topics()
-    )
-    return None if is_allowed else ErrorCode.CLUSTER_AUTHORIZATION_FAILED
+    is_allowed = context.allows(Operation.IDEMPOTENT_WRITE, ResourceType.CLUSTER, CLUSTER_NAME)
+    return None if is_allowed or context.allows_any_topic(Operation.WRITE) else ErrorCode.CLUSTER_AUTHORIZATION_FAILED

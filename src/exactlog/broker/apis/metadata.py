@@ -119,7 +119,7 @@ def _requested(topics: Iterable[MetadataRequestTopic]) -> list[MetadataRequestTo
 
 def _respond(request: MetadataRequest, context: RequestContext, errors: Found) -> MetadataResponse:
     broker = context.broker
-    view = broker.view()
+    view = context.view()
     if request.topics is None or (context.api_version == 0 and not request.topics):
         found = [topic for topic in broker.topics.topics() if _may_describe(topic.name, context)]
         topics = tuple([_describe(topic, request, context, view) for topic in found])

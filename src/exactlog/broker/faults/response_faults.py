@@ -310,7 +310,7 @@ def _slot_for(call: Call, outcome: Outcome | None) -> ResponseSlot:
 def _error_response(call: Call, error_code: ErrorCode) -> Message:
     response = refuse(call.request, Refusal(error_code, _MESSAGE, call.header.api_version))
     if isinstance(response, MetadataResponse):  # include the broker, so that the client knows where to retry
-        address = call.broker.advertised()
+        address = call.broker.advertised(call.connection.listener)
         this_broker = MetadataResponseBroker(node_id=call.broker.node_id, host=address.host, port=address.port)
         return replace(
             response, brokers=(this_broker,), cluster_id=call.broker.cluster_id, controller_id=call.broker.node_id

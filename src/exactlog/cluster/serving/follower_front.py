@@ -13,7 +13,7 @@ from typing import Final
 from exactlog.broker.api_table import API_TABLE, Answer, Handler
 from exactlog.broker.apis import fetch
 from exactlog.broker.refusal import Refusal, refuse
-from exactlog.broker.request_context import ANONYMOUS, RequestContext
+from exactlog.broker.request_context import RequestContext
 from exactlog.cluster.serving.forwarding import POLL_S, Forwarder
 from exactlog.cluster.serving.membership import MemberView
 from exactlog.core.cluster.link_format import Forward
@@ -118,7 +118,7 @@ class FollowerFront:
         key, version = request.api_key, context.api_version
         header = RequestHeader(api_key=key, api_version=version, correlation_id=0, client_id=context.client_id)
         frame = b"".join([encode_request_header(header), *encode(request, version)])
-        client = Forward(self._membership.record.history, context.client_host, 0, ANONYMOUS, "")
+        client = Forward(self._membership.record.history, context.client_host, 0, context.principal, context.listener)
         now = asyncio.get_running_loop().time
         deadline = now() + 2 * context.broker.config.cluster_timeout_ms / 1000
         while now() < deadline and not self._forwarder.is_closed:

@@ -121,7 +121,11 @@ class ForwardedRequests:
     def _start(self, client: Forward, frame: bytes, result: concurrent.futures.Future[bytes | str]) -> None:
         async def execute() -> None:
             peer, timeout_ms = Peer(client.host, client.port), int(TRANSFER_TIMEOUT_S * 1000)
-            result.set_result(await self._requests.exchange(peer, bytearray(frame), timeout_ms=timeout_ms))
+            result.set_result(
+                await self._requests.exchange(
+                    peer, bytearray(frame), timeout_ms=timeout_ms, principal=client.principal, listener=client.listener
+                )
+            )
 
         if not self._requests.is_closed:
             task = self._loop.create_task(execute())

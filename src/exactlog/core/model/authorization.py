@@ -5,6 +5,10 @@ from typing import Protocol
 
 from msgspec import Struct
 
+ANONYMOUS = "User:ANONYMOUS"
+"""The principal of an unauthenticated connection."""
+BROKER_PRINCIPAL = "Broker:exactlog"
+"""The principal of the broker's own requests. No client can have it, because theirs start with `User:`."""
 CLUSTER_NAME = "kafka-cluster"
 """The name of the only resource of type CLUSTER."""
 

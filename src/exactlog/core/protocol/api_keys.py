@@ -16,6 +16,10 @@ from exactlog.core.model.errors import InvariantError
 from exactlog.core.protocol.messages.add_offsets_to_txn import AddOffsetsToTxnRequest, AddOffsetsToTxnResponse
 from exactlog.core.protocol.messages.add_partitions_to_txn import AddPartitionsToTxnRequest, AddPartitionsToTxnResponse
 from exactlog.core.protocol.messages.alter_configs import AlterConfigsRequest, AlterConfigsResponse
+from exactlog.core.protocol.messages.alter_user_scram_credentials import (
+    AlterUserScramCredentialsRequest,
+    AlterUserScramCredentialsResponse,
+)
 from exactlog.core.protocol.messages.api_versions import ApiVersionsRequest, ApiVersionsResponse
 from exactlog.core.protocol.messages.consumer_group_describe import (
     ConsumerGroupDescribeRequest,
@@ -25,11 +29,14 @@ from exactlog.core.protocol.messages.consumer_group_heartbeat import (
     ConsumerGroupHeartbeatRequest,
     ConsumerGroupHeartbeatResponse,
 )
+from exactlog.core.protocol.messages.create_acls import CreateAclsRequest, CreateAclsResponse
 from exactlog.core.protocol.messages.create_partitions import CreatePartitionsRequest, CreatePartitionsResponse
 from exactlog.core.protocol.messages.create_topics import CreateTopicsRequest, CreateTopicsResponse
+from exactlog.core.protocol.messages.delete_acls import DeleteAclsRequest, DeleteAclsResponse
 from exactlog.core.protocol.messages.delete_groups import DeleteGroupsRequest, DeleteGroupsResponse
 from exactlog.core.protocol.messages.delete_records import DeleteRecordsRequest, DeleteRecordsResponse
 from exactlog.core.protocol.messages.delete_topics import DeleteTopicsRequest, DeleteTopicsResponse
+from exactlog.core.protocol.messages.describe_acls import DescribeAclsRequest, DescribeAclsResponse
 from exactlog.core.protocol.messages.describe_cluster import DescribeClusterRequest, DescribeClusterResponse
 from exactlog.core.protocol.messages.describe_configs import DescribeConfigsRequest, DescribeConfigsResponse
 from exactlog.core.protocol.messages.describe_groups import DescribeGroupsRequest, DescribeGroupsResponse
@@ -42,6 +49,10 @@ from exactlog.core.protocol.messages.describe_topic_partitions import (
 from exactlog.core.protocol.messages.describe_transactions import (
     DescribeTransactionsRequest,
     DescribeTransactionsResponse,
+)
+from exactlog.core.protocol.messages.describe_user_scram_credentials import (
+    DescribeUserScramCredentialsRequest,
+    DescribeUserScramCredentialsResponse,
 )
 from exactlog.core.protocol.messages.end_txn import EndTxnRequest, EndTxnResponse
 from exactlog.core.protocol.messages.fetch import FetchRequest, FetchResponse
@@ -70,6 +81,8 @@ from exactlog.core.protocol.messages.offset_for_leader_epoch import (
     OffsetForLeaderEpochResponse,
 )
 from exactlog.core.protocol.messages.produce import ProduceRequest, ProduceResponse
+from exactlog.core.protocol.messages.sasl_authenticate import SaslAuthenticateRequest, SaslAuthenticateResponse
+from exactlog.core.protocol.messages.sasl_handshake import SaslHandshakeRequest, SaslHandshakeResponse
 from exactlog.core.protocol.messages.sync_group import SyncGroupRequest, SyncGroupResponse
 from exactlog.core.protocol.messages.txn_offset_commit import TxnOffsetCommitRequest, TxnOffsetCommitResponse
 from exactlog.core.protocol.messages.write_txn_markers import WriteTxnMarkersRequest, WriteTxnMarkersResponse
@@ -91,6 +104,7 @@ class ApiKey(IntEnum):
     SYNC_GROUP = 14
     DESCRIBE_GROUPS = 15
     LIST_GROUPS = 16
+    SASL_HANDSHAKE = 17
     API_VERSIONS = 18
     CREATE_TOPICS = 19
     DELETE_TOPICS = 20
@@ -102,13 +116,19 @@ class ApiKey(IntEnum):
     END_TXN = 26
     WRITE_TXN_MARKERS = 27
     TXN_OFFSET_COMMIT = 28
+    DESCRIBE_ACLS = 29
+    CREATE_ACLS = 30
+    DELETE_ACLS = 31
     DESCRIBE_CONFIGS = 32
     ALTER_CONFIGS = 33
     DESCRIBE_LOG_DIRS = 35
+    SASL_AUTHENTICATE = 36
     CREATE_PARTITIONS = 37
     DELETE_GROUPS = 42
     INCREMENTAL_ALTER_CONFIGS = 44
     OFFSET_DELETE = 47
+    DESCRIBE_USER_SCRAM_CREDENTIALS = 50
+    ALTER_USER_SCRAM_CREDENTIALS = 51
     DESCRIBE_CLUSTER = 60
     DESCRIBE_PRODUCERS = 61
     DESCRIBE_TRANSACTIONS = 65
@@ -168,6 +188,7 @@ _TABLE: Final = (
     _api(SyncGroupRequest, SyncGroupResponse),
     _api(DescribeGroupsRequest, DescribeGroupsResponse),
     _api(ListGroupsRequest, ListGroupsResponse),
+    _api(SaslHandshakeRequest, SaslHandshakeResponse),
     _api(ApiVersionsRequest, ApiVersionsResponse),
     _api(CreateTopicsRequest, CreateTopicsResponse),
     _api(DeleteTopicsRequest, DeleteTopicsResponse),
@@ -179,13 +200,19 @@ _TABLE: Final = (
     _api(EndTxnRequest, EndTxnResponse),
     _api(WriteTxnMarkersRequest, WriteTxnMarkersResponse),
     _api(TxnOffsetCommitRequest, TxnOffsetCommitResponse),
+    _api(DescribeAclsRequest, DescribeAclsResponse),
+    _api(CreateAclsRequest, CreateAclsResponse),
+    _api(DeleteAclsRequest, DeleteAclsResponse),
     _api(DescribeConfigsRequest, DescribeConfigsResponse),
     _api(AlterConfigsRequest, AlterConfigsResponse),
     _api(DescribeLogDirsRequest, DescribeLogDirsResponse),
+    _api(SaslAuthenticateRequest, SaslAuthenticateResponse),
     _api(CreatePartitionsRequest, CreatePartitionsResponse),
     _api(DeleteGroupsRequest, DeleteGroupsResponse),
     _api(IncrementalAlterConfigsRequest, IncrementalAlterConfigsResponse),
     _api(OffsetDeleteRequest, OffsetDeleteResponse),
+    _api(DescribeUserScramCredentialsRequest, DescribeUserScramCredentialsResponse),
+    _api(AlterUserScramCredentialsRequest, AlterUserScramCredentialsResponse),
     _api(DescribeClusterRequest, DescribeClusterResponse),
     _api(DescribeProducersRequest, DescribeProducersResponse),
     _api(DescribeTransactionsRequest, DescribeTransactionsResponse),

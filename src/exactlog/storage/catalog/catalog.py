@@ -1,8 +1,8 @@
 """The catalog: a node's metadata, in SQLite, with every commit synced (decision 0010).
 
-It holds the cluster id, the node id, the topics (id, partition count, configuration), dynamic broker configuration, the
-next free producer id, and the owner epoch. The owner epoch rises at every startup and is the leader epoch of all of the
-node's partitions.
+It holds the cluster id, the node id, the topics (id, partition count, configuration), dynamic broker configuration,
+users and ACLs, the next free producer id, and the owner epoch. The owner epoch rises at every startup and is the leader
+epoch of all of the node's partitions.
 
 A topic is `creating` until all its partitions exist, and `deleting` from before its deletion is acknowledged. It has a
 partition plan while partitions are being added. The next startup finishes or undoes all three, so a crash never leaves
@@ -25,12 +25,18 @@ from msgspec import Struct
 from exactlog.core.model.errors import DamageError
 from exactlog.core.model.ids import ProducerId
 from exactlog.core.model.limits import PRODUCER_ID_BLOCK_SIZE
+from exactlog.core.security.security_state_format import SecurityState, decode_security_state, encode_security_state
 
 CATALOG_NAME = "catalog.db"
 
 _FORMAT_VERSION = 1
-MEMBER_FORMAT_VERSION = 2
-"""The format of a cluster member's catalog. The tables are the same, but releases without clusters reject it."""
+_FORMAT_VERSIONS = {(False, False): 1, (True, False): 2, (False, True): 3, (True, True): 4}
+"""The format by (belongs to a cluster member, has ever had users or ACLs).
+
+The tables are always the same. The number makes a release without clusters, or without security, reject the catalog.
+"""
+_MEMBER_FORMAT_VERSIONS = {version for (is_member, _), version in _FORMAT_VERSIONS.items() if is_member}
+_SECURITY = "security"
 _STRICT_TABLES_SINCE = (3, 37)
 _HINTS = {
     sqlite3.SQLITE_BUSY: "stop the other program that has the file open",
@@ -237,6 +243,29 @@ class Catalog:
         """Replace the broker settings that were changed at run time."""
         self.put(f"{_BROKER_CONFIG}{scope}", json.dumps(dict(config)))
 
+    # --- users, ACLs and the format ---------------------------------------------------------------------------------
+
+    def security_state(self) -> SecurityState | None:
+        """Return the users and ACLs, or None if there have never been any. Raise `DamageError` if they are corrupt."""
+        found = self.get(_SECURITY)
+        return None if found is None else decode_security_state(found)
+
+    def set_security_state(self, state: SecurityState) -> None:
+        """Replace the users and ACLs. Raise `KafkaError` if they exceed a limit."""
+        text = encode_security_state(state)
+        with self._locked(), self._transaction():
+            self._put(_SECURITY, text)
+            self._put_format(is_member=self._number("format_version", default=0) in _MEMBER_FORMAT_VERSIONS)
+
+    def set_member(self, *, is_member: bool) -> None:
+        """Record whether the catalog belongs to a cluster member."""
+        with self._locked():
+            self._put_format(is_member=is_member)
+
+    def _put_format(self, *, is_member: bool) -> None:
+        row = self._connection.execute("SELECT 1 FROM settings WHERE name = ?", (_SECURITY,)).fetchone()
+        self._put("format_version", str(_FORMAT_VERSIONS[is_member, row is not None]))
+
     @contextmanager
     def _transaction(self) -> Iterator[None]:
         self._connection.execute("BEGIN IMMEDIATE")
@@ -260,10 +289,15 @@ class Catalog:
 
     def _check_format(self) -> None:
         found = self._number("format_version", default=0)
-        if found > (MEMBER_FORMAT_VERSION if self._allow_member else _FORMAT_VERSION):
+        if found > (newest := max(_FORMAT_VERSIONS.values())):
             raise DamageError(
-                f"{self._path}: catalog format {found} is newer than {_FORMAT_VERSION}, the newest supported one",
-                hint="open it with the version of exactlog that wrote it; format 2 belongs to a cluster member",
+                f"{self._path}: catalog format {found} is newer than {newest}, the newest supported one",
+                hint="open it with the version of exactlog that wrote it",
+            )
+        if found in _MEMBER_FORMAT_VERSIONS and not self._allow_member:
+            raise DamageError(
+                f"{self._path}: catalog format {found} belongs to a cluster member",
+                hint="start it with cluster.etcd, or run `exactlog cluster detach`",
             )
         if found < _FORMAT_VERSION:
             self._put("format_version", str(_FORMAT_VERSION))

@@ -187,12 +187,12 @@ def test_catalog_in_a_missing_directory_raises_damage_error(tmp_path):
 
 
 def test_newer_catalog_format_is_rejected_and_left_unchanged(open_catalog, path):
-    open_catalog().put("format_version", "2")
-    with pytest.raises(DamageError, match="format 2 is newer"):
+    open_catalog().put("format_version", "5")
+    with pytest.raises(DamageError, match="format 5 is newer"):
         open_catalog()
 
     connection = sqlite3.connect(path)
-    assert connection.execute("SELECT value FROM settings WHERE name = 'format_version'").fetchone() == ("2",)
+    assert connection.execute("SELECT value FROM settings WHERE name = 'format_version'").fetchone() == ("5",)
     connection.close()
 
 

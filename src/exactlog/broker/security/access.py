@@ -1,0 +1,72 @@
+"""Holds the broker's users and ACLs, and changes them durably."""
+
+import asyncio
+import os
+from collections.abc import Callable
+from concurrent.futures import Executor
+from typing import TypeVar
+
+from exactlog.broker.rejection_log import logged_error
+from exactlog.broker.security.passwords import Passwords
+from exactlog.core.config.broker_configs import BrokerConfig
+from exactlog.core.model.error_code import ErrorCode
+from exactlog.core.security.acl_authorizer import AclAuthorizer
+from exactlog.core.security.security_state_format import SECRET_BYTES, SecurityState
+from exactlog.storage.catalog.catalog import Catalog
+
+Result = TypeVar("Result")
+
+
+class AccessControl:
+    """The users and ACLs of one broker.
+
+    Attributes:
+        state: the current users and ACLs. A change replaces it.
+        authorizer: decides by the stored ACLs. It is None unless `acl.enabled` is set.
+
+    Raises:
+        DamageError: the catalog's users and ACLs are malformed.
+    """
+
+    def __init__(self, config: BrokerConfig, catalog: Catalog, executor: Executor) -> None:
+        self._catalog = catalog
+        self._executor = executor
+        self._changing = asyncio.Lock()
+        self.state = SecurityState(os.urandom(SECRET_BYTES))
+        self.passwords = Passwords(lambda: self.state)
+        self.authorizer: AclAuthorizer | None = None
+        if config.acl_enabled:
+            self.authorizer = AclAuthorizer(
+                super_users=config.super_principals, allow_without_acl=config.allow_everyone_if_no_acl_found
+            )
+        self.reload(catalog)
+
+    def reload(self, catalog: Catalog) -> None:
+        """Use the users and ACLs of this catalog, as a follower must after each change. Any thread may call this."""
+        self._use(catalog.security_state() or self.state)
+
+    async def change(self, compute: Callable[[SecurityState], tuple[SecurityState, Result]]) -> Result:
+        """Store and use the state that `compute` returns, and return its result. It runs in a thread.
+
+        Raises:
+            KafkaError: POLICY_VIOLATION above a limit, or KAFKA_STORAGE_ERROR.
+        """
+
+        def apply() -> Result:
+            state, result = compute(self.state)
+            if state != self.state:
+                self._catalog.set_security_state(state)
+                self._use(state)
+            return result
+
+        async with self._changing:
+            try:
+                return await asyncio.get_running_loop().run_in_executor(self._executor, apply)
+            except OSError as error:
+                reason = f"cannot store the users and ACLs: {error}"
+                raise logged_error("a change of users or ACLs", ErrorCode.KAFKA_STORAGE_ERROR, reason) from error
+
+    def _use(self, state: SecurityState) -> None:
+        if self.authorizer is not None and state.acls != self.state.acls:
+            self.authorizer.load(state.acls)
+        self.state = state

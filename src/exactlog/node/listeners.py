@@ -1,0 +1,116 @@
+"""Opens the listeners of a broker, and puts TLS and SASL in front of their connections.
+
+A broker with only plaintext listeners imports neither.
+"""
+
+import asyncio
+import ipaddress
+import logging
+from collections.abc import Callable
+
+from msgspec.structs import replace
+
+from exactlog.broker.security.access import AccessControl
+from exactlog.broker.security.failures import log_failure
+from exactlog.core.config.broker_configs import BrokerConfig
+from exactlog.core.config.listeners import Listener, SecurityProtocol
+from exactlog.network.connection import Connection
+from exactlog.network.server import TcpServer, bind
+
+_logger = logging.getLogger(__name__)
+
+
+def check_certificates(config: BrokerConfig) -> None:
+    """Raise `ConfigError` if TLS is used and its files cannot be loaded."""
+    if config.http_protocol.has_tls or any(listener.protocol.has_tls for listener in config.client_listeners):
+        from exactlog.network.tls import Certificates  # noqa: PLC0415
+
+        Certificates(config, config.ssl_client_auth)
+
+
+async def open_listeners(
+    listeners: list[Listener], server: TcpServer, config: BrokerConfig, access: AccessControl
+) -> None:
+    """Serve each listener. Its entry in the list gets the bound address before a client can connect to it.
+
+    Raises:
+        ConfigError: a certificate cannot be loaded.
+        ListenError: an address cannot be bound.
+    """
+    preparers = [_preparer(listener, server, config, access) for listener in listeners]
+    for index, prepare in enumerate(preparers):
+        listening = await bind(listeners[index].host, listeners[index].port)
+        host, port = listening.getsockname()[:2]
+        listeners[index] = replace(listeners[index], host=host, port=port)
+        await server.serve(listening, prepare)
+    for notice in security_notices(listeners, config, access):
+        _logger.warning("%s", notice)
+
+
+def _preparer(
+    listener: Listener, server: TcpServer, config: BrokerConfig, access: AccessControl
+) -> Callable[[Connection], asyncio.BaseProtocol]:
+    """Return the function that sets up a new connection and returns the protocol of its socket."""
+    name, protocol = listener.name, listener.protocol
+
+    def prepare_plaintext(connection: Connection) -> asyncio.BaseProtocol:
+        connection.listener = name
+        return connection
+
+    if protocol is SecurityProtocol.PLAINTEXT:
+        return prepare_plaintext
+
+    from exactlog.broker.security.sasl_login import SaslLogin  # noqa: PLC0415
+    from exactlog.network.tls import Certificates, TlsLayer  # noqa: PLC0415
+
+    client_auth = "none" if protocol.has_sasl else config.ssl_client_auth
+    certificates = Certificates(config, client_auth) if protocol.has_tls else None
+
+    def prepare(connection: Connection) -> asyncio.BaseProtocol:
+        connection.listener = name
+        connection.require_login(
+            SaslLogin(config, access, server.handler) if protocol.has_sasl else None,
+            timeout_ms=config.connection_authentication_timeout_ms,
+            frame_bytes_max=config.sasl_server_max_receive_size,
+        )
+        if certificates is None:
+            return connection
+        return TlsLayer(
+            connection,
+            certificates.context(),
+            on_established=(lambda _: None) if protocol.has_sasl else connection.authenticate,
+            on_failed=lambda host, reason: log_failure(host, f"listener {name}", reason),
+        )
+
+    return prepare
+
+
+def security_notices(listeners: list[Listener], config: BrokerConfig, access: AccessControl) -> list[str]:
+    """List what an operator may have overlooked in the security settings."""
+    opened = {listener.name for listener in listeners}
+    notices = [
+        f"listener {entry} is skipped, because exactlog has no controllers"
+        for entry in config.listeners
+        if entry.partition(":")[0].upper() not in opened
+    ]
+    protocols = {listener.protocol for listener in listeners}
+    for listener in listeners:
+        protocol = listener.protocol
+        if ipaddress.ip_address(listener.host).is_loopback:
+            continue
+        if not protocol.has_sasl and not (protocol.has_tls and config.ssl_client_auth == "required"):
+            power = "acts as User:ANONYMOUS" if config.acl_enabled else "can read, write and delete all data"
+            notices.append(
+                f"NO AUTHENTICATION on {listener}: anyone who can reach this address {power}; see docs/security.md"
+            )
+        elif not protocol.has_tls:
+            notices.append(f"NO ENCRYPTION on {listener}: records and PLAIN passwords can be read on the network")
+    if config.ssl_client_auth != "none" and SecurityProtocol.SSL not in {*protocols, config.http_protocol}:
+        notices.append("ssl.client.auth has no effect, because no listener has the protocol SSL")
+    if access.state.acls and not config.acl_enabled:
+        notices.append(f"{len(access.state.acls)} stored ACLs are NOT ENFORCED, because acl.enabled is false")
+    if config.acl_enabled and not (
+        config.super_principals or access.state.acls or config.allow_everyone_if_no_acl_found
+    ):
+        notices.append("every request is denied, because there are no ACLs and super.users is empty")
+    return notices
