@@ -1,12 +1,16 @@
 """Consumers that read from followers."""
 
 import json
+import random
 from concurrent.futures import ThreadPoolExecutor
 
 import pytest
 from confluent_kafka import OFFSET_BEGINNING, Consumer, TopicPartition
 from confluent_kafka.admin import AdminClient, NewTopic
 
+from exactlog.client import IsolationLevel
+from exactlog.client import TopicPartition as Place
+from exactlog.client.wire.fetched_batches import classify_batches
 from exactlog.cluster.serving import followed_topics
 from exactlog.core.codec.message_codec import decode
 from exactlog.core.model.error_code import ErrorCode
@@ -225,3 +229,49 @@ def test_returning_follower_reports_the_same_aborted_transactions_as_the_leader(
     own, leaders = (fetch(cluster, node_id, 0, isolation_level=1) for node_id in (follower, cluster.leader))
     assert [each.first_offset for each in own.aborted_transactions] == [2, 6, 10]
     assert (own.aborted_transactions, bytes(own.records)) == (leaders.aborted_transactions, bytes(leaders.records))
+
+
+def committed_records(cluster, node_id):
+    """Read a partition as a read_committed consumer does, and return (offset, key, value) for each record."""
+    found, offset = [], 0
+    while True:
+        data = fetch(cluster, node_id, offset, isolation_level=1)
+        if data.error_code == ErrorCode.NOT_LEADER_OR_FOLLOWER:  # a replaced segment was deleted before the reload
+            continue
+        assert data.error_code == ErrorCode.NONE
+        if offset >= data.last_stable_offset:
+            return found
+        for batch in classify_batches(
+            data.records,
+            data.aborted_transactions,
+            place=Place("orders", 0),
+            from_offset=offset,
+            isolation=IsolationLevel.READ_COMMITTED,
+        ):
+            if batch.is_visible:
+                found += [(each.offset, each.key, each.value) for each in batch.records() if each.offset >= offset]
+            offset = batch.header.next_offset
+
+
+def test_follower_serves_the_latest_committed_values_while_compaction_swaps_segments():
+    config = {**FAST, **SMALL, "log.cleaner.backoff.ms": 10}
+    with Cluster(config=config) as cluster:
+        follower, admin = a_follower(cluster), AdminClient({"bootstrap.servers": cluster.bootstrap_servers})
+        compacted = {"cleanup.policy": "compact", "segment.bytes": 300, "min.cleanable.dirty.ratio": 0.01}
+        admin.create_topics([NewTopic("orders", 1, config=compacted)])["orders"].result(WAIT_S)
+        producer = new_producer(cluster.bootstrap_servers, **{"transactional.id": "app"})
+        producer.init_transactions(WAIT_S)
+        chance, latest = random.Random(7), {}
+        for number in range(30):
+            key, is_aborted = b"%d" % chance.randrange(4), chance.random() < 0.4
+            producer.begin_transaction()
+            producer.produce("orders", b"aborted" if is_aborted else b"%d" % number, key, partition=0)
+            assert producer.flush(WAIT_S) == 0
+            (producer.abort_transaction if is_aborted else producer.commit_transaction)(WAIT_S)
+            latest |= {} if is_aborted else {key: b"%d" % number}
+            wait_until(lambda: fetch(cluster, follower, 0).last_stable_offset == 2 * number + 2)  # noqa: B023  called immediately
+            records = committed_records(cluster, follower)
+            assert {key: value for _, key, value in records} == latest
+            assert b"aborted" not in [value for _, _, value in records]
+        wait_until(lambda: len(committed_records(cluster, follower)) <= 8)
+        wait_until(lambda: committed_records(cluster, follower) == committed_records(cluster, cluster.leader))

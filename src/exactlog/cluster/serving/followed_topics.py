@@ -108,6 +108,7 @@ class FollowedTopics(TopicRegistry):
                 await self._replay(feed, partition, published)
                 published, added_bytes = await self._load(feed, since=partition.high_watermark)
                 _advance(partition, published, added_bytes)
+                self._store.close_files(feed.key)  # readers may have opened replaced segments during the load
         except Exception as error:  # noqa: BLE001  only this partition is affected, and its next use tries again
             _errors.log(name, f"cannot serve reads of {feed.key} on this follower: {error!r}")
             self.close_partition(name, str(error))
