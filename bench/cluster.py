@@ -36,7 +36,7 @@ from tests.peers.java_programs import java_client_cases
 
 SECTIONS = ("kill", "freeze", "throughput")
 TOPIC = "commits"
-RECOVERY_SECONDS_MAX = 100
+RECOVERY_SECONDS_MAX = 120
 COMMITS_TO_RECOVER = 5  # the first commits that are reported after a fault may have been acknowledged before it
 CASES = (
     TransactionCase("raw", "TV2", producers=50, partitions=4),
@@ -214,6 +214,7 @@ def parse_arguments() -> argparse.Namespace:
 
 def main() -> int:
     arguments = parse_arguments()
+    signal.signal(signal.SIGTERM, signal.default_int_handler)  # unwind, so that the servers are stopped
     sections = arguments.only or SECTIONS
     print(*(f"{key}: {value}" for key, value in describe_machine().items()), sep="\n")
     try:

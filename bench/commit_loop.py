@@ -15,14 +15,19 @@ PAUSE_S = 0.05
 
 def commit_with_librdkafka(bootstrap_servers: str, topic: str) -> None:
     settings = {"bootstrap.servers": bootstrap_servers, "transactional.id": f"librdkafka-{topic}"}
-    producer = Producer({**settings, "log_level": 0})
-    producer.init_transactions()
     while True:
-        producer.begin_transaction()
-        producer.produce(topic, b"x")
-        if _commit_or_abort(producer):
-            print("committed", flush=True)
-        time.sleep(PAUSE_S)
+        try:
+            producer = Producer({**settings, "log_level": 0})
+            producer.init_transactions()
+            while True:
+                producer.begin_transaction()
+                producer.produce(topic, b"x")
+                if _commit_or_abort(producer):
+                    print("committed", flush=True)
+                time.sleep(PAUSE_S)
+        except KafkaException as error:  # an abort after a timeout can fail with a fatal INVALID_TXN_STATE
+            print(f"opening a new producer after: {error!r}", file=sys.stderr)
+            time.sleep(PAUSE_S)
 
 
 def _commit_or_abort(producer: Producer) -> bool:
