@@ -91,6 +91,8 @@ def refuse(request: Message, refusal: Refusal) -> Message:
             values["results"] = tuple(
                 AlterUserScramCredentialsResult(user=user, **failure) for user in dict.fromkeys(users)
             )
+        case _:
+            pass
     return APIS[request.api_key].response(**values)
 
 

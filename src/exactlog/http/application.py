@@ -8,17 +8,20 @@ from time import perf_counter
 from typing import Final
 
 from msgspec import Struct
+from msgspec.structs import replace
 from starlette.responses import Response
 from starlette.routing import compile_path
 from starlette.types import Message, Receive, Scope, Send
 
 from exactlog.broker.dispatch import LATENCY_BOUNDS_S
 from exactlog.broker.services import BrokerServices
+from exactlog.core.model.authorization import ANONYMOUS
 from exactlog.core.model.errors import ExactlogError
 from exactlog.core.model.metrics import Counter, Histogram
 from exactlog.http import monitoring, openapi
 from exactlog.http.activity import Activity
 from exactlog.http.api import ENDPOINTS, PREFIX
+from exactlog.http.authentication import Authenticator
 from exactlog.http.caller import Caller
 from exactlog.http.cluster_routing import serve_as_member
 from exactlog.http.console import pages
@@ -32,6 +35,7 @@ from exactlog.storage.fs.filesystem import Filesystem
 
 _logger = logging.getLogger(__name__)
 
+_PROBES: Final = frozenset({"/livez", "/readyz"})
 _UNMATCHED: Final = "unmatched"  # the route and method label of requests without a handler
 
 
@@ -49,17 +53,8 @@ class Application:
         self._services = services
         self._broker = broker
         self._filesystem = filesystem
-        self._token = services.config.http_token.encode()
-        self._routes = _compile(
-            [
-                *((endpoint.method, endpoint.path, endpoint) for endpoint in ENDPOINTS),
-                ("GET", "/metrics", monitoring.metrics),
-                ("GET", "/livez", monitoring.live),
-                ("GET", "/readyz", monitoring.ready),
-                ("GET", "/openapi.json", _openapi),
-                *pages.ROUTES,
-            ]
-        )
+        self.authenticator = Authenticator(services)
+        self._routes = _compile(ROUTES)
         self._instruments: dict[tuple[str, str, int], tuple[Counter, Histogram]] = {}
         services.metrics.gauge(
             "exactlog_http_streams", "Open event streams and long polls.", read=lambda: self.state.waits.count
@@ -86,7 +81,7 @@ class Application:
         self.state.requests_in_flight += 1
         try:
             try:
-                check_request(scope["method"], scope["path"], exchange.headers, token=self._token)
+                await self._admit(exchange)
                 route, handler = self._find_handler(exchange)
                 method = scope["method"]
                 self._check_load(route)
@@ -111,6 +106,15 @@ class Application:
             self.state.body_bytes_in_flight -= exchange.body_bytes
             if status:
                 self._measure(method, route, status, perf_counter() - began)
+
+    async def _admit(self, exchange: Exchange) -> None:
+        """Check the request's origin, and give its caller the client's identity. Health probes stay anonymous."""
+        scope, headers, caller = exchange.scope, exchange.headers, exchange.caller
+        check_request(scope["method"], headers, is_authenticated=self.authenticator.is_required)
+        if scope["path"] not in _PROBES:
+            certified = scope["state"].get("principal", ANONYMOUS)
+            identity = await self.authenticator.identify(headers, certified=certified, host=caller.peer.host)
+            exchange.caller = replace(caller, identity=identity)
 
     def _check_load(self, route: str) -> None:
         """Reject a request under overload. The liveness probe is exempt, because its failure causes a restart."""
@@ -165,3 +169,14 @@ def _error_response(exchange: Exchange, error: Exception) -> Response:
 
 async def _openapi(_: Exchange) -> Response:
     return Response(openapi.document(), media_type="application/json")
+
+
+ROUTES: Final[tuple[tuple[str, str, Handler], ...]] = (
+    *((endpoint.method, endpoint.path, endpoint) for endpoint in ENDPOINTS),
+    ("GET", "/metrics", monitoring.metrics),
+    ("GET", "/livez", monitoring.live),
+    ("GET", "/readyz", monitoring.ready),
+    ("GET", "/openapi.json", _openapi),
+    *pages.ROUTES,
+)
+"""The method, path and handler of every route."""

@@ -5,6 +5,7 @@ from collections.abc import AsyncIterator
 from contextlib import asynccontextmanager, suppress
 
 from msgspec import Struct
+from msgspec.structs import replace
 
 from exactlog.broker.services import BrokerServices
 from exactlog.broker.topics.partition_lookup import OPENING_WAIT_S, closed_partitions, offline_reason
@@ -12,10 +13,11 @@ from exactlog.broker.topics.topic_registry import Topic
 from exactlog.client.ports import Client, ClientSettings
 from exactlog.client.wire.addresses import Address
 from exactlog.client.wire.client import WireClient
-from exactlog.core.model.authorization import ANONYMOUS, Operation, Requester, ResourceType
+from exactlog.core.model.authorization import BROKER_PRINCIPAL, Operation, Requester, ResourceType
 from exactlog.core.model.error_code import ErrorCode
 from exactlog.core.model.errors import NotFoundError, UnavailableError
 from exactlog.core.model.ids import TopicPartition
+from exactlog.http.authentication import Identity
 from exactlog.http.limits import BROKER_TIMEOUT_MS
 from exactlog.http.local_connection import CLIENT_ID, LocalBroker, LocalConnection
 from exactlog.http.problems import ProblemError, unavailable
@@ -35,12 +37,24 @@ class Caller(Struct, frozen=True):
     broker: LocalBroker
     filesystem: Filesystem
     peer: Peer
+    identity: Identity = Identity()
+
+    def as_broker(self) -> "Caller":
+        """Return access for the server's own housekeeping, which the stored ACLs do not restrict."""
+        return replace(self, identity=Identity(BROKER_PRINCIPAL)) if self.services.config.acl_enabled else self
 
     async def client(self, timeout_ms: int = BROKER_TIMEOUT_MS) -> Client:
         """Return a Kafka client for this request. It has no sockets to close, and no stale metadata."""
         advertised = self.services.advertised()
         address = Address(advertised.host, advertised.port)
-        connection = LocalConnection(self.broker, self.peer, address, await self.broker.versions(self.peer), timeout_ms)
+        connection = LocalConnection(
+            self.broker,
+            self.peer,
+            address,
+            await self.broker.versions(self.peer),
+            timeout_ms,
+            principal=self.identity.principal,
+        )
         settings = ClientSettings(client_id=CLIENT_ID, deadline_ms=timeout_ms, backoff_ms=5)
         return WireClient([address], settings, connection=connection)
 
@@ -60,11 +74,16 @@ class Caller(Struct, frozen=True):
         """Return whether the authorizer allows the operation."""
         if self.services.allows_everything:
             return True
-        requester = Requester(ANONYMOUS, self.peer.host, CLIENT_ID)
+        requester = Requester(self.identity.principal, self.peer.host, CLIENT_ID)
         return self.services.authorizer.is_allowed(requester, operation, resource_type, name)
 
+    def may_describe(self, topic: str) -> bool:
+        """Return whether the client may see a topic's name and offsets."""
+        return self.allows(Operation.DESCRIBE, ResourceType.TOPIC, topic)
+
     def require(self, operation: Operation, resource_type: ResourceType, name: str) -> None:
-        """Raise a 403 problem unless the authorizer allows the operation."""
+        """Raise a 403 problem unless the authorizer allows the operation, or 401 if the password is no longer valid."""
+        self.identity.check_is_current(self.services)
         if not self.allows(operation, resource_type, name):
             detail = f"{operation.name} on {resource_type.name.lower()} {name} is not allowed"
             raise ProblemError(403, "not-allowed", detail)

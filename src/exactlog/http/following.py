@@ -6,6 +6,7 @@ from typing import Final
 
 import msgspec
 
+from exactlog.core.model.authorization import Operation, ResourceType
 from exactlog.core.model.errors import ExactlogError, VersionUnknownError
 from exactlog.http.exchange import Exchange
 from exactlog.http.models import Isolation
@@ -30,6 +31,7 @@ async def wait_for_version(exchange: Exchange, log: PartitionLog, version: int, 
         if now() >= deadline or waits.is_stopping:
             raise VersionUnknownError(str(log.topic_partition), newest=log.table.version)
         await waits.changed(log, min(deadline - now(), _VERSION_POLL_S))
+        _check_may_read(exchange, log)
         await publish(log)
 
 
@@ -41,6 +43,7 @@ async def poll(
     while True:
         await publish(log)
         page = await read_page(log, start, isolation=isolation, limit=limit)
+        _check_may_read(exchange, log)
         if page.found or now() >= deadline or waits.is_stopping:
             return page
         start = page.next_offset
@@ -68,10 +71,16 @@ async def stream(exchange: Exchange, log: PartitionLog, start: int, isolation: I
             else:
                 await asyncio.sleep(0)
             page = await read(page.next_offset)
+            _check_may_read(exchange, log)
             content = _events(log, page)
     except (ExactlogError, OSError) as error:
         last = b"event: error\ndata: %b\n\n" % msgspec.json.encode(as_problem(error).problem)
     await send({"type": "http.response.body", "body": last})
+
+
+def _check_may_read(exchange: Exchange, log: PartitionLog) -> None:
+    """Repeat the check of the request's start, because its user or ACL may have been deleted during a wait."""
+    exchange.caller.require(Operation.READ, ResourceType.TOPIC, log.topic_partition.topic)
 
 
 def _events(log: PartitionLog, page: Page) -> bytes:

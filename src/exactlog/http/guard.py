@@ -1,13 +1,11 @@
 """Decides whether a request may reach the server at all.
 
-Without a token, the server listens on loopback, and the threat is a web page in the user's browser. Such a page can
-send requests to this server under its own origin, which the `Origin` check rejects. It can also point its own host
-name at 127.0.0.1 (DNS rebinding), which the `Host` check rejects. With a token, any host name is accepted, because the
-page does not have the token. The origin is still checked, because a browser resends Basic credentials by itself.
+Without authentication, the server listens on loopback, and the threat is a web page in the user's browser. Such a page
+can send requests to this server under its own origin, which the `Origin` check rejects. It can also point its own host
+name at 127.0.0.1 (DNS rebinding), which the `Host` check rejects. With authentication, any host name is accepted,
+because the page has no credentials. The origin is still checked, because a browser resends them by itself.
 """
 
-import base64
-import hmac
 import ipaddress
 import re
 from collections.abc import Mapping
@@ -27,9 +25,7 @@ SECURITY_HEADERS: Final = (
     (b"cache-control", b"no-store"),
 )
 
-_PROBES: Final = frozenset({"/livez", "/readyz"})
 _HOST: Final = re.compile(r"(?:\[(?P<ipv6>[0-9a-f:.]+)\]|(?P<name>[a-z0-9.-]+))(?::[0-9]{1,5})?")
-_CHALLENGE: Final = {"www-authenticate": 'Basic realm="exactlog", charset="UTF-8"'}  # makes a browser prompt
 
 
 def is_loopback(address: str) -> bool:
@@ -40,15 +36,15 @@ def is_loopback(address: str) -> bool:
         return False
 
 
-def check_request(method: str, path: str, headers: Mapping[bytes, bytes], *, token: bytes) -> None:
-    """Raise a 401 or 403 problem unless the request is allowed. Health probes need no token."""
+def check_request(method: str, headers: Mapping[bytes, bytes], *, is_authenticated: bool) -> None:
+    """Raise a 403 problem unless the host and origin are allowed. `is_authenticated` says if clients must log in."""
     host = headers.get(b"host", b"").lower()
-    if not token and not _is_loopback_host(host):
+    if not is_authenticated and not _is_loopback_host(host):
         raise ProblemError(
             403,
             "not-allowed",
             f"the Host header {host.decode('latin-1')!r} does not name this machine",
-            hint="Use localhost or 127.0.0.1, or set http.token to allow other names.",
+            hint="Use localhost or 127.0.0.1, or set up users or http.token to allow other names.",
         )
     origin = headers.get(b"origin")
     is_foreign = origin is not None and origin.lower() not in {b"http://" + host, b"https://" + host}
@@ -57,27 +53,9 @@ def check_request(method: str, path: str, headers: Mapping[bytes, bytes], *, tok
         is_foreign |= method != "GET" or headers.get(b"sec-fetch-dest") != b"document"
     if is_foreign:
         raise ProblemError(403, "not-allowed", "requests from web pages of another origin are not allowed")
-    if token and path not in _PROBES and not hmac.compare_digest(_credential(headers), token):
-        raise ProblemError(
-            401,
-            "not-allowed",
-            "the request has no token, or a wrong one",
-            hint="Send `Authorization: Bearer TOKEN`. In a browser, enter the token as the password of any user.",
-            headers=_CHALLENGE,
-        )
 
 
 @lru_cache(maxsize=16)
 def _is_loopback_host(host: bytes) -> bool:
     match = _HOST.fullmatch(host.decode("latin-1"))
     return match is not None and (match["name"] == "localhost" or is_loopback(match["name"] or match["ipv6"]))
-
-
-def _credential(headers: Mapping[bytes, bytes]) -> bytes:
-    scheme, _, value = headers.get(b"authorization", b"").partition(b" ")
-    if scheme.lower() == b"bearer":
-        return value.strip()
-    try:
-        return base64.b64decode(value).partition(b":")[2] if scheme.lower() == b"basic" else b""
-    except ValueError:
-        return b""

@@ -11,6 +11,7 @@ from exactlog.client.wire.addresses import Address
 from exactlog.client.wire.broker_versions import BrokerVersions, served_versions
 from exactlog.core.codec.message_codec import decode, encode
 from exactlog.core.codec.message_schema import Message
+from exactlog.core.model.authorization import ANONYMOUS
 from exactlog.core.model.errors import UnavailableError
 from exactlog.core.protocol.api_keys import APIS
 from exactlog.core.protocol.headers import (
@@ -40,7 +41,9 @@ class LocalBroker(LocalRequests):
         """Return the broker's API versions and features."""
         if self._versions is None:
             request = ApiVersionsRequest(client_software_name=CLIENT_ID, client_software_version="1")
-            response = await self.request(peer, request, ApiVersionsResponse, version=_API_VERSIONS_VERSION)
+            response = await self.request(
+                peer, request, ApiVersionsResponse, version=_API_VERSIONS_VERSION, principal=ANONYMOUS
+            )
             self._versions = served_versions("this broker", response)
         return self._versions
 
@@ -51,6 +54,7 @@ class LocalBroker(LocalRequests):
         response: type[Response],
         *,
         version: int,
+        principal: str,
         timeout_ms: int = BROKER_TIMEOUT_MS,
     ) -> Response:
         """Execute a request on behalf of the HTTP client at `peer`, and return its response.
@@ -60,7 +64,7 @@ class LocalBroker(LocalRequests):
         """
         header = RequestHeader(api_key=request.api_key, api_version=version, correlation_id=0, client_id=CLIENT_ID)
         frame = bytearray().join([encode_request_header(header), *encode(request, version)])
-        content = await self.exchange(peer, frame, timeout_ms=timeout_ms)
+        content = await self.exchange(peer, frame, timeout_ms=timeout_ms, principal=principal)
         if isinstance(content, str):
             raise UnavailableError(f"the broker did not respond to {APIS[request.api_key].name} ({content})")
         header_version = response_header_version(request.api_key, version)
@@ -71,13 +75,21 @@ class LocalConnection:
     """The client's view of a `LocalBroker`. It implements `BrokerConnection` for one HTTP client."""
 
     def __init__(
-        self, broker: LocalBroker, peer: Peer, address: Address, versions: BrokerVersions, timeout_ms: int
+        self,
+        broker: LocalBroker,
+        peer: Peer,
+        address: Address,
+        versions: BrokerVersions,
+        timeout_ms: int,
+        *,
+        principal: str,
     ) -> None:
         self.request_timeout_ms = timeout_ms
         self.address = address
         self.versions = versions
         self._broker = broker
         self._peer = peer
+        self._principal = principal
 
     async def request(
         self,
@@ -89,7 +101,12 @@ class LocalConnection:
     ) -> Response:
         """See `BrokerConnection`."""
         return await self._broker.request(
-            self._peer, request, response, version=version, timeout_ms=timeout_ms or self.request_timeout_ms
+            self._peer,
+            request,
+            response,
+            version=version,
+            principal=self._principal,
+            timeout_ms=timeout_ms or self.request_timeout_ms,
         )
 
     async def send_without_response(self, request: Message, *, version: int) -> None:

@@ -19,6 +19,7 @@ from exactlog.client.transactions import OPEN_STATES
 from exactlog.core.model.authorization import CLUSTER_NAME, Operation, ResourceType
 from exactlog.core.model.errors import ExactlogError
 from exactlog.core.model.metrics import Histogram
+from exactlog.http.caller import Caller
 from exactlog.http.exchange import Exchange, json_response
 from exactlog.http.models import GroupDetail, Health
 from exactlog.http.operations.groups import describe_groups
@@ -56,7 +57,7 @@ async def ready(exchange: Exchange) -> Response:
 
 
 def health_notes(services: BrokerServices) -> list[str]:
-    """Describe the problems of partitions. Probes need no token, so this names no topics or paths."""
+    """Describe the problems of partitions. Probes are anonymous, so this names no topics or paths."""
     failing = sum(log.failure is None and log.storage_error is not None for log in services.topics.open_partitions())
     counts = {"offline partitions": _offline_count(services), "partitions whose last write failed": failing}
     return [f"{what}: {count}" for what, count in counts.items() if count]
@@ -75,9 +76,9 @@ async def metrics(exchange: Exchange) -> Response:
     scrape.gauge("exactlog_group_metrics_available", "1 if this scrape includes the groups.", groups is not None)
     _add_groups(scrape, groups or ())
     _add_registry(scrape, caller.services)
-    _add_broker(scrape, caller.services)
+    _add_broker(scrape, caller)
     if not caller.services.is_follower:  # its open partitions would be counted twice in sums over all members
-        _add_partitions(scrape, caller.services)
+        _add_partitions(scrape, caller)
     if caller.services.cluster is not None:
         _add_cluster(scrape, caller.services.cluster)
     registry = CollectorRegistry()
@@ -124,10 +125,12 @@ def _add_registry(scrape: _Scrape, services: BrokerServices) -> None:
             scrape.counter(name, family.description, instrument.value, request=labels["api"])
 
 
-def _add_broker(scrape: _Scrape, services: BrokerServices) -> None:
+def _add_broker(scrape: _Scrape, caller: Caller) -> None:
+    services = caller.services
     topics = services.topics.topics()
     for topic in topics:
-        scrape.gauge("kafka_topic_partitions", "Partitions of the topic.", topic.partition_count, topic=topic.name)
+        if caller.may_describe(topic.name):
+            scrape.gauge("kafka_topic_partitions", "Partitions of the topic.", topic.partition_count, topic=topic.name)
     count = sum(topic.partition_count for topic in topics)
     scrape.gauge("kafka_brokers", "Brokers in the cluster.", len(services.view().brokers))
     scrape.gauge("kafka_server_replicamanager_partitioncount", "Partitions on this broker.", count)
@@ -165,11 +168,13 @@ def _add_cluster(scrape: _Scrape, membership: Membership) -> None:
             scrape.gauge(name, description, member.entries_behind, node_id=node)
 
 
-def _add_partitions(scrape: _Scrape, services: BrokerServices) -> None:
+def _add_partitions(scrape: _Scrape, caller: Caller) -> None:
     records: Totals[str] = Totals()
     sizes: Totals[str] = Totals()
-    for log in services.topics.open_partitions():
+    for log in caller.services.topics.open_partitions():
         topic, partition = log.topic_partition
+        if not caller.may_describe(topic):
+            continue
         records[topic] += log.high_watermark - log.committed.opened_end_offset
         sizes[topic] += log.committed.size_bytes
         for name, description, value in (

@@ -17,7 +17,7 @@ Json = dict[str, Any]
 _ERRORS: Final = {
     307: "In a cluster: only the leader can serve this request. Send it to the URL in `Location`.",
     400: "The request is invalid.",
-    401: "The token is missing or wrong.",
+    401: "The password, certificate or token is missing or wrong.",
     403: "The host, the origin or the operation is not allowed.",
     404: "The resource, version or offset does not exist.",
     503: "The broker is overloaded, recovering or cannot write. Retry after `Retry-After` seconds.",
@@ -50,8 +50,14 @@ def document() -> bytes:
             "openapi": "3.1.0",
             "info": {"title": "exactlog", "version": __version__, "description": "The HTTP API of an exactlog broker."},
             "paths": paths,
-            "components": {"schemas": components, "securitySchemes": {"token": {"type": "http", "scheme": "bearer"}}},
-            "security": [{}, {"token": []}],
+            "components": {
+                "schemas": components,
+                "securitySchemes": {
+                    "token": {"type": "http", "scheme": "bearer"},
+                    "user": {"type": "http", "scheme": "basic"},
+                },
+            },
+            "security": [{}, {"token": []}, {"user": []}],
         }
     )
 

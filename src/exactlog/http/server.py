@@ -15,15 +15,18 @@ from uvicorn.protocols.http.httptools_impl import HttpToolsProtocol
 from uvicorn.server import ServerState
 
 from exactlog.broker.dispatch import Dispatcher
+from exactlog.broker.security.failures import log_failure
 from exactlog.broker.services import BrokerServices
 from exactlog.core.model.errors import ConfigError
 from exactlog.http.application import Application
+from exactlog.http.authentication import accepts_certificates
 from exactlog.http.guard import is_loopback
 from exactlog.http.limits import HEAD_BYTES_MAX, IDLE_TIMEOUT_S, RECEIVE_TIMEOUT_S, SEND_TIMEOUT_S
 from exactlog.http.local_connection import LocalBroker
 from exactlog.http.problems import MEDIA_TYPE, RETRY_AFTER_S, ProblemError, invalid, outcome_unknown, unavailable
 from exactlog.network.connection import Peer
 from exactlog.network.server import LISTEN_BACKLOG, bind
+from exactlog.network.tls import Certificates, TlsLayer
 from exactlog.storage.fs.filesystem import Filesystem
 
 _STOP_POLL_S: Final = 0.005
@@ -42,6 +45,9 @@ class HttpServer:
         self._broker = LocalBroker(dispatcher)
         self._application = Application(services, self._broker, filesystem)
         self._state = ServerState()
+        # A missing certificate is rejected with 401 instead of in the handshake, so that health probes need none.
+        client_auth = "requested" if accepts_certificates(self._config) else "none"
+        self._certificates = Certificates(self._config, client_auth) if self._config.http_protocol.has_tls else None
         self._listener: asyncio.AbstractServer | None = None
         services.metrics.gauge(
             "exactlog_http_connections", "Open HTTP connections.", read=lambda: len(self._state.connections)
@@ -52,15 +58,15 @@ class HttpServer:
 
         Raises:
             ListenError: the address cannot be bound.
-            ConfigError: the address is not loopback, and there is no token.
+            ConfigError: the address is not loopback, and clients need not authenticate.
         """
         listening = await bind(self._config.http_host, self._config.http_port) if bound is None else bound.dup()
         host, port = listening.getsockname()[:2]
-        if not self._config.http_token and not is_loopback(host):
+        if not self._application.authenticator.is_required and not is_loopback(host):
             listening.close()
             raise ConfigError(
-                f"http.host {self._config.http_host} is reachable from other machines, so http.token must be set",
-                hint="Set EXACTLOG_HTTP_TOKEN to a long random secret, or use --http-host 127.0.0.1.",
+                f"http.host {self._config.http_host} is reachable from other machines, so it needs users or http.token",
+                hint="Add a SASL_SSL listener, set EXACTLOG_HTTP_TOKEN to a secret, or use --http-host 127.0.0.1.",
             )
         config = Config(
             self._application,
@@ -75,14 +81,25 @@ class HttpServer:
         config.load()
         loop = asyncio.get_running_loop()
         self._listener = await loop.create_server(
-            lambda: _Protocol(config, self._state, self._connections_max), sock=listening, backlog=LISTEN_BACKLOG
+            lambda: self._make_protocol(config), sock=listening, backlog=LISTEN_BACKLOG
         )
         if not self._is_follower:
-            caller = self._application.caller(Peer(host, port))
+            caller = self._application.caller(Peer(host, port)).as_broker()
             recovery = loop.create_task(self._application.state.transactions.recover(caller))
             self._state.tasks.add(recovery)
             recovery.add_done_callback(self._state.tasks.discard)
         return host, port
+
+    def _make_protocol(self, config: Config) -> asyncio.Protocol:
+        protocol = _Protocol(config, self._state, self._connections_max)
+        if self._certificates is None:
+            return protocol
+        return TlsLayer(
+            protocol,
+            self._certificates.context(),
+            on_established=lambda principal: protocol.app_state.update(principal=principal),
+            on_failed=lambda host, reason: log_failure(host, "HTTP", reason),
+        )
 
     async def stop(self, *, drain_ms: int) -> None:
         """End the streams, give requests in flight `drain_ms` to finish, and close all connections."""

@@ -244,7 +244,7 @@ class TlsLayer(asyncio.Protocol):
         tls, size, filled = self._tls, len(buffer), 0
         try:
             while filled < size and (self._incoming.pending or tls.pending()):
-                count = cast("int", tls.read(size - filled, buffer[filled:]))  # type: ignore[arg-type]
+                count = cast("int", tls.read(size - filled, buffer[filled:]))
                 if not count:
                     self._has_peer_ended = True
                     break

@@ -104,7 +104,10 @@ class WireSecurityAdmin:
             "delete ACLs",
             DeleteAclsRequest(filters=entries),
             DeleteAclsResponse,
-            lambda response: [each for result in response.filter_results for each in (result, *result.matching_acls)],
+            lambda response: [
+                *response.filter_results,
+                *(each for of in response.filter_results for each in of.matching_acls),
+            ],
         )
         return sorted({Acl(*astuple(each)[2:]) for result in found.filter_results for each in result.matching_acls})
 

@@ -15,7 +15,7 @@ from starlette.responses import HTMLResponse, RedirectResponse, Response
 
 from exactlog import __version__
 from exactlog.client.transactions import OPEN_STATES
-from exactlog.core.model.authorization import Operation
+from exactlog.core.model.authorization import CLUSTER_NAME, Operation, ResourceType
 from exactlog.core.record.batch_builder import NewRecord
 from exactlog.http.activity import INTERVAL_MS, SAMPLES_MAX
 from exactlog.http.caller import Caller
@@ -75,7 +75,9 @@ class _ProduceForm(Input, frozen=True):
 
 
 async def _overview(exchange: Exchange) -> Response:
-    caller, samples = exchange.caller, exchange.server.activity.samples
+    caller = exchange.caller
+    sees_cluster = caller.allows(Operation.DESCRIBE, ResourceType.CLUSTER, CLUSTER_NAME)
+    samples = list(exchange.server.activity.samples) if sees_cluster else []
     listed = await topics.list_topics(caller)
     open_ones = await transactions.list_transactions(caller, OPEN_STATES - {"PrepareEpochFence"})
     return _render(

@@ -135,7 +135,9 @@ async def _produce(
         topic_data=(TopicProduceData(name=topic, partition_data=tuple(data)),),
     )
     try:
-        response = await caller.broker.request(caller.peer, request, ProduceResponse, version=_PRODUCE_VERSION)
+        response = await caller.broker.request(
+            caller.peer, request, ProduceResponse, version=_PRODUCE_VERSION, principal=caller.identity.principal
+        )
     except UnavailableError as error:
         raise outcome_unknown(error, has_key=terms is not None and terms.txn_id is not None) from error
     return response.responses[0].partition_responses

@@ -1,12 +1,13 @@
 """Describes consumer groups, with lag in records instead of offsets."""
 
 import asyncio
-from contextlib import suppress
 from typing import Final
 
 from exactlog.client.groups import CommittedOffset
 from exactlog.client.ports import Client
-from exactlog.core.model.errors import NotFoundError
+from exactlog.core.model.authorization import Operation, ResourceType
+from exactlog.core.model.error_code import ErrorCode
+from exactlog.core.model.errors import KafkaError, NotFoundError
 from exactlog.core.model.ids import TopicPartition
 from exactlog.core.model.topic_name import CONSUMER_OFFSETS
 from exactlog.http.caller import Caller
@@ -22,7 +23,11 @@ async def list_groups(caller: Caller) -> list[Group]:
     if caller.services.topics.by_name(CONSUMER_OFFSETS) is None:
         return []
     listings = await (await caller.client()).list_groups()
-    return [Group(each.group_id, each.state, each.protocol_type, each.group_type) for each in listings]
+    return [
+        Group(each.group_id, each.state, each.protocol_type, each.group_type)
+        for each in listings
+        if caller.allows(Operation.DESCRIBE, ResourceType.GROUP, each.group_id)
+    ]
 
 
 async def describe_group(caller: Caller, group_id: str) -> GroupDetail:
@@ -35,8 +40,13 @@ async def describe_groups(caller: Caller) -> list[GroupDetail]:
     describer = _Describer(caller, await caller.client())
     described = []
     for group in await list_groups(caller):
-        with suppress(NotFoundError):  # it was deleted after the listing
+        try:
             described.append(await describer.describe(group.group))
+        except NotFoundError:
+            pass  # it was deleted after the listing
+        except KafkaError as error:
+            if error.kafka_error is not ErrorCode.TOPIC_AUTHORIZATION_FAILED:  # it reads a topic that is hidden
+                raise
         await asyncio.sleep(0)
     return described
 
@@ -53,7 +63,8 @@ class _Describer:
         group = await self._client.describe_group(group_id)
         committed = await self._client.list_committed_offsets(group_id)
         readers = {key: member.member_id for member in group.members for key in member.assigned or ()}
-        keys = sorted(committed.keys() | readers)
+        may_describe = self._caller.may_describe
+        keys = sorted(key for key in committed.keys() | readers if may_describe(key.topic))
         await self._caller.open(keys)
         offsets = [await self._offset(key, committed.get(key), readers.get(key)) for key in keys]
         lags = [offset.lag for offset in offsets if offset.lag is not None]
@@ -63,7 +74,9 @@ class _Describer:
                 member.group_instance_id,
                 member.client_id,
                 member.client_host,
-                None if member.assigned is None else [PartitionName(*key) for key in member.assigned],
+                None
+                if member.assigned is None
+                else [PartitionName(*key) for key in member.assigned if may_describe(key.topic)],
             )
             for member in group.members
         ]

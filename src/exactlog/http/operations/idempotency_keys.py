@@ -62,7 +62,7 @@ class KeyIndex:
         caller.require(Operation.WRITE, ResourceType.TOPIC, KEYS_TOPIC)
         async with self._lock:
             if caller.services.topics.by_name(KEYS_TOPIC) is None:
-                await _create_topic(caller)
+                await _create_topic(caller.as_broker())
             log = await caller.log(KEYS_TOPIC, 0, Operation.WRITE)
             if log is not self._log:  # the first use, or the topic was deleted
                 self._log, self._offsets, self._scanned_to = log, OrderedDict(), 0

@@ -4,7 +4,7 @@ from collections.abc import Mapping
 
 from exactlog.client.ports import TopicListing
 from exactlog.core.config.definition import format_config_value
-from exactlog.core.model.authorization import Operation
+from exactlog.core.model.authorization import Operation, ResourceType
 from exactlog.core.model.errors import ExactlogError
 from exactlog.core.model.ids import TopicPartition
 from exactlog.http.caller import Caller
@@ -21,8 +21,11 @@ async def list_topics(caller: Caller, *, include_internal: bool = False) -> list
 
 
 async def describe_topic(caller: Caller, name: str) -> TopicDetail:
-    """Return a topic's partitions and configuration."""
-    caller.topic(name, Operation.DESCRIBE)
+    """Return a topic's partitions, and its configuration if the caller may describe that too."""
+    topic = caller.topic(name, Operation.DESCRIBE)
+    if not caller.allows(Operation.DESCRIBE_CONFIGS, ResourceType.TOPIC, name):
+        partitions = (await describe_partitions(caller, {name: topic.partition_count}))[name]
+        return TopicDetail(name, str(topic.topic_id), topic.is_internal or name == KEYS_TOPIC, partitions, [])
     found = await (await caller.client()).describe_topic(name)
     configs = [TopicConfig(each.name, each.value, each.source.name.lower(), each.is_default) for each in found.configs]
     partitions = (await describe_partitions(caller, {name: len(found.partitions)}))[name]
@@ -40,6 +43,7 @@ async def create_topic(caller: Caller, new: NewTopic) -> Topic:
     """Create a topic. It is usable on return."""
     if new.name == KEYS_TOPIC:
         raise invalid(f"the topic name {KEYS_TOPIC} is reserved")
+    caller.require(Operation.DESCRIBE, ResourceType.TOPIC, new.name)  # now, because the response describes the topic
     configs = {name: format_config_value(value) for name, value in new.config.items()}
     async with caller.changing(TOPIC_CHANGE_TIMEOUT_MS) as client:
         return _topic_of(await client.create_topic(new.name, partition_count=new.partitions or -1, configs=configs))

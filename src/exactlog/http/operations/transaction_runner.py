@@ -11,6 +11,7 @@ A request with a key looks up the key's newest receipt (see `idempotency_keys`):
 
 An attempt sends EndTxn only after its receipt is acknowledged. An attempt without a visible receipt can therefore never
 commit, and one with an open receipt is decided by the fence. Requests with the same key run one after another.
+Each principal has its own keys.
 """
 
 import asyncio
@@ -26,7 +27,7 @@ from msgspec import Struct
 
 from exactlog.client.transactions import ONGOING, OutcomeUnknownError, TransactionalProducer
 from exactlog.client.wire.record_distributor import stamp
-from exactlog.core.model.authorization import Operation
+from exactlog.core.model.authorization import ANONYMOUS, Operation
 from exactlog.core.model.errors import ExactlogError
 from exactlog.core.model.ids import Offset, TopicPartition
 from exactlog.core.model.topic_name import TRANSACTION_STATE
@@ -73,11 +74,13 @@ class TransactionRunner:
         if key is None:
             return _result(records, await self._attempt(caller, records, offsets, None))
         fingerprint = hashlib.sha256(_canonical(records, offsets)).hexdigest()
-        async with self._exclusive(key):
-            receipt = await self._earlier_receipt(caller, key)
+        principal = caller.identity.principal
+        own_key = key if principal == ANONYMOUS else f"{principal}\0{key}"  # a header cannot contain NUL
+        async with self._exclusive(own_key):
+            receipt = await self._earlier_receipt(caller, own_key)
             if receipt is None:
                 self._keys.check_has_room()
-                return _result(records, await self._attempt(caller, records, offsets, (key, fingerprint)))
+                return _result(records, await self._attempt(caller, records, offsets, (own_key, fingerprint)))
         if receipt.request != fingerprint:
             detail = f"idempotency key {key!r} was already used for a different request; nothing was written"
             raise ProblemError(422, "payload-differs", detail, hint="Use a new key for a new request.")

@@ -1,0 +1,103 @@
+"""Decides who an HTTP client is: a user with a password, the holder of a certificate, or the holder of the token."""
+
+import asyncio
+import base64
+import hmac
+from collections.abc import Mapping
+from typing import Final
+
+from msgspec import Struct
+
+from exactlog.broker.security.failures import log_failure
+from exactlog.broker.services import BrokerServices
+from exactlog.core.config.broker_configs import BrokerConfig
+from exactlog.core.config.listeners import SecurityProtocol
+from exactlog.core.model.authorization import ANONYMOUS
+from exactlog.core.security.credentials import Credential
+from exactlog.http.problems import ProblemError
+
+_CHALLENGE: Final = {"www-authenticate": 'Basic realm="exactlog", charset="UTF-8"'}  # makes a browser prompt
+
+
+class Identity(Struct, frozen=True):
+    """An authenticated client. `credential` is set if it used a password, and is what that password matched."""
+
+    principal: str = ANONYMOUS
+    credential: Credential | None = None
+
+    def check_is_current(self, services: BrokerServices) -> None:
+        """Raise a 401 problem if the user was deleted or got another password."""
+        if self.credential is not None:
+            current = services.access.state.credential(self.principal.removeprefix("User:"))
+            if current != self.credential:
+                raise _unauthenticated(services.config)
+
+
+def accepts_certificates(config: BrokerConfig) -> bool:
+    """Return whether HTTP asks for client certificates, which it does if an SSL listener would."""
+    protocols = {config.http_protocol, *(listener.protocol for listener in config.client_listeners)}
+    return config.http_protocol.has_tls and config.ssl_client_auth != "none" and SecurityProtocol.SSL in protocols
+
+
+class Authenticator:
+    """Authenticates the requests of one server.
+
+    Attributes:
+        is_required: whether a request without any proof is rejected.
+    """
+
+    def __init__(self, services: BrokerServices) -> None:
+        config = services.config
+        self._services = services
+        self._token = config.http_token.encode()
+        self._has_users = config.http_protocol.has_sasl
+        needs_certificate = accepts_certificates(config) and config.ssl_client_auth == "required"
+        self.is_required = bool(self._token) or self._has_users or needs_certificate
+
+    async def identify(self, headers: Mapping[bytes, bytes], *, certified: str, host: str) -> Identity:
+        """Return the client's identity, or raise a 401 problem. `certified` is the principal of its TLS handshake."""
+        services, header = self._services, headers.get(b"authorization")
+        if header is None or not (self._token or self._has_users):
+            if self.is_required and certified == ANONYMOUS:
+                raise _unauthenticated(services.config)
+            return Identity(certified)
+        name, secret = _parse(header)
+        if self._token and hmac.compare_digest(secret, self._token):
+            return Identity()
+        user, password = _text(name), _text(secret)
+        is_right = self._has_users and await services.access.passwords.check(user, password)
+        if is_right and password and (credential := services.access.state.credential(user)):
+            return Identity(f"User:{user}", credential)
+        log_failure(host, "HTTP", "invalid credentials", user if user in services.access.state.users else None)
+        await asyncio.sleep(services.config.connection_failed_authentication_delay_ms / 1000)
+        raise _unauthenticated(services.config)
+
+
+def _parse(header: bytes) -> tuple[bytes, bytes]:
+    """Return the user and the secret of an Authorization header. Both are empty if it is malformed."""
+    scheme, _, value = header.partition(b" ")
+    if scheme.lower() == b"bearer":
+        return b"", value.strip()
+    try:
+        user, _, password = (base64.b64decode(value) if scheme.lower() == b"basic" else b"").partition(b":")
+    except ValueError:
+        return b"", b""
+    return user, password
+
+
+def _text(content: bytes) -> str:
+    try:
+        return content.decode()
+    except UnicodeDecodeError:
+        return ""
+
+
+def _unauthenticated(config: BrokerConfig) -> ProblemError:
+    if config.http_protocol.has_sasl:
+        hint = "Send a user name and password with Basic authentication, as in `curl -u NAME`."
+    elif config.http_token:
+        hint = "Send `Authorization: Bearer TOKEN`. In a browser, enter the token as the password of any user."
+    else:
+        hint = "Connect with a client certificate, as in `curl --cert FILE`."
+    detail = "the request has no credentials, or wrong ones"
+    return ProblemError(401, "not-allowed", detail, hint=hint, headers=_CHALLENGE)

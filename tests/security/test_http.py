@@ -1,0 +1,226 @@
+"""HTTP and the console use the broker's users, ACLs and TLS. Every route needs a row in `NEEDS`."""
+
+import base64
+import json
+import re
+from concurrent.futures import ThreadPoolExecutor
+from contextlib import closing, contextmanager
+from http.client import HTTPSConnection
+from itertools import count
+
+import pytest
+
+from exactlog.core.security.acls import AclFilter
+from exactlog.core.security.credentials import Credential
+from exactlog.http.application import ROUTES
+from exactlog.testing import Broker, Security
+from tests.http.support import TIMEOUT_S, Http, wait_until
+from tests.security.permissions import CLUSTER, GROUP, HIDDEN, ID, TOPIC
+from tests.security.support import PASSWORD, QUICK, USERS, acl, connected
+from tests.support.raw_client import batch_of
+from tests.support.valid_requests import prepare
+
+pytestmark = pytest.mark.xdist_group("security-http")
+
+PARTITION = "/api/v1/topics/{topic}/partitions/{partition}"
+RECORDS = {"records": [{"value": "a"}]}
+READ, WRITE, DESCRIBE = [("READ", TOPIC)], [("WRITE", TOPIC)], [("DESCRIBE", TOPIC)]
+LISTS = {kind: [("DESCRIBE", kind, HIDDEN)] for kind in (TOPIC, GROUP, ID)}
+NAME = re.compile(rb"topic-[0-9a-f]{12}")  # of every topic, group and transactional id here
+PROBES = {"GET /livez", "GET /readyz"}
+
+NEEDS = {
+    f"POST {PARTITION}/batch": (WRITE, RECORDS),
+    "POST /api/v1/topics/{topic}/records": (WRITE, RECORDS),
+    "POST /api/v1/transactions:run": (
+        [*WRITE, *READ, ("WRITE", ID), ("READ", GROUP)],
+        {
+            "records": [{"topic": "NAME"}],
+            "offsets": [{"group": "NAME-new", "topic": "NAME", "partition": 0, "offset": 0}],
+        },
+    ),
+    f"GET {PARTITION}/records": (READ, None),
+    f"GET {PARTITION}/stream": (READ, None),
+    f"GET {PARTITION}/versions": (READ, None),
+    f"GET {PARTITION}/versions/{{version}}": (READ, None),
+    "GET /api/v1/topics": (LISTS[TOPIC], None),
+    "POST /api/v1/topics": ([("CREATE", TOPIC), *DESCRIBE], {"name": "NAME-new"}),
+    "GET /api/v1/topics/{topic}": (DESCRIBE, None),
+    "PATCH /api/v1/topics/{topic}": ([*DESCRIBE, ("ALTER_CONFIGS", TOPIC)], {"config": {"retention.ms": 5000}}),
+    "DELETE /api/v1/topics/{topic}": ([("DELETE", TOPIC)], None),
+    "GET /api/v1/transactions": (LISTS[ID], None),
+    "POST /api/v1/transactions/{id:path}:abort": ([("WRITE", ID)], None),
+    "GET /api/v1/transactions/{id:path}": ([("DESCRIBE", ID)], None),
+    "GET /api/v1/groups": (LISTS[GROUP], None),
+    "GET /api/v1/groups/{group:path}": ([("DESCRIBE", GROUP)], None),
+    "GET /api/v1/cluster": ([], None),
+    "GET /metrics": ([("DESCRIBE", CLUSTER), *LISTS[TOPIC]], None),
+    "GET /livez": ([], None),
+    "GET /readyz": ([], None),
+    "GET /openapi.json": ([], None),
+    "GET /": (LISTS[ID], None),
+    "GET /topics": (LISTS[TOPIC], None),
+    "POST /topics": ([("CREATE", TOPIC), *DESCRIBE], "name=NAME-new&partitions=1"),
+    "GET /topics/{topic}": (READ, None),
+    "POST /topics/{topic}": (WRITE, "partition=0&value=a"),
+    "GET /topics/{topic}/versions": (READ, None),
+    "GET /topics/{topic}/details": (DESCRIBE, None),
+    "GET /transactions": (LISTS[ID], None),
+    "GET /transaction": ([("DESCRIBE", ID)], None),
+    "GET /transaction/abort": ([("DESCRIBE", ID)], None),
+    "POST /transaction/abort": ([("WRITE", ID)], "started_at=STARTED"),
+    "GET /groups": (LISTS[GROUP], None),
+    "GET /group": ([("DESCRIBE", GROUP)], None),
+    "GET /cluster": ([], None),
+    "GET /static/{name}": ([], None),
+}
+"""For each route, its permissions and a valid body. Without a permission the status is 403, unless it is `HIDDEN`."""
+
+_numbers = count()
+
+
+class Https(Http):
+    """An HTTPS client with a user's password, or with the certificate in its context."""
+
+    def __init__(self, broker, user=None, password=None, context=None):
+        super().__init__(broker.http_url)
+        self._context = context or broker.security.ssl_context()
+        pair = f"{user}:{password or USERS.get(user, PASSWORD)}"
+        self._headers = {"Authorization": f"Basic {base64.b64encode(pair.encode()).decode()}"} if user else {}
+
+    @contextmanager
+    def open(self, method, path, body=None, headers=None):
+        content = body if body is None or isinstance(body, bytes) else json.dumps(body).encode()
+        with closing(HTTPSConnection(*self.address, timeout=TIMEOUT_S, context=self._context)) as connection:
+            connection.request(
+                method, path if path[0] == "/" else f"/api/v1/{path}", content, self._headers | (headers or {})
+            )
+            with connection.getresponse() as response:
+                yield response
+
+
+@pytest.fixture(scope="module")
+def broker():
+    with Broker(
+        http=True, config=QUICK | {"http.token": "token-s3cret"}, security=Security(USERS, acls=True)
+    ) as running:
+        yield running
+
+
+@pytest.fixture(scope="module")
+def admin(broker):
+    with connected(broker) as client:
+        yield client
+
+
+@pytest.fixture
+def user_with(admin):
+    def create(*needs):
+        name = f"user-{next(_numbers)}"
+        admin.add_users(name)
+        admin.add_acls(*(acl(name, *need) for need in needs))
+        return name
+
+    return create
+
+
+def call(http, route, name, started=0):
+    """Send the route's valid request for the topic, group and transactional id `name`. Return status and content."""
+    method, path = route.split()
+    body = NEEDS[route][1]
+    text = (
+        (json.dumps(body) if isinstance(body, dict) else body or "")
+        .replace("NAME", name)
+        .replace("STARTED", str(started))
+    )
+    query = f"?id={name}" if path in {"/transaction", "/transaction/abort", "/group"} else ""
+    path = path.replace(":path", "").format(topic=name, id=name, group=name, partition=0, version=0, name="icon.svg")
+    with http.open(method, path + query, text.encode() or None) as response:
+        return response.status, b"" if path.endswith("/stream") else response.read()
+
+
+def test_every_route_has_a_row():
+    assert {f"{method} {path}" for method, path, _ in ROUTES} == set(NEEDS)
+
+
+@pytest.mark.parametrize("route", NEEDS)
+def test_route_needs_a_password_and_exactly_its_permissions(broker, admin, user_with, route):
+    needs, topic = NEEDS[route][0], admin.create_topic()
+    prepare(admin, topic)
+    started = Https(broker, "admin").get(f"transactions/{topic.name}").json["started_at"] if "abort" in route else 0
+
+    assert call(Https(broker), route, topic.name)[0] == (200 if route in PROBES else 401)
+    for missing in needs:
+        user = user_with(*(need[:2] for need in needs if need != missing))
+        status, content = call(Https(broker, user), route, topic.name, started)
+        assert (status, NAME.search(content)) == (200, None) if HIDDEN in missing else status == 403, missing
+    status, content = call(Https(broker, user_with(*(need[:2] for need in needs))), route, topic.name, started)
+    assert status in {200, 201, 204, 303}, content
+    assert NAME.search(content) or not any(HIDDEN in need for need in needs)
+
+
+def test_wrong_password_and_unknown_user_get_the_same_response(broker):
+    replies = [Https(broker, user, "wrong").get("topics") for user in ("alice", "nobody")]
+
+    assert [reply.problem for reply in replies] == [(401, "not-allowed")] * 2
+    assert replies[0].body == replies[1].body
+
+
+def test_token_is_the_anonymous_user(broker):
+    headers = {"Authorization": "Bearer token-s3cret"}
+
+    assert [Https(broker).get(path, headers).status for path in ("cluster", "/metrics")] == [200, 403]
+
+
+def test_password_is_hashed_once(broker, user_with, monkeypatch):
+    http, matches, calls = Https(broker, user_with()), Credential.matches, []
+    monkeypatch.setattr(Credential, "matches", lambda *arguments: calls.append(1) or matches(*arguments))
+
+    assert [http.get("cluster").status for _ in range(3)] == [200] * 3
+    assert len(calls) == 1
+
+
+def test_groups_and_transactions_show_no_topic_that_the_user_may_not_describe(broker, admin, user_with):
+    topic = admin.create_topic()
+    prepare(admin, topic)
+    http = Https(broker, user_with(("DESCRIBE", GROUP), ("DESCRIBE", ID)))
+
+    assert http.get(f"groups/{topic.name}-offsets").json["offsets"] == []
+    assert http.get(f"transactions/{topic.name}").json["partitions"] == []
+
+
+@pytest.mark.parametrize(("revoked", "status"), [("acl", 403), ("user", 401)])
+def test_open_stream_and_long_poll_end_when_access_is_revoked(broker, admin, user_with, revoked, status):
+    topic, user = admin.create_topic(), user_with(("READ", TOPIC))
+    http = Https(broker, user)
+    with http.open("GET", f"topics/{topic.name}/partitions/0/stream") as stream, ThreadPoolExecutor(1) as pool:
+        poll = pool.submit(http.read, topic.name, "wait=60")
+        wait_until(lambda: broker.metrics()["exactlog_http_streams"] == 2)
+        admin.delete_acls(AclFilter(principal=f"User:{user}")) if revoked == "acl" else admin.delete_user(user)
+        admin.produce(topic, batch_of(b"confidential"))
+
+        content = stream.read()
+        assert poll.result().status == status
+    assert b"confidential" not in content
+    assert b'"status":%d' % status in content
+
+
+def test_each_user_has_its_own_idempotency_keys(broker, admin, user_with):
+    topic = admin.create_topic()
+    needs = [("WRITE", TOPIC, topic.name), ("WRITE", TOPIC, "__http_idempotency_keys"), ("WRITE", ID)]
+    first, second = (Https(broker, user_with(*needs)) for _ in range(2))
+
+    replies = [http.run({"records": [{"topic": topic.name}]}, key="same") for http in (first, second, first)]
+
+    assert [(reply.status, reply.json["replayed"]) for reply in replies] == [(201, False), (201, False), (201, True)]
+
+
+def test_client_certificate_identifies_an_http_client():
+    security = Security(USERS, protocol="SSL", acls=True)
+    with Broker(http=True, config=QUICK, security=security) as broker:
+        clients = [Https(broker, context=security.ssl_context(user)) for user in ("admin", "bob", None)]
+
+        assert [http.post("topics", {"name": "made"}).status for http in clients] == [201, 403, 401]
+        assert clients[2].get("/readyz").status == 200
+        assert clients[0].append("made", "x" * 500_000).status == 201
+        assert clients[0].values("made") == ["x" * 500_000]
