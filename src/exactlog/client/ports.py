@@ -35,7 +35,7 @@ from exactlog.client.transactions import (
 )
 from exactlog.core.codec.compression import Compression
 from exactlog.core.deltalog.append_conditions import Committed, Conflicted, PayloadDiffers, Unavailable
-from exactlog.core.model.errors import DecodeError, ExactlogError
+from exactlog.core.model.errors import DecodeError, ExactlogError, UnavailableError
 from exactlog.core.model.ids import (
     BrokerId,
     LeaderEpoch,
@@ -61,6 +61,10 @@ class DamagedBatchError(DecodeError):
         super().__init__(message, hint="to skip the batch, read from an offset after it")
         self.offset = offset
         self.next_offset = next_offset
+
+
+class NoBrokerError(UnavailableError):
+    """No bootstrap address accepted a connection within `ClientSettings.first_connection_ms`. Nothing was sent."""
 
 
 class LogTruncatedError(ExactlogError):
@@ -106,6 +110,8 @@ class ClientSettings(msgspec.Struct, frozen=True, kw_only=True):
         connect_timeout_ms: limit for the TCP connection, and again for the ApiVersions handshake.
         request_timeout_ms: limit for one response.
         deadline_ms: limit for one operation, including its retries.
+        first_connection_ms: how long a client that has never connected retries while every address refuses the
+            connection or cannot be resolved. None retries until the deadline.
         backoff_ms: pause before the first retry. It doubles with each retry.
         backoff_ms_max: the longest pause between retries.
         batch_bytes_max: size limit of a batch before compression.
@@ -117,6 +123,7 @@ class ClientSettings(msgspec.Struct, frozen=True, kw_only=True):
     connect_timeout_ms: int = 5_000
     request_timeout_ms: int = 10_000
     deadline_ms: int = 30_000
+    first_connection_ms: int | None = None
     backoff_ms: int = 50
     backoff_ms_max: int = 1_000
     batch_bytes_max: int = 1_000_000
@@ -415,7 +422,7 @@ class Consumer(Protocol):
     def join_group(
         self,
         group_id: str,
-        topic: str,
+        topic: str | Sequence[str],
         *,
         starts: Mapping[TopicPartition, Offset] | None = None,
         ends: Mapping[TopicPartition, Offset] | None = None,
@@ -429,7 +436,7 @@ class Consumer(Protocol):
 
         Args:
             group_id: the group, which is created with its first member.
-            topic: the topic to read.
+            topic: the topic to read, or several.
             starts: start offsets for partitions without a committed offset. The default is the log start.
             ends: exclusive end offsets. If given, partitions without an entry are not read.
             isolation: as for `consume`.

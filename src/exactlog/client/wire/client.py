@@ -125,7 +125,7 @@ class WireClient:
     def join_group(
         self,
         group_id: str,
-        topic: str,
+        topic: str | Sequence[str],
         *,
         starts: Mapping[TopicPartition, Offset] | None = None,
         ends: Mapping[TopicPartition, Offset] | None = None,

@@ -9,7 +9,7 @@ from uuid import UUID
 
 import msgspec
 
-from exactlog.client.ports import ClientSettings, PartitionDescription
+from exactlog.client.ports import ClientSettings, NoBrokerError, PartitionDescription
 from exactlog.client.wire.addresses import Address
 from exactlog.client.wire.broker_versions import VERSION_MAX, BrokerVersions
 from exactlog.client.wire.connection import BrokerConnection, WireConnection
@@ -52,11 +52,16 @@ class TopicMetadata(msgspec.Struct, frozen=True):
         """The topic's name."""
         return self.listing.name or ""
 
+    def partition(self, index: int) -> PartitionDescription | None:
+        """Return the partition with this index, or None if the topic has none."""
+        if 0 <= index < len(self.partitions) and self.partitions[index].partition == index:
+            return self.partitions[index]
+        return next((found for found in self.partitions if found.partition == index), None)
+
     def leader_epoch(self, partition: int) -> LeaderEpoch:
         """Return the partition's leader epoch, or -1 if it is not known."""
-        if 0 <= partition < len(self.partitions) and self.partitions[partition].partition == partition:
-            return self.partitions[partition].leader_epoch
-        return NO_LEADER_EPOCH
+        found = self.partition(partition)
+        return NO_LEADER_EPOCH if found is None else found.leader_epoch
 
 
 class Cluster:
@@ -80,6 +85,7 @@ class Cluster:
         self._failed_at: dict[Address, int] = {}  # a rising counter, so that the oldest failure is retried first
         self._failure_counter = itertools.count(1)
         self._newest: dict[UUID, TopicMetadata] = {}  # unlike `_topics` it survives `forget`, to detect stale epochs
+        self._first_refused_at: float | None = None
         self._is_closed = False
 
     @property
@@ -101,7 +107,19 @@ class Cluster:
                 return await self._connect(address, Lane.GENERAL)
             except UnavailableError as error:
                 failures.append(error)
-        raise UnavailableError("; ".join(map(str, failures)), hint=failures[-1].hint)
+        kind = NoBrokerError if self._is_nothing_listening(failures) else UnavailableError
+        raise kind("; ".join(map(str, failures)), hint=failures[-1].hint)
+
+    def _is_nothing_listening(self, failures: Sequence[UnavailableError]) -> bool:
+        """Return whether the operating system has rejected every connection for `first_connection_ms`."""
+        limit_ms, causes = self._settings.first_connection_ms, [failure.__cause__ for failure in failures]
+        is_refused = all(isinstance(cause, OSError) and not isinstance(cause, TimeoutError) for cause in causes)
+        if limit_ms is None or self._connections or not is_refused:
+            return False
+        now = asyncio.get_running_loop().time()
+        if self._first_refused_at is None:
+            self._first_refused_at = now
+        return now - self._first_refused_at >= limit_ms / 1000
 
     async def connection_to(self, broker_id: BrokerId, lane: Lane = Lane.GENERAL) -> BrokerConnection:
         """Return a connection to this broker.
@@ -252,7 +270,7 @@ class Cluster:
             KafkaError: LEADER_NOT_AVAILABLE. The topic is removed from the cache.
         """
         topic = await self.topic(topic_partition.topic, may_create=may_create)
-        partition = next((found for found in topic.partitions if found.partition == topic_partition.partition), None)
+        partition = topic.partition(topic_partition.partition)
         if partition is None:
             raise NotFoundError(
                 f"topic {topic_partition.topic} has {len(topic.partitions)} partitions; "

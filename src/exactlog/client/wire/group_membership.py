@@ -2,7 +2,7 @@
 
 import asyncio
 import logging
-from collections.abc import Iterable, Mapping
+from collections.abc import Iterable, Mapping, Sequence
 from typing import Final
 
 import msgspec
@@ -64,7 +64,7 @@ _JOIN_HINTS: Final = {
 
 
 class GroupMembership:
-    """One member of a group, subscribed to one topic.
+    """One member of a group, subscribed to one topic or several.
 
     Attributes:
         is_stale: set when the assignment is no longer valid, because the group is rebalancing or has removed the
@@ -76,7 +76,7 @@ class GroupMembership:
         cluster: Cluster,
         coordinators: Coordinators,
         group_id: str,
-        topic: str,
+        topic: str | Sequence[str],
         *,
         client: ClientSettings,
         member: MemberSettings,
@@ -85,7 +85,7 @@ class GroupMembership:
         self._cluster = cluster
         self._coordinators = coordinators
         self._group_id = group_id
-        self._topic = topic
+        self._topics = (topic,) if isinstance(topic, str) else tuple(topic)
         self._client = client
         self._settings = member
         self._current = NO_MEMBER
@@ -212,7 +212,7 @@ class GroupMembership:
         return tuple(sorted(decode_assignment(synced.assignment)))
 
     def _join_request(self) -> JoinGroupRequest:
-        protocol = JoinGroupRequestProtocol(name=range_assignor.NAME, metadata=encode_subscription((self._topic,)))
+        protocol = JoinGroupRequestProtocol(name=range_assignor.NAME, metadata=encode_subscription(self._topics))
         return JoinGroupRequest(
             group_id=self._group_id,
             session_timeout_ms=self._settings.session_timeout_ms,

@@ -79,8 +79,8 @@ class RecordDistributor:
         now_ms = self._now_ms()
         stamped = [stamp(record, now_ms=now_ms) for record in records]
         by_partition: defaultdict[TopicPartition, list[int]] = defaultdict(list)
-        for index, record in enumerate(stamped):
-            chosen = self._choose(metadata, record) if partition is None else partition
+        choices = self._choose(metadata, stamped) if partition is None else [partition] * len(stamped)
+        for index, chosen in enumerate(choices):
             by_partition[TopicPartition(topic, chosen)].append(index)
         await prepare(by_partition)
         produced: dict[int, ProducedRecord] = {}
@@ -100,15 +100,19 @@ class RecordDistributor:
         _raise_first(outcomes, produced_count=len(produced), record_count=len(records))
         return tuple(produced[index] for index in range(len(records)))
 
-    def _choose(self, topic: TopicMetadata, record: NewRecord) -> int:
-        if record.key is not None:
-            return topic.partitions[partition_of_key(record.key, partition_count=len(topic.partitions))].partition
-        led = [partition.partition for partition in topic.partitions if partition.leader_id is not None]
+    def _choose(self, topic: TopicMetadata, records: Sequence[NewRecord]) -> list[int]:
+        """Return the partition of each record."""
+        every = [partition.partition for partition in topic.partitions]
+        led = [partition.partition for partition in topic.partitions if partition.leader_id is not None] or every
         sticky = self._sticky.get(topic.name)
         if sticky is None:
             sticky = self._sticky[topic.name] = StickyPartitioner(self._choose_start())
-        every = [partition.partition for partition in topic.partitions]
-        return sticky.choose(led or every, record_bytes=_size_of(record))
+        return [
+            sticky.choose(led, record_bytes=_size_of(record))
+            if record.key is None
+            else every[partition_of_key(record.key, partition_count=len(every))]
+            for record in records
+        ]
 
 
 def stamp(record: NewRecord, *, now_ms: int) -> NewRecord:

@@ -4,7 +4,7 @@ import asyncio
 from collections.abc import Awaitable, Callable, Iterator
 from typing import Final, TypeVar
 
-from exactlog.client.ports import ClientSettings
+from exactlog.client.ports import ClientSettings, NoBrokerError
 from exactlog.core.model.errors import ExactlogError, UnavailableError
 
 Result = TypeVar("Result")
@@ -34,7 +34,7 @@ async def retry(what: str, attempt: Callable[[], Awaitable[Result]], settings: C
                 try:
                     return await attempt()
                 except ExactlogError as error:
-                    if not error.retryable:
+                    if not error.retryable or isinstance(error, NoBrokerError):
                         raise
                     errors.add(error)
                 await asyncio.sleep(next(pauses_s))
@@ -54,7 +54,7 @@ async def retry_from_first_failure(
         try:
             return await attempt()
         except ExactlogError as error:
-            if not error.retryable:
+            if not error.retryable or isinstance(error, NoBrokerError):
                 raise
             errors.add(error)
             failing_since = now() if failing_since is None else failing_since
