@@ -1,4 +1,4 @@
-"""Runs a command's coroutine with a client connected to the broker."""
+"""Builds the client of every command from the global options, and runs a command's coroutine with it."""
 
 import asyncio
 import contextlib
@@ -7,15 +7,56 @@ from collections.abc import Awaitable, Callable
 from typing import Final, TypeVar
 
 from exactlog.cli.settings import Settings
-from exactlog.client.adapters import ClientUrlError, connect
+from exactlog.client.adapters import ClientUrlError, bootstrap_addresses, connect
 from exactlog.client.ports import Client, ClientSettings
 
 Result = TypeVar("Result")
 
 DEADLINE_MS: Final = 10_000  # per operation: enough for a slow disk, short enough for interactive use
+FIRST_CONNECTION_MS: Final = 1_000  # lets a script use a broker that it has only just started
 
 
-def run_with_client(settings: Settings, work: Callable[[Client], Awaitable[Result]]) -> Result:
+def broker_url(settings: Settings, *, option: str = "--bootstrap") -> str:
+    """Return the URL of the broker. `option` is named in the hint. Raises `ClientUrlError`."""
+    url = f"kafka://{settings.bootstrap}"
+    try:
+        bootstrap_addresses(url)
+    except ClientUrlError as error:
+        # The client's hint describes a URL, but the option takes plain addresses.
+        raise ClientUrlError(
+            f"{settings.bootstrap!r} is not a valid broker address",
+            hint=f"Set {option} to HOST:PORT, or to several addresses separated by commas.",
+        ) from error
+    return url
+
+
+def client_settings(settings: Settings, *, default_ms: int | None = None, is_service: bool = False) -> ClientSettings:
+    """Return the settings for any client that a command opens, directly or through a library.
+
+    Args:
+        settings: the global options.
+        default_ms: the command's timeout without `--timeout`. None selects `DEADLINE_MS`.
+        is_service: whether the command runs unattended, and so waits for a broker that does not listen yet.
+    """
+    usual = ClientSettings()
+    timeout_ms = settings.timeout_ms or default_ms or (usual.deadline_ms if is_service else DEADLINE_MS)
+    return ClientSettings(
+        deadline_ms=timeout_ms,
+        request_timeout_ms=timeout_ms,
+        connect_timeout_ms=min(timeout_ms, usual.connect_timeout_ms),
+        fetch_wait_ms_max=min(timeout_ms // 4, usual.fetch_wait_ms_max),  # an idle fetch must end before the deadline
+        first_connection_ms=None if settings.timeout_ms or is_service else FIRST_CONNECTION_MS,
+    )
+
+
+def open_client(settings: Settings, *, default_ms: int | None = None, option: str = "--bootstrap") -> Client:
+    """Return a client of the bootstrap broker. Use it as an async context manager."""
+    return connect(broker_url(settings, option=option), client_settings(settings, default_ms=default_ms))
+
+
+def run_with_client(
+    settings: Settings, work: Callable[[Client], Awaitable[Result]], *, default_ms: int | None = None
+) -> Result:
     """Connect to the bootstrap broker, return the result of `work(client)`, and close the client.
 
     Raises:
@@ -24,26 +65,13 @@ def run_with_client(settings: Settings, work: Callable[[Client], Awaitable[Resul
 
     async def run() -> Result:
         _cancel_on_sigterm()
-        async with connect_to(settings.bootstrap) as client:
+        async with open_client(settings, default_ms=default_ms) as client:
             return await work(client)
 
-    settings.start_logging()
     try:
         return asyncio.run(run())
     except asyncio.CancelledError:
         raise KeyboardInterrupt from None
-
-
-def connect_to(bootstrap: str, *, option: str = "--bootstrap") -> Client:
-    """Return a client for the addresses that were given with `option`."""
-    try:
-        return connect(f"kafka://{bootstrap}", ClientSettings(deadline_ms=DEADLINE_MS))
-    except ClientUrlError as error:
-        # The client's hint describes a URL, but the option takes plain addresses.
-        raise ClientUrlError(
-            f"{bootstrap!r} is not a valid broker address",
-            hint=f"Set {option} to HOST:PORT, or to several addresses separated by commas.",
-        ) from error
 
 
 def _cancel_on_sigterm() -> None:

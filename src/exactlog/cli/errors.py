@@ -1,7 +1,6 @@
 """Errors of the command line, and their output as text or as one line of JSON."""
 
-import json
-
+from exactlog.cli.formats.output import encode_json, escape_controls
 from exactlog.core.model.error_code import ErrorCode
 from exactlog.core.model.errors import ExactlogError
 
@@ -22,6 +21,12 @@ class OperatingSystemError(ExactlogError):
     """An operating system call failed, for example because permission was denied or the disk is full."""
 
     code = "os-error"
+
+
+class InternalError(ExactlogError):
+    """The command failed in a way that it does not expect."""
+
+    code = "internal-error"
 
 
 class VersionConflictError(ExactlogError):
@@ -57,9 +62,9 @@ def error_line(error: ExactlogError) -> str:
         "kafka_error": None if error.kafka_error is None else int(error.kafka_error),
         "hint": error.hint,
     }
-    return json.dumps({"error": fault}, ensure_ascii=False, separators=(",", ":"))
+    return encode_json({"error": fault})
 
 
 def error_text(error: ExactlogError) -> str:
     """Format the error as text, with the hint on a second line."""
-    return f"exactlog: {error}\n  {error.hint}" if error.hint else f"exactlog: {error}"
+    return "\n  ".join(map(escape_controls, filter(None, (f"exactlog: {error}", error.hint))))

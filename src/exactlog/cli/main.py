@@ -7,15 +7,15 @@ from typing import Final
 import click
 
 from exactlog import __version__
-from exactlog.cli.errors import InvalidUsageError, OperatingSystemError, error_line, error_text
+from exactlog.cli.errors import InternalError, InvalidUsageError, OperatingSystemError, error_line, error_text
 from exactlog.cli.exit_codes import ExitCode, exit_code_of
-from exactlog.cli.formats.output import OutputClosed, discard_output, flush_output
+from exactlog.cli.formats.output import OutputClosed, discard_output, escape_controls, flush_output, prepare_streams
 from exactlog.cli.settings import LazyGroup, Settings
 from exactlog.core.model.errors import ExactlogError
 
 COMMANDS: Final = {
     "serve": ("exactlog.cli.commands.serve", "Run a broker."),
-    "topic": ("exactlog.cli.commands.topic", "Create, list, describe, alter and delete topics."),
+    "topic": ("exactlog.cli.commands.topic", "Create, list, describe, alter, trim and delete topics."),
     "produce": ("exactlog.cli.commands.produce", "Write records from standard input or a file."),
     "consume": ("exactlog.cli.commands.consume", "Read records from a topic."),
     "group": ("exactlog.cli.commands.group", "List, describe, reset and delete consumer groups."),
@@ -57,6 +57,7 @@ def cli(context: click.Context) -> None:
 def main(arguments: Sequence[str] | None = None) -> int:
     """Run the command line and return its exit code. `arguments` defaults to `sys.argv[1:]`."""
     settings = Settings()
+    prepare_streams()
     try:
         result = cli.main(arguments, "exactlog", standalone_mode=False, obj=settings)
         flush_output()
@@ -64,6 +65,7 @@ def main(arguments: Sequence[str] | None = None) -> int:
         discard_output()
         return ExitCode.OK
     except ExactlogError as error:
+        _flush_or_discard_output()
         _report(error, settings)
         return exit_code_of(error)
     except click.UsageError as error:
@@ -73,10 +75,38 @@ def main(arguments: Sequence[str] | None = None) -> int:
         return ExitCode.USAGE
     except OSError as error:
         _report(OperatingSystemError(str(error)), settings)
+        _flush_or_discard_output()
         return ExitCode.FAILED
     except (KeyboardInterrupt, click.Abort):
         return ExitCode.INTERRUPTED
+    except Exception as error:  # noqa: BLE001  reported, with the traceback on request
+        unexpected = _explain(error, settings)
+        _report(unexpected, settings)
+        return exit_code_of(unexpected)
     return result if isinstance(result, int) else ExitCode.OK
+
+
+def _flush_or_discard_output() -> None:
+    """Keep the interpreter's final flush from failing after the command has failed."""
+    try:
+        flush_output()
+    except (OutputClosed, OSError):
+        discard_output()
+
+
+def _explain(error: Exception, settings: Settings) -> ExactlogError:
+    if settings.verbose:
+        import traceback  # noqa: PLC0415  keeps startup fast
+
+        click.echo(escape_controls("".join(traceback.format_exception(error)), keeps_lines=True), err=True)
+    if isinstance(error, UnicodeEncodeError):
+        return InvalidUsageError(
+            f"{error.object[:200]!r} cannot be encoded as {error.encoding}",
+            hint="Pass names as UTF-8, in a UTF-8 locale.",
+        )
+    return InternalError(
+        f"unexpected {type(error).__name__}: {error}", hint="This is a bug. Add -v to see where it happened."
+    )
 
 
 def _report(error: ExactlogError, settings: Settings) -> None:

@@ -9,7 +9,7 @@ from typing import TYPE_CHECKING, Final
 import click
 
 from exactlog.cli.errors import InvalidUsageError
-from exactlog.cli.formats.output import OutputFormat, is_terminal
+from exactlog.cli.formats.output import OutputFormat, escape_controls, is_terminal
 
 if TYPE_CHECKING:
     from click.shell_completion import CompletionItem
@@ -25,6 +25,8 @@ class Settings:
     Attributes:
         bootstrap: one or more HOST:PORT addresses, separated by commas.
         output: None if no format was requested.
+        is_raw: whether `-o raw` asks for record values only.
+        timeout_ms: the limit for one operation on a broker, or None for the command's default.
         quiet: whether to print only errors on standard error.
         verbose: how many times -v was given.
     """
@@ -33,6 +35,8 @@ class Settings:
     output: OutputFormat | None = None
     quiet: bool = False
     verbose: int = 0
+    is_raw: bool = False
+    timeout_ms: int | None = None
 
     def output_of_list(self) -> OutputFormat:
         """Return the format for a list or an object. The default is a table on a terminal and JSON elsewhere."""
@@ -44,18 +48,14 @@ class Settings:
 
     def start_logging(self) -> None:
         """Log to standard error at level WARNING, or INFO with -v, or DEBUG with -vv."""
-        import logging  # noqa: PLC0415  imported lazily to keep startup fast
+        from exactlog.cli.formats.log_lines import log_to_stderr  # noqa: PLC0415  keeps startup fast
 
-        logging.basicConfig(
-            level=(logging.WARNING, logging.INFO, logging.DEBUG)[min(self.verbose, 2)],
-            format="%(asctime)s %(levelname)s %(name)s: %(message)s",
-            stream=sys.stderr,
-        )
+        log_to_stderr(self.verbose)
 
     def say(self, line: str) -> None:
         """Print a message on standard error, unless `--quiet` was given."""
         if not self.quiet:
-            click.echo(line, err=True)
+            click.echo(escape_controls(line), err=True)
 
 
 def global_options(*, is_root: bool) -> list[click.Option]:
@@ -70,17 +70,24 @@ def global_options(*, is_root: bool) -> list[click.Option]:
             help=f"Broker address. Default: ${BOOTSTRAP_VARIABLE}, or else {BOOTSTRAP_DEFAULT}.",
         ),
         click.Option(
-            ["-o", "--output"],
-            type=click.Choice(["table", "json", "jsonl"]),
-            callback=_store,
+            ["--timeout", "timeout_ms"],
+            metavar="DURATION",
+            callback=_store_timeout,
             expose_value=False,
-            help="Output format. Default: table on a terminal, otherwise JSON.",
+            help="Limit for each operation on a broker, and for waiting until one listens. Default: 10s.",
+        ),
+        click.Option(
+            ["-o", "--output"],
+            type=click.Choice(["table", "json", "jsonl", "raw"]),
+            callback=_store_output,
+            expose_value=False,
+            help="Output format. Default: table on a terminal, otherwise JSON. raw prints only record values.",
         ),
         click.Option(
             ["--json", "output"],
             flag_value="json",
             default=None,
-            callback=_store,
+            callback=_store_output,
             expose_value=False,
             help="Same as -o json.",
         ),
@@ -120,6 +127,18 @@ class Command(click.Command):
     def __init__(self, *args: object, **kwargs: object) -> None:
         super().__init__(*args, **kwargs)  # type: ignore[arg-type]
         _add_global_options(self, is_root=False)
+
+    def invoke(self, ctx: click.Context) -> object:
+        """Check the output format, start logging and run the command."""
+        settings = ctx.ensure_object(Settings)
+        if settings.is_raw and not isinstance(self, RecordCommand):
+            raise InvalidUsageError("-o raw works only with consume and log read", hint="Use -o table, json or jsonl.")
+        settings.start_logging()
+        return super().invoke(ctx)
+
+
+class RecordCommand(Command):
+    """A command that prints records, and so supports `-o raw`."""
 
 
 class Group(click.Group):
@@ -184,6 +203,20 @@ def _add_global_options(command: click.Command, *, is_root: bool) -> None:
 def _store_bootstrap(context: click.Context, parameter: click.Parameter, value: str | None) -> None:
     """Store the address without a `kafka://` prefix, so that the Python API's URLs work here too."""
     _store(context, parameter, value and value.removeprefix("kafka://"))
+
+
+def _store_timeout(context: click.Context, parameter: click.Parameter, value: str | None) -> None:
+    if value is not None:
+        from exactlog.cli.formats.durations import parse_timeout_ms  # noqa: PLC0415  keeps startup fast
+
+        _store(context, parameter, parse_timeout_ms(value))
+
+
+def _store_output(context: click.Context, parameter: click.Parameter, value: str | None) -> None:
+    """Store the format. With raw values, errors are text, as they are with a table."""
+    if value:
+        context.ensure_object(Settings).is_raw = value == "raw"
+        _store(context, parameter, "table" if value == "raw" else value)
 
 
 def _store(context: click.Context, parameter: click.Parameter, value: object) -> None:

@@ -7,7 +7,8 @@ import re
 import pytest
 
 from exactlog.cli.commands import produce as produce_command
-from exactlog.cli.commands.produce import ConditionOptions, RecordOptions, append_lines
+from exactlog.cli.commands.produce import ConditionOptions, RecordOptions, RecordSource, append_lines
+from exactlog.cli.formats.input import InputOptions, InputReader
 from exactlog.core.codec.compression import Compression
 from exactlog.core.deltalog.append_conditions import Unavailable
 from exactlog.core.model.errors import UnavailableError
@@ -161,5 +162,7 @@ async def test_disk_error_is_reported_as_unavailable():
     conditions = ConditionOptions(expected_version=None, txn_id="t")
 
     with pytest.raises(UnavailableError, match="no space left") as caught:
-        await append_lines(FullClient(), options, conditions, io.BytesIO(b"a\n"))
+        await append_lines(
+            FullClient(), RecordSource(InputReader(io.BytesIO(b"a\n"), InputOptions()), options), conditions
+        )
     assert caught.value.retryable

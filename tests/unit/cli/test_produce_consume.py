@@ -5,8 +5,9 @@ import uuid
 import pytest
 
 from exactlog.cli import client as client_module
-from exactlog.cli.commands.produce import RecordOptions, acknowledged_rows, produce_lines
+from exactlog.cli.commands.produce import RecordOptions, RecordSource, acknowledged_rows, produce_lines
 from exactlog.cli.errors import PartlyDoneError
+from exactlog.cli.formats.input import InputOptions, InputReader
 from exactlog.cli.formats.output import RowPrinter
 from exactlog.client.ports import ProducedRecord
 from exactlog.core.codec.compression import Compression
@@ -144,6 +145,9 @@ class FailingClient:
     def __init__(self):
         self.batches = 0
 
+    async def partition_count(self, topic):
+        return 2
+
     async def produce(self, topic, records, *, partition, compression):
         self.batches += 1
         if self.batches == 2:
@@ -156,7 +160,11 @@ async def test_error_after_some_records_reports_the_written_count():
     lines = io.BytesIO(b'{"partition":0}\n{"partition":0}\n{"partition":1}\n')
 
     with pytest.raises(PartlyDoneError, match=r"2 records.*the broker has gone") as caught:
-        await produce_lines(FailingClient(), options, lines, RowPrinter("jsonl", heading="", line_of=str))
+        await produce_lines(
+            FailingClient(),
+            RecordSource(InputReader(lines, InputOptions("json")), options),
+            RowPrinter("jsonl", heading="", line_of=str),
+        )
     assert (caught.value.retryable, caught.value.hint) == (True, "Wait.")
 
 

@@ -29,6 +29,9 @@ class NotingClient:
         self.transactional_id = transactional_id
         return self
 
+    async def partition_count(self, topic):
+        return 2
+
     async def begin(self):
         self.log.append("begin")
 

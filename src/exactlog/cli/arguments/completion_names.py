@@ -49,20 +49,17 @@ def _complete(
 ) -> list[str]:
     import asyncio  # noqa: PLC0415  imported lazily to keep startup fast
 
-    from exactlog.client.adapters import connect  # noqa: PLC0415
-    from exactlog.client.ports import ClientSettings  # noqa: PLC0415
+    from exactlog.cli.client import open_client  # noqa: PLC0415
     from exactlog.core.model.errors import ExactlogError  # noqa: PLC0415
 
     settings = context.ensure_object(Settings)
 
     async def ask() -> Iterable[str]:
-        async with connect(
-            f"kafka://{settings.bootstrap}", ClientSettings(deadline_ms=COMPLETION_TIMEOUT_MS)
-        ) as client:
+        async with open_client(settings, default_ms=COMPLETION_TIMEOUT_MS) as client:
             return await names(client)
 
     try:
         found = asyncio.run(ask())
     except (ExactlogError, OSError):
         return []  # an error message would garble the line being typed
-    return [name for name in found if name.startswith(incomplete)]
+    return [name for name in found if name.startswith(incomplete) and name.isprintable()]

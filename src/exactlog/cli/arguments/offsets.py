@@ -1,5 +1,6 @@
 """Resolves command-line positions to partition offsets."""
 
+from collections import defaultdict, deque
 from collections.abc import Collection, Mapping
 
 from exactlog.cli.arguments.positions import AtOffset, AtTime, End, Position, Start
@@ -16,12 +17,11 @@ async def find_partitions(client: Client, topic: str, partitions: Collection[int
     """
     described = await client.describe_topic(topic)
     known = [partition.partition for partition in described.partitions]
-    for partition in partitions:
-        if partition not in known:
-            raise NotFoundError(
-                f"topic {topic} has no partition {partition}",
-                hint=f"The topic has {len(known)} partition(s), numbered from 0.",
-            )
+    if missing := set(partitions).difference(known):
+        raise NotFoundError(
+            f"topic {topic} has no partition {min(missing)}",
+            hint=f"The topic has {len(known)} partition(s), numbered from 0.",
+        )
     return [TopicPartition(topic, partition) for partition in partitions or known]
 
 
@@ -54,6 +54,30 @@ async def resolve(
                 topic_partition: ends[topic_partition] if listed.offset is None else listed.offset
                 for topic_partition, listed in found.items()
             }
+
+
+async def starts_of_last(
+    client: Client, count: int, ends: Mapping[TopicPartition, Offset], *, isolation: IsolationLevel, has_control: bool
+) -> dict[TopicPartition, Offset]:
+    """Return the offset of each partition's `count`th record before `ends`, or its log start if it has fewer.
+
+    Markers, aborted records and compaction leave gaps in the offsets, so this reads backwards in growing steps.
+    """
+    oldest = await starts_of(client, ends)
+    starts = {topic_partition: max(end, oldest[topic_partition]) for topic_partition, end in ends.items()}
+    missing = dict.fromkeys(ends, count)
+    step = count
+    while uppers := {where: at for where, at in starts.items() if missing[where] and at > oldest[where]}:
+        lowers = {where: Offset(max(oldest[where], at - step)) for where, at in uppers.items()}
+        found: defaultdict[TopicPartition, deque[Offset]] = defaultdict(lambda: deque(maxlen=count))
+        async for one in client.consume(lowers, ends=uppers, isolation=isolation, include_control=has_control):
+            found[one.place].append(one.record.offset)
+        for where, lower in lowers.items():
+            taken = min(missing[where], len(found[where]))
+            missing[where] -= taken
+            starts[where] = lower if missing[where] else found[where][-taken]
+        step *= 4
+    return starts
 
 
 async def _offsets_at(

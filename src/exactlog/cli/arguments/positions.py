@@ -39,6 +39,12 @@ class AtTime(Struct, frozen=True):
     timestamp_ms: TimestampMs
 
 
+class Last(Struct, frozen=True):
+    """The last `count` records of each partition."""
+
+    count: int
+
+
 class AsOfVersion(Struct, frozen=True):
     """The table at a delta version."""
 
@@ -67,6 +73,13 @@ def parse_position(text: str, *, now_ms: TimestampMs) -> Position:
     return AtOffset(
         Offset(_parse_number(text, f"{text!r} is not a valid position", "Use start, end, an offset or @TIME."))
     )
+
+
+def parse_start(text: str, *, now_ms: TimestampMs) -> Position | Last:
+    """Parse a position, or `-N` for the last N records. Raises `InvalidUsageError`."""
+    if text.startswith("-"):
+        return Last(_parse_number(text[1:], f"{text!r} is not a valid position", "Use -N for the last N records."))
+    return parse_position(text, now_ms=now_ms)
 
 
 def parse_as_of(text: str) -> AsOfVersion | AsOfTime:

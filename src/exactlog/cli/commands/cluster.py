@@ -8,6 +8,7 @@ from typing import Final, TypeAlias
 
 import click
 
+from exactlog.cli.commands.cluster_info import info
 from exactlog.cli.errors import InvalidUsageError
 from exactlog.cli.formats.output import write_line, write_object, write_rows
 from exactlog.cli.settings import Group, Settings
@@ -73,6 +74,9 @@ def _etcd(*, required: bool = True, explanation: str = "Client URLs of etcd.") -
 @click.group(cls=Group)
 def cluster() -> None:
     """Create a cluster, add members and show its state."""
+
+
+cluster.add_command(info)
 
 
 @cluster.command()

@@ -1,20 +1,22 @@
-"""`exactlog consume`: read records from a topic."""
+"""`exactlog consume`: read records from topics."""
 
 import time
-from collections.abc import AsyncIterator, Sequence
+from collections.abc import AsyncIterator, Callable, Mapping, Sequence
 
 import click
 from msgspec import Struct
 
 from exactlog.cli.arguments.completion_names import complete_groups, complete_topics
 from exactlog.cli.arguments.isolation import ISOLATION_LEVELS, control_option, isolation_option
-from exactlog.cli.arguments.offsets import ends_of, find_partitions, resolve
-from exactlog.cli.arguments.positions import Position, parse_position
+from exactlog.cli.arguments.offsets import ends_of, find_partitions, resolve, starts_of_last
+from exactlog.cli.arguments.positions import Last, Position, parse_position, parse_start
 from exactlog.cli.client import run_with_client
 from exactlog.cli.errors import InvalidUsageError, NotAvailableError
-from exactlog.cli.formats.output import OutputClosed, RowPrinter, flush_output
-from exactlog.cli.formats.records import record_printer, record_row
-from exactlog.cli.settings import Command, Settings
+from exactlog.cli.formats.output import OutputClosed, Row, flush_output
+from exactlog.cli.formats.progress import Progress, is_output_stored
+from exactlog.cli.formats.record_template import record_output, template_option
+from exactlog.cli.formats.records import record_row
+from exactlog.cli.settings import RecordCommand, Settings
 from exactlog.client.ports import Client, ConsumedRecord, IsolationLevel
 from exactlog.core.model.ids import Offset, TimestampMs, TopicPartition
 
@@ -23,15 +25,15 @@ class ReadRange(Struct, frozen=True):
     """The records to read.
 
     Attributes:
-        partitions: empty means all partitions of the topic.
+        partitions: empty means all partitions of each topic.
         end: where to stop. None means the current end offsets, or never when following.
         count_max: the maximum number of records, or None for no limit.
         is_followed: whether to wait for new records.
     """
 
-    topic: str
+    topics: Sequence[str]
     partitions: Sequence[int]
-    start: Position
+    start: Position | Last
     end: Position | None
     count_max: int | None
     is_followed: bool
@@ -39,8 +41,8 @@ class ReadRange(Struct, frozen=True):
     has_control: bool
 
 
-@click.command(cls=Command)
-@click.argument("topic", shell_complete=complete_topics)
+@click.command(cls=RecordCommand)
+@click.argument("topics", metavar="TOPIC...", nargs=-1, required=True, shell_complete=complete_topics)
 @click.option(
     "-p",
     "--partition",
@@ -53,7 +55,7 @@ class ReadRange(Struct, frozen=True):
     "--from",
     "start",
     default="start",
-    help="Where to start: start (default), end, an offset or @TIME.",
+    help="Where to start: start (default), end, an offset, @TIME, or -N for the last N records of each partition.",
     metavar="POSITION",
 )
 @click.option(
@@ -64,6 +66,7 @@ class ReadRange(Struct, frozen=True):
 )
 @click.option("-n", "--count", "count_max", type=click.IntRange(1), help="Stop after this many records.")
 @click.option("-f", "--follow", is_flag=True, help="Keep waiting for new records.")
+@template_option
 @isolation_option
 @control_option
 @click.option(
@@ -78,18 +81,19 @@ def consume(
     settings: Settings,
     /,
     *,
-    topic: str,
+    topics: tuple[str, ...],
     partitions: tuple[int, ...],
     start: str,
     end: str | None,
     count_max: int | None,
     follow: bool,
+    template: str | None,
     isolation: str,
     control: bool,
     group: str | None,
     as_of: str | None,
 ) -> None:
-    """Print the records of TOPIC, by default from the start to the current end.
+    """Print the records of each TOPIC, by default from the start to the current end.
 
     TIME is relative (@-1h30m), RFC 3339 (@2026-11-27T10:00:00Z) or epoch milliseconds.
 
@@ -103,38 +107,66 @@ def consume(
     if as_of is not None:
         raise NotAvailableError(
             "consume does not support --as-of, because a broker serves only the latest version of a topic",
-            hint=f"Read the partition's directory: exactlog log read DATA_DIR/topic={topic}-part=N --as-of {as_of}",
+            hint=f"Read the partition's directory: exactlog log read DATA_DIR/topic={topics[0]}-part=N --as-of {as_of}",
         )
     now_ms = TimestampMs(time.time_ns() // 1_000_000)
     read_range = ReadRange(
-        topic=topic,
+        topics=tuple(dict.fromkeys(topics)),
         partitions=partitions,
-        start=parse_position(start, now_ms=now_ms),
+        start=parse_start(start, now_ms=now_ms),
         end=None if end is None else parse_position(end, now_ms=now_ms),
         count_max=count_max,
         is_followed=follow,
         isolation=ISOLATION_LEVELS[isolation],
         has_control=control,
     )
-    with record_printer(settings.output_of_records()) as printer:
+    with (
+        record_output(settings, template, topics=set(topics)) as write,
+        Progress.of(settings, "records", is_wanted=is_output_stored()) as progress,
+    ):
+        printer = RecordPrinter(read_range, write, progress)
         if group is None:
             run_with_client(settings, lambda client: consume_range(client, read_range, printer))
         else:
             run_with_client(settings, lambda client: consume_in_group(client, group, read_range, printer))
 
 
-async def consume_range(client: Client, read_range: ReadRange, printer: RowPrinter) -> None:
+class RecordPrinter(Struct, frozen=True):
+    """Prints the records of a range and shows the progress."""
+
+    read_range: ReadRange
+    write: Callable[[Row], None]
+    progress: Progress
+
+    def expect(self, starts: Mapping[TopicPartition, Offset], ends: Mapping[TopicPartition, Offset]) -> None:
+        """Estimate the number of records from their offsets."""
+        offset_count = sum(max(0, end - starts[topic_partition]) for topic_partition, end in ends.items())
+        self.progress.total = min(filter(None, (offset_count, self.read_range.count_max)), default=None)
+
+    async def print_all(self, records: AsyncIterator[ConsumedRecord]) -> None:
+        """Print records until the stream ends or `count_max` is reached."""
+        count = 0
+        async for found in records:
+            self.write(record_row(found.place, found.record, batch=found.batch))
+            if self.read_range.is_followed:
+                flush_output()
+            count += 1
+            self.progress.update(count)
+            if count == self.read_range.count_max:
+                return
+
+
+async def consume_range(client: Client, read_range: ReadRange, printer: RecordPrinter) -> None:
     """Print the selected records without joining a group."""
-    topic_partitions = await find_partitions(client, read_range.topic, read_range.partitions)
-    starts, ends = await find_bounds(client, read_range, topic_partitions)
+    starts, ends = await find_bounds(client, read_range)
+    printer.expect(starts, ends)
     records = client.consume(starts, ends=ends, isolation=read_range.isolation, include_control=read_range.has_control)
-    await print_records(records, read_range, printer)
+    await printer.print_all(records)
 
 
-async def consume_in_group(client: Client, group_id: str, read_range: ReadRange, printer: RowPrinter) -> None:
+async def consume_in_group(client: Client, group_id: str, read_range: ReadRange, printer: RecordPrinter) -> None:
     """Join a group, print the records of the assigned partitions, and commit the offsets of the printed records."""
-    topic_partitions = await find_partitions(client, read_range.topic, ())
-    starts, ends = await find_bounds(client, read_range, topic_partitions)
+    starts, ends = await find_bounds(client, read_range)
     is_bounded = not read_range.is_followed or read_range.end is not None
     is_output_closed = False
 
@@ -145,7 +177,7 @@ async def consume_in_group(client: Client, group_id: str, read_range: ReadRange,
 
     async with client.join_group(
         group_id,
-        read_range.topic,
+        read_range.topics,
         starts=starts,
         ends=ends if is_bounded else None,
         isolation=read_range.isolation,
@@ -153,39 +185,34 @@ async def consume_in_group(client: Client, group_id: str, read_range: ReadRange,
         before_commit=flush_all,
     ) as member:
         try:
-            await print_records(member.records(), read_range, printer)
+            await printer.print_all(member.records())
         except OutputClosed:
             is_output_closed = True
             raise
         member.done()
 
 
-async def print_records(records: AsyncIterator[ConsumedRecord], read_range: ReadRange, printer: RowPrinter) -> None:
-    """Print records until the stream ends or `count_max` is reached."""
-    count = 0
-    async for found in records:
-        printer.write(record_row(found.place, found.record, batch=found.batch))
-        if read_range.is_followed:
-            flush_output()
-        count += 1
-        if count == read_range.count_max:
-            return
-
-
 async def find_bounds(
-    client: Client, read_range: ReadRange, topic_partitions: Sequence[TopicPartition]
+    client: Client, read_range: ReadRange
 ) -> tuple[dict[TopicPartition, Offset], dict[TopicPartition, Offset]]:
     """Return the start offset and the exclusive end offset of each partition.
 
     A partition that is followed without `--to` has no end. End offsets respect the isolation level, so an open
     transaction does not block the reader.
     """
+    topic_partitions = [
+        found for topic in read_range.topics for found in await find_partitions(client, topic, read_range.partitions)
+    ]
     ends_now = await ends_of(client, topic_partitions, isolation=read_range.isolation)
-    starts = await resolve(client, read_range.start, ends_now)
     if read_range.end is None:
         ends = {} if read_range.is_followed else dict(ends_now)
     else:
         ends = await resolve(client, read_range.end, ends_now)
-    if not read_range.is_followed:
-        ends = {topic_partition: min(end, ends_now[topic_partition]) for topic_partition, end in ends.items()}
-    return starts, ends
+    readable = {where: min(end, ends.get(where, end)) for where, end in ends_now.items()}
+    if isinstance(read_range.start, Last):
+        starts = await starts_of_last(
+            client, read_range.start.count, readable, isolation=read_range.isolation, has_control=read_range.has_control
+        )
+    else:
+        starts = await resolve(client, read_range.start, ends_now)
+    return starts, ends if read_range.is_followed else readable

@@ -8,6 +8,7 @@ from typing import Final
 
 import click
 
+from exactlog.cli.client import broker_url, client_settings, open_client
 from exactlog.cli.diagnostics.broker_checks import check_address, check_cluster
 from exactlog.cli.diagnostics.findings import Finding, Verdict, fail
 from exactlog.cli.diagnostics.machine_checks import (
@@ -20,12 +21,11 @@ from exactlog.cli.diagnostics.machine_checks import (
 from exactlog.cli.exit_codes import ExitCode
 from exactlog.cli.formats.output import RowPrinter, cell
 from exactlog.cli.settings import Command, Settings
-from exactlog.client.adapters import bootstrap_addresses, connect
-from exactlog.client.ports import ClientSettings
+from exactlog.client.adapters import bootstrap_addresses
 from exactlog.core.model.errors import ExactlogError
 
 _HEADING: Final = f"{'STATE':<6}{'CHECK':<18}FINDING"
-_SHORT_TIMEOUTS: Final = ClientSettings(connect_timeout_ms=2_000, request_timeout_ms=2_000, deadline_ms=3_000)
+_TIMEOUT_MS: Final = 3_000
 
 
 @click.command(cls=Command)
@@ -43,7 +43,6 @@ def doctor(settings: Settings, /, *, data_dir: Path) -> int:
     Each check reports ok, warn or fail. Warnings and failures also say why they matter and what to do. The exit code is
     7 if a check fails. To measure sync latency, a small temporary file is written in the data directory.
     """
-    settings.start_logging()
     verdicts: list[Verdict] = []
     with RowPrinter(settings.output_of_list(), heading=_HEADING, line_of=_line) as printer:
         for finding in _findings(settings, data_dir):
@@ -63,13 +62,13 @@ def _findings(settings: Settings, data_dir: Path) -> Iterator[Finding]:
 
 async def _broker_findings(settings: Settings) -> list[Finding]:
     found: list[Finding] = []
-    url = f"kafka://{settings.bootstrap}"
-    addresses = bootstrap_addresses(url)
+    addresses = bootstrap_addresses(broker_url(settings))
+    short = client_settings(settings, default_ms=_TIMEOUT_MS)
     for address in addresses:
-        found += [finding async for finding in check_address(address, _SHORT_TIMEOUTS)]
+        found += [finding async for finding in check_address(address, short)]
     if any(finding.check == "protocol" for finding in found):
         try:
-            async with connect(url, _SHORT_TIMEOUTS) as client:
+            async with open_client(settings, default_ms=_TIMEOUT_MS) as client:
                 found += [finding async for finding in check_cluster(client, addresses)]
         except ExactlogError as error:
             why = "every client requests this metadata first"

@@ -1,11 +1,12 @@
 """`exactlog group copy-offsets`: let a consumer group continue on a copy of its topics."""
 
+import dataclasses
 from typing import Final
 
 import click
 
 from exactlog.cli.arguments.completion_names import complete_groups, complete_topics
-from exactlog.cli.client import connect_to, run_with_client
+from exactlog.cli.client import open_client, run_with_client
 from exactlog.cli.formats.output import Row, write_rows
 from exactlog.cli.settings import Command, Settings
 from exactlog.client.offset_translation import translate_group
@@ -28,7 +29,7 @@ def copy_offsets(settings: Settings, /, *, group_id: str, topics: tuple[str, ...
     """
 
     async def copy(source: Client) -> list[Row]:
-        async with connect_to(to, option="--to") as target:
+        async with open_client(dataclasses.replace(settings, bootstrap=to), option="--to") as target:
             translated = await translate_group(source, target, group_id, topics)
             if translated and not dry_run:
                 await target.commit_offsets(group_id, {place: each.target for place, each in translated.items()})

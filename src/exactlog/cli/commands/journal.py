@@ -2,17 +2,17 @@
 
 import asyncio
 import logging
-import sys
 from collections.abc import Awaitable, Callable
 from contextlib import AsyncExitStack
-from typing import Final, TypeVar
+from typing import BinaryIO, Final, TypeVar
 
 import click
 import msgspec
 
-from exactlog.cli.client import DEADLINE_MS, run_with_client
+from exactlog.cli.arguments.input_options import argument_bytes, checked_input, input_options, standard_input
+from exactlog.cli.client import broker_url, client_settings, run_with_client
 from exactlog.cli.errors import InvalidUsageError
-from exactlog.cli.formats.line_source import read_line_chunks
+from exactlog.cli.formats.input import InputFormat, InputOptions, InputReader
 from exactlog.cli.formats.output import Row, RowPrinter, cell, write_object, write_rows
 from exactlog.cli.formats.records import encode_bytes
 from exactlog.cli.settings import Group, Settings, split_assignment
@@ -23,6 +23,8 @@ from exactlog.core.journal.expectation import ANY, EXISTS, NO_STREAM, Expectatio
 from exactlog.core.journal.keys import LogPosition
 from exactlog.core.model.errors import ExactlogError
 from exactlog.core.model.ids import TopicPartition
+from exactlog.core.text.decoding import decode_text
+from exactlog.core.text.json_values import Arrays
 from exactlog.journal.event_record import Envelope, EventRecord
 from exactlog.journal.journals import Journals
 from exactlog.journal.log.brokers import open_brokers
@@ -98,7 +100,14 @@ def journal() -> None:
     metavar="N",
     help="Replicas of the topic, if it has to be created. Default: the cluster's default.",
 )
-@click.option("--text", "is_text", is_flag=True, help="Treat the lines as text instead of JSON.")
+@click.option(
+    "--format",
+    "input_format",
+    type=click.Choice(["jsonl", "json", "csv", "lines"]),
+    help="What one event is: a JSON value (default), an element of a JSON array, a CSV row, or a line of text.",
+)
+@click.option("--text", "is_text", is_flag=True, help="Same as --format lines.")
+@input_options
 @click.pass_obj
 def append(
     settings: Settings,
@@ -114,15 +123,23 @@ def append(
     headers: tuple[str, ...],
     expire_after: str | None,
     replication_factor: int | None,
+    input_format: InputFormat | None,
     is_text: bool,
+    file: BinaryIO | None,
+    encoding: str | None,
+    separator: str | None,
+    skip_lines: int | None,
 ) -> None:
-    """Append the lines of standard input to a journal atomically, one event per line."""
+    """Append the input to a journal atomically, one event per JSON value, line or CSV row."""
     expected = _expectation(expect)
-    parsed_metadata = None if metadata is None else _json(metadata.encode(), "--metadata")
+    parsed_metadata = None if metadata is None else _json(argument_bytes(metadata), "--metadata")
+    if is_text and input_format not in {None, "lines"}:
+        raise InvalidUsageError(f"--text cannot be used with --format {input_format}")
+    options = checked_input(input_format or ("lines" if is_text else "jsonl"), encoding, separator, skip_lines)
+    stream = file or standard_input()
 
     async def work(journals: Journals) -> Row:
-        lines = [line async for chunk in read_line_chunks(sys.stdin.buffer) for line in chunk if line.strip()]
-        events = [_text(line) if is_text else _json(line, "a line of the input") for line in lines]
+        events = await _read_events(stream, options, settings, is_format_stated=input_format is not None)
         appended = await journals[topic, key_id].append(
             [Envelope(event, frozenset(tags)) for event in events],
             expected,
@@ -218,7 +235,7 @@ def snapshot(settings: Settings, /, *, topic: str, key_id: str, store: str, is_t
     async def work(journals: Journals) -> Row:
         entity = journals[topic, key_id]
         if is_taken:
-            state = _json(sys.stdin.buffer.read(), "the input")
+            state = _json(decode_text(standard_input().read()).encode(), "the input")
             return {"seq_nr": await entity.snapshot(state, seq_nr=seq_nr), "state": state}
         found = await entity.latest_snapshot(to_seq=seq_nr)
         return {"seq_nr": None} if found is None else {"seq_nr": found.seq_nr, "state": _shown(found.state)}
@@ -266,11 +283,14 @@ def replicate(
     to_skip = tuple(map(parse_skipped, skipped))
 
     async def work(_: Client) -> None:
-        url, topic_prefixes = f"kafka://{settings.bootstrap}", prefixes or ("",)
-        async with open_brokers(url) as brokers, journal_store(store) as opened, AsyncExitStack() as background:
+        url, topic_prefixes = broker_url(settings), prefixes or ("",)
+        client = client_settings(settings, is_service=True)
+        async with open_brokers(url, client) as brokers, journal_store(store) as opened, AsyncExitStack() as background:
             replicator = Replicator(brokers, opened, SystemClock(), topic_prefixes=topic_prefixes, skipped=to_skip)
             if purge_interval_s is not None:
-                purging = asyncio.create_task(_purge_periodically(url, opened, topic_prefixes, purge_interval_s))
+                purging = asyncio.create_task(
+                    _purge_periodically(url, client, opened, topic_prefixes, purge_interval_s)
+                )
                 background.push_async_callback(stop_task, purging)
             settings.say(f"replicating into {store.partition('?')[0]}; press Ctrl-C to stop")
             await replicator.run()
@@ -278,8 +298,12 @@ def replicate(
     run_with_client(settings, work)
 
 
-async def _purge_periodically(url: str, store: JournalStore, prefixes: tuple[str, ...], interval_s: float) -> None:
-    async with Journals.open(url, store=store, settings=JournalSettings(head_cache=False)) as journals:
+async def _purge_periodically(
+    url: str, client: ClientSettings, store: JournalStore, prefixes: tuple[str, ...], interval_s: float
+) -> None:
+    async with Journals.open(
+        url, store=store, settings=JournalSettings(head_cache=False), client_settings=client
+    ) as journals:
         while True:
             await asyncio.sleep(interval_s)
             try:
@@ -381,20 +405,35 @@ def parse_skipped(text: str) -> SkippedRecord:
     return SkippedRecord(TopicPartition(topic, int(partition)), int(offset))
 
 
+async def _read_events(
+    stream: BinaryIO, options: InputOptions, settings: Settings, *, is_format_stated: bool
+) -> list[object]:
+    """Read all events. In JSON Lines, an array stands for its elements only if it spans several lines.
+
+    Raises:
+        InvalidUsageError: the input is invalid, or it is one line with an array of objects, which can be either.
+    """
+    reader = InputReader(
+        stream, options, say=settings.say, arrays=Arrays.MULTILINE if options.format == "jsonl" else None
+    )
+    items = await reader.read_all()
+    if options.format == "lines":
+        return [line.decode() for _, line in items if line.strip()]
+    events = [_json(item, f"line {number}") for number, item in items]
+    match events:
+        case [[dict(), dict(), *_]] if not is_format_stated:
+            raise InvalidUsageError(
+                f"line {items[0][0]} is a JSON array of objects, which can be one event or several",
+                hint="Use --format json for one event per element, or --format jsonl for a single event.",
+            )
+    return events
+
+
 def _json(text: bytes, what: str) -> object:
     try:
         return msgspec.json.decode(text)
-    except msgspec.DecodeError as error:
-        raise InvalidUsageError(
-            f"{what} is not JSON: {error}", hint="to append plain text, use `journal append --text`"
-        ) from None
-
-
-def _text(line: bytes) -> str:
-    try:
-        return line.decode()
-    except UnicodeDecodeError as error:
-        raise InvalidUsageError(f"a line of the input is not UTF-8: {error}") from None
+    except (msgspec.DecodeError, UnicodeDecodeError, RecursionError) as error:
+        raise InvalidUsageError(f"{what} is not valid JSON: {error}") from None
 
 
 def _check_yes(*, yes: bool, what: str) -> None:
@@ -457,10 +496,10 @@ def _run(
 
     async def run(_: Client) -> Result:
         async with Journals.open(
-            f"kafka://{settings.bootstrap}",
+            broker_url(settings),
             store=store,
             settings=JournalSettings(head_cache=False, replication_factor=replication_factor),
-            client_settings=ClientSettings(deadline_ms=DEADLINE_MS),
+            client_settings=client_settings(settings),
         ) as journals:
             return await work(journals)
 

@@ -13,8 +13,10 @@ from exactlog.cli.commands.log_audit import repair, verify
 from exactlog.cli.commands.log_compact import compact
 from exactlog.cli.errors import PartlyDoneError
 from exactlog.cli.formats.output import write_object, write_rows
-from exactlog.cli.formats.records import record_printer, record_row
-from exactlog.cli.settings import Group, Settings
+from exactlog.cli.formats.progress import Progress, is_output_stored
+from exactlog.cli.formats.record_template import record_output, template_option
+from exactlog.cli.formats.records import record_row
+from exactlog.cli.settings import Group, RecordCommand, Settings
 from exactlog.core.deltalog.commit_format import DeltaCommit
 from exactlog.core.deltalog.log_path import DELTA_LOG_DIRECTORY, parse_partition_directory_name
 from exactlog.core.model.errors import ExactlogError, NotFoundError
@@ -106,11 +108,12 @@ def versions(settings: Settings, /, *, path: Path, limit: int, is_all: bool) -> 
     write_rows(rows, columns=_VERSION_COLUMNS, output=settings.output_of_list())
 
 
-@log.command()
+@log.command(cls=RecordCommand)
 @path_argument
 @click.option("--as-of", metavar="VERSION|TIMESTAMP", help="Read at this delta version or RFC 3339 time.")
 @click.option("--from", "from_offset", type=click.IntRange(0), default=0, help="First offset to read.")
 @click.option("--to", "to_offset", type=click.IntRange(0), help="Stop before this offset.")
+@template_option
 @isolation_option
 @control_option
 @click.pass_obj
@@ -122,6 +125,7 @@ def read(
     as_of: str | None,
     from_offset: int,
     to_offset: int | None,
+    template: str | None,
     isolation: str,
     control: bool,
 ) -> None:
@@ -138,10 +142,13 @@ def read(
         has_control=control,
     )
     tables = tables_at(path)
-    with record_printer(settings.output_of_records()) as printer:
-        for table in tables:
-            for row in read_table(table, read_range):
-                printer.write(row)
+    with (
+        record_output(settings, template, topics={table.metadata.topic for table in tables}) as write,
+        Progress.of(settings, "records", is_wanted=is_output_stored()) as progress,
+    ):
+        for count, row in enumerate((row for table in tables for row in read_table(table, read_range)), 1):
+            write(row)
+            progress.update(count)
 
 
 @log.command()
@@ -154,10 +161,14 @@ def vacuum(settings: Settings, /, *, path: Path, keep_versions: int, dry_run: bo
     paths = table_paths(path)
     rows, failures = [], []
     data_dir = str(data_dir_of(path))
-    with nullcontext() if dry_run else DirectoryLock(data_dir):
+    with (
+        nullcontext() if dry_run else DirectoryLock(data_dir),
+        Progress.of(settings, "partitions", total=len(paths)) as progress,
+    ):
         if not dry_run:
             replay_commit_journal(OsFilesystem(), data_dir)
-        for each in paths:
+        for done, each in enumerate(paths):
+            progress.update(done)
             try:
                 rows.append(vacuum_row(each, versions_keep=keep_versions, dry_run=dry_run))
             except ExactlogError as error:

@@ -48,8 +48,6 @@ def verify(settings: Settings, /, *, path: Path, is_deep: bool) -> int:
 
     The check is read-only and takes no lock, so it works while a broker is running. It also works on a backup.
     """
-    if settings.verbose:
-        settings.start_logging()
     report = audit(path, is_deep=is_deep)
     if settings.output_of_list() == "table":
         write_audit(report, path)
@@ -68,8 +66,6 @@ def repair(settings: Settings, /, *, path: Path, dry_run: bool) -> int:
     The broker must be stopped. A leftover commit journal is replayed first. Each problem that cannot be repaired is
     listed with a suggested next step.
     """
-    if settings.verbose:
-        settings.start_logging()
     require_log_path(path)
     data_dir = os.fspath(path.resolve().parent if is_partition(path) else path)
     with nullcontext() if dry_run else DirectoryLock(data_dir):

@@ -7,6 +7,7 @@ import msgspec
 
 from exactlog.cli.errors import PartlyDoneError
 from exactlog.cli.formats.output import write_rows
+from exactlog.cli.formats.progress import Progress
 from exactlog.cli.settings import Command, Settings
 from exactlog.core.model.errors import ExactlogError
 
@@ -43,12 +44,14 @@ def compact(settings: Settings, /, *, path: Path, topics: tuple[str, ...], dry_r
     """
     from exactlog.log.compaction import CompactionRun, compact_partition, partitions_at  # noqa: PLC0415  slow to import
 
-    if settings.verbose:
-        settings.start_logging()
     root, names = partitions_at(path)
     rows, failures = [], []
-    with CompactionRun(root, names, topics=topics, is_dry_run=dry_run) as run:
-        for partition in run.places:
+    with (
+        CompactionRun(root, names, topics=topics, is_dry_run=dry_run) as run,
+        Progress.of(settings, "partitions", total=len(run.places)) as progress,
+    ):
+        for done, partition in enumerate(run.places):
+            progress.update(done)
             try:
                 rows.append(msgspec.to_builtins(compact_partition(partition)))
             except ExactlogError as error:

@@ -1,24 +1,30 @@
 """`exactlog produce`: write records from standard input or a file."""
 
-from collections.abc import AsyncIterator, Iterator, Sequence
+import asyncio
+from collections import defaultdict
+from collections.abc import AsyncIterator, Callable, Iterator, Sequence
 from itertools import groupby
-from typing import BinaryIO, Final, assert_never
+from typing import BinaryIO, Final, assert_never, get_args
 
 import click
 from msgspec import Struct
 
+from exactlog.cli.arguments.input_options import argument_bytes, checked_input, input_options, standard_input, unescape
 from exactlog.cli.client import run_with_client
 from exactlog.cli.errors import InvalidUsageError, PartlyDoneError, PayloadDiffersError, VersionConflictError
-from exactlog.cli.formats.line_source import read_line_chunks
+from exactlog.cli.formats.input import InputFormat, InputReader
 from exactlog.cli.formats.output import Row, RowPrinter, flush_output
-from exactlog.cli.formats.records import ProducibleRecord, parse_record
+from exactlog.cli.formats.progress import Progress
+from exactlog.cli.formats.records import ProducibleRecord, is_printed_record, key_in_field, parse_record
 from exactlog.cli.settings import Command, Settings, split_assignment
 from exactlog.client.ports import Client
 from exactlog.client.produced import ProducedRecord
-from exactlog.client.transactions import TransactionalProducer, TransactionPart
+from exactlog.client.tasks import all_of
+from exactlog.client.transactions import OutcomeUnknownError, TransactionalProducer
 from exactlog.core.codec.compression import Compression
 from exactlog.core.deltalog.append_conditions import Committed, Conflicted, PayloadDiffers, Unavailable
-from exactlog.core.model.errors import ExactlogError, UnavailableError
+from exactlog.core.model.error_code import ErrorCode
+from exactlog.core.model.errors import ExactlogError, NotFoundError, UnavailableError
 from exactlog.core.model.limits import FRAME_BYTES_MAX
 from exactlog.core.record.batch_builder import NewRecord
 from exactlog.core.record.record_format import Headers
@@ -36,7 +42,12 @@ class RecordOptions(Struct, frozen=True):
         partition: overrides the partition of every line. None lets the line or its key decide.
         key: the key of every record.
         headers: the headers of every record.
-        is_json: whether a line is a JSON record instead of a plain value.
+        is_json: whether every item is a JSON record instead of a value.
+        has_json_values: whether the values are JSON. One that `consume` printed is then read as a record.
+        key_field: the field of a JSON value that is its key.
+        key_delimiter: separates a line's key from its value.
+        is_empty_null: whether an empty value is written as null.
+        ignores_partitions: whether to ignore the partitions that JSON records name.
     """
 
     topic: str
@@ -45,12 +56,78 @@ class RecordOptions(Struct, frozen=True):
     headers: Headers
     compression: Compression
     is_json: bool
+    has_json_values: bool = False
+    key_field: str | None = None
+    key_delimiter: bytes | None = None
+    is_empty_null: bool = False
+    ignores_partitions: bool = False
 
-    def record_of(self, line: bytes, *, number: int) -> ProducibleRecord:
-        """Convert one input line to a record."""
-        if self.is_json:
-            return parse_record(line, number=number)
-        return ProducibleRecord(NewRecord(value=line, key=self.key, headers=self.headers), None)
+    def record_of(self, item: bytes, *, number: int) -> ProducibleRecord | None:
+        """Convert one input item to a record. Return None for a transaction marker."""
+        key, value = self.key, item
+        if self.key_field is not None:
+            key = key_in_field(item, self.key_field, number=number)
+        elif self.is_json or (self.has_json_values and key is None and not self.headers and is_printed_record(item)):
+            found = parse_record(item, number=number)
+            if found is not None and (self.partition is not None or self.ignores_partitions):
+                return ProducibleRecord(found.record, self.partition)
+            return found
+        elif self.key_delimiter is not None and self.key_delimiter in item:
+            key, _, value = item.partition(self.key_delimiter)
+        is_null = self.is_empty_null and not value
+        return ProducibleRecord(NewRecord(None if is_null else value, key=key, headers=self.headers), self.partition)
+
+
+class RecordSource:
+    """The records of one input, and the progress of writing them."""
+
+    def __init__(
+        self,
+        reader: InputReader,
+        options: RecordOptions,
+        *,
+        progress: Progress | None = None,
+        say: Callable[[str], None] = lambda _: None,
+    ) -> None:
+        self.options = options
+        self.progress = progress or Progress("records")
+        self._reader = reader
+        self._say = say
+        self._partition_count = 1
+
+    async def chunks(self, client: Client, *, bytes_max: int | None = None) -> AsyncIterator[list[ProducibleRecord]]:
+        """Yield the records in chunks as they arrive.
+
+        Raises:
+            InvalidUsageError: an item is not a valid record, or the input exceeds `bytes_max`.
+            NotFoundError: a record names a partition that the topic lacks.
+        """
+        count = item_bytes = marker_count = 0
+        async for items in self._reader.chunks():
+            item_bytes += sum(len(item) for _, item in items)
+            if bytes_max is not None and item_bytes > bytes_max:
+                raise InvalidUsageError(f"the input exceeds {bytes_max} bytes, the limit for one atomic append")
+            records = [found for number, item in items if (found := self.options.record_of(item, number=number))]
+            marker_count += len(items) - len(records)
+            if self.options.partition is None and bytes_max is None:  # an atomic append must not create the topic
+                await self._check_partition(client, max((record.partition or 0 for record in records), default=0))
+            yield records
+            count += len(records)
+            self.progress.update(count, done=self._reader.bytes_read)
+        self.progress.clear()
+        if marker_count:
+            self._say(f"skipped {marker_count} transaction marker(s), which only a broker can write")
+
+    async def _check_partition(self, client: Client, partition: int) -> None:
+        if partition >= self._partition_count:
+            self._partition_count = await client.partition_count(self.options.topic)
+        if partition >= self._partition_count:
+            raise NotFoundError(
+                f"the input names partition {partition}, but topic {self.options.topic} has only "
+                f"{self._partition_count} partition(s)",
+                kafka_error=ErrorCode.UNKNOWN_TOPIC_OR_PARTITION,
+                hint="Add partitions with `exactlog topic alter -p`, or partition by key with --ignore-partitions.",
+            )
 
 
 class TransactionOptions(Struct, frozen=True, kw_only=True):
@@ -83,11 +160,23 @@ class ConditionOptions(Struct, frozen=True, kw_only=True):
 @click.option("-p", "--partition", type=click.IntRange(0), help="Partition to write to. Default: chosen by key.")
 @click.option("-k", "--key", help="Key for every record.")
 @click.option(
+    "-K", "--key-delimiter", metavar="TEXT", help=r"Split each line into key and value at this text, such as '\t'."
+)
+@click.option("--key-field", metavar="NAME", help="JSON field or CSV column that holds the key.")
+@click.option("-Z", "--tombstone", "is_empty_null", is_flag=True, help="Write an empty value as null.")
+@click.option(
     "-H", "--header", "headers", metavar="NAME=VALUE", multiple=True, help="Header for every record; repeatable."
 )
 @click.option("-z", "--compression", type=click.Choice(_CODECS), default="none", help="Compression codec.")
-@click.option("--json", "is_json", is_flag=True, help="Parse each line as a JSON record, as printed by consume.")
-@click.option("--file", type=click.File("rb"), default="-", help="File to read. Default: standard input.")
+@click.option(
+    "--format",
+    "input_format",
+    type=click.Choice(get_args(InputFormat)),
+    help="What one value is: a line of text (default), a JSON value, a CSV row as JSON, or a line of bytes.",
+)
+@click.option("--json", "is_json", is_flag=True, help="Read whole records, as consume and log read print them in JSON.")
+@click.option("--ignore-partitions", is_flag=True, help="Partition JSON records by key, not by their partition field.")
+@input_options
 @click.option(
     "--expect-version",
     type=click.IntRange(0),
@@ -116,75 +205,127 @@ def produce(
     topic: str,
     partition: int | None,
     key: str | None,
+    key_delimiter: str | None,
+    key_field: str | None,
+    is_empty_null: bool,
     headers: tuple[str, ...],
     compression: str,
+    input_format: InputFormat | None,
     is_json: bool,
-    file: BinaryIO,
+    ignore_partitions: bool,
+    file: BinaryIO | None,
+    encoding: str | None,
+    separator: str | None,
+    skip_lines: int | None,
     expect_version: int | None,
     txn_id: str | None,
     transactional_id: str | None,
     batch: int | None,
     abort_after: int | None,
 ) -> None:
-    """Write one record to TOPIC for each input line, and print the acknowledged offset ranges.
+    """Write one record to TOPIC for each input line, JSON value or CSV row, and print the acknowledged offset ranges.
 
     With --expect-version or --txn-id, all lines are appended atomically to one partition, as one delta version. With
     --txn, they are written in a Kafka transaction, which can span partitions.
     """
-    if is_json and (key is not None or headers):
-        raise InvalidUsageError(
-            "--key and --header cannot be used with --json", hint="Put the key and headers in each JSON line."
-        )
+    input_format = input_format or ("json" if is_json else "lines")
     options = RecordOptions(
         topic=topic,
         partition=partition,
-        key=None if key is None else key.encode(),
-        headers=tuple((name, value.encode()) for name, value in map(split_assignment, headers)),
+        key=None if key is None else argument_bytes(key),
+        headers=tuple((name, argument_bytes(value)) for name, value in map(split_assignment, headers)),
         compression=Compression[compression.upper()],
         is_json=is_json,
+        has_json_values=input_format in {"json", "jsonl"},
+        key_field=key_field,
+        key_delimiter=None if key_delimiter is None else unescape(key_delimiter),
+        is_empty_null=is_empty_null,
+        ignores_partitions=ignore_partitions,
     )
-    output = settings.output_of_records()
+    _check_options(options, input_format)
     transactions = _transactions(transactional_id, batch, abort_after)
-    if transactions is not None:
-        if expect_version is not None or txn_id is not None:
-            raise InvalidUsageError("--txn cannot be used with --expect-version or --txn-id")
-        with RowPrinter(output, heading=_TRANSACTION_HEADING, line_of=_transaction_line_of) as printer:
-            run_with_client(
-                settings, lambda client: produce_in_transactions(client, options, transactions, file, printer)
-            )
-        return
-    if expect_version is not None or txn_id is not None:
-        conditions = ConditionOptions(expected_version=expect_version, txn_id=txn_id)
-        row = run_with_client(settings, lambda client: append_lines(client, options, conditions, file))
-        with RowPrinter(output, heading=_APPEND_HEADING, line_of=_append_line_of) as printer:
-            printer.write(row)
-        return
-    with RowPrinter(output, heading=_HEADING, line_of=_line_of) as printer:
-        run_with_client(settings, lambda client: produce_lines(client, options, file, printer))
+    is_conditional = expect_version is not None or txn_id is not None
+    if transactions is not None and is_conditional:
+        raise InvalidUsageError("--txn cannot be used with --expect-version or --txn-id")
+    stream = file or standard_input()
+    reader = InputReader(stream, checked_input(input_format, encoding, separator, skip_lines), say=settings.say)
+    output = settings.output_of_records()
+    with Progress.of(settings, "records", total=reader.size(), is_wanted=not stream.isatty()) as progress:
+        source = RecordSource(reader, options, progress=progress, say=settings.say)
+        if transactions is not None:
+            with RowPrinter(output, heading=_TRANSACTION_HEADING, line_of=_transaction_line_of) as printer:
+                run_with_client(settings, lambda client: produce_in_transactions(client, source, transactions, printer))
+        elif is_conditional:
+            conditions = ConditionOptions(expected_version=expect_version, txn_id=txn_id)
+            row = run_with_client(settings, lambda client: append_lines(client, source, conditions))
+            with RowPrinter(output, heading=_APPEND_HEADING, line_of=_append_line_of) as printer:
+                printer.write(row)
+        else:
+            with RowPrinter(output, heading=_HEADING, line_of=_line_of) as printer:
+                run_with_client(settings, lambda client: produce_lines(client, source, printer))
 
 
-async def produce_lines(client: Client, options: RecordOptions, source: BinaryIO, printer: RowPrinter) -> None:
-    """Write a record for each line of `source`, and print a row for each acknowledged offset range.
+def _check_options(options: RecordOptions, input_format: InputFormat) -> None:
+    """Raise `InvalidUsageError` if the options contradict each other."""
+    key_sources = sum(given is not None for given in (options.key, options.key_delimiter, options.key_field))
+    is_lines = input_format in {"lines", "raw"}
+    if options.is_json and (key_sources or options.headers):
+        raise InvalidUsageError(
+            "--key, --key-delimiter, --key-field and --header cannot be used with --json",
+            hint="Put the key and headers in each JSON record, or write JSON values with --format jsonl.",
+        )
+    if options.is_json and not options.has_json_values:
+        raise InvalidUsageError(f"--json cannot be used with --format {input_format}")
+    if key_sources > 1:
+        raise InvalidUsageError("only one of --key, --key-delimiter and --key-field can be used")
+    if options.key_field is not None and is_lines:
+        raise InvalidUsageError("--key-field requires --format jsonl, json or csv")
+    if (options.key_delimiter is not None or options.is_empty_null) and not is_lines:
+        raise InvalidUsageError("--key-delimiter and --tombstone require --format lines or raw")
+    if options.key_delimiter == b"":
+        raise InvalidUsageError("--key-delimiter cannot be empty")
+
+
+async def produce_lines(client: Client, source: RecordSource, printer: RowPrinter) -> None:
+    """Write the records of `source`, and print a row for each acknowledged offset range.
 
     Raises:
         PartlyDoneError: an error occurred after some records were acknowledged.
     """
+    topic, compression = source.options.topic, source.options.compression
     acknowledged_count = 0
     try:
-        async for records in read_records(options, source):
-            for partition, run in groupby(records, key=lambda record: _first_of(options.partition, record.partition)):
-                batch = [record.record for record in run]
-                produced = await client.produce(
-                    options.topic, batch, partition=partition, compression=options.compression
+        async for records in source.chunks(client):
+            for batches in concurrent_batches(records):
+                outcomes = await asyncio.gather(
+                    *(client.produce(topic, batch, partition=at, compression=compression) for at, batch in batches),
+                    return_exceptions=True,
                 )
+                produced = [one for outcome in outcomes if not isinstance(outcome, BaseException) for one in outcome]
                 acknowledged_count += len(produced)
-                for row in acknowledged_rows(options.topic, produced):
+                source.progress.clear()
+                for row in acknowledged_rows(topic, produced):
                     printer.write(row)
                 flush_output()
+                if errors := [outcome for outcome in outcomes if isinstance(outcome, BaseException)]:
+                    # An unknown outcome comes first: a rejection would suggest that the other records are absent.
+                    raise max(errors, key=lambda error: isinstance(error, OutcomeUnknownError))
     except ExactlogError as error:
         if not acknowledged_count:
             raise
         raise PartlyDoneError(f"failed after {acknowledged_count} records were written: {error}", error) from error
+
+
+def concurrent_batches(records: Sequence[ProducibleRecord]) -> Iterator[list[tuple[int | None, list[NewRecord]]]]:
+    """Yield groups of batches, one batch per partition, that can be sent concurrently without reordering a partition.
+
+    A record that names no partition may be routed to any, so it never shares a group with one that names its own.
+    """
+    for _, run in groupby(records, key=lambda record: record.partition is None):
+        batches: defaultdict[int | None, list[NewRecord]] = defaultdict(list)
+        for record in run:
+            batches[record.partition].append(record.record)
+        yield list(batches.items())
 
 
 class TransactionalLines:
@@ -197,13 +338,13 @@ class TransactionalLines:
     def __init__(
         self,
         producer: TransactionalProducer,
-        options: RecordOptions,
+        source: RecordSource,
         transactions: TransactionOptions,
         printer: RowPrinter,
     ) -> None:
         self.committed_count = 0
         self._producer = producer
-        self._manner = options
+        self._source = source
         self._transactions = transactions
         self._printer = printer
         self._written: list[ProducedRecord] = []
@@ -216,7 +357,7 @@ class TransactionalLines:
             count = len(self._written)
             remaining = self._transactions.remaining(in_transaction=count, in_all=self.committed_count + count)
             chunk, records = records[:remaining], records[remaining:] if remaining is not None else ()
-            self._written += await _produce_runs(self._producer, self._manner, chunk)
+            self._written += await _produce_batches(self._producer, self._source.options, chunk)
             if self.committed_count + len(self._written) == self._transactions.abort_after:
                 await self._end(is_commit=False)
                 return False
@@ -232,24 +373,25 @@ class TransactionalLines:
     async def _end(self, *, is_commit: bool) -> None:
         await (self._producer.commit() if is_commit else self._producer.abort())
         self.committed_count += len(self._written) * is_commit
-        for row in acknowledged_rows(self._manner.topic, self._written):
+        self._source.progress.clear()
+        for row in acknowledged_rows(self._source.options.topic, self._written):
             self._printer.write({**row, "outcome": "committed" if is_commit else "aborted"})
         flush_output()
         self._written = []
 
 
 async def produce_in_transactions(
-    client: Client, options: RecordOptions, transactions: TransactionOptions, source: BinaryIO, printer: RowPrinter
+    client: Client, source: RecordSource, transactions: TransactionOptions, printer: RowPrinter
 ) -> None:
-    """Write a record for each line of `source` in transactions. An interrupt aborts the open transaction.
+    """Write the records of `source` in transactions. An interrupt aborts the open transaction.
 
     Raises:
         PartlyDoneError: an error occurred after some transactions were committed.
     """
     async with client.transactional_producer(transactions.transactional_id) as producer:
-        lines = TransactionalLines(producer, options, transactions, printer)
+        lines = TransactionalLines(producer, source, transactions, printer)
         try:
-            async for records in read_records(options, source):
+            async for records in source.chunks(client):
                 if not await lines.write(records):
                     return
             await lines.finish()
@@ -261,18 +403,20 @@ async def produce_in_transactions(
             ) from error
 
 
-async def _produce_runs(
-    producer: TransactionPart, options: RecordOptions, records: Sequence[ProducibleRecord]
+async def _produce_batches(
+    producer: TransactionalProducer, options: RecordOptions, records: Sequence[ProducibleRecord]
 ) -> list[ProducedRecord]:
-    """Write records in the open transaction, with one call for each run of records for the same partition."""
     produced: list[ProducedRecord] = []
-    for partition, run in groupby(records, key=lambda record: _first_of(options.partition, record.partition)):
-        batch = [record.record for record in run]
-        produced += await producer.produce(options.topic, batch, partition=partition, compression=options.compression)
+    for batches in concurrent_batches(records):
+        for acknowledged in await all_of(
+            producer.produce(options.topic, batch, partition=partition, compression=options.compression)
+            for partition, batch in batches
+        ):
+            produced += acknowledged
     return produced
 
 
-async def append_lines(client: Client, options: RecordOptions, conditions: ConditionOptions, source: BinaryIO) -> Row:
+async def append_lines(client: Client, source: RecordSource, conditions: ConditionOptions) -> Row:
     """Append all lines of `source` as one delta version, and return their offset range.
 
     Raises:
@@ -280,9 +424,8 @@ async def append_lines(client: Client, options: RecordOptions, conditions: Condi
         PayloadDiffersError: the idempotency key was already used with different lines.
         InvalidUsageError: the input is empty or too large, or the partition is ambiguous.
     """
-    records: list[ProducibleRecord] = []
-    async for chunk in read_records(options, source, bytes_max=FRAME_BYTES_MAX):
-        records += chunk
+    options = source.options
+    records = [record async for chunk in source.chunks(client, bytes_max=FRAME_BYTES_MAX) for record in chunk]
     if not records:
         raise InvalidUsageError("the input is empty, so there is nothing to append")
     partition = await choose_partition(client, options, records)
@@ -334,26 +477,6 @@ async def choose_partition(client: Client, options: RecordOptions, records: Sequ
     return partition
 
 
-async def read_records(
-    options: RecordOptions, source: BinaryIO, *, bytes_max: int | None = None
-) -> AsyncIterator[list[ProducibleRecord]]:
-    """Parse the input lines into records, and yield them in chunks as they arrive.
-
-    Raises:
-        InvalidUsageError: a line is not a valid record, or the input exceeds `bytes_max`.
-    """
-    line_number = line_bytes = 0
-    async for lines in read_line_chunks(source):
-        numbered = enumerate(lines, start=line_number + 1)
-        line_number += len(lines)
-        line_bytes += sum(map(len, lines))
-        if bytes_max is not None and line_bytes > bytes_max:
-            raise InvalidUsageError(f"the input exceeds {bytes_max} bytes, the limit for one atomic append")
-        yield [
-            options.record_of(line, number=number) for number, line in numbered if line.strip() or not options.is_json
-        ]
-
-
 def acknowledged_rows(topic: str, produced: Sequence[ProducedRecord]) -> Iterator[Row]:
     """Yield a row for each contiguous offset range."""
     by_offset = sorted(produced, key=lambda record: (record.partition, -1 if record.offset is None else record.offset))
@@ -377,10 +500,6 @@ def _transactions(
     if batch is not None or abort_after is not None:
         raise InvalidUsageError("--batch and --abort-after require --txn")
     return None
-
-
-def _first_of(*candidates: int | None) -> int | None:
-    return next((candidate for candidate in candidates if candidate is not None), None)
 
 
 def _line_of(row: Row) -> str:

@@ -2,7 +2,6 @@
 
 import asyncio
 import gc
-import json
 import os
 import re
 import signal
@@ -15,7 +14,7 @@ import click
 from exactlog import __version__
 from exactlog.cli.errors import InvalidUsageError
 from exactlog.cli.exit_codes import ExitCode
-from exactlog.cli.formats.output import flush_output, write_line
+from exactlog.cli.formats.output import encode_json, flush_output, write_line
 from exactlog.cli.settings import Command, Settings, split_assignment
 from exactlog.core.config.broker_configs import BrokerConfig
 from exactlog.core.model.errors import ConfigError, ExactlogError
@@ -117,7 +116,6 @@ def serve(
         collect_rarely()
         announce(node, config, settings, is_ready_printed=print_ready is not None)
 
-    settings.start_logging()
     with asyncio.Runner(loop_factory=new_event_loop) as runner:
         if config.cluster_etcd:
             from exactlog.cluster.node import ClusterNode  # noqa: PLC0415  a single node never loads it
@@ -192,7 +190,7 @@ def ready_line(node: RunningNode, config: BrokerConfig) -> str:
     }
     if node.http_url is not None:
         facts["http_url"] = node.http_url
-    return json.dumps(facts, separators=(",", ":"), ensure_ascii=False)
+    return encode_json(facts)
 
 
 class _ForcedStopError(Exception):

@@ -1,6 +1,7 @@
-"""`exactlog topic`: create, list, describe, alter and delete topics."""
+"""`exactlog topic`: create, list, describe, alter, trim and delete topics."""
 
-from collections.abc import Mapping, Sequence
+import time
+from collections.abc import Awaitable, Callable, Mapping, Sequence
 from functools import partial
 from typing import Final
 
@@ -8,7 +9,9 @@ import click
 from msgspec import Struct
 
 from exactlog.cli.arguments.completion_names import complete_topics
-from exactlog.cli.client import run_with_client
+from exactlog.cli.arguments.offsets import ends_of, find_partitions, resolve, starts_of
+from exactlog.cli.arguments.positions import Position, parse_position
+from exactlog.cli.client import DEADLINE_MS, run_with_client
 from exactlog.cli.errors import InvalidUsageError, PartlyDoneError
 from exactlog.cli.formats.output import Row, write_line, write_object, write_rows
 from exactlog.cli.settings import Group, Settings, split_assignment
@@ -18,15 +21,18 @@ from exactlog.client.ports import (
     Client,
     ConfigSource,
     IsolationLevel,
+    NoBrokerError,
     TopicDescription,
     TopicListing,
 )
 from exactlog.client.replication import check_replication_factor
 from exactlog.core.model.error_code import ErrorCode
-from exactlog.core.model.errors import ExactlogError, KafkaError
-from exactlog.core.model.ids import TopicPartition
+from exactlog.core.model.errors import ExactlogError, KafkaError, UnavailableError
+from exactlog.core.model.ids import TimestampMs, TopicPartition
+from exactlog.core.model.limits import PARTITIONS_PER_TOPIC_MAX
 
 BROKER_DEFAULT: Final = -1
+PARTITION_CREATION_MS: Final = 50  # added to the default timeout, because each new partition takes several syncs
 
 _TOPIC_COLUMNS: Final = ("topic", "partitions", "topic_id", "internal")
 _PARTITION_COLUMNS: Final = (
@@ -38,6 +44,7 @@ _PARTITION_COLUMNS: Final = (
     "last_stable_offset",
     "end_offset",
 )
+_TRIM_COLUMNS: Final = ("partition", "previous_start_offset", "log_start_offset", "end_offset")
 _CONFIG_COLUMNS: Final = ("name", "value", "source")
 
 
@@ -51,7 +58,7 @@ class DescribedTopic(Struct, frozen=True):
 
 @click.group(cls=Group)
 def topic() -> None:
-    """Create, list, describe, alter and delete topics."""
+    """Create, list, describe, alter, trim and delete topics."""
 
 
 @topic.command()
@@ -100,7 +107,7 @@ def create(
             return {**topic_row(await client.describe_topic(name)), "created": False}
         return {**topic_row(created), "created": True}
 
-    write_object(run_with_client(settings, work), output=settings.output_of_list())
+    write_object(_change_topic(settings, name, partitions, work), output=settings.output_of_list())
 
 
 @topic.command("list")
@@ -156,7 +163,7 @@ def alter(settings: Settings, /, *, name: str, partitions: int | None, assignmen
     if partitions is None and not changes:
         raise InvalidUsageError("nothing to alter", hint="Pass -p PARTITIONS, -c KEY=VALUE, or both.")
     work = partial(alter_topic, name=name, partition_count=partitions, changes=changes)
-    write_object(run_with_client(settings, work), output=settings.output_of_list())
+    write_object(_change_topic(settings, name, partitions, work), output=settings.output_of_list())
 
 
 @topic.command()
@@ -169,6 +176,82 @@ def delete(settings: Settings, /, *, name: str, yes: bool) -> None:
         raise InvalidUsageError(f"deleting topic {name} permanently deletes its records", hint="Add --yes to confirm.")
     run_with_client(settings, lambda client: client.delete_topic(name))
     write_object({"topic": name, "deleted": True}, output=settings.output_of_list())
+
+
+@topic.command()
+@click.argument("name", shell_complete=complete_topics)
+@click.option(
+    "--to", required=True, metavar="POSITION", help="Delete the records before this position: an offset, @TIME or end."
+)
+@click.option(
+    "-p",
+    "--partition",
+    "partitions",
+    type=click.IntRange(0),
+    multiple=True,
+    help="Partition to trim; repeatable. Default: all.",
+)
+@click.option("--dry-run", is_flag=True, help="Show the new start offsets without deleting anything.")
+@click.option("--yes", is_flag=True, help="Confirm the deletion.")
+@click.pass_obj
+def trim(settings: Settings, /, *, name: str, to: str, partitions: tuple[int, ...], dry_run: bool, yes: bool) -> None:
+    """Delete the oldest records of the topic NAME. The other records keep their offsets."""
+    position = parse_position(to, now_ms=TimestampMs(time.time_ns() // 1_000_000))
+    if not yes and not dry_run:
+        raise InvalidUsageError(
+            f"trimming topic {name} permanently deletes records", hint="Add --yes to confirm, or --dry-run to preview."
+        )
+    work = partial(trim_topic, name=name, partitions=partitions, position=position, dry_run=dry_run)
+    write_rows(run_with_client(settings, work), columns=_TRIM_COLUMNS, output=settings.output_of_list())
+
+
+async def trim_topic(
+    client: Client, *, name: str, partitions: Sequence[int], position: Position, dry_run: bool
+) -> list[Row]:
+    """Delete the records before `position`, and return a row for each partition.
+
+    Raises:
+        InvalidUsageError: the position is past the end of a partition. Nothing was deleted.
+    """
+    topic_partitions = await find_partitions(client, name, partitions)
+    starts = await starts_of(client, topic_partitions)
+    ends = await ends_of(client, topic_partitions, isolation=IsolationLevel.READ_UNCOMMITTED)
+    offsets = {where: max(at, starts[where]) for where, at in (await resolve(client, position, ends)).items()}
+    for where, offset in offsets.items():
+        if offset > ends[where]:
+            raise InvalidUsageError(
+                f"cannot trim {where} to offset {offset}, because it ends at {ends[where]}",
+                hint="Choose partitions with -p, or delete all records with --to end.",
+            )
+    if not dry_run:
+        offsets = await client.delete_records(offsets)
+    return [
+        {
+            "topic": name,
+            "partition": where.partition,
+            "previous_start_offset": starts[where],
+            "log_start_offset": offsets[where],
+            "end_offset": ends[where],
+            "dry_run": dry_run,
+        }
+        for where in sorted(offsets)
+    ]
+
+
+def _change_topic(
+    settings: Settings, name: str, partitions: int | None, work: Callable[[Client], Awaitable[Row]]
+) -> Row:
+    """Run a change that may create many partitions. The broker completes it even if the command stops waiting."""
+    default_ms = DEADLINE_MS + PARTITION_CREATION_MS * min(partitions or 0, PARTITIONS_PER_TOPIC_MAX)
+    try:
+        return run_with_client(settings, work, default_ms=default_ms)
+    except UnavailableError as error:
+        if not isinstance(error, NoBrokerError) and not error.hint:
+            error.hint = (
+                f"The broker may still complete the change. Check with `exactlog topic describe {name}`, and use "
+                "--timeout to wait longer."
+            )
+        raise
 
 
 def topic_row(topic: TopicListing | TopicDescription) -> Row:
@@ -211,8 +294,8 @@ async def describe_topic(client: Client, name: str) -> DescribedTopic:
         partition.partition: TopicPartition(name, partition.partition) for partition in found.partitions
     }
     starts, stable_ends, ends = [
-        await client.list_offsets(dict.fromkeys(topic_partitions.values(), time), isolation=isolation)
-        for time, isolation in (
+        await client.list_offsets(dict.fromkeys(topic_partitions.values(), moment), isolation=isolation)
+        for moment, isolation in (
             (EARLIEST, IsolationLevel.READ_UNCOMMITTED),
             (LATEST, IsolationLevel.READ_COMMITTED),
             (LATEST, IsolationLevel.READ_UNCOMMITTED),

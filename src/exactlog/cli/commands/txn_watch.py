@@ -10,7 +10,16 @@ import click
 from exactlog.cli.arguments.completion_names import complete_transactional_ids
 from exactlog.cli.client import run_with_client
 from exactlog.cli.formats.durations import parse_duration_ms
-from exactlog.cli.formats.output import Row, RowPrinter, cell, flush_output, is_terminal, table_lines, write_line
+from exactlog.cli.formats.output import (
+    Row,
+    RowPrinter,
+    cell,
+    flush_output,
+    is_terminal,
+    table_lines,
+    write_line,
+    write_text,
+)
 from exactlog.cli.formats.transaction_rows import (
     LIST_COLUMNS,
     format_transaction,
@@ -70,7 +79,8 @@ async def show(client: Client, transactional_ids: Collection[str], *, interval_m
     lines = 0
     async for seen in poll_transactions(client, transactional_ids, interval_ms=interval_ms):
         drawn = table_of_open(seen, now_ms=now_ms())
-        write_line((_UP_AND_CLEAR.format(lines=lines) if lines else _CLEAR) + "\n".join(drawn))
+        write_text(_UP_AND_CLEAR.format(lines=lines) if lines else _CLEAR)
+        write_line("\n".join(drawn))
         flush_output()
         lines = len(drawn)
 

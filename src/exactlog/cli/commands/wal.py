@@ -8,12 +8,11 @@ from typing import Final, TypeVar
 
 import click
 
-from exactlog.cli.client import DEADLINE_MS
+from exactlog.cli.client import broker_url, client_settings
 from exactlog.cli.errors import InvalidUsageError
 from exactlog.cli.formats.output import Row, RowPrinter, cell, write_line, write_object, write_rows
 from exactlog.cli.formats.records import encode_bytes
 from exactlog.cli.settings import Group, Settings
-from exactlog.client.ports import ClientSettings
 from exactlog.core.wal.cleaning import Cleaning
 from exactlog.core.wal.errors import (
     RegionDataLostError,
@@ -274,12 +273,10 @@ def _run(settings: Settings, namespace: str, work: Callable[[Wal[bytes]], Awaita
     """Open the WAL on the configured broker, and return the result of `work`."""
 
     async def run() -> Result:
-        client = ClientSettings(deadline_ms=DEADLINE_MS)
-        url = f"kafka://{settings.bootstrap}"
+        url, client = broker_url(settings), client_settings(settings)
         async with Wal.open(url, namespace=namespace, settings=client, clean_interval_s=None) as log:
             return await work(log)
 
-    settings.start_logging()
     try:
         return asyncio.run(run())
     except RegionNotFoundError as error:

@@ -7,6 +7,8 @@ from exactlog.cli.errors import InvalidUsageError
 
 _DURATION: Final = re.compile(r"(?:[0-9]{1,9}(?:ms|s|m|h|d))+")
 _PART: Final = re.compile(r"([0-9]+)(ms|s|m|h|d)")
+_SECONDS: Final = re.compile(r"[0-9]{1,9}(\.[0-9]+)?")
+_TIMEOUT_MS_MAX: Final = 24 * 86_400_000  # requests carry it as a 32-bit number
 _UNITS_MS: Final = {"ms": 1, "s": 1_000, "m": 60_000, "h": 3_600_000, "d": 86_400_000}
 
 
@@ -24,6 +26,14 @@ def parse_duration_ms(text: str) -> int:
     if not is_duration(text):
         raise InvalidUsageError(f"{text!r} is not a valid duration", hint="Examples: 500ms, 90s, 1h30m.")
     return sum(int(count) * _UNITS_MS[unit] for count, unit in _PART.findall(text))
+
+
+def parse_timeout_ms(text: str) -> int:
+    """Parse a duration or a number of seconds. Raises `InvalidUsageError`."""
+    timeout_ms = round(1000 * float(text)) if _SECONDS.fullmatch(text) else parse_duration_ms(text)
+    if not 0 < timeout_ms <= _TIMEOUT_MS_MAX:
+        raise InvalidUsageError(f"--timeout must be from 1ms to {format_duration(_TIMEOUT_MS_MAX)}, not {text}")
+    return timeout_ms
 
 
 def format_duration(duration_ms: int) -> str:

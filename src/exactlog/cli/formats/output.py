@@ -1,33 +1,71 @@
 """Table and JSON output. Data goes to standard output, and messages go to standard error."""
 
+import io
 import json
 import os
+import re
 import sys
 from collections.abc import Callable, Iterable, Mapping, Sequence
 from types import TracebackType
-from typing import Literal, Self, TextIO
+from typing import Final, Literal, Self, TextIO
 
 OutputFormat = Literal["table", "json", "jsonl"]
 Row = Mapping[str, object]
+
+# A terminal acts on these instead of showing them: DEL, the C1 controls, line separators and bidirectional overrides.
+# Lone surrogates are included because no encoding can write them.
+_UNSAFE_IN_JSON: Final = r"\x7f-\x9f\u2028-\u202e\u2066-\u2069\ud800-\udfff"
+_JSON_CONTROLS: Final = re.compile(f"[{_UNSAFE_IN_JSON}]")
+_CONTROLS: Final = re.compile(rf"[\x00-\x1f{_UNSAFE_IN_JSON}]")
+_CONTROLS_EXCEPT_LAYOUT: Final = re.compile(rf"[\x00-\x08\x0b-\x1f{_UNSAFE_IN_JSON}]")
 
 
 class OutputClosed(Exception):  # noqa: N818  not an error: the reader has read enough
     """The reader closed standard output, as in `exactlog consume orders | head`."""
 
 
+def prepare_streams() -> None:
+    """Make the standard streams accept any text. A character that their encoding lacks is written as an escape."""
+    for name in ("stdout", "stderr"):
+        stream = getattr(sys, name)
+        if stream is None:  # the descriptor was closed when the process started
+            setattr(sys, name, open(os.devnull, "w", encoding="utf-8"))  # noqa: PTH123, SIM115  open until exit
+        elif isinstance(stream, io.TextIOWrapper):
+            stream.reconfigure(errors="backslashreplace")
+
+
+def escape_controls(text: str, *, keeps_lines: bool = False) -> str:
+    """Replace control characters with visible escapes. `keeps_lines` exempts newlines and tabs."""
+    return (_CONTROLS_EXCEPT_LAYOUT if keeps_lines else _CONTROLS).sub(lambda found: _escaped(found[0]), text)
+
+
 def encode_json(value: object) -> str:
-    """Encode the value as one line of compact JSON."""
-    return json.dumps(value, ensure_ascii=False, separators=(",", ":"))
+    """Encode the value as one line of compact JSON without raw control characters.
+
+    The result is ASCII unless the output is UTF-8, so it is valid JSON in every locale.
+    """
+    is_utf8 = (getattr(sys.stdout, "encoding", None) or "utf-8").lower() in {"utf-8", "utf8"}
+    text = json.dumps(value, ensure_ascii=not is_utf8, separators=(",", ":"))
+    return _JSON_CONTROLS.sub(lambda found: f"\\u{ord(found[0]):04x}", text)
 
 
 def write_line(line: str) -> None:
-    """Write one line to standard output.
+    """Write text and a newline to standard output, with control characters escaped. Raises `OutputClosed`."""
+    write_text((line if line.isprintable() else escape_controls(line, keeps_lines=True)) + "\n")
 
-    Raises:
-        OutputClosed: the reader closed the pipe.
-    """
+
+def write_text(text: str) -> None:
+    """Write text unchanged, so the caller must have escaped all foreign parts. Raises `OutputClosed`."""
     try:
-        sys.stdout.write(line + "\n")
+        sys.stdout.write(text)
+    except BrokenPipeError as error:
+        raise OutputClosed from error
+
+
+def write_bytes(content: bytes) -> None:
+    """Write bytes unchanged to a standard output that is not a terminal. Raises `OutputClosed`."""
+    try:
+        sys.stdout.buffer.write(content)
     except BrokenPipeError as error:
         raise OutputClosed from error
 
@@ -134,6 +172,8 @@ def cell(value: object) -> str:
             return "-"
         case bool():
             return "yes" if value else "no"
+        case str() if value.isprintable():
+            return value
         case str():
             return "".join(character if character.isprintable() else _escaped(character) for character in value)
         case int() | float():

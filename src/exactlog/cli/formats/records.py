@@ -1,7 +1,7 @@
 """The JSON and table formats of records."""
 
 import base64
-from collections.abc import Mapping, Sequence
+from collections.abc import Collection, Mapping, Sequence
 from typing import Annotated, Final
 
 import msgspec
@@ -17,8 +17,8 @@ from exactlog.core.record.batch_format import BatchHeader
 from exactlog.core.record.record_format import Record
 
 RECORD_HEADING: Final = f"{'PARTITION':>9}  {'OFFSET':>10}  {'TIME':<24}  KEY  VALUE"
-_Number = Annotated[int, msgspec.Meta(ge=0)]
-
+_Partition = Annotated[int, msgspec.Meta(ge=0, le=2**31 - 1)]
+_Timestamp = Annotated[int, msgspec.Meta(ge=-(2**63) + 1, le=2**63 - 1)]
 
 _TIMESTAMP_TYPES: Final = {False: "CreateTime", True: "LogAppendTime"}
 
@@ -34,9 +34,9 @@ class _RecordDocument(Struct, frozen=True, forbid_unknown_fields=True):
     """A record in JSON. Fields that the broker assigns are accepted and ignored, so output can be used as input."""
 
     topic: object = None
-    partition: _Number | None = None
+    partition: _Partition | None = None
     offset: object = None
-    timestamp: _Number | None = None
+    timestamp: _Timestamp | None = None
     timestamp_type: object = None
     key: _Content = None
     value: _Content = None
@@ -52,6 +52,7 @@ class _RecordDocument(Struct, frozen=True, forbid_unknown_fields=True):
 RECORD_FIELDS: Final = _RecordDocument.__struct_fields__
 
 _decoder: Final = msgspec.json.Decoder(_RecordDocument)
+_fields_decoder: Final = msgspec.json.Decoder(dict[str, msgspec.Raw])
 
 
 class ProducibleRecord(Struct, frozen=True):
@@ -100,8 +101,16 @@ def encode_bytes(content: bytes | None) -> str | dict[str, str] | None:
         return {"base64": base64.b64encode(content).decode("ascii")}
 
 
-def record_printer(output: OutputFormat) -> RowPrinter:
-    return RowPrinter(output, heading=RECORD_HEADING, line_of=record_line)
+def record_printer(output: OutputFormat, *, topics: Collection[str] = ()) -> RowPrinter:
+    """Return a printer of record rows. Its table has a topic column if there are several `topics`."""
+    if len(topics) < 2:
+        return RowPrinter(output, heading=RECORD_HEADING, line_of=record_line)
+    width = max(map(len, ["TOPIC", *topics]))
+    return RowPrinter(
+        output,
+        heading=f"{'TOPIC':<{width}}  {RECORD_HEADING}",
+        line_of=lambda row: f"{cell(row['topic']):<{width}}  {record_line(row)}",
+    )
 
 
 def record_line(row: Mapping[str, object]) -> str:
@@ -111,20 +120,24 @@ def record_line(row: Mapping[str, object]) -> str:
     return f"{row['partition']:>9}  {row['offset']:>10}  {_time(row['timestamp']):<24}  {key}  {value}{mark}"
 
 
-def parse_record(line: str | bytes, *, number: int) -> ProducibleRecord:
+def parse_record(line: str | bytes, *, number: int) -> ProducibleRecord | None:
     """Parse one line of JSON into a record. `number` is the line number, for error messages.
+
+    A transaction marker gives None, because only a broker can write one.
 
     Raises:
         InvalidUsageError: the line is not a JSON object with a record's fields.
     """
     try:
         document = _decoder.decode(line)
-    except (msgspec.DecodeError, UnicodeEncodeError) as error:
+    except (msgspec.DecodeError, UnicodeError, RecursionError) as error:
         raise InvalidUsageError(
-            f"line {number} is not a valid record: {error}", hint=f"A record has the fields {', '.join(RECORD_FIELDS)}."
+            f"line {number} is not a valid record: {error}",
+            hint=f"A record has the fields {', '.join(RECORD_FIELDS)}. To write each JSON object as a value, use "
+            "--format jsonl instead of --json.",
         ) from error
     if document.control:
-        raise InvalidUsageError(f"line {number} is a transaction marker, which only a broker can write")
+        return None
     record = NewRecord(
         key=_decode_bytes(document.key),
         value=_decode_bytes(document.value),
@@ -132,6 +145,31 @@ def parse_record(line: str | bytes, *, number: int) -> ProducibleRecord:
         timestamp_ms=NO_TIMESTAMP if document.timestamp is None else TimestampMs(document.timestamp),
     )
     return ProducibleRecord(record, document.partition)
+
+
+def is_printed_record(value: bytes) -> bool:
+    """Return whether a compact JSON value has every field that `record_row` gives it, and no other."""
+    if b'"timestamp_type":' not in value or not value.startswith(b"{"):
+        return False
+    return _fields_decoder.decode(value).keys() == set(RECORD_FIELDS)
+
+
+def key_in_field(value: bytes, name: str, *, number: int) -> bytes | None:
+    """Return a field of a JSON object as a key: the text of a string, or else the JSON as written.
+
+    Raises:
+        InvalidUsageError: the value is not an object with this field.
+    """
+    fields = _fields_decoder.decode(value) if value.startswith(b"{") else {}
+    if name not in fields:
+        raise InvalidUsageError(
+            f"line {number} has no field {name!r} to use as the key",
+            hint=f"Its fields are: {', '.join(fields)}." if fields else "--key-field needs JSON objects or CSV rows.",
+        )
+    written = bytes(fields[name])
+    if written.startswith(b'"'):
+        return msgspec.json.decode(written, type=str).encode()
+    return None if written == b"null" else written
 
 
 def _producer_of(record: Record, batch: BatchHeader | None) -> dict[str, int | None]:

@@ -22,7 +22,7 @@ class Arrays(Enum):
 
     ALL = auto()
     DOCUMENT = auto()  # an array that is the whole input, if it is empty or starts with an object or a line end
-    NONE = auto()
+    MULTILINE = auto()  # an array that is the whole input, if it does not end on its first line
 
 
 class _Expect(Enum):
@@ -36,7 +36,7 @@ class _Expect(Enum):
 class JsonSplitter:
     """Finds the values in chunks of text from `TextDecoder`, and holds at most one unfinished value in memory."""
 
-    def __init__(self, arrays: Arrays, *, hint: str | None = None) -> None:
+    def __init__(self, arrays: Arrays, *, hint: str = "") -> None:
         self._arrays = arrays
         self._hint = hint
         self._expect = _Expect.TOP_LEVEL
@@ -78,9 +78,9 @@ class JsonSplitter:
             case _Expect.END_OF_INPUT, _:
                 raise InputError(
                     f"line {self._line} follows a JSON array, so it is unclear whether that array is one value",
-                    hint="Use --format json for a record per element, or --format lines for a record per line.",
+                    hint="Use --format json for a record per element, or --format lines for one per line.",
                 )
-            case _Expect.TOP_LEVEL, "[" if not is_last and _UNDECIDED_START.match(self._text, self._position):
+            case _Expect.TOP_LEVEL, "[" if not is_last and self._is_undecided():
                 return False
             case _Expect.TOP_LEVEL, "[" if self._is_unwrapped():
                 self._expect = _Expect.FIRST_ELEMENT
@@ -95,7 +95,17 @@ class JsonSplitter:
         self._position += 1
         return True
 
+    def _is_undecided(self) -> bool:
+        if self._arrays is Arrays.MULTILINE:
+            return self._text.find("\n", self._position) < 0
+        return _UNDECIDED_START.match(self._text, self._position) is not None
+
     def _is_unwrapped(self) -> bool:
+        if self._arrays is Arrays.MULTILINE and self._is_first:
+            try:
+                _scan(self._text[self._position :].partition("\n")[0])
+            except (json.JSONDecodeError, RecursionError):
+                return True
         if self._arrays is Arrays.DOCUMENT:
             return self._is_first and _DOCUMENT_START.match(self._text, self._position) is not None
         return self._arrays is Arrays.ALL

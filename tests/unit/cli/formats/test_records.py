@@ -130,7 +130,7 @@ def test_input_record_fields_are_all_optional():
         ('{"timestamp": true}', "$.timestamp"),
         (r'{"value": "\ud800"}', "valid"),
         ("\ud800", "valid"),
-        ('{"control": true}', "marker"),
+        ('{"timestamp": 9999999999999999999}', "$.timestamp"),
     ],
 )
 def test_invalid_record_is_rejected_with_its_line_and_field(line, fault):

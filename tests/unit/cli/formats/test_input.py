@@ -4,9 +4,14 @@ import os
 
 import pytest
 
-from exactlog.cli.errors import InvalidUsageError
-from exactlog.cli.formats import line_source
-from exactlog.cli.formats.line_source import read_line_chunks
+from exactlog.cli.formats import input as input_module
+from exactlog.cli.formats.input import InputOptions, InputReader
+from exactlog.core.text import decoding
+
+
+async def read_line_chunks(stream):
+    async for items in InputReader(stream, InputOptions("raw")).chunks():
+        yield [line for _, line in items]
 
 
 async def all_lines(stream):
@@ -22,16 +27,16 @@ async def test_lines_exclude_their_newline(content, lines):
 
 
 async def test_lines_longer_than_a_chunk_are_reassembled(monkeypatch):
-    monkeypatch.setattr(line_source, "CHUNK_BYTES", 3)
+    monkeypatch.setattr(input_module, "CHUNK_BYTES", 3)
 
     assert await all_lines(io.BytesIO(b"abcdefgh\nij\nk")) == [b"abcdefgh", b"ij", b"k"]
 
 
 async def test_overlong_line_is_rejected_before_it_fills_memory(monkeypatch):
-    monkeypatch.setattr(line_source, "CHUNK_BYTES", 3)
-    monkeypatch.setattr(line_source, "LINE_BYTES_MAX", 10)
+    monkeypatch.setattr(input_module, "CHUNK_BYTES", 3)
+    monkeypatch.setattr(decoding, "ITEM_LENGTH_MAX", 10)
 
-    with pytest.raises(InvalidUsageError, match="10 bytes"):
+    with pytest.raises(decoding.InputError, match="10 bytes"):
         await all_lines(io.BytesIO(b"x" * 100))
 
 
