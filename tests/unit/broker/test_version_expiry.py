@@ -1,15 +1,22 @@
 """A running broker expires the versions whose records are gone, and upgrades long tables to compress their history."""
 
 import pytest
+from confluent_kafka import Consumer, Producer, TopicPartition
+from msgspec.structs import replace
 
 from exactlog.broker import maintenance
+from exactlog.broker.coordinator import shard_runner
 from exactlog.core.deltalog import compressed_format
 from exactlog.core.deltalog.append_conditions import AppendConditions, Committed
 from exactlog.core.model.errors import VersionExpiredError
 from exactlog.core.record.batch_builder import NewRecord, build_batch
 from exactlog.core.record.batch_format import decode_header
+from exactlog.node import node as node_module
 from exactlog.storage import partition_store
-from tests.support.maintained_nodes import COMPACTED, maintained
+from exactlog.storage.deltalog.table_reader import open_table
+from exactlog.testing import Broker
+from tests.cluster.support import wait_until
+from tests.support.maintained_nodes import COMPACTED, SETTINGS, maintained
 
 RETAINED = {"segment.bytes": 200, "retention.bytes": 280}
 
@@ -110,3 +117,27 @@ async def test_table_of_format_1_is_compressed_only_after_its_upgrade(tmp_path, 
         assert (node.table().metadata.format_version, compressed(node)) == (2, {"checkpoint", "compacted"})
     async with maintained(tmp_path, filesystem=node.node.filesystem) as node:
         assert [commit.version for commit in node.table().versions()] == list(range(32))
+
+
+@pytest.mark.slow
+def test_internal_topics_keep_a_bounded_number_of_files(tmp_path, monkeypatch):
+    settings = node_module.NodeSettings
+    monkeypatch.setattr(node_module, "NodeSettings", lambda **values: replace(settings(**values), pack_versions=10))
+    monkeypatch.setattr(shard_runner, "COORDINATOR_LOG_BYTES_MAX", 2_000)
+    config = {**SETTINGS, "commit.engine": "files", "offsets.topic.segment.bytes": 1_000}
+    with Broker(tmp_path, config={**config, "retention.check.interval.ms": 50}) as broker:
+        broker.create_topic("t")
+        servers = {"bootstrap.servers": broker.bootstrap_servers}
+        producer, consumer = Producer({**servers, "transactional.id": "p"}), Consumer({**servers, "group.id": "g"})
+        producer.init_transactions(60)
+        for offset in range(1, 61):
+            producer.begin_transaction()
+            producer.send_offsets_to_transaction([TopicPartition("t", 0, offset)], consumer.consumer_group_metadata())
+            producer.commit_transaction(60)
+        for topic in ("__consumer_offsets", "__transaction_state"):
+            directory = tmp_path / f"topic={topic}-part=0"
+            wait_until(lambda directory=directory: len(list(directory.rglob("*"))) < 50)
+            assert open_table(directory).oldest_version >= 60
+        broker.restart()
+        assert consumer.committed([TopicPartition("t", 0)], timeout=60)[0].offset == 60
+        consumer.close()
