@@ -5,6 +5,7 @@ from hypothesis import strategies as st
 
 from exactlog.core.config.topic_configs import TopicConfig
 from exactlog.core.model.errors import DamageError, DecodeError
+from exactlog.core.model.steps import run_steps
 from exactlog.core.record.batch_format import crc_is_valid, iter_headers
 from exactlog.core.record.record_format import decode_records
 from exactlog.storage.deltalog.table_reader import TableReader
@@ -89,7 +90,7 @@ def read_everything(partition):
 def look_up_every_time(partition):
     for time_ms in range(FIRST_MS - 1, FIRST_MS + BATCHES + 1):
         try:
-            yield time_ms, partition.committed.find_by_time(time_ms, end_offset=partition.high_watermark)
+            yield time_ms, run_steps(partition.committed.find_by_time(time_ms, end_offset=partition.high_watermark))
         except MAY_FAIL:
             continue
 

@@ -11,6 +11,7 @@ import pytest
 
 from exactlog.core.config.topic_configs import TopicConfig
 from exactlog.core.model.error_code import ErrorCode
+from exactlog.core.model.steps import run_steps
 from exactlog.storage.deltalog.table_reader import TableReader
 from exactlog.storage.engines.port import ForeignVersion, Stored, WriteFailed
 from exactlog.storage.fs.filesystem import OsFilesystem
@@ -262,7 +263,7 @@ def test_pending_append_is_invisible_to_all_readers(filled):
     filled.disk.append(filled.log, batch_of(b"in flight"))
 
     assert filled.log.committed.read(VERSIONS, end_offset=1_000, bytes_max=1_000, at_least_one_batch=True) == b""
-    assert filled.log.committed.find_by_time(0, end_offset=1_000).offset == 0
+    assert run_steps(filled.log.committed.find_by_time(0, end_offset=1_000)).offset == 0
     assert len(list(TableReader(filled.filesystem, str(filled.directory)).read())) == VERSIONS
 
 

@@ -26,6 +26,7 @@ from exactlog.core.model.error_code import ErrorCode
 from exactlog.core.model.errors import DamageError, DecodeError, KafkaError
 from exactlog.core.model.ids import TopicPartition
 from exactlog.core.model.isolation_level import IsolationLevel
+from exactlog.core.model.steps import Steps, run_steps
 from exactlog.core.protocol.messages.list_offsets import (
     ListOffsetsPartition,
     ListOffsetsPartitionResponse,
@@ -34,7 +35,7 @@ from exactlog.core.protocol.messages.list_offsets import (
     ListOffsetsTopicResponse,
 )
 from exactlog.storage.partition.partition_log import PartitionLog
-from exactlog.storage.segments.lookup import FoundRecord
+from exactlog.storage.segments.time_lookup import FoundRecord
 
 LATEST, EARLIEST, MAX_TIMESTAMP, EARLIEST_LOCAL, LATEST_TIERED, EARLIEST_PENDING_UPLOAD = -1, -2, -3, -4, -5, -6
 SPECIAL_TIME_SINCE = {
@@ -57,31 +58,31 @@ def handle(
         context.broker.topics,
         (TopicPartition(topic.name, part.partition_index) for topic in request.topics for part in topic.partitions),
     )
-    if closed:
-        return _handle_when_open(request, context, closed)
-    return _respond(request, context)
+    times = {part.timestamp for topic in request.topics for part in topic.partitions}
+    if closed or MAX_TIMESTAMP in times or max(times, default=LATEST) >= 0:
+        return _handle_slowly(request, context, closed)
+    return run_steps(_respond(request, context))
 
 
-async def _handle_when_open(
+async def _handle_slowly(
     request: ListOffsetsRequest, context: RequestContext, closed: list[TopicPartition]
 ) -> ListOffsetsResponse:
-    await open_partitions(context.broker.topics, closed)
-    return _respond(request, context)
+    if closed:
+        await open_partitions(context.broker.topics, closed)
+    return await context.broker.long_work.run(_respond(request, context))
 
 
-def _respond(request: ListOffsetsRequest, context: RequestContext) -> ListOffsetsResponse:
+def _respond(request: ListOffsetsRequest, context: RequestContext) -> Steps[ListOffsetsResponse]:
     counts = Counter((topic.name, part.partition_index) for topic in request.topics for part in topic.partitions)
     topics = []
     for topic in request.topics:
-        partitions = tuple(
-            [
-                _look_up(request, context, topic.name, part, is_duplicate=count > 1)
-                for part in topic.partitions
-                if (count := counts.pop((topic.name, part.partition_index), 0))  # one entry per partition
-            ]
-        )
+        partitions = []
+        for part in topic.partitions:
+            if count := counts.pop((topic.name, part.partition_index), 0):  # one entry per partition
+                partitions.append((yield from _look_up(request, context, topic.name, part, is_duplicate=count > 1)))
+                yield None
         if partitions:
-            topics.append(ListOffsetsTopicResponse(name=topic.name, partitions=partitions))
+            topics.append(ListOffsetsTopicResponse(name=topic.name, partitions=tuple(partitions)))
     return ListOffsetsResponse(topics=tuple(topics))
 
 
@@ -92,7 +93,7 @@ def _look_up(
     part: ListOffsetsPartition,
     *,
     is_duplicate: bool,
-) -> ListOffsetsPartitionResponse:
+) -> Steps[ListOffsetsPartitionResponse]:
     try:
         if not context.allows(Operation.DESCRIBE, ResourceType.TOPIC, topic):
             raise KafkaError(ErrorCode.TOPIC_AUTHORIZATION_FAILED)
@@ -101,7 +102,7 @@ def _look_up(
         if part.timestamp < 0 and context.api_version < SPECIAL_TIME_SINCE.get(part.timestamp, 2**15):
             raise KafkaError(ErrorCode.UNSUPPORTED_VERSION)
         partition = _find_partition(context, topic, part)
-        found = _find(request, context, partition, part.timestamp)
+        found = yield from _find(request, context, partition, part.timestamp)
     except KafkaError as error:
         return ListOffsetsPartitionResponse(partition_index=part.partition_index, error_code=error.error_code)
     except (DamageError, DecodeError, OSError) as fault:
@@ -131,7 +132,9 @@ def _find_partition(context: RequestContext, topic: str, part: ListOffsetsPartit
     return found
 
 
-def _find(request: ListOffsetsRequest, context: RequestContext, partition: PartitionLog, time: int) -> FoundRecord:
+def _find(
+    request: ListOffsetsRequest, context: RequestContext, partition: PartitionLog, time: int
+) -> Steps[FoundRecord]:
     is_committed_only = request.isolation_level == READ_COMMITTED
     end = partition.last_stable_offset if is_committed_only else partition.high_watermark
     match time:
@@ -142,9 +145,9 @@ def _find(request: ListOffsetsRequest, context: RequestContext, partition: Parti
         case -5 | -6:
             return _NOTHING
         case -3:
-            return partition.committed.find_latest_in_time(end_offset=end) or _NOTHING
+            return (yield from partition.committed.find_latest_in_time(end_offset=end)) or _NOTHING
         case _:
-            return partition.committed.find_by_time(time, end_offset=end) or _NOTHING
+            return (yield from partition.committed.find_by_time(time, end_offset=end)) or _NOTHING
 
 
 def _epoch_of_log_start(partition: PartitionLog, context: RequestContext) -> int:

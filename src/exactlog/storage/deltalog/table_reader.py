@@ -305,11 +305,16 @@ class TableReader:
         with self._explaining_missing(start_offset):
             for segment, entry in zip(*self._past.of(version, self._snapshot, self._segments), strict=True):
                 known = self._known_rows.get(entry.name)
-                if known is not None and known.size == entry.size and known.max_timestamp < timestamp_ms:
+                if (
+                    known is not None
+                    and known.size == entry.size
+                    and known.max_timestamp < timestamp_ms
+                    and not segment.lacks_timestamps()
+                ):
                     continue
                 start, end = max(start_offset, entry.base), min(end_offset, entry.next_offset)
                 for batch in _batches([segment], [entry], start, end):
-                    if batch.header.max_timestamp >= timestamp_ms:
+                    if _largest_timestamp(batch) >= timestamp_ms:
                         return max(start_offset, batch.header.base_offset)
         return end_offset
 
@@ -452,6 +457,13 @@ def _visible(extent: _Extent) -> Iterator[StoredBatch]:
         elif extent.is_committed_only and header.is_transactional and outcomes.is_aborted(batch):
             continue
         yield batch
+
+
+def _largest_timestamp(batch: StoredBatch) -> int:
+    segment, position, header = batch
+    if not header.lacks_max_timestamp:
+        return header.max_timestamp
+    return max((record.timestamp_ms for record in decode_records(segment.read_batch(position, header))), default=-1)
 
 
 def _batches(

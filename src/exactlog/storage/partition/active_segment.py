@@ -72,4 +72,4 @@ class ActiveSegment:
             _, first = next(self.segment.headers_from(0))
         except DamageError:  # The corruption does not affect appends, and readers will report it.
             return NO_TIMESTAMP
-        return first.max_timestamp
+        return first.base_timestamp if first.lacks_max_timestamp else first.max_timestamp

@@ -15,6 +15,7 @@ from exactlog.core.deltalog.table_state import TableState
 from exactlog.core.log.aborted_index_format import AbortedTransaction
 from exactlog.core.log.producer_state import KnownProducers, ProducerStates
 from exactlog.core.model.ids import DeltaVersion, Offset
+from exactlog.core.model.steps import Steps
 from exactlog.storage.deltalog.checkpointer import Checkpointer, PreparedCheckpoint
 from exactlog.storage.engines.port import CommitWrite, GroupWrite
 from exactlog.storage.fs.background import Lane
@@ -24,14 +25,12 @@ from exactlog.storage.partition.retention import CHECKPOINTS_NEEDED, RemovedFile
 from exactlog.storage.partition.write_group import WriteGroup
 from exactlog.storage.segments.aborted_transactions import find_aborted
 from exactlog.storage.segments.lookup import (
-    FoundRecord,
     bytes_between,
     end_of_batches,
-    find_by_time,
-    find_latest_in_time,
     read_batches,
 )
 from exactlog.storage.segments.segment import Segment, SegmentFiles
+from exactlog.storage.segments.time_lookup import FoundRecord, find_by_time, find_latest_in_time
 
 
 class OpenedLog(Struct, frozen=True):
@@ -125,7 +124,7 @@ class CommittedLog:
         """Return the size of the batches between two offsets."""
         return bytes_between(self.segments, start_offset, end_offset)
 
-    def find_by_time(self, timestamp_ms: int, *, end_offset: int) -> FoundRecord | None:
+    def find_by_time(self, timestamp_ms: int, *, end_offset: int) -> Steps[FoundRecord | None]:
         """Find the first record below `end_offset` whose timestamp is at least `timestamp_ms`."""
         return find_by_time(
             self.segments,
@@ -134,7 +133,7 @@ class CommittedLog:
             end_offset=min(end_offset, self.end_offset),
         )
 
-    def find_latest_in_time(self, *, end_offset: int) -> FoundRecord | None:
+    def find_latest_in_time(self, *, end_offset: int) -> Steps[FoundRecord | None]:
         """Find the record below `end_offset` with the largest timestamp."""
         return find_latest_in_time(
             self.segments, start_offset=self.table.log_start_offset, end_offset=min(end_offset, self.end_offset)

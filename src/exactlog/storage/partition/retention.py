@@ -38,15 +38,18 @@ def find_retained_start(segments: Sequence[Segment], retention: Retention, *, no
     start = None
     size = sum(segment.size for segment in segments)
     for segment in segments:
-        is_old = (
-            retention.ms is not None and segment.max_timestamp >= 0 and now_ms - segment.max_timestamp > retention.ms
-        )
+        is_old = retention.ms is not None and _is_older(segment, now_ms - retention.ms)
         is_too_much = retention.bytes_max is not None and size - segment.size >= retention.bytes_max
         if not is_old and not is_too_much:
             break
         size -= segment.size
         start = segment.next_offset
     return start
+
+
+def _is_older(segment: Segment, time_ms: int) -> bool:
+    # The first comparison needs no read.
+    return segment.max_timestamp < time_ms and 0 <= segment.retention_timestamp() < time_ms
 
 
 class RemovedSegments(Struct, frozen=True):

@@ -1,23 +1,11 @@
-"""Lookups across a partition's segments: batches by offset, and offsets by timestamp."""
+"""Lookups of batches by offset across a partition's segments."""
 
 from bisect import bisect_right
 from collections.abc import Sequence
 
-from msgspec import Struct
-
-from exactlog.core.model.ids import NO_TIMESTAMP
 from exactlog.core.record.batch_format import decode_header
-from exactlog.core.record.record_format import decode_records
 from exactlog.storage.fs.filesystem import Buffer
 from exactlog.storage.segments.segment import Segment
-
-
-class FoundRecord(Struct, frozen=True):
-    """The result of a lookup by timestamp."""
-
-    offset: int
-    timestamp_ms: int
-    leader_epoch: int
 
 
 def segment_of(segments: Sequence[Segment], offset: int) -> int:
@@ -51,37 +39,6 @@ def read_batches(
     segment = segments[index]
     end_position = segment.size if end_offset >= segment.next_offset else segment.locate(end_offset)[0]
     return segment.read(offset, bytes_max=bytes_max, end_position=end_position, at_least_one_batch=at_least_one_batch)
-
-
-def find_by_time(
-    segments: Sequence[Segment], timestamp_ms: int, *, start_offset: int, end_offset: int
-) -> FoundRecord | None:
-    """Return the first data record in the offset range with a timestamp at or after `timestamp_ms`."""
-    for segment in segments:
-        for position, header in segment.first_at_or_after(timestamp_ms):
-            if header.base_offset >= end_offset:
-                return None
-            if header.is_control or header.last_offset < start_offset:
-                continue
-            for record in decode_records(segment.read_batch(position, header)):
-                if record.timestamp_ms >= timestamp_ms and start_offset <= record.offset < end_offset:
-                    return FoundRecord(record.offset, record.timestamp_ms, header.leader_epoch)
-    return None
-
-
-def find_latest_in_time(segments: Sequence[Segment], *, start_offset: int, end_offset: int) -> FoundRecord | None:
-    """Return the first record in the offset range that has the greatest timestamp (KIP-734)."""
-    if start_offset >= end_offset:
-        return None
-    latest: int = NO_TIMESTAMP
-    for segment in sorted(segments, key=lambda segment: segment.max_timestamp, reverse=True):
-        if segment.max_timestamp <= latest:
-            break
-        if segment.base_offset < end_offset and segment.next_offset > start_offset:
-            latest = max(latest, segment.latest_time(start_offset=start_offset, end_offset=end_offset))
-    if latest < 0:
-        return None
-    return find_by_time(segments, latest, start_offset=start_offset, end_offset=end_offset)
 
 
 def bytes_between(segments: Sequence[Segment], start_offset: int, end_offset: int) -> int:

@@ -74,6 +74,7 @@ class SegmentFiles:
         """Return a segment with the state that a checkpoint recorded."""
         segment = Segment(self, directory, entry.name, entry.base)
         segment.size = entry.size
+        segment._lacks_timestamps = None  # noqa: SLF001
         segment.next_offset = entry.next_offset
         segment.max_timestamp = segment.data_max_timestamp = entry.max_timestamp
         segment.index.attach(rows=entry.index_entries, time_rows=entry.time_index_entries)
@@ -116,6 +117,7 @@ class Segment:
     __slots__ = (
         "_files",
         "_indexed_position",
+        "_lacks_timestamps",
         "_newest_batch",
         "aborted",
         "base_offset",
@@ -142,6 +144,7 @@ class Segment:
         self.max_timestamp: int = NO_TIMESTAMP
         self.data_max_timestamp: int = NO_TIMESTAMP
         self._newest_batch: BatchHeader | None = None  # the batch with `data_max_timestamp`, if it has been seen
+        self._lacks_timestamps: bool | None = False  # None until an attached segment has been read
         self._indexed_position: int | None = None  # the position in the last index row; None until it is read
         self.index = SegmentIndex(files.open_files, directory, name)
         self.aborted = AbortedIndex(files.open_files, directory, name)
@@ -162,6 +165,8 @@ class Segment:
                 if header.record_count and not header.attributes & CONTROL_BIT:
                     self.data_max_timestamp = timestamp
                     self._newest_batch = header
+            if timestamp < 0 <= header.base_timestamp:
+                self._lacks_timestamps = True
             if position >= indexed_from:
                 self._add_to_index(header, position)
                 indexed_from = position + self._files.index_interval_bytes
@@ -261,34 +266,35 @@ class Segment:
             yield position, header
             position, next_offset = end, following
 
-    def first_at_or_after(self, timestamp_ms: int) -> Iterator[tuple[int, BatchHeader]]:
-        """Yield, in offset order, the batches that have a timestamp at or after `timestamp_ms`."""
-        if timestamp_ms > self.max_timestamp:
-            return
-        start = self._query_index(lambda: self._floor_by_time(timestamp_ms))
-        for position, header in self.headers_from(start):
-            if header.max_timestamp >= timestamp_ms:
-                yield position, header
+    def position_before_time(self, timestamp_ms: int) -> int:
+        """Return a nearby batch boundary before which every header's timestamp is less than `timestamp_ms`."""
+        return self._query_index(lambda: self._floor_by_time(timestamp_ms))
 
-    def latest_time(self, *, start_offset: int, end_offset: int) -> int:
-        """Return the greatest record timestamp in an offset range, or -1 if the range has no records.
+    def latest_indexed_time(self, *, start_offset: int, end_offset: int) -> tuple[int, int]:
+        """See `_max_timestamp_below`. `end_offset` must be a batch boundary."""
+        return self._query_index(lambda: self._max_timestamp_below(start_offset, end_offset))
 
-        Transaction markers are ignored. `end_offset` must be a batch boundary.
+    def lacks_timestamps(self) -> bool:
+        """Return whether a batch lacks its largest timestamp, so that the time index is incomplete.
+
+        Of an attached segment, only the first and last batch are read. Otherwise a lookup would scan all old segments.
         """
-        latest, position = self._query_index(lambda: self._max_timestamp_below(start_offset, end_offset))
-        for at, header in self.headers_from(position):
-            if header.base_offset >= end_offset:
-                break
-            if header.is_control or not header.record_count:
-                continue
-            if header.last_offset < start_offset or header.max_timestamp <= latest:
-                continue
-            if header.base_offset >= start_offset:
-                latest = header.max_timestamp
-                continue
-            records = decode_records(self.read_batch(at, header))
-            latest = max(latest, *(record.timestamp_ms for record in records if record.offset >= start_offset))
-        return latest
+        if self._lacks_timestamps is None:
+            ends = (next(self.headers_from(0)), self.locate(self.next_offset - 1)) if self.size else ()
+            self._lacks_timestamps = any(header.lacks_max_timestamp for _, header in ends)
+        return self._lacks_timestamps
+
+    def retention_timestamp(self) -> int:
+        """Return `max_timestamp`, corrected by the records of the last batch if its header lacks their timestamp."""
+        try:
+            if self.lacks_timestamps():
+                position, last = self.locate(self.next_offset - 1)
+                if last.lacks_max_timestamp:
+                    records = decode_records(self.read_batch(position, last))
+                    return max([self.max_timestamp, *(record.timestamp_ms for record in records)])
+        except (DamageError, DecodeError, OSError) as error:
+            _logger.warning("%s: retention uses the indexed timestamps only: %s", self.path, error)
+        return self.max_timestamp
 
     def offset_at(self, position: int) -> int:
         """Return the first offset after a batch boundary."""

@@ -5,6 +5,7 @@ import math
 import pytest
 
 from exactlog.core.config.topic_configs import TopicConfig
+from exactlog.core.model.steps import run_steps
 from exactlog.storage.deltalog.table_reader import TableReader
 from exactlog.storage.fs.filesystem import MemoryFilesystem
 from exactlog.storage.settings import FlushMode
@@ -110,7 +111,7 @@ def worst_time_look_up(disk, partition):
     end = partition.high_watermark
     return _worst(
         disk,
-        lambda offset: partition.committed.find_by_time(FIRST_MS + offset, end_offset=end),
+        lambda offset: run_steps(partition.committed.find_by_time(FIRST_MS + offset, end_offset=end)),
         range(0, end, max(1, end // 50)),
     )
 

@@ -5,6 +5,7 @@ import pytest
 from exactlog.core.config.topic_configs import TopicConfig
 from exactlog.core.deltalog.commit_format import decode_commit
 from exactlog.core.model.error_code import ErrorCode
+from exactlog.core.model.steps import run_steps
 from exactlog.storage.engines.port import WriteFailed
 from exactlog.storage.partition.retention import Retention, find_retained_start
 from exactlog.storage.settings import FlushMode
@@ -177,11 +178,11 @@ def test_timestamp_lookup_begins_at_the_log_start(disk):
         disk.commit(partition, batch_of(b"a", b"b", timestamp_ms=FIRST_MS + 10 - number))
     disk.move_log_start(partition, 3)
 
-    assert partition.committed.find_by_time(0, end_offset=8).offset == 3
-    found = partition.committed.find_latest_in_time(end_offset=8)
+    assert run_steps(partition.committed.find_by_time(0, end_offset=8)).offset == 3
+    found = run_steps(partition.committed.find_latest_in_time(end_offset=8))
     assert (found.offset, found.timestamp_ms) == (3, FIRST_MS + 9)
     disk.move_log_start(partition, 8)
-    assert partition.committed.find_latest_in_time(end_offset=8) is None
+    assert run_steps(partition.committed.find_latest_in_time(end_offset=8)) is None
 
 
 # --- retention ---------------------------------------------------------------------------------------------------
@@ -192,6 +193,9 @@ class FakeSegment:
         self.next_offset = next_offset
         self.size = size
         self.max_timestamp = max_timestamp
+
+    def retention_timestamp(self):
+        return self.max_timestamp
 
 
 SEGMENTS = [FakeSegment(10, 100, 1_000), FakeSegment(20, 100, 2_000), FakeSegment(30, 100, 3_000)]

@@ -13,9 +13,10 @@ from exactlog.core.log.index_format import (
     decode_sealed_rows,
 )
 from exactlog.core.model.errors import DamageError
+from exactlog.core.model.steps import run_steps
 from exactlog.core.record.batch_format import decode_header, iter_headers
 from exactlog.core.record.record_format import decode_records
-from exactlog.storage.segments.lookup import FoundRecord
+from exactlog.storage.segments.time_lookup import FoundRecord
 from tests.support.partitions import (
     DIRECTORY,
     FIRST_MS,
@@ -89,10 +90,10 @@ def check_every_look_up(partition):
     times = sorted({time_ms for _, time_ms in records})
     for time_ms in [times[0] - 1, *times, *(time_ms + 1 for time_ms in times)]:
         expected = next(((offset, at) for offset, at in records if at >= time_ms), None)
-        found = partition.committed.find_by_time(time_ms, end_offset=end)
+        found = run_steps(partition.committed.find_by_time(time_ms, end_offset=end))
         assert (found and (found.offset, found.timestamp_ms)) == expected, time_ms
     latest = max(records, key=lambda record: (record[1], -record[0]))
-    found = partition.committed.find_latest_in_time(end_offset=end)
+    found = run_steps(partition.committed.find_latest_in_time(end_offset=end))
     assert (found.offset, found.timestamp_ms) == latest
 
 
@@ -123,18 +124,21 @@ def test_lookups_are_correct_with_index_rows_in_files_and_memory(disk, caplog):
 
 def test_timestamp_lookup_respects_the_end_offset(disk):
     partition = disk.open()
-    latest = partition.committed.find_latest_in_time(end_offset=partition.high_watermark)
+    latest = run_steps(partition.committed.find_latest_in_time(end_offset=partition.high_watermark))
 
-    assert partition.committed.find_by_time(latest.timestamp_ms, end_offset=latest.offset) is None
-    assert partition.committed.find_by_time(latest.timestamp_ms + 1, end_offset=partition.high_watermark) is None
+    assert run_steps(partition.committed.find_by_time(latest.timestamp_ms, end_offset=latest.offset)) is None
+    assert (
+        run_steps(partition.committed.find_by_time(latest.timestamp_ms + 1, end_offset=partition.high_watermark))
+        is None
+    )
 
 
 def test_lookups_in_an_empty_log_find_nothing():
     with DataDirectory() as disk:
         partition = disk.make()
 
-        assert partition.committed.find_by_time(0, end_offset=10) is None
-        assert partition.committed.find_latest_in_time(end_offset=10) is None
+        assert run_steps(partition.committed.find_by_time(0, end_offset=10)) is None
+        assert run_steps(partition.committed.find_latest_in_time(end_offset=10)) is None
         assert partition.committed.read(0, end_offset=10, bytes_max=100, at_least_one_batch=True) == b""
 
 
@@ -143,7 +147,7 @@ def test_max_timestamp_lookup_returns_the_first_of_equal_records():
         partition = disk.make()
         disk.commit(partition, *(batch_of(b"x", timestamp_ms=at) for at in (5, 9, 9, 3)))
 
-        assert partition.committed.find_latest_in_time(end_offset=4) == FoundRecord(1, 9, 0)
+        assert run_steps(partition.committed.find_latest_in_time(end_offset=4)) == FoundRecord(1, 9, 0)
 
 
 def test_max_timestamp_lookup_ignores_records_without_a_timestamp():
@@ -151,7 +155,7 @@ def test_max_timestamp_lookup_ignores_records_without_a_timestamp():
         partition = disk.make()
         disk.commit(partition, batch_of(b"x", timestamp_ms=-1))
 
-        assert partition.committed.find_latest_in_time(end_offset=1) is None
+        assert run_steps(partition.committed.find_latest_in_time(end_offset=1)) is None
 
 
 def test_invalid_batch_bytes_error_names_the_position(disk):
@@ -391,11 +395,11 @@ def check_times(partition):
     for end in [*ends[::7], ends[-1], partition.high_watermark]:
         below = [(offset, at) for offset, at, _ in records if partition.log_start_offset <= offset < end]
         latest = max(below, key=lambda record: (record[1], -record[0]), default=None)
-        found = partition.committed.find_latest_in_time(end_offset=end)
+        found = run_steps(partition.committed.find_latest_in_time(end_offset=end))
         assert (found and (found.offset, found.timestamp_ms)) == latest, end
         for time_ms in range(FIRST_MS - 1, FIRST_MS + 500, 41):
             expected = next(((offset, at) for offset, at in below if at >= time_ms), None)
-            found = partition.committed.find_by_time(time_ms, end_offset=end)
+            found = run_steps(partition.committed.find_by_time(time_ms, end_offset=end))
             assert (found and (found.offset, found.timestamp_ms)) == expected, (time_ms, end)
 
 
