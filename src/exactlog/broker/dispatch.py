@@ -41,6 +41,8 @@ STOP_WAIT_S = 10.0
 """How long shutdown waits for running requests after their connections have closed."""
 TURN_S = 0.05
 """After this long, the remaining requests of one socket read wait until other connections have had a turn."""
+LARGE_REQUEST_BYTES = 16 * 1024
+"""A larger request without records may have thousands of entries."""
 LATENCY_BOUNDS_S = (0.0005, 0.001, 0.0025, 0.005, 0.01, 0.025, 0.05, 0.1, 0.25, 0.5, 1.0, 2.5, 10.0)
 
 
@@ -151,7 +153,10 @@ class Dispatcher:
         if route.latency is not None:
             slot = _TimedSlot(slot, route.latency, perf_counter())
         context = context_of(header, self._broker, connection, slot, route.response_format)
-        self._handle_answer(route.handler(request, context), context, connection)
+        if len(frame) > LARGE_REQUEST_BYTES and header.api_key != ApiKey.PRODUCE:
+            self._handle_answer(_handle_large(route, request, context, slot, header), context, connection)
+        else:
+            self._handle_answer(route.handler(request, context), context, connection)
 
     def _handle_answer(
         self, answer: Answer | Coroutine[None, None, Answer], context: RequestContext, connection: RequestSource
@@ -222,6 +227,20 @@ class Dispatcher:
             task.cancel()
         if self._tasks:
             await asyncio.wait(self._tasks)
+
+
+async def _handle_large(
+    route: _Route, request: Message, context: RequestContext, slot: ResponseSlot, header: RequestHeader
+) -> None:
+    """Serve other connections between decoding and handling a request, and while its response is encoded."""
+    await asyncio.sleep(0.001)  # unlike sleep(0), this resumes only after the loop has read the sockets
+    answer = route.handler(request, context)
+    if answer is not None and not isinstance(answer, Message):
+        answer = await answer
+    if answer is not None:
+        form = route.response_format
+        parts = await asyncio.to_thread(form.encode, answer)
+        slot.send([form.header.pack(header.correlation_id), *parts])
 
 
 def _await_chain(task: asyncio.Task[None]) -> str:

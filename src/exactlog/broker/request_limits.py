@@ -4,7 +4,6 @@ A response describes each resource as often as the request names it, as in Kafka
 bytes for each mention of a large group would need gigabytes for its response.
 """
 
-from collections import Counter
 from collections.abc import Callable, Hashable, Iterable, Iterator
 from typing import Any, Final
 
@@ -14,22 +13,28 @@ from exactlog.core.model.limits import RESOURCE_MENTIONS_MAX
 from exactlog.core.protocol.api_keys import APIS, ApiKey
 from exactlog.core.protocol.messages.describe_configs import DescribeConfigsRequest
 from exactlog.core.protocol.messages.describe_producers import DescribeProducersRequest
+from exactlog.core.protocol.messages.offset_commit import OffsetCommitRequest
 from exactlog.core.protocol.messages.offset_fetch import OffsetFetchRequest
+from exactlog.core.protocol.messages.txn_offset_commit import TxnOffsetCommitRequest
+
+_FEW_COMMITS: Final = 1_000
 
 Mentions = Callable[[Any], Iterable[Hashable]]
 """Yields a key for each resource that a request names."""
 
 
 def mentions_of(api_key: int) -> Mentions | None:
-    """Return how to list the resources of an API's requests, or None if its responses do not describe resources."""
+    """Return how to list the resources of an API's requests, or None if repeating them is cheap."""
     return _MENTIONS.get(api_key, _array_entries if "Describe" in APIS[api_key].name else None)
 
 
 def check_mentions(mentions: Iterable[Hashable]) -> None:
     """Raise `RequestLimitError` if a resource is named more than `RESOURCE_MENTIONS_MAX` times."""
-    for resource, count in Counter(mentions).most_common(1):
+    counts: dict[Hashable, int] = {}
+    for resource in mentions:
+        count = counts[resource] = counts.get(resource, 0) + 1
         if count > RESOURCE_MENTIONS_MAX:
-            raise RequestLimitError(f"it names {resource!r:.100} {count} times; the limit is {RESOURCE_MENTIONS_MAX}")
+            raise RequestLimitError(f"it names {resource!r:.100} more than {RESOURCE_MENTIONS_MAX} times")
 
 
 def _array_entries(request: Message) -> Iterator[Hashable]:
@@ -59,8 +64,17 @@ def _offsets(request: OffsetFetchRequest) -> Iterator[Hashable]:
             yield from ((group.group_id, named.name, named.topic_id, index) for index in named.partition_indexes)
 
 
+def _commits(request: OffsetCommitRequest | TxnOffsetCommitRequest) -> Iterator[Hashable]:
+    """Each mention becomes a record, which is expensive only in large numbers."""
+    if sum([len(topic.partitions) for topic in request.topics]) > _FEW_COMMITS:
+        for topic in request.topics:
+            yield from ((topic.name, topic.topic_id, part.partition_index) for part in topic.partitions)
+
+
 _MENTIONS: Final[dict[int, Mentions]] = {
     ApiKey.DESCRIBE_CONFIGS: _configs,
     ApiKey.DESCRIBE_PRODUCERS: _producers,
+    ApiKey.OFFSET_COMMIT: _commits,
+    ApiKey.TXN_OFFSET_COMMIT: _commits,
     ApiKey.OFFSET_FETCH: _offsets,
 }

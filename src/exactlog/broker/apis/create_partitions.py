@@ -9,6 +9,7 @@ POLICY_VIOLATION (too many partitions in one request), KAFKA_STORAGE_ERROR, TOPI
 """
 
 from exactlog.broker.handling.topic_creation import check_is_not_internal, check_replicas
+from exactlog.broker.handling.turns import in_turns
 from exactlog.broker.rejection_log import log_rejection, logged_error
 from exactlog.broker.request_context import RequestContext
 from exactlog.broker.topics.topic_registry import Topic
@@ -30,7 +31,7 @@ async def handle(request: CreatePartitionsRequest, context: RequestContext) -> C
         named.setdefault(requested.name, []).append(requested)
     additional = sum(max(_additional(requested, context), 0) for requested in request.topics)
     results = []
-    for name, entries in named.items():
+    async for name, entries in in_turns(named.items()):
         error_code, message = ErrorCode.NONE, None
         try:
             if len(entries) > 1:

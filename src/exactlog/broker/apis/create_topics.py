@@ -16,6 +16,7 @@ from exactlog.broker.handling.topic_creation import (
     config_of_new_topic,
     create_topic,
 )
+from exactlog.broker.handling.turns import in_turns
 from exactlog.broker.rejection_log import logged_error
 from exactlog.broker.request_context import RequestContext
 from exactlog.core.config.broker_configs import describe_broker_config
@@ -42,7 +43,7 @@ async def handle(request: CreateTopicsRequest, context: RequestContext) -> Creat
         named.setdefault(topic.name, []).append(topic)
     partitions = sum(max(topic.num_partitions, len(topic.assignments), 1) for topic in request.topics)
     results = []
-    for name, topics in named.items():
+    async for name, topics in in_turns(named.items()):
         try:
             if partitions > PARTITIONS_CREATED_PER_REQUEST_MAX:
                 raise logged_error(

@@ -9,6 +9,7 @@ INVALID_TOPIC_EXCEPTION (internal topic), TOPIC_AUTHORIZATION_FAILED, KAFKA_STOR
 from collections import Counter
 
 from exactlog.broker.handling.topic_creation import check_is_not_internal
+from exactlog.broker.handling.turns import in_turns
 from exactlog.broker.request_context import RequestContext
 from exactlog.broker.topics.topic_registry import Topic
 from exactlog.core.model.authorization import CLUSTER_NAME, Operation, ResourceType
@@ -31,7 +32,7 @@ async def handle(request: DeleteTopicsRequest, context: RequestContext) -> Delet
         requested = tuple(DeleteTopicState(name=name) for name in request.topic_names)
     named = Counter(requested)
     results = []
-    for state in named:
+    async for state in in_turns(named):
         try:
             if named[state] > 1:
                 raise KafkaError(ErrorCode.INVALID_REQUEST, "The request lists this topic more than once.")

@@ -14,6 +14,7 @@ from collections.abc import Iterable, Sequence
 
 from msgspec.structs import replace
 
+from exactlog.broker.handling.turns import in_turns
 from exactlog.broker.request_context import RequestContext
 from exactlog.core.config.broker_configs import (
     UnknownConfig,
@@ -37,9 +38,9 @@ from exactlog.core.protocol.messages.describe_configs import (
 )
 
 
-def handle(request: DescribeConfigsRequest, context: RequestContext) -> DescribeConfigsResponse:
+async def handle(request: DescribeConfigsRequest, context: RequestContext) -> DescribeConfigsResponse:
     return DescribeConfigsResponse(
-        results=tuple(_describe(resource, request, context) for resource in request.resources)
+        results=tuple([_describe(resource, request, context) async for resource in in_turns(request.resources)])
     )
 
 
@@ -69,7 +70,7 @@ def _select_keys(entries: Sequence[ConfigEntry], resource: DescribeConfigsResour
         return entries
     if resource.resource_type == ConfigResourceType.TOPIC:
         return [entry for entry in entries if entry.name in resource.configuration_keys]
-    found = {name: find_broker_config_key(name) for name in resource.configuration_keys}
+    found = {name: find_broker_config_key(name, with_hint=False) for name in resource.configuration_keys}
     by_name = {entry.name: entry for entry in entries}
     return [
         replace(by_name[key.name], name=name)

@@ -8,6 +8,7 @@ from collections.abc import Mapping, Sequence
 
 from msgspec import Struct
 
+from exactlog.broker.handling.turns import in_turns
 from exactlog.broker.request_context import RequestContext
 from exactlog.broker.topics.topic_registry import Topic
 from exactlog.core.config.config_changes import ConfigChange, change_broker_config, change_topic_config, check_changes
@@ -44,7 +45,7 @@ async def alter_all(
     """Change the resources in request order. Return each one's error, or None if it succeeded."""
     times = Counter(alteration.resource for alteration in alterations)
     errors: list[KafkaError | None] = []
-    for alteration in alterations:
+    async for alteration in in_turns(alterations):
         try:
             if times[alteration.resource] > 1:
                 raise KafkaError(ErrorCode.INVALID_REQUEST, "Each resource must appear at most once.")

@@ -210,9 +210,9 @@ class UnknownConfig(Struct, frozen=True):
     hint: str
 
 
-def find_broker_config_key(name: str) -> ConfigKey | UnknownConfig:
-    """Look up a key by its name or an alias."""
-    return _KEYS_BY_NAME.get(name) or UnknownConfig(name, unknown_key_hint(name, _KEYS_BY_NAME))
+def find_broker_config_key(name: str, *, with_hint: bool = True) -> ConfigKey | UnknownConfig:
+    """Look up a key by its name or an alias. The hint for an unknown name takes about a millisecond to find."""
+    return _KEYS_BY_NAME.get(name) or UnknownConfig(name, unknown_key_hint(name, _KEYS_BY_NAME) if with_hint else "")
 
 
 def validate_broker_config(texts: Mapping[str, str]) -> BrokerConfig | InvalidConfig:
