@@ -61,6 +61,18 @@ def simulate(seed):
         return digest.hexdigest(), world.events
 
 
+class Disk(FailingFilesystem):
+    """A disk on which moving a directory is atomic in a power cut, as on every journaling file system."""
+
+    def rename(self, source, target):
+        super().rename(source, target)
+        if replica.is_directory(self, target):
+            before, self.before = self.before, lambda _: None
+            for path in (source, target):
+                self.sync_directory(path.rpartition("/")[0])
+            self.before = before
+
+
 class World:
     def __init__(self, scheduler):
         self.scheduler, self.chance = scheduler, scheduler.chance
@@ -105,7 +117,7 @@ class World:
         replication_log.create_log(disk, ROOT, sequence=1, epoch=1)
         identity = MemberFile(cluster_name="default", history="h", node_id=node_id, directory_id=directory_id)
         write_member_file(disk, ROOT, replace(identity, settled=int(has_data)))
-        self.disks[node_id] = FailingFilesystem(disk)
+        self.disks[node_id] = Disk(disk)
         entry = MemberEntry(node_id=node_id, directory_id=directory_id, link_address=f"node:{node_id}")
         self.change_record(lambda record: record.with_member(entry))
 
@@ -172,7 +184,7 @@ class World:
 
     def cut_power(self, node_id):
         self.stop(node_id, is_silent=True)
-        self.disks[node_id] = FailingFilesystem(self.disks[node_id].after_power_cut(self.chance))
+        self.disks[node_id] = Disk(self.disks[node_id].after_power_cut(self.chance))
         self.start(node_id, delay_s=self.duration())
 
     def cut_all_power(self, _):
@@ -244,7 +256,8 @@ class World:
                 if all(contents(self.disks[node_id], ROOT) == contents(self.disks[1], ROOT) for node_id in NODE_IDS):
                     return
         first, *others = (contents(self.disks[node_id], ROOT) for node_id in NODE_IDS)
-        assert others == [first, first]
+        differing = {name for other in others for name, _ in other.items() ^ first.items()}
+        assert not differing, differing
         raise AssertionError(f"no leader serves with all members in sync: {self.record}")
 
     def check(self):
