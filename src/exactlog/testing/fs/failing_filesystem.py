@@ -324,7 +324,7 @@ class FailingFilesystem(FaultInjector):
     def _copy_from(
         self, content: MemoryFilesystem, path: str, directory: DirectoryInode, files: dict[int, FileInode]
     ) -> None:
-        for name in content.list_names(path or "/"):
+        for name in sorted(content.list_names(path or "/")):  # sorted, so that a seeded run can be repeated
             child = f"{path}/{name}"
             try:
                 file = content.open(child)
