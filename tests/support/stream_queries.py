@@ -4,7 +4,7 @@ import json
 
 from pyspark import cloudpickle
 
-from exactlog.pipeline.read.stream_reader import StreamReader
+from exactlog.pipeline.read.limited_stream_reader import StreamReader
 from tests.support.spark_schemas import schema_of
 
 COLUMNS = ("topic", "partition", "offset", "value", "row_seq")

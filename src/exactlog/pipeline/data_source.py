@@ -11,7 +11,8 @@ from pyspark.sql.datasource import (
     DataSourceWriter,
 )
 
-from exactlog.pipeline.schema import DDL
+from exactlog.pipeline.errors import preserve_hints
+from exactlog.pipeline.spark.spark_requirements import has_admission_control
 
 if TYPE_CHECKING:
     from pyspark.sql.types import StructType
@@ -34,7 +35,11 @@ class ExactlogDataSource(DataSource):
 
     def schema(self) -> str:
         """Return all columns. If the user passes a schema with a subset of them, Spark uses that instead."""
-        return DDL
+        from exactlog.pipeline.read.read_options import parse_read_options  # noqa: PLC0415  imported on demand
+        from exactlog.pipeline.read.row_layout import default_schema  # noqa: PLC0415
+
+        with preserve_hints():
+            return default_schema(parse_read_options(self.options, is_stream=None))
 
     def reader(self, schema: "StructType") -> DataSourceReader:
         from exactlog.pipeline.read.batch_reader import open_batch_reader  # noqa: PLC0415  imported on demand
@@ -42,9 +47,13 @@ class ExactlogDataSource(DataSource):
         return open_batch_reader(schema, self.options, frame_id=self._frame_id)
 
     def streamReader(self, schema: "StructType") -> DataSourceStreamReader:  # noqa: N802  Spark's name
-        from exactlog.pipeline.read.stream_reader import StreamReader  # noqa: PLC0415  imported on demand
+        if has_admission_control():
+            from exactlog.pipeline.read.limited_stream_reader import StreamReader  # noqa: PLC0415  needs Spark 4.2
 
-        return StreamReader(schema, self.options)
+            return StreamReader(schema, self.options)
+        from exactlog.pipeline.read.stream_reader import UnlimitedStreamReader  # noqa: PLC0415  imported on demand
+
+        return UnlimitedStreamReader(schema, self.options)
 
     def writer(self, schema: "StructType", overwrite: bool) -> DataSourceWriter:  # noqa: FBT001  Spark's signature
         from exactlog.pipeline.write.batch_writer import BatchWriter  # noqa: PLC0415  imported on demand

@@ -10,14 +10,18 @@ column decides first, then the hash of the key (as in Kafka's clients), then the
 """
 
 import logging
-from collections.abc import Callable, Mapping, Sequence
+from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 from functools import partial
-from typing import TYPE_CHECKING, Final
+from typing import TYPE_CHECKING, Any, Final
+
+from msgspec import Struct
+from msgspec.structs import replace
 
 from exactlog.client.ports import Client
 from exactlog.core.model.errors import ExactlogError
 from exactlog.pipeline.connection import Connection, connection_to
 from exactlog.pipeline.errors import InvalidOptionError, explain
+from exactlog.pipeline.spark.capabilities import is_connect, parallelism
 from exactlog.pipeline.write.batch_input import fingerprint, input_of_query
 from exactlog.pipeline.write.batch_record import (
     BatchId,
@@ -29,21 +33,23 @@ from exactlog.pipeline.write.batch_record import (
 )
 from exactlog.pipeline.write.client_thread import ClientThread
 from exactlog.pipeline.write.partitioner import partitions_of_keys
+from exactlog.pipeline.write.record_input import check_input_schema, record_columns
 from exactlog.pipeline.write.sink_transaction import BATCH_PROPERTY, CONTACT_SETTINGS, QUERY_PROPERTY
 from exactlog.pipeline.write.task_writer import check_attempt
 from exactlog.pipeline.write.write_options import (
     TRANSACTION_TIMEOUT_MS_DEFAULT,
     WriteOptions,
-    check_columns,
     parse_write_options,
 )
 
 if TYPE_CHECKING:
+    import pyarrow as pa
     from pyspark.sql import Column, DataFrame, SparkSession
 
 _log = logging.getLogger(__name__)
 
 _OWNER: Final = "__exactlog_owner"
+_ORDER: Final = "__exactlog_order_"
 _FORMAT: Final = "exactlog"
 _HASHES: Final = 2**31
 """The number of distinct key hashes in Kafka's default partitioner."""
@@ -60,6 +66,8 @@ def write_exactly_once(
     compression: str = "none",
     order_by: Sequence[str] = (),
     tasks_max: int | None = None,
+    value_format: str | None = None,
+    key_column: str | None = None,
 ) -> bool:
     """Write a DataFrame in one transaction, at most once for each version and target topic.
 
@@ -75,6 +83,8 @@ def write_exactly_once(
             and rows from different tasks interleave.
         tasks_max: the maximum number of writing tasks. The default is one for each core, or for each partition if there
             are fewer.
+        value_format: `json` encodes each row, with any columns, as a JSON value.
+        key_column: the column whose text is the key. It implies `value_format="json"`.
 
     Returns:
         True if the batch was written now. False if it was skipped because it had already been written.
@@ -83,36 +93,8 @@ def write_exactly_once(
         InputChangedError: a streaming query replanned a written micro-batch over other input.
         ExactlogError: any other failure, as `explain` reports it.
     """
-    named = {"topic": topic, "txnAppId": txn_app_id, "txnVersion": str(txn_version), "compression": compression}
-    given = {**connection_to(bootstrap).options(), "transactionTimeoutMs": str(transaction_timeout_ms), **named}
-    texts = {name: text for name, text in given.items() if text is not None}
-    options = parse_write_options(texts)
-    _check_arguments(txn_app_id, order_by, tasks_max)
-    check_columns(((field.name, field.dataType.simpleString()) for field in df.schema.fields), options)
-    spark = df.sparkSession
-    speculation = str(spark.conf.get("spark.speculation", "false"))
-    check_attempt(attempt_number=0, is_speculative=speculation.lower() == "true")
-    counts, records = _look_up(options)
-    try:
-        _register_in_thread(spark)
-        query = spark.sparkContext.getLocalProperty(QUERY_PROPERTY)
-        is_micro_batch = spark.sparkContext.getLocalProperty(BATCH_PROPERTY) == str(txn_version)
-        description = input_of_query(spark, query, txn_version) if query and is_micro_batch else None
-        batch = BatchId(options.txn_version, query, is_micro_batch, fingerprint(description))
-        if _skip_if_written(df, options, batch, records):
-            return False
-        if description is not None:
-            texts["txnInput"] = description
-        owned = _routed(df, options, counts, tasks_max or spark.sparkContext.defaultParallelism)
-        if order_by:
-            owned = owned.sortWithinPartitions(*order_by)
-        owned.write.format(_FORMAT).mode("append").options(**texts).save()
-    except ExactlogError as error:
-        explain(error)  # Attaches the hint, so that it survives the way out of `foreachBatch`.
-        raise
-    except Exception as error:
-        raise explain(error) from error
-    return True
+    writer = _Writer(bootstrap, topic, txn_app_id, transaction_timeout_ms, compression, value_format, key_column)
+    return writer.write(df, txn_version, order_by=order_by, tasks_max=tasks_max, is_micro_batch=False)
 
 
 def exactly_once_sink(
@@ -124,6 +106,8 @@ def exactly_once_sink(
     compression: str = "none",
     order_by: Sequence[str] = (),
     tasks_max: int | None = None,
+    value_format: str | None = None,
+    key_column: str | None = None,
 ) -> "Callable[[DataFrame, int], None]":
     """Return a function for `writeStream.foreachBatch` that calls `write_exactly_once` for each micro-batch.
 
@@ -131,45 +115,107 @@ def exactly_once_sink(
         InvalidOptionError: an argument is invalid. The columns are checked with the first micro-batch.
     """
     _check_arguments(txn_app_id, order_by, tasks_max)
-    sink = partial(
-        _write_micro_batch,
-        bootstrap=bootstrap,
-        topic=topic,
-        txn_app_id=txn_app_id,
-        transaction_timeout_ms=transaction_timeout_ms,
-        compression=compression,
-        order_by=tuple(order_by),
-        tasks_max=tasks_max,
-    )
-    first = {**connection_to(bootstrap).options(), "topic": topic, "txnAppId": txn_app_id, "compression": compression}
-    texts = {name: text for name, text in first.items() if text is not None}
-    parse_write_options({**texts, "txnVersion": "0", "transactionTimeoutMs": str(transaction_timeout_ms)})
-    return sink
+    writer = _Writer(bootstrap, topic, txn_app_id, transaction_timeout_ms, compression, value_format, key_column)
+    parse_write_options(writer.options(0))
+    return partial(_write_micro_batch, writer=writer, order_by=tuple(order_by), tasks_max=tasks_max)
+
+
+class _Writer(Struct, frozen=True):
+    """The arguments that become the options of a write."""
+
+    bootstrap: str | Connection
+    topic: str | None
+    txn_app_id: str
+    transaction_timeout_ms: int
+    compression: str
+    value_format: str | None
+    key_column: str | None
+
+    def options(self, version: int) -> dict[str, str]:
+        named = {
+            "topic": self.topic,
+            "txnAppId": self.txn_app_id,
+            "txnVersion": str(version),
+            "transactionTimeoutMs": str(self.transaction_timeout_ms),
+            "compression": self.compression,
+            "valueFormat": self.value_format,
+            "keyColumn": self.key_column,
+        }
+        return connection_to(self.bootstrap).options() | {
+            name: text for name, text in named.items() if text is not None
+        }
+
+    def write(
+        self, df: "DataFrame", version: int, *, order_by: Sequence[str], tasks_max: int | None, is_micro_batch: bool
+    ) -> bool:
+        """Write one batch. `is_micro_batch` matters only on Spark Connect, which cannot detect it."""
+        options = parse_write_options(self.options(version))
+        _check_arguments(self.txn_app_id, order_by, tasks_max)
+        check_input_schema(df.schema, options)
+        spark = df.sparkSession
+        speculation = str(spark.conf.get("spark.speculation", "false"))
+        check_attempt(attempt_number=0, is_speculative=speculation.lower() == "true")
+        counts, records = _look_up(options)
+        try:
+            batch, identity = _identify(spark, version, is_micro_batch=is_micro_batch)
+            if _skip_if_written(df, options, batch, records):
+                return False
+            sort_keys = order_by
+            if options.is_typed:
+                df, sort_keys = _encoded(df, options, order_by)
+            owned = _routed(df, options, counts, tasks_max or parallelism(spark))
+            if order_by:
+                owned = owned.sortWithinPartitions(*sort_keys).drop(*(sort_keys if options.is_typed else ()))
+            plain = replace(self, value_format=None, key_column=None).options(version)
+            owned.write.format(_FORMAT).mode("append").options(**plain, **identity).save()
+        except ExactlogError as error:
+            explain(error)  # Attaches the hint, so that it survives the way out of `foreachBatch`.
+            raise
+        except Exception as error:
+            raise explain(error) from error
+        return True
 
 
 def _write_micro_batch(
-    df: "DataFrame",
-    batch_id: int,
-    *,
-    bootstrap: str | Connection,
-    topic: str | None,
-    txn_app_id: str,
-    transaction_timeout_ms: int,
-    compression: str,
-    order_by: Sequence[str],
-    tasks_max: int | None,
+    df: "DataFrame", batch_id: int, *, writer: _Writer, order_by: Sequence[str], tasks_max: int | None
 ) -> None:
-    write_exactly_once(
-        df,
-        bootstrap=bootstrap,
-        topic=topic,
-        txn_app_id=txn_app_id,
-        txn_version=batch_id,
-        transaction_timeout_ms=transaction_timeout_ms,
-        compression=compression,
-        order_by=order_by,
-        tasks_max=tasks_max,
-    )
+    writer.write(df, batch_id, order_by=order_by, tasks_max=tasks_max, is_micro_batch=True)
+
+
+def _identify(spark: "SparkSession", version: int, *, is_micro_batch: bool) -> tuple[BatchId, dict[str, str]]:
+    """Return the batch's identity, and the options that pass it on to the tasks."""
+    if is_connect(spark):
+        # Spark Connect does not say which query is calling, nor where its checkpoint is.
+        active = spark.streams.active if is_micro_batch else []
+        query = str(active[0].id) if len(active) == 1 else None
+        return BatchId(version, query, is_micro_batch), {} if query is None else {"txnQuery": query}
+    _register_in_thread(spark)
+    query = spark.sparkContext.getLocalProperty(QUERY_PROPERTY)
+    is_micro_batch = spark.sparkContext.getLocalProperty(BATCH_PROPERTY) == str(version)
+    description = input_of_query(spark, query, version) if query and is_micro_batch else None
+    batch = BatchId(version, query, is_micro_batch, fingerprint(description))
+    return batch, {} if description is None else {"txnInput": description}
+
+
+def _encoded(df: "DataFrame", options: WriteOptions, order_by: Sequence[str]) -> tuple["DataFrame", list[str]]:
+    """Encode typed rows before the shuffle, which needs their keys. Return them with the names of the sort columns."""
+    from pyspark.sql import functions as sf  # noqa: PLC0415  optional dependency
+    from pyspark.sql.types import StructType  # noqa: PLC0415
+
+    names = [f"{_ORDER}{number}" for number in range(len(order_by))]
+    rows = df.select("*", *(sf.col(column).alias(name) for column, name in zip(order_by, names, strict=True)))
+    schema = StructType().add("key", "binary").add("value", "binary")
+    for name in names:
+        schema.add(rows.schema[name])
+    return rows.mapInArrow(partial(_encode, options=options, kept=names), schema), names
+
+
+def _encode(rows: "Iterable[pa.RecordBatch]", *, options: WriteOptions, kept: list[str]) -> "Iterator[pa.RecordBatch]":
+    for batch in rows:
+        (encoded,) = record_columns([batch.drop_columns(kept)], options)
+        for name in kept:
+            encoded = encoded.append_column(name, batch.column(name))
+        yield encoded
 
 
 def _check_arguments(txn_app_id: object, order_by: object, tasks_max: object) -> None:
@@ -190,7 +236,7 @@ def _skip_if_written(df: "DataFrame", options: WriteOptions, batch: BatchId, rec
     check_input(options, batch, records, skipped)
     if skipped != topics:
         return False
-    if batch.query is not None:
+    if batch.query is not None or batch.is_micro_batch:
         # A stateful operator commits its state only when its output is consumed, and Spark fails the query otherwise.
         df.write.format("noop").mode("append").save()
     _log.warning("%s", describe_skip(options, batch, skipped or set(records)))
@@ -235,7 +281,9 @@ def _routed(df: "DataFrame", options: WriteOptions, counts: Mapping[str, int], t
     owner = sf.coalesce(first + target, sf.pmod(sf.xxhash64(topic), sf.lit(2**31 - 1)).cast("int"))
     routed = df.withColumn("partition", target).withColumn(_OWNER, owner)
     tasks = max(1, min(tasks_max, sum(counts.values())))
-    return routed.repartitionById(tasks, _OWNER).drop(_OWNER)
+    if hasattr(type(routed), "repartitionById"):
+        return routed.repartitionById(tasks, _OWNER).drop(_OWNER)
+    return routed.repartition(tasks, _OWNER).drop(_OWNER)  # Spark 4.0 hashes the owner, which balances less evenly.
 
 
 def _of_topic(topic: "Column", numbers: Mapping[str, int]) -> "Column":
@@ -260,13 +308,21 @@ def _first_numbers(counts: Mapping[str, int]) -> dict[str, int]:
 
 def _hash_of_key() -> "Callable[[Column], Column]":
     """Return a Spark UDF that computes the key hash of Kafka's default partitioner."""
-    import pyarrow as pa  # noqa: PLC0415  optional dependency
-    from pyspark.sql.pandas.functions import arrow_udf  # noqa: PLC0415
+    import pandas as pd  # type: ignore[import-untyped]  # noqa: PLC0415  optional dependency
+    import pyarrow as pa  # noqa: PLC0415
+    from pyspark.sql.pandas import functions  # noqa: PLC0415
 
     def hashes(keys: pa.Array) -> pa.Array:
         return pa.array(partitions_of_keys(keys, partition_count=_HASHES), pa.int32())
 
-    found: Callable[[Column], Column] = arrow_udf(hashes, "int")  # type: ignore[call-overload]  # the type hints select the overload
+    def hashes_of_series(keys: pd.Series) -> pd.Series:
+        return hashes(pa.array(keys, pa.binary())).to_pandas()
+
+    # The type hints select the kind of UDF. Spark 4.0 has no Arrow UDFs.
+    udfs: Any = functions
+    found: Callable[[Column], Column] = (
+        udfs.arrow_udf(hashes, "int") if hasattr(udfs, "arrow_udf") else udfs.pandas_udf(hashes_of_series, "int")
+    )
     return found
 
 

@@ -15,8 +15,12 @@ Spark does not tell a Python data source which columns a query uses. To prune co
     delta_version     the version of the partition's table that added the record; NULL if unknown
     origin_id         the writer that supplied a sequence for the append, otherwise the node
     row_seq           0, 1, 2 ... over the rows that the read returns from each partition, in offset order
+
+A read with `subscribe`, `subscribePattern` or `assign` has the columns of Spark's Kafka source instead.
 """
 
+from collections.abc import Sequence
+from inspect import signature
 from typing import TYPE_CHECKING, Final
 
 from msgspec import Struct
@@ -59,13 +63,16 @@ COLUMNS: Final = (
 """All columns, in their default order."""
 
 COLUMN_NAMES: Final = tuple(column.name for column in COLUMNS)
-DDL: Final = ", ".join(f"`{column.name}` {column.spark_type}" for column in COLUMNS)
-"""The default schema, as Spark DDL."""
 
 VERSION_COLUMNS: Final = frozenset({"delta_version", "origin_id"})
 """The columns that require reading the delta commit of each version."""
 
-_BY_NAME: Final = {column.name: column for column in COLUMNS}
+KAFKA_COLUMNS: Final = (
+    *(column for column in COLUMNS if column.name in {"key", "value", "topic", "partition", "offset", "timestamp"}),
+    Column("timestampType", "int"),
+    Column("headers", "array<struct<key:string,value:binary>>", is_in_records=True, is_nullable=True),
+)
+"""The columns of Spark's Kafka source. `headers` is NULL for a record without any."""
 
 
 class InvalidSchemaError(ExactlogError):
@@ -74,23 +81,29 @@ class InvalidSchemaError(ExactlogError):
     code = "invalid-schema"
 
 
-def check_schema(schema: "StructType") -> tuple[str, ...]:
+def ddl_of(columns: Sequence[Column]) -> str:
+    return ", ".join(f"`{column.name}` {column.spark_type}" for column in columns)
+
+
+def check_schema(schema: "StructType", columns: Sequence[Column] = COLUMNS) -> tuple[str, ...]:
     """Validate a schema and return its column names in order.
 
     Raises:
         InvalidSchemaError: it is empty, or a column is unknown, repeated, of the wrong type, or wrongly NOT NULL.
     """
     names = tuple(field.name for field in schema.fields)
+    by_name = {column.name: column for column in columns}
+    listed = f"the columns are: {ddl_of(columns)}"
     if not names:
-        raise InvalidSchemaError("the schema has no column", hint=_list_columns())
+        raise InvalidSchemaError("the schema has no column", hint=listed)
     for field in schema.fields:
-        column = _BY_NAME.get(field.name)
+        column = by_name.get(field.name)
         if column is None:
-            nearest = nearest_name(field.name.lower(), COLUMN_NAMES)
+            nearest = nearest_name(field.name.lower(), by_name)
             did_you_mean = f"did you mean {nearest}? " if nearest else ""
             raise InvalidSchemaError(
-                f"a log has no column {field.name}; there are {', '.join(COLUMN_NAMES)}",
-                hint=f"{did_you_mean}{_list_columns()}",
+                f"a log has no column {field.name}; there are {', '.join(by_name)}",
+                hint=f"{did_you_mean}{listed}",
             )
         if field.dataType.simpleString() != column.spark_type:
             raise InvalidSchemaError(
@@ -113,7 +126,8 @@ def arrow_schema(schema: "StructType") -> "pa.Schema":
     """Convert a Spark schema to the Arrow schema in which Spark expects record batches."""
     from pyspark.sql.pandas.types import to_arrow_schema  # noqa: PLC0415  optional dependency
 
-    return to_arrow_schema(schema, timezone="UTC")
+    takes_zone = "timezone" in signature(to_arrow_schema).parameters  # Before Spark 4.2, it always uses UTC.
+    return to_arrow_schema(schema, timezone="UTC") if takes_zone else to_arrow_schema(schema)
 
 
 def _header_values_may_be_null(data_type: "DataType") -> bool:
@@ -123,7 +137,3 @@ def _header_values_may_be_null(data_type: "DataType") -> bool:
     if not isinstance(data_type, ArrayType) or not isinstance(data_type.elementType, StructType):
         return True
     return all(field.nullable for field in data_type.elementType.fields if field.name == "value")
-
-
-def _list_columns() -> str:
-    return f"the columns are: {DDL}"

@@ -5,7 +5,7 @@ import re
 import pytest
 from pyspark.sql.types import ArrayType, BinaryType, LongType, StringType, StructField, StructType
 
-from exactlog.pipeline.schema import COLUMN_NAMES, DDL, InvalidSchemaError, arrow_schema, check_schema
+from exactlog.pipeline.schema import COLUMN_NAMES, COLUMNS, InvalidSchemaError, arrow_schema, check_schema, ddl_of
 from tests.support.spark_schemas import HEADERS, schema_of
 
 
@@ -17,7 +17,7 @@ def refusal(*fields):
 
 
 def test_ddl_lists_the_documented_columns():
-    assert DDL == (
+    assert ddl_of(COLUMNS) == (
         "`key` binary, `value` binary, `headers` array<struct<name:string,value:binary>>, `topic` string, "
         "`partition` int, `offset` bigint, `timestamp` timestamp, `timestamp_type` string, `producer_id` bigint, "
         "`producer_epoch` int, `sequence` int, `transactional` boolean, `control` boolean, `delta_version` bigint, "
@@ -40,7 +40,7 @@ def test_unknown_column_error_suggests_nearest_and_lists_all():
     assert "ofset" in message
     assert ", ".join(COLUMN_NAMES) in message
     assert "offset?" in hint
-    assert DDL in hint
+    assert ddl_of(COLUMNS) in hint
 
 
 def test_column_names_are_case_sensitive():

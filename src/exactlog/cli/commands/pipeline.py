@@ -2,7 +2,7 @@
 
 from collections.abc import Callable, Iterator, Mapping
 from contextlib import contextmanager
-from functools import wraps
+from functools import partial, wraps
 from tempfile import TemporaryDirectory
 from typing import TYPE_CHECKING, Final
 
@@ -144,7 +144,21 @@ def pipeline() -> None:
 @connector_option
 @click.option("--target", metavar="DIR", required=True, help="Directory of the Delta table or Parquet files.")
 @click.option("--format", "kind", type=click.Choice(["delta", "parquet"]), default="delta", show_default=True)
-@click.option("--schema", metavar="DDL", help="Parse values as JSON of this type, such as 'id BIGINT, name STRING'.")
+@click.option(
+    "--schema",
+    metavar="DDL|infer",
+    help="Parse values as JSON of this type, such as 'id BIGINT, name STRING'. New fields are added to the target.",
+)
+@click.option("-f", "--follow", is_flag=True, help="Keep exporting new records until SIGTERM or Ctrl-C.")
+@click.option(
+    "--interval",
+    metavar="SECONDS",
+    type=click.FloatRange(min=0),
+    default=5.0,
+    show_default=True,
+    help="Pause between the passes of --follow.",
+)
+@click.option("--upsert", is_flag=True, help="Keep only the latest row of each key, and apply tombstones. Delta only.")
 @click.option("--no-date", is_flag=True, help="Do not partition the files by date.")
 @click.option("--allow-loss", is_flag=True, help="Continue if records were deleted before they were exported.")
 @click.pass_obj
@@ -159,6 +173,9 @@ def export(
     target: str,
     kind: str,
     schema: str | None,
+    follow: bool,
+    interval: float,
+    upsert: bool,
     no_date: bool,
     allow_loss: bool,
 ) -> None:
@@ -170,8 +187,12 @@ def export(
     from exactlog.pipeline import export_delta, export_parquet  # noqa: PLC0415  keeps startup fast
 
     version, timestamp_ms = _version_and_time(as_of)
+    if upsert and kind != "delta":
+        raise click.UsageError("--upsert needs --format delta, because Parquet files cannot be updated")
+    if follow and as_of is not None:
+        raise click.UsageError("--follow cannot be combined with --as-of")
     with running(settings, job) as (spark, stop):
-        run = export_delta if kind == "delta" else export_parquet
+        run: Callable[..., object] = partial(export_delta, upsert=upsert) if kind == "delta" else export_parquet
         report = run(
             spark,
             target=target,
@@ -184,6 +205,8 @@ def export(
             version_as_of=version,
             timestamp_as_of=timestamp_ms,
             fail_on_data_loss=not allow_loss,
+            follow=follow,
+            interval_s=interval,
             progress=settings.say,
             is_stopping=stop.is_requested,
         )
@@ -296,7 +319,7 @@ def write_report(settings: Settings, report: object, *, rows_of: str, columns: t
         write_object(metrics, output=output)
         return
     rows = metrics.pop(rows_of)
-    write_object({name: value for name, value in metrics.items() if not isinstance(value, list)}, output=output)
+    write_object({name: value for name, value in metrics.items() if not isinstance(value, list | tuple)}, output=output)
     if rows:
         write_rows(rows, columns=columns, output=output)
 

@@ -5,28 +5,20 @@ from typing import TYPE_CHECKING, Final
 
 from msgspec import Struct
 
-from exactlog.core.model.errors import ExactlogError
 from exactlog.pipeline.export.tasks import DATE
 from exactlog.pipeline.schema import COLUMNS, arrow_schema
+from exactlog.pipeline.typed.value_schema import CORRUPT, DDL_HINT, quote
+from exactlog.pipeline.typed.value_schema import ValueSchemaError as ValueSchemaError  # noqa: PLC0414  its released import path
 
 if TYPE_CHECKING:
     import pyarrow as pa
-    from pyspark.sql import DataFrame, SparkSession
+    from pyspark.sql import Column, DataFrame, SparkSession
     from pyspark.sql.types import DataType, StructType
-
-CORRUPT: Final = "_corrupt_record"
-"""The column that holds a value that does not parse. This is Spark's default name for it."""
 
 LEFT_OUT: Final = frozenset({"row_seq", "control"})
 """Not exported: `row_seq` restarts with each run, and `control` is always false because markers are left out."""
 
 _UNSUPPORTED: Final = ("interval", "void", "variant", "char(", "varchar(")
-
-
-class ValueSchemaError(ExactlogError):
-    """The schema for JSON values is invalid or unsupported."""
-
-    code = "invalid-schema"
 
 
 class ExportColumns(Struct, frozen=True):
@@ -49,22 +41,18 @@ class ExportColumns(Struct, frozen=True):
         return [DATE] if DATE in self.written_type.fieldNames() else []
 
 
-def export_columns(spark: "SparkSession", schema: str | None, *, is_by_date: bool) -> ExportColumns:
+def export_columns(spark: "SparkSession", value_type: "StructType | None", *, is_by_date: bool) -> ExportColumns:
     """Build the columns of an export.
 
     Args:
-        spark: the session that parses the schema.
-        schema: the type of the JSON values, as DDL. None keeps values as bytes.
+        spark: the session that parses the log's types.
+        value_type: the type of the JSON values. None keeps values as bytes.
         is_by_date: whether to add the `date` column.
-
-    Raises:
-        ValueSchemaError: the schema is invalid, or contains `_corrupt_record`.
     """
     from pyspark.sql.types import BinaryType, DateType, StructField, StructType  # noqa: PLC0415  optional dependency
 
     ddl = ", ".join(f"`{column.name}` {column.spark_type}" for column in COLUMNS if column.name not in LEFT_OUT)
     read_type = _parse(spark, ddl)
-    value_type = None if schema is None else _value_type(spark, schema)
     fields = []
     for field in read_type.fields:
         if field.name == "value" and value_type is not None:
@@ -80,23 +68,37 @@ def parse_json_values(rows: "DataFrame", columns: ExportColumns) -> "DataFrame":
     """Parse the values as JSON in Spark's PERMISSIVE mode.
 
     Fields that do not parse become NULL, and `_corrupt_record` then holds the whole value. A NULL value stays NULL and
-    is not corrupt.
+    is not corrupt. Top-level numbers and booleans are parsed as text and then cast, so that they may be quoted.
     """
     from pyspark.sql import functions as f  # noqa: PLC0415  optional dependency
     from pyspark.sql.types import StringType, StructField, StructType  # noqa: PLC0415
 
+    from exactlog.pipeline.typed.repair import quoted_pattern  # noqa: PLC0415  needs Arrow
+
     assert columns.value_type is not None, "else there is nothing to parse"
-    parsed_type = StructType([*columns.value_type.fields, StructField(CORRUPT, StringType())])
+    fields = columns.value_type.fields
+    patterns = {field.name: quoted_pattern(field.type) for field in arrow_schema(columns.value_type)}
+    as_parsed = [StructField(field.name, StringType()) if patterns[field.name] else field for field in fields]
+    parsed_type = StructType([*as_parsed, StructField(CORRUPT, StringType())])
     options = {"mode": "PERMISSIVE", "columnNameOfCorruptRecord": CORRUPT}
     parsed = rows.withColumn("parsed", f.from_json(f.col("value").cast("string"), parsed_type, options))
-    is_corrupt = f.col("value").isNotNull() & (f.col("parsed").isNull() | f.col(f"parsed.{CORRUPT}").isNotNull())
-    value = f.when(f.col("value").isNotNull() & f.col("parsed").isNotNull(), f.col("parsed").dropFields(CORRUPT))
-    by_name = {"value": value.alias("value"), CORRUPT: f.when(is_corrupt, f.col("value")).alias(CORRUPT)}
+    members: list[Column] = []
+    problems = [f.col("parsed").isNull(), f.col(f"parsed.{CORRUPT}").isNotNull()]
+    for field in fields:
+        member = text = f.col(f"parsed.{quote(field.name)}")
+        if patterns[field.name]:
+            member = f.when(text.rlike(f"^(?:{patterns[field.name]})\\z"), text.try_cast(field.dataType))
+            problems.append((text != "") & member.isNull())
+        members.append(member.alias(field.name))
+    value = f.when(f.col("value").isNotNull() & f.col("parsed").isNotNull(), f.struct(*members))
+    corrupt = f.when(f.array_contains(f.array(*problems), True), f.col("value"))  # noqa: FBT003  an element
+    by_name = {"value": value.alias("value"), CORRUPT: corrupt.alias(CORRUPT)}
     names = [name for name in columns.written_type.fieldNames() if name != DATE]
     return parsed.select(*(by_name.get(name, f.col(name)) for name in names))
 
 
-def _value_type(spark: "SparkSession", schema: str) -> "StructType":
+def parse_value_type(spark: "SparkSession", schema: str) -> "StructType":
+    """Parse the DDL of the JSON values. Raises `ValueSchemaError`."""
     value_type = _parse(spark, schema).toNullable()  # A field that a value lacks is always NULL.
     if not value_type.fields:
         raise ValueSchemaError(f"the schema {schema!r} of the values names no field")
@@ -142,6 +144,6 @@ def _parse(spark: "SparkSession", ddl: str) -> "StructType":
     if not isinstance(parsed, StructType):
         raise ValueSchemaError(
             f"the schema {ddl!r} is not valid Spark DDL",
-            hint='Write it as "id BIGINT, name STRING, tags ARRAY<STRING>".',
+            hint=DDL_HINT,
         )
     return parsed

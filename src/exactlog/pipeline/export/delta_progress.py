@@ -80,8 +80,11 @@ class DeltaProgress:
     def _last_restore(self, table: "DeltaTable") -> int | None:
         version = table.version()
         if version > self._scanned_version:
-            for path in (self._path / "_delta_log").glob("*.json"):
-                if path.stem.isdecimal() and self._scanned_version < int(path.stem) <= version and _is_restore(path):
+            log = self._path / "_delta_log"
+            # A following export must not list the whole log after each commit.
+            newer = (log / f"{number:020d}.json" for number in range(self._scanned_version + 1, version + 1))
+            for path in log.glob("*.json") if self._scanned_version < 0 else filter(Path.exists, newer):
+                if path.stem.isdecimal() and int(path.stem) <= version and _is_restore(path):
                     self._restores.add(int(path.stem))
             self._scanned_version = version
         return max((restore for restore in self._restores if restore <= version), default=None)

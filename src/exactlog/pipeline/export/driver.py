@@ -3,21 +3,25 @@
 The driver receives only the names and statistics of files, never records.
 """
 
+import logging
+import math
+import time
 from collections import Counter
 from collections.abc import Callable, Mapping, Sequence
 from contextlib import closing
 from functools import partial
 from pathlib import Path
-from typing import TYPE_CHECKING, Protocol
+from typing import TYPE_CHECKING, Final, Protocol
 
 from msgspec import Struct
+from msgspec.structs import replace
 
 from exactlog.core.deltalog.log_path import parse_partition_directory_name
-from exactlog.core.model.errors import ExactlogError
+from exactlog.core.model.errors import ExactlogError, OffsetOutOfRangeError, UnavailableError
 from exactlog.core.model.ids import TopicPartition
 from exactlog.pipeline.connection import Connection
 from exactlog.pipeline.errors import InvalidOptionError, explain
-from exactlog.pipeline.export.columns import ExportColumns, export_columns, parse_json_values
+from exactlog.pipeline.export.columns import ExportColumns, export_columns, parse_json_values, parse_value_type
 from exactlog.pipeline.export.plan import (
     BYTES_PER_WAVE_DEFAULT,
     ExportedUpTo,
@@ -29,16 +33,27 @@ from exactlog.pipeline.export.plan import (
 )
 from exactlog.pipeline.export.tasks import WRITTEN, WrittenFile, decode_written, read_slices, write_rows, write_slices
 from exactlog.pipeline.read.kafka_connector import KAFKA, Connector, require_broker, rows_between
+from exactlog.pipeline.read.lost_records import LostRange
+from exactlog.pipeline.read.path_source import PathSource
 from exactlog.pipeline.read.read_options import ReadOptions, options_of_log, parse_read_options
 from exactlog.pipeline.read.source import Extent, Slice
 from exactlog.pipeline.read.source_factory import open_source
+from exactlog.pipeline.spark.capabilities import parallelism
+from exactlog.pipeline.typed.value_schema import CORRUPT, ValueSchemaError, is_inferred
 from exactlog.storage.catalog.catalog import CATALOG_NAME
 
 if TYPE_CHECKING:
     from pyspark.sql import SparkSession
+    from pyspark.sql.types import StructType
 
     from exactlog.pipeline.read.broker_source import BrokerSource
-    from exactlog.pipeline.read.path_source import PathSource
+
+_log = logging.getLogger("exactlog.pipeline")
+
+INTERVAL_S_DEFAULT: Final = 5.0
+"""The pause of a following export. Each pass that finds records makes a commit with at least one new file."""
+_STOP_POLL_S: Final = 0.1
+_REPLANS_MAX: Final = 5
 
 Progress = Callable[[str], None]
 """A callback that receives one line of progress at a time."""
@@ -70,16 +85,30 @@ def conflict_at(path: Path) -> ExportConflictError:
     )
 
 
+def require_only_new_fields(path: Path, stored: "StructType", wanted: "StructType") -> None:
+    """Raise `SchemaDiffersError` unless the columns are the stored ones, possibly with new fields."""
+    from exactlog.pipeline.export.evolution import differing_columns  # noqa: PLC0415  needs pyspark
+
+    if differing := differing_columns(stored, wanted):
+        raise SchemaDiffersError(
+            f"the target {path} differs from what is exported in {', '.join(differing)}",
+            hint="The schema may add fields, but not drop one or change its type. Keep the fields and partitioning of "
+            "the earlier runs, or export into another directory.",
+        )
+
+
 class ExportSettings(Struct, frozen=True, kw_only=True):
     """What to export, and in which form.
 
     Attributes:
         options: the read options.
         connector: the source that reads the log.
-        schema: the type of the JSON values, as Spark DDL. None keeps values as bytes.
+        schema: the type of the JSON values, as Spark DDL or `infer`. None keeps values as bytes.
         is_by_date: whether files are partitioned by the day of the timestamp.
         bytes_per_wave_max: the amount of the log in one commit.
         fail_on_data_loss: whether to fail if records were deleted before they were exported.
+        follow: whether to keep exporting new records until a stop request.
+        interval_s: the pause between the passes of a following export.
     """
 
     options: ReadOptions
@@ -88,6 +117,8 @@ class ExportSettings(Struct, frozen=True, kw_only=True):
     is_by_date: bool = True
     bytes_per_wave_max: int = BYTES_PER_WAVE_DEFAULT
     fail_on_data_loss: bool = True
+    follow: bool = False
+    interval_s: float = INTERVAL_S_DEFAULT
 
     @property
     def is_newest(self) -> bool:
@@ -124,6 +155,8 @@ class ExportReport(Struct, frozen=True):
         target_version: the Delta table's version or the last Parquet batch number. None if there is none yet.
         is_stopped: whether a stop request ended the run early.
         partitions: the partitions that had something to export.
+        corrupt: the number of rows with a `_corrupt_record`.
+        lost: the offsets that were deleted before they were exported, if that was accepted.
     """
 
     rows: int
@@ -134,13 +167,22 @@ class ExportReport(Struct, frozen=True):
     target_version: int | None
     is_stopped: bool
     partitions: tuple[ExportedPartition, ...]
+    corrupt: int = 0
+    lost: tuple[LostRange, ...] = ()
 
 
 class ExportTarget(Protocol):
     """A destination that makes files and export progress visible atomically."""
 
+    def stored_type(self) -> "StructType | None":
+        """Return the columns that earlier runs wrote, or None if there are none. This creates nothing."""
+
     def open(self, columns: ExportColumns) -> None:
-        """Create the target if necessary, and recover from a killed run."""
+        """Create the target if necessary, recover from a killed run, and add new fields. It may be called again.
+
+        Raises:
+            SchemaDiffersError: the columns differ from the stored ones by more than new fields.
+        """
 
     def exported(self, topic_id: str, partition: int) -> ExportedUpTo | None:
         """Return how far a partition has been exported, or None if it never was."""
@@ -180,11 +222,11 @@ def read_options_of(
     bootstrap: str | Connection | None,
     task_bytes: int | None,
     version: str | int | None = None,
-    time: str | int | None = None,
+    timestamp: str | int | None = None,
 ) -> ReadOptions:
     """Build the read options of an export, validated like those of `spark.read`."""
     log = options_of_log(None if path is None else str(path).removeprefix("file://"), bootstrap, topics)
-    named = {"versionAsOf": version, "timestampAsOf": time, "maxBytesPerPartition": task_bytes}
+    named = {"versionAsOf": version, "timestampAsOf": timestamp, "maxBytesPerPartition": task_bytes}
     return parse_read_options(log | {name: str(value) for name, value in named.items() if value is not None})
 
 
@@ -244,12 +286,17 @@ def run_export(
         raise InvalidOptionError(
             f"the bytes per commit must be a positive integer, not {settings.bytes_per_wave_max!r}"
         )
+    if settings.follow and not settings.is_newest:
+        raise InvalidOptionError("an export up to a past version or time cannot follow the log", hint="Remove one.")
+    if not 0 <= settings.interval_s < math.inf:
+        raise InvalidOptionError(f"the interval must be a number of seconds, not {settings.interval_s!r}")
     try:
-        columns = export_columns(spark, settings.schema, is_by_date=settings.is_by_date)
+        is_given = settings.schema is not None and not is_inferred(settings.schema)
+        value_type = parse_value_type(spark, settings.schema or "") if is_given else None
+        columns = export_columns(spark, value_type, is_by_date=settings.is_by_date)
         with closing(open_source(settings.options, columns.read_schema.names)) as source, closing(target):
             source.extents()  # Fail on an unreadable source before creating the target.
-            target.open(columns)
-            return _Export(spark, source, target, settings, columns).run(progress, is_stopping)
+            return _Export(spark, source, target, settings, columns, progress=progress).run(is_stopping)
     except ExactlogError:
         raise
     except Exception as error:
@@ -257,6 +304,8 @@ def run_export(
 
 
 class _Export:
+    """One run. A pass exports everything up to the current end of the log, and a following run repeats it."""
+
     def __init__(
         self,
         spark: "SparkSession",
@@ -264,19 +313,77 @@ class _Export:
         target: ExportTarget,
         settings: ExportSettings,
         columns: ExportColumns,
+        *,
+        progress: Progress,
     ) -> None:
         self._spark = spark
         self._source = source
         self._target = target
         self._settings = settings
         self._columns = columns
+        self._progress = progress
+        self._cores = parallelism(spark)
+        self._is_open = False
         self._exported: dict[tuple[str, int], int | None] = {}  # The offset of each partition, as this run last saw it.
+        self._first_offsets: dict[tuple[str, int], int] = {}
+        self._parts: dict[TopicPartition, LogPart] = {}  # All that this run has planned.
+        self._lost: dict[tuple[str, int, int], LostRange] = {}
         self._rows: Counter[TopicPartition] = Counter()
         self._reached: dict[TopicPartition, int] = {}
-        self._waves = self._files = self._bytes = 0
+        self._waves = self._files = self._bytes = self._corrupt = 0
 
-    def run(self, progress: Progress, is_stopping: Callable[[], bool]) -> ExportReport:
-        parts = self._plan()
+    def run(self, is_stopping: Callable[[], bool]) -> ExportReport:
+        self._open_first()
+        is_stopped = not self._run_pass(is_stopping, is_first=True)
+        while self._settings.follow and not is_stopped:
+            resume_at = time.monotonic() + self._settings.interval_s
+            while not (is_stopped := is_stopping()) and time.monotonic() < resume_at:
+                time.sleep(_STOP_POLL_S)
+            try:
+                is_stopped = is_stopped or not self._run_pass(is_stopping, is_first=False)
+            except UnavailableError as error:
+                _log.warning("the export waits for the broker: %s", error)
+        if self._corrupt:
+            _log.warning("%d value(s) do not fit the schema; they are in the column %s", self._corrupt, CORRUPT)
+        return self._report(is_stopped=is_stopped)
+
+    def _open_first(self) -> None:
+        """Open the target. With an inferred schema, a new target stays closed until there are values."""
+        from exactlog.pipeline.export.evolution import covers, value_type_of, with_new_fields  # noqa: PLC0415
+
+        stored = self._target.stored_type()
+        kept, wanted = None if stored is None else value_type_of(stored), self._columns.value_type
+        if not is_inferred(self._settings.schema):
+            self._open(with_new_fields(kept, wanted) if kept and wanted and covers(wanted, kept) else wanted)
+        elif kept is not None:
+            self._open(kept)
+        elif stored is not None:
+            raise SchemaDiffersError(
+                "earlier runs exported the values to this target as bytes, so their fields cannot be inferred",
+                hint="Leave the schema out, or export into another directory.",
+            )
+
+    def _open(self, value_type: "StructType | None") -> None:
+        self._columns = export_columns(self._spark, value_type, is_by_date=self._settings.is_by_date)
+        self._target.open(self._columns)
+        self._is_open = True
+
+    def _run_pass(self, is_stopping: Callable[[], bool], *, is_first: bool) -> bool:
+        """Run a pass, and return False if it was stopped. Plan again if records are deleted under its tasks."""
+        replans = 0
+        while True:
+            try:
+                return self._export_parts(self._plan(), is_stopping, is_first=is_first)
+            except Exception as error:
+                cause = explain(error)
+                replans += 1
+                if isinstance(cause, UnavailableError) and cause is not error:
+                    raise cause from error
+                may_skip = isinstance(cause, OffsetOutOfRangeError) and not self._settings.fail_on_data_loss
+                if not may_skip or replans > _REPLANS_MAX:
+                    raise
+
+    def _export_parts(self, parts: Sequence[LogPart], is_stopping: Callable[[], bool], *, is_first: bool) -> bool:
         slices = {
             part.topic_partition: self._source.split(
                 part.as_slice(), bytes_max=self._settings.options.bytes_per_partition_max
@@ -285,51 +392,89 @@ class _Export:
         }
         waves = list(cut_into_waves(parts, slices, bytes_max=self._settings.bytes_per_wave_max))
         topic_ids = {part.topic_partition: part.topic_id for part in parts}
-        size = sum(part.size_bytes for part in parts)
-        progress(f"to export: about {_shown_size(size)} of the log, in {len(parts)} partition(s)")
-        is_stopped = False
+        if is_first:
+            size = sum(part.size_bytes for part in parts)
+            self._progress(f"to export: about {_shown_size(size)} of the log, in {len(parts)} partition(s)")
+        if parts and is_inferred(self._settings.schema):
+            self._add_inferred_fields([piece for pieces in slices.values() for piece in pieces])
         for number, work in enumerate(waves, start=1):
-            is_stopped = is_stopping()
-            if is_stopped:
-                progress(f"stopped before wave {number} of {len(waves)}; the next run resumes there")
-                break
+            if is_stopping():
+                self._progress(f"stopped before wave {number} of {len(waves)}; the next run resumes there")
+                return False
             self._run_wave(work, topic_ids)
-            progress(
+            self._progress(
                 f"wave {number} of {len(waves)}: {self._rows.total()} rows in {self._files} files so far, target at "
                 f"version {self._target.version()}"
             )
-        return self._report(parts, is_stopped=is_stopped)
+        return True
+
+    def _add_inferred_fields(self, slices: Sequence[Slice]) -> None:
+        """Read all values of the slices, so that no field is dropped, and add the new fields to the target."""
+        from exactlog.pipeline.export.evolution import with_new_fields  # noqa: PLC0415  only inference needs these
+        from exactlog.pipeline.read.inference import scan_fields  # noqa: PLC0415
+        from exactlog.pipeline.typed.infer import fields_ddl  # noqa: PLC0415
+
+        known = self._columns.value_type
+        ddl = fields_ddl(scan_fields(self._spark, self._settings.options, self._tasks(slices)), unknown=None)
+        if ddl:
+            found = parse_value_type(self._spark, ddl)
+            wider = found if known is None else with_new_fields(known, found)
+            if wider != known:
+                self._open(wider)
+                self._progress(f"the values now have the type {wider.simpleString()}")
+        elif known is None:
+            raise ValueSchemaError(
+                "cannot infer the value schema: the records hold no JSON object with a field",
+                hint="Give the schema as DDL, or leave it out to export the values as bytes.",
+            )
 
     def _plan(self) -> list[LogPart]:
-        extents = self._source.extents()
         parts = []
-        for topic_partition, extent in extents.items():
-            topic_id = self._source.topic_ids.get(topic_partition.topic) or topic_partition.topic
-            done = self._target.exported(topic_id, topic_partition.partition)
-            self._exported[topic_id, topic_partition.partition] = None if done is None else done.offset
-            part = remaining_part(
-                topic_partition,
-                topic_id,
-                extent,
-                done,
-                is_newest=self._settings.is_newest,
-                fail_on_data_loss=self._settings.fail_on_data_loss,
-            )
+        for topic_partition, extent in self._source.extents().items():
+            part = self._plan_partition(topic_partition, extent)
             if part is not None:
                 parts.append(part)
+                first = self._parts.get(topic_partition, part)
+                self._parts[topic_partition] = replace(part, start_offset=min(first.start_offset, part.start_offset))
         return parts
 
-    def _run_wave(self, work: Wave, topic_ids: Mapping[TopicPartition, str]) -> None:
-        files = self._write(work.slices)
-        reached = {
-            (topic_ids[topic_partition], topic_partition.partition): upto
-            for topic_partition, upto in work.reached.items()
-        }
+    def _plan_partition(self, topic_partition: TopicPartition, extent: Extent) -> LogPart | None:
+        settings, topic_id = self._settings, self._source.topic_ids.get(topic_partition.topic) or topic_partition.topic
+        key = (topic_id, topic_partition.partition)
+        done = self._target.exported(*key) if self._is_open else None
+        self._exported[key] = None if done is None else done.offset
+        expected = self._first_offsets.setdefault(key, extent.start_offset) if done is None else done.offset
+        if isinstance(self._source, PathSource) and not settings.fail_on_data_loss:
+            oldest = max(extent.start_offset, self._source.log_start(topic_partition))
+            extent = replace(extent, start_offset=min(oldest, extent.end_offset))
+        part = remaining_part(
+            topic_partition,
+            topic_id,
+            extent,
+            done or ExportedUpTo(expected),
+            is_newest=settings.is_newest,
+            fail_on_data_loss=settings.fail_on_data_loss,
+        )
+        if expected < extent.start_offset:
+            lost = LostRange(*topic_partition, expected, extent.start_offset)
+            if self._lost.get((*key, expected)) != lost:
+                self._lost[*key, expected] = lost
+                _log.warning("data loss: %s", lost)
+            if part is None and self._is_open:  # No wave will record that the loss was accepted.
+                self._commit([], {key: ExportedUpTo(extent.start_offset)})
+        return part
+
+    def _commit(self, files: Sequence[WrittenFile], reached: Mapping[tuple[str, int], ExportedUpTo]) -> None:
         self._target.commit(files, reached, before={key: self._exported[key] for key in reached})
         self._exported |= {key: upto.offset for key, upto in reached.items()}
         self._waves += 1
+
+    def _run_wave(self, work: Wave, topic_ids: Mapping[TopicPartition, str]) -> None:
+        files = self._write(work.slices)
+        self._commit(files, {(topic_ids[name], name.partition): upto for name, upto in work.reached.items()})
         self._files += len(files)
         self._bytes += sum(file.size_bytes for file in files)
+        self._corrupt += sum(file.corrupt_count for file in files)
         for topic_partition, upto in work.reached.items():
             self._reached[topic_partition] = upto.offset
         for file in files:
@@ -337,11 +482,13 @@ class _Export:
                 topic, _, number = name.rpartition("/")
                 self._rows[TopicPartition(topic, int(number))] += count
 
+    def _tasks(self, slices: Sequence[Slice]) -> list[tuple[Slice, ...]]:
+        return pack_into_tasks(slices, bytes_max=self._settings.options.bytes_per_partition_max, tasks_min=self._cores)
+
     def _write(self, slices: Sequence[Slice]) -> list[WrittenFile]:
         """Write the slices with Spark tasks, and return the descriptions of their files."""
         settings, columns = self._settings, self._columns
-        cores = self._spark.sparkContext.defaultParallelism
-        tasks = pack_into_tasks(slices, bytes_max=settings.options.bytes_per_partition_max, tasks_min=cores)
+        tasks = self._tasks(slices)
         read = partial(read_slices, tasks=tasks, options=settings.options, schema=columns.read_schema)
         write = partial(write_rows, root=str(self._target.root()), is_by_date=settings.is_by_date)
         indexes = self._spark.range(0, len(tasks), 1, len(tasks))
@@ -356,18 +503,21 @@ class _Export:
             results = parsed.mapInArrow(write, WRITTEN)
         return [decode_written(row["written"]) for row in results.collect()]
 
-    def _report(self, parts: Sequence[LogPart], *, is_stopped: bool) -> ExportReport:
-        now = self._source.extents() if self._settings.is_newest else {}
-        exported = tuple(self._report_part(part, now.get(part.topic_partition)) for part in parts)
+    def _report(self, *, is_stopped: bool) -> ExportReport:
+        # A following run reports its last poll, because it may have been stopped while the broker was away.
+        now = self._source.extents() if self._settings.is_newest and not self._settings.follow else {}
+        exported = tuple(self._report_part(part, now.get(name)) for name, part in sorted(self._parts.items()))
         return ExportReport(
             rows=self._rows.total(),
             batches=self._waves,
             files=self._files,
             bytes=self._bytes,
             lag=sum(part.lag for part in exported),
-            target_version=self._target.version(),
+            target_version=self._target.version() if self._is_open else None,
             is_stopped=is_stopped,
             partitions=exported,
+            corrupt=self._corrupt,
+            lost=tuple(self._lost.values()),
         )
 
     def _report_part(self, part: LogPart, now: Extent | None) -> ExportedPartition:

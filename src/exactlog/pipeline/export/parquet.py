@@ -19,6 +19,7 @@ The next run completes the rename if it is missing, and deletes directories that
 that start with `_`, so they see only whole batches.
 """
 
+import json
 import shutil
 import uuid
 from collections.abc import Callable, Mapping, Sequence
@@ -32,16 +33,17 @@ from exactlog.core.model.errors import DamageError
 from exactlog.pipeline.connection import Connection
 from exactlog.pipeline.export.columns import ExportColumns
 from exactlog.pipeline.export.driver import (
+    INTERVAL_S_DEFAULT,
     ExportReport,
     ExportSettings,
     ExportTarget,
     Progress,
-    SchemaDiffersError,
     TargetError,
     conflict_at,
     local_target,
     make_directory,
     read_options_of,
+    require_only_new_fields,
     run_export,
 )
 from exactlog.pipeline.export.plan import BYTES_PER_WAVE_DEFAULT, ExportedUpTo
@@ -51,6 +53,7 @@ from exactlog.storage.fs.directory_lock import DirectoryLock
 
 if TYPE_CHECKING:
     from pyspark.sql import SparkSession
+    from pyspark.sql.types import StructType
 
 STATE: Final = "_exactlog"
 BATCH: Final = "batch"
@@ -95,20 +98,22 @@ def export_parquet(
     fail_on_data_loss: bool = True,
     bytes_per_task: int | None = None,
     bytes_per_batch: int = BYTES_PER_WAVE_DEFAULT,
+    follow: bool = False,
+    interval_s: float = INTERVAL_S_DEFAULT,
     progress: Progress = lambda _: None,
     is_stopping: Callable[[], bool] = lambda: False,
 ) -> ExportReport:
     """Append the committed records that a directory of Parquet files lacks.
 
-    The arguments are those of `export_delta`. Each commit becomes a directory `batch=N`, which appears atomically.
-    Readers see `batch` as a column, like `date`.
+    The arguments are those of `export_delta`, without `upsert`. Each commit becomes a directory `batch=N`, which
+    appears atomically. Readers see `batch` as a column, like `date`.
 
     Raises:
         DirectoryLockedError: another export is writing to the target.
         SchemaDiffersError: earlier runs used another schema.
         DamageError: a manifest is corrupt or its files are missing. See `export_delta` for other errors.
     """
-    moment = {"version": version_as_of, "time": timestamp_as_of}
+    moment = {"version": version_as_of, "timestamp": timestamp_as_of}
     settings = ExportSettings(
         options=read_options_of(topics, path=path, bootstrap=bootstrap, task_bytes=bytes_per_task, **moment),
         connector=connector,
@@ -116,6 +121,8 @@ def export_parquet(
         is_by_date=partition_by_date,
         bytes_per_wave_max=bytes_per_batch,
         fail_on_data_loss=fail_on_data_loss,
+        follow=follow,
+        interval_s=interval_s,
     )
     return run_export(spark, parquet_target(target), settings, progress=progress, is_stopping=is_stopping)
 
@@ -138,6 +145,10 @@ class _Directory:
         self._schema = ""
         self._is_by_date = False
 
+    def stored_type(self) -> "StructType | None":
+        last = self._read_last()
+        return None if last is None else _columns_of(last)
+
     def open(self, columns: ExportColumns) -> None:
         if not self._state.is_dir() and self._path.exists() and any(self._path.iterdir()):
             raise TargetError(
@@ -145,15 +156,12 @@ class _Directory:
                 hint="Export into an empty or new directory.",
             )
         make_directory(self._state)
-        self._lock = DirectoryLock(str(self._state))
+        self._lock = self._lock or DirectoryLock(str(self._state))
         self._schema = columns.written_type.json()
         self._is_by_date = bool(columns.partition_by)
         self._recover()
-        if self._last is not None and self._last.schema != self._schema:
-            raise SchemaDiffersError(
-                f"the export to {self._path} has different columns than earlier runs wrote",
-                hint="Use the schema and partitioning of the earlier runs, or export into another directory.",
-            )
+        if self._last is not None:
+            require_only_new_fields(self._path, _columns_of(self._last), columns.written_type)
         self._begin()
 
     def exported(self, topic_id: str, partition: int) -> ExportedUpTo | None:
@@ -252,17 +260,18 @@ class _Directory:
 
     def _recover(self) -> None:
         """Load the newest manifest, complete its batch, and delete uncommitted directories."""
-        numbers = sorted(
-            int(name.stem) for name in self._state.iterdir() if name.suffix == ".json" and name.stem.isdecimal()
-        )
-        if numbers:
-            self._last = self._read(numbers[-1])
+        self._last = self._read_last()
+        if self._last is not None:
             self._finish(self._last)
             self._reached = {
                 (each.topic_id, each.partition): ExportedUpTo(each.offset, each.version) for each in self._last.reached
             }
         for left in (*self._state.glob(f"{_STAGING}*"), *self._state.glob(f"{_READY}*")):
             shutil.rmtree(left)
+
+    def _read_last(self) -> _Manifest | None:
+        numbers = [int(name.stem) for name in self._state.glob("*.json") if name.stem.isdecimal()]
+        return self._read(max(numbers)) if numbers else None
 
     def _read(self, number: int) -> _Manifest:
         path = _manifest_path(self._state, number)
@@ -275,6 +284,12 @@ class _Directory:
         if manifest.layout != _LAYOUT or manifest.batch != number:
             raise DamageError(f"{path} is a manifest of another layout or batch", hint="Export into another directory.")
         return manifest
+
+
+def _columns_of(manifest: _Manifest) -> "StructType":
+    from pyspark.sql.types import StructType  # noqa: PLC0415  optional dependency
+
+    return StructType.fromJson(json.loads(manifest.schema))
 
 
 def _manifest_path(state: Path, batch: int) -> Path:

@@ -20,6 +20,7 @@ from exactlog.pipeline.errors import preserve_hints
 from exactlog.pipeline.read.arrow_rows import read_rows
 from exactlog.pipeline.read.read_options import ReadOptions
 from exactlog.pipeline.read.source import Slice
+from exactlog.pipeline.typed.value_schema import CORRUPT
 from exactlog.storage.fs.sync import sync_descriptor
 
 if TYPE_CHECKING:
@@ -50,6 +51,7 @@ class WrittenFile(Struct, frozen=True):
         date: the date of all its rows. None if they have none, or if files are not partitioned.
         stats: column statistics in Delta Lake's format.
         row_counts: the number of rows from each partition, keyed by `topic/number`.
+        corrupt_count: the number of rows with a `_corrupt_record`.
     """
 
     path: str
@@ -59,6 +61,7 @@ class WrittenFile(Struct, frozen=True):
     date: str | None
     stats: dict[str, Any]
     row_counts: dict[str, int]
+    corrupt_count: int = 0
 
 
 def write_slices(
@@ -168,6 +171,7 @@ class _OpenFile:
         self._writer: pq.ParquetWriter | None = None
         self._bounds = _ColumnBounds()
         self._row_counts: Counter[str] = Counter()
+        self._corrupt_count = 0
 
     def write(self, rows: "pa.RecordBatch") -> None:
         self._gathered.append(rows)
@@ -189,6 +193,7 @@ class _OpenFile:
             date=self._date,
             stats=self._bounds.as_delta_stats(),
             row_counts=dict(self._row_counts),
+            corrupt_count=self._corrupt_count,
         )
 
     def _flush(self) -> None:
@@ -203,6 +208,8 @@ class _OpenFile:
             self._writer = pq.ParquetWriter(self._path, rows.schema, compression="snappy")
         self._writer.write_table(rows, row_group_size=rows.num_rows)
         self._bounds.add(rows)
+        if CORRUPT in rows.column_names:
+            self._corrupt_count += rows.num_rows - rows[CORRUPT].null_count
         counts = rows.group_by(["topic", "partition"]).aggregate([([], "count_all")]).to_pylist()
         self._row_counts.update({f"{row['topic']}/{row['partition']}": row["count_all"] for row in counts})
 

@@ -14,6 +14,7 @@ import msgspec
 from exactlog.client.blocking_loop import BlockingLoop
 from exactlog.core.model.errors import ExactlogError, InvariantError
 from exactlog.pipeline.errors import explain, preserve_hints
+from exactlog.pipeline.spark.capabilities import parallelism
 
 if TYPE_CHECKING:
     import pyarrow as pa
@@ -65,7 +66,7 @@ def run_in_waves(
     Raises:
         ExactlogError: the error that `work` raised, or any other failure as `explain` reports it.
     """
-    for some in chunks_of(pieces, at_a_time=spark.sparkContext.defaultParallelism):
+    for some in chunks_of(pieces, at_a_time=parallelism(spark)):
         if is_stopping():
             return
         yield _run_wave(spark, some, work, result_type)

@@ -1,7 +1,7 @@
 """Exposes a log to Spark SQL: a temporary view for each topic, and a profile of each partition."""
 
 import re
-from collections.abc import Iterable, Mapping, Sequence
+from collections.abc import Collection, Iterable, Mapping, Sequence
 from contextlib import closing
 from functools import partial
 from pathlib import Path
@@ -14,14 +14,18 @@ from exactlog.core.model.isolation_level import IsolationLevel
 from exactlog.pipeline.connection import Connection
 from exactlog.pipeline.errors import explain
 from exactlog.pipeline.jobs.partition_profile import COUNTS, COUNTS_DDL, CountedSlice, count_slices
+from exactlog.pipeline.read.lost_records import GuardedSource
+from exactlog.pipeline.read.planning import plan_tasks
 from exactlog.pipeline.read.read_options import ReadOptions, options_of_log, parse_read_options
 from exactlog.pipeline.read.source import Slice
 from exactlog.pipeline.read.source_factory import open_source
+from exactlog.pipeline.typed.value_schema import is_inferred, log_column_name, split_fields
 
 if TYPE_CHECKING:
     from pyspark.sql import DataFrame, SparkSession
 
 _UNSUPPORTED: Final = re.compile(r"[^A-Za-z0-9_]")
+_SET_FOR_EACH_VIEW: Final = frozenset({"topics", "subscribe", "subscribepattern", "assign", "valueschema"})
 _EXTENTS_DDL: Final = (
     "topic string, partition int, version bigint, log_start_offset bigint, last_stable_offset bigint, "
     "end_offset bigint, bytes bigint"
@@ -36,6 +40,7 @@ def register_tables(
     topics: Sequence[str] = (),
     prefix: str = "",
     options: Mapping[str, str] | None = None,
+    value_schema: str | Mapping[str, str] | None = None,
 ) -> dict[str, str]:
     """Register a temporary view for each topic, and return the view names by topic.
 
@@ -53,27 +58,63 @@ def register_tables(
         topics: the topics to register. The default is all except internal topics.
         prefix: a prefix for every view name.
         options: more read options, such as `{"timestampAsOf": "2026-11-27T10:00:00Z"}`.
+        value_schema: the option `valueSchema` for all topics, or for each topic by name. `infer` reads all values once,
+            and leaves a topic without JSON objects untyped.
 
     Raises:
         InvalidOptionError: the arguments are invalid.
         ExactlogError: the log cannot be read.
     """
     given = _options(path, bootstrap, topics, options)
-    with closing(open_source(parse_read_options(given))) as source:
+    names = view_names(list_topics(given), prefix=prefix)
+    create_views(spark, given, names, value_schema)
+    return names
+
+
+def list_topics(options: Mapping[str, str]) -> set[str]:
+    """Return the topics that the options of a read select."""
+    parsed = parse_read_options(options)
+    with closing(open_source(parsed)) as source:
+        return {topic_partition.topic for topic_partition in source.extents()} | set(parsed.topics)
+
+
+def create_views(
+    spark: "SparkSession",
+    options: Mapping[str, str],
+    names: Mapping[str, str],
+    value_schema: str | Mapping[str, str] | None,
+) -> None:
+    """Create a view for each topic in `names`, as `register_tables` documents."""
+    parsed = parse_read_options(options)
+    with closing(open_source(parsed)) as source:
         extents = source.extents()
-    names = view_names({topic_partition.topic for topic_partition in extents} | set(topics), prefix=prefix)
+    shared = {name: value for name, value in options.items() if name.lower() not in _SET_FOR_EACH_VIEW}
     try:
         for topic, name in names.items():
-            ends = {
-                topic_partition.partition: extent.end_offset
+            pieces = [
+                Slice(*topic_partition, extent.start_offset, extent.end_offset, extent.version, None, extent.size_bytes)
                 for topic_partition, extent in extents.items()
                 if topic_partition.topic == topic
-            }
-            rows = spark.read.format("exactlog").options(**given | {"topics": topic}).load()
-            rows.where(_is_below(ends)).createOrReplaceTempView(name)
+            ]
+            schema = value_schema.get(topic) if isinstance(value_schema, Mapping) else value_schema
+            schema = schema or parsed.value_schema
+            if is_inferred(schema):
+                schema = _infer(spark, parsed, pieces)
+            own = {"subscribe" if parsed.has_kafka_columns else "topics": topic}
+            rows = spark.read.format("exactlog").options(**shared, **own, **({"valueSchema": schema} if schema else {}))
+            rows.load().where(_is_below(pieces, split_fields(schema) if schema else ())).createOrReplaceTempView(name)
     except Exception as error:
         raise explain(error) from error
-    return names
+
+
+def _infer(spark: "SparkSession", options: ReadOptions, pieces: Sequence[Slice]) -> str:
+    from exactlog.pipeline.read.inference import scan_fields  # noqa: PLC0415  only inference needs these
+    from exactlog.pipeline.typed.infer import fields_ddl  # noqa: PLC0415
+
+    with closing(open_source(options)) as source:
+        guarded = GuardedSource(source, fail_on_data_loss=options.fail_on_data_loss)
+        tasks = plan_tasks(guarded, pieces, bytes_max=options.bytes_per_partition_max)
+    return fields_ddl(scan_fields(spark, options, tasks), unknown="string")
 
 
 def view_names(topics: Iterable[str], *, prefix: str = "") -> dict[str, str]:
@@ -172,10 +213,11 @@ def _plan(options: ReadOptions) -> tuple[list[tuple[object, ...]], list[CountedS
     return rows, counted
 
 
-def _is_below(ends: Mapping[int, int]) -> str:
+def _is_below(pieces: Sequence[Slice], field_names: Collection[str]) -> str:
     """Build the SQL condition that limits a view to these end offsets, because Spark plans the scan only later."""
-    cases = " ".join(f"WHEN {partition} THEN `offset` < {end}" for partition, end in sorted(ends.items()))
-    return f"CASE `partition` {cases} ELSE false END" if cases else "false"
+    partition, offset = (log_column_name(name, field_names) for name in ("partition", "offset"))
+    cases = " ".join(f"WHEN {piece.partition} THEN `{offset}` < {piece.end_offset}" for piece in pieces)
+    return f"CASE `{partition}` {cases} ELSE false END" if cases else "false"
 
 
 def _joined(rows: "DataFrame", counts: "DataFrame") -> "DataFrame":

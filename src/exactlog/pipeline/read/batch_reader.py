@@ -6,30 +6,33 @@ version of each partition, so all tasks see one state of it.
 
 from collections.abc import Iterable, Iterator, Mapping, Sequence
 from contextlib import suppress
+from functools import partial
 from pathlib import Path
 from typing import TYPE_CHECKING, Final
 
 import pyspark
 from msgspec.structs import replace
-from pyspark.sql.datasource import DataSourceReader, Filter, InputPartition
+from pyspark.sql.datasource import DataSourceReader, InputPartition
 
 from exactlog.core.model.errors import VersionExpiredError
 from exactlog.core.model.ids import TopicPartition
-from exactlog.pipeline.errors import preserve_hints
-from exactlog.pipeline.read.arrow_rows import read_rows
+from exactlog.pipeline.errors import InvalidOptionError, preserve_hints
+from exactlog.pipeline.read.bounds import bounded_extents
 from exactlog.pipeline.read.broker_source import BrokerSource
+from exactlog.pipeline.read.lost_records import GuardedSource
+from exactlog.pipeline.read.narrowing import Interval, Narrowing
 from exactlog.pipeline.read.path_source import PathSource
 from exactlog.pipeline.read.pinned_extents import pinned_extents
 from exactlog.pipeline.read.planning import narrow, plan_tasks
-from exactlog.pipeline.read.predicates import Interval, Narrowing, push_predicates
 from exactlog.pipeline.read.read_options import parse_read_options
-from exactlog.pipeline.read.source import Slice
+from exactlog.pipeline.read.row_layout import RowLayout
+from exactlog.pipeline.read.source import Extent, Slice
 from exactlog.pipeline.read.source_factory import open_source
-from exactlog.pipeline.schema import arrow_schema, check_schema
 from exactlog.pipeline.worker_warnings import warn_from_worker
 
 if TYPE_CHECKING:
     import pyarrow as pa
+    from pyspark.sql.datasource import Filter
     from pyspark.sql.types import StructType
 
 ROW_COLUMN: Final = "row_seq"
@@ -48,6 +51,11 @@ def open_batch_reader(
     reader = BatchReader(schema, options, frame_id=frame_id)
     if not reader.options.push_down:
         return reader
+    if not hasattr(DataSourceReader, "pushFilters"):
+        with preserve_hints():
+            raise InvalidOptionError(
+                f"pushDown needs filter pushdown, which Spark {pyspark.__version__} lacks", hint="Remove the option."
+            )
     if not _KEEPS_FILTERS_WITH_SCAN:
         warn_from_worker(
             f"pushDown is ignored on Spark {pyspark.__version__}, which would apply one query's filters to later "
@@ -80,11 +88,11 @@ class BatchReader(DataSourceReader):
     def __init__(self, schema: "StructType", options: Mapping[str, str], *, frame_id: str | None = None) -> None:
         self._frame_id = frame_id
         with preserve_hints():
-            self._columns = check_schema(schema)
             parsed = parse_read_options(options)
+            self._layout = RowLayout(schema, parsed)
         if parsed.path is not None:  # Workers may have another working directory.
             parsed = replace(parsed, path=str(Path(parsed.path).absolute()))
-        self._schema = schema
+        self._columns = self._layout.log_names
         self.options = parsed
         self._narrowing = Narrowing()
 
@@ -94,9 +102,11 @@ class BatchReader(DataSourceReader):
             source = open_source(self.options, self._columns)
             try:
                 tasks = plan_tasks(
-                    source,
+                    self._guarded(source),
                     list(self._pieces(source)),
                     bytes_max=self.options.bytes_per_partition_max if self._can_skip_rows else None,
+                    tasks_min=self.options.tasks_min,
+                    offsets_max=self.options.offsets_per_task_max,
                 )
             finally:
                 source.close()
@@ -108,7 +118,7 @@ class BatchReader(DataSourceReader):
         with preserve_hints():
             source = open_source(self.options, self._columns)
             try:
-                yield from read_rows(source, partition.pieces, arrow_schema(self._schema))
+                yield from self._layout.read(source, partition.pieces)
             finally:
                 source.close()
 
@@ -121,9 +131,17 @@ class BatchReader(DataSourceReader):
         """Return whether a task may start mid-partition. Over a broker, `row_seq` needs all earlier rows."""
         return self.options.path is not None or not self._counts_rows
 
+    def _guarded(self, source: BrokerSource | PathSource) -> GuardedSource:
+        return GuardedSource(source, fail_on_data_loss=self.options.fail_on_data_loss)
+
+    def _extents(self, source: BrokerSource | PathSource) -> Mapping[TopicPartition, Extent]:
+        extents = source.extents()
+        return extents if isinstance(source, PathSource) else bounded_extents(self.options, extents, source)
+
     def _pieces(self, source: BrokerSource | PathSource) -> Iterator[Slice]:
         """Yield the slice to read from each partition."""
-        extents = source.extents() if self._frame_id is None else pinned_extents(self._frame_id, source.extents)
+        load = partial(self._extents, source)
+        extents = load() if self._frame_id is None else pinned_extents(self._frame_id, load)
         for topic_partition, extent in extents.items():
             if not self._narrowing.admits(topic_partition):
                 continue
@@ -141,7 +159,7 @@ class BatchReader(DataSourceReader):
             if self._counts_rows:
                 before = replace(whole, end_offset=piece.start_offset)
                 is_first = before.start_offset == before.end_offset
-                piece = replace(piece, first_row=0 if is_first else source.count_rows(before))
+                piece = replace(piece, first_row=0 if is_first else self._guarded(source).count_rows(before))
             yield piece
 
     def _narrowed(self, source: BrokerSource | PathSource, piece: Slice) -> Slice:
@@ -160,8 +178,10 @@ class BatchReader(DataSourceReader):
 class NarrowedBatchReader(BatchReader):
     """A reader that uses pushed-down filters to read less (`pushDown`)."""
 
-    def pushFilters(self, filters: list[Filter]) -> Iterable[Filter]:  # noqa: N802  Spark's name
+    def pushFilters(self, filters: "list[Filter]") -> "Iterable[Filter]":  # noqa: N802  Spark's name
         """Narrow the read, and return the filters that Spark must still apply."""
+        from exactlog.pipeline.read.predicates import push_predicates  # noqa: PLC0415  needs Spark 4.1
+
         pushed = push_predicates(filters)
         self._narrowing, left = pushed.narrowing, pushed.left
         if not self._can_skip_rows:

@@ -29,7 +29,7 @@ from exactlog.core.model.errors import (
     UnavailableError,
     UnsupportedError,
 )
-from exactlog.core.model.ids import ZERO_UUID, Offset, TopicPartition
+from exactlog.core.model.ids import ZERO_UUID, Offset, TimestampMs, TopicPartition
 from exactlog.core.protocol.messages.metadata import MetadataResponse, MetadataResponseTopic
 from exactlog.pipeline.read.corruption import damage_at
 from exactlog.pipeline.read.read_options import ReadOptions
@@ -67,6 +67,7 @@ class BrokerSource:
         self.bootstrap = connection.bootstrap
         self.cluster_id: str | None = None
         self.topic_ids: dict[str, str] = {}
+        self._options = options
         self._topics = options.topics
         self._isolation = options.isolation
         self._include_control = options.include_control
@@ -90,6 +91,12 @@ class BrokerSource:
             except NotFoundError:
                 if self._topics or not attempts_left:
                     raise
+
+    def offsets_at(self, times: Mapping[TopicPartition, int]) -> dict[TopicPartition, int | None]:
+        """Return the first readable offset at or after each time, or None if the partition has none."""
+        requested = {topic_partition: TimestampMs(ms) for topic_partition, ms in times.items()}
+        listed = self._run(self._admin.list_offsets(requested, isolation=self._isolation))
+        return {topic_partition: found.offset for topic_partition, found in listed.items()}
 
     def split(self, piece: Slice, *, bytes_max: int) -> list[Slice]:
         """Split a slice into equal offset ranges. A batch that spans a boundary is fetched for both sides."""
@@ -209,6 +216,8 @@ class BrokerSource:
             for topic in topics
             for partition in describe(topic).partitions
         ]
+        self._options.require_assigned(partitions)
+        partitions = list(filter(self._options.selects, partitions))
         starts = await self._admin.list_offsets(dict.fromkeys(partitions, EARLIEST))
         ends = await self._admin.list_offsets(dict.fromkeys(partitions, LATEST), isolation=self._isolation)
         bounds = {
@@ -235,7 +244,7 @@ class BrokerSource:
     async def _attempt_topics(self) -> Sequence[MetadataResponseTopic]:
         response = await self._cluster.metadata(self._topics or None)
         self._has_responded = True
-        found = _requested_topics(response, self._topics)
+        found = _requested_topics(response, self._options)
         self.cluster_id = response.cluster_id
         self.topic_ids = {topic.name or "": topic_id for topic in found if (topic_id := _printed_id(topic))}
         return found
@@ -264,7 +273,7 @@ class BrokerSource:
         return math.ceil(self._bytes_per_offset.get(topic_partition, 0) * offset_count)
 
 
-def _requested_topics(response: MetadataResponse, names: Sequence[str]) -> list[MetadataResponseTopic]:
+def _requested_topics(response: MetadataResponse, options: ReadOptions) -> list[MetadataResponseTopic]:
     """Select the topics to read from a Metadata response, sorted by name.
 
     Raises:
@@ -273,10 +282,11 @@ def _requested_topics(response: MetadataResponse, names: Sequence[str]) -> list[
     """
     found = []
     for topic in sorted(response.topics, key=lambda topic: topic.name or ""):
+        if not options.selects_topic(topic.name or "") or (topic.is_internal and not options.topics):
+            continue
         if topic.error_code:
             raise topic_error(topic.name or "", topic.error_code)
-        if names or not topic.is_internal:
-            found.append(topic)
+        found.append(topic)
     return found
 
 

@@ -86,6 +86,7 @@ _OF_BATCHES: Final[Mapping[str, tuple[str, Callable[[GatheredBatch], object]]]] 
     "topic": ("string", lambda one: one.piece.topic),
     "partition": ("int32", lambda one: one.piece.partition),
     "timestamp_type": ("string", _timestamp_type),
+    "timestampType": ("int32", lambda one: int(one.batch.header.is_log_append_time)),
     "producer_id": ("int64", lambda one: _of_producer(one, one.batch.header.producer_id)),
     "producer_epoch": ("int32", lambda one: _of_producer(one, one.batch.header.producer_epoch)),
     "transactional": ("bool", lambda one: one.batch.header.is_transactional),

@@ -30,7 +30,6 @@ from exactlog.core.model.errors import (
 )
 from exactlog.core.model.ids import TopicPartition
 from exactlog.core.model.isolation_level import IsolationLevel
-from exactlog.core.model.topic_name import is_internal
 from exactlog.core.record.batch_format import BATCH_OVERHEAD, BatchHeader
 from exactlog.pipeline.read.corruption import damage_at
 from exactlog.pipeline.read.read_options import ReadOptions
@@ -83,11 +82,12 @@ class PathSource:
             DamageError: a table is corrupt.
         """
         self._find_tables()
+        self._options.require_assigned(self._tables)
         if self._reads_newest:
             self._find_tails()
         found = {
             topic_partition: self._extent(topic_partition, self._tables[topic_partition])
-            for topic_partition in sorted(self._tables)
+            for topic_partition in sorted(filter(self._options.selects, self._tables))
         }
         extents = {topic_partition: extent for topic_partition, extent in found.items() if extent is not None}
         if found and not extents:
@@ -151,6 +151,10 @@ class PathSource:
         """
         with _naming_version(topic_partition, version):
             return self._open(topic_partition).first_added(version)
+
+    def log_start(self, topic_partition: TopicPartition) -> int:
+        """Return the oldest offset that still exists. The extent of a past version can start before it."""
+        return self._open(topic_partition).snapshot().log_start_offset
 
     def close(self) -> None:
         self._tables.clear()  # A table's files close when its last reader is released.
@@ -238,9 +242,8 @@ class PathSource:
         return name is not None and (name.topic is None or self._is_wanted(name.topic))
 
     def _is_wanted(self, topic: str) -> bool:
-        if self._options.topics:
-            return topic in self._options.topics
-        return not is_internal(topic) or _is_partition(self._path)
+        is_unfiltered = not self._options.topics and self._options.topic_pattern is None
+        return self._options.selects_topic(topic) or (is_unfiltered and _is_partition(self._path))
 
     def _all_topics(self) -> set[str]:
         """List the topic names that the directory names reveal."""

@@ -4,28 +4,50 @@ A task reads only one partition, so there are at least as many tasks as partitio
 """
 
 from collections.abc import Iterable, Iterator, Sequence
+from itertools import pairwise
 
 from msgspec.structs import replace
 
 from exactlog.pipeline.read.source import Slice, Source
 
 
-def plan_tasks(source: Source, pieces: Iterable[Slice], *, bytes_max: int | None) -> list[tuple[Slice, ...]]:
+def plan_tasks(
+    source: Source,
+    pieces: Iterable[Slice],
+    *,
+    bytes_max: int | None,
+    tasks_min: int = 1,
+    offsets_max: int | None = None,
+) -> list[tuple[Slice, ...]]:
     """Return the slices of each task, in the order of the input.
 
     Args:
         source: finds the batch boundaries.
         pieces: slices of any partitions. Empty ones are dropped. If a slice has a `first_row`, so do its parts.
-        bytes_max: the approximate size of a task. None gives each slice its own task.
+        bytes_max: the approximate size of a task. None does not split by size.
+        tasks_min: the number of tasks to plan at least, if there are enough offsets.
+        offsets_max: the offset limit of a task.
     """
-    if bytes_max is None:
-        return [(piece,) for piece in pieces if piece.start_offset < piece.end_offset]
+    pieces = [piece for piece in pieces if piece.start_offset < piece.end_offset]
+    total = sum(piece.end_offset - piece.start_offset for piece in pieces)
+    limits = [offsets_max, max(1, total // tasks_min) if tasks_min > len(pieces) else None]
+    limit = min(filter(None, limits), default=None)
     parts: list[Slice] = []
     for piece in pieces:
-        if piece.start_offset < piece.end_offset:
-            cut = source.split(piece, bytes_max=bytes_max)
-            parts += cut if piece.first_row is None else number_rows(source, cut, first_row=piece.first_row)
+        cut = [piece] if limit is None else _split_evenly(piece, limit)
+        if bytes_max is not None:
+            cut = [part for each in cut for part in source.split(each, bytes_max=bytes_max)]
+        parts += cut if piece.first_row is None else number_rows(source, cut, first_row=piece.first_row)
+    if bytes_max is None or limit is not None:
+        return [(part,) for part in parts]
     return list(pack(parts, bytes_max=bytes_max))
+
+
+def _split_evenly(piece: Slice, offsets_max: int) -> list[Slice]:
+    offsets = piece.end_offset - piece.start_offset
+    count = -(-offsets // offsets_max)
+    cuts = (piece.start_offset + offsets * index // count for index in range(count + 1))
+    return [narrow(piece, start_offset=start, end_offset=end) for start, end in pairwise(cuts)]
 
 
 def pack(pieces: Sequence[Slice], *, bytes_max: int) -> Iterator[tuple[Slice, ...]]:

@@ -4,7 +4,7 @@ Spark passes option names in lower case. Errors use the documented spelling.
 """
 
 import re
-from collections.abc import Callable, Iterable, Mapping
+from collections.abc import Callable, Collection, Iterable, Mapping
 from datetime import UTC, datetime, timedelta
 from pathlib import Path
 from typing import Final, Literal, TypeVar
@@ -14,9 +14,24 @@ from msgspec import Struct
 from msgspec.structs import replace
 
 from exactlog.core.config.definition import nearest_name
+from exactlog.core.model.errors import NotFoundError
+from exactlog.core.model.ids import TopicPartition
 from exactlog.core.model.isolation_level import IsolationLevel
+from exactlog.core.model.topic_name import is_internal
 from exactlog.pipeline.connection import Connection, connection_to, split_security_options
 from exactlog.pipeline.errors import InvalidOptionError as InvalidOptionError  # noqa: PLC0414  its released import path
+from exactlog.pipeline.read.kafka_options import (
+    EARLIEST,
+    LATEST,
+    READ_TUNING,
+    Bound,
+    Offsets,
+    Times,
+    parse_assignment,
+    parse_offsets,
+    parse_times,
+)
+from exactlog.pipeline.spark.spark_requirements import has_admission_control
 
 T = TypeVar("T")
 
@@ -36,24 +51,41 @@ _ISOLATION_LEVELS: Final = {level.name.lower(): level for level in IsolationLeve
 
 _VERSION_OPTIONS: Final = ("versionAsOf", "timestampAsOf", "startingVersion", "endingVersion")
 _PAST_OPTIONS: Final = ("versionAsOf", "timestampAsOf", "endingVersion")
-_BATCH_OPTIONS: Final = (*_PAST_OPTIONS, "pushDown")
-_STREAM_OPTIONS: Final = ("startingOffsets", "maxRowsPerTrigger", "maxBytesPerTrigger")
+_SELECTORS: Final = ("subscribe", "subscribePattern", "assign")
+"""Spark's ways to select partitions. Each also selects the columns and defaults of Spark's Kafka source."""
+_STARTING_OPTIONS: Final = ("startingTimestamp", "startingOffsetsByTimestamp", "startingOffsets")
+_ENDING_OPTIONS: Final = ("endingTimestamp", "endingOffsetsByTimestamp", "endingOffsets")
+"""Both are in Spark's order of precedence."""
+_BATCH_OPTIONS: Final = (*_PAST_OPTIONS, "pushDown", *_ENDING_OPTIONS)
+_STREAM_OPTIONS: Final = ("maxRowsPerTrigger", "maxBytesPerTrigger")
+_KAFKA_NAMES: Final = {"kafka.bootstrap.servers": "bootstrap", "kafka.isolation.level": "isolation"}
 READ_OPTION_NAMES: Final = (
     "path",
     "bootstrap",
     "topics",
-    "versionAsOf",
-    "timestampAsOf",
-    "startingVersion",
-    "endingVersion",
+    *_VERSION_OPTIONS,
     "isolation",
     "includeControl",
     "maxBytesPerPartition",
     "pushDown",
-    "startingOffsets",
-    "maxRowsPerTrigger",
-    "maxBytesPerTrigger",
+    *_STREAM_OPTIONS,
+    *_KAFKA_NAMES,
+    *_SELECTORS,
+    *_STARTING_OPTIONS,
+    "startingOffsetsByTimestampStrategy",
+    *_ENDING_OPTIONS,
+    "maxOffsetsPerTrigger",
+    "minOffsetsPerTrigger",
+    "maxTriggerDelay",
+    "minPartitions",
+    "maxRecordsPerPartition",
+    "includeHeaders",
+    "failOnDataLoss",
+    "valueSchema",
 )
+_TRIGGER_DELAY_MS_DEFAULT: Final = 15 * 60_000
+_DURATION: Final = re.compile(r"([0-9]{1,15})(ms|s|m|min|h|d|)")
+_DURATION_UNITS: Final = {"": 1, "ms": 1, "s": 1_000, "m": 60_000, "min": 60_000, "h": 3_600_000, "d": 86_400_000}
 
 
 class ReadOptions(Struct, frozen=True, kw_only=True):
@@ -64,6 +96,12 @@ class ReadOptions(Struct, frozen=True, kw_only=True):
         bootstrap: comma-separated `host:port` addresses. None if a directory is read.
         client_properties: see `Connection.properties`.
         topics: the topics to read. Empty means all except internal topics.
+        topic_pattern: a regular expression that the whole name of a topic must match.
+        assignment: the partitions of `topics` to read. None means all.
+        has_kafka_columns: whether the rows have the columns of Spark's Kafka source.
+        include_headers: whether the default columns include `headers`.
+        value_schema: the type of the JSON values, as DDL or `infer`. None keeps them as bytes.
+        fail_on_data_loss: see `lost_records`.
         version_as_of: the delta version at which each partition is read.
         timestamp_as_of_ms: the time at which each partition is read, in milliseconds since the epoch.
         starting_version: the first version whose rows are read, or the starting position of a stream.
@@ -74,7 +112,14 @@ class ReadOptions(Struct, frozen=True, kw_only=True):
         include_control: whether transaction markers are returned as rows.
         bytes_per_partition_max: the approximate amount of the log for one task.
         push_down: whether filters narrow the read. It is ignored on Spark 4.2.
-        starting_offsets: the starting position of a stream from a broker.
+        tasks_min: the number of tasks to plan at least, if there are enough offsets.
+        offsets_per_task_max: the offset limit of a task, or None.
+        starting_offsets: where a read from a broker starts. None means earliest.
+        starts_at_end_without_match: whether a partition without a record at or after the starting time starts at its
+            end. Otherwise that is an error.
+        ending_offsets: where a batch read from a broker ends. None means latest.
+        offsets_per_trigger_min: the backlog that a micro-batch waits for, or None.
+        trigger_delay_ms_max: how long a micro-batch waits for that backlog.
         rows_per_trigger_max: the row limit of a micro-batch, or None.
         bytes_per_trigger_max: the byte limit of a micro-batch, or None.
     """
@@ -83,6 +128,12 @@ class ReadOptions(Struct, frozen=True, kw_only=True):
     bootstrap: str | None = None
     client_properties: tuple[tuple[str, str], ...] = ()
     topics: tuple[str, ...] = ()
+    topic_pattern: str | None = None
+    assignment: frozenset[TopicPartition] | None = None
+    has_kafka_columns: bool = False
+    include_headers: bool = True
+    value_schema: str | None = None
+    fail_on_data_loss: bool = True
     version_as_of: int | None = None
     timestamp_as_of_ms: int | None = None
     starting_version: int | Start | None = None
@@ -91,7 +142,13 @@ class ReadOptions(Struct, frozen=True, kw_only=True):
     include_control: bool = False
     bytes_per_partition_max: int = BYTES_PER_PARTITION_DEFAULT
     push_down: bool = False
-    starting_offsets: Start | None = None
+    tasks_min: int = 1
+    offsets_per_task_max: int | None = None
+    starting_offsets: Bound | None = None
+    starts_at_end_without_match: bool = False
+    ending_offsets: Bound | None = None
+    offsets_per_trigger_min: int | None = None
+    trigger_delay_ms_max: int = _TRIGGER_DELAY_MS_DEFAULT
     rows_per_trigger_max: int | None = None
     bytes_per_trigger_max: int | None = None
 
@@ -101,6 +158,25 @@ class ReadOptions(Struct, frozen=True, kw_only=True):
         if self.bootstrap is None:
             return None
         return replace(connection_to(self.bootstrap), properties=self.client_properties)
+
+    def selects_topic(self, topic: str) -> bool:
+        """Return whether a topic is read. An internal topic is read only if it is named."""
+        if self.topics:
+            return topic in self.topics
+        return not is_internal(topic) and (self.topic_pattern is None or bool(re.fullmatch(self.topic_pattern, topic)))
+
+    def selects(self, topic_partition: TopicPartition) -> bool:
+        """Return whether a partition of a selected topic is read."""
+        return self.assignment is None or topic_partition in self.assignment
+
+    def require_assigned(self, existing: Collection[TopicPartition]) -> None:
+        """Raise `NotFoundError` if `assign` names a partition that does not exist."""
+        if missing := (self.assignment or frozenset()).difference(existing):
+            topic, partition = min(missing)
+            raise NotFoundError(
+                f"assign names partition {partition} of topic {topic}, which does not exist",
+                hint="Partitions are numbered from 0.",
+            )
 
 
 def options_of_log(
@@ -123,38 +199,67 @@ def join_topics(topics: Iterable[str]) -> str | None:
 
 
 def options_of_ordered_batches(bytes_per_batch: int) -> dict[str, str]:
-    """Build stream options under which one task reads each partition, which keeps its order."""
-    return {"maxBytesPerTrigger": str(bytes_per_batch), "maxBytesPerPartition": _WHOLE_PARTITION}
+    """Build stream options under which one task reads each partition, which keeps its order.
+
+    Before Spark 4.2, a micro-batch has no size limit.
+    """
+    limit = {"maxBytesPerTrigger": str(bytes_per_batch)} if has_admission_control() else {}
+    return {**limit, "maxBytesPerPartition": _WHOLE_PARTITION}
 
 
-def parse_read_options(options: Mapping[str, str], *, is_stream: bool = False) -> ReadOptions:
+def parse_read_options(options: Mapping[str, str], *, is_stream: bool | None = False) -> ReadOptions:
     """Parse the options of `spark.read`, or of `spark.readStream` if `is_stream`. Names are case-insensitive.
+
+    `is_stream=None` accepts the options of both, because Spark asks for the schema without saying which it is.
 
     Raises:
         InvalidOptionError: an option is unknown, malformed, missing, or conflicts with another.
     """
     properties, others = split_security_options(options)
     given = _by_documented_name(others)
-    _reject_misplaced(given, is_stream=is_stream)
+    if is_stream is not None:
+        _reject_misplaced(given, is_stream=is_stream)
+    has_kafka_columns = any(name in given for name in _SELECTORS)
+    assignment = _parse(given, "assign", parse_assignment)
+    assigned = tuple(sorted({topic for topic, _ in assignment or ()}))
+    starts_at_latest = is_stream and has_kafka_columns and "path" not in given
+    row_limits = [_parse(given, name, _parse_positive) for name in ("maxRowsPerTrigger", "maxOffsetsPerTrigger")]
     parsed = ReadOptions(
         path=_parse(given, "path", _parse_path),
         bootstrap=_parse(given, "bootstrap", _parse_text),
         client_properties=properties,
-        topics=_parse_or(given, "topics", _parse_topics, ()),
+        topics=_parse(given, "topics", _parse_topics) or _parse_or(given, "subscribe", _parse_topics, assigned),
+        topic_pattern=_parse(given, "subscribePattern", _parse_pattern),
+        assignment=assignment,
+        has_kafka_columns=has_kafka_columns,
+        include_headers=_parse_or(given, "includeHeaders", _parse_boolean, default=not has_kafka_columns),
+        value_schema=_parse(given, "valueSchema", _parse_text),
+        fail_on_data_loss=_parse_or(given, "failOnDataLoss", _parse_boolean, default=True),
         version_as_of=_parse(given, "versionAsOf", _parse_number),
         timestamp_as_of_ms=_parse(given, "timestampAsOf", _parse_time),
-        starting_version=_parse(given, "startingVersion", _parse_start if is_stream else _parse_number),
+        starting_version=_parse(given, "startingVersion", _parse_number if is_stream is False else _parse_start),
         ending_version=_parse(given, "endingVersion", _parse_number),
         isolation=_parse_or(given, "isolation", _parse_isolation, IsolationLevel.READ_COMMITTED),
         include_control=_parse_or(given, "includeControl", _parse_boolean, default=False),
         bytes_per_partition_max=_parse_or(given, "maxBytesPerPartition", _parse_size, BYTES_PER_PARTITION_DEFAULT),
         push_down=_parse_or(given, "pushDown", _parse_boolean, default=False),
-        starting_offsets=_parse(given, "startingOffsets", _parse_named_start),
-        rows_per_trigger_max=_parse(given, "maxRowsPerTrigger", _parse_positive),
+        tasks_min=_parse_or(given, "minPartitions", _parse_positive, 1),
+        offsets_per_task_max=_parse(given, "maxRecordsPerPartition", _parse_positive),
+        starting_offsets=_parse_bound(given, _STARTING_OPTIONS) or ("latest" if starts_at_latest else None),
+        starts_at_end_without_match=_parse_or(
+            given, "startingOffsetsByTimestampStrategy", _parse_strategy, default=False
+        ),
+        ending_offsets=_parse_bound(given, _ENDING_OPTIONS),
+        offsets_per_trigger_min=_parse(given, "minOffsetsPerTrigger", _parse_positive),
+        trigger_delay_ms_max=_parse_or(given, "maxTriggerDelay", _parse_duration, _TRIGGER_DELAY_MS_DEFAULT),
+        rows_per_trigger_max=min(filter(None, row_limits), default=None),
         bytes_per_trigger_max=_parse(given, "maxBytesPerTrigger", _parse_size),
     )
     _check_source(given)
+    if parsed.push_down and parsed.value_schema is not None:  # A filter on a field could narrow the log's column.
+        raise InvalidOptionError("pushDown cannot be combined with valueSchema", hint="Remove pushDown.")
     _check_versions(parsed)
+    _check_offsets(parsed, is_batch=is_stream is False)
     return parsed
 
 
@@ -162,6 +267,8 @@ def _by_documented_name(options: Mapping[str, str]) -> dict[str, str]:
     documented = {name.lower(): name for name in READ_OPTION_NAMES}
     given = {}
     for name, value in options.items():
+        if name.lower() in READ_TUNING:
+            continue
         known = documented.get(name.lower())
         if known is None:
             nearest = nearest_name(name.lower(), documented)
@@ -171,7 +278,15 @@ def _by_documented_name(options: Mapping[str, str]) -> dict[str, str]:
                 hint=f"{did_you_mean}The options are {', '.join(READ_OPTION_NAMES)}.",
             )
         given[known] = value
-    return given
+    return rename_options(given, _KAFKA_NAMES)
+
+
+def rename_options(given: Mapping[str, str], names: Mapping[str, str]) -> dict[str, str]:
+    """Replace the names of Spark's Kafka options by their equivalents in `names`, and reject contradictions."""
+    for other, own in names.items():
+        if other in given and given.get(own, given[other]) != given[other]:
+            raise InvalidOptionError(f"{other} and {own} are both given, and differ", hint="Remove one of them.")
+    return {names.get(name, name): value for name, value in given.items()}
 
 
 def _reject_misplaced(given: Mapping[str, str], *, is_stream: bool) -> None:
@@ -199,6 +314,9 @@ def _check_source(given: Mapping[str, str]) -> None:
             "neither path nor bootstrap is given",
             hint='name what to read: option("path", DATA_DIR) or option("bootstrap", "host:port")',
         )
+    selectors = [name for name in ("topics", *_SELECTORS) if name in given]
+    if len(selectors) > 1:
+        raise InvalidOptionError(f"{selectors[0]} cannot be combined with {selectors[1]}", hint="Remove one of them.")
     if "bootstrap" in given:
         version_option = next((name for name in _VERSION_OPTIONS if name in given), None)
         if version_option is not None:
@@ -206,11 +324,26 @@ def _check_source(given: Mapping[str, str]) -> None:
                 f"{version_option} cannot be used with bootstrap: a broker's clients do not see delta versions",
                 hint="read the data directory itself, with the option path",
             )
-    elif "startingOffsets" in given:
+    elif offset_option := next((name for name in _STARTING_OPTIONS + _ENDING_OPTIONS if name in given), None):
         raise InvalidOptionError(
-            "startingOffsets cannot be used with path: a stream from a directory starts at a delta version",
-            hint="use startingVersion",
+            f"{offset_option} cannot be used with path: a read of a directory starts and ends at delta versions",
+            hint="Use startingVersion and endingVersion, or read the broker.",
         )
+
+
+def _check_offsets(options: ReadOptions, *, is_batch: bool) -> None:
+    """Reject the combinations that Spark's Kafka source rejects."""
+    if is_batch and _names(options.starting_offsets, "latest", LATEST):
+        raise InvalidOptionError("startingOffsets of a batch read cannot be latest (-1)", hint="Use spark.readStream.")
+    if _names(options.ending_offsets, "earliest", EARLIEST):
+        raise InvalidOptionError("endingOffsets cannot be earliest (-2)", hint="Use latest, -1 or an offset.")
+    least, most = options.offsets_per_trigger_min, options.rows_per_trigger_max
+    if least is not None and most is not None and least > most:
+        raise InvalidOptionError(f"minOffsetsPerTrigger {least} is above the limit of a micro-batch, {most}")
+
+
+def _names(bound: Bound | None, word: str, number: int) -> bool:
+    return bound == word or (isinstance(bound, Offsets) and number in bound.by_partition.values())
 
 
 def _check_versions(options: ReadOptions) -> None:
@@ -242,6 +375,33 @@ def _parse(given: Mapping[str, str], name: str, parse: Callable[[str, str], T]) 
 def _parse_or(given: Mapping[str, str], name: str, parse: Callable[[str, str], T], default: T) -> T:
     found = _parse(given, name, parse)
     return default if found is None else found
+
+
+def _parse_bound(given: Mapping[str, str], names: tuple[str, str, str]) -> Bound | None:
+    time_ms = _parse(given, names[0], _parse_time)
+    times, offsets = _parse(given, names[1], parse_times), _parse(given, names[2], parse_offsets)
+    return times or offsets if time_ms is None else Times(names[0], time_ms)
+
+
+def _parse_pattern(name: str, text: str) -> str:
+    try:
+        re.compile(_parse_text(name, text))
+    except re.error as error:
+        raise InvalidOptionError(f"{name} {text!r} is not a regular expression: {error}") from error
+    return text
+
+
+def _parse_strategy(name: str, text: str) -> bool:
+    if text.lower() not in {"error", "latest"}:
+        raise InvalidOptionError(f"{name} must be error or latest, not {text!r}")
+    return text.lower() == "latest"
+
+
+def _parse_duration(name: str, text: str) -> int:
+    match = _DURATION.fullmatch(text.lower())
+    if match is None:
+        raise InvalidOptionError(f"{name} must be a duration, not {text!r}", hint="For example 500ms, 30s or 15m.")
+    return int(match[1]) * _DURATION_UNITS[match[2]]
 
 
 def _parse_text(name: str, text: str) -> str:
@@ -308,18 +468,8 @@ def _parse_start(name: str, text: str) -> int | Start:
     if _NUMBER.fullmatch(text):
         return _parse_number(name, text)
     if text.lower() in {"earliest", "latest"}:
-        return _parse_named_start(name, text)
+        return "earliest" if text.lower() == "earliest" else "latest"
     raise InvalidOptionError(f"{name} must be earliest, latest, or the number of a delta version, not {text!r}")
-
-
-def _parse_named_start(name: str, text: str) -> Start:
-    match text.lower():
-        case "earliest":
-            return "earliest"
-        case "latest":
-            return "latest"
-        case _:
-            raise InvalidOptionError(f"{name} must be earliest or latest, not {text!r}")
 
 
 def _parse_time(name: str, text: str) -> int:

@@ -247,7 +247,9 @@ def _list_array(
         [pa.array(names, type=pa.string()), pa.array(values, type=pa.binary())],
         fields=[entry.field(index) for index in range(entry.num_fields)],
     )
-    return pa.ListArray.from_arrays(pa.array(offsets), entries, type=list_type)
+    # Spark's Kafka source calls the name `key`, and returns NULL instead of an empty list.
+    is_null = pa.array(offsets[1:] == offsets[:-1]) if entry.field(0).name == "key" else None
+    return pa.ListArray.from_arrays(pa.array(offsets), entries, type=list_type, mask=is_null)
 
 
 def _timestamp_array(delta: "Int64s", batches: Sequence[VisibleBatch], batch_of: "npt.NDArray[np.intp]") -> "pa.Array":

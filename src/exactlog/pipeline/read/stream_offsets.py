@@ -235,8 +235,13 @@ def check_same_log(
                 f"topic {topic_partition.topic} is not the one that the stream was reading: it was deleted and "
                 f"recreated, or belongs to another log; partition {topic_partition.partition} had been read up to "
                 f"{describe_position(position)}",
-                hint=START_AGAIN,
+                hint=f"{START_AGAIN}; or set failOnDataLoss=false to read the new topic from its start",
             )
+
+
+def recreated_topics(offset: StreamOffset, topic_ids: Mapping[str, str]) -> set[str]:
+    """Return the topics of an offset that now have another id."""
+    return {topic for topic, kept in offset.topic_ids.items() if topic_ids.get(topic, kept) != kept}
 
 
 def describe_position(position: Position) -> str:

@@ -10,6 +10,7 @@ from exactlog.core.deltalog.log_path import DELTA_LOG_DIRECTORY, print_commit_na
 from exactlog.core.model.errors import VersionExpiredError
 from exactlog.core.model.ids import TopicPartition
 from exactlog.pipeline.read.admission import Sizes
+from exactlog.pipeline.read.bounds import starting_offsets
 from exactlog.pipeline.read.broker_source import BrokerSource
 from exactlog.pipeline.read.path_source import PathSource
 from exactlog.pipeline.read.read_options import ReadOptions
@@ -36,6 +37,11 @@ class StreamSource(Source, Sizes, Protocol):
     def begin(self, topic_partition: TopicPartition, extent: Extent, start: int | str | None, /) -> Position:
         """Return the starting position for `earliest`, `latest` or a version number."""
 
+    def initial_positions(
+        self, options: ReadOptions, extents: Mapping[TopicPartition, Extent], /
+    ) -> dict[TopicPartition, Position]:
+        """Return the positions at which the options start a new stream."""
+
     def position_at(
         self, topic_partition: TopicPartition, extent: Extent, offset: int, rows: int | None, /
     ) -> Position:
@@ -50,6 +56,12 @@ class StreamedBroker(BrokerSource):
 
     def begin(self, _topic_partition: TopicPartition, extent: Extent, start: int | str | None) -> Position:
         return Position(extent.end_offset if start == "latest" else extent.start_offset)
+
+    def initial_positions(
+        self, options: ReadOptions, extents: Mapping[TopicPartition, Extent]
+    ) -> dict[TopicPartition, Position]:
+        starts = starting_offsets(options, extents, self)
+        return {topic_partition: Position(offset) for topic_partition, offset in starts.items()}
 
     def position_at(self, _topic_partition: TopicPartition, _extent: Extent, offset: int, rows: int | None) -> Position:
         return Position(offset, rows=rows)
@@ -97,6 +109,14 @@ class StreamedDirectory(PathSource):
         if start == "latest":
             return Position(extent.end_offset, extent.version)
         return Position(extent.start_offset, oldest)
+
+    def initial_positions(
+        self, options: ReadOptions, extents: Mapping[TopicPartition, Extent]
+    ) -> dict[TopicPartition, Position]:
+        return {
+            topic_partition: self.begin(topic_partition, extent, options.starting_version)
+            for topic_partition, extent in extents.items()
+        }
 
     def position_at(self, topic_partition: TopicPartition, extent: Extent, offset: int, rows: int | None) -> Position:
         """Use the newest version at the end of the log, otherwise the version of the last offset read."""

@@ -6,6 +6,7 @@ import shutil
 import socket
 import subprocess
 from collections.abc import Iterable
+from importlib.util import find_spec
 from pathlib import Path
 from typing import Final
 
@@ -14,8 +15,8 @@ from exactlog.core.model.errors import ExactlogError, UnavailableError
 JAVA_MIN: Final = 17
 """The oldest Java that Apache Spark 4 supports."""
 
-SPARK_MIN: Final = (4, 2)
-"""The first Spark with admission control for Python data sources (SPARK-53999)."""
+SPARK_MIN: Final = (4, 0)
+"""The first Spark with Python data sources (SPARK-44076)."""
 
 SPARK_BELOW: Final = (5, 0)
 
@@ -51,11 +52,7 @@ def require_spark() -> None:
     except ImportError as error:
         raise SparkMissingError(f"Spark is not installed: PySpark {wanted} is needed", hint=INSTALL_HINT) from error
     installed = str(pyspark.__version__)
-    if not _is_supported(installed):
-        raise SparkMissingError(
-            f"PySpark {installed} is installed; {wanted} or a later version of Spark {SPARK_MIN[0]} is needed",
-            hint=INSTALL_HINT,
-        )
+    require_version(installed)
     home = os.environ.get("SPARK_HOME")
     found = None if home is None else _version_at(Path(home))
     if found is not None and found != installed:
@@ -67,6 +64,20 @@ def require_spark() -> None:
         import pyarrow as pa  # noqa: F401, PLC0415  optional dependency
     except ImportError as error:
         raise SparkMissingError("Arrow is not installed: PySpark needs pyarrow", hint=INSTALL_HINT) from error
+
+
+def require_version(version: str) -> None:
+    """Raise `SparkMissingError` unless this version of Spark is supported."""
+    if not _is_supported(version):
+        raise SparkMissingError(
+            f"exactlog needs Spark {SPARK_MIN[0]}.{SPARK_MIN[1]} or a later {SPARK_MIN[0]}.x, not Spark {version}",
+            hint=INSTALL_HINT,
+        )
+
+
+def has_admission_control() -> bool:
+    """Return whether Python stream sources can limit their micro-batches, as they can from Spark 4.2 (SPARK-53999)."""
+    return find_spec("pyspark.sql.streaming.datasource") is not None
 
 
 def require_lakehouse() -> None:

@@ -10,11 +10,13 @@ from typing import TYPE_CHECKING, Any, Final
 
 from exactlog.core.model.errors import ConfigError, ExactlogError
 from exactlog.pipeline.errors import explain, java_message
+from exactlog.pipeline.spark.capabilities import is_connect
 from exactlog.pipeline.spark.spark_requirements import (
     require_cluster,
     require_jars,
     require_java,
     require_spark,
+    require_version,
 )
 from exactlog.pipeline.worker_warnings import JvmOutput
 
@@ -127,10 +129,17 @@ def is_running() -> bool:
 
 
 def register(spark: "SparkSession") -> None:
-    """Register `format("exactlog")` and enable filter pushdown in a session that `session` did not create."""
+    """Register `format("exactlog")` and enable filter pushdown in a session that `session` did not create.
+
+    The session may be a Spark Connect client. The server's Python then needs exactlog too.
+
+    Raises:
+        SparkMissingError: Spark is older than 4.0.
+    """
+    require_version(spark.version)
     from exactlog.pipeline.data_source import ExactlogDataSource  # noqa: PLC0415  needs pyspark
 
-    if is_running():
+    if is_running() and not is_connect(spark):
         # First, because registering captures the workers' environment.
         _prefer_installed_pyspark(spark.sparkContext)
         _include_in_streams()

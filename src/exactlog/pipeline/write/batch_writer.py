@@ -16,18 +16,18 @@ from pyspark.sql.types import StructType
 from exactlog.pipeline.errors import InvalidOptionError, preserve_hints
 from exactlog.pipeline.write.batch_input import fingerprint
 from exactlog.pipeline.write.batch_record import BatchId
+from exactlog.pipeline.write.record_input import check_input_schema, record_columns
 from exactlog.pipeline.write.sink_transaction import (
     BATCH_PROPERTY,
     QUERY_PROPERTY,
-    SinkTransaction,
     TaskFailure,
     TaskOutcome,
     abort,
     begin,
     commit,
 )
-from exactlog.pipeline.write.task_writer import TaskContextMissingError, check_attempt, run_task
-from exactlog.pipeline.write.write_options import SINK_PREFIX, WriteOptions, check_columns, parse_write_options
+from exactlog.pipeline.write.task_writer import TaskContextMissingError, check_attempt, commit_task, run_task
+from exactlog.pipeline.write.write_options import SINK_PREFIX, WriteOptions, parse_write_options
 
 if TYPE_CHECKING:
     import pyarrow as pa
@@ -63,13 +63,13 @@ def checked_options(
         InvalidOptionError: an option is invalid, or the mode is overwrite.
         InvalidColumnsError: the columns cannot be written as records.
     """
-    if overwrite:
+    checked = parse_write_options(options, is_stream=is_stream)
+    if overwrite and not (is_stream and checked.has_kafka_rules):  # Spark's Kafka sink appends a complete output.
         raise InvalidOptionError(
             "a log cannot be overwritten: records can only be appended",
             hint='Use mode("append"), or outputMode("append") for a stream.',
         )
-    checked = parse_write_options(options, is_stream=is_stream)
-    check_columns(((field.name, field.dataType.simpleString()) for field in schema.fields), checked)
+    check_input_schema(schema, checked)
     return checked
 
 
@@ -93,6 +93,19 @@ def running_task() -> RunningTask:
     )
 
 
+def write_at_least_once(
+    options: WriteOptions, rows: "Iterator[pa.RecordBatch]", *, is_stream: bool
+) -> WriterCommitMessage:
+    """Commit the current task's rows. The tasks of a stream reuse their transactional ids in each micro-batch."""
+    context = TaskContext.get()
+    if context is None:
+        raise TaskContextMissingError("rows can only be written inside a Spark task")
+    writer = (context.getLocalProperty(QUERY_PROPERTY) if is_stream else None) or uuid4()
+    number = context.partitionId()
+    commit_task(options, f"{SINK_PREFIX}{writer}-{number}", record_columns(rows, options), spread_from=number)
+    return WriterCommitMessage()
+
+
 def outcomes_of(messages: Sequence[WriterCommitMessage | None]) -> list[TaskOutcome | TaskFailure]:
     """Extract the task results. A task whose Python process died has none."""
     return [message.outcome for message in messages if isinstance(message, TaskResultMessage)]
@@ -107,20 +120,26 @@ class BatchWriter(DataSourceArrowWriter):
             self._options = checked_options(schema, options, overwrite=overwrite, is_stream=False)
             # A write without a txnAppId is never deduplicated, so a random transactional id is enough.
             transactional_id = self._options.group_id or f"{SINK_PREFIX}{uuid4()}"
-            self._transaction: SinkTransaction = begin(self._options, transactional_id)
+            self._transaction = None if self._options.is_at_least_once else begin(self._options, transactional_id)
 
-    def write(self, iterator: "Iterator[pa.RecordBatch]") -> TaskResultMessage:
+    def write(self, iterator: "Iterator[pa.RecordBatch]") -> WriterCommitMessage:
         with preserve_hints():
+            if self._transaction is None:
+                return write_at_least_once(self._options, iterator, is_stream=False)
             task = running_task()
             version = self._options.txn_version
-            batch = BatchId(version, task.query, is_micro_batch=version is not None and version == task.micro_batch)
-            return TaskResultMessage(
-                run_task(self._options, self._transaction, batch, iterator, spread_from=task.number)
+            is_micro_batch = self._options.txn_query is not None or (
+                version is not None and version == task.micro_batch
             )
+            batch = BatchId(version, task.query or self._options.txn_query, is_micro_batch)
+            rows = record_columns(iterator, self._options)
+            return TaskResultMessage(run_task(self._options, self._transaction, batch, rows, spread_from=task.number))
 
     def commit(self, messages: Sequence[WriterCommitMessage | None]) -> None:
         with preserve_hints():
-            commit(self._options, outcomes_of(messages), fingerprint(self._options.txn_input))
+            if self._transaction is not None:
+                commit(self._options, outcomes_of(messages), fingerprint(self._options.txn_input))
 
     def abort(self, messages: Sequence[WriterCommitMessage | None]) -> None:  # noqa: ARG002  Spark's signature
-        abort(self._options, self._transaction)
+        if self._transaction is not None:
+            abort(self._options, self._transaction)

@@ -17,18 +17,33 @@ from typing import TYPE_CHECKING, Any
 
 import msgspec
 from pyspark import SparkFiles
-from pyspark.sql.datasource import DataSourceStreamArrowWriter, WriterCommitMessage
+from pyspark.sql import datasource
+from pyspark.sql.datasource import DataSourceArrowWriter, DataSourceStreamWriter, WriterCommitMessage
 from pyspark.sql.types import StructType
 
 from exactlog.pipeline.errors import preserve_hints
 from exactlog.pipeline.write.batch_input import fingerprint, input_in_directory
 from exactlog.pipeline.write.batch_record import BatchId
-from exactlog.pipeline.write.batch_writer import TaskResultMessage, checked_options, outcomes_of, running_task
+from exactlog.pipeline.write.batch_writer import (
+    TaskResultMessage,
+    checked_options,
+    outcomes_of,
+    running_task,
+    write_at_least_once,
+)
+from exactlog.pipeline.write.record_input import record_columns
 from exactlog.pipeline.write.sink_transaction import SinkTransaction, abort, begin, commit
 from exactlog.pipeline.write.task_writer import TaskContextMissingError, run_task
 
 if TYPE_CHECKING:
     import pyarrow as pa
+
+if TYPE_CHECKING or hasattr(datasource, "DataSourceStreamArrowWriter"):
+    from pyspark.sql.datasource import DataSourceStreamArrowWriter
+else:
+
+    class DataSourceStreamArrowWriter(DataSourceStreamWriter, DataSourceArrowWriter):
+        """Spark 4.0 lacks this class, but passes Arrow batches to any `DataSourceArrowWriter`."""
 
 
 class StreamWriter(DataSourceStreamArrowWriter):
@@ -46,15 +61,17 @@ class StreamWriter(DataSourceStreamArrowWriter):
 
     def __getstate__(self) -> dict[str, Any]:
         """Begin the transaction, so that the copies for the tasks include it."""
-        if self._transaction is None:
+        if self._transaction is None and not self._options.is_at_least_once:
             with preserve_hints():
                 assert self._options.group_id is not None, "a stream has a txnAppId"
                 self._transaction = begin(self._options, self._options.group_id)
                 self._transaction_file().write_bytes(msgspec.json.encode(self._transaction))
         return dict(self.__dict__)
 
-    def write(self, iterator: "Iterator[pa.RecordBatch]") -> TaskResultMessage:
+    def write(self, iterator: "Iterator[pa.RecordBatch]") -> WriterCommitMessage:
         with preserve_hints():
+            if self._options.is_at_least_once:
+                return write_at_least_once(self._options, iterator, is_stream=True)
             task = running_task()
             if task.micro_batch is None or self._transaction is None:
                 raise TaskContextMissingError(
@@ -62,11 +79,12 @@ class StreamWriter(DataSourceStreamArrowWriter):
                     hint="The sink supports only micro-batches, not continuous processing or real-time mode.",
                 )
             batch = BatchId(task.micro_batch, task.query, is_micro_batch=True)
-            return TaskResultMessage(
-                run_task(self._options, self._transaction, batch, iterator, spread_from=task.number)
-            )
+            rows = record_columns(iterator, self._options)
+            return TaskResultMessage(run_task(self._options, self._transaction, batch, rows, spread_from=task.number))
 
     def commit(self, messages: Sequence[WriterCommitMessage | None], batchId: int) -> None:  # noqa: N803
+        if self._options.is_at_least_once:
+            return
         with preserve_hints():
             description = input_in_directory(self._checkpoint, batchId)
             commit(self._options, outcomes_of(messages), fingerprint(description))

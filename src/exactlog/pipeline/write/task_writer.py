@@ -10,6 +10,7 @@ import threading
 import time
 from collections.abc import Iterable
 from concurrent.futures import Future
+from itertools import chain
 from typing import TYPE_CHECKING, Final
 
 from exactlog.client.transactions import TOO_LARGE, SharedTransaction
@@ -29,6 +30,8 @@ from exactlog.pipeline.write.sink_transaction import (
     TaskOutcome,
     WrittenPartition,
     abort,
+    begin,
+    commit,
     explained,
     is_written_to,
 )
@@ -81,6 +84,35 @@ def check_attempt(*, attempt_number: int, is_speculative: bool) -> None:
             "first attempt; the whole batch is aborted",
             hint="Run the batch again. Spark's log shows why the first attempt failed.",
         )
+
+
+def commit_task(
+    options: WriteOptions, transactional_id: str, rows: Iterable["pa.RecordBatch"], *, spread_from: int
+) -> None:
+    """Write a task's rows in a transaction of their own. A retried task can repeat them, as in Spark's Kafka sink."""
+    batches = (batch for batch in rows if batch.num_rows)
+    first = next(batches, None)
+    if first is not None:
+        write_alone(options, begin(options, transactional_id), chain([first], batches), spread_from=spread_from)
+
+
+def write_alone(
+    options: WriteOptions,
+    transaction: SinkTransaction,
+    rows: Iterable["pa.RecordBatch"],
+    *,
+    spread_from: int = 0,
+    batch_input: str | None = None,
+) -> TaskOutcome:
+    """Write all rows of a transaction from this process and commit it. Any failure of the write aborts it."""
+    try:
+        outcome = write_rows(options, transaction, BatchId(options.txn_version, None), rows, spread_from=spread_from)
+    except BaseException as error:
+        if not isinstance(error, UnavailableError):
+            abort(options, transaction)
+        raise
+    commit(options, [outcome], batch_input)
+    return outcome
 
 
 def run_task(

@@ -5,9 +5,14 @@ headers     an array of structs with a name (or key) and a binary value
 partition   the target partition; if NULL or absent, the key decides, as in Kafka's clients
 timestamp   if NULL or absent, the time of the write
 topic       the target topic, if the option `topic` is not set
+
+A write with `kafka.bootstrap.servers` follows the rules of Spark's Kafka sink: it ignores other columns and
+`timestamp`, the option `topic` overrides the column, and it needs no `txnAppId`.
+
+With `valueFormat=json` or `keyColumn`, the columns can be any, and each row becomes a JSON value.
 """
 
-from collections.abc import Iterable, Mapping
+from collections.abc import Iterable, Mapping, Sequence
 from typing import Final
 
 from msgspec import Struct
@@ -19,10 +24,18 @@ from exactlog.core.model.errors import ExactlogError
 from exactlog.core.model.topic_name import reason_name_is_invalid
 from exactlog.pipeline.connection import Connection, split_security_options
 from exactlog.pipeline.errors import InvalidOptionError
+from exactlog.pipeline.read.kafka_options import WRITE_TUNING
+from exactlog.pipeline.read.read_options import rename_options
 
 TRANSACTION_TIMEOUT_MS_DEFAULT: Final = 900_000
 """Fifteen minutes, the default of the broker's `transaction.max.timeout.ms`."""
 
+_KAFKA_BOOTSTRAP: Final = "kafka.bootstrap.servers"
+_KAFKA_NAMES: Final = {
+    _KAFKA_BOOTSTRAP: "bootstrap",
+    "kafka.compression.type": "compression",
+    "kafka.transaction.timeout.ms": "transactionTimeoutMs",
+}
 WRITE_OPTION_NAMES: Final = (
     "bootstrap",
     "topic",
@@ -31,6 +44,10 @@ WRITE_OPTION_NAMES: Final = (
     "txnInput",
     "transactionTimeoutMs",
     "compression",
+    "valueFormat",
+    "keyColumn",
+    "txnQuery",
+    *_KAFKA_NAMES,
 )
 
 SINK_PREFIX: Final = "exactlog-sink-"
@@ -68,6 +85,10 @@ class WriteOptions(Struct, frozen=True, kw_only=True):
         txn_version: the batch number. None in a stream, which uses the micro-batch number.
         txn_input: any text that identifies the batch's input, so that a reused number is detected.
         transaction_timeout_ms: how long a batch's transaction may stay open.
+        txn_query: the id of the streaming query, for Spark Connect, whose tasks do not know it.
+        is_typed: whether each row is encoded as a JSON value.
+        key_column: the column of a typed row that is also its key.
+        has_kafka_rules: whether the rules of Spark's Kafka sink apply.
     """
 
     bootstrap: str
@@ -78,6 +99,15 @@ class WriteOptions(Struct, frozen=True, kw_only=True):
     txn_input: str | None = None
     transaction_timeout_ms: int = TRANSACTION_TIMEOUT_MS_DEFAULT
     compression: Compression = Compression.NONE
+    txn_query: str | None = None
+    is_typed: bool = False
+    key_column: str | None = None
+    has_kafka_rules: bool = False
+
+    @property
+    def is_at_least_once(self) -> bool:
+        """Return whether each task commits its own rows, so that any task can write to any partition."""
+        return self.has_kafka_rules and self.txn_app_id is None
 
     @property
     def connection(self) -> Connection:
@@ -97,7 +127,8 @@ def parse_write_options(options: Mapping[str, str], *, is_stream: bool = False) 
         ClientUrlError: the broker address is malformed.
     """
     properties, others = split_security_options(options)
-    given = _by_documented_name(others, is_stream=is_stream)
+    named = _by_documented_name(others, is_stream=is_stream)
+    given, has_kafka_rules = rename_options(named, _KAFKA_NAMES), _KAFKA_BOOTSTRAP in named
     bootstrap = given.get("bootstrap", "").removeprefix("kafka://")
     if not bootstrap:
         raise InvalidOptionError("the option bootstrap is missing", hint='Set option("bootstrap", "host:port").')
@@ -105,11 +136,13 @@ def parse_write_options(options: Mapping[str, str], *, is_stream: bool = False) 
     if "topic" in given and (reason := reason_name_is_invalid(given["topic"])):
         raise InvalidOptionError(f"cannot write to topic {given['topic']!r}: {reason}")
     txn_version = _number(given, "txnVersion", least=0)
-    _check_identity(given, is_stream=is_stream)
+    _check_identity(given, is_stream=is_stream, needs_app_id=is_stream and not has_kafka_rules)
     timeout_ms = _number(given, "transactionTimeoutMs", least=1)
     codec = given.get("compression", "none").lower()
     if codec not in _CODECS:
         raise InvalidOptionError(f"compression must be one of {', '.join(_CODECS)}, not {codec!r}")
+    if given.get("valueFormat", "json").lower() != "json":
+        raise InvalidOptionError(f"valueFormat must be json, not {given['valueFormat']!r}")
     return WriteOptions(
         bootstrap=bootstrap,
         client_properties=properties,
@@ -119,7 +152,22 @@ def parse_write_options(options: Mapping[str, str], *, is_stream: bool = False) 
         txn_input=given.get("txnInput"),
         transaction_timeout_ms=TRANSACTION_TIMEOUT_MS_DEFAULT if timeout_ms is None else timeout_ms,
         compression=_CODECS[codec],
+        txn_query=given.get("txnQuery"),
+        is_typed="valueFormat" in given or "keyColumn" in given,
+        key_column=given.get("keyColumn"),
+        has_kafka_rules=has_kafka_rules,
     )
+
+
+def column_name(name: str, options: WriteOptions) -> str:
+    """Normalize a column's name. Spark's Kafka sink ignores its case."""
+    return name.lower() if options.has_kafka_rules else name
+
+
+def is_ignored(name: str, options: WriteOptions) -> bool:
+    """Return whether a column is left out of the write, as Spark's Kafka sink leaves it out."""
+    is_unused = name not in COLUMN_TYPES or name == "timestamp" or (name == "topic" and options.topic is not None)
+    return options.has_kafka_rules and is_unused
 
 
 def check_columns(columns: Iterable[tuple[str, str]], options: WriteOptions) -> None:
@@ -128,13 +176,19 @@ def check_columns(columns: Iterable[tuple[str, str]], options: WriteOptions) -> 
     Raises:
         InvalidColumnsError: a column is unknown, repeated, missing, or of the wrong type.
     """
+    if options.is_typed:
+        _check_typed_columns([name for name, _ in columns], options)
+        return
     seen: set[str] = set()
-    for name, type_name in columns:
+    for given_name, type_name in columns:
+        name = column_name(given_name, options)
+        if is_ignored(name, options):
+            continue
         if name not in COLUMN_TYPES:
             nearest = nearest_name(name.lower(), COLUMN_TYPES)
             raise InvalidColumnsError(
                 f"column {name} cannot be written: a record has {', '.join(COLUMN_TYPES)}",
-                hint=f"{f'did you mean {nearest}? ' if nearest else ''}drop or rename it",
+                hint=f"{f'did you mean {nearest}? ' if nearest else ''}Drop or rename it, or set valueFormat=json.",
             )
         if name in seen:
             raise InvalidColumnsError(f"there are two columns {name}", hint="drop or rename one of them")
@@ -159,11 +213,24 @@ def check_columns(columns: Iterable[tuple[str, str]], options: WriteOptions) -> 
         )
 
 
+def _check_typed_columns(names: Sequence[str], options: WriteOptions) -> None:
+    if options.topic is None:
+        raise InvalidColumnsError(
+            "no target topic: every column of a typed row is part of its value", hint='option("topic", NAME)'
+        )
+    if repeated := next((name for name in names if names.count(name) > 1), None):
+        raise InvalidColumnsError(f"there are two columns {repeated}", hint="drop or rename one of them")
+    if options.key_column is not None and options.key_column not in names:
+        raise InvalidColumnsError(
+            f"the key column {options.key_column} does not exist", hint=f"The columns are {', '.join(names)}."
+        )
+
+
 def _by_documented_name(options: Mapping[str, str], *, is_stream: bool) -> dict[str, str]:
     documented = {name.lower(): name for name in WRITE_OPTION_NAMES}
     given = {}
     for name, value in options.items():
-        if is_stream and name.lower() in _OF_SPARK:
+        if name.lower() in WRITE_TUNING or (is_stream and name.lower() in _OF_SPARK):
             continue
         known = documented.get(name.lower())
         if known is None:
@@ -181,15 +248,15 @@ def _by_documented_name(options: Mapping[str, str], *, is_stream: bool) -> dict[
     return given
 
 
-def _check_identity(given: Mapping[str, str], *, is_stream: bool) -> None:
-    """Require either a complete batch identity (txnAppId and a number) or, outside streams, none at all."""
+def _check_identity(given: Mapping[str, str], *, is_stream: bool, needs_app_id: bool) -> None:
+    """Require either a complete batch identity (txnAppId and a number) or, unless `needs_app_id`, none at all."""
     if "txnInput" in given and "txnVersion" not in given:
         raise InvalidOptionError("txnInput is given without txnVersion", hint="It describes the input of that version.")
     if is_stream and "txnVersion" in given:
         raise InvalidOptionError(
             "txnVersion is an option of df.write; a stream uses the micro-batch number", hint="Remove the option."
         )
-    if is_stream and "txnAppId" not in given:
+    if needs_app_id and "txnAppId" not in given:
         raise InvalidOptionError(
             "the option txnAppId is missing; a stream needs it to avoid writing a micro-batch twice",
             hint='Set option("txnAppId", NAME). Use that name for this query only, as long as its checkpoint exists.',

@@ -21,7 +21,8 @@ from pyspark.sql.datasource import (
 )
 
 from exactlog.core.model.ids import TopicPartition
-from exactlog.pipeline.read.predicates import EVERYTHING, Narrowing, push_predicates
+from exactlog.pipeline.read.narrowing import EVERYTHING, Narrowing
+from exactlog.pipeline.read.predicates import push_predicates
 
 HOLDS = {
     EqualTo: lambda value, bound: value == bound,

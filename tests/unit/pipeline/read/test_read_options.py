@@ -155,7 +155,7 @@ def test_end_version_options_are_rejected_for_a_stream(name):
     assert_rejected(PATH | {name: "1"}, name, "spark.read", is_stream=True)
 
 
-@pytest.mark.parametrize("name", ["startingOffsets", "maxRowsPerTrigger", "maxBytesPerTrigger"])
+@pytest.mark.parametrize("name", ["maxRowsPerTrigger", "maxBytesPerTrigger"])
 def test_stream_options_are_rejected_for_a_batch(name):
     assert_rejected(PATH | {name: "1"}, name, "spark.readStream")
 

@@ -9,7 +9,7 @@ from pyspark.sql.types import BinaryType, LongType, StructType
 from exactlog.core.model.errors import DamageError
 from exactlog.pipeline.read import path_source
 from exactlog.pipeline.read.batch_reader import BatchReader
-from exactlog.pipeline.read.stream_reader import StreamReader
+from exactlog.pipeline.read.limited_stream_reader import StreamReader
 from exactlog.storage.group_commit import publisher
 from exactlog.testing import Broker
 from tests.support.partitions import batch_of

@@ -84,20 +84,20 @@ def test_java_home_takes_precedence_over_path(monkeypatch, tmp_path):
 def test_missing_pyspark_error_names_the_extra(monkeypatch):
     monkeypatch.setitem(sys.modules, "pyspark", None)
 
-    with pytest.raises(SparkMissingError, match=r"not installed.*PySpark 4\.2") as raised:
+    with pytest.raises(SparkMissingError, match=r"not installed.*PySpark 4\.0") as raised:
         session()
     assert ".[spark]" in raised.value.hint
 
 
-@pytest.mark.parametrize("version", ["3.5.9", "4.1.4", "5.0.0", "unknown"])
+@pytest.mark.parametrize("version", ["3.5.9", "5.0.0", "unknown"])
 def test_unsupported_spark_version_is_rejected(monkeypatch, version):
     monkeypatch.setattr(pyspark, "__version__", version)
 
-    with pytest.raises(SparkMissingError, match=f"PySpark {version} "):
+    with pytest.raises(SparkMissingError, match=f"Spark {version}"):
         require_spark()
 
 
-@pytest.mark.parametrize("version", ["4.2.0", "4.2.1", "4.3.0"])
+@pytest.mark.parametrize("version", ["4.0.0", "4.1.4", "4.2.0", "4.2.1", "4.3.0"])
 def test_later_spark_4_version_is_accepted(monkeypatch, version):
     monkeypatch.setattr(pyspark, "__version__", version)
 

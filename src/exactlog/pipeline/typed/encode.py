@@ -1,0 +1,129 @@
+"""Encodes typed Arrow rows as JSON objects, a whole column at a time.
+
+NULL is written as `null`. Dates and times are ISO 8601, binary is base64, and NaN and the infinities are strings, as in
+Spark's `to_json`.
+"""
+
+import json
+from base64 import b64encode
+from collections.abc import Iterable
+from typing import Final
+
+import numpy as np
+import pyarrow as pa
+import pyarrow.compute as pc
+
+from exactlog.core.model.errors import ExactlogError
+
+_NON_FINITE: Final = {"nan": '"NaN"', "inf": '"Infinity"', "-inf": '"-Infinity"'}
+_CONTROL_CHARACTERS: Final = range(0x20)
+
+
+class UnencodableTypeError(ExactlogError):
+    """A column has a type that cannot be written as JSON."""
+
+    code = "invalid-columns"
+
+
+def encode_rows(batch: pa.RecordBatch, *, key_column: str | None) -> pa.RecordBatch:
+    """Return `key` and `value` for typed rows. The key column is also a field of the value."""
+    fields = zip(batch.schema.names, batch.columns, strict=True)
+    key = pa.nulls(batch.num_rows, pa.binary()) if key_column is None else _key(batch.column(key_column), key_column)
+    return pa.RecordBatch.from_pydict({"key": key, "value": _objects(fields, batch.num_rows).cast(pa.binary())})
+
+
+def check_encodable(schema: pa.Schema) -> None:
+    """Raise `UnencodableTypeError` if a column cannot be encoded."""
+    _objects([(field.name, pa.nulls(1, field.type)) for field in schema], 1)
+
+
+def _key(column: pa.Array, name: str) -> pa.Array:
+    """Return text and binary as they are, and any other value as its JSON without quotes."""
+    if pa.types.is_dictionary(column.type):
+        column = column.dictionary_decode()
+    if not (_is_text(column.type) or _is_bytes(column.type)):
+        column = pc.if_else(column.is_valid(), pc.ascii_trim(_encode(column, name), '"'), None)
+    return column.cast(pa.binary())
+
+
+def _objects(fields: Iterable[tuple[str, pa.Array]], count: int) -> pa.Array:
+    parts: list[str | pa.Array] = []
+    for name, column in fields:
+        parts += [f"{',' if parts else ''}{json.dumps(name, ensure_ascii=False)}:", _encode(column, name)]
+    return _join("{", *parts, "}") if parts else pa.repeat("{}", count)
+
+
+def _encode(column: pa.Array, name: str) -> pa.Array:
+    """Return the JSON text of each entry."""
+    types, data_type = pa.types, column.type
+    if types.is_dictionary(data_type):
+        return _encode(column.dictionary_decode(), name)
+    if isinstance(data_type, pa.BaseExtensionType) and data_type.extension_name != "arrow.uuid":
+        return _encode(column.storage, name)
+    if types.is_struct(data_type):
+        members = zip((field.name for field in data_type), column.flatten(), strict=True)
+        text = pc.if_else(column.is_valid(), _objects(members, len(column)), None)
+    elif types.is_map(data_type):
+        entries = column.cast(pa.list_(pa.struct([data_type.key_field, data_type.item_field])))
+        keys, items = entries.flatten().flatten()
+        pairs = _join(_quote(_key(keys, name).cast(pa.string())), ":", _encode(items, name))
+        text = _join("{", _join_lists(entries, pairs), "}")
+    elif types.is_list(data_type) or types.is_large_list(data_type) or types.is_fixed_size_list(data_type):
+        text = _join("[", _join_lists(column, _encode(column.flatten(), name)), "]")
+    else:
+        text = _encode_scalars(column, name)
+    return text.fill_null("null")
+
+
+def _encode_scalars(column: pa.Array, name: str) -> pa.Array:
+    types, data_type = pa.types, column.type
+    if _is_text(data_type):
+        return _quote(column.cast(pa.string()))
+    if types.is_floating(data_type):
+        return _floats(column)
+    if any(check(data_type) for check in (types.is_integer, types.is_boolean, types.is_decimal, types.is_null)):
+        return column.cast(pa.string())
+    if types.is_timestamp(data_type) or types.is_date(data_type) or types.is_time(data_type):
+        if types.is_timestamp(data_type) and data_type.tz is not None:
+            column = column.cast(pa.timestamp(data_type.unit, "UTC"))
+        return _join('"', pc.replace_substring(column.cast(pa.string()), " ", "T"), '"')
+    if _is_bytes(data_type) or isinstance(data_type, pa.BaseExtensionType):  # Arrow cannot print these.
+        show = (lambda value: b64encode(value).decode()) if _is_bytes(data_type) else str
+        return pa.array([None if value is None else f'"{show(value)}"' for value in column.to_pylist()], pa.string())
+    raise UnencodableTypeError(
+        f"column {name} has the type {data_type}, which cannot be written as JSON", hint="Cast it to a string."
+    )
+
+
+def _floats(column: pa.Array) -> pa.Array:
+    """Print a whole number with `.0`, so that its type can be inferred again."""
+    text = pc.replace_substring_regex(column.cast(pa.string()), r"^(-?[0-9]+)$", r"\1.0")
+    special = pa.array(_NON_FINITE.values()).take(pc.index_in(text, pa.array(_NON_FINITE.keys())))
+    return pc.coalesce(special, text)
+
+
+def _quote(text: pa.Array) -> pa.Array:
+    if pc.any(pc.match_substring_regex(text, r'["\\\x00-\x1f]')).as_py():
+        for character in ("\\", '"', *map(chr, _CONTROL_CHARACTERS)):
+            text = pc.replace_substring(text, character, json.dumps(character)[1:-1])
+    return _join('"', text, '"')
+
+
+def _join_lists(lists: pa.Array, items: pa.Array) -> pa.Array:
+    """Join the items of each list with commas. `items` holds the text of `lists.flatten()`."""
+    lengths = pc.list_value_length(lists).fill_null(0).to_numpy(zero_copy_only=False)
+    offsets = np.concatenate(([0], np.cumsum(lengths))).astype(np.int32)
+    return pc.binary_join(pa.ListArray.from_arrays(offsets, items, mask=lists.is_null()), ",")
+
+
+def _join(*parts: str | pa.Array) -> pa.Array:
+    """Concatenate row by row. The result is NULL where a part is."""
+    return pc.binary_join_element_wise(*parts, "")
+
+
+def _is_text(data_type: pa.DataType) -> bool:
+    return data_type in {pa.string(), pa.large_string(), pa.string_view()}
+
+
+def _is_bytes(data_type: pa.DataType) -> bool:
+    return data_type in {pa.binary(), pa.large_binary(), pa.binary_view()} or pa.types.is_fixed_size_binary(data_type)

@@ -1,0 +1,89 @@
+"""Parses an array of JSON objects with Arrow's reader, with exactly one row for each value.
+
+Arrow reads a stream of documents, so a value that is empty, cut short or followed by a second object could shift all
+later rows. Only values that start with `{` and end with `}` are passed to it, joined by newlines. No JSON document
+contains `}`, a newline and `{` in a row, so a successful parse has a boundary between any two values. Each value then
+gives at least one row, and equal counts prove that each gives exactly one.
+"""
+
+import json
+from collections.abc import Callable, Iterator
+from typing import Final, Literal, TypeAlias, TypeVar
+
+import numpy as np
+import pyarrow as pa
+import pyarrow.compute as pc
+import pyarrow.json
+
+Result = TypeVar("Result")
+
+ROWS_IN_PYTHON_MAX: Final = 8
+"""A range that Arrow rejects is halved until it has this many values. Only those are then parsed in Python."""
+
+_WHITESPACE: Final = " \t\r\n"
+
+
+class Number(str):
+    """The text of a JSON number, kept so that no digit is lost."""
+
+    __slots__ = ()
+
+    @property
+    def is_integer(self) -> bool:
+        return self.removeprefix("-").isdigit()
+
+
+Json: TypeAlias = "dict[str, Json] | list[Json] | str | bool | None"
+
+_DECODER: Final = json.JSONDecoder(parse_float=Number, parse_int=Number, parse_constant=Number)
+
+
+def select_objects(values: pa.Array) -> tuple[pa.Array, pa.Array]:
+    """Return a mask of the binary values that look like JSON objects, and those values without outer whitespace."""
+    trimmed = pc.ascii_trim(values.view(pa.string()), _WHITESPACE).view(pa.binary())
+    mask = pc.and_(pc.starts_with(trimmed, "{"), pc.ends_with(trimmed, "}")).fill_null(fill_value=False)
+    return mask, trimmed if mask.false_count == 0 else trimmed.filter(mask)
+
+
+def parse_objects(objects: pa.Array, schema: pa.Schema, *, unknown: Literal["ignore", "error"]) -> pa.Table:
+    """Parse a non-empty result of `select_objects`. Raise `pa.ArrowInvalid` unless every value fits the schema."""
+    objects.cast(pa.string())  # Arrow's reader does not check the encoding.
+    whole = pa.ListArray.from_arrays(np.array([0, len(objects)], dtype=np.int32), objects)
+    text = pc.binary_join(whole, b"\n")[0].as_buffer()
+    # The reader cuts a block at its last newline, which must not lie inside a value.
+    content = pa.py_buffer(b"".join((text, b"\n")))
+    table = pa.json.read_json(
+        pa.BufferReader(content),
+        read_options=pa.json.ReadOptions(use_threads=False, block_size=content.size + 1),
+        parse_options=pa.json.ParseOptions(explicit_schema=schema, unexpected_field_behavior=unknown),
+    )
+    if table.num_rows != len(objects):
+        raise pa.ArrowInvalid("a value holds several JSON documents")
+    return table
+
+
+def by_halves(
+    objects: pa.Array, attempt: Callable[[pa.Array], Result], *, rows_min: int = ROWS_IN_PYTHON_MAX
+) -> Iterator[tuple[pa.Array, Result | None]]:
+    """Yield consecutive ranges with the result of `attempt`, or with None for a small range that it rejects."""
+    if not len(objects):
+        return
+    try:
+        result = attempt(objects)
+    except pa.ArrowInvalid:
+        result = None
+    if result is not None or len(objects) <= rows_min:
+        yield objects, result
+        return
+    middle = len(objects) // 2
+    yield from by_halves(objects[:middle], attempt, rows_min=rows_min)
+    yield from by_halves(objects[middle:], attempt, rows_min=rows_min)
+
+
+def load_object(value: bytes) -> "dict[str, Json] | None":
+    """Parse one value in Python. Return None unless it is a JSON object."""
+    try:
+        found = _DECODER.decode(value.decode())
+    except (ValueError, RecursionError):
+        return None
+    return found if isinstance(found, dict) else None

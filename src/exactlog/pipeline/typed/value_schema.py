@@ -1,0 +1,70 @@
+"""The option `valueSchema`: its fields, and the column names of a typed read.
+
+Spark parses the types. A data source runs without a JVM, so this module only splits the DDL into fields.
+"""
+
+import re
+from collections.abc import Collection, Iterator
+from typing import Final
+
+from exactlog.core.model.errors import ExactlogError
+
+INFER: Final = "infer"
+CORRUPT: Final = "_corrupt_record"
+"""The column that holds a value that does not parse. This is Spark's default name for it."""
+
+DDL_HINT: Final = 'Write it as "id BIGINT, name STRING, tags ARRAY<STRING>", or as "infer".'
+
+_TOKEN: Final = re.compile(r"""`(?:[^`]|``)*`|'(?:[^'\\]|\\.)*'|"(?:[^"\\]|\\.)*"|.""", re.DOTALL)
+_FIELD: Final = re.compile(r"\s*(?:`(?P<quoted>(?:[^`]|``)+)`|(?P<plain>\w+)\b)\s*:?\s*(?P<type>\w.*?)\s*", re.DOTALL)
+_STRUCT: Final = re.compile(r"\s*struct\s*<(.*)>\s*", re.DOTALL | re.IGNORECASE)
+
+
+class ValueSchemaError(ExactlogError):
+    """The schema for JSON values is invalid or unsupported, or cannot be inferred."""
+
+    code = "invalid-schema"
+
+
+def is_inferred(schema: str | None) -> bool:
+    return schema is not None and schema.strip().lower() == INFER
+
+
+def split_fields(ddl: str) -> dict[str, str]:
+    """Return the type of each top-level field as text. Raises `ValueSchemaError`."""
+    struct = _STRUCT.fullmatch(ddl)
+    fields: dict[str, str] = {}
+    for text in _top_level_parts(struct[1] if struct else ddl):
+        match = _FIELD.fullmatch(text)
+        if match is None:
+            raise ValueSchemaError(f"the value schema {ddl!r} is not valid Spark DDL at {text!r}", hint=DDL_HINT)
+        name = match["plain"] or match["quoted"].replace("``", "`")
+        if name.lower() == CORRUPT or name.lower() in map(str.lower, fields):
+            raise ValueSchemaError(
+                f"the value schema would give two columns the name {name}",
+                hint=f"Spark ignores the case of names, and {CORRUPT} is added as a separate column.",
+            )
+        fields[name] = match["type"]
+    return fields
+
+
+def quote(name: str) -> str:
+    return "`" + name.replace("`", "``") + "`"
+
+
+def log_column_name(name: str, field_names: Collection[str]) -> str:
+    """Return the name of a log column in a typed read. It gains `_` in front if a field of the value has its name."""
+    taken = {field.lower() for field in field_names}
+    while name.lower() in taken:
+        name = f"_{name}"
+    return name
+
+
+def _top_level_parts(ddl: str) -> Iterator[str]:
+    depth = start = 0
+    for token in _TOKEN.finditer(ddl):
+        depth += (token[0] in {"<", "("}) - (token[0] in {">", ")"})
+        if token[0] == "," and not depth:
+            yield ddl[start : token.start()]
+            start = token.end()
+    yield ddl[start:]
