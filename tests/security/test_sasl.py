@@ -11,6 +11,7 @@ import time
 import pytest
 
 from exactlog.core.model.error_code import ErrorCode
+from exactlog.core.model.errors import ConfigError
 from exactlog.core.protocol.messages.api_versions import ApiVersionsRequest
 from exactlog.core.protocol.messages.describe_configs import DescribeConfigsRequest, DescribeConfigsResource
 from exactlog.core.protocol.messages.metadata import MetadataRequest
@@ -208,6 +209,13 @@ def test_changed_password_ends_the_old_one_although_it_was_cached():
         assert login(USERS["bob"]) == 0
         admin.add_users("bob", mechanism=ScramMechanism.SHA_512)
         assert (login(USERS["bob"]), login(PASSWORD)) == (FAILED, 0)
+
+
+def test_conflicting_passwords_are_not_quoted():
+    with pytest.raises(ConfigError) as raised:
+        load_config(overrides=[("ssl.key.password", "one-s3cret"), ("ssl.key.password", "other-s3cret")])
+
+    assert "s3cret" not in str(raised.value)
 
 
 def test_passwords_appear_in_no_log_response_repr_or_file(caplog):

@@ -7,6 +7,7 @@ from typing import Protocol
 
 from msgspec import Struct
 
+from exactlog.broker.security.failures import log_denial
 from exactlog.broker.services import Address, BrokerServices, ClusterView
 from exactlog.core.codec.message_schema import Message
 from exactlog.core.codec.wire_types import Buffer
@@ -61,7 +62,10 @@ class RequestContext(Struct, eq=False):
             return True
         connection = self._connection
         requester = Requester(connection.principal, connection.peer.host, self.client_id)
-        return self.broker.authorizer.is_allowed(requester, operation, resource_type, name)
+        if self.broker.authorizer.is_allowed(requester, operation, resource_type, name):
+            return True
+        log_denial(requester, operation, resource_type, name)
+        return False
 
     def allows_any_topic(self, operation: Operation) -> bool:
         """Return whether the client may perform the operation on some topic. With ACLs, it need not exist yet."""

@@ -25,6 +25,8 @@ COMMANDS: Final = {
     "journal": ("exactlog.cli.commands.journal", "Append to, read and replicate event journals."),
     "pipeline": ("exactlog.cli.commands.pipeline", "Run Apache Spark jobs that export, analyze or copy a log."),
     "cluster": ("exactlog.cli.commands.cluster", "Create a cluster, add members and show its state."),
+    "user": ("exactlog.cli.commands.user", "Add, list and delete users."),
+    "acl": ("exactlog.cli.commands.acl", "Add, list and delete ACLs."),
     "doctor": ("exactlog.cli.commands.doctor", "Diagnose this machine and a running broker."),
     "completion": ("exactlog.cli.commands.completion", "Print a shell completion script."),
 }

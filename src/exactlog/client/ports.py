@@ -26,6 +26,7 @@ from exactlog.client.groups import (
     MemberSettings,
 )
 from exactlog.client.produced import ProducedRecord, ProducerIdentity
+from exactlog.client.security_admin import SecurityAdmin
 from exactlog.client.transactions import (
     TRANSACTION_TIMEOUT_MS_DEFAULT,
     SharedTransaction,
@@ -502,6 +503,10 @@ class Transactional(Protocol):
 
 class Client(Admin, GroupAdmin, TransactionAdmin, Producer, Transactional, Consumer, Protocol):
     """A client of one cluster. It connects on first use, and leaving the context closes it."""
+
+    @property
+    def security(self) -> SecurityAdmin:
+        """Manages users and ACLs."""
 
     async def close(self) -> None:
         """Close every connection."""

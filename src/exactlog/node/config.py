@@ -20,7 +20,7 @@ from exactlog.core.config.broker_configs import (
     validate_broker_config,
 )
 from exactlog.core.config.broker_keys import BROKER_CONFIG_KEYS
-from exactlog.core.config.definition import ConfigKey, InvalidConfig, format_config_value, unknown_key_hint
+from exactlog.core.config.definition import ConfigKey, ConfigType, InvalidConfig, format_config_value, unknown_key_hint
 from exactlog.core.model.errors import ConfigError
 from exactlog.core.text.decoding import InputError, decode_text
 
@@ -105,9 +105,10 @@ def _one_layer(layer: list[Setting]) -> dict[str, Setting]:
 
 def _reject_conflict(one: Setting | None, other: Setting) -> None:
     if one is not None and one.text.strip() != other.text.strip():
+        first, second = ("one", "another") if other.key.type is ConfigType.PASSWORD else (one.text, other.text)
         raise ConfigError(
             f"configuration {other.key.name} has two different values: "
-            f"{one.text} (from {one.source}) and {other.text} (from {other.source})",
+            f"{first} (from {one.source}) and {second} (from {other.source})",
             hint="Keep one of them.",
         )
 

@@ -51,6 +51,8 @@ class Security:
 
     def certificate(self, name: str, *, expired: bool = False) -> str:
         """Issue a certificate for the user and for this machine. Return a PEM file with its key and itself."""
+        from cryptography.hazmat.primitives import serialization  # noqa: PLC0415  it comes with trustme
+
         validity = [datetime(year, 1, 1, tzinfo=UTC) if expired else None for year in (2001, 2002)]
         issued = self._authority.issue_cert(
             *("localhost", "127.0.0.1", "::1"),
@@ -60,9 +62,12 @@ class Security:
             not_before=validity[0],
             not_after=validity[1],
         )
-        path = str(self._directory / f"{os.urandom(8).hex()}.pem")
-        issued.private_key_and_cert_chain_pem.write_to_path(path)
-        return path
+        key = serialization.load_pem_private_key(issued.private_key_pem.bytes(), None).private_bytes(
+            serialization.Encoding.PEM, serialization.PrivateFormat.PKCS8, serialization.NoEncryption()
+        )  # the only format that Kafka's Java client reads
+        path = self._directory / f"{os.urandom(8).hex()}.pem"
+        path.write_bytes(key + issued.cert_chain_pems[0].bytes())
+        return str(path)
 
     def principal(self, user: str) -> str:
         """Return the name by which ACLs refer to the user."""

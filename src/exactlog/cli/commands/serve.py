@@ -65,7 +65,9 @@ class CannotStartError(ExactlogError):
 @click.option("--host", help="Address to listen on. Default: 127.0.0.1.")
 @click.option("--port", type=int, help="Port to listen on; 0 picks a free one. Default: 9092.")
 @click.option("--http-port", type=int, help="Serve the HTTP API, metrics and console on this port; 0 picks a free one.")
-@click.option("--http-host", help="Address for HTTP. Default: 127.0.0.1. Any other network requires http.token.")
+@click.option(
+    "--http-host", help="Address for HTTP. Default: 127.0.0.1. Any other network requires users or http.token."
+)
 @click.option("--advertised", metavar="HOST:PORT", help="Address that the broker advertises to clients.")
 @click.option("--node-id", type=int, help="Broker id. Default: 1.")
 @click.option(
@@ -163,11 +165,13 @@ def announce(node: RunningNode, config: BrokerConfig, settings: Settings, *, is_
     if node.http_url is not None:
         settings.say(f"the console and the HTTP API are at {node.http_url}")
     settings.say(f"records are kept {store}; cluster {node.cluster_id}, node {node.node_id}")
-    if config.host in ANY_ADDRESS and not config.advertised:
-        settings.say(
-            f"warning: the broker advertises {config.host}, which other machines cannot reach; set --advertised "
-            "HOST:PORT"
-        )
+    for listener in config.client_listeners:
+        if listener.host in ANY_ADDRESS and listener.advertised is None:
+            advice = f"advertised.listeners={listener.name}://" if config.listeners else "--advertised "
+            settings.say(
+                f"warning: the broker advertises {listener.host}, which other machines cannot reach; set {advice}"
+                "HOST:PORT"
+            )
     settings.say("Ctrl-C stops it")
     if is_ready_printed:
         write_line(ready_line(node, config))

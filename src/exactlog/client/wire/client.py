@@ -20,6 +20,7 @@ from exactlog.client.wire.group_consumer import WireGroupConsumer
 from exactlog.client.wire.group_membership import GroupMembership
 from exactlog.client.wire.producer import WireProducer
 from exactlog.client.wire.retries import retry
+from exactlog.client.wire.security_admin import WireSecurityAdmin
 from exactlog.client.wire.transaction_admin import WireTransactionAdmin
 from exactlog.client.wire.transaction_part import WireTransactionPart
 from exactlog.client.wire.transactional_producer import WireTransactionalProducer
@@ -64,6 +65,7 @@ class WireClient:
         self.describe_producers = transaction_admin.describe_producers
         self.fence_producers = transaction_admin.fence_producers
         self.write_abort_marker = transaction_admin.write_abort_marker
+        self.security = WireSecurityAdmin(self._cluster, settings)
         producer = WireProducer(self._cluster, settings)
         self.produce = producer.produce
         self.init_producer_id = producer.init_producer_id
