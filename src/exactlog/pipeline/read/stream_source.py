@@ -7,6 +7,7 @@ from typing import NamedTuple, Protocol
 from msgspec.structs import replace
 
 from exactlog.core.deltalog.log_path import DELTA_LOG_DIRECTORY, print_commit_name
+from exactlog.core.deltalog.table_segments import last_rewritten
 from exactlog.core.model.errors import VersionExpiredError
 from exactlog.core.model.ids import TopicPartition
 from exactlog.pipeline.read.admission import Sizes
@@ -135,7 +136,9 @@ class StreamedDirectory(PathSource):
             known_from = table.first_added(oldest)
         except VersionExpiredError:  # Only a checkpoint remains of it, which does not say what it added.
             known_from = table.bounds(oldest).end_offset
-        if position.offset < known_from:
+        # A broker expires the versions of compacted records, and the stream reads what is left of them.
+        compacted = last_rewritten(table.snapshot().segments)
+        if position.offset < known_from and (compacted is None or compacted.next_offset < known_from):
             raise StreamVersionExpiredError(
                 f"the stream is at {describe_position(position)} in topic {topic_partition.topic}, partition "
                 f"{topic_partition.partition}, but unread versions before {oldest} have been vacuumed",

@@ -26,6 +26,7 @@ from exactlog.storage.deltalog.table_reader import TableReader, open_table
 from exactlog.storage.fs.filesystem import OsFilesystem
 from exactlog.storage.maintenance.vacuum import vacuum
 from exactlog.testing import Broker
+from tests.support.maintained_nodes import maintained
 from tests.support.partitions import TOPIC_ID, DataDirectory
 from tests.support.stream_queries import StreamQuery, through_json
 from tests.support.transactions import TransactionalWriter
@@ -471,6 +472,20 @@ def test_vacuumed_unread_versions_fail_the_stream(log):
     ) as told:
         query.restart().run_batch()
     assert f"startingVersion {oldest}" in told.value.hint
+
+
+async def test_stream_continues_after_a_broker_compacts_its_records_and_expires_their_versions(tmp_path):
+    async with maintained(tmp_path, filesystem=OsFilesystem()) as node:
+        await node.write(b"a", b"100")
+        query = StreamQuery(path=str(tmp_path))
+        query.run_batch()
+        await node.write_rounds(12)
+        await node.clean()
+        await node.sweep()
+        await node.retain()
+        assert node.table().oldest_version > 1
+        query.restart().run_batch()
+    assert values_of(query) == [100, 10, 11, 11]
 
 
 def test_versions_before_the_next_one_may_be_vacuumed(log):
