@@ -47,7 +47,6 @@ class InputReader:
         self.bytes_read = 0
         self._stream = stream
         self._options = options
-        self._say = say
         hint = (
             f"{ENCODING_HINT} Binary lines need produce --format raw." if options.format == "lines" else ENCODING_HINT
         )
@@ -57,7 +56,7 @@ class InputReader:
             arrays or (Arrays.ALL if options.format == "json" else Arrays.DOCUMENT),
             hint="If the input is not JSON, choose another --format.",
         )
-        self._csv = CsvReader(separator=options.separator, skip_lines=options.skip_lines)
+        self._csv = CsvReader(separator=options.separator, skip_lines=options.skip_lines, note=say)
 
     def size(self) -> int | None:
         """Return the size of a regular file, or None for any other input."""
@@ -89,11 +88,7 @@ class InputReader:
             return self._lines.feed(text.encode(), is_last=is_last)
         if self._options.format != "csv":
             return [(line, _compact(value, line)) for line, value in self._json.feed(text, is_last=is_last)]
-        is_detecting = self._csv.layout is None and self._options.skip_lines is None
-        rows = self._csv.feed(text, is_last=is_last)
-        if is_detecting and (layout := self._csv.layout) is not None and layout.header_line > 1:
-            self._say(f"the header is in line {layout.header_line}; the lines above it are skipped")
-        return [(line, msgspec.json.encode(row)) for line, row in rows]
+        return [(line, msgspec.json.encode(row)) for line, row in self._csv.feed(text, is_last=is_last)]
 
 
 def _compact(value: str, line: int) -> bytes:

@@ -3,7 +3,7 @@
 import csv
 import re
 from collections import Counter
-from collections.abc import Iterator, Sequence
+from collections.abc import Callable, Iterator, Sequence
 from itertools import islice
 from typing import Final
 
@@ -18,6 +18,7 @@ _DOUBTFUL_ROWS: Final = 10
 _LAYOUT_HINT: Final = "If the header or the separator was not recognized, set --skip-lines or --separator."
 _DECLARATION: Final = re.compile(r'"?sep=(.)"?\n?')  # Excel's way to state the separator
 _NUMBER: Final = re.compile(r"\s*[-+]?[0-9]+([.,][0-9]+)*\s*")
+_TOTAL: Final = re.compile(r"\s*(grand |sub)?totals?:?\s*", re.IGNORECASE)
 _YEAR: Final = re.compile(r"(19|20)[0-9][0-9]")
 
 
@@ -64,11 +65,21 @@ def detect_layout(text: str, *, separator: str | None = None, skip_lines: int | 
 class CsvReader:
     """Turns chunks of text from `TextDecoder` into rows. Every cell stays text.
 
+    It calls `note` about skipped titles, and about a row that is kept although it may not be data.
+
     Attributes:
         layout: None until the header and one row have arrived, or the input has ended.
     """
 
-    def __init__(self, *, separator: str | None = None, skip_lines: int | None = None) -> None:
+    def __init__(
+        self,
+        *,
+        separator: str | None = None,
+        skip_lines: int | None = None,
+        note: Callable[[str], None] = lambda _: None,
+    ) -> None:
+        self._note = note
+        self._has_seen_total = False
         self.layout: CsvLayout | None = None
         self._separator = separator
         self._skip_lines = skip_lines
@@ -89,6 +100,7 @@ class CsvReader:
                 if found is not None and (is_last or _is_settled(found[1])):
                     self.layout = _layout_of(*found, is_header_stated=self._skip_lines is not None)
                     self._line = self.layout.header_line
+                    self._note_layout(lines, found[1])
                     del lines[: self._line - 1]
             if self.layout is not None:
                 first = self._line
@@ -97,6 +109,13 @@ class CsvReader:
                 self._text = "".join(lines[self._line - first :]) + self._text[end:]
         check_length(len(self._text), line=self._line)
         return rows
+
+    def _note_layout(self, lines: list[str], rows: list[_Row]) -> None:
+        header, *data = rows
+        if self._skip_lines is None and not _is_blank(lines[: header.line - 1]):
+            self._note(f"the header is in line {header.line}; the lines above it are skipped")
+        if data and "" in data[0].cells and _labels_numbers(data[0], data[1:]):
+            self._note(f"line {data[0].line} looks like units or a second header, but is read as data")
 
     def _read(self, lines: list[str], layout: CsvLayout, *, is_last: bool) -> Iterator[tuple[int, dict[str, str]]]:
         first, header, width = self._line, list(layout.columns), len(layout.columns)
@@ -113,6 +132,9 @@ class CsvReader:
                         f"{width}, separated by {layout.separator!r}",
                         hint=f"Quote a field that contains the separator. {_LAYOUT_HINT}",
                     )
+                if not self._has_seen_total and _TOTAL.fullmatch(cells[0]):
+                    self._has_seen_total = True
+                    self._note(f"line {line} looks like a total, but is read as data")
                 yield line, dict(zip(header, cells, strict=False))
         except csv.Error as error:
             self._is_in_quotes = "unexpected end" in str(error)
@@ -188,17 +210,23 @@ def _without_titles(rows: list[_Row]) -> list[_Row]:
 def _is_title(rows: list[_Row], usual_extent: int) -> bool:
     row, following, *data = rows
     is_set_apart = following.line > row.line + 1 + "".join(row.cells).count("\n")
+    if "" in row.cells[1:usual_extent] and all(following.cells[:usual_extent]) and _labels_numbers(following, data):
+        return True  # merged cells that group the columns
     if row.extent < usual_extent:
         is_prose = row.cells[0].startswith("#") or any(cell.startswith(" ") for cell in row.cells[1:])
         return row.extent == 1 or is_set_apart or is_prose or 2 * row.extent <= usual_extent
     # A title as wide as the table shows only in the row after it, which has names above the columns of numbers.
-    names = [
-        name
-        for index, name in enumerate(following.cells)
+    return is_set_apart and _labels_numbers(following, data) and data[0].line == following.line + 1
+
+
+def _labels_numbers(row: _Row, data: Sequence[_Row]) -> bool:
+    """Return whether `row` has text, and no number, above the columns in which `data` has only numbers."""
+    labels = [
+        label
+        for index, label in enumerate(row.cells)
         if data and all(_NUMBER.fullmatch("".join(other.cells[index : index + 1])) for other in data)
     ]
-    is_data_contiguous = bool(data) and data[0].line == following.line + 1
-    return is_set_apart and is_data_contiguous and bool(names) and all(name[:1].isalpha() for name in names)
+    return any(labels) and not any(map(_NUMBER.fullmatch, labels))
 
 
 def _layout_of(separator: str, rows: list[_Row], *, is_header_stated: bool) -> CsvLayout:

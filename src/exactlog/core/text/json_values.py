@@ -120,7 +120,8 @@ class JsonSplitter:
             if not is_last and text.find("\n", error.pos) < 0:  # no token spans lines, so only the last can be cut off
                 return False
             line = self._line + text.count("\n", start, error.pos)
-            reason = error.msg.removesuffix(" at").removesuffix(" starting")
+            found = text[error.pos : error.pos + 20].partition("\n")[0]
+            reason = f"{error.msg.removesuffix(' at').lower()} at {repr(found) if found else 'the end of the line'}"
             raise self._invalid(reason if line == self._line else f"{reason} in line {line}") from None
         if not is_last and _NUMBER_TAIL.match(text, end):
             return False

@@ -124,6 +124,21 @@ def test_csv_titles_with_separators_are_skipped():
     assert detect_layout("Payments, March\n\nname,sum\na,1\nb,2\n").header_line == 3
 
 
+@pytest.mark.parametrize(
+    ("text", "names", "line"),
+    [
+        ("Who,,Money\nname,city,sum\na,x,1\n", ["a"], 2),
+        ("name,sum\n,EUR\na,1\n", ["", "a"], 2),
+        ("name,sum\na,1\nTotal,1\n", ["a", "Total"], 3),
+    ],
+)
+def test_csv_group_headers_units_and_totals_are_noted(text, names, line):
+    notes = []
+
+    assert [row["name"] for _, row in feed(CsvReader(note=notes.append), text)] == names
+    assert [f"line {line}" in note for note in notes] == [True]
+
+
 def test_csv_with_one_column_keeps_every_row():
     assert [row["note"] for _, row in feed(CsvReader(), "note\na;b\nc\nd|e\n")] == ["a;b", "c", "d|e"]
 
