@@ -14,7 +14,7 @@ from collections.abc import Callable
 from typing import Any, Final, NamedTuple, Protocol, cast
 
 from exactlog.core.model.authorization import ANONYMOUS
-from exactlog.network.frames import FrameReceiver, FrameSizeError
+from exactlog.network.frames import FrameReceiver, FrameSizeError, PartialFrames
 from exactlog.network.limits import NetworkLimits
 from exactlog.network.network_metrics import NetworkMetrics
 from exactlog.network.outgoing import Part, write_parts
@@ -104,6 +104,8 @@ class ConnectionOwner(Protocol):
     @property
     def receive_buffer(self) -> memoryview: ...
     @property
+    def partial_frames(self) -> PartialFrames: ...
+    @property
     def is_vectored(self) -> bool: ...
     @property
     def is_reading_paused(self) -> bool: ...
@@ -184,7 +186,9 @@ class Connection(asyncio.BufferedProtocol):
         self.is_noted_unwritten = False  # maintained by the server
         self._owner = owner
         self._transport: asyncio.Transport | None = None
-        self._receiver = FrameReceiver(owner.receive_buffer, frame_bytes_max=owner.limits.frame_bytes_max)
+        self._receiver = FrameReceiver(
+            owner.receive_buffer, owner.partial_frames, self._evict, frame_bytes_max=owner.limits.frame_bytes_max
+        )
         self._replies: deque[Reply] = deque()  # one per frame whose response is not yet collected, oldest first
         self._outgoing: list[Part] = []  # collected responses, to be written together
         self._outgoing_bytes = 0
@@ -436,6 +440,10 @@ class Connection(asyncio.BufferedProtocol):
         level = logging.DEBUG if error.foreign_protocol or self._login is not None else logging.WARNING
         _logger.log(level, "connection %d from %s closed: %s", self.id, self.peer, error)
         self.close("frame-size")
+
+    def _evict(self) -> None:
+        _logger.warning("connection %d from %s closed: incomplete frames use too much memory", self.id, self.peer)
+        self.close("frame-memory")
 
     def _fail(self) -> None:
         self._owner.metrics.handler_errors.inc()

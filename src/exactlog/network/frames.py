@@ -6,6 +6,7 @@ copied to a new buffer and the rest is received directly into it. The handler ow
 """
 
 import struct
+from collections.abc import Callable
 from typing import Final
 
 from exactlog.core.model.errors import DecodeError
@@ -61,15 +62,59 @@ def name_foreign_protocol(first_bytes: bytes) -> str | None:
     return _FIRST_WORDS.get(first_bytes[:4])
 
 
+class PartialFrames:
+    """Limits the memory of the incomplete frames of all connections.
+
+    Above the limit, the frame with the largest buffer is evicted, and of equal ones the newest. No connection ever
+    waits for memory, so stalled senders cannot block others, and the oldest of several large frames can finish.
+    """
+
+    def __init__(self, bytes_max: int) -> None:
+        self.byte_count = 0
+        self._bytes_max = bytes_max
+        self._sizes: dict[Callable[[], None], int] = {}  # oldest frame first
+
+    def set_size(self, evict: Callable[[], None], size: int) -> None:
+        """Record the size of a frame's buffer. `evict` identifies the frame, and must discard it when called."""
+        self.byte_count += size - self._sizes.get(evict, 0)
+        self._sizes[evict] = size
+        while self.byte_count > self._bytes_max:
+            largest = max(reversed(self._sizes), key=self._sizes.__getitem__)
+            self.remove(largest)
+            largest()
+
+    def remove(self, evict: Callable[[], None]) -> None:
+        self.byte_count -= self._sizes.pop(evict, 0)
+
+
 class FrameReceiver:
     """The receiving half of a connection. Call `get_buffer`, `advance`, then `next_frame` until it returns None.
 
     A caller that stops earlier must call `detach`, because another connection will overwrite the shared buffer.
+
+    Args:
+        partial_frames: counts the incomplete frame's buffer.
+        evict: closes the connection and calls `clear`, if `partial_frames` needs the memory.
     """
 
-    __slots__ = ("_end", "_filled", "_frame", "_frame_size", "_position", "_shared", "_source", "frame_bytes_max")
+    __slots__ = (
+        "_end",
+        "_evict",
+        "_filled",
+        "_frame",
+        "_frame_size",
+        "_partial_frames",
+        "_position",
+        "_shared",
+        "_source",
+        "frame_bytes_max",
+    )
 
-    def __init__(self, shared: memoryview, *, frame_bytes_max: int) -> None:
+    def __init__(
+        self, shared: memoryview, partial_frames: PartialFrames, evict: Callable[[], None], *, frame_bytes_max: int
+    ) -> None:
+        self._partial_frames = partial_frames
+        self._evict = evict
         self._shared = shared
         self.frame_bytes_max = frame_bytes_max
         self._frame: bytearray | None = None  # the incomplete frame, which may not have its full size yet
@@ -130,6 +175,7 @@ class FrameReceiver:
 
     def clear(self) -> None:
         """Discard all received bytes."""
+        self._partial_frames.remove(self._evict)
         self._frame = None
         self._source = _EMPTY
         self._position = self._end = 0
@@ -138,9 +184,15 @@ class FrameReceiver:
         """Return the incomplete frame if it is now complete. At most a partial size prefix remains unparsed."""
         if self._position < self._end:
             self.detach()
-        if self._filled < self._frame_size:
+        frame = self._frame
+        if frame is None:
             return None
-        frame, self._frame = self._frame, None
+        if self._filled < self._frame_size:
+            # The buffer grows in `get_buffer`, but a connection cannot be closed safely from there.
+            self._partial_frames.set_size(self._evict, len(frame))
+            return None
+        self._partial_frames.remove(self._evict)
+        self._frame = None
         return frame
 
     def _begin_frame(self, size: int, start: int) -> None:
@@ -150,3 +202,4 @@ class FrameReceiver:
         self._frame[: self._filled] = self._source[start : self._end]
         self._position = self._end
         self.detach()
+        self._partial_frames.set_size(self._evict, len(self._frame))

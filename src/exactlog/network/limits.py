@@ -7,6 +7,7 @@ from exactlog.core.model.limits import (
     CONNECTION_IDLE_MS_MAX,
     CONNECTIONS_MAX,
     FRAME_BYTES_MAX,
+    PARTIAL_FRAME_BYTES_MAX,
     PENDING_BYTES_PER_CONNECTION_MAX,
     REQUESTS_IN_FLIGHT_PER_CONNECTION_MAX,
 )
@@ -17,6 +18,8 @@ class NetworkLimits(msgspec.Struct, frozen=True, kw_only=True):
 
     Attributes:
         frame_bytes_max: a frame that declares a larger size closes its connection (`socket.request.max.bytes`).
+        partial_frame_bytes_max: the memory for the incomplete frames of all connections; see `PartialFrames`. At least
+            twice `frame_bytes_max` is allowed.
         connections_max: further connections are closed as soon as they are accepted (`connections.max`).
         idle_ms_max: a connection with no traffic and no request in flight for this long is closed
             (`connections.max.idle.ms`).
@@ -28,6 +31,7 @@ class NetworkLimits(msgspec.Struct, frozen=True, kw_only=True):
     """
 
     frame_bytes_max: int = FRAME_BYTES_MAX
+    partial_frame_bytes_max: int = PARTIAL_FRAME_BYTES_MAX
     connections_max: int = CONNECTIONS_MAX
     idle_ms_max: int = CONNECTION_IDLE_MS_MAX
     requests_in_flight_max: int = REQUESTS_IN_FLIGHT_PER_CONNECTION_MAX

@@ -13,6 +13,7 @@ from exactlog.core.model.errors import ExactlogError, InvariantError
 from exactlog.core.model.limits import RECEIVE_BUFFER_BYTES, SHUTDOWN_LINGER_MS
 from exactlog.core.model.metrics import Registry
 from exactlog.network.connection import Connection, FrameHandler
+from exactlog.network.frames import PartialFrames
 from exactlog.network.limits import NetworkLimits
 from exactlog.network.network_metrics import NetworkMetrics
 
@@ -48,6 +49,7 @@ class TcpServer:
             read_pending_bytes=lambda: self.pending_bytes,
         )
         self.receive_buffer = memoryview(bytearray(RECEIVE_BUFFER_BYTES))
+        self.partial_frames = PartialFrames(max(limits.partial_frame_bytes_max, 2 * limits.frame_bytes_max))
         self.is_vectored = False
         self.is_reading_paused = False
         self._clock = clock

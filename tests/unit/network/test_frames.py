@@ -6,14 +6,19 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from exactlog.network.frames import FrameReceiver, FrameSizeError, name_foreign_protocol
+from exactlog.network.frames import FrameReceiver, FrameSizeError, PartialFrames, name_foreign_protocol
 from tests.unit.network.harness import framed
 
 SHARED_BYTES = 64
 
 
 def receiver(shared: bytearray | None = None, *, frame_bytes_max: int = 1_000_000) -> FrameReceiver:
-    return FrameReceiver(memoryview(shared or bytearray(SHARED_BYTES)), frame_bytes_max=frame_bytes_max)
+    return FrameReceiver(
+        memoryview(shared or bytearray(SHARED_BYTES)),
+        PartialFrames(2**31),
+        pytest.fail,
+        frame_bytes_max=frame_bytes_max,
+    )
 
 
 def feed(target: FrameReceiver, received: bytes) -> list[bytearray]:
