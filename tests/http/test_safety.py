@@ -102,6 +102,7 @@ INVALID_BODIES = {
     "bad base64": {"records": [{"value": {"base64": "!"}}]},
     "not UTF-8": b'{"records": [{"value": {"json": "\xff"}}]}',
     "lone surrogate": b'{"records": [{"value": "\\ud800"}]}',
+    "too many headers": {"records": [{"headers": [["", None]] * (limits.HEADERS_PER_REQUEST_MAX + 1)}]},
     "too many records": {"records": [{}] * (limits.RECORDS_PER_REQUEST_MAX + 1)},
     "too deep": nested(limits.JSON_DEPTH_MAX + 1),
     "far too deep": nested(200_000),

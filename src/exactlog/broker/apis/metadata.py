@@ -113,8 +113,8 @@ def _may_describe(name: str, context: RequestContext) -> bool:
 def _requested(topics: Iterable[MetadataRequestTopic]) -> list[MetadataRequestTopic]:
     """Return the requested topics without duplicates. If any has an id, those without one are dropped."""
     named = dict.fromkeys(topics)
-    by_id = [topic for topic in named if topic.topic_id != ZERO_UUID]
-    return by_id or list(named)
+    by_id = {topic.topic_id: topic for topic in named if topic.topic_id != ZERO_UUID}
+    return list(by_id.values() or named)
 
 
 def _respond(request: MetadataRequest, context: RequestContext, errors: Found) -> MetadataResponse:

@@ -13,6 +13,7 @@ from exactlog.cli.diagnostics.broker_checks import check_address, check_cluster
 from exactlog.cli.diagnostics.findings import Finding, Verdict, fail
 from exactlog.cli.diagnostics.machine_checks import (
     check_clock,
+    check_compiled,
     check_disk,
     check_open_files,
     check_packages,
@@ -53,6 +54,7 @@ def doctor(settings: Settings, /, *, data_dir: Path) -> int:
 
 def _findings(settings: Settings, data_dir: Path) -> Iterator[Finding]:
     yield check_python()
+    yield check_compiled()
     yield from check_packages()
     yield from check_disk(data_dir)
     yield check_clock(data_dir, now_s=time.time())

@@ -67,8 +67,7 @@ def check_compiled() -> Finding:
 
 
 def check_packages() -> Iterator[Finding]:
-    """Check that the compiled modules and the optional packages are installed."""
-    yield check_compiled()
+    """Check that the optional packages are installed."""
     for package, (extra, use) in OPTIONAL_PACKAGES.items():
         try:
             yield ok(package, f"{package} {metadata.version(package)} is installed")

@@ -74,7 +74,8 @@ class SegmentFiles:
         """Return a segment with the state that a checkpoint recorded."""
         segment = Segment(self, directory, entry.name, entry.base)
         segment.size = entry.size
-        segment._lacks_timestamps = None  # noqa: SLF001
+        if not 0 < entry.index_entries <= entry.time_index_entries:  # else every index interval has a timestamp
+            segment._lacks_timestamps = None  # noqa: SLF001
         segment.next_offset = entry.next_offset
         segment.max_timestamp = segment.data_max_timestamp = entry.max_timestamp
         segment.index.attach(rows=entry.index_entries, time_rows=entry.time_index_entries)
@@ -287,7 +288,7 @@ class Segment:
     def retention_timestamp(self) -> int:
         """Return `max_timestamp`, corrected by the records of the last batch if its header lacks their timestamp."""
         try:
-            if self.lacks_timestamps():
+            if self.size:
                 position, last = self.locate(self.next_offset - 1)
                 if last.lacks_max_timestamp:
                     records = decode_records(self.read_batch(position, last))
