@@ -8,7 +8,7 @@ import pytest
 
 from exactlog.broker.api_table import API_TABLE
 from exactlog.core.model.error_code import ErrorCode
-from exactlog.core.model.limits import FRAME_BYTES_MAX, REQUEST_WITHOUT_RECORDS_BYTES_MAX
+from exactlog.core.model.limits import FRAME_BYTES_MAX, REQUEST_ENTRIES_MAX, REQUEST_WITHOUT_RECORDS_BYTES_MAX
 from exactlog.core.protocol.api_keys import APIS, ApiKey
 from exactlog.core.protocol.messages.api_versions import ApiVersionsRequest
 from exactlog.core.protocol.messages.metadata import MetadataRequest, MetadataRequestTopic
@@ -214,3 +214,14 @@ def test_valid_request_after_an_invalid_frame_fails(raw):
 
     with pytest.raises((ConnectionClosed, BrokenPipeError, ConnectionResetError)):
         raw.ask(ApiVersionsRequest(), 0)
+
+
+def test_request_with_the_most_entries_is_answered_in_order_and_one_more_closes_the_connection(raw):
+    topics = tuple(MetadataRequestTopic(name=f"t{number}") for number in range(REQUEST_ENTRIES_MAX + 1))
+    within, beyond = (MetadataRequest(topics=each, allow_auto_topic_creation=False) for each in (topics[1:], topics))
+
+    raw.send_all((within, 9), (ApiVersionsRequest(), 0), (beyond, 9))
+
+    assert len(raw.receive().topics) == REQUEST_ENTRIES_MAX
+    assert raw.receive().error_code == 0
+    assert raw.is_closed()

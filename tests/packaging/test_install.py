@@ -1,0 +1,78 @@
+"""A wheel and an install from a git URL run a broker outside the checkout, with and without a C compiler."""
+
+import json
+import os
+import shutil
+import subprocess
+import sys
+import sysconfig
+
+import pytest
+
+from tests.architecture.tree import PROJECT, project_files
+
+pytestmark = [pytest.mark.slow, pytest.mark.timeout(900)]
+
+MAIN_JOB = """
+import json, subprocess, sys
+from pathlib import Path
+import exactlog
+from exactlog.testing import Broker
+
+def cli(broker, *arguments, text=None):
+    command = [Path(sys.executable).with_name("exactlog"), "-b", broker.bootstrap_servers, *arguments]
+    return subprocess.run(command, input=text, stdout=subprocess.PIPE, text=True, check=True).stdout
+
+with Broker("data") as broker:
+    broker.create_topic("flights", config={"compression.type": "zstd"})
+    cli(broker, "produce", "flights", "--transactional-id", "loader", text="UA1545\\nAA1141\\n")
+with Broker("data") as broker:
+    records = [json.loads(line) for line in cli(broker, "consume", "flights", "-o", "jsonl").splitlines()]
+    checks = {row["check"]: row["verdict"] for row in json.loads(cli(broker, "doctor", "-o", "json"))}
+print(json.dumps([exactlog.__file__, [record["value"] for record in records], checks["record scanner"]]))
+"""
+
+
+def run(*command, cwd, **variables):
+    inherited = {name: value for name, value in os.environ.items() if not name.startswith(("EXACTLOG_", "PYTHON"))}
+    finished = subprocess.run(command, cwd=cwd, env=inherited | variables, capture_output=True, text=True, check=False)
+    assert finished.returncode == 0, finished.stdout + finished.stderr
+    return finished.stdout
+
+
+@pytest.fixture
+def clone(tmp_path):
+    """A repository with the project's current files, and without anything compiled."""
+    root = tmp_path / "clone"
+    for path in project_files():
+        target = root / path.relative_to(PROJECT)
+        target.parent.mkdir(parents=True, exist_ok=True)
+        shutil.copy(path, target)
+    run("git", "init", "-q", cwd=root)
+    run("git", "add", ".", cwd=root)
+    run("git", "-c", "user.name=test", "-c", "user.email=test@example.invalid", "commit", "-qm", "Test", cwd=root)
+    return root
+
+
+@pytest.mark.parametrize("has_compiler", [True, False], ids=["compiler", "no-compiler"])
+@pytest.mark.parametrize("source", ["wheel", "git"])
+def test_installed_package_runs_a_transaction_through_a_restart(tmp_path, clone, source, has_compiler):
+    if has_compiler and not shutil.which(sysconfig.get_config_var("CC").split()[0]):
+        pytest.skip("this machine has no C compiler")
+    variables = {} if has_compiler else {"CC": str(tmp_path / "no-such-compiler")}
+    python = tmp_path / "venv" / "bin" / "python"
+    run(sys.executable, "-m", "venv", "--without-pip", tmp_path / "venv", cwd=tmp_path)
+    requirement = f"git+{clone.as_uri()}"
+    if source == "wheel":
+        run(sys.executable, "-m", "pip", "wheel", "--no-deps", "-w", tmp_path, clone, cwd=tmp_path, **variables)
+        (requirement,) = tmp_path.glob("exactlog-*.whl")
+        assert requirement.name.endswith("-py3-none-any.whl") != has_compiler
+    pip = (sys.executable, "-m", "pip", "--python", python)
+    run(*pip, "install", "--no-compile", requirement, cwd=tmp_path, **variables)
+    shutil.rmtree(clone)
+
+    location, values, scanner = json.loads(run(python, "-c", MAIN_JOB, cwd=tmp_path))
+
+    assert location.startswith(str(tmp_path / "venv"))
+    assert values == ["UA1545", "AA1141"]
+    assert scanner == ("ok" if has_compiler else "warn")
