@@ -89,7 +89,7 @@ def check_api(api_key, admin, port, topic, connect=logged_in):
     with connect(port, _user(needs)) as client:
         allowed = client.ask(*request_of(api_key, topic))
 
-    assert _authorization_errors(allowed) == set()
+    assert _authorization_errors(allowed) == set(), allowed
     for missing, response in denied.items():
         expected = missing[2] if len(missing) > 2 else ERRORS[missing[1]]
         if expected == HIDDEN:
@@ -97,7 +97,7 @@ def check_api(api_key, admin, port, topic, connect=logged_in):
             echoes = repr(request_of(api_key, topic)).count(topic.name)
             assert repr(response).count(topic.name) == echoes < repr(allowed).count(topic.name), missing
         else:
-            assert _authorization_errors(response) == {expected}, missing
+            assert _authorization_errors(response) == {expected}, (missing, response)
 
 
 def _without(needs, missing):

@@ -385,7 +385,7 @@ VALID_REQUESTS = {
     ApiKey.DESCRIBE_ACLS: lambda topic, version: _acl(DescribeAclsRequest, topic),
     ApiKey.CREATE_ACLS: lambda topic, version: CreateAclsRequest(creations=(_acl(AclCreation, topic),)),
     ApiKey.DELETE_ACLS: lambda topic, version: DeleteAclsRequest(filters=(_acl(DeleteAclsFilter, topic),)),
-    ApiKey.DESCRIBE_USER_SCRAM_CREDENTIALS: lambda topic, version: DescribeUserScramCredentialsRequest(users=None),
+    ApiKey.DESCRIBE_USER_SCRAM_CREDENTIALS: lambda topic, version: DescribeUserScramCredentialsRequest(),
     ApiKey.ALTER_USER_SCRAM_CREDENTIALS: _alter_user,
 }
 """For each API, a function that builds a request for a topic and a version."""
