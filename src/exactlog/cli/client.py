@@ -20,8 +20,9 @@ def broker_url(settings: Settings, *, option: str = "--bootstrap") -> str:
     """Return the URL of the broker. `option` is named in the hint. Raises `ClientUrlError`."""
     url = f"kafka://{settings.bootstrap}"
     try:
-        bootstrap_addresses(url)
-    except ClientUrlError as error:
+        for address in bootstrap_addresses(url):
+            address.host.encode("idna")  # as the resolver does
+    except (ClientUrlError, UnicodeError) as error:
         # The client's hint describes a URL, but the option takes plain addresses.
         raise ClientUrlError(
             f"{settings.bootstrap!r} is not a valid broker address",

@@ -1,6 +1,5 @@
-"""Errors of the command line, and their output as text or as one line of JSON."""
+"""Errors of the command line."""
 
-from exactlog.cli.formats.output import encode_json, escape_controls
 from exactlog.core.model.error_code import ErrorCode
 from exactlog.core.model.errors import ExactlogError
 
@@ -51,20 +50,3 @@ class PartlyDoneError(ExactlogError):
         super().__init__(message, hint=cause.hint)
         self.retryable = cause.retryable
         self.kafka_error = cause.kafka_error
-
-
-def error_line(error: ExactlogError) -> str:
-    """Format the error as one line of JSON. Keys may be added but are never removed."""
-    fault = {
-        "code": error.code,
-        "message": str(error),
-        "retryable": error.retryable,
-        "kafka_error": None if error.kafka_error is None else int(error.kafka_error),
-        "hint": error.hint,
-    }
-    return encode_json({"error": fault})
-
-
-def error_text(error: ExactlogError) -> str:
-    """Format the error as text, with the hint on a second line."""
-    return "\n  ".join(map(escape_controls, filter(None, (f"exactlog: {error}", error.hint))))

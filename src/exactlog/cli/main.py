@@ -7,9 +7,17 @@ from typing import Final
 import click
 
 from exactlog import __version__
-from exactlog.cli.errors import InternalError, InvalidUsageError, OperatingSystemError, error_line, error_text
+from exactlog.cli.errors import InternalError, InvalidUsageError, OperatingSystemError
 from exactlog.cli.exit_codes import ExitCode, exit_code_of
-from exactlog.cli.formats.output import OutputClosed, discard_output, escape_controls, flush_output, prepare_streams
+from exactlog.cli.formats.output import (
+    OutputClosed,
+    discard_output,
+    error_line,
+    error_text,
+    escape_controls,
+    flush_output,
+    prepare_streams,
+)
 from exactlog.cli.settings import LazyGroup, Settings
 from exactlog.core.model.errors import ExactlogError
 

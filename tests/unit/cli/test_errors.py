@@ -1,6 +1,6 @@
 import json
 
-from exactlog.cli.errors import error_line, error_text
+from exactlog.cli.formats.output import error_line, error_text
 from exactlog.core.model.error_code import ErrorCode
 from exactlog.core.model.errors import DamageError, KafkaError
 

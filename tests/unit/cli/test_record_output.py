@@ -8,8 +8,8 @@ import sys
 import pytest
 
 from exactlog.cli import client as client_module
+from exactlog.cli import progress
 from exactlog.cli.commands import topic as topic_module
-from exactlog.cli.formats import progress
 from exactlog.cli.formats.log_lines import EscapingFormatter
 from exactlog.cli.main import main
 from exactlog.cli.settings import Settings
@@ -141,6 +141,10 @@ def test_unexpected_exception_has_a_traceback_only_on_request(run, monkeypatch):
 
     assert (ran.code, ran.error["code"]) == (1, "internal-error")
     assert "Traceback" in run("topic", "list", "-v").err
+
+
+def test_host_name_that_the_resolver_cannot_encode_is_a_usage_error(run):
+    assert run("-b", "a..b:1", "topic", "list").error["code"] == "invalid-url"
 
 
 def test_refused_connection_does_not_wait_for_the_deadline(run, monkeypatch):

@@ -13,9 +13,9 @@ from exactlog.cli.arguments.positions import Last, Position, parse_position, par
 from exactlog.cli.client import run_with_client
 from exactlog.cli.errors import InvalidUsageError, NotAvailableError
 from exactlog.cli.formats.output import OutputClosed, Row, flush_output
-from exactlog.cli.formats.progress import Progress, is_output_stored
-from exactlog.cli.formats.record_template import record_output, template_option
 from exactlog.cli.formats.records import record_row
+from exactlog.cli.progress import Progress, is_output_stored
+from exactlog.cli.record_output import record_output, template_option
 from exactlog.cli.settings import RecordCommand, Settings
 from exactlog.client.ports import Client, ConsumedRecord, IsolationLevel
 from exactlog.core.model.ids import Offset, TimestampMs, TopicPartition

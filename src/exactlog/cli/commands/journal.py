@@ -2,6 +2,7 @@
 
 import asyncio
 import logging
+import re
 from collections.abc import Awaitable, Callable
 from contextlib import AsyncExitStack
 from typing import BinaryIO, Final, TypeVar
@@ -389,7 +390,7 @@ def purge_expired(settings: Settings, /, *, store: str, topics: tuple[str, ...])
 def _expectation(text: str) -> Expectation | int:
     if text in _EXPECTATIONS:
         return _EXPECTATIONS[text]
-    if not (text.isascii() and text.isdigit()):
+    if not re.fullmatch("[0-9]{1,19}", text):
         raise InvalidUsageError(
             f"invalid --expect {text}: use any, none, exists, or the sequence number of the last event"
         )

@@ -13,9 +13,9 @@ from exactlog.cli.commands.log_audit import repair, verify
 from exactlog.cli.commands.log_compact import compact
 from exactlog.cli.errors import PartlyDoneError
 from exactlog.cli.formats.output import write_object, write_rows
-from exactlog.cli.formats.progress import Progress, is_output_stored
-from exactlog.cli.formats.record_template import record_output, template_option
 from exactlog.cli.formats.records import record_row
+from exactlog.cli.progress import Progress, is_output_stored
+from exactlog.cli.record_output import record_output, template_option
 from exactlog.cli.settings import Group, RecordCommand, Settings
 from exactlog.core.deltalog.commit_format import DeltaCommit
 from exactlog.core.deltalog.log_path import DELTA_LOG_DIRECTORY, parse_partition_directory_name

@@ -7,7 +7,7 @@ import msgspec
 
 from exactlog.cli.errors import PartlyDoneError
 from exactlog.cli.formats.output import write_rows
-from exactlog.cli.formats.progress import Progress
+from exactlog.cli.progress import Progress
 from exactlog.cli.settings import Command, Settings
 from exactlog.core.model.errors import ExactlogError
 

@@ -14,8 +14,8 @@ from exactlog.cli.client import run_with_client
 from exactlog.cli.errors import InvalidUsageError, PartlyDoneError, PayloadDiffersError, VersionConflictError
 from exactlog.cli.formats.input import InputFormat, InputReader
 from exactlog.cli.formats.output import Row, RowPrinter, flush_output
-from exactlog.cli.formats.progress import Progress
 from exactlog.cli.formats.records import ProducibleRecord, is_printed_record, key_in_field, parse_record
+from exactlog.cli.progress import Progress
 from exactlog.cli.settings import Command, Settings, split_assignment
 from exactlog.client.ports import Client
 from exactlog.client.produced import ProducedRecord

@@ -9,6 +9,8 @@ from collections.abc import Callable, Iterable, Mapping, Sequence
 from types import TracebackType
 from typing import Final, Literal, Self, TextIO
 
+from exactlog.core.model.errors import ExactlogError
+
 OutputFormat = Literal["table", "json", "jsonl"]
 Row = Mapping[str, object]
 
@@ -182,6 +184,23 @@ def cell(value: object) -> str:
             return ",".join(map(cell, value)) or "-"
         case _:
             return encode_json(value)
+
+
+def error_line(error: ExactlogError) -> str:
+    """Format the error as one line of JSON. Keys may be added but are never removed."""
+    fault = {
+        "code": error.code,
+        "message": str(error),
+        "retryable": error.retryable,
+        "kafka_error": None if error.kafka_error is None else int(error.kafka_error),
+        "hint": error.hint,
+    }
+    return encode_json({"error": fault})
+
+
+def error_text(error: ExactlogError) -> str:
+    """Format the error as text, with the hint on a second line."""
+    return "\n  ".join(map(escape_controls, filter(None, (f"exactlog: {error}", error.hint))))
 
 
 def _escaped(character: str) -> str:
