@@ -34,12 +34,14 @@ The first source that sets a key wins:
    "connections.max.idle.ms" = 60000
    ```
 
+   A file named `*.properties` is read as Kafka's `server.properties`. See [Kafka's settings](kafka-settings.md).
+
 4. The default.
 
 A test broker ignores the environment and takes its keys from Python: `Broker(config={{"flush.mode": "none"}})`.
 
-An unknown key or an invalid value is an error. Keys have Kafka's names where Kafka has one. If you set both a key and
-its alias, the values must match.
+An unknown key or an invalid value is an error. Keys have Kafka's names where Kafka has one, and
+[Kafka's other keys](kafka-settings.md) are accepted too. If you set both a key and its alias, the values must match.
 
 A key marked *Dynamic* can be changed at runtime with AlterConfigs or IncrementalAlterConfigs, for one broker or as the
 cluster default (`kafka-configs --alter --entity-type brokers`). Such a value overrides all the sources above, takes

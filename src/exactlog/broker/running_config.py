@@ -1,7 +1,8 @@
 """The broker's configuration at runtime: the startup values plus dynamic overrides."""
 
 import asyncio
-from collections.abc import Awaitable, Callable, Mapping
+import logging
+from collections.abc import Awaitable, Callable, Iterable, Mapping
 from concurrent.futures import Executor
 from functools import partial
 
@@ -10,9 +11,12 @@ from msgspec.structs import replace
 from exactlog.broker.rejection_log import logged_error
 from exactlog.core.config.broker_configs import BrokerConfig, LayeredBrokerConfig
 from exactlog.core.config.definition import InvalidConfig
+from exactlog.core.config.inert_keys import INERT_BROKER_KEYS
 from exactlog.core.model.error_code import ErrorCode
 from exactlog.core.model.errors import DamageError, KafkaError
 from exactlog.storage.catalog.catalog import BrokerScope, Catalog
+
+_logger = logging.getLogger(__name__)
 
 
 class RunningConfig:
@@ -40,6 +44,7 @@ class RunningConfig:
         if isinstance(current, InvalidConfig):
             raise DamageError(f"catalog: the stored broker configuration is invalid: {current}")
         self.current = current
+        _log_inert({*dict(started_with.inert_settings), *self.layers.cluster, *self.layers.node})
 
     def when_changed(self, callback: Callable[[BrokerConfig], Awaitable[None]]) -> None:
         """Register a callback that is awaited with the new configuration before each change is acknowledged."""
@@ -71,6 +76,7 @@ class RunningConfig:
                     f"cannot store the broker configuration: {error}",
                 ) from error
             self.layers, self.current = layers, current
+            _log_inert(values)
             for callback in self._on_changed:
                 await callback(current)
 
@@ -86,3 +92,8 @@ class RunningConfig:
         if isinstance(current, InvalidConfig):
             raise KafkaError(ErrorCode.INVALID_REQUEST, str(current))  # deliberate: only topics get INVALID_CONFIG
         return layers, current, values
+
+
+def _log_inert(names: Iterable[str]) -> None:
+    if inert := sorted(name for name in names if name in INERT_BROKER_KEYS):
+        _logger.warning("these settings of Apache Kafka have no effect in exactlog: %s", ", ".join(inert))

@@ -1,10 +1,11 @@
-"""Loads a broker's configuration. Flags override the environment, which overrides a TOML file and the defaults.
+"""Loads a broker's configuration. Flags override the environment, which overrides a file and the defaults.
 
-The file has one table, `[broker]`. Its keys are the configuration keys, bare (`flush.mode = "commit"`) or quoted
-(`"flush.mode" = "commit"`). A key's environment variable is `EXACTLOG_` plus its name in upper case with underscores:
-`EXACTLOG_FLUSH_MODE`.
+A file named `*.properties` is read as Kafka's `server.properties`, and any other as TOML. A TOML file has one table,
+`[broker]`. Its keys are the configuration keys, bare (`flush.mode = "commit"`) or quoted (`"flush.mode" = "commit"`). A
+key's environment variable is `EXACTLOG_` plus its name in upper case with underscores: `EXACTLOG_FLUSH_MODE`.
 """
 
+import os
 import re
 import tomllib
 from collections.abc import Iterable, Mapping
@@ -21,8 +22,11 @@ from exactlog.core.config.broker_configs import (
 )
 from exactlog.core.config.broker_keys import BROKER_CONFIG_KEYS
 from exactlog.core.config.definition import ConfigKey, ConfigType, InvalidConfig, format_config_value, unknown_key_hint
+from exactlog.core.config.inert_keys import INERT_BROKER_KEYS
+from exactlog.core.config.kafka_settings import TRANSLATED
 from exactlog.core.model.errors import ConfigError
 from exactlog.core.text.decoding import InputError, decode_text
+from exactlog.core.text.properties import parse_properties
 
 __all__ = ["BrokerConfig", "load_config"]
 
@@ -48,6 +52,7 @@ ENVIRONMENT_OTHERS: Final = frozenset(
 _SERVICE_VARIABLE: Final = re.compile(r"\w+_(SERVICE_HOST|SERVICE_PORT(_\w+)?|PORT_\d+_(TCP|UDP|SCTP)(_\w+)?)")
 _SERVICE_URL: Final = re.compile(r"(tcp|udp|sctp)://.+")
 FILE_TABLE: Final = "broker"
+_KAFKA_MARKER: Final = "meta.properties"
 
 
 class Setting(Struct, frozen=True):
@@ -81,6 +86,12 @@ def load_config(
     config = validate_broker_config({name: setting.text for name, setting in settings.items()})
     if isinstance(config, InvalidConfig):
         raise ConfigError(_with_sources(config, settings), hint=config.hint)
+    is_from_kafka = "data.dir" not in settings and config.data_dir is not None
+    if is_from_kafka and os.access(f"{config.data_dir}/{_KAFKA_MARKER}", os.F_OK):
+        raise ConfigError(
+            f"{config.data_dir} is a data directory of Apache Kafka, which exactlog cannot open",
+            hint="Pass --data-dir with another directory. It takes precedence over log.dirs.",
+        )
     return config
 
 
@@ -114,7 +125,10 @@ def _reject_conflict(one: Setting | None, other: Setting) -> None:
 
 
 def _with_sources(invalid: InvalidConfig, settings: Mapping[str, Setting]) -> str:
-    sources = [settings[name].source for name in invalid.keys if name in settings]
+    given_as = {
+        key: name for name, (key, _) in reversed(list(TRANSLATED.items())) if name in settings and key not in settings
+    }
+    sources = [settings[name].source for key in invalid.keys if (name := given_as.get(key, key)) in settings]
     return f"{invalid.reason} (from {' and '.join(sources)})" if sources else invalid.reason
 
 
@@ -130,6 +144,7 @@ def _setting(name: str, text: str, *, source: str) -> Setting:
 
 def _settings_of_environment(environment: Mapping[str, str]) -> list[Setting]:
     names = {_variable_suffix(name): name for key in BROKER_CONFIG_KEYS for name in (key.name, *key.aliases)}
+    names |= {_variable_suffix(name): name for name in INERT_BROKER_KEYS}
     settings = []
     for variable, text in environment.items():
         if not variable.startswith(ENVIRONMENT_PREFIX) or variable in ENVIRONMENT_OTHERS:
@@ -155,6 +170,9 @@ def _variable_suffix(name: str) -> str:
 
 def _settings_of_file(file: Path) -> list[Setting]:
     try:
+        if file.suffix == ".properties":
+            properties = parse_properties(file.read_bytes()).items()
+            return [_setting(name, text, source=f"{file}, line {line}") for name, (text, line) in properties]
         document = tomllib.loads(decode_text(file.read_bytes()))
     except OSError as error:
         raise ConfigError(f"cannot read configuration file {file}: {error.strerror}") from error
@@ -163,7 +181,7 @@ def _settings_of_file(file: Path) -> list[Setting]:
     except RecursionError:
         raise ConfigError(f"configuration file {file} is not valid TOML: it is nested too deeply") from None
     except ValueError as error:
-        hint = _hint_for_invalid_toml(file, error)
+        hint = _hint_for_invalid_toml(error)
         raise ConfigError(f"configuration file {file} is not valid TOML: {error}", hint=hint) from error
     foreign = [name for name in document if name != FILE_TABLE]
     table = document.get(FILE_TABLE, {})
@@ -176,12 +194,10 @@ def _settings_of_file(file: Path) -> list[Setting]:
     return [_setting(name, _text_of_toml(name, value, file), source=str(file)) for name, value in _flatten(table)]
 
 
-def _hint_for_invalid_toml(file: Path, error: ValueError) -> str:
-    if file.suffix == ".properties":
-        return f"Java properties are not supported. Write TOML: a [{FILE_TABLE}] line, then lines like port = 9092."
+def _hint_for_invalid_toml(error: ValueError) -> str:
     if "Cannot overwrite a value" in str(error):
         return 'Set each key once, and quote a key that starts with another key: "connections.max.idle.ms" = 1000.'
-    return f'Write a [{FILE_TABLE}] line, then lines like port = 9092 or flush.mode = "commit".'
+    return f'Write a [{FILE_TABLE}] line, then lines like flush.mode = "commit", or name a Kafka file *.properties.'
 
 
 def _flatten(table: Mapping[str, object], prefix: str = "") -> Iterable[tuple[str, object]]:

@@ -30,6 +30,12 @@ class SupervisedCopier(Copier):
 
     interruptions = None
 
+    def __exit__(self, *exception):
+        self.kill()
+        with contextlib.suppress(BrokenPipeError):  # the permission to commit may be unsent
+            self._process.stdin.close()
+        super().__exit__(*exception)
+
     def wait_until_open(self):
         values = super().wait_until_open()
         with contextlib.suppress(queue.Empty):
@@ -79,7 +85,7 @@ def test_two_members_copy_exactly_once_through_member_and_broker_kills(client_id
         for topic in ("from", "to"):
             asyncio.run(
                 administer(
-                    broker.address, lambda client, topic=topic: client.create_topic(topic, partitions=PARTITIONS)
+                    broker.address, lambda client, topic=topic: client.create_topic(topic, partition_count=PARTITIONS)
                 )
             )
         with skip_without_peer():

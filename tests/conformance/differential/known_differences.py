@@ -72,7 +72,7 @@ OFFSET_DELTAS = "a record whose offset delta is not its index gets INVALID_RECOR
 OWN_COMPRESSOR = "a recompressed batch has another size"
 OLD_VERSIONS = "the request versions of Kafka 3.9 still work"
 OPERATION = "an unknown IncrementalAlterConfigs operation gets INVALID_REQUEST"
-OTHER_SETTINGS = "settings of unsupported features are not shown"
+MIN_ISR = "min.insync.replicas is a default, not a cluster-wide dynamic setting"
 OTHER_PROTOCOL = "EndTxn 5 at the previous epoch is fenced if an older version ended the transaction"
 OWN_FEATURE = "ApiVersions also lists exactlog.append"
 PREPARED = "while markers are written, a request that would fail afterwards fails immediately"
@@ -84,15 +84,6 @@ SYNONYMS = "a default's synonym is the topic key if the broker has no such key"
 UNKNOWN_VERSION = "ApiVersions in an unknown version lists all APIs"
 VALIDATED_ID = "a validate-only CreateTopics returns no topic id"
 MESSAGES = "errors have a message where Kafka sends none"
-
-UNSUPPORTED_SETTINGS = (
-    "compression.*.level",
-    "errors.*",
-    "*.replication.throttled.replicas",
-    "local.retention.*",
-    "remote.*",
-    "max.decompressed.message.bytes",
-)
 
 
 def _known(api, reason, scenario, path, *, theirs="*", ours="*", versions="0+"):
@@ -184,15 +175,10 @@ REST = (
 )
 
 CONFIGS = (
-    *(
-        _known(api, OTHER_SETTINGS, "*", f"*/configs/{name}", ours="missing")
-        for api in ("CreateTopics", "DescribeConfigs")
-        for name in UNSUPPORTED_SETTINGS
-    ),
-    _known("CreateTopics", OTHER_SETTINGS, "*", "*/configs/min.insync.replicas/config_source", theirs="3", ours="5"),
+    _known("CreateTopics", MIN_ISR, "*", "*/configs/min.insync.replicas/config_source", theirs="3", ours="5"),
     _known("CreateTopics", NORMALISED, "topics with settings*", "*/configs/*/value"),
     _known("CreateTopics", POLICY_TWICE, "a policy named twice", "1.CreateTopics/*"),
-    _known("DescribeConfigs", OTHER_SETTINGS, "*", "*/configs/min.insync.replicas/*", theirs="3", ours="5"),
+    _known("DescribeConfigs", MIN_ISR, "*", "*/configs/min.insync.replicas/*", theirs="3", ours="5"),
     _known("DescribeConfigs", MESSAGES, "*", "*/error_message", theirs="", ours="<text>"),
     _known("DescribeConfigs", RETENTION, "one setting of the broker", "*/log.retention.ms/value", theirs="None"),
     _known("DescribeConfigs", SYNONYMS, "*", "*/synonyms/*"),

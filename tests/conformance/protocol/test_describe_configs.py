@@ -3,6 +3,8 @@
 import pytest
 
 from exactlog.core.config.broker_keys import BROKER_CONFIG_KEYS
+from exactlog.core.config.definition import index_config_keys
+from exactlog.core.config.kafka_settings import TRANSLATED
 from exactlog.core.config.topic_configs import TOPIC_CONFIG_KEYS
 from exactlog.core.model.error_code import ErrorCode
 from exactlog.core.protocol.messages.describe_configs import DescribeConfigsRequest, DescribeConfigsResource
@@ -57,7 +59,8 @@ def test_null_or_empty_key_list_returns_all_keys(raw, topic, keys):
     of_topic, of_broker = describe(raw, (TOPIC, topic.name, keys), (BROKER, "1", keys))
 
     assert set(settings_of(of_topic)) == {key.name for key in TOPIC_CONFIG_KEYS}
-    assert set(settings_of(of_broker)) == {key.name for key in BROKER_CONFIG_KEYS}
+    replication = {f"{name}.replication.factor" for name in ("default", "offsets.topic", "transaction.state.log")}
+    assert set(settings_of(of_broker)) == {*index_config_keys(BROKER_CONFIG_KEYS), *TRANSLATED, *replication}
 
 
 def test_broker_key_is_returned_under_the_requested_alias(raw):
@@ -75,7 +78,7 @@ def test_only_keys_that_need_a_restart_are_read_only(raw, topic):
 
     assert not any(entry.read_only for entry in settings_of(of_topic).values())
     assert {name for name, entry in settings_of(of_broker).items() if not entry.read_only} == {
-        key.name for key in BROKER_CONFIG_KEYS if key.is_dynamic
+        name for name, key in index_config_keys(BROKER_CONFIG_KEYS).items() if key.is_dynamic
     }
 
 

@@ -235,12 +235,12 @@ def test_zstd_is_rejected_before_version_7(raw, topic):
     assert [answer.error_code for answer in answers] == [unsupported, unsupported, 0]
 
 
-def test_acks_all_is_rejected_if_min_insync_replicas_exceeds_one(raw):
+def test_min_insync_replicas_is_capped_at_the_single_replica(raw):
     topic = raw.create_topic(min_insync_replicas=2)
 
     answers = [raw.produce(topic, batch_of(b"a"), acks=acks) for acks in (-1, 1)]
 
-    assert [answer.error_code for answer in answers] == [ErrorCode.NOT_ENOUGH_REPLICAS, 0]
+    assert [answer.error_code for answer in answers] == [0, 0]
 
 
 def test_request_without_partitions_gets_an_empty_response(raw):

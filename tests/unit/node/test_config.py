@@ -189,7 +189,7 @@ def test_system_clock_returns_milliseconds_and_is_monotonic():
 
 
 def test_variable_in_another_time_unit_gets_a_hint_that_names_the_unit():
-    _, hint = message_of(environment={"EXACTLOG_LOG_RETENTION_HOURS": "168"})
+    _, hint = message_of(environment={"EXACTLOG_LOG_RETENTION_SECONDS": "168"})
 
     assert "EXACTLOG_LOG_RETENTION_MS" in hint
     assert "milliseconds" in hint

@@ -3,7 +3,7 @@
 Deletes topics by name, or by id from version 6. Once the response is sent, the deletion survives a crash.
 
 Errors: UNKNOWN_TOPIC_OR_PARTITION, UNKNOWN_TOPIC_ID, INVALID_REQUEST (both or neither of name and id; duplicate topic),
-INVALID_TOPIC_EXCEPTION (internal topic), TOPIC_AUTHORIZATION_FAILED, KAFKA_STORAGE_ERROR.
+INVALID_TOPIC_EXCEPTION (internal topic), TOPIC_AUTHORIZATION_FAILED, TOPIC_DELETION_DISABLED, KAFKA_STORAGE_ERROR.
 """
 
 from collections import Counter
@@ -23,6 +23,7 @@ from exactlog.core.protocol.messages.delete_topics import (
     DeleteTopicState,
 )
 
+DISABLED_SINCE = 3
 BY_ID_SINCE = 6
 
 
@@ -36,6 +37,13 @@ async def handle(request: DeleteTopicsRequest, context: RequestContext) -> Delet
         try:
             if named[state] > 1:
                 raise KafkaError(ErrorCode.INVALID_REQUEST, "The request lists this topic more than once.")
+            if not context.broker.config.delete_topic_enable:
+                code = (
+                    ErrorCode.TOPIC_DELETION_DISABLED
+                    if context.api_version >= DISABLED_SINCE
+                    else ErrorCode.INVALID_REQUEST
+                )
+                raise KafkaError(code, "The broker has delete.topic.enable=false.")
             topic = _find(state, context)
             check_is_not_internal(topic.name)
             await context.broker.topics.delete(topic)

@@ -1,8 +1,8 @@
 """DescribeConfigs (key 32), versions 0 to 4.
 
 Returns the configuration of a topic (type 2) or this broker (type 4), with the source of each value. An empty broker
-name returns the cluster-wide overrides. An empty or null key list selects all keys. A key with an alias is returned
-under the requested name. Version 0 reports only whether a value is the default.
+name returns the cluster-wide overrides. An empty or null key list selects all keys, except Kafka's keys that have no
+effect and are not set. A key is also returned under its aliases. Version 0 reports only whether a value is the default.
 
 Errors: UNKNOWN_TOPIC_OR_PARTITION, INVALID_TOPIC_EXCEPTION, INVALID_REQUEST (another broker's id),
 TOPIC_AUTHORIZATION_FAILED, CLUSTER_AUTHORIZATION_FAILED.
@@ -20,6 +20,7 @@ from exactlog.core.config.broker_configs import (
     UnknownConfig,
     describe_broker_config,
     describe_cluster_config,
+    describe_for_kafka_tools,
     find_broker_config_key,
 )
 from exactlog.core.config.definition import ConfigEntry, ConfigResourceType, ConfigSource
@@ -89,7 +90,7 @@ def _entries(resource: DescribeConfigsResource, context: RequestContext) -> Sequ
         case ConfigResourceType.TOPIC:
             return _topic_entries(resource.resource_name, context)
         case ConfigResourceType.BROKER:
-            return _broker_entries(resource.resource_name, context)
+            return _broker_entries(resource.resource_name, resource.configuration_keys or (), context)
         case _:
             raise KafkaError(
                 ErrorCode.INVALID_REQUEST,
@@ -109,7 +110,7 @@ def _topic_entries(name: str, context: RequestContext) -> Sequence[ConfigEntry]:
     return describe_topic_config(topic.config, broker=describe_broker_config(context.broker.running.layers))
 
 
-def _broker_entries(name: str, context: RequestContext) -> Sequence[ConfigEntry]:
+def _broker_entries(name: str, requested: Iterable[str], context: RequestContext) -> Sequence[ConfigEntry]:
     if not context.allows(Operation.DESCRIBE_CONFIGS, ResourceType.CLUSTER, CLUSTER_NAME):
         raise KafkaError(ErrorCode.CLUSTER_AUTHORIZATION_FAILED)
     broker = context.broker
@@ -120,7 +121,8 @@ def _broker_entries(name: str, context: RequestContext) -> Sequence[ConfigEntry]
             ErrorCode.INVALID_REQUEST,
             f"Unexpected broker id, expected {broker.node_id} or empty string, but received {name}",
         )
-    return describe_broker_config(broker.running.layers)
+    replica_count = len(broker.view().replicas)
+    return describe_for_kafka_tools(broker.running.layers, replica_count=replica_count, requested=requested)
 
 
 def _result(

@@ -277,10 +277,10 @@ class _PendingProduce(Struct, eq=False):
         if topic_name in INTERNAL_TOPICS and self.context.client_id != INTERNAL_WRITER:
             raise KafkaError(ErrorCode.INVALID_TOPIC_EXCEPTION, f"Cannot write to internal topic '{topic_name}'.")
         if acks == -1 and config.min_insync_replicas > 1:
-            in_sync = len(self.context.broker.view().in_sync)
-            if config.min_insync_replicas > in_sync:
-                reason = "this broker is the only replica" if in_sync == 1 else f"only {in_sync} replicas are in sync"
-                raise KafkaError(ErrorCode.NOT_ENOUGH_REPLICAS, f"min.insync.replicas is above {in_sync} and {reason}.")
+            view = self.context.broker.view()
+            if len(view.in_sync) < (required := min(config.min_insync_replicas, len(view.replicas))):
+                reason = f"min.insync.replicas requires {required} replicas in sync, and there are {len(view.in_sync)}."
+                raise KafkaError(ErrorCode.NOT_ENOUGH_REPLICAS, reason)
         cluster = self.context.broker.cluster
         if cluster is not None and (shortage := cluster.disk_shortage) is not None:
             raise KafkaError(ErrorCode.KAFKA_STORAGE_ERROR, shortage)

@@ -22,7 +22,7 @@ from msgspec.structs import replace
 
 from exactlog.broker.rejection_log import logged_error
 from exactlog.core.config.definition import InvalidConfig
-from exactlog.core.config.topic_configs import TopicConfig, validate_topic_config
+from exactlog.core.config.topic_configs import TopicConfig, inert_overrides, validate_topic_config
 from exactlog.core.model.clock import Clock
 from exactlog.core.model.error_code import ErrorCode
 from exactlog.core.model.errors import DamageError, KafkaError
@@ -270,6 +270,7 @@ class TopicRegistry:
                 ) from error
             topic = Topic(name, topic_id, partition_count, config.overrides, config)
             self._register(topic)
+            _log_inert(name, config)
             return topic
 
     async def grow(self, topic: Topic, partition_count: int) -> None:
@@ -315,6 +316,7 @@ class TopicRegistry:
                     f"topic {topic.name} could not be changed: {error}",
                 ) from error
             await self._apply(replace(self._current(topic), overrides=config.overrides, config=config))
+            _log_inert(topic.name, config)
 
     async def set_defaults(self, defaults: TopicConfig) -> None:
         """Change the topic defaults, and apply them to existing topics that do not override them."""
@@ -464,3 +466,8 @@ class TopicRegistry:
         if isinstance(config, InvalidConfig):
             raise DamageError(f"catalog: the stored configuration of topic {name} is invalid: {config}")
         return config
+
+
+def _log_inert(name: str, config: TopicConfig) -> None:
+    if inert := inert_overrides(config):
+        _logger.warning("topic %s: these settings have no effect in exactlog: %s", name, ", ".join(inert))

@@ -71,7 +71,10 @@ class CannotStartError(ExactlogError):
 @click.option("--advertised", metavar="HOST:PORT", help="Address that the broker advertises to clients.")
 @click.option("--node-id", type=int, help="Broker id. Default: 1.")
 @click.option(
-    "--config", "file", type=click.Path(path_type=Path), help="TOML configuration file with a [broker] table."
+    "--config",
+    "file",
+    type=click.Path(path_type=Path),
+    help="A TOML file with a [broker] table, or Kafka's server.properties.",
 )
 @click.option("--set", "assignments", metavar="KEY=VALUE", multiple=True, help="Set a configuration key. Repeatable.")
 @click.option(

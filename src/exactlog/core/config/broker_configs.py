@@ -1,7 +1,7 @@
 """Validation and description of the broker's configuration."""
 
 import re
-from collections.abc import Mapping
+from collections.abc import Iterable, Mapping
 from pathlib import Path
 from typing import Final, Literal
 
@@ -10,6 +10,7 @@ from msgspec.structs import replace
 
 from exactlog.core.config.broker_keys import BROKER_CONFIG_KEYS, PORT_MAX, TRANSACTION_TIMEOUT_MS_MAX
 from exactlog.core.config.definition import (
+    LONG_MAX,
     ConfigEntry,
     ConfigKey,
     ConfigSource,
@@ -22,9 +23,17 @@ from exactlog.core.config.definition import (
     parse_config_value,
     unknown_key_hint,
 )
+from exactlog.core.config.inert_keys import INERT_BROKER_KEYS
+from exactlog.core.config.kafka_settings import FLUSH_KEYS, TRANSLATED, find_kafka_key, security_hint, translate
 from exactlog.core.config.listeners import Listener, SecurityProtocol, format_address, parse_listeners
 from exactlog.core.config.security_keys import SASL_MECHANISMS
-from exactlog.core.config.topic_configs import DAY_MS, KAFKA_TOPIC_DEFAULTS, TopicConfig
+from exactlog.core.config.topic_configs import (
+    DAY_MS,
+    KAFKA_TOPIC_DEFAULTS,
+    TOPIC_CONFIG_KEYS,
+    TimestampTypeName,
+    TopicConfig,
+)
 from exactlog.core.model import limits
 from exactlog.core.model.errors import ConfigError
 
@@ -33,6 +42,15 @@ CommitEngine = Literal["files", "journal"]
 TimeoutPolicy = Literal["kafka", "clamp"]
 
 _KEYS_BY_NAME: Final = index_config_keys(BROKER_CONFIG_KEYS)
+_TOPIC_DEFAULTS: Final = {
+    key.attribute: _KEYS_BY_NAME[key.broker_key].attribute for key in TOPIC_CONFIG_KEYS if key.broker_key is not None
+}
+"""Maps an attribute of `TopicConfig` to the attribute of `BrokerConfig` that supplies its default."""
+_REPLICA_COUNTS: Final = (
+    "default.replication.factor",
+    "offsets.topic.replication.factor",
+    "transaction.state.log.replication.factor",
+)
 
 
 class BrokerConfig(Struct, frozen=True, kw_only=True):
@@ -40,6 +58,7 @@ class BrokerConfig(Struct, frozen=True, kw_only=True):
 
     Attributes:
         data_dir: the data directory, or None to keep everything in memory.
+        inert_settings: the names and values of Kafka's settings that were given at startup and have no effect.
     """
 
     node_id: int = 1
@@ -74,6 +93,7 @@ class BrokerConfig(Struct, frozen=True, kw_only=True):
     commit_engine: CommitEngine = "journal"
     num_partitions: int = 1
     auto_create_topics_enable: bool = True
+    delete_topic_enable: bool = True
     message_max_bytes: int = limits.RECORD_BATCH_BYTES_MAX
     segment_bytes: int = limits.SEGMENT_BYTES_MAX
     retention_ms: int = 7 * DAY_MS
@@ -83,6 +103,21 @@ class BrokerConfig(Struct, frozen=True, kw_only=True):
     log_cleaner_enable: bool = True
     log_cleaner_backoff_ms: int = 15_000
     log_cleaner_dedupe_buffer_size: int = 128 * 1024 * 1024
+    log_cleanup_policy: tuple[str, ...] = ("delete",)
+    compression_type: str = "producer"
+    compression_gzip_level: int = -1
+    compression_lz4_level: int = 9
+    compression_zstd_level: int = 3
+    log_cleaner_delete_retention_ms: int = DAY_MS
+    log_index_interval_bytes: int = limits.INDEX_INTERVAL_BYTES
+    log_cleaner_max_compaction_lag_ms: int = LONG_MAX
+    log_message_timestamp_after_max_ms: int = 3_600_000
+    log_message_timestamp_before_max_ms: int = LONG_MAX
+    log_message_timestamp_type: TimestampTypeName = "CreateTime"
+    log_cleaner_min_cleanable_ratio: float = 0.5
+    log_cleaner_min_compaction_lag_ms: int = 0
+    min_insync_replicas: int = 1
+    log_roll_ms: int = 7 * DAY_MS
     delta_checkpoint_interval: int = 10
     delta_checkpoint_min_interval_ms: int = 1_000
     delta_versions_keep: int = 1_000
@@ -135,6 +170,7 @@ class BrokerConfig(Struct, frozen=True, kw_only=True):
     cluster_lag_ms: int = 5_000
     cluster_hints_bytes: int = 1024**3
     cluster_hints_ms: int = 3 * 3_600_000
+    inert_settings: tuple[tuple[str, str], ...] = ()
 
     def __repr__(self) -> str:
         secret = {key.attribute for key in BROKER_CONFIG_KEYS if key.type is ConfigType.PASSWORD}
@@ -182,14 +218,8 @@ class BrokerConfig(Struct, frozen=True, kw_only=True):
     @property
     def topic_defaults(self) -> TopicConfig:
         """The configuration of a topic that has no overrides."""
-        return replace(
-            KAFKA_TOPIC_DEFAULTS,
-            max_message_bytes=self.message_max_bytes,
-            segment_bytes=self.segment_bytes,
-            retention_ms=self.retention_ms,
-            retention_bytes=self.retention_bytes,
-            file_delete_delay_ms=self.file_delete_delay_ms,
-        )
+        values = {topic: getattr(self, broker) for topic, broker in _TOPIC_DEFAULTS.items()}
+        return replace(KAFKA_TOPIC_DEFAULTS, **values)
 
 
 def parse_host_port(text: str) -> tuple[str, int] | None:
@@ -211,20 +241,27 @@ class UnknownConfig(Struct, frozen=True):
 
 
 def find_broker_config_key(name: str, *, with_hint: bool = True) -> ConfigKey | UnknownConfig:
-    """Look up a key by its name or an alias. The hint for an unknown name takes about a millisecond to find."""
-    return _KEYS_BY_NAME.get(name) or UnknownConfig(name, unknown_key_hint(name, _KEYS_BY_NAME) if with_hint else "")
+    """Look up a key of the broker or of Kafka. The hint for an unknown name takes about a millisecond to find."""
+    key = _KEYS_BY_NAME.get(name) or find_kafka_key(name)
+    return key or UnknownConfig(
+        name, (security_hint(name) or unknown_key_hint(name, _KEYS_BY_NAME)) if with_hint else ""
+    )
 
 
 def validate_broker_config(texts: Mapping[str, str]) -> BrokerConfig | InvalidConfig:
     """Build a configuration from `texts` and the defaults, or return why it is invalid. Aliases must be resolved."""
     values: dict[str, ConfigValue] = {key.attribute: key.default for key in BROKER_CONFIG_KEYS}
-    for name, text in texts.items():
+    translated = translate(texts)
+    if isinstance(translated, InvalidConfig):
+        return translated
+    for name, text in translated.own.items():
         parsed = parse_config_value(_KEYS_BY_NAME[name], text)
         if isinstance(parsed, InvalidConfig):
             return parsed
         values[_KEYS_BY_NAME[name].attribute] = parsed.value
     in_memory, data_dir = values.pop("in_memory"), str(values.pop("data_dir"))
     config: BrokerConfig = replace(BrokerConfig(), data_dir=None if in_memory else Path(data_dir), **values)
+    config = replace(config, inert_settings=tuple(sorted(translated.inert.items())))
     return _find_conflict(config) or config
 
 
@@ -251,7 +288,8 @@ class LayeredBrokerConfig(Struct, frozen=True, kw_only=True):
             parsed = parse_config_value(key, text)
             if isinstance(parsed, InvalidConfig):
                 return parsed
-            values[key.attribute] = parsed.value
+            if key.name in _KEYS_BY_NAME:
+                values[key.attribute] = parsed.value
         config: BrokerConfig = replace(self.started_with, **values)
         return _find_conflict(config) or config
 
@@ -261,10 +299,47 @@ def describe_broker_config(layers: LayeredBrokerConfig) -> tuple[ConfigEntry, ..
     return tuple(_describe(key, layers) for key in BROKER_CONFIG_KEYS)
 
 
+def describe_for_kafka_tools(
+    layers: LayeredBrokerConfig, *, replica_count: int, requested: Iterable[str] = ()
+) -> tuple[ConfigEntry, ...]:
+    """Return the entries of `describe_broker_config`, and those that tools look up under Kafka's names.
+
+    These are the aliases, the translated keys and replication factors with their real values, and the inert keys that
+    are set or `requested`.
+    """
+    own = {entry.name: entry for entry in describe_broker_config(layers)}
+    entries = [replace(own[key.name], name=name) for name, key in _KEYS_BY_NAME.items()]
+    for key in _kafka_keys(
+        {
+            *TRANSLATED,
+            *_REPLICA_COUNTS,
+            *dict(layers.started_with.inert_settings),
+            *layers.cluster,
+            *layers.node,
+            *requested,
+        }
+    ):
+        if key.name in TRANSLATED:
+            name, factor = TRANSLATED[key.name]
+            value = own[name].value if factor == 1 else str(int(own[name].value) // factor)
+            # Never a dynamic source, because some tools write all dynamic entries back and this key is read-only.
+            source = max(own[name].source, ConfigSource.STATIC_BROKER_CONFIG)
+            entries.append(_entry(key, (ConfigSynonym(key.name, value, source),)))
+        elif key.name in _REPLICA_COUNTS:
+            entries.append(_entry(key, (ConfigSynonym(key.name, str(replica_count), ConfigSource.DEFAULT_CONFIG),)))
+        else:
+            entries.append(_describe(key, layers))
+    return tuple(entries)
+
+
+def _kafka_keys(names: Iterable[str]) -> list[ConfigKey]:
+    return [key for name in sorted(names) if (key := find_kafka_key(name)) is not None]
+
+
 def describe_cluster_config(layers: LayeredBrokerConfig) -> tuple[ConfigEntry, ...]:
     """Return the DescribeConfigs entries of the cluster default, which are only its dynamic overrides."""
     entries = []
-    for key in BROKER_CONFIG_KEYS:
+    for key in (*BROKER_CONFIG_KEYS, *_kafka_keys(layers.cluster)):
         if key.name in layers.cluster:
             synonym = ConfigSynonym(key.name, layers.cluster[key.name], ConfigSource.DYNAMIC_DEFAULT_BROKER_CONFIG)
             entries.append(_entry(key, (synonym,)))
@@ -287,6 +362,8 @@ def _find_conflict(config: BrokerConfig) -> InvalidConfig | None:
         )
     if not config.group_consumer_assignors:
         return InvalidConfig("group.consumer.assignors is empty", ("group.consumer.assignors",), "Use uniform,range")
+    if conflict := _find_kafka_conflict(config):
+        return conflict
     if config.min_timeout_ms > config.transaction_max_timeout_ms:
         return InvalidConfig(
             f"min_timeout_ms ({config.min_timeout_ms}) is above "
@@ -331,6 +408,17 @@ def _find_security_conflict(config: BrokerConfig) -> InvalidConfig | None:
     return None
 
 
+def _find_kafka_conflict(config: BrokerConfig) -> InvalidConfig | None:
+    if config.log_cleaner_min_compaction_lag_ms > config.log_cleaner_max_compaction_lag_ms:
+        lags = ("log.cleaner.min.compaction.lag.ms", "log.cleaner.max.compaction.lag.ms")
+        return InvalidConfig(" is above ".join(lags), lags, "Lower the first or raise the second")
+    flushes = tuple(name for name, text in config.inert_settings if name in FLUSH_KEYS and int(text) < LONG_MAX)
+    if flushes and config.flush_mode != "commit":
+        reason = f"{flushes[0]} asks for fsyncs that flush.mode={config.flush_mode} does not make"
+        return InvalidConfig(reason, (*flushes, "flush.mode"), "Remove it, or use flush.mode=commit")
+    return None
+
+
 def _describe(key: ConfigKey, layers: LayeredBrokerConfig) -> ConfigEntry:
     synonyms = [
         ConfigSynonym(key.name, values[key.name], source)
@@ -369,5 +457,7 @@ def _value_text(key: ConfigKey, config: BrokerConfig) -> str:
             return format_config_value(config.data_dir is None)
         case "data.dir":
             return "" if config.data_dir is None else str(config.data_dir)
+        case name if name in INERT_BROKER_KEYS:
+            return dict(config.inert_settings).get(name, str(key.default))
         case _:
             return format_config_value(getattr(config, key.attribute))

@@ -1,20 +1,22 @@
 """The broker's configuration keys.
 
-A key has Kafka's property name if Kafka has one. A key that supplies a topic default is named after the topic key and
-has Kafka's `log.` name as an alias. The keys with underscores configure transaction timeouts.
+A key has Kafka's property name if Kafka has one. Some keys that supply a topic default are named after the topic key
+and have Kafka's `log.` name as an alias. The keys with underscores configure transaction timeouts.
 """
 
 from typing import Final
 
+from msgspec.structs import replace
+
 from exactlog.core.config.definition import Between, ConfigKey, ConfigType, OneOf
 from exactlog.core.config.security_keys import SECURITY_KEYS
-from exactlog.core.config.topic_configs import DAY_MS, SEGMENT_BYTES_LEAST
+from exactlog.core.config.topic_configs import DAY_MS, SEGMENT_BYTES_LEAST, TOPIC_CONFIG_KEYS
 from exactlog.core.model import limits
 
 TRANSACTION_TIMEOUT_MS_MAX: Final = 900_000
 PORT_MAX: Final = 65_535
 
-BROKER_CONFIG_KEYS: Final = (
+_DECLARED_KEYS: Final = (
     # --- identity and location ---
     ConfigKey(
         name="node.id",
@@ -140,6 +142,13 @@ BROKER_CONFIG_KEYS: Final = (
         type=ConfigType.BOOLEAN,
         default=True,
         documentation="Create an unknown topic on first use, if the client allows it.",
+        acts=True,
+    ),
+    ConfigKey(
+        name="delete.topic.enable",
+        type=ConfigType.BOOLEAN,
+        default=True,
+        documentation="Allow clients to delete topics. If false, they get TOPIC_DELETION_DISABLED.",
         acts=True,
     ),
     ConfigKey(
@@ -319,7 +328,8 @@ BROKER_CONFIG_KEYS: Final = (
         name="fence_on_timeout",
         type=ConfigType.BOOLEAN,
         default=True,
-        documentation="Fence the producer of a timed-out transaction by raising its epoch.",
+        documentation="Fence the producer of a timed-out transaction for good. If false, it may recover and start a "
+        "new transaction. It acts only with transaction.version=1, because version 2 always allows recovery.",
         acts=True,
     ),
     ConfigKey(
@@ -644,3 +654,14 @@ BROKER_CONFIG_KEYS: Final = (
         acts=True,
     ),
 )
+
+_DECLARED_NAMES: Final = frozenset(key.name for key in _DECLARED_KEYS)
+_TOPIC_DEFAULT_KEYS: Final = tuple(
+    replace(
+        key, name=key.broker_key, documentation=f"The default {key.name} of topics.", broker_key=None, is_dynamic=True
+    )
+    for key in TOPIC_CONFIG_KEYS
+    if key.broker_key is not None and key.broker_key not in _DECLARED_NAMES
+)
+
+BROKER_CONFIG_KEYS: Final = (*_DECLARED_KEYS, *_TOPIC_DEFAULT_KEYS)

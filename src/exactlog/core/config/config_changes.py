@@ -100,6 +100,7 @@ def change_broker_config(
             ErrorCode.INVALID_REQUEST, f"Cannot update these configs dynamically: [{', '.join(static_keys)}]"
         )
     renamed = [ConfigChange(_canonical_name(change.name), change.operation, change.value) for change in changes]
+    renamed = list(dict.fromkeys(renamed))  # DescribeConfigs lists a key under each name, and tools write all back
     check_changes(renamed)
     return _apply({} if is_replacing else overrides, renamed, find_key=_find_broker_key, current_list=lambda _: "")
 

@@ -30,6 +30,7 @@ from exactlog.core.model import limits
 
 DAY_MS: Final = 24 * 60 * 60 * 1000
 SEGMENT_BYTES_LEAST: Final = 14
+_JAVA_ARRAY_MAX: Final = 2**31 - 9
 
 TimestampTypeName = Literal["CreateTime", "LogAppendTime"]
 
@@ -40,8 +41,9 @@ TOPIC_CONFIG_KEYS: Final = (
         default=("delete",),
         valid=OneOf(("compact", "delete")),
         documentation="`delete` removes old segments by retention. `compact` requires keys, and keeps the newest "
-        "record per key when `exactlog log compact` runs.",
+        "record per key.",
         acts=True,
+        broker_key="log.cleanup.policy",
     ),
     ConfigKey(
         name="compression.gzip.level",
@@ -50,6 +52,7 @@ TOPIC_CONFIG_KEYS: Final = (
         valid=Between(-1, 9),
         documentation="The level at which the broker recompresses batches if `compression.type` is `gzip`.",
         acts=True,
+        broker_key="compression.gzip.level",
     ),
     ConfigKey(
         name="compression.lz4.level",
@@ -58,6 +61,7 @@ TOPIC_CONFIG_KEYS: Final = (
         valid=Between(1, 17),
         documentation="The level at which the broker recompresses batches if `compression.type` is `lz4`.",
         acts=True,
+        broker_key="compression.lz4.level",
     ),
     ConfigKey(
         name="compression.type",
@@ -66,6 +70,7 @@ TOPIC_CONFIG_KEYS: Final = (
         valid=OneOf(("uncompressed", "zstd", "lz4", "snappy", "gzip", "producer")),
         documentation="The codec of stored batches. `producer` keeps the producer's codec.",
         acts=True,
+        broker_key="compression.type",
     ),
     ConfigKey(
         name="compression.zstd.level",
@@ -74,6 +79,7 @@ TOPIC_CONFIG_KEYS: Final = (
         valid=Between(-131_072, 22),
         documentation="The level at which the broker recompresses batches if `compression.type` is `zstd`.",
         acts=True,
+        broker_key="compression.zstd.level",
     ),
     ConfigKey(
         name="delete.retention.ms",
@@ -82,6 +88,14 @@ TOPIC_CONFIG_KEYS: Final = (
         valid=Between(0),
         documentation="The retention time of tombstones in a compacted topic.",
         acts=True,
+        broker_key="log.cleaner.delete.retention.ms",
+    ),
+    ConfigKey(
+        name="errors.deadletterqueue.group.enable",
+        type=ConfigType.BOOLEAN,
+        default=False,
+        documentation="Allow share groups to use the topic as a dead-letter queue.",
+        acts=False,
     ),
     ConfigKey(
         name="file.delete.delay.ms",
@@ -109,12 +123,43 @@ TOPIC_CONFIG_KEYS: Final = (
         acts=False,
     ),
     ConfigKey(
+        name="follower.replication.throttled.replicas",
+        type=ConfigType.LIST,
+        default=(),
+        documentation="The replicas whose replication is throttled on the follower.",
+        acts=False,
+    ),
+    ConfigKey(
         name="index.interval.bytes",
         type=ConfigType.INT,
         default=limits.INDEX_INTERVAL_BYTES,
         valid=Between(0),
         documentation="The bytes of log per index entry.",
         acts=True,
+        broker_key="log.index.interval.bytes",
+    ),
+    ConfigKey(
+        name="leader.replication.throttled.replicas",
+        type=ConfigType.LIST,
+        default=(),
+        documentation="The replicas whose replication is throttled on the leader.",
+        acts=False,
+    ),
+    ConfigKey(
+        name="local.retention.bytes",
+        type=ConfigType.LONG,
+        default=-2,
+        valid=Between(-2),
+        documentation="The size kept on local disk with tiered storage.",
+        acts=False,
+    ),
+    ConfigKey(
+        name="local.retention.ms",
+        type=ConfigType.LONG,
+        default=-2,
+        valid=Between(-2),
+        documentation="The time kept on local disk with tiered storage.",
+        acts=False,
     ),
     ConfigKey(
         name="max.compaction.lag.ms",
@@ -122,6 +167,15 @@ TOPIC_CONFIG_KEYS: Final = (
         default=LONG_MAX,
         valid=Between(1),
         documentation="The maximum time that a record stays uncompacted.",
+        acts=True,
+        broker_key="log.cleaner.max.compaction.lag.ms",
+    ),
+    ConfigKey(
+        name="max.decompressed.message.bytes",
+        type=ConfigType.INT,
+        default=_JAVA_ARRAY_MAX,
+        valid=Between(1, _JAVA_ARRAY_MAX),
+        documentation="The maximum size of a record after decompression. The broker has its own limit per batch.",
         acts=False,
     ),
     ConfigKey(
@@ -140,6 +194,7 @@ TOPIC_CONFIG_KEYS: Final = (
         valid=Between(0),
         documentation="The most that a CreateTime may be ahead of the broker's clock.",
         acts=True,
+        broker_key="log.message.timestamp.after.max.ms",
     ),
     ConfigKey(
         name="message.timestamp.before.max.ms",
@@ -148,6 +203,7 @@ TOPIC_CONFIG_KEYS: Final = (
         valid=Between(0),
         documentation="The most that a CreateTime may be behind the broker's clock.",
         acts=True,
+        broker_key="log.message.timestamp.before.max.ms",
     ),
     ConfigKey(
         name="message.timestamp.type",
@@ -156,6 +212,7 @@ TOPIC_CONFIG_KEYS: Final = (
         valid=OneOf(("CreateTime", "LogAppendTime")),
         documentation="Whether records carry the producer's timestamp or the append time.",
         acts=True,
+        broker_key="log.message.timestamp.type",
     ),
     ConfigKey(
         name="min.cleanable.dirty.ratio",
@@ -163,7 +220,8 @@ TOPIC_CONFIG_KEYS: Final = (
         default=0.5,
         valid=Between(0, 1),
         documentation="The uncompacted fraction of a log that triggers compaction.",
-        acts=False,
+        acts=True,
+        broker_key="log.cleaner.min.cleanable.ratio",
     ),
     ConfigKey(
         name="min.compaction.lag.ms",
@@ -172,21 +230,59 @@ TOPIC_CONFIG_KEYS: Final = (
         valid=Between(0),
         documentation="The minimum time that a record stays uncompacted.",
         acts=True,
+        broker_key="log.cleaner.min.compaction.lag.ms",
     ),
     ConfigKey(
         name="min.insync.replicas",
         type=ConfigType.INT,
         default=1,
         valid=Between(1),
-        documentation="The replicas required for acks=all. There is only one, so a higher value gives "
-        "NOT_ENOUGH_REPLICAS.",
+        documentation="The in-sync replicas that acks=all requires. It is capped at the number of replicas.",
         acts=True,
+        broker_key="min.insync.replicas",
     ),
     ConfigKey(
         name="preallocate",
         type=ConfigType.BOOLEAN,
         default=False,
         documentation="Preallocate new segment files.",
+        acts=False,
+    ),
+    ConfigKey(
+        name="remote.copy.lag.bytes",
+        type=ConfigType.LONG,
+        default=-1,
+        valid=Between(-1),
+        documentation="The size that delays a copy to tiered storage.",
+        acts=False,
+    ),
+    ConfigKey(
+        name="remote.copy.lag.ms",
+        type=ConfigType.LONG,
+        default=0,
+        valid=Between(-1),
+        documentation="The time that delays a copy to tiered storage.",
+        acts=False,
+    ),
+    ConfigKey(
+        name="remote.log.copy.disable",
+        type=ConfigType.BOOLEAN,
+        default=False,
+        documentation="Stop copying segments to tiered storage.",
+        acts=False,
+    ),
+    ConfigKey(
+        name="remote.log.delete.on.disable",
+        type=ConfigType.BOOLEAN,
+        default=False,
+        documentation="Delete the copies when tiered storage is turned off.",
+        acts=False,
+    ),
+    ConfigKey(
+        name="remote.storage.enable",
+        type=ConfigType.BOOLEAN,
+        default=False,
+        documentation="Use tiered storage. Only false is accepted.",
         acts=False,
     ),
     ConfigKey(
@@ -213,6 +309,7 @@ TOPIC_CONFIG_KEYS: Final = (
         valid=Between(SEGMENT_BYTES_LEAST),
         documentation="Start a new segment at this size.",
         acts=True,
+        aliases=("internal.segment.bytes",),
         broker_key="segment.bytes",
     ),
     ConfigKey(
@@ -238,6 +335,7 @@ TOPIC_CONFIG_KEYS: Final = (
         valid=Between(1),
         documentation="Start a new segment when a batch is this much newer than the segment's first batch.",
         acts=True,
+        broker_key="log.roll.ms",
     ),
     ConfigKey(
         name="unclean.leader.election.enable",
@@ -265,11 +363,17 @@ class TopicConfig(Struct, frozen=True, kw_only=True):
     compression_type: str = "producer"
     compression_zstd_level: int = 3
     delete_retention_ms: int = DAY_MS
+    errors_deadletterqueue_group_enable: bool = False
     file_delete_delay_ms: int = 60_000
     flush_messages: int = LONG_MAX
     flush_ms: int = LONG_MAX
+    follower_replication_throttled_replicas: tuple[str, ...] = ()
     index_interval_bytes: int = limits.INDEX_INTERVAL_BYTES
+    leader_replication_throttled_replicas: tuple[str, ...] = ()
+    local_retention_bytes: int = -2
+    local_retention_ms: int = -2
     max_compaction_lag_ms: int = LONG_MAX
+    max_decompressed_message_bytes: int = _JAVA_ARRAY_MAX
     max_message_bytes: int = limits.RECORD_BATCH_BYTES_MAX
     message_timestamp_after_max_ms: int = 3_600_000
     message_timestamp_before_max_ms: int = LONG_MAX
@@ -278,6 +382,11 @@ class TopicConfig(Struct, frozen=True, kw_only=True):
     min_compaction_lag_ms: int = 0
     min_insync_replicas: int = 1
     preallocate: bool = False
+    remote_copy_lag_bytes: int = -1
+    remote_copy_lag_ms: int = 0
+    remote_log_copy_disable: bool = False
+    remote_log_delete_on_disable: bool = False
+    remote_storage_enable: bool = False
     retention_bytes: int = -1
     retention_ms: int = 7 * DAY_MS
     segment_bytes: int = limits.SEGMENT_BYTES_MAX
@@ -307,13 +416,22 @@ def validate_topic_config(
             return parsed
         values[key.attribute] = parsed.value
     config: TopicConfig = replace(defaults, overrides=dict(overrides), **values)
-    if config.min_compaction_lag_ms > config.max_compaction_lag_ms:
+    if config.remote_storage_enable:
+        return InvalidConfig("Tiered storage is not supported", ("remote.storage.enable",), "Set it to false")
+    # A conflict with a broker default is allowed, because changing that default must not invalidate a stored topic.
+    sets_both_lags = {"min_compaction_lag_ms", "max_compaction_lag_ms"} <= values.keys()
+    if sets_both_lags and config.min_compaction_lag_ms > config.max_compaction_lag_ms:
         return InvalidConfig(
             f"conflict topic config setting min.compaction.lag.ms ({config.min_compaction_lag_ms}) > "
             f"max.compaction.lag.ms ({config.max_compaction_lag_ms})",
             ("min.compaction.lag.ms", "max.compaction.lag.ms"),
         )
     return config
+
+
+def inert_overrides(config: TopicConfig) -> list[str]:
+    """Return the names of the keys that have no effect and are not at their defaults."""
+    return [key.name for key in TOPIC_CONFIG_KEYS if not key.acts and getattr(config, key.attribute) != key.default]
 
 
 def find_topic_config_key(name: str) -> ConfigKey | None:
@@ -328,7 +446,7 @@ def describe_topic_config(config: TopicConfig, *, broker: Iterable[ConfigEntry] 
 
 def _describe(key: ConfigKey, config: TopicConfig, broker: Mapping[str, ConfigEntry]) -> ConfigEntry:
     synonyms: list[ConfigSynonym] = []
-    if key.name in config.overrides:
+    if any(name in config.overrides for name in (key.name, *key.aliases)):
         value = format_config_value(getattr(config, key.attribute))
         synonyms.append(ConfigSynonym(key.name, value, ConfigSource.TOPIC_CONFIG))
     if key.broker_key is not None and key.broker_key in broker:

@@ -39,7 +39,7 @@ def test_every_key_has_an_attribute_and_a_valid_default(key):
 def test_every_attribute_has_a_key():
     keys = {key.attribute for key in BROKER_CONFIG_KEYS} - {"in_memory"}
 
-    assert set(BrokerConfig.__struct_fields__) == keys
+    assert set(BrokerConfig.__struct_fields__) - {"inert_settings"} == keys
 
 
 def test_no_two_keys_share_a_name():
@@ -51,7 +51,7 @@ def test_no_two_keys_share_a_name():
 def test_bounds_apply_to_numbers_only():
     for key in BROKER_CONFIG_KEYS:
         if isinstance(key.valid, Between):
-            assert key.type in {ConfigType.INT, ConfigType.LONG}
+            assert key.type in {ConfigType.INT, ConfigType.LONG, ConfigType.DOUBLE}
 
 
 def test_empty_config_gives_the_defaults_and_a_data_directory():
@@ -155,7 +155,7 @@ def test_only_dynamic_keys_are_described_as_writable():
         "retention.bytes",
         "file.delete.delay.ms",
         "producer.id.expiration.ms",
-    }
+    } | {key.broker_key for key in TOPIC_CONFIG_KEYS if key.broker_key is not None}
 
 
 def test_every_topic_default_is_a_dynamic_key():
@@ -218,19 +218,16 @@ def test_address_parses_as_host_and_port(text, address):
     assert parse_host_port(text) == address
 
 
-@pytest.mark.parametrize(
-    "name",
-    ["offsets.topic.replication.factor", "transaction.state.log.replication.factor", "num.io.threads", "log.dirs"],
-)
-def test_unsupported_kafka_key_is_not_mistaken_for_a_typo(name):
+@pytest.mark.parametrize("name", ["offsets.topic.placement", "transaction.state.log.placement", "zookeeper.connect"])
+def test_foreign_key_is_not_mistaken_for_a_typo(name):
     assert find_broker_config_key(name) == UnknownConfig(name, "")
 
 
 @pytest.mark.parametrize(
     ("name", "key", "unit"),
     [
-        ("log.retention.hours", "log.retention.ms", "milliseconds"),
-        ("log.retention.minutes", "log.retention.ms", "milliseconds"),
+        ("retention.hours", "retention.ms", "milliseconds"),
+        ("log.retention.seconds", "log.retention.ms", "milliseconds"),
         ("offsets.retention.ms", "offsets.retention.minutes", "minutes"),
     ],
 )

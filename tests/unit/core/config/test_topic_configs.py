@@ -154,7 +154,7 @@ def test_ignored_key_is_documented_as_having_no_effect():
 def test_described_values_can_be_set_again(data):
     keys = data.draw(st.lists(st.sampled_from(TOPIC_CONFIG_KEYS), unique=True))
     keys = [key for key in keys if not key.name.endswith(".level")]  # their ranges are small
-    numbers = {key.name: str(data.draw(st.integers(14, 2**31 - 1))) for key in keys if type(key.default) is int}
+    numbers = {key.name: str(data.draw(st.integers(14, 2**31 - 9))) for key in keys if type(key.default) is int}
     config = validate_topic_config(numbers | {"max.compaction.lag.ms": str(2**62)})
     assert isinstance(config, TopicConfig)
 
