@@ -113,6 +113,10 @@ bench-journal-spark: $(VENV)/.dev ## event journal jobs on Spark, compared with 
 bench-http: $(VENV)/.run ## appends over HTTP as a ratio to the Kafka protocol; idle memory with and without HTTP
 	@$(BIN)/python -m bench.http $(ARGS)
 
+.PHONY: bench-security
+bench-security: $(VENV)/.dev ## transaction rate with SASL_SSL and 1,000 ACLs as a ratio to plaintext (Go)
+	@$(BIN)/python -m bench.security $(ARGS)
+
 .PHONY: bench-cluster
 bench-cluster: $(VENV)/.dev ## failover times; transaction rate compared with one node and three Kafka brokers (JDK 17+, Maven, Go)
 	@$(BIN)/python -m bench.cluster $(ARGS)

@@ -66,7 +66,10 @@ _CLIENT_VERSIONS = {ApiKey.ADD_PARTITIONS_TO_TXN: 3}  # later versions are for b
 
 def request_of(api_key, topic):
     version = _CLIENT_VERSIONS.get(api_key, API_TABLE[api_key].max_version)
-    return VALID_REQUESTS[api_key](topic, version), version
+    request = VALID_REQUESTS[api_key](topic, version)
+    if hasattr(request, "timeout_ms"):  # with 0, Kafka's controller times out before it checks anything
+        request = msgspec.structs.replace(request, timeout_ms=30_000)
+    return request, version
 
 
 def grant_permissions(admin):

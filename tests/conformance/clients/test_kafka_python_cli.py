@@ -186,6 +186,6 @@ def test_unknown_transactional_id_is_an_error(refusal, new_name):
 
 
 @pytest.mark.only_exactlog  # kafka-python does not know every API that Apache Kafka serves
-def test_served_api_is_listed_and_unserved_api_gives_unsupported_version(admin, refusal):
+def test_served_api_is_listed_and_acls_are_reported_as_disabled(admin, refusal):
     assert admin("cluster api-versions -k Metadata")
-    assert refusal("acls describe") == 35
+    assert refusal("acls describe") == 54

@@ -3,7 +3,6 @@ import com.fasterxml.jackson.databind.ObjectMapper;
 
 import org.apache.kafka.clients.admin.Admin;
 import org.apache.kafka.clients.admin.AlterConfigOp;
-import org.apache.kafka.clients.admin.Config;
 import org.apache.kafka.clients.admin.ConfigEntry;
 import org.apache.kafka.clients.admin.ConsumerGroupDescription;
 import org.apache.kafka.clients.admin.ConsumerGroupListing;
@@ -16,11 +15,8 @@ import org.apache.kafka.clients.admin.NewTopic;
 import org.apache.kafka.clients.admin.OffsetSpec;
 import org.apache.kafka.clients.admin.ProducerState;
 import org.apache.kafka.clients.admin.RecordsToDelete;
-import org.apache.kafka.clients.admin.ScramCredentialInfo;
-import org.apache.kafka.clients.admin.ScramMechanism;
 import org.apache.kafka.clients.admin.TopicDescription;
 import org.apache.kafka.clients.admin.UpdateFeaturesOptions;
-import org.apache.kafka.clients.admin.UserScramCredentialUpsertion;
 import org.apache.kafka.clients.consumer.ConsumerRebalanceListener;
 import org.apache.kafka.clients.consumer.ConsumerRecord;
 import org.apache.kafka.clients.consumer.InvalidOffsetException;
@@ -34,11 +30,6 @@ import org.apache.kafka.common.ElectionType;
 import org.apache.kafka.common.Node;
 import org.apache.kafka.common.TopicPartition;
 import org.apache.kafka.common.TopicPartitionReplica;
-import org.apache.kafka.common.acl.AclBinding;
-import org.apache.kafka.common.acl.AclBindingFilter;
-import org.apache.kafka.common.acl.AccessControlEntry;
-import org.apache.kafka.common.acl.AclOperation;
-import org.apache.kafka.common.acl.AclPermissionType;
 import org.apache.kafka.common.config.ConfigResource;
 import org.apache.kafka.common.errors.ApiException;
 import org.apache.kafka.common.header.Header;
@@ -48,9 +39,6 @@ import org.apache.kafka.common.protocol.Errors;
 import org.apache.kafka.common.quota.ClientQuotaAlteration;
 import org.apache.kafka.common.quota.ClientQuotaEntity;
 import org.apache.kafka.common.quota.ClientQuotaFilter;
-import org.apache.kafka.common.resource.PatternType;
-import org.apache.kafka.common.resource.ResourcePattern;
-import org.apache.kafka.common.resource.ResourceType;
 import org.apache.kafka.common.serialization.ByteArrayDeserializer;
 import org.apache.kafka.common.serialization.ByteArraySerializer;
 
@@ -473,15 +461,9 @@ public class ClientCases {
     /** Makes an admin call for which the test only checks whether it is rejected. */
     private Object attempt(JsonNode asked) throws Exception {
         Set<TopicPartition> partition = Set.of(new TopicPartition(topic(asked), 0));
-        AclBinding acl = new AclBinding(
-            new ResourcePattern(ResourceType.TOPIC, topic(asked), PatternType.LITERAL),
-            new AccessControlEntry("User:somebody", "*", AclOperation.READ, AclPermissionType.ALLOW));
         ClientQuotaAlteration quota = new ClientQuotaAlteration(
             new ClientQuotaEntity(Map.of("client-id", "x")), List.of(new ClientQuotaAlteration.Op("producer_byte_rate", 1e6)));
         return switch (asked.get("call").asText()) {
-            case "DescribeAcls" -> done(admin.describeAcls(AclBindingFilter.ANY).values());
-            case "CreateAcls" -> done(admin.createAcls(List.of(acl)).all());
-            case "DeleteAcls" -> done(admin.deleteAcls(List.of(acl.toFilter())).all());
             case "AlterReplicaLogDirs" -> done(admin.alterReplicaLogDirs(
                 Map.of(new TopicPartitionReplica(topic(asked), 0, wait(admin.describeCluster().controller()).id()), "/elsewhere")).all());
             case "CreateDelegationToken" -> done(admin.createDelegationToken().delegationToken());
@@ -494,9 +476,6 @@ public class ClientCases {
             case "ListPartitionReassignments" -> done(admin.listPartitionReassignments().reassignments());
             case "DescribeClientQuotas" -> done(admin.describeClientQuotas(ClientQuotaFilter.all()).entities());
             case "AlterClientQuotas" -> done(admin.alterClientQuotas(List.of(quota)).all());
-            case "DescribeUserScramCredentials" -> done(admin.describeUserScramCredentials().all());
-            case "AlterUserScramCredentials" -> done(admin.alterUserScramCredentials(List.of(
-                new UserScramCredentialUpsertion("x", new ScramCredentialInfo(ScramMechanism.SCRAM_SHA_256, 4096), "x"))).all());
             case "DescribeQuorum" -> done(admin.describeMetadataQuorum().quorumInfo());
             case "UpdateFeatures" -> done(admin.updateFeatures(
                 Map.of("metadata.version", new FeatureUpdate((short) 1, FeatureUpdate.UpgradeType.UPGRADE)),
