@@ -11,6 +11,7 @@ A successful run ends with `COMPACTION OK {json}`.
 import argparse
 import json
 import os
+import signal
 import statistics
 import sys
 import tempfile
@@ -84,6 +85,7 @@ def main() -> int:
     parser.add_argument("--rounds", type=int, default=3, help="latency: pairs of measurements")
     parser.add_argument("--backlog", type=int, default=1_000_000, help="latency: records to compact in each round")
     options = parser.parse_args()
+    signal.signal(signal.SIGTERM, signal.default_int_handler)  # so that the broker is stopped too
     if options.section == "flat":
         result, problems = run_flat(options.minutes, options.rate)
     else:
@@ -157,7 +159,7 @@ def measure_usage(data: Path, pid: int) -> Usage:
 
 def run_latency(rounds: int, backlog: int) -> tuple[dict[str, object], list[str]]:
     """Time commits while a backlog is compacted, and for equally long afterwards."""
-    busy, idle, chance = list[float](), list[float](), Random(0)
+    busy, idle, seconds, chance = list[float](), list[float](), 0.0, Random(0)
     with serving(LATENCY_SETTINGS) as (broker, data):
         admin = AdminClient({"bootstrap.servers": broker.address})
         loader, writer = Writer(broker.address, linger_ms=5), Writer(broker.address, linger_ms=0)
@@ -175,7 +177,9 @@ def run_latency(rounds: int, backlog: int) -> tuple[dict[str, object], list[str]
             start_compacting(admin, topic)
             # A pass writes the indexes of its new segments last.
             index = data / f"topic={topic}-part=0" / f"{0:020d}.g1.index"
+            began = time.monotonic()
             busy += time_commits(writer, until=index)
+            seconds += time.monotonic() - began
             idle += time_commits(writer, until=len(busy) - len(idle))
             print(f"round {number + 1}: P99 so far {p99(busy):.2f} ms compacting, {p99(idle):.2f} ms idle", flush=True)
     ratio = p99(busy) / p99(idle)
@@ -184,7 +188,7 @@ def run_latency(rounds: int, backlog: int) -> tuple[dict[str, object], list[str]
         "p50_ms": {"compacting": round(statistics.median(busy), 2), "idle": round(statistics.median(idle), 2)},
         "p99_ms": {"compacting": round(p99(busy), 2), "idle": round(p99(idle), 2)},
         "p99_ratio": round(ratio, 2),
-        "compacted_records_per_second": round(rounds * backlog * COMMITS_PER_SECOND / len(busy)),
+        "compacted_records_per_second": round(rounds * backlog / seconds),
     }
     return result, [f"compaction raised the commit P99 {ratio:.2f} times"] if ratio > P99_RATIO_MAX else []
 

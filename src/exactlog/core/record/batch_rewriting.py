@@ -5,8 +5,10 @@ sequences do not change. Retained records are copied verbatim. If the batch gets
 becomes the time after which tombstones and markers may be deleted, and the timestamp deltas are rebased on it.
 """
 
-from collections.abc import Sequence
+from collections.abc import Callable, Sequence
 from typing import Final, NamedTuple
+
+from msgspec import Struct
 
 from exactlog.core.codec.compression import Compression, compress
 from exactlog.core.codec.wire_types import Buffer
@@ -37,9 +39,10 @@ from exactlog.core.record.record_format import open_records
 
 _COMPRESSION_BITS: Final = 0x07
 _ATTRIBUTES_SIZE: Final = 1
+_RECORDS_PER_PAUSE: Final = 128
 
 
-class RecordSpan(NamedTuple):
+class RecordSpan(Struct, frozen=True, gc=False):
     """The location of a record in its decompressed batch, and the fields that compaction needs.
 
     Attributes:
@@ -68,8 +71,11 @@ class StoredRecords(NamedTuple):
     spans: Sequence[RecordSpan]
 
 
-def index_records(batch: Buffer, header: BatchHeader) -> StoredRecords:
+def index_records(batch: Buffer, header: BatchHeader, *, pause: Callable[[], None] = lambda: None) -> StoredRecords:
     """Decompress a complete batch and locate its records, without checking the CRC.
+
+    Args:
+        pause: called every few records, so that a background thread can yield within a large batch.
 
     Raises:
         DecodeError: the records are malformed, or do not match the header's record count.
@@ -77,6 +83,8 @@ def index_records(batch: Buffer, header: BatchHeader) -> StoredRecords:
     cursor = open_records(batch, header)
     spans: list[RecordSpan] = []
     while cursor.advance():
+        if not len(spans) % _RECORDS_PER_PAUSE:
+            pause()
         spans.append(
             RecordSpan(
                 Offset(header.base_offset + cursor.offset_delta),

@@ -255,7 +255,7 @@ class Compaction:
 
     def _read_records(self, segment: Segment, position: int, header: BatchHeader) -> StoredRecords:
         try:
-            return index_records(self._read_batch(segment, position, header), header)
+            return index_records(self._read_batch(segment, position, header), header, pause=self._pause)
         except DecodeError as error:
             raise self._undecodable(segment, position, error) from error
 
