@@ -70,11 +70,11 @@ def a_follower(cluster):
 class RackConsumer:
     """A read_committed librdkafka consumer that would start again at offset 0 if a broker made it reset."""
 
-    def __init__(self, cluster, rack):
+    def __init__(self, cluster, rack, user=None):
         self.values, self.source = [], None
         self.consumer = Consumer(
             {
-                "bootstrap.servers": cluster.bootstrap_servers,
+                **cluster.client_config(user),
                 "group.id": "readers",
                 "enable.auto.commit": False,
                 "auto.offset.reset": "earliest",

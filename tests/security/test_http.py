@@ -71,7 +71,7 @@ NEEDS = {
     "POST /transaction/abort": ([("WRITE", ID)], "started_at=STARTED"),
     "GET /groups": (LISTS[GROUP], None),
     "GET /group": ([("DESCRIBE", GROUP)], None),
-    "GET /cluster": ([], None),
+    "GET /cluster": ([("DESCRIBE", CLUSTER)], None),
     "GET /static/{name}": ([], None),
 }
 """For each route, its permissions and a valid body. Without a permission the status is 403, unless it is `HIDDEN`."""

@@ -7,6 +7,7 @@ HTTP clients learn that the outcome of their writes is unknown.
 """
 
 import asyncio
+import logging
 import shutil
 import socket
 from collections.abc import Callable
@@ -33,6 +34,7 @@ from exactlog.cluster.settings import (
     advertised_http_url,
     check_cluster_config,
     cluster_tls,
+    links_bypass_security,
     listen_address,
     print_address,
 )
@@ -45,6 +47,8 @@ from exactlog.storage.fs.directory_lock import DirectoryLock
 from exactlog.storage.fs.filesystem import OsFilesystem
 
 T = TypeVar("T")
+
+_logger = logging.getLogger(__name__)
 
 _INFORM_FOLLOWERS_S: Final = 2.0
 
@@ -80,6 +84,7 @@ class ClusterNode:
         self._dial = dial
         self._log_file_bytes = log_file_bytes
         self.host, self.port, self.node_id, self.cluster_id = config.host, config.port, config.node_id, ""
+        self.listeners = list(config.client_listeners)
         self.http_url: str | None = None
         self._resources = ExitStack()
         self._replica: Replica | None = None
@@ -97,8 +102,13 @@ class ClusterNode:
 
     @property
     def bootstrap_servers(self) -> str:
-        """The `bootstrap.servers` value of this member."""
-        return self.config.advertised or print_address(self.host, self.port)
+        """The `bootstrap.servers` value of this member's first listener."""
+        return print_address(*self.listeners[0].advertised_address)
+
+    @property
+    def is_current(self) -> bool:
+        """Whether this member serves reads, as the leader or as a follower."""
+        return self._view is not None and self._view.is_current
 
     @property
     def is_leader(self) -> bool:
@@ -128,6 +138,11 @@ class ClusterNode:
         check_membership(stored.record, identity, self._root)
         self.node_id, self.cluster_id = identity.node_id, stored.record.cluster_id
         listener = self._resources.enter_context(_listen(*listen_address(self.config)))
+        if links_bypass_security(self.config):
+            _logger.warning(
+                "NO AUTHENTICATION on cluster.listen: any process that can reach it bypasses users and ACLs; "
+                "set cluster.tls.ca, cluster.tls.cert and cluster.tls.key"
+            )
         if filesystem.exists(f"{self._root}/{SNAPSHOTS}"):
             remove_tree(filesystem, f"{self._root}/{SNAPSHOTS}")
         self._replica = Replica(
@@ -156,11 +171,12 @@ class ClusterNode:
         self.config = replace(self.config, node_id=self.node_id)
         first = await self._follow()
         self.host, self.port, self.http_url = first.host, first.port, first.http_url
-        self.config = replace(self.config, host=self.host, port=self.port, http_port=first.http_port)
+        self.config, self.listeners = first.pinned_config, first.listeners
         entry = MemberEntry(
             node_id=self.node_id,
             directory_id=identity.directory_id,
             bootstrap_servers=self.bootstrap_servers,
+            listeners={each.name: print_address(*each.advertised_address) for each in self.listeners},
             link_address=self.config.cluster_advertised or print_address(*listener.getsockname()[:2]),
             format_max=FORMAT_VERSION,
             rack=self.config.broker_rack,

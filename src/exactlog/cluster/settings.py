@@ -7,9 +7,9 @@ from typing import Final
 from exactlog.cluster.protocol.record_store import parse_etcd_urls
 from exactlog.cluster.protocol.tls import ClusterTls, load_cluster_tls
 from exactlog.core.config.broker_configs import BrokerConfig, parse_host_port
+from exactlog.core.config.listeners import ANY_ADDRESS
 from exactlog.core.model.errors import ConfigError
 
-_ANY_ADDRESS: Final = ("0.0.0.0", "::")  # noqa: S104  compared, not bound
 _TLS_KEYS: Final = "cluster.tls.ca, cluster.tls.cert and cluster.tls.key"
 _HTTP_URL: Final = re.compile(r"https?://(\[[0-9A-Fa-f:.]+\]|[A-Za-z0-9._-]+)(:[0-9]{1,5})?/?")
 
@@ -24,8 +24,6 @@ def check_cluster_config(config: BrokerConfig) -> None:
         (config.data_dir is None, "in.memory=true", "a member needs a data directory"),
         (config.flush_mode != "commit", f"flush.mode={config.flush_mode}", "a cluster syncs every commit"),
         (config.commit_engine != "journal", "commit.engine=files", "a cluster commits through its replication log"),
-        (bool(config.listeners or config.advertised_listeners), "listeners", "a member has one plaintext listener"),
-        (config.acl_enabled, "acl.enabled", "followers do not check ACLs"),
     ):
         if is_set:
             raise ConfigError(f"{setting} cannot be used with cluster.etcd: {reason}", hint="Remove that setting.")
@@ -39,19 +37,22 @@ def check_cluster_config(config: BrokerConfig) -> None:
             f"http.advertised={config.http_advertised} is not a URL without a path",
             hint="Use a value like http://node1.example.com:8080.",
         )
-    if config.has_http and config.http_host in _ANY_ADDRESS and not config.http_advertised:
+    if config.has_http and config.http_host in ANY_ADDRESS and not config.http_advertised:
         raise ConfigError(
             f"a member with http.host={config.http_host} needs http.advertised, because followers redirect to it",
             hint="Set http.advertised=http://HOST:PORT.",
         )
-    for listening, advertised, key in (
-        (host, config.cluster_advertised, "cluster.advertised"),
-        (config.host, config.advertised, "advertised"),
+    client_key, client_form = (
+        ("advertised.listeners", "NAME://HOST:PORT") if config.listeners else ("advertised", "HOST:PORT")
+    )
+    for listening, advertised, key, form in (
+        (host, config.cluster_advertised, "cluster.advertised", "HOST:PORT"),
+        *((listener.host, listener.advertised, client_key, client_form) for listener in config.client_listeners),
     ):
-        if listening in _ANY_ADDRESS and not advertised:
+        if listening in ANY_ADDRESS and not advertised:
             raise ConfigError(
                 f"a member that listens on {listening} needs {key}, because others cannot connect to that address",
-                hint=f"Set {key}=HOST:PORT.",
+                hint=f"Set {key}={form}.",
             )
 
 
@@ -80,6 +81,15 @@ def cluster_tls(config: BrokerConfig) -> ClusterTls | None:
         ConfigError: they are incomplete or cannot be loaded.
     """
     return load_cluster_tls(config.cluster_tls_ca, config.cluster_tls_cert, config.cluster_tls_key, names=_TLS_KEYS)
+
+
+def links_bypass_security(config: BrokerConfig) -> bool:
+    """Return whether clients must authenticate or are subject to ACLs, but links between members are not protected."""
+    is_secured = config.acl_enabled or any(
+        listener.protocol.has_sasl or (listener.protocol.has_tls and config.ssl_client_auth != "none")
+        for listener in config.client_listeners
+    )
+    return is_secured and not config.cluster_tls_ca
 
 
 def advertised_http_url(config: BrokerConfig, listening_url: str | None) -> str:

@@ -330,4 +330,4 @@ async def describe_group(exchange: Exchange, *, group: str) -> models.GroupDetai
 @_endpoint("GET", "/cluster", models.Cluster)
 async def describe_cluster(exchange: Exchange) -> models.Cluster:
     """Describe the cluster, with the addresses for Kafka clients and the roles of its members."""
-    return cluster.describe_cluster(exchange.caller.services)
+    return cluster.describe_cluster(exchange.caller)

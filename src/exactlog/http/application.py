@@ -23,7 +23,7 @@ from exactlog.http.activity import Activity
 from exactlog.http.api import ENDPOINTS, PREFIX
 from exactlog.http.authentication import Authenticator
 from exactlog.http.caller import Caller
-from exactlog.http.cluster_routing import serve_as_member
+from exactlog.http.cluster_routing import check_users_are_current, serve_as_member
 from exactlog.http.console import pages
 from exactlog.http.exchange import ClientGoneError, Exchange, Handler, ServerState, problem_response
 from exactlog.http.guard import SECURITY_HEADERS, check_request
@@ -113,7 +113,11 @@ class Application:
         check_request(scope["method"], headers, is_authenticated=self.authenticator.is_required)
         if scope["path"] not in _PROBES:
             certified = scope["state"].get("principal", ANONYMOUS)
-            identity = await self.authenticator.identify(headers, certified=certified, host=caller.peer.host)
+            try:
+                identity = await self.authenticator.identify(headers, certified=certified, host=caller.peer.host)
+            except ProblemError:
+                check_users_are_current(exchange)
+                raise
             exchange.caller = replace(caller, identity=identity)
 
     def _check_load(self, route: str) -> None:

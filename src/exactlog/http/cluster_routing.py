@@ -39,6 +39,14 @@ async def serve_as_member(membership: Membership, route: str, handler: Handler, 
     raise _redirect(membership, exchange)
 
 
+def check_users_are_current(exchange: Exchange) -> None:
+    """Raise a 503 problem if a password was rejected by a member that may not have the newest users."""
+    services = exchange.caller.services
+    has_password = services.config.http_protocol.has_sasl and b"authorization" in exchange.headers
+    if has_password and services.cluster is not None and not services.cluster.is_current:
+        raise unavailable("this member is out of sync, so it cannot verify the password", "Retry on another member.")
+
+
 async def _wait_for_lease(membership: Membership, timeout_s: float) -> None:
     """Wait until no other member can have taken over, so that no read is stale."""
     now = asyncio.get_running_loop().time

@@ -1,5 +1,6 @@
 """A cluster in the test's own process, for testing an application against failover. It needs no etcd."""
 
+import os
 import shutil
 import socket
 import tempfile
@@ -7,7 +8,7 @@ import threading
 import time
 from collections.abc import Callable, Coroutine, Mapping
 from concurrent.futures import ThreadPoolExecutor
-from contextlib import suppress
+from contextlib import closing, suppress
 from functools import partial
 from pathlib import Path
 from types import TracebackType
@@ -26,8 +27,11 @@ from exactlog.core.cluster.cluster_record_format import ClusterRecord
 from exactlog.core.config.broker_configs import BrokerConfig
 from exactlog.core.config.definition import format_config_value
 from exactlog.core.model.errors import ConfigError, NotFoundError, UnavailableError
+from exactlog.core.security.security_state_format import SECRET_BYTES, SecurityState
 from exactlog.node.config import load_config
+from exactlog.storage.catalog.catalog import CATALOG_NAME, Catalog
 from exactlog.testing.loop_thread import LoopThread
+from exactlog.testing.security import Security
 
 _TIMEOUT_S: Final = 60.0
 _POLL_S: Final = 0.02
@@ -46,6 +50,7 @@ class Cluster:
         config: broker configuration keys for all members.
         member_config: further keys for single members, by node id, such as `{2: {"broker.rack": "b"}}`.
         http: whether the members serve HTTP. See `http_url`.
+        security: TLS and users, as for `Broker`. Clients connect with `client_config`.
         log_file_bytes: the size of a replication log file. A small one makes hints appear sooner.
 
     Raises:
@@ -59,11 +64,17 @@ class Cluster:
         config: Mapping[str, str | int | bool] | None = None,
         member_config: Mapping[int, Mapping[str, str | int | bool]] | None = None,
         http: bool = False,
+        security: Security | bool = False,
         log_file_bytes: int = FILE_BYTES,
     ) -> None:
         if size < 1:
             raise ConfigError(f"a cluster needs at least one member, not {size}")
-        settings = {"cluster.disk.reserve.bytes": 0, **(config or {})}  # temporary directories are often small
+        self.security = Security() if security is True else security or None
+        settings = {
+            "cluster.disk.reserve.bytes": 0,  # temporary directories are often small
+            **(self.security.broker_config() if self.security else {}),
+            **(config or {}),
+        }
         self._configs = {
             node_id: _member_config({**settings, **(member_config or {}).get(node_id, {})}, http=http)
             for node_id in range(1, size + 1)
@@ -83,6 +94,8 @@ class Cluster:
     def __enter__(self) -> Self:
         self._root = Path(tempfile.mkdtemp(prefix="exactlog-cluster-"))
         try:
+            if self.security is not None:
+                _add_users(self.data_dir(1), self.security)
             # On a thread, because `init_cluster` runs an event loop and the test may already have one.
             with ThreadPoolExecutor(1) as executor:
                 executor.submit(init_cluster, self.data_dir(1), self._store, node_id=1).result()
@@ -115,9 +128,14 @@ class Cluster:
         return ",".join(map(self.address, self._configs))
 
     def address(self, node_id: int) -> str:
-        """Return the HOST:PORT of one member."""
-        config = self._configs[self._known(node_id)]
-        return print_address(config.host, config.port)
+        """Return the HOST:PORT of one member's first listener."""
+        first = self._configs[self._known(node_id)].client_listeners[0]
+        return print_address(first.host, first.port)
+
+    def client_config(self, user: str | None = None) -> dict[str, str]:
+        """Return librdkafka's properties for connecting. With `security`, the default user is the first one."""
+        properties = self.security.client_config(user) if self.security else {}
+        return {"bootstrap.servers": self.bootstrap_servers, **properties}
 
     def http_url(self, node_id: int) -> str:
         """Return the URL of one member's HTTP API and console. A restarted member keeps it."""
@@ -151,13 +169,13 @@ class Cluster:
         return [member.node_id for member in record.members if member.directory_id in record.in_sync]
 
     def wait_in_sync(self) -> None:
-        """Wait until a leader serves and every running member that is not isolated is in sync.
+        """Wait until a leader serves and every running member that is not isolated is in sync and serves reads.
 
         Raises:
             UnavailableError: that did not happen within a minute.
         """
         deadline = time.monotonic() + _TIMEOUT_S
-        while self._serving_leader() is None or not set(self._running) - self._isolated <= set(self.in_sync):
+        while self._serving_leader() is None or not all(map(self._is_serving, set(self._running) - self._isolated)):
             _pause(deadline, f"the in-sync set is {self.in_sync}, or there is no leader")
 
     def kill(self, node_id: int) -> None:
@@ -218,6 +236,9 @@ class Cluster:
     def _record(self) -> ClusterRecord:
         return read_record(self._store).record
 
+    def _is_serving(self, node_id: int) -> bool:
+        return node_id in self.in_sync and self._running[node_id][0].is_current
+
     def _serving_leader(self) -> int | None:
         record = self._record()
         leader = record.member(record.leader)
@@ -273,6 +294,12 @@ def _member_config(settings: Mapping[str, str | int | bool], *, http: bool) -> B
         config = replace(config, http_port=0)
     check_cluster_config(config)
     return config
+
+
+def _add_users(data_dir: Path, security: Security) -> None:
+    data_dir.mkdir()
+    with closing(Catalog(str(data_dir / CATALOG_NAME))) as catalog:
+        catalog.set_security_state(security.add_users(SecurityState(os.urandom(SECRET_BYTES))))
 
 
 async def _kill(node: ClusterNode) -> None:

@@ -32,7 +32,6 @@ from exactlog.broker.handling.leader_epochs import leader_epoch_error
 from exactlog.broker.refusal import Refusal, refuse
 from exactlog.broker.rejection_log import log_rejection
 from exactlog.broker.request_context import RequestContext
-from exactlog.broker.services import BrokerServices
 from exactlog.broker.state.fetch_sessions import FetchScope, Partition, Read, needs_attention
 from exactlog.broker.topics.partition_lookup import find_partition, open_partitions
 from exactlog.broker.topics.topic_registry import Topic
@@ -116,9 +115,8 @@ class _Fetch:
         self.context = context
         self.scope = scope
         self.is_replica = max(request.replica_id, request.replica_state.replica_id) >= 0
-        broker = context.broker
-        self.is_follower = broker.is_follower
-        self.nearer = _followers_in_rack(broker, request.rack_id) if request.rack_id and not self.is_follower else ()
+        self.is_follower = context.broker.is_follower
+        self.nearer = _followers_in_rack(context, request.rack_id) if request.rack_id and not self.is_follower else ()
 
     # --- resolving partitions ---
 
@@ -328,12 +326,12 @@ class _Fetch:
         return response
 
 
-def _followers_in_rack(broker: BrokerServices, rack: str) -> tuple[int, ...]:
+def _followers_in_rack(context: RequestContext, rack: str) -> tuple[int, ...]:
     """Return the in-sync followers of a consumer's rack, or none if the leader is in that rack too."""
-    if broker.cluster is None or rack == broker.config.broker_rack:
+    if context.broker.cluster is None or rack == context.broker.config.broker_rack:
         return ()
-    view = broker.view()
-    return tuple(node_id for node_id in view.in_sync if view.racks.get(node_id) == rack)
+    view = context.view()
+    return tuple(node_id for node_id in view.in_sync if view.racks.get(node_id) == rack and node_id in view.brokers)
 
 
 def _aborted_in(committed: CommittedLog, offset: Offset, records: Buffer) -> tuple[AbortedTransaction, ...]:

@@ -151,12 +151,6 @@ class Member:
         self._listener.close()
 
     @property
-    def leader_address(self) -> tuple[str, int] | None:
-        """The Kafka address of the leader that this member follows and hears, or None."""
-        leader = self.heard_leader
-        return None if leader is None else parse_host_port(leader.bootstrap_servers)
-
-    @property
     def heard_leader(self) -> MemberEntry | None:
         """The leader that this member follows and hears, or None."""
         follower, record = self._follower, self.stored.record
@@ -247,7 +241,9 @@ class Member:
             self._end_session()
         answered_at = 0.0 if self._follower is None else self._follower.answered_at
         is_hearing = time.monotonic() - answered_at < 3 * HEARTBEAT_INTERVAL_S
-        is_due = time.monotonic() - self._read_at >= (RECORD_POLL_S if is_hearing else HEARTBEAT_INTERVAL_S)
+        # The leader sends readers to a follower as soon as it is in the set, so the follower must learn that quickly.
+        is_quiet = is_hearing and self._replica.member.directory_id in self.stored.record.in_sync
+        is_due = time.monotonic() - self._read_at >= (RECORD_POLL_S if is_quiet else HEARTBEAT_INTERVAL_S)
         is_fresh = is_due and self._read()
         record, replica = self.stored.record, self._replica
         if record.epoch > replica.state.epoch:

@@ -6,7 +6,7 @@ from msgspec import Struct
 
 HEARTBEAT_INTERVAL_S: Final = 0.1
 RECORD_POLL_S: Final = 1.0
-"""The interval between reads of the record. Without a leader, a member reads it once per heartbeat interval."""
+"""The interval between reads of the record. Without a leader or outside the set, it is the heartbeat interval."""
 
 
 class Timing(Struct, frozen=True):

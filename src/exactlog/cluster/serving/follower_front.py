@@ -39,7 +39,7 @@ from exactlog.core.protocol.messages.produce import ProduceRequest
 
 _FOLLOWER_FETCH_SINCE: Final = 11
 
-_LOCAL: Final = frozenset({ApiKey.API_VERSIONS})
+_LOCAL: Final = frozenset({ApiKey.API_VERSIONS, ApiKey.SASL_HANDSHAKE, ApiKey.SASL_AUTHENTICATE})
 """These keep their ordinary handlers."""
 _FOR_PARTITIONS: Final = frozenset(
     {
@@ -145,7 +145,7 @@ class FollowerFront:
             return refuse(request, Refusal(ErrorCode.COORDINATOR_NOT_AVAILABLE, reason, context.api_version))
         if not isinstance(request, MetadataRequest) or not request.topics:
             return None  # an empty list of topics would imply that all of them were deleted
-        view = context.broker.view()
+        view = context.view()
         return MetadataResponse(
             brokers=tuple(
                 MetadataResponseBroker(node_id=node_id, host=at.host, port=at.port, rack=view.racks.get(node_id))

@@ -7,10 +7,11 @@ import asyncio
 import errno
 import logging
 import os
-from collections.abc import Sequence
+from collections.abc import Collection, Sequence
 from contextlib import closing, suppress
 from typing import Final, NoReturn
 
+from exactlog.broker.dispatch import Dispatcher
 from exactlog.cluster.serving.followed_topics import FollowedTopics
 from exactlog.cluster.serving.follower_front import FollowerFront
 from exactlog.cluster.serving.forwarding import Forwarder
@@ -19,6 +20,7 @@ from exactlog.cluster.serving.replicated_catalog import CatalogCopy
 from exactlog.core.cluster.replication_log_format import Change, Put, Rename
 from exactlog.core.config.broker_configs import BrokerConfig
 from exactlog.core.model.errors import DamageError
+from exactlog.network import Connection, FrameHandler, Reply
 from exactlog.node.durability import Durability
 from exactlog.node.node import Node
 from exactlog.storage.catalog.catalog import CATALOG_NAME, Catalog, CatalogTopic
@@ -84,6 +86,10 @@ class FollowerNode(Node):
         """Return an engine that is never used."""
         return Durability(MemoryFilesystem(), root, open_files, is_journaled=False)
 
+    def frame_handler(self, dispatcher: Dispatcher) -> FrameHandler:
+        names = {listener.name for listener in self.listeners if listener.protocol.has_sasl}
+        return _LoginGate(dispatcher, self._membership, names) if names else dispatcher
+
     @property
     def _followed(self) -> FollowedTopics:
         topics = self.services.topics
@@ -124,7 +130,9 @@ class FollowerNode(Node):
                 self._followed.adopt(())
 
     def _read_catalog(self) -> list[CatalogTopic]:
+        """Return the topics, after switching to the users and ACLs that protect them."""
         with closing(self.open_catalog()) as catalog:
+            self.services.access.reload(catalog)
             return catalog.topics()
 
     async def _watch_membership(self) -> None:
@@ -133,6 +141,32 @@ class FollowerNode(Node):
             await asyncio.sleep(_CHECK_INTERVAL_S)
             if not self._membership.is_current:
                 self._followed.close_partitions(_NOT_CURRENT)
+
+
+class _LoginGate:
+    """Closes new connections of SASL listeners while this member's users may be out of date.
+
+    It could otherwise accept an old password, or reject a new user, which most clients treat as a fatal error.
+    """
+
+    def __init__(self, dispatcher: Dispatcher, membership: MemberView, listeners: Collection[str]) -> None:
+        self._dispatcher = dispatcher
+        self._membership = membership
+        self._listeners = listeners
+
+    def connection_opened(self, connection: Connection) -> None:
+        self._dispatcher.connection_opened(connection)
+        if connection.listener in self._listeners and not self._membership.is_current:
+            connection.close("out-of-sync")
+
+    def frame_received(self, connection: Connection, frame: bytearray, reply: Reply) -> None:
+        self._dispatcher.frame_received(connection, frame, reply)
+
+    def frames_handled(self, connection: Connection) -> None:
+        self._dispatcher.frames_handled(connection)
+
+    def connection_closed(self, connection: Connection) -> None:
+        self._dispatcher.connection_closed(connection)
 
 
 class _ReadOnlyFilesystem(OsFilesystem):

@@ -7,6 +7,7 @@ the request as if that client had sent it directly.
 import asyncio
 import concurrent.futures
 import logging
+from collections.abc import Callable
 from contextlib import suppress
 from typing import Final
 
@@ -93,9 +94,14 @@ class _Attempt:
 
 
 class ForwardedRequests:
-    """The leader's side. Create it on the broker's event loop."""
+    """The leader's side. Create it on the broker's event loop.
 
-    def __init__(self, requests: LocalRequests, leader: Leader) -> None:
+    Args:
+        admits: decides whether the client could be connected to the leader itself. Any thread may call it.
+    """
+
+    def __init__(self, requests: LocalRequests, leader: Leader, *, admits: Callable[[Forward], bool]) -> None:
+        self._admits = admits
         self._requests = requests
         self._leader = leader
         self._loop = asyncio.get_running_loop()
@@ -105,6 +111,8 @@ class ForwardedRequests:
         """Execute one request. This runs on the link's thread, and returns without a response if there is none."""
         leader = self._leader
         if client.history != leader.stored.record.history or self._requests.is_closed or not leader.wait_for_lease():
+            return
+        if not self._admits(client):
             return
         link.send(client)
         request = link.receive(bytes_max=REQUEST_WITHOUT_RECORDS_BYTES_MAX + _MESSAGE_OVERHEAD_BYTES)

@@ -19,6 +19,7 @@ from exactlog.cluster.serving.forwarding import ForwardedRequests
 from exactlog.cluster.serving.membership import MemberView
 from exactlog.cluster.serving.replicated_catalog import ReplicatedCatalog
 from exactlog.cluster.serving.replicated_filesystem import ReplicatedFilesystem
+from exactlog.core.cluster.link_format import Forward
 from exactlog.core.config.broker_configs import BrokerConfig
 from exactlog.core.model.clock import Clock
 from exactlog.network import Connection, Reply
@@ -69,8 +70,17 @@ class LeaderNode(Node):
         return _ReplicatedDurability(self._replicated, root, open_files, self._leader)
 
     def frame_handler(self, dispatcher: Dispatcher) -> FrameHandler:
-        self._forwarded = ForwardedRequests(LocalRequests(dispatcher), self._leader)
+        self._forwarded = ForwardedRequests(LocalRequests(dispatcher), self._leader, admits=self._admits)
         return _LeaseGate(dispatcher, self._leader)
+
+    def _admits(self, client: Forward) -> bool:
+        """Check a follower's client again, because a follower that is behind may not know that its user is deleted."""
+        listener = next((each for each in self.listeners if each.name == client.listener), None)
+        if listener is None:
+            return False
+        return (
+            not listener.protocol.has_sasl or client.principal.removeprefix("User:") in self.services.access.state.users
+        )
 
     def on_sync_failed(self, reason: str) -> None:
         if not self._leader.is_closed:

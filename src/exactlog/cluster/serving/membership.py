@@ -1,6 +1,7 @@
 """What a member's broker knows about the cluster."""
 
 import time
+from typing import Final
 
 from exactlog.broker.services import Address, ClusterStatus, ClusterView, MemberStatus
 from exactlog.cluster.disk.replica import Replica
@@ -8,6 +9,8 @@ from exactlog.cluster.protocol.leader import Leader
 from exactlog.cluster.protocol.member import Member
 from exactlog.core.cluster.cluster_record_format import ClusterRecord, MemberEntry
 from exactlog.core.config.broker_configs import parse_host_port
+
+_FIRST_LEADERS_EPOCH: Final = 2  # a new cluster's first takeover is not a failover
 
 
 class MemberView:
@@ -21,8 +24,7 @@ class MemberView:
         self.member = member
         self.replica = replica
         self.leading: Leader | None = None
-        record = member.stored.record
-        self._first_epoch = record.epoch + (record.leader is None)  # a cluster's first takeover is not a failover
+        self._first_epoch = max(member.stored.record.epoch, _FIRST_LEADERS_EPOCH)
         # After a restart, entries up to this one are applied a second time, which briefly restores older files.
         self._redo_until = replica.log.last
 
@@ -52,10 +54,9 @@ class MemberView:
         If the previous leader disappears from the metadata, librdkafka 2.16 keeps it as its cached group coordinator
         and blocks forever in `send_offsets_to_transaction`. If connecting to it fails, the client looks it up again.
         """
-        del listener
         record = self.record
         members = sorted(record.members, key=lambda member: member.directory_id != record.leader)
-        addresses = {member.node_id: parse_host_port(member.bootstrap_servers) for member in members}
+        addresses = {member.node_id: parse_host_port(member.address_on(listener)) for member in members}
         return ClusterView(
             brokers={node_id: Address(*address) for node_id, address in addresses.items() if address is not None},
             replicas=tuple(member.node_id for member in members),

@@ -16,7 +16,8 @@ class MemberEntry(Struct, frozen=True, kw_only=True, omit_defaults=True):
 
     Attributes:
         directory_id: a random id of its data directory. A replaced disk gets a new one.
-        bootstrap_servers: the HOST:PORT for Kafka clients.
+        bootstrap_servers: the HOST:PORT for Kafka clients, on its first listener.
+        listeners: the HOST:PORT of each of its listeners, by name.
         link_address: the HOST:PORT for the other members.
         rack: its `broker.rack`, or empty.
         http_url: the URL for HTTP clients, or empty if it serves none.
@@ -26,10 +27,15 @@ class MemberEntry(Struct, frozen=True, kw_only=True, omit_defaults=True):
     node_id: int
     directory_id: str
     bootstrap_servers: str = ""
+    listeners: dict[str, str] = {}
     link_address: str = ""
     rack: str = ""
     http_url: str = ""
     format_max: int = 1
+
+    def address_on(self, listener: str) -> str:
+        """Return the HOST:PORT of a listener, or empty text if it has none of that name. No name means the first."""
+        return self.listeners.get(listener, "") if listener and self.listeners else self.bootstrap_servers
 
 
 class ClusterRecord(Struct, frozen=True, kw_only=True):

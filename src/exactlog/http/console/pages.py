@@ -203,10 +203,11 @@ async def _group(exchange: Exchange) -> Response:
 
 
 async def _cluster(exchange: Exchange) -> Response:
+    exchange.caller.require(Operation.DESCRIBE, ResourceType.CLUSTER, CLUSTER_NAME)
     services = exchange.caller.services
     return _render(
         "cluster",
-        cluster=cluster.describe_cluster(services),
+        cluster=cluster.describe_cluster(exchange.caller),
         status=None if services.cluster is None else services.cluster.status(),
         min_in_sync=services.config.cluster_min_in_sync,
     )

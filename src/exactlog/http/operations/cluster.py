@@ -3,12 +3,15 @@
 from msgspec.structs import asdict
 
 from exactlog import __version__
-from exactlog.broker.services import BrokerServices
+from exactlog.core.model.authorization import CLUSTER_NAME, Operation, ResourceType
+from exactlog.http.caller import Caller
 from exactlog.http.models import BrokerAddress, Cluster, ClusterMember
 
 
-def describe_cluster(services: BrokerServices) -> Cluster:
-    """Return the brokers and, on a member of a cluster, their roles."""
+def describe_cluster(caller: Caller) -> Cluster:
+    """Return what Metadata shows to every client. The details of members need DESCRIBE on the cluster."""
+    services = caller.services
+    sees_members = caller.allows(Operation.DESCRIBE, ResourceType.CLUSTER, CLUSTER_NAME)
     status = None if services.cluster is None else services.cluster.status()
     leader_id = services.node_id if status is None else None if status.leader is None else status.leader.node_id
     brokers = sorted(services.view().brokers.items())
@@ -23,5 +26,7 @@ def describe_cluster(services: BrokerServices) -> Cluster:
         leader=leader_id,
         epoch=None if status is None else status.epoch,
         in_sync=[services.node_id] if status is None else [each.node_id for each in status.members if each.in_sync],
-        members=[] if status is None else [ClusterMember(**asdict(each)) for each in status.members],
+        members=[]
+        if status is None or not sees_members
+        else [ClusterMember(**asdict(each)) for each in status.members],
     )
