@@ -171,4 +171,7 @@ def test_broker_config_is_replaced_and_the_cluster_default_is_kept(raw):
         "log.retention.bytes": "7",
     }
     assert alter(raw, (BROKER, "1", set_by_client(raw, BROKER, "1", source=DYNAMIC_BROKER))) == [DONE]
-    assert set_by_client(raw, BROKER, "1", source=DYNAMIC_DEFAULT_BROKER) == {"retention.ms": "6"}
+    assert set_by_client(raw, BROKER, "1", source=DYNAMIC_DEFAULT_BROKER) == {
+        "retention.ms": "6",
+        "log.retention.ms": "6",
+    }

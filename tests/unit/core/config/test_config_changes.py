@@ -108,8 +108,8 @@ def test_replacement_drops_keys_that_it_omits():
     }
 
 
-def test_key_set_by_both_its_names_is_a_duplicate():
-    refusal = refusal_of(broker_changed, {}, ("retention.ms", SET, "1"), ("log.retention.ms", SET, "1"))
+def test_key_with_a_different_value_under_each_name_is_a_duplicate():
+    refusal = refusal_of(broker_changed, {}, ("retention.ms", SET, "1"), ("log.retention.ms", SET, "2"))
 
     assert refusal == (ErrorCode.INVALID_REQUEST, "Error due to duplicate config keys")
 
