@@ -121,6 +121,10 @@ bench-security: $(VENV)/.dev ## transaction rate with SASL_SSL and 1,000 ACLs as
 bench-cluster: $(VENV)/.dev ## failover times; transaction rate compared with one node and three Kafka brokers (JDK 17+, Maven, Go)
 	@$(BIN)/python -m bench.cluster $(ARGS)
 
+.PHONY: bench-stalls
+bench-stalls: $(VENV)/.run ## how long the most expensive request of every API delays another client (needs Linux)
+	@$(BIN)/python -m bench.stalls $(ARGS)
+
 .PHONY: soak
 soak: $(VENV)/.dev ## half an hour of load: memory, descriptors and P99 stay flat (needs Go)
 	@$(BIN)/python -m bench.soak $(ARGS)

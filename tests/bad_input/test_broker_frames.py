@@ -12,6 +12,7 @@ from exactlog.core.model.limits import FRAME_BYTES_MAX, REQUEST_ENTRIES_MAX, REQ
 from exactlog.core.protocol.api_keys import APIS, ApiKey
 from exactlog.core.protocol.messages.api_versions import ApiVersionsRequest
 from exactlog.core.protocol.messages.metadata import MetadataRequest, MetadataRequestTopic
+from exactlog.core.protocol.messages.produce import PartitionProduceData, ProduceRequest, TopicProduceData
 from tests.support.raw_client import BY_NAME, ConnectionClosed, batch_of, encode_request, frame, produce_request
 from tests.support.valid_requests import VALID_REQUESTS
 
@@ -225,3 +226,13 @@ def test_request_with_the_most_entries_is_answered_in_order_and_one_more_closes_
     assert len(raw.receive().topics) == REQUEST_ENTRIES_MAX
     assert raw.receive().error_code == 0
     assert raw.is_closed()
+
+
+@pytest.mark.parametrize(("count", "is_closed"), [(1_000, False), (1_001, True)])
+def test_produce_may_repeat_a_partition_only_in_a_request_of_few_batches(raw, count, is_closed):
+    parts = (PartitionProduceData(records=batch_of(b"v")),) * count
+    request = ProduceRequest(acks=1, topic_data=(TopicProduceData(name=raw.create_topic().name, partition_data=parts),))
+
+    raw.send(request, 9)
+
+    assert raw.is_closed() if is_closed else raw.receive().responses[0].partition_responses[-1].base_offset == count - 1

@@ -25,7 +25,7 @@ def cli(broker, *arguments, text=None):
 
 with Broker("data") as broker:
     broker.create_topic("flights", config={"compression.type": "zstd"})
-    cli(broker, "produce", "flights", "--transactional-id", "loader", text="UA1545\\nAA1141\\n")
+    cli(broker, "produce", "flights", "--txn", "loader", text="UA1545\\nAA1141\\n")
 with Broker("data") as broker:
     records = [json.loads(line) for line in cli(broker, "consume", "flights", "-o", "jsonl").splitlines()]
     checks = {row["check"]: row["verdict"] for row in json.loads(cli(broker, "doctor", "-o", "json"))}

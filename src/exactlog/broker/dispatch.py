@@ -71,7 +71,8 @@ class _Route(Struct, frozen=True):
                 f"it has {len(frame)} bytes, and the limit for a request without records is {self.bytes_max}"
             )
         request, _ = self.decode(frame, offset)
-        if self.mentions is not None:
+        # A small Produce request has few batches, and is too frequent to pay for the check.
+        if self.mentions is not None and (self.bytes_max < sys.maxsize or len(frame) > LARGE_REQUEST_BYTES):
             check_mentions(self.mentions(request))
         return request
 

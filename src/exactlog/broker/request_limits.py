@@ -1,4 +1,4 @@
-"""Rejects requests that would multiply a large description by asking for it many times.
+"""Rejects requests that would multiply their work by naming one resource many times.
 
 A response describes each resource as often as the request names it, as in Kafka. Without a limit, a request of a few
 bytes for each mention of a large group would need gigabytes for its response.
@@ -15,9 +15,11 @@ from exactlog.core.protocol.messages.describe_configs import DescribeConfigsRequ
 from exactlog.core.protocol.messages.describe_producers import DescribeProducersRequest
 from exactlog.core.protocol.messages.offset_commit import OffsetCommitRequest
 from exactlog.core.protocol.messages.offset_fetch import OffsetFetchRequest
+from exactlog.core.protocol.messages.produce import ProduceRequest
 from exactlog.core.protocol.messages.txn_offset_commit import TxnOffsetCommitRequest
 
-_FEW_COMMITS: Final = 1_000
+_FEW_WRITES: Final = 1_000
+"""A request with at most this many writes may repeat partitions freely, because it is cheap anyway."""
 
 Mentions = Callable[[Any], Iterable[Hashable]]
 """Yields a key for each resource that a request names."""
@@ -65,15 +67,21 @@ def _offsets(request: OffsetFetchRequest) -> Iterator[Hashable]:
 
 
 def _commits(request: OffsetCommitRequest | TxnOffsetCommitRequest) -> Iterator[Hashable]:
-    """Each mention becomes a record, which is expensive only in large numbers."""
-    if sum([len(topic.partitions) for topic in request.topics]) > _FEW_COMMITS:
+    if sum([len(topic.partitions) for topic in request.topics]) > _FEW_WRITES:
         for topic in request.topics:
             yield from ((topic.name, topic.topic_id, part.partition_index) for part in topic.partitions)
+
+
+def _batches(request: ProduceRequest) -> Iterator[Hashable]:
+    if sum([len(topic.partition_data) for topic in request.topic_data]) > _FEW_WRITES:
+        for topic in request.topic_data:
+            yield from ((topic.name, topic.topic_id, part.index) for part in topic.partition_data)
 
 
 _MENTIONS: Final[dict[int, Mentions]] = {
     ApiKey.DESCRIBE_CONFIGS: _configs,
     ApiKey.DESCRIBE_PRODUCERS: _producers,
+    ApiKey.PRODUCE: _batches,
     ApiKey.OFFSET_COMMIT: _commits,
     ApiKey.TXN_OFFSET_COMMIT: _commits,
     ApiKey.OFFSET_FETCH: _offsets,
