@@ -5,6 +5,8 @@ import uuid
 import pytest
 
 from exactlog.client.adapters import connect
+from tests.support.raw_client import RawClient
+from tests.support.raw_consumers import beat, join
 
 
 class Member:
@@ -99,6 +101,19 @@ def test_describe_shows_the_members(run, member, exactlog_group, topic):
     (row,) = described["offsets"]
     assert (row["committed_offset"], row["lag"], row["member_id"]) == (None, None, living["member_id"])
     assert described["lag"] is None
+
+
+def test_group_of_the_consumer_protocol_is_listed_described_and_deleted(run, exactlog_broker, left_group, topic):
+    with RawClient(exactlog_broker.port) as raw:
+        join(raw, left_group, topic)
+        assert {row["group"]: row["type"] for row in run("group", "list").value}[left_group] == "consumer"
+        described = run("group", "describe", left_group).value
+        beat(raw, left_group, -1)
+
+    assert (described["state"], described["protocol"], described["lag"]) == ("Stable", "uniform", 1)
+    assert described["members"][0]["assigned"] == [{"topic": topic, "partition": 0}]
+    run("group", "delete", left_group, "--yes")
+    assert left_group not in {row["group"] for row in run("group", "list").value}
 
 
 def test_group_description_prints_as_tables(run, member, exactlog_group, topic):
