@@ -1,7 +1,7 @@
 """Benchmark a cluster of three members on one machine.
 
 kill:       the time from a SIGKILL of the leader to each client's next committed transaction.
-freeze:     the same after a SIGSTOP. Clients wait for their own request timeouts, so this takes about a minute.
+freeze:     the same after a SIGSTOP. Clients wait for their own request timeouts, and "inf" means over 100 s.
 throughput: transactions per second, compared with a single node and with three Apache Kafka brokers.
 """
 
@@ -36,7 +36,7 @@ from tests.peers.java_programs import java_client_cases
 
 SECTIONS = ("kill", "freeze", "throughput")
 TOPIC = "commits"
-RECOVERY_SECONDS_MAX = 120
+RECOVERY_SECONDS_MAX = 100
 COMMITS_TO_RECOVER = 5  # the first commits that are reported after a fault may have been acknowledged before it
 CASES = (
     TransactionCase("raw", "TV2", producers=50, partitions=4),

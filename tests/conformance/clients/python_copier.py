@@ -100,6 +100,23 @@ def copy_with_kafka_python(bootstrap_servers, wanted):
         say("committed", len(records))
 
 
+class EndTransactionFirst(aiokafka.ConsumerRebalanceListener):
+    """Delays a rebalance until the open transaction ends.
+
+    aiokafka does not request stable offsets (KIP-447), so it would otherwise read that transaction's input again.
+    """
+
+    def __init__(self):
+        self.in_transaction = asyncio.Lock()
+
+    async def on_partitions_revoked(self, revoked):
+        async with self.in_transaction:
+            pass
+
+    def on_partitions_assigned(self, assigned):
+        pass
+
+
 async def copy_with_aiokafka(bootstrap_servers, wanted):
     producer = aiokafka.AIOKafkaProducer(
         bootstrap_servers=bootstrap_servers,
@@ -108,7 +125,6 @@ async def copy_with_aiokafka(bootstrap_servers, wanted):
     )
     await producer.start()
     consumer = aiokafka.AIOKafkaConsumer(
-        wanted.source,
         bootstrap_servers=bootstrap_servers,
         group_id=wanted.group,
         session_timeout_ms=wanted.session_timeout_ms,
@@ -117,23 +133,26 @@ async def copy_with_aiokafka(bootstrap_servers, wanted):
         enable_auto_commit=False,
         isolation_level="read_committed",
     )
+    listener = EndTransactionFirst()
+    consumer.subscribe([wanted.source], listener=listener)
     await consumer.start()
     while True:
         found = await consumer.getmany(timeout_ms=POLL_MS, max_records=wanted.each)
         records = [record for records in found.values() for record in records]
         if not records:
             continue
-        await producer.begin_transaction()
-        sent = [
-            await producer.send(wanted.target, record.value, key=record.key, partition=record.partition)
-            for record in records
-        ]
-        offsets = {place: records[-1].offset + 1 for place, records in found.items()}
-        await producer.send_offsets_to_transaction(offsets, wanted.group)
-        for future in sent:
-            await asyncio.wait_for(future, PATIENCE_S)
-        await asyncio.to_thread(say_open, [record.value for record in records])
-        await producer.commit_transaction()
+        async with listener.in_transaction:
+            await producer.begin_transaction()
+            sent = [
+                await producer.send(wanted.target, record.value, key=record.key, partition=record.partition)
+                for record in records
+            ]
+            offsets = {place: records[-1].offset + 1 for place, records in found.items()}
+            await producer.send_offsets_to_transaction(offsets, wanted.group)
+            for future in sent:
+                await asyncio.wait_for(future, PATIENCE_S)
+            await asyncio.to_thread(say_open, [record.value for record in records])
+            await producer.commit_transaction()
         say("committed", len(records))
 
 
