@@ -8,6 +8,7 @@ import pytest
 from confluent_kafka import OFFSET_BEGINNING, Consumer, TopicPartition
 from confluent_kafka.admin import AdminClient, NewTopic
 
+from exactlog.broker.apis import fetch as fetch_api
 from exactlog.client import IsolationLevel
 from exactlog.client import TopicPartition as Place
 from exactlog.client.wire.fetched_batches import classify_batches
@@ -70,7 +71,7 @@ def a_follower(cluster):
 class RackConsumer:
     """A read_committed librdkafka consumer that would start again at offset 0 if a broker made it reset."""
 
-    def __init__(self, cluster, rack, user=None):
+    def __init__(self, cluster, rack, user=None, offset=OFFSET_BEGINNING):
         self.values, self.source = [], None
         self.consumer = Consumer(
             {
@@ -87,7 +88,7 @@ class RackConsumer:
                 "log_level": 0,
             }
         )
-        self.consumer.assign([TopicPartition("orders", 0, OFFSET_BEGINNING)])
+        self.consumer.assign([TopicPartition("orders", 0, offset)])
 
     def _on_statistics(self, text):
         self.source = json.loads(text)["topics"].get("orders", {}).get("partitions", {}).get("0", {}).get("broker")
@@ -171,6 +172,25 @@ def test_follower_never_makes_a_consumer_go_back(cluster):
     wait_until(lambda: follower not in cluster.in_sync)
     wait_until(lambda: fetch(cluster, follower, 0).error_code == ErrorCode.NOT_LEADER_OR_FOLLOWER)
     wait_until(lambda: fetch(cluster, leader, 0, rack_id=f"rack-{follower}").preferred_read_replica == -1)
+
+
+def test_consumer_ahead_of_its_follower_waits_instead_of_resetting(cluster, monkeypatch):
+    producer, follower = new_producer(cluster.bootstrap_servers), a_follower(cluster)
+    produce(producer, "orders", numbered(0, 5))
+    catch_up(cluster, follower)
+    failed, errors = fetch_api._Fetch._failed, []
+    monkeypatch.setattr(fetch_api._Fetch, "_failed", lambda *given: errors.append(given[2]) or failed(*given))
+    monkeypatch.setattr(followed_topics.FollowedTopics, "on_published", lambda *_: None)
+    produce(producer, "orders", numbered(5, 10))
+    reader = RackConsumer(cluster, f"rack-{follower}", offset=8)
+    try:
+        reader.poll_until(lambda: ErrorCode.OFFSET_NOT_AVAILABLE in errors)
+        monkeypatch.undo()
+        produce(producer, "orders", numbered(10, 12))
+        reader.poll_until(lambda: len(reader.values) >= 4)
+    finally:
+        reader.consumer.close()
+    assert reader.values == numbered(8, 12)
 
 
 def test_long_poll_on_a_follower_ends_when_the_transaction_commits(cluster):

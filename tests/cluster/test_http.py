@@ -114,16 +114,6 @@ def test_deposed_leader_reports_an_unknown_outcome_and_keys_hold_on_its_successo
     assert old.append("orders", "x").headers["location"].startswith(new.url)
 
 
-def test_write_in_flight_without_a_key_is_not_retryable_after_a_deposition():
-    with Cluster(config={"cluster.timeout.ms": 3000}, http=True) as cluster:
-        node_id = cluster.leader
-        leader = http(cluster, node_id)
-        assert leader.post("topics", {"name": "orders"}).status == leader.append("orders", "first").status == 201
-        cluster.isolate(node_id)
-        reply = leader.append("orders", "in doubt")
-        assert (reply.problem, reply.json["retryable"]) == ((504, "outcome-unknown"), False)
-
-
 def test_keyed_writes_during_failovers_and_handovers_are_applied_once(cluster):
     def write(number):
         def send():

@@ -156,3 +156,13 @@ def test_listener_on_every_address_must_be_advertised(tmp_path):
     config = replace(load_config(), data_dir=tmp_path, listeners=("PLAINTEXT://127.0.0.1:0", "SASL_PLAINTEXT://[::]:0"))
     with pytest.raises(ConfigError, match=r"advertised\.listeners"):
         check_cluster_config(config)
+
+
+def test_deposed_leader_reports_an_unknown_outcome_over_https():
+    with Cluster(config={"cluster.timeout.ms": 3000}, http=True, security=Security(USERS)) as cluster:
+        node_id = cluster.leader
+        leader = https(cluster, node_id, "admin")
+        assert leader.post("topics", {"name": "orders"}).status == leader.append("orders", "first").status == 201
+        cluster.isolate(node_id)
+        reply = leader.append("orders", "in doubt")
+        assert (reply.problem, reply.json["retryable"]) == ((504, "outcome-unknown"), False)

@@ -128,7 +128,7 @@ class ForwardedRequests:
 
     def _start(self, client: Forward, frame: bytes, result: concurrent.futures.Future[bytes | str]) -> None:
         async def execute() -> None:
-            peer, timeout_ms = Peer(client.host, client.port), int(TRANSFER_TIMEOUT_S * 1000)
+            peer, timeout_ms = Peer(client.host, 0), int(TRANSFER_TIMEOUT_S * 1000)
             result.set_result(
                 await self._requests.exchange(
                     peer, bytearray(frame), timeout_ms=timeout_ms, principal=client.principal, listener=client.listener

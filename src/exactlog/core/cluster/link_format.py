@@ -70,7 +70,6 @@ class Forward(Struct, frozen=True, tag="forward"):
 
     history: str
     host: str
-    port: int
     principal: str
     listener: str
 
