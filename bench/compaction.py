@@ -63,7 +63,7 @@ class Writer:
 
     def __init__(self, address: str, *, linger_ms: int) -> None:
         self._errors: list[KafkaError] = []
-        self._producer = Producer({"bootstrap.servers": address, "enable.idempotence": True, "linger.ms": linger_ms})
+        self._producer = Producer({**client_settings(address), "enable.idempotence": True, "linger.ms": linger_ms})
 
     def write(self, topic: str, key: int) -> None:
         self._producer.produce(topic, VALUE, b"key-%d" % key, on_delivery=self._on_delivery)
@@ -105,6 +105,10 @@ def serving(settings: Mapping[str, int]) -> Iterator[tuple[ServedBroker, Path]]:
             yield broker, data
 
 
+def client_settings(address: str) -> dict[str, str | int]:
+    return {"bootstrap.servers": address, "log_level": 0}  # the clients outlive the broker, and would log that
+
+
 def create_topic(admin: AdminClient, name: str, config: dict[str, str]) -> None:
     admin.create_topics([NewTopic(name, 1, config=config)])[name].result(TIMEOUT_S)
 
@@ -122,7 +126,7 @@ def run_flat(minutes: float, rate: int) -> tuple[dict[str, object], list[str]]:
     """Write for some minutes. Return the peaks of the middle and last third, and a message for each that grew."""
     samples, chance = list[Usage](), Random(0)
     with serving(FLAT_SETTINGS) as (broker, data):
-        admin, writer = AdminClient({"bootstrap.servers": broker.address}), Writer(broker.address, linger_ms=100)
+        admin, writer = AdminClient(client_settings(broker.address)), Writer(broker.address, linger_ms=100)
         create_topic(admin, "compacted", {"cleanup.policy": "compact"})
         create_topic(admin, "retained", {"retention.bytes": str(4 * FLAT_SETTINGS["segment.bytes"])})
         for tick in ticks(WRITES_PER_SECOND):
@@ -161,7 +165,7 @@ def run_latency(rounds: int, backlog: int) -> tuple[dict[str, object], list[str]
     """Time commits while a backlog is compacted, and for equally long afterwards."""
     busy, idle, seconds, chance = list[float](), list[float](), 0.0, Random(0)
     with serving(LATENCY_SETTINGS) as (broker, data):
-        admin = AdminClient({"bootstrap.servers": broker.address})
+        admin = AdminClient(client_settings(broker.address))
         loader, writer = Writer(broker.address, linger_ms=5), Writer(broker.address, linger_ms=0)
         create_topic(admin, "timed", {})
         time_commits(writer, until=COMMITS_PER_SECOND)

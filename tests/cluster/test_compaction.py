@@ -8,11 +8,12 @@ from confluent_kafka.admin import AdminClient, NewTopic
 from msgspec.structs import replace
 
 from exactlog.cluster.protocol.leader import Leader
+from exactlog.cluster.serving.membership import MemberView
 from exactlog.core.cluster.replication_log_format import Put, Write
 from exactlog.node import node
 from exactlog.storage.deltalog.table_reader import open_table
-from exactlog.storage.fault_points import find
-from exactlog.storage.maintenance.segment_rewriter import SYNC_BYTES, WRITE_BYTES
+from exactlog.storage.fault_points import COMPACTION_AFTER_WRITE, find
+from exactlog.storage.maintenance.segment_rewriter import WRITE_BYTES
 from exactlog.testing import Cluster
 from tests.cluster.support import FAST, WAIT_S, new_producer, stop_and_compare, values_of, wait_until
 
@@ -92,8 +93,26 @@ def test_large_segment_is_replicated_in_bounded_entries(monkeypatch):
         wait_until_compacted(cluster, 100)
 
         assert sum(sizes) > 5_000_000
-        assert max(sizes) <= SYNC_BYTES + WRITE_BYTES
+        assert max(sizes) <= WRITE_BYTES
         stop_and_compare(cluster)
+
+
+def test_compaction_waits_while_a_disk_is_below_the_reserve(monkeypatch):
+    with Cluster(config=SETTINGS) as cluster:
+        create_topic(cluster, max_compaction_lag_ms=1_000)
+        producer = new_producer(cluster.bootstrap_servers)
+        with monkeypatch.context() as patch:
+            has_arrived, is_short = threading.Event(), threading.Event()
+            patch.setattr(COMPACTION_AFTER_WRITE, "reach", lambda: (has_arrived.set(), is_short.wait(WAIT_S)))
+            while not has_arrived.is_set():
+                write(producer, [b"value"])
+            directory = cluster.data_dir(cluster.leader) / NAME
+            wait_until(lambda: list(directory.glob("*.g1.*")))
+            patch.setattr(MemberView, "disk_shortage", "the disk is nearly full")
+            is_short.set()
+            wait_until(lambda: not list(directory.glob("*.g1.*")))
+            assert not any(commit.is_rewriting for commit in open_table(directory).versions())
+        wait_until_compacted(cluster, 1)
 
 
 def test_versions_expire_on_every_member(monkeypatch):

@@ -12,12 +12,10 @@ from functools import partial
 from typing import Final, TypeVar
 from weakref import WeakKeyDictionary
 
-from exactlog.broker.topics.topic_registry import TopicRegistry
+from exactlog.broker.services import BrokerServices
 from exactlog.core.config.topic_configs import TopicConfig
 from exactlog.core.deltalog.table_segments import last_rewritten
-from exactlog.core.model.clock import Clock
 from exactlog.core.model.errors import DamageError
-from exactlog.core.model.metrics import Registry
 from exactlog.storage.fault_points import COMPACTION_AFTER_PUBLISH, COMPACTION_BEFORE_PUBLISH
 from exactlog.storage.fs.atomic_write import SyncFailedError
 from exactlog.storage.maintenance.compaction import Compaction, CompactionRules, CompactionSource, compactable_segments
@@ -62,7 +60,6 @@ class LogCleaner:
     """The log cleaner of one broker. Used only on the event loop, which must call `start` periodically.
 
     Args:
-        memory_bytes: the memory for the keys of one pass (`log.cleaner.dedupe.buffer.size`).
         on_compacted: called when a partition is no longer `compacting`.
         on_sync_failed: called with the reason when a sync fails.
 
@@ -72,24 +69,23 @@ class LogCleaner:
 
     def __init__(
         self,
-        topics: TopicRegistry,
-        clock: Clock,
-        metrics: Registry,
+        services: BrokerServices,
         *,
-        memory_bytes: int,
         on_compacted: Callable[[PartitionLog], object],
         on_sync_failed: Callable[[str], None],
     ) -> None:
         self.compacting: PartitionLog | None = None
-        self._topics = topics
-        self._clock = clock
-        self._keys_max = max(1, memory_bytes // _BYTES_PER_KEY)
+        self._topics = services.topics
+        self._clock = services.clock
+        self._cluster = services.cluster
+        self._keys_max = max(1, services.config.log_cleaner_dedupe_buffer_size // _BYTES_PER_KEY)
         self._on_compacted = on_compacted
         self._on_sync_failed = on_sync_failed
         self._progress: WeakKeyDictionary[PartitionLog, _Progress] = WeakKeyDictionary()
         self._thread = ThreadPoolExecutor(1, thread_name_prefix="exactlog-cleaner")
         self._running: asyncio.Task[None] | None = None
         self._is_stopped = False
+        metrics = services.metrics
         self._passes = metrics.counter("exactlog_compaction_passes_total", "Compaction passes that completed.")
         self._removed = metrics.counter("exactlog_compaction_records_removed_total", "Records removed by compaction.")
         self._failures = metrics.counter("exactlog_compaction_failures_total", "Compactions that ended with an error.")
@@ -118,6 +114,10 @@ class LogCleaner:
                     await self._clean(partition, config)
                 await asyncio.sleep(0)
 
+    def _is_disk_short(self) -> bool:
+        """Return whether a member's disk is nearly full. Unlike a single node, a member stops if a write fails."""
+        return self._cluster is not None and self._cluster.disk_shortage is not None
+
     def _config_of(self, partition: PartitionLog) -> TopicConfig | None:
         """Return the partition's current configuration, or None if it must not be compacted any more."""
         topic = self._topics.by_name(partition.topic_partition.topic)
@@ -130,7 +130,7 @@ class LogCleaner:
         progress = self._progress.get(partition)
         if progress is None:
             progress = self._progress[partition] = _Progress(partition, config, now_ms=now_ms)
-        if progress.is_corrupt or partition.storage_error is not None:
+        if progress.is_corrupt or partition.storage_error is not None or self._is_disk_short():
             return
         rules = CompactionRules.of(config, now_ms=now_ms, keys_max=self._keys_max)
         name = partition.topic_partition
@@ -139,7 +139,7 @@ class LogCleaner:
             if _is_due(partition, config, progress, rules):
                 await self._compact(partition, progress, rules)
         except AbandonedError:
-            _logger.info("%s: compaction was abandoned because the partition changed", name)
+            _logger.info("%s: compaction was abandoned because the partition changed or a disk is nearly full", name)
         except SyncFailedError as error:
             self._on_sync_failed(f"{name}: {error}")
         except OSError as error:
@@ -164,7 +164,7 @@ class LogCleaner:
     async def _compact(self, partition: PartitionLog, progress: _Progress, rules: CompactionRules) -> None:
         """Run passes until the segments that are compactable now have been covered."""
         last = _compactable(partition, rules)[-1]
-        pacer = Pacer(lambda: self._is_stopped or partition.failure is not None)
+        pacer = Pacer(lambda: self._is_stopped or partition.failure is not None or self._is_disk_short())
         compaction = Compaction(partition.files, partition.directory, rules, pause=pacer.pause)
         # A pass that only removes expired tombstones has no new keys, but it must still reach the last segment.
         start = max(min(progress.keys_offset, last.base_offset), partition.log_start_offset)
@@ -183,7 +183,8 @@ class LogCleaner:
                 self._removed.inc(part.records_removed)
         finally:
             self.compacting = None
-        self._on_compacted(partition)
+            if not self._is_stopped:  # Also after an error, because retention may be what frees a full disk.
+                self._on_compacted(partition)
 
     async def _publish(self, partition: PartitionLog, compaction: Compaction, change: TableChange) -> None:
         """Swap in the segments of a pass, or delete them and raise `AbandonedError`."""
@@ -231,4 +232,7 @@ def _is_due(partition: PartitionLog, config: TopicConfig, progress: _Progress, r
 def _is_overdue(segment: Segment, config: TopicConfig, *, now_ms: int) -> bool:
     """Return whether the segment's first batch is older than `max.compaction.lag.ms`."""
     oldest_ms = now_ms - config.max_compaction_lag_ms
-    return oldest_ms > 0 and 0 <= next(segment.headers_from(0))[1].max_timestamp < oldest_ms
+    if oldest_ms <= 0:
+        return False
+    _, first = next(segment.headers_from(0))
+    return 0 <= (first.base_timestamp if first.lacks_max_timestamp else first.max_timestamp) < oldest_ms

@@ -6,13 +6,11 @@ from collections.abc import Callable, Sequence
 from weakref import WeakKeyDictionary
 
 from exactlog.broker.log_cleaner import LogCleaner
-from exactlog.broker.topics.topic_registry import NotOpenYet, Topic, TopicRegistry
-from exactlog.core.config.broker_configs import BrokerConfig
+from exactlog.broker.services import BrokerServices
+from exactlog.broker.topics.topic_registry import NotOpenYet, Topic
 from exactlog.core.deltalog.version_cleanup import PACK_VERSIONS
-from exactlog.core.model.clock import Clock
 from exactlog.core.model.errors import DamageError
 from exactlog.core.model.limits import MAINTENANCE_PARTITIONS_PER_COMMIT_MAX
-from exactlog.core.model.metrics import Registry
 from exactlog.storage.maintenance.vacuum import expire_obsolete
 from exactlog.storage.partition.partition_log import PartitionLog
 from exactlog.storage.partition.retention import Retention
@@ -27,31 +25,16 @@ DELETE = "delete"
 class TopicMaintenance:
     """The maintenance tasks of one broker. Call `start_retention`, `sweep` and `cleaner.start` periodically."""
 
-    def __init__(
-        self,
-        topics: TopicRegistry,
-        clock: Clock,
-        config: BrokerConfig,
-        metrics: Registry,
-        *,
-        on_sync_failed: Callable[[str], None],
-    ) -> None:
-        self._topics = topics
-        self._clock = clock
-        self._versions_retention_ms = config.delta_versions_retention_ms
+    def __init__(self, services: BrokerServices, *, on_sync_failed: Callable[[str], None]) -> None:
+        self._topics = services.topics
+        self._clock = services.clock
+        self._versions_retention_ms = services.config.delta_versions_retention_ms
         self._retaining: asyncio.Task[None] | None = None
         self._sweeping: asyncio.Task[None] | None = None
         self._expiry_limits: WeakKeyDictionary[PartitionLog, tuple[int, int]] = WeakKeyDictionary()
         """The limits of each partition's last expiry, which need not be repeated until they change."""
-        self._expired = metrics.counter("exactlog_delta_versions_expired_total", "Delta versions that have expired.")
-        self.cleaner = LogCleaner(
-            topics,
-            clock,
-            metrics,
-            memory_bytes=config.log_cleaner_dedupe_buffer_size,
-            on_compacted=self._retain,
-            on_sync_failed=on_sync_failed,
-        )
+        self._expired = services.metrics.counter("exactlog_delta_versions_expired_total", "Expired delta versions.")
+        self.cleaner = LogCleaner(services, on_compacted=self._retain, on_sync_failed=on_sync_failed)
 
     def start_retention(self) -> None:
         """Start applying retention and expiring versions, unless the previous run is still in progress."""

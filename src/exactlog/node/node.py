@@ -329,9 +329,7 @@ class _Parts:
         self.committer.bound_uncommitted(
             UNCOMMITTED_BYTES_PER_BROKER_MAX, pause=self.server.pause_reading, resume=self.server.resume_reading
         )
-        self.upkeep = TopicMaintenance(
-            self.topics, node.clock, config, node.metrics_registry, on_sync_failed=node.on_sync_failed
-        )
+        self.upkeep = TopicMaintenance(self.services, on_sync_failed=node.on_sync_failed)
         if not node.is_follower:
             self._schedule_maintenance()
 

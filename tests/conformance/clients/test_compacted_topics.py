@@ -1,13 +1,16 @@
-"""Clients read a topic that was compacted offline, so it has offset gaps and empty batches."""
+"""Clients read a topic that was compacted, so it has offset gaps and empty batches."""
 
 import pytest
 from msgspec.structs import replace
 
+from exactlog.core.record.batch_builder import NewRecord, build_batch
 from exactlog.storage.deltalog.table_reader import open_table
 from exactlog.testing import Broker
+from tests.cluster.support import wait_until
 from tests.conformance.clients.face import Sent
 from tests.support.compacted_tables import COMPACT, compact_at
 from tests.support.raw_client import RawClient
+from tests.support.transactions import BrokerWriter
 
 NAME = "topic=t-part=0"
 KEYS = 7
@@ -82,3 +85,25 @@ def test_client_reads_past_an_empty_batch_at_the_end_of_a_segment(client_of_its_
     with Broker(tmp_path) as broker, client_of_its_own(broker.bootstrap_servers) as client:
         assert [record.offset for record in client.consume("t", 0, 2)] == [0, 2]
         assert [record.offset for record in client.consume("t", 1, 1)] == [2]
+
+
+@pytest.mark.sample(1)
+@pytest.mark.usefixtures("refused_sockets_are_closed")
+@pytest.mark.only_exactlog
+@pytest.mark.needs("produce", "consume")
+def test_client_reads_a_log_whose_active_segment_was_compacted_while_serving(client_of_its_own, tmp_path):
+    """The tombstone expires, so the log ends with an empty batch until the next append."""
+    with Broker(tmp_path) as broker, client_of_its_own(broker.bootstrap_servers) as client:
+        config = {"cleanup.policy": "compact", "max.compaction.lag.ms": 1, "delete.retention.ms": 0}
+        broker.create_topic("t", config=config)
+        client.produce("t", RECORDS[:20])
+        BrokerWriter(broker, "t").append(build_batch([NewRecord(None, b"key-6", timestamp_ms=broker.clock.now_ms())]))
+
+        def is_compacted():
+            broker.clock.advance_ms(15_000)
+            return broker.metrics()["exactlog_compaction_records_removed_total"] == 15
+
+        wait_until(is_compacted)
+        assert [record.offset for record in client.consume("t", 0, 6)] == list(range(14, 20))
+        assert client.produce("t", [Sent(b"after", key=b"key-0")]) == [21]
+        assert [record.offset for record in client.consume("t", 19, 2)] == [19, 21]

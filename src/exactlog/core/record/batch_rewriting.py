@@ -5,7 +5,7 @@ sequences do not change. Retained records are copied verbatim. If the batch gets
 becomes the time after which tombstones and markers may be deleted, and the timestamp deltas are rebased on it.
 """
 
-from collections.abc import Callable, Sequence
+from collections.abc import Callable, Iterable, Sequence
 from typing import Final, NamedTuple
 
 from msgspec import Struct
@@ -39,7 +39,7 @@ from exactlog.core.record.record_format import open_records
 
 _COMPRESSION_BITS: Final = 0x07
 _ATTRIBUTES_SIZE: Final = 1
-_RECORDS_PER_PAUSE: Final = 128
+RECORDS_PER_PAUSE: Final = 128
 
 
 class RecordSpan(Struct, frozen=True, gc=False):
@@ -83,7 +83,7 @@ def index_records(batch: Buffer, header: BatchHeader, *, pause: Callable[[], Non
     cursor = open_records(batch, header)
     spans: list[RecordSpan] = []
     while cursor.advance():
-        if not len(spans) % _RECORDS_PER_PAUSE:
+        if not len(spans) % RECORDS_PER_PAUSE:
             pause()
         spans.append(
             RecordSpan(
@@ -101,7 +101,12 @@ def index_records(batch: Buffer, header: BatchHeader, *, pause: Callable[[], Non
 
 
 def keep_records(
-    header: BatchHeader, content: bytes, spans: Sequence[RecordSpan], *, delete_horizon_ms: int | None
+    header: BatchHeader,
+    content: bytes,
+    spans: Sequence[RecordSpan],
+    *,
+    delete_horizon_ms: int | None,
+    iterate: Callable[[Sequence[RecordSpan]], Iterable[RecordSpan]] = iter,
 ) -> bytes:
     """Build a copy of the batch that contains only the given records.
 
@@ -110,20 +115,21 @@ def keep_records(
         content: the decompressed records.
         spans: one or more records to keep, in order.
         delete_horizon_ms: the delete horizon to set, or None to leave the batch's horizon unchanged.
+        iterate: iterates over the spans. It lets the caller pause within a large batch.
     """
     attributes, base_timestamp = header.attributes, header.base_timestamp
     if delete_horizon_ms is None:
-        records = b"".join([content[span.start : span.end] for span in spans])
+        records = b"".join([content[span.start : span.end] for span in iterate(spans)])
     else:
         shift = header.base_timestamp - delete_horizon_ms
         try:
-            records = b"".join([_shift_time(content, span, shift) for span in spans])
+            records = b"".join([_shift_time(content, span, shift) for span in iterate(spans)])
         except ValueError:  # a timestamp is too far from the horizon for an int64 delta, so set no horizon
             return keep_records(header, content, spans, delete_horizon_ms=None)
         attributes, base_timestamp = attributes | DELETE_HORIZON_BIT, TimestampMs(delete_horizon_ms)
     max_timestamp = header.max_timestamp
     if len(spans) < header.record_count and not header.is_log_append_time:
-        max_timestamp = TimestampMs(header.base_timestamp + max(span.timestamp_delta for span in spans))
+        max_timestamp = TimestampMs(header.base_timestamp + max(span.timestamp_delta for span in iterate(spans)))
     stored = compress(header.compression, records)
     return _pack(
         header,

@@ -14,7 +14,6 @@ really ends at its recorded end offset.
 import logging
 from collections.abc import Iterator, Sequence
 from contextlib import suppress
-from functools import partial
 from typing import Final, Self
 
 import crc32c
@@ -37,6 +36,8 @@ from exactlog.core.model.ids import Offset
 from exactlog.core.model.limits import COMPACTION_KEYS_MAX
 from exactlog.core.record.batch_format import DELETE_HORIZON_BIT, BatchHeader, crc_is_valid
 from exactlog.core.record.batch_rewriting import (
+    RECORDS_PER_PAUSE,
+    RecordSpan,
     StoredRecords,
     empty_batch,
     filler_batch,
@@ -47,8 +48,8 @@ from exactlog.core.record.batch_rewriting import (
 from exactlog.core.record.control_record_format import decode_marker_batch
 from exactlog.storage.fault_points import COMPACTION_AFTER_WRITE
 from exactlog.storage.fs.atomic_write import sync_data, sync_names
-from exactlog.storage.maintenance.pacing import Pause, no_pause, paced
-from exactlog.storage.maintenance.segment_rewriter import SYNC_BYTES, SegmentPiece
+from exactlog.storage.maintenance.pacing import Pause, no_pause
+from exactlog.storage.maintenance.segment_rewriter import SegmentPiece
 from exactlog.storage.partition.committed_log import CommittedLog
 from exactlog.storage.partition.pending_versions import Rewriting, TableChange
 from exactlog.storage.segments.aborted_transactions import find_aborted, rebuild_aborted
@@ -58,7 +59,7 @@ from exactlog.storage.segments.segment import Segment, SegmentFiles
 _logger = logging.getLogger(__name__)
 
 _RELATIVE_OFFSET_MAX: Final = 2**31 - 1  # the largest relative offset in an index row
-_INDEXED_BYTES_PER_WRITE: Final = 32 * SYNC_BYTES  # keeps the writes of index rows small too
+_INDEXED_BYTES_PER_WRITE: Final = 32 * 1024 * 1024  # keeps the writes of index rows small too
 
 
 class CompactionRules(Struct, frozen=True, kw_only=True):
@@ -208,7 +209,7 @@ class Compaction:
             last_of_producers(source.producers),
             now_ms=self._rules.now_ms,
             delete_retention_ms=self._rules.delete_retention_ms,
-            iterate=partial(paced, pause=self._pause),
+            iterate=self._paced,
         )
         pieces = [
             self._compact_segment(segment, batch_filter)
@@ -239,7 +240,7 @@ class Compaction:
                 if header.is_control or aborted.has(header) or not header.record_count:
                     keys.take(header, ())
                 elif keys.has_room_for(header):
-                    keys.take(header, paced(self._read_records(segment, position, header).spans, self._pause))
+                    keys.take(header, self._paced(self._read_records(segment, position, header).spans))
                 else:
                     return keys
         return keys
@@ -281,7 +282,7 @@ class Compaction:
                 case Fate.AS_IS:
                     piece.keep(position, header)
                 case Fate.WITH_RECORDS:
-                    piece.replace(header, _with_records(header, decision), kept=len(decision.kept))
+                    piece.replace(header, self._with_records(header, decision), kept=len(decision.kept))
                 case Fate.EMPTY:
                     piece.replace(header, empty_batch(header))
                 case Fate.GONE if not is_last:
@@ -303,6 +304,17 @@ class Compaction:
             lambda: self._read_records(segment, position, header),
             is_end_of_transaction=is_end_of_transaction,
         )
+
+    def _with_records(self, header: BatchHeader, decision: BatchDecision) -> bytes:
+        if decision.stored is None:
+            raise InvariantError(f"the batch at offset {header.base_offset} must keep records that were not read")
+        content, horizon_ms = decision.stored.content, decision.delete_horizon_ms
+        return keep_records(header, content, decision.kept, delete_horizon_ms=horizon_ms, iterate=self._paced)
+
+    def _paced(self, spans: Sequence[RecordSpan]) -> Iterator[RecordSpan]:
+        for start in range(0, len(spans), RECORDS_PER_PAUSE):
+            self._pause()
+            yield from spans[start : start + RECORDS_PER_PAUSE]
 
     def _note_horizon(self, header: BatchHeader, decision: BatchDecision) -> None:
         horizon_ms = decision.delete_horizon_ms
@@ -393,9 +405,3 @@ def _next_generation(segment: Segment) -> str:
     if parsed is None:
         raise InvariantError(f"{segment.name!r} is not the name of a segment")
     return print_segment_file_name(parsed.base, generation=parsed.generation + 1)
-
-
-def _with_records(header: BatchHeader, decision: BatchDecision) -> bytes:
-    if decision.stored is None:
-        raise InvariantError(f"the batch at offset {header.base_offset} must keep records that were not read")
-    return keep_records(header, decision.stored.content, decision.kept, delete_horizon_ms=decision.delete_horizon_ms)

@@ -5,17 +5,14 @@ thread therefore works in slices that are much shorter than a commit, and sleeps
 """
 
 import time
-from collections.abc import Callable, Iterator, Sequence
-from typing import Final, TypeVar
-
-T = TypeVar("T")
+from collections.abc import Callable
+from typing import Final
 
 Pause = Callable[[], None]
 """Called between two small steps of long work. It may sleep, or raise to abandon the work."""
 
 _SLICE_S: Final = 0.000_25
 _SLEEP_S: Final = 0.000_25
-_ITEMS_PER_PAUSE: Final = 128
 
 
 class AbandonedError(Exception):
@@ -45,10 +42,3 @@ class Pacer:
 
 def no_pause() -> None:
     """Run at full speed."""
-
-
-def paced(items: Sequence[T], pause: Pause) -> Iterator[T]:
-    """Yield the items, with a pause before every few."""
-    for start in range(0, len(items), _ITEMS_PER_PAUSE):
-        pause()
-        yield from items[start : start + _ITEMS_PER_PAUSE]

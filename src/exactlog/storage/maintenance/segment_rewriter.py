@@ -9,10 +9,7 @@ from exactlog.storage.maintenance.pacing import Pause
 from exactlog.storage.segments.segment import Segment
 
 WRITE_BYTES: Final = 256 * 1024
-"""The size of one write. In a cluster, a write may travel in the same entry as a group commit."""
-
-SYNC_BYTES: Final = 1024 * 1024
-"""The most that stays unsynced, because a large sync at the end would delay the syncs of group commits."""
+"""The size of one write. Each is synced, because a group commit may have to wait for a sync or for a cluster entry."""
 
 
 class FileAppender:
@@ -21,7 +18,7 @@ class FileAppender:
     def __init__(self, file: File, position: int, pause: Pause) -> None:
         file.truncate(position)
         self._file = file
-        self._written = self._synced = position
+        self._written = position
         self._pause = pause
         self._buffer = bytearray()
 
@@ -29,6 +26,7 @@ class FileAppender:
         self._buffer += content
         while len(self._buffer) >= WRITE_BYTES:
             self._write()
+            sync_data(self._file)
 
     def copy(self, source: File, size: int) -> None:
         """Append the first `size` bytes of `source`."""
@@ -36,7 +34,7 @@ class FileAppender:
             self.append(source.read_at(min(WRITE_BYTES, size - start), start))
 
     def flush(self) -> None:
-        """Write the buffered bytes."""
+        """Write the remaining bytes, without a sync."""
         if self._buffer:
             self._write()
 
@@ -46,9 +44,6 @@ class FileAppender:
         self._file.write_at((content,), self._written)
         del self._buffer[:WRITE_BYTES]
         self._written += len(content)
-        if self._written - self._synced >= SYNC_BYTES:
-            sync_data(self._file)
-            self._synced = self._written
 
 
 class SegmentPiece:
