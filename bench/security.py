@@ -66,27 +66,31 @@ def main() -> int:
     security = Security({"admin": uuid4().hex, USER: PASSWORD}, acls=True)
     login = ["-ca", security.ca_file, "-user", USER, "-password", PASSWORD]
 
-    def rate(broker: ServedBroker, case: TransactionCase, options: list[str], seconds: float) -> float:
-        command = [str(loadgen), "txn", "-broker", broker.address, "-topic", f"txn-{uuid4().hex}", *case.options]
-        return float(
-            run_loadgen([*command, *options, "-n", str(NO_END), "-max", f"{seconds}s"], case.name)["ops_per_s"]
-        )
+    def run(broker: ServedBroker, case: TransactionCase, options: list[str], seconds: float) -> tuple[float, float]:
+        """Return the transactions per second, and the broker's processor time for each in microseconds."""
+        command = [str(loadgen), "txn", "-broker", broker.address, "-pid", str(broker.ready["pid"]), *case.options]
+        command += ["-topic", f"txn-{uuid4().hex}", *options, "-n", str(NO_END), "-max", f"{seconds}s"]
+        result = run_loadgen(command, case.name)
+        return result["ops_per_s"], result["broker_cpu_s"] * 1e6 / result["ops"]
 
     with ExitStack() as stack:
         folder = Path(stack.enter_context(tempfile.TemporaryDirectory(prefix="exactlog-bench-")))
         plain = stack.enter_context(ServedBroker(folder / "plain", log=folder / "plain.log"))
         secured = stack.enter_context(secured_broker(folder, security))
-        rate(plain, CASES[0], [], 1)  # warms up
-        rate(secured, CASES[0], login, 1)
-        print(f"{'transactions/s':<24}{'plaintext':>10}{'secured':>10}{'ratio':>7}  range")
+        run(plain, CASES[0], [], 1)  # warms up
+        run(secured, CASES[0], login, 1)
+        print(f"{'':<40}{'plaintext':>10}{'secured':>10}{'ratio':>7}  range")
         for case in CASES:
-            pairs = [
-                (rate(plain, case, [], arguments.seconds), rate(secured, case, login, arguments.seconds))
+            runs = [
+                (run(plain, case, [], arguments.seconds), run(secured, case, login, arguments.seconds))
                 for _ in range(arguments.repeat)
             ]
-            ratios = [protected / unprotected for unprotected, protected in pairs]
-            rates = "".join(f"{median(column):>10,.0f}" for column in zip(*pairs, strict=True))
-            print(f"{case.name:<24}{rates}{median(ratios):>7.2f}  {min(ratios):.2f} to {max(ratios):.2f}")
+            for index, unit in enumerate(("txn/s", "broker CPU us/txn")):
+                pairs = [(unprotected[index], protected[index]) for unprotected, protected in runs]
+                ratios = [protected / unprotected for unprotected, protected in pairs]
+                figures = "".join(f"{median(column):>10,.0f}" for column in zip(*pairs, strict=True))
+                name = f"{case.name}, {unit}"
+                print(f"{name:<40}{figures}{median(ratios):>7.2f}  {min(ratios):.2f} to {max(ratios):.2f}")
     return 0
 
 

@@ -89,10 +89,11 @@ class _Selection(Struct, frozen=True):
         pattern = {None: ANY, True: PatternType.PREFIXED, False: PatternType.LITERAL}[self.prefixed]
         permission = {None: ANY, True: Permission.DENY, False: Permission.ALLOW}[self.deny]
         resources: list[tuple[int, str | None]] = [*self.resources] or [(ANY, None)]
+        principals: list[str | None] = [each if ":" in each else f"User:{each}" for each in self.principals]
         return [
             AclFilter(kind, name, pattern, principal, self.host, operation, permission)
             for kind, name in resources
-            for principal in [each if ":" in each else f"User:{each}" for each in self.principals] or [None]
+            for principal in principals or [None]
             for operation in [int(_OPERATIONS[each]) for each in self.operations] or [ANY]
         ]
 
@@ -113,7 +114,7 @@ def acl() -> None:
 @click.pass_obj
 def add(settings: Settings, /, *, data_dir: Path | None, **options: Any) -> None:  # noqa: ANN401  click's values
     """Add an ACL for each combination of principal, operation and resource."""
-    defaults = {"prefixed": False, "deny": False, "host": WILDCARD}
+    defaults: dict[str, Any] = {"prefixed": False, "deny": False, "host": WILDCARD}
     selection = _Selection(**defaults | {name: value for name, value in options.items() if value is not None})
     if not (selection.principals and selection.operations and selection.resources):
         hint = "Example: exactlog acl add --principal User:alice --operation read --topic orders --group billing"
