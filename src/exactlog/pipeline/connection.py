@@ -1,9 +1,11 @@
 """How the pipeline reaches a broker. Every client of the driver and of the workers is built here."""
 
+import re
 from collections.abc import Mapping
 from typing import Final
 
 from msgspec import Struct
+from msgspec.structs import replace
 
 from exactlog.client.adapters import bootstrap_addresses, connect
 from exactlog.client.ports import Client, ClientSettings
@@ -13,7 +15,10 @@ from exactlog.pipeline.errors import InvalidOptionError
 KAFKA_PREFIX: Final = "kafka."
 """Spark's prefix for the options that configure a Kafka client."""
 
-_SECURITY_PREFIXES: Final = ("kafka.security.", "kafka.ssl.", "kafka.sasl.")
+TIMEOUT_PROPERTY: Final = "default.api.timeout.ms"
+"""The Java client's name for the time limit of one operation, including its retries."""
+
+_CLIENT_PREFIXES: Final = ("kafka.security.", "kafka.ssl.", "kafka.sasl.", KAFKA_PREFIX + TIMEOUT_PROPERTY)
 _SCHEME: Final = "kafka://"
 
 
@@ -22,7 +27,7 @@ class Connection(Struct, frozen=True):
 
     Attributes:
         bootstrap: comma-separated `host:port` addresses.
-        properties: security properties as (name, value) pairs, without the prefix `kafka.`.
+        properties: the security properties and `TIMEOUT_PROPERTY`, as (name, value) pairs without the prefix `kafka.`.
     """
 
     bootstrap: str
@@ -36,9 +41,16 @@ class Connection(Struct, frozen=True):
         """Return the settings for a client of this broker.
 
         Raises:
-            InvalidOptionError: a property asks for security that the client does not provide.
+            InvalidOptionError: the timeout is malformed, or a property asks for security that the client lacks.
         """
-        for name, value in self.properties:
+        security = dict(self.properties)
+        if (timeout := security.pop(TIMEOUT_PROPERTY, None)) is not None:
+            if not re.fullmatch(r"[1-9][0-9]{0,11}", timeout):
+                raise InvalidOptionError(
+                    f"{KAFKA_PREFIX}{TIMEOUT_PROPERTY} must be a positive integer, not {timeout!r}"
+                )
+            base = replace(base, deadline_ms=int(timeout))
+        for name, value in security.items():
             if (name, value.upper()) != ("security.protocol", "PLAINTEXT"):
                 raise InvalidOptionError(
                     f"{KAFKA_PREFIX}{name} is not supported: exactlog's Spark source connects without TLS or SASL",
@@ -72,13 +84,13 @@ def connection_to(bootstrap: str | Connection) -> Connection:
     return bootstrap if isinstance(bootstrap, Connection) else Connection(bootstrap.removeprefix(_SCHEME))
 
 
-def split_security_options(options: Mapping[str, str]) -> tuple[tuple[tuple[str, str], ...], dict[str, str]]:
-    """Separate the security options from the others, and return them as `Connection.properties`.
+def split_client_options(options: Mapping[str, str]) -> tuple[tuple[tuple[str, str], ...], dict[str, str]]:
+    """Separate the client's options from the others, and return them as `Connection.properties`.
 
     Raises:
         InvalidOptionError: the client cannot apply one of them.
     """
-    security = {name for name in options if name.lower().startswith(_SECURITY_PREFIXES)}
-    properties = tuple(sorted((name.lower().removeprefix(KAFKA_PREFIX), options[name]) for name in security))
+    own = {name for name in options if name.lower().startswith(_CLIENT_PREFIXES)}
+    properties = tuple(sorted((name.lower().removeprefix(KAFKA_PREFIX), options[name]) for name in own))
     Connection("", properties).settings(ClientSettings())
-    return properties, {name: value for name, value in options.items() if name not in security}
+    return properties, {name: value for name, value in options.items() if name not in own}

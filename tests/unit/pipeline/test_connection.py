@@ -4,6 +4,7 @@ import pickle
 
 import pytest
 
+from exactlog.client.ports import ClientSettings
 from exactlog.pipeline.connection import Connection, connection_to
 from exactlog.pipeline.errors import InvalidOptionError
 from exactlog.pipeline.read.read_options import options_of_log, parse_read_options
@@ -29,3 +30,9 @@ def test_unsupported_security_option_is_rejected_without_its_value(parse, name):
 
 def test_repr_hides_the_properties():
     assert "secret" not in repr(Connection("a:1", (("sasl.password", "secret"),)))
+
+
+def test_timeout_option_sets_the_deadline():
+    connection = parse_read_options({"bootstrap": "a:1", "kafka.default.api.timeout.ms": "1500"}).connection
+
+    assert connection.settings(ClientSettings()).deadline_ms == 1500

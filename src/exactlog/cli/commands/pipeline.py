@@ -43,6 +43,8 @@ _JOB_MODULES: Final = {
     "replicate-journal": "exactlog.cli.commands.pipeline_journal",
     "compact": "exactlog.cli.commands.pipeline_maintenance",
     "export-journals": "exactlog.cli.commands.pipeline_maintenance",
+    "load": "exactlog.cli.commands.pipeline_load",
+    "sql": "exactlog.cli.commands.pipeline_sql",
     "purge-expired": "exactlog.cli.commands.pipeline_maintenance",
     "verify": "exactlog.cli.commands.pipeline_maintenance",
 }
@@ -75,9 +77,10 @@ class JobGroup(Group):
 
 def connection_of(settings: Settings) -> "Connection":
     """Return the broker that the command line names. Every job reaches it through this value."""
-    from exactlog.pipeline.connection import connection_to  # noqa: PLC0415  keeps startup fast
+    from exactlog.pipeline.connection import TIMEOUT_PROPERTY, Connection  # noqa: PLC0415  keeps startup fast
 
-    return connection_to(settings.bootstrap)
+    timeout = () if settings.timeout_ms is None else ((TIMEOUT_PROPERTY, str(settings.timeout_ms)),)
+    return Connection(settings.bootstrap.removeprefix("kafka://"), timeout)
 
 
 def job_options(command: Callable[..., object], *, reads_path: bool = True) -> Callable[..., object]:
@@ -136,7 +139,7 @@ as_of_option = click.option(
 
 @click.group(cls=JobGroup)
 def pipeline() -> None:
-    """Run Apache Spark jobs that export, inspect, copy, verify or compact logs and event journals."""
+    """Load files, and run Apache Spark jobs that query, export, copy, verify or compact logs and event journals."""
 
 
 @pipeline.command()
@@ -225,8 +228,7 @@ def tables(settings: Settings, /, *, job: Job, as_of: str | None) -> None:
     """
     from exactlog.pipeline import explain, profile, register_tables  # noqa: PLC0415  keeps startup fast
 
-    named = zip(("versionAsOf", "timestampAsOf"), _version_and_time(as_of), strict=True)
-    options = {name: str(value) for name, value in named if value is not None}
+    options = as_of_options(as_of)
     with running(settings, job) as (spark, _):
         views = register_tables(spark, path=job.path, bootstrap=job.bootstrap, topics=job.topics, options=options)
         counted = profile(spark, path=job.path, bootstrap=job.bootstrap, topics=job.topics, options=options)
@@ -322,6 +324,12 @@ def write_report(settings: Settings, report: object, *, rows_of: str, columns: t
     write_object({name: value for name, value in metrics.items() if not isinstance(value, list | tuple)}, output=output)
     if rows:
         write_rows(rows, columns=columns, output=output)
+
+
+def as_of_options(text: str | None) -> dict[str, str]:
+    """Convert `--as-of` to the options of a read."""
+    named = zip(("versionAsOf", "timestampAsOf"), _version_and_time(text), strict=True)
+    return {name: str(value) for name, value in named if value is not None}
 
 
 def _version_and_time(text: str | None) -> tuple[int | None, int | None]:

@@ -46,7 +46,7 @@ if TYPE_CHECKING:
     from pyspark.sql.types import StructType
 
 _LOG: Final = "_delta_log"
-_CONFLICTS: Final = "Concurrent transaction"
+_CONFLICTS: Final = "concurrent transaction"
 _UPSERT_ID: Final = "exactlog-export-upsert"
 """A transaction identifier in every commit of an upsert, so that the two kinds of export never share a table."""
 UPSERT_BYTES_MAX: Final = 256 * 1024 * 1024
@@ -303,7 +303,7 @@ class _Table:
         try:
             yield
         except LibraryError as error:
-            if _CONFLICTS in str(error):
+            if _CONFLICTS in str(error).lower():
                 self._discard(files)
                 raise conflict_at(self._path) from error
             raise DeltaError(f"the commit to {self._path} failed: {_first_line(error)}") from error

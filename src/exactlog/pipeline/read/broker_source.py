@@ -71,7 +71,7 @@ class BrokerSource:
         self._topics = options.topics
         self._isolation = options.isolation
         self._include_control = options.include_control
-        self._settings = settings
+        self._settings = settings = connection.settings(settings)
         self._cluster = connection.cluster(settings)
         self._admin = WireAdmin(self._cluster, settings)
         self._sizes_admin = WireAdmin(self._cluster, replace(settings, deadline_ms=_SIZES_MS_MAX))

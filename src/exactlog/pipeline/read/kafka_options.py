@@ -27,7 +27,6 @@ _CLIENT_TUNING: Final = (
 )
 _CONSUMER_TUNING: Final = (
     "client.rack",
-    "default.api.timeout.ms",
     "fetch.max.bytes",
     "fetch.max.wait.ms",
     "fetch.min.bytes",

@@ -18,7 +18,7 @@ from exactlog.core.model.errors import NotFoundError
 from exactlog.core.model.ids import TopicPartition
 from exactlog.core.model.isolation_level import IsolationLevel
 from exactlog.core.model.topic_name import is_internal
-from exactlog.pipeline.connection import Connection, connection_to, split_security_options
+from exactlog.pipeline.connection import Connection, connection_to, split_client_options
 from exactlog.pipeline.errors import InvalidOptionError as InvalidOptionError  # noqa: PLC0414  its released import path
 from exactlog.pipeline.read.kafka_options import (
     EARLIEST,
@@ -215,7 +215,7 @@ def parse_read_options(options: Mapping[str, str], *, is_stream: bool | None = F
     Raises:
         InvalidOptionError: an option is unknown, malformed, missing, or conflicts with another.
     """
-    properties, others = split_security_options(options)
+    properties, others = split_client_options(options)
     given = _by_documented_name(others)
     if is_stream is not None:
         _reject_misplaced(given, is_stream=is_stream)

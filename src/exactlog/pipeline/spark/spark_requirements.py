@@ -60,10 +60,15 @@ def require_spark() -> None:
             f"SPARK_HOME ({home}) is Spark {found}, and PySpark is {installed}",
             hint="Unset SPARK_HOME, or point it to the same version.",
         )
+    require_arrow()
+
+
+def require_arrow() -> None:
+    """Raise `SparkMissingError` unless Arrow is installed."""
     try:
         import pyarrow as pa  # noqa: F401, PLC0415  optional dependency
     except ImportError as error:
-        raise SparkMissingError("Arrow is not installed: PySpark needs pyarrow", hint=INSTALL_HINT) from error
+        raise SparkMissingError("Arrow is not installed: the pipeline needs pyarrow", hint=INSTALL_HINT) from error
 
 
 def require_version(version: str) -> None:

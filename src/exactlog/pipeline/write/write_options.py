@@ -22,7 +22,7 @@ from exactlog.core.codec.compression import Compression
 from exactlog.core.config.definition import nearest_name
 from exactlog.core.model.errors import ExactlogError
 from exactlog.core.model.topic_name import reason_name_is_invalid
-from exactlog.pipeline.connection import Connection, split_security_options
+from exactlog.pipeline.connection import Connection, split_client_options
 from exactlog.pipeline.errors import InvalidOptionError
 from exactlog.pipeline.read.kafka_options import WRITE_TUNING
 from exactlog.pipeline.read.read_options import rename_options
@@ -126,7 +126,7 @@ def parse_write_options(options: Mapping[str, str], *, is_stream: bool = False) 
         InvalidOptionError: an option is unknown, malformed, missing, or conflicts with another.
         ClientUrlError: the broker address is malformed.
     """
-    properties, others = split_security_options(options)
+    properties, others = split_client_options(options)
     named = _by_documented_name(others, is_stream=is_stream)
     given, has_kafka_rules = rename_options(named, _KAFKA_NAMES), _KAFKA_BOOTSTRAP in named
     bootstrap = given.get("bootstrap", "").removeprefix("kafka://")

@@ -1,0 +1,127 @@
+"""`exactlog pipeline sql`: query topics as typed tables."""
+
+import math
+import re
+from collections.abc import Mapping, Sequence
+from datetime import date, time
+from decimal import Decimal
+from typing import Final
+
+import click
+
+from exactlog.cli.client import run_with_client
+from exactlog.cli.commands.pipeline import Job, as_of_option, as_of_options, job_options, running
+from exactlog.cli.errors import InvalidUsageError
+from exactlog.cli.formats.output import write_rows
+from exactlog.cli.formats.records import encode_bytes
+from exactlog.cli.settings import Command, Settings
+
+_OF_TOPIC: Final = re.compile(r"([A-Za-z0-9._-]+)=(.*)", re.DOTALL)
+
+
+@click.command(cls=Command)
+@click.argument("query")
+@as_of_option
+@click.option(
+    "--schema",
+    "schemas",
+    metavar="[TOPIC=]DDL",
+    multiple=True,
+    help="Type of the JSON values, such as 'id BIGINT, name STRING'; repeatable. Default: inferred from all values.",
+)
+@click.option("--raw", is_flag=True, help="Infer nothing: a topic without --schema has its values as bytes.")
+@click.pass_obj
+@job_options
+def sql(settings: Settings, /, *, job: Job, query: str, as_of: str | None, schemas: tuple[str, ...], raw: bool) -> None:
+    """Run a Spark SQL QUERY, in which each topic is a table with the fields of its JSON values as columns.
+
+    A table has the topic's name, with _ for each . and -. Values that do not fit are in the column _corrupt_record.
+    """
+    from exactlog.pipeline.errors import explain  # noqa: PLC0415  keeps startup fast
+    from exactlog.pipeline.jobs.tables import create_views, list_topics, view_names  # noqa: PLC0415
+    from exactlog.pipeline.read.read_options import options_of_log  # noqa: PLC0415
+
+    if job.path is None:
+        run_with_client(settings, lambda client: client.describe_cluster())  # Report a missing broker immediately.
+    past = as_of_options(as_of)
+    views = view_names(list_topics(options_of_log(job.path, job.bootstrap, job.topics) | past))
+    value_schemas = _schemas_by_topic(schemas, views, raw=raw)
+    used = _mentioned(query, views)
+    with running(settings, job) as (spark, _):
+        if used:
+            options = options_of_log(job.path, job.bootstrap, ()) | past
+            create_views(spark, options | {"subscribe": ",".join(used), "includeHeaders": "true"}, used, value_schemas)
+        try:
+            result = spark.sql(query)
+            columns = _distinct(result.columns)
+            rows = result.toDF(*columns).toArrow().to_pylist(maps_as_pydicts="strict")
+        except Exception as error:
+            cause = explain(error)
+            if "TABLE_OR_VIEW_NOT_FOUND" in str(error):
+                cause.hint = f"The tables are: {', '.join(views.values())}." if views else "There are no topics."
+            raise cause from error
+    if columns:
+        printable = ({name: plain_value(value) for name, value in row.items()} for row in rows)
+        write_rows(printable, columns=columns, output=settings.output_of_list())
+
+
+def plain_value(value: object) -> object:
+    """Convert a value of a result to what JSON can hold. A number that it cannot hold exactly becomes a string."""
+    match value:
+        case dict():
+            return {_name(name): plain_value(member) for name, member in value.items()}
+        case list():
+            return [plain_value(item) for item in value]
+        case bytes():
+            return encode_bytes(value)
+        case Decimal():
+            exact = (number for number in (int(value), float(value)) if Decimal(repr(number)) == value)
+            return next(exact, f"{value:f}")
+        case float() if not math.isfinite(value):
+            return str(Decimal(value))
+        case date() | time():
+            return value.isoformat().replace("+00:00", "Z")
+        case _:
+            return value if value is None or isinstance(value, int | float) else str(value)
+
+
+def _name(key: object) -> str:
+    return str(plain_value(key))
+
+
+def _schemas_by_topic(schemas: Sequence[str], views: Mapping[str, str], *, raw: bool) -> dict[str, str]:
+    from exactlog.pipeline.typed.value_schema import INFER, is_inferred, split_fields  # noqa: PLC0415
+
+    default, own = None if raw else INFER, {}
+    for text in schemas:
+        match = _OF_TOPIC.fullmatch(text)
+        ddl = match[2] if match else text
+        if not is_inferred(ddl):
+            split_fields(ddl)
+        if match is None:
+            default = ddl
+        elif match[1] in views:
+            own[match[1]] = ddl
+        else:
+            raise InvalidUsageError(
+                f"--schema names topic {match[1]}, which is not read", hint=f"The topics are: {', '.join(views)}."
+            )
+    return ({} if default is None else dict.fromkeys(views, default)) | own
+
+
+def _mentioned(query: str, views: Mapping[str, str]) -> dict[str, str]:
+    """Select the views that a query may use, because inferring a schema reads the whole topic."""
+    words = re.findall(r"\w+", query.lower())
+    return {topic: view for topic, view in views.items() if view.lower() in words or words[:1] == ["show"]}
+
+
+def _distinct(names: Sequence[str]) -> list[str]:
+    """Number repeated column names, because a row is printed as a JSON object."""
+    distinct: list[str] = []
+    for name in names:
+        count, candidate = 1, name
+        while candidate in distinct or (count > 1 and candidate in names):
+            count += 1
+            candidate = f"{name}_{count}"
+        distinct.append(candidate)
+    return distinct

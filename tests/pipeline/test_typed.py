@@ -1,0 +1,164 @@
+"""Typed reads, writes, queries and exports in a real session."""
+
+import json
+from datetime import UTC, date, datetime
+from decimal import Decimal
+
+import pytest
+from confluent_kafka import Producer, TopicPartition
+from confluent_kafka.admin import AdminClient
+from deltalake import DeltaTable
+
+from exactlog.cli.main import main
+from exactlog.pipeline import export_delta, register_tables, write_exactly_once
+from exactlog.pipeline.export import driver
+from exactlog.pipeline.read.lost_records import LostRange
+from exactlog.testing import Broker
+from tests.support.written_topics import committed_in
+
+pytestmark = pytest.mark.peer
+
+
+@pytest.fixture
+def broker():
+    with Broker() as running:
+        running.create_topic("orders")
+        yield running
+
+
+def produce(broker, *values, key=None):
+    producer = Producer({"bootstrap.servers": broker.bootstrap_servers})
+    for value in values:
+        producer.produce("orders", json.dumps(value).encode() if isinstance(value, dict) else value, key=key)
+    assert producer.flush(30) == 0
+
+
+def delete_before(broker, offset):
+    admin = AdminClient({"bootstrap.servers": broker.bootstrap_servers})
+    next(iter(admin.delete_records([TopicPartition("orders", 0, offset)]).values())).result(30)
+
+
+def exported(target, column="value"):
+    return DeltaTable(target).to_pyarrow_table().sort_by("offset")[column].to_pylist()
+
+
+@pytest.mark.quick
+def test_typed_rows_survive_a_write_and_a_read(spark, broker):
+    rows = spark.sql(
+        "SELECT id, 'é' AS offset, 1.10 AS price, DATE'2024-02-29' AS day, TIMESTAMP'2024-01-01 00:00:00.000001' AS at,"
+        " map('a', array(id)) AS tags, named_struct('x', 1.0D) AS inner FROM range(3)"
+    )
+    where = {"bootstrap": broker.bootstrap_servers, "topic": "orders"}
+    write_exactly_once(rows, **where, txn_app_id="a", txn_version=0, key_column="id", order_by=["id"])
+    produce(broker, b"no json")
+
+    schema = rows.schema.simpleString()
+    read = spark.read.format("exactlog").options(bootstrap=broker.bootstrap_servers, valueSchema=schema).load()
+    *good, bad = read.toArrow().to_pylist()
+
+    assert [(row["id"], row["key"], row["_offset"]) for row in good] == [(n, b"%d" % n, n) for n in range(3)]
+    assert [good[1][name] for name in rows.columns[1:]] == [
+        "é",
+        Decimal("1.10"),
+        date(2024, 2, 29),
+        datetime(2024, 1, 1, 0, 0, 0, 1, UTC),
+        [("a", [1])],
+        {"x": 1.0},
+    ]
+    assert (bad["id"], bad["_corrupt_record"]) == (None, b"no json")
+
+
+def test_inferred_stream_is_written_as_typed_rows(spark, broker, tmp_path):
+    produce(broker, {"id": 1, "item": "tea"}, {"id": 2})
+    where = {"bootstrap": broker.bootstrap_servers}
+    stream = spark.readStream.format("exactlog").options(**where, topics="orders", valueSchema="infer").load()
+
+    writer = stream.select("id", "item").writeStream.format("exactlog").trigger(availableNow=True)
+    options = {"topic": "copy", "txnAppId": "copy", "keyColumn": "item", "checkpointLocation": str(tmp_path)}
+    writer.options(**where, **options).start().awaitTermination()
+
+    assert [(each.record.key, each.record.value) for each in committed_in(broker.bootstrap_servers, "copy")[0]] == [
+        (b"tea", b'{"id":1,"item":"tea"}'),
+        (None, b'{"id":2,"item":null}'),
+    ]
+
+
+def test_views_and_exports_agree_on_quoted_numbers(spark, broker, tmp_path):
+    produce(broker, {"n": "7", "ok": "true"}, {"n": 8, "ok": False}, {"n": ""}, {"n": "NA", "ok": True}, {"n": 1.5})
+    expected = [(7, True, False), (8, False, False), (None, None, False), (None, True, True), (None, None, True)]
+
+    register_tables(spark, path=broker.data_dir, value_schema={"orders": "n INT, ok BOOLEAN"}, prefix="typed_")
+    report = export_delta(spark, path=broker.data_dir, target=tmp_path, schema="n INT, ok BOOLEAN")
+
+    found = spark.sql("SELECT n, ok, _corrupt_record IS NOT NULL FROM typed_orders").collect()
+    pairs = zip(exported(tmp_path), exported(tmp_path, "_corrupt_record"), strict=True)
+    assert [tuple(row) for row in found] == [(*value.values(), bad is not None) for value, bad in pairs] == expected
+    assert report.corrupt == 2
+
+
+def test_sql_prints_typed_rows_and_escapes_control_characters(spark, broker, capfd):
+    produce(broker, {"id": 10, "item": "\x1b[2J"}, {"id": 9, "timestamp": "x"}, b"\xff")
+    query = "SELECT id, id, item, timestamp, _corrupt_record, 1.5 AS d FROM Orders ORDER BY offset"
+
+    def run(*arguments):
+        return main(["-b", broker.bootstrap_servers, "pipeline", "sql", *arguments]), capfd.readouterr()
+
+    code, printed = run(query)
+    assert (code, [list(row.values()) for row in json.loads(printed.out)]) == (
+        0,
+        [
+            [10, 10, "\x1b[2J", None, None, 1.5],
+            [9, 9, None, "x", None, 1.5],
+            [None, None, None, None, {"base64": "/w=="}, 1.5],
+        ],
+    )
+    code, printed = run("SELECT item FROM orders", "--schema", "orders=item STRING", "-o", "table")
+    assert (code, printed.out.split()) == (0, ["ITEM", "\\x1b[2J", "-", "-"])
+    code, printed = run("SELECT * FROM oders")
+    assert code != 0
+    assert "orders" in json.loads(printed.err.splitlines()[-1])["error"]["hint"]
+
+
+def test_following_upsert_adds_fields_and_applies_tombstones(spark, broker, tmp_path):
+    steps = [
+        lambda: [produce(broker, {"id": 1, "color": None}, key=key) for key in (b"a", b"b")],
+        lambda: [produce(broker, {"id": 2, "color": "red"}, key=b"a"), produce(broker, None, key=b"b")],
+    ]
+    commits = []
+
+    def progress(line):
+        if line.startswith("wave"):
+            commits.append(exported(tmp_path))
+        if line.startswith(("to export", "wave")) and steps:  # The topic is still empty in the first pass.
+            steps.pop(0)()
+
+    report = export_delta(
+        spark,
+        bootstrap=broker.bootstrap_servers,
+        target=tmp_path,
+        schema="infer",
+        upsert=True,
+        follow=True,
+        interval_s=0,
+        progress=progress,
+        is_stopping=lambda: len(commits) == 2,
+    )
+
+    assert commits == [[{"id": 1}, {"id": 1}], [{"id": 2, "color": "red"}]]
+    assert (report.rows, report.lag, report.is_stopped) == (4, 0, True)
+
+
+def test_export_reports_records_deleted_under_its_tasks_once(spark, broker, tmp_path, monkeypatch):
+    produce(broker, b"a", b"b", b"c")
+    arguments = {"bootstrap": broker.bootstrap_servers, "target": tmp_path}
+    write = driver._Export._write
+    monkeypatch.setattr(driver._Export, "_write", lambda *given: delete_before(broker, 2) or write(*given))
+
+    first = export_delta(spark, **arguments, fail_on_data_loss=False)
+    produce(broker, b"d")
+    delete_before(broker, 4)
+    second = export_delta(spark, **arguments, fail_on_data_loss=False)
+
+    assert (first.lost, second.lost) == ((LostRange("orders", 0, 0, 2),), (LostRange("orders", 0, 3, 4),))
+    assert export_delta(spark, **arguments).lost == ()
+    assert exported(tmp_path) == [b"c"]
