@@ -149,7 +149,7 @@ lock: $(VENV)/.run ## pin the newest allowed versions in requirements/
 	@$(PIP) install uv
 	@$(BIN)/uv pip compile $(UV_FLAGS) --extra kafka --extra http pyproject.toml requirements/build.in -o requirements/run.txt
 	@$(BIN)/uv pip compile $(UV_FLAGS) --extra kafka --extra http --extra spark --extra lakehouse -c requirements/run.txt \
-		pyproject.toml requirements/build.in -o requirements/spark.txt
+		-c requirements/spark.in pyproject.toml requirements/build.in -o requirements/spark.txt
 	@$(BIN)/uv pip compile $(UV_FLAGS) --all-extras --group dev -c requirements/spark.txt \
 		pyproject.toml requirements/build.in -o requirements/dev.txt
 	@$(BIN)/uv pip compile $(UV_FLAGS) --group full -c requirements/dev.txt -o requirements/full.txt
