@@ -73,6 +73,7 @@ def copy_topics(
     target_topic: str | None = None,
     keep_partitions: bool = True,
     follow: bool = False,
+    fail_on_data_loss: bool = True,
     bytes_per_batch: int = BYTES_PER_BATCH_DEFAULT,
     progress: Callable[[str], None] = lambda _: None,
     is_stopping: Callable[[], bool] = lambda: False,
@@ -91,6 +92,8 @@ def copy_topics(
         target_topic: one topic for all records. By default, topics keep their names.
         keep_partitions: whether records keep their partition numbers. Otherwise their keys decide.
         follow: whether to keep copying new records. Otherwise the run ends at the current end of the log.
+        fail_on_data_loss: whether to fail if records were deleted before they were copied. Otherwise they are skipped
+            with a warning.
         bytes_per_batch: the approximate amount of the log in one transaction.
         progress: called with one line for each micro-batch.
         is_stopping: polled continuously. A micro-batch that has started finishes first.
@@ -99,7 +102,7 @@ def copy_topics(
         CopyLoopError: a topic would be copied into itself.
         ExactlogError: any other failure, as `explain` reports it.
     """
-    read = options_of_log(path, bootstrap, topics)
+    read = options_of_log(path, bootstrap, topics) | {"failOnDataLoss": str(fail_on_data_loss)}
     require_broker(parse_read_options(read), connector)
     found = _reject_loop(read, to, target_topic)
     sink = exactly_once_sink(bootstrap=to, topic=target_topic, txn_app_id=txn_app_id)

@@ -86,5 +86,5 @@ def _options(options: ReadOptions) -> dict[str, str]:
         "kafka.bootstrap.servers": connection.bootstrap,
         "kafka.isolation.level": options.isolation.name.lower(),
         "includeHeaders": "true",
-        "failOnDataLoss": "true",
+        "failOnDataLoss": str(options.fail_on_data_loss),
     }
