@@ -1,7 +1,7 @@
 """Benchmark the Spark data source against Spark's own sources: rows per second, micro-batch latency and memory.
 
 It uses one session, one broker and a topic with two partitions. Each read is repeated after one warm-up run. --markdown
-writes the results to bench/RESULTS.md.
+writes the results to bench/RESULTS.md. --typed runs the section on typed reads instead, in under four minutes.
 """
 
 import argparse
@@ -17,6 +17,7 @@ from collections.abc import Callable
 from pathlib import Path
 from typing import TYPE_CHECKING, Final
 
+from bench.pipeline_typed import measure_typed
 from bench.quantiles import last_quantile
 from bench.report import Table, cell, describe_machine, put_table
 from bench.run import PAGE
@@ -35,6 +36,9 @@ RECORDS_WRITTEN: Final = 200_000
 VALUE_BYTES: Final = 100
 STREAM_SECONDS: Final = 30
 RECORDS_BETWEEN: Final = 0.02  # seconds, or 50 records per second
+TYPED_RECORDS: Final = 2_000_000
+FULL_JIT: Final = {"spark.driver.extraJavaOptions": "-XX:TieredStopAtLevel=4"}
+"""Spark's own sources run in the JVM, so they need the optimizing compiler that `session` omits on two cores."""
 COUNTED: Final = "count(value) AS records, sum(length(value)) AS bytes"
 
 Rows = dict[str, list[float]]
@@ -44,13 +48,15 @@ def main() -> int:
     parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
     parser.add_argument("--repeat", type=int, default=3, metavar="N", help="repetitions (default 3)")
     parser.add_argument(
-        "--records", type=int, default=RECORDS, metavar="N", help=f"records to read (default {RECORDS:,})"
+        "--records", type=int, metavar="N", help=f"records to read (default {RECORDS:,}, or {TYPED_RECORDS:,} typed)"
     )
+    parser.add_argument("--typed", action="store_true", help="compare valueSchema with from_json")
     parser.add_argument("--markdown", action="store_true", help=f"write the table into {PAGE.relative_to(PROJECT)}")
     arguments = parser.parse_args()
     jars = sorted((PROJECT / ".cache" / "spark-jars").glob("*.jar"))
+    arguments.records = arguments.records or (TYPED_RECORDS if arguments.typed else RECORDS)
     try:
-        loadgen = build_go_program(PROJECT / "bench" / "loadgen")
+        loadgen = None if arguments.typed else build_go_program(PROJECT / "bench" / "loadgen")
     except PeerMissingError as missing:
         print(f"bench: {missing}", file=sys.stderr)
         return 1
@@ -59,13 +65,25 @@ def main() -> int:
         return 1
     measured: Rows = defaultdict(list)
     with tempfile.TemporaryDirectory(prefix="exactlog-bench-") as folder:
-        measure(Path(folder), loadgen, jars, measured, arguments)
+        if loadgen is None:
+            measured |= measure_typed_section(Path(folder), jars, arguments)
+        else:
+            measure(Path(folder), loadgen, jars, measured, arguments)
     machine = describe_machine()
     table = markdown(measured)
     print(table)
     if arguments.markdown:
-        put_table(PAGE, table, table=Table.PIPELINE, machine=machine, repetitions=arguments.repeat)
+        name = Table.PIPELINE_TYPED if arguments.typed else Table.PIPELINE
+        put_table(PAGE, table, table=name, machine=machine, repetitions=arguments.repeat)
     return 0
+
+
+def measure_typed_section(folder: Path, jars: list[Path], arguments: argparse.Namespace) -> Rows:
+    with (
+        ServedBroker(folder / "data", log=folder / "broker.log", options=["--flush-mode", "none"]) as broker,
+        session(f"local[{os.cpu_count()}]", app_name="bench", config=FULL_JIT, jars=jars) as spark,
+    ):
+        return measure_typed(spark, broker, records=arguments.records, repeat=arguments.repeat)
 
 
 def measure(folder: Path, loadgen: Path, jars: list[Path], measured: Rows, arguments: argparse.Namespace) -> None:
@@ -83,7 +101,7 @@ def measure(folder: Path, loadgen: Path, jars: list[Path], measured: Rows, argum
             str(VALUE_BYTES),
         ]
         subprocess.run([loadgen, "produce", "-broker", broker.address, *load], check=True, capture_output=True)
-        spark = session(f"local[{os.cpu_count()}]", app_name="bench", jars=jars)
+        spark = session(f"local[{os.cpu_count()}]", app_name="bench", config=FULL_JIT, jars=jars)
         parquet = str(folder / "parquet")
         read_path(spark, folder).write.parquet(parquet)
         ways: dict[str, Callable[[], DataFrame]] = {

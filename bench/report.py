@@ -25,6 +25,7 @@ class Table(StrEnum):
     REQUESTS = "make bench ARGS='--only requests --markdown'"
     TRANSACTIONS = "make bench-transactions ARGS=--markdown"
     PIPELINE = "make bench-pipeline ARGS=--markdown"
+    PIPELINE_TYPED = "make bench-pipeline ARGS='--typed --markdown'"
     WAL = "make bench-wal ARGS=--markdown"
     JOURNAL = "make bench-journal ARGS=--markdown"
     JOURNAL_SPARK = "make bench-journal-spark ARGS=--markdown"

@@ -175,7 +175,8 @@ def read_sums(broker: ServedBroker, topic: str = SUMS_TOPIC, *, partitions: int 
     everything = _read(broker, topic_partitions, "read_uncommitted")
     sums: dict[str, Counter[str]] = {}
     for carrier, value in seen:
-        sums.setdefault(carrier.decode(), Counter()).update(json.loads(value))
+        numbers = {name: number for name, number in json.loads(value).items() if name != "carrier"}
+        sums.setdefault(carrier.decode(), Counter()).update(numbers)
     return {carrier: dict(counted) for carrier, counted in sums.items()}, len(everything) - len(seen)
 
 

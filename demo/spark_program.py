@@ -1,8 +1,8 @@
 """The demo's Spark driver process. It may be killed at any moment.
 
-Started by `demo.spark_stage`. It streams the topic and writes each micro-batch's delay sums back exactly once. With
---hold-at N it blocks after writing the Nth micro-batch, before Spark checkpoints it. Otherwise it finishes the stream,
-reads an earlier version, and exports to Delta Lake. It reports progress as JSON lines.
+Started by `demo.spark_stage`. It streams the topic as typed rows, and writes each micro-batch's delay sums back exactly
+once. With --hold-at N it blocks after writing the Nth micro-batch, before Spark checkpoints it. Otherwise it finishes
+the stream, reads an earlier version, and exports to Delta Lake. It reports progress as JSON lines.
 """
 
 import argparse
@@ -51,7 +51,7 @@ def main() -> int:
 
 def stream_sums(spark: "SparkSession", arguments: argparse.Namespace) -> None:
     """Sum all available flights, one micro-batch at a time."""
-    sink = exactly_once_sink(bootstrap=arguments.address, topic=arguments.target, txn_app_id=SINK)
+    sink = exactly_once_sink(bootstrap=arguments.address, topic=arguments.target, txn_app_id=SINK, key_column="carrier")
     batches_before_hold = arguments.hold_at
 
     def write(flights: "DataFrame", batch_id: int) -> None:
@@ -67,7 +67,8 @@ def stream_sums(spark: "SparkSession", arguments: argparse.Namespace) -> None:
         .option("path", str(arguments.data))
         .option("topics", arguments.source)
         .option("maxRowsPerTrigger", arguments.batch)
-        .schema("value BINARY")
+        .option("valueSchema", COLUMNS)
+        .schema(COLUMNS)
         .load()
     )
     query = flights.writeStream.foreachBatch(write).option("checkpointLocation", str(arguments.folder / "checkpoint"))
@@ -75,21 +76,14 @@ def stream_sums(spark: "SparkSession", arguments: argparse.Namespace) -> None:
 
 
 def sums_of(flights: "DataFrame") -> "DataFrame":
-    """Return each carrier's flight count, count of known arrival delays and total delay, as JSON."""
+    """Return each carrier's flight count, count of known arrival delays and total delay."""
     from pyspark.sql import functions as sf  # noqa: PLC0415  an extra
 
-    flight = sf.from_json(sf.col("value").cast("string"), COLUMNS)
-    delay = sf.col("flight.arr_delay")
-    sums = (
-        flights.select(flight.alias("flight"))
-        .groupBy(sf.col("flight.carrier").alias("key"))
-        .agg(
-            sf.count("*").alias("flights"),
-            sf.count(delay).alias("arrived"),
-            sf.coalesce(sf.sum(delay), sf.lit(0)).alias("minutes"),
-        )
+    return flights.groupBy("carrier").agg(
+        sf.count("*").alias("flights"),
+        sf.count("arr_delay").alias("arrived"),
+        sf.coalesce(sf.sum("arr_delay"), sf.lit(0)).alias("minutes"),
     )
-    return sums.select("key", sf.to_json(sf.struct("flights", "arrived", "minutes")).alias("value"))
 
 
 def read_table(spark: "SparkSession", arguments: argparse.Namespace, *, as_of: int | None) -> int:
