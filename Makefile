@@ -86,7 +86,11 @@ static: $(VENV)/.dev compile ## formatting, lint, types and import contracts
 
 ##@ Measure
 .PHONY: bench
-bench: $(VENV)/.dev ## produce, consume, startup and memory, compared with Apache Kafka (needs JDK 17+, Maven, Go)
+bench: $(VENV)/.dev compile ## every part against its peer, with aims; about 12 minutes (needs JDK 17+, Maven, Go)
+	@$(BIN)/python -m bench.compare $(ARGS)
+
+.PHONY: bench-broker
+bench-broker: $(VENV)/.dev ## produce, consume, startup and memory, compared with Apache Kafka (needs JDK 17+, Maven, Go)
 	@$(BIN)/python -m bench.run $(ARGS)
 
 .PHONY: bench-transactions

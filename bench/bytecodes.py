@@ -113,11 +113,12 @@ def main() -> int:
     parser = argparse.ArgumentParser(description="Count the Python bytecodes of one transaction, by function.")
     parser.add_argument("--producers", type=int, default=50)
     parser.add_argument("--partitions", type=int, default=4)
+    parser.add_argument("--protocol", choices=("1", "2"), default="2", help="the transaction protocol")
     parser.add_argument("--transactions", type=int, default=2_000)
     parser.add_argument("--rows", type=int, default=40, help="number of functions to show")
     parser.add_argument("options", nargs="*", help="options for exactlog serve, after --")
     arguments = parser.parse_args()
-    case = TransactionCase("raw", "TV2", arguments.producers, arguments.partitions)
+    case = TransactionCase("raw", f"TV{arguments.protocol}", arguments.producers, arguments.partitions)
     found = count(case, arguments.options, transactions=arguments.transactions)
     print(f"{sum(found.values()):8,.0f} {case.name}")
     for function, bytecodes in list(found.items())[: arguments.rows]:

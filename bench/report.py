@@ -19,10 +19,11 @@ END = "<!-- end of measurements -->"
 
 
 class Table(StrEnum):
-    """The tables of the results page, each identified by the command that writes it."""
+    """The tables of the results pages, each identified by the command that writes it."""
 
-    LOG = "make bench ARGS=--markdown"
-    REQUESTS = "make bench ARGS='--only requests --markdown'"
+    COMPARISON = "make bench ARGS=--markdown"
+    LOG = "make bench-broker ARGS=--markdown"
+    REQUESTS = "make bench-broker ARGS='--only requests --markdown'"
     TRANSACTIONS = "make bench-transactions ARGS=--markdown"
     PIPELINE = "make bench-pipeline ARGS=--markdown"
     PIPELINE_TYPED = "make bench-pipeline ARGS='--typed --markdown'"
@@ -80,7 +81,11 @@ def cell(number: float | None, peer: float | None) -> str:
 
 def text_table(measurements: Measurements, kinds: Sequence[SystemKind]) -> str:
     """Format the table for a terminal."""
-    table = list(rows(measurements, kinds))
+    return aligned(list(rows(measurements, kinds)))
+
+
+def aligned(table: Sequence[Sequence[str]]) -> str:
+    """Format rows of cells as text, with the first column aligned left and the others right."""
     widths = [max(len(row[column]) for row in table) for column in range(len(table[0]))]
     lines = ("  ".join([row[0].ljust(widths[0]), *_right(row[1:], widths[1:])]).rstrip() for row in table)
     return "\n".join(lines)

@@ -8,7 +8,7 @@ import subprocess
 import sys
 import sysconfig
 import tempfile
-from collections.abc import Sequence
+from collections.abc import Mapping, Sequence
 from contextlib import ExitStack
 from dataclasses import dataclass, replace
 from pathlib import Path
@@ -76,10 +76,10 @@ ALL_SYSTEMS = (KAFKA, EXACTLOG_NONE, EXACTLOG_COMMIT, EXACTLOG_FILES)
 
 
 class KafkaServer:
-    """Apache Kafka with its default settings."""
+    """Apache Kafka with its default settings, except for `properties`."""
 
-    def __init__(self) -> None:
-        self._broker = ApacheKafka(heap=KAFKA_HEAP)
+    def __init__(self, properties: Mapping[str, str] | None = None) -> None:
+        self._broker = ApacheKafka(heap=KAFKA_HEAP, properties=properties)
         self._broker.remove_folder = remove_at_exit
 
     def __enter__(self) -> Self:

@@ -176,7 +176,7 @@ def measure_initialisations(loadgen: Path, kind: SystemKind, measurements: Measu
 def measure_open(loadgen: Path, kind: SystemKind, measurements: Measurements) -> None:
     """Measure a server's memory with many open transactions."""
     with kind.start() as system:
-        _open(loadgen, system, count=OPEN_TRANSACTIONS)
+        open_transactions(loadgen, system, count=OPEN_TRANSACTIONS)
         measurements.add(f"resident, {OPEN_TRANSACTIONS:,} transactions open, MB", kind, resident(system))
 
 
@@ -186,7 +186,7 @@ def measure_recovery(loadgen: Path, kind: SystemKind, measurements: Measurements
         records = LOG_AT_RECOVERY_BYTES // 1_024
         fill = [*_command(loadgen, "produce", system), "-topic", "large", "-size", "1024", "-n", str(records)]
         run_loadgen([*fill, "-max", "300s"], "recovery: fill")
-        _open(loadgen, system, count=OPEN_AT_RECOVERY)
+        open_transactions(loadgen, system, count=OPEN_AT_RECOVERY)
         start_ms = system.kill_and_restart_ms()
         measurements.add(f"kill -9 to first Metadata, 1 GiB and {OPEN_AT_RECOVERY:,} open, ms", kind, start_ms)
         began = time.monotonic()
@@ -198,7 +198,8 @@ def measure_recovery(loadgen: Path, kind: SystemKind, measurements: Measurements
         )
 
 
-def _open(loadgen: Path, system: System, *, count: int) -> None:
+def open_transactions(loadgen: Path, system: System, *, count: int) -> None:
+    """Open one-record transactions and leave them open."""
     options = ("-raw", "-tv2", "-n", str(count), "-conc", "32", "-partitions", "10", "-size", str(VALUE_BYTES))
     command = [*_command(loadgen, "opentxns", system), "-topic", "open", *options, "-hold", "0s", "-end", "none"]
     result = run_loadgen([*command, "-max", "300s"], "open transactions")

@@ -88,13 +88,13 @@ class Load:
             MeasurementError: some records were not written or read.
         """
         if case.verb == "produce":
-            return self._produce(case, system, topic=f"bench-{uuid4().hex}")
+            return self.produce(case, system, topic=f"bench-{uuid4().hex}")
         return self._consume(case, system, topic=self._filled_topic(case, system))
 
     def warm_up(self, system: System) -> None:
         """Run an unmeasured load to warm up a server's JIT compiler and caches."""
         case = Case("produce", 1024, FILL_BATCH_BYTES, "franz-go", WARM_UP_RECORDS)
-        self._produce(case, system, topic="warm-up")
+        self.produce(case, system, topic="warm-up")
         self._consume(case, system, topic="warm-up")
 
     def _filled_topic(self, case: Case, system: System) -> str:
@@ -102,11 +102,12 @@ class Load:
         if key not in self.filled:
             fill = Case("produce", case.value_bytes, FILL_BATCH_BYTES, "franz-go", case.records)
             topic = f"filled-{case.value_bytes}"
-            self._produce(fill, system, topic=topic)
+            self.produce(fill, system, topic=topic)
             self.filled[key] = topic
         return self.filled[key]
 
-    def _produce(self, case: Case, system: System, *, topic: str) -> dict[str, Any]:
+    def produce(self, case: Case, system: System, *, topic: str) -> dict[str, Any]:
+        """Run a produce case on the given topic, like `run`."""
         records, value_bytes, batch_bytes = map(str, (case.records, case.value_bytes, case.batch_bytes))
         if case.client == "librdkafka":
             command = [*LIBRDKAFKA_LOAD, "produce", system.address, topic, records, value_bytes, batch_bytes]

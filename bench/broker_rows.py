@@ -1,0 +1,107 @@
+"""The broker's rows of `make bench`. exactlog syncs before it acknowledges, and Apache Kafka does not."""
+
+import itertools
+import time
+from collections.abc import Callable, Iterator
+from contextlib import contextmanager, nullcontext
+from dataclasses import dataclass
+from functools import cache, partial
+from operator import attrgetter
+from pathlib import Path
+from uuid import uuid4
+
+from confluent_kafka.admin import AdminClient
+
+from bench.rows import Durations, Goal, Row, Sides
+from bench.run import SETTLE_SECONDS
+from bench.systems import EXACTLOG_COMMIT, KAFKA, KafkaServer, System, SystemKind, resident
+from bench.transactions import OPEN_TRANSACTIONS, TransactionCase, open_transactions, run_transactions
+from bench.workloads import Case, Load
+from tests.peers import PROJECT
+from tests.peers.go_programs import build_go_program
+
+PEER = "Kafka, no fsync"
+RECORDS_PER_RUN_SECOND = 200_000
+
+Workload = Callable[[System, float], float]
+"""Runs a load on a server for about this many seconds, and returns the rate."""
+
+
+@cache
+def _loadgen() -> Path:
+    return build_go_program(PROJECT / "bench" / "loadgen")
+
+
+def _transact(case: TransactionCase, system: System, seconds: float) -> float:
+    return float(run_transactions(_loadgen(), case, system, seconds=seconds)["ops_per_s"])
+
+
+def _produce(system: System, seconds: float) -> float:
+    case = Case("produce", 1024, 64 * 1024, "franz-go", int(RECORDS_PER_RUN_SECOND * seconds))
+    topic = f"bench-{uuid4().hex}"
+    rate = float(Load(_loadgen(), filled={}).produce(case, system, topic=topic)["records_per_s"])
+    admin = AdminClient({"bootstrap.servers": system.address, "log_level": 0})
+    admin.delete_topics([topic])[topic].result()  # the warm-up alone would leave more than 10 GB
+    return rate
+
+
+@contextmanager
+def _warmed_up(workload: Workload, durations: Durations) -> Iterator[Sides]:
+    with KafkaServer({"log.segment.delete.delay.ms": "0"}) as kafka, EXACTLOG_COMMIT.start() as exactlog:
+        deadline = time.monotonic() + durations.warm_up_s
+        while (left_s := deadline - time.monotonic()) > 0:
+            workload(kafka, max(1, min(left_s, 2 * durations.run_s)))
+        workload(exactlog, 1)
+        yield Sides(partial(workload, exactlog, durations.run_s), partial(workload, kafka, durations.run_s))
+
+
+def _transaction_row(name: str, work: str, case: TransactionCase, *, aim: float) -> Row:
+    return Row(name, work, PEER, "txn/s", aim, partial(_warmed_up, partial(_transact, case)))
+
+
+RATE_ROWS = (
+    _transaction_row(
+        "txn-many-2", "Transactions, 200 producers, protocol 2", TransactionCase("raw", "TV2", 200, 50), aim=5
+    ),
+    _transaction_row(
+        "txn-many-1", "Transactions, 200 producers, protocol 1", TransactionCase("raw", "TV1", 200, 50), aim=5
+    ),
+    _transaction_row("txn-one", "Transactions, one producer, protocol 1", TransactionCase("raw", "TV1", 1, 1), aim=1.3),
+    Row("produce", "Produce 1 KiB records in 64 KiB batches", PEER, "records/s", 1, partial(_warmed_up, _produce)),
+)
+
+
+@dataclass(frozen=True)
+class _Footprint:
+    start_ms: float
+    idle_mb: float
+    open_mb: float
+
+
+@cache
+def _footprint(kind: SystemKind, _run: int) -> _Footprint:
+    """Start a server and measure it. The result is cached by run, so that the footprint rows share their servers."""
+    with kind.start() as system:
+        time.sleep(SETTLE_SECONDS)
+        idle_mb = resident(system)
+        open_transactions(_loadgen(), system, count=OPEN_TRANSACTIONS)
+        return _Footprint(system.start_ms, idle_mb, resident(system))
+
+
+def _footprint_row(name: str, work: str, figure: str, *, unit: str, aim: float, goal: Goal) -> Row:
+    def side(kind: SystemKind) -> Callable[[], float]:
+        runs = itertools.count()
+        return lambda: float(attrgetter(figure)(_footprint(kind, next(runs))))
+
+    return Row(name, work, "Kafka", unit, aim, lambda _: nullcontext(Sides(side(EXACTLOG_COMMIT), side(KAFKA))), goal)
+
+
+FOOTPRINT_ROWS = (
+    _footprint_row("memory-idle", "Idle memory", "idle_mb", unit="MB", aim=60, goal=Goal.OURS_AT_MOST),
+    _footprint_row(
+        "memory-open", "Memory with 10,000 open transactions", "open_mb", unit="MB", aim=100, goal=Goal.OURS_AT_MOST
+    ),
+    _footprint_row(
+        "startup", "Start to first Metadata response", "start_ms", unit="ms", aim=0.25, goal=Goal.RATIO_AT_MOST
+    ),
+)
