@@ -21,7 +21,8 @@ class OutOfRangeError(EncodeError, ValueError):
 
 def check_integer(name: str, value: object, *, lowest: int, highest: int) -> int:
     """Return the value as an int. Raise `TypeError` for another type and `ValueError` outside the range."""
-    if isinstance(value, bool) or not isinstance(value, SupportsIndex):
+    # The first test spares the usual case the second, which is slow.
+    if type(value) is not int and (isinstance(value, bool) or not isinstance(value, SupportsIndex)):
         raise TypeError(f"{name} must be an integer, not {type(value).__name__}")
     number = operator.index(value)
     if not lowest <= number <= highest:

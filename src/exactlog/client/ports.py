@@ -420,6 +420,15 @@ class Consumer(Protocol):
             NotFoundError: the topic was deleted, even if it was created again.
         """
 
+    def consume_lists(
+        self,
+        starts: Mapping[TopicPartition, Offset],
+        *,
+        ends: Mapping[TopicPartition, Offset] | None = None,
+        isolation: IsolationLevel = IsolationLevel.READ_UNCOMMITTED,
+    ) -> AsyncIterator[tuple[TopicPartition, list[Record]]]:
+        """Like `consume`, but yield the records of each batch as one list, which is faster. No list is empty."""
+
     def join_group(
         self,
         group_id: str,

@@ -50,7 +50,7 @@ class OpenJournals:
     def __init__(self, parts: Parts, metrics: JournalMetrics) -> None:
         self.metrics = metrics
         self.parts = parts
-        self._transactor = Transactor(parts.client, parts.views, parts.appender, parts.clock, parts.settings)
+        self._transactor = Transactor(parts)
 
     async def _close(self) -> None:
         await self._transactor.close()
@@ -78,6 +78,10 @@ class OpenJournals:
         """
         transaction = JournalTransaction()
         yield transaction
+        await self.commit(transaction, transactional_id)
+
+    async def commit(self, transaction: Transaction, transactional_id: str | None = None) -> None:
+        """Commit writes that were collected without a block. Arguments and errors are those of `transaction`."""
         await self._transactor.execute(transaction, transactional_id)
 
     async def subscribe(

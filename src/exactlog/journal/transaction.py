@@ -4,10 +4,13 @@ Expectations are validated before the commit. For each partition the writer prod
 stable offset reaches the first of them, and then evaluates them against the committed records before them. At that
 point no earlier transaction is open, so readers will reach the same result. All writers visit partitions in sorted
 order, so two transactions never wait for each other.
+
+With an embedded broker, a transaction in one partition is instead validated first and appended as one batch.
 """
 
 import asyncio
 import logging
+import math
 import random
 from collections.abc import Mapping, Sequence
 from contextlib import AsyncExitStack
@@ -16,7 +19,7 @@ from uuid import uuid4
 
 from msgspec import Struct
 
-from exactlog.client.ports import LATEST, Client, IsolationLevel
+from exactlog.client.ports import LATEST, IsolationLevel
 from exactlog.client.tasks import stop_task
 from exactlog.client.transactions import OutcomeUnknownError, ProducerFencedError, TransactionalProducer
 from exactlog.core.journal.actions import ActionRecord, Append
@@ -27,12 +30,14 @@ from exactlog.core.journal.keys import JournalKey, LogPosition
 from exactlog.core.journal.new_actions import check_event_ids
 from exactlog.core.journal.state import JournalState
 from exactlog.core.journal.validation import check_offsets, check_text
-from exactlog.core.model.clock import Clock
 from exactlog.core.model.errors import ExactlogError
 from exactlog.core.model.ids import Offset, TopicPartition
-from exactlog.journal.appending import Appender, Draft
-from exactlog.journal.read.view import JournalView, StateAtOffset, ViewLoader
-from exactlog.journal.settings import JournalSettings
+from exactlog.journal.appending import Draft
+from exactlog.journal.log.brokers import EmbeddedBrokers
+from exactlog.journal.parts import Parts
+from exactlog.journal.read.view import StateAtOffset
+from exactlog.journal.settings import ReadBarrier
+from exactlog.node.direct_log import DirectLog
 
 _log = logging.getLogger(__name__)
 
@@ -88,6 +93,7 @@ class _Validated(Struct, frozen=True):
     known: StateAtOffset
     pending: tuple[PendingAppend, ...]
     results: tuple[Appended, ...]
+    records: Sequence[ActionRecord]
 
 
 class _OvertakenError(Exception):
@@ -107,14 +113,16 @@ class _ConflictFoundError(Exception):
 class Transactor:
     """Executes transactions, one at a time for each transactional id."""
 
-    def __init__(
-        self, client: Client, views: ViewLoader, appender: Appender, clock: Clock, settings: JournalSettings
-    ) -> None:
-        self._client = client
-        self._views = views
-        self._appender = appender
-        self._clock = clock
-        self._settings = settings
+    def __init__(self, parts: Parts) -> None:
+        self._client = parts.client
+        self._actions = parts.log
+        self._views = parts.views
+        self._appender = parts.appender
+        self._clock = parts.clock
+        self._settings = parts.settings
+        # Reads that write marks would look like another writer, so that no cached state could be trusted.
+        is_unmarked = parts.settings.barrier is ReadBarrier.END_OFFSET
+        self._direct = parts.brokers.direct if isinstance(parts.brokers, EmbeddedBrokers) and is_unmarked else None
         self._producers: dict[str, TransactionalProducer] = {}
         self._locks: dict[str, asyncio.Lock] = {}
         self._own_id = f"exactlog-journals-{uuid4()}"
@@ -144,6 +152,8 @@ class Transactor:
             await locks.enter_async_context(self._locks.setdefault(name, asyncio.Lock()))
             for key in sorted({pending.key for pending in transaction.appends}):
                 await locks.enter_async_context(self._appender.states.lock(key))
+            if self._direct is not None and await self._commit_directly(self._direct, transaction, name):
+                return
             for attempt in range(self._settings.append_attempts_max):
                 try:
                     await self._attempt(transaction, name)
@@ -161,6 +171,48 @@ class Transactor:
             hint="retry later, or reduce the number of concurrent writers of these entities",
         )
 
+    # --- a direct append ----------------------------------------------------------------------------------------------
+
+    async def _commit_directly(self, direct: DirectLog, transaction: Transaction, name: str) -> bool:
+        """Validate a transaction and append it as one batch. Return False, with nothing written, if it is unsuitable.
+
+        A journal's state is current if only direct appends follow it, because those update the cached states.
+        """
+        if transaction.offsets or any(pending.draft.has_ids for pending in transaction.appends):
+            return False
+        producer, by_key = await self._producer(name), _by_key(transaction.appends)
+        states = {}
+        for key in by_key:
+            known = self._appender.states.get(key, seen_within_s=math.inf)
+            is_usable = known is not None and _is_current(known, direct.own_offsets(known.topic_partition))
+            states[key] = known if known is not None and is_usable else await self._appender.load(key)
+        # Nothing is awaited from here to the append, so no other writer can come first.
+        topic_partition, *others = {known.topic_partition for known in states.values()}
+        own = direct.own_offsets(topic_partition)
+        if own is None or others or not all(_is_current(known, own) for known in states.values()):
+            return False
+        now_ms, offset, validated = self._clock.now_ms(), own.stop, []
+        try:
+            for key, known in states.items():
+                one = self._numbered(key, by_key[key], known)
+                validated.append(_outcomes(one, known.state, range(offset, offset + len(one.appends)), now_ms))
+                offset += len(one.appends)
+        except _ConflictFoundError as found:
+            raise await self._appender.conflict(found.key, found.draft, found.before) from None
+        actions = [record for one in validated for record in one.records]
+        records = [encode_action(record.key, record.action, timestamp_ms=now_ms) for record in actions]
+        append = direct.append(topic_partition, records, name, producer.identity)
+        try:
+            if append is None or not await append.wait():
+                return False
+        except BaseException:
+            direct.disown(topic_partition)
+            raise
+        self._on_committed(validated)
+        for record in actions:
+            self._actions.note_written(topic_partition, record)
+        return True
+
     # --- one attempt --------------------------------------------------------------------------------------------------
 
     async def _attempt(self, transaction: Transaction, name: str) -> None:
@@ -175,7 +227,7 @@ class Transactor:
                 else:
                     repeated.append((one, original))
             if new:
-                numbered.append(self._numbered(key, new, view))
+                numbered.append(self._numbered(key, new, self._appender.remember(key, view)))
         if repeated and (unidentified := [one for one in transaction.appends if not one.draft.has_ids]):
             raise EventIdReused(
                 f"the transaction was not committed: its append to journal {repeated[0][0].key} repeats earlier event "
@@ -211,6 +263,9 @@ class Transactor:
             await self._abort(name)
             raise
         await self._end(name, is_committed=True)
+        self._on_committed(validated)
+
+    def _on_committed(self, validated: Sequence[_Validated]) -> None:
         for one in validated:
             self._appender.states.put(one.key, one.known)
             for pending, appended in zip(one.pending, one.results, strict=True):
@@ -286,9 +341,8 @@ class Transactor:
             else:
                 return
 
-    def _numbered(self, key: JournalKey, pending: Sequence[PendingAppend], view: JournalView) -> _Numbered:
+    def _numbered(self, key: JournalKey, pending: Sequence[PendingAppend], known: StateAtOffset) -> _Numbered:
         """Number the appends consecutively after the journal's last event. Raises `Conflict`."""
-        known = self._appender.remember(key, view)
         state, appends = known.state, []
         for one in pending:
             append = self._appender.numbered(key, one.draft, state)
@@ -336,30 +390,39 @@ class Transactor:
         before = await self._views.state_at(one.key, one.known, end=first)
         if before != one.known.state and any(pending.draft.has_ids for pending in one.pending):
             raise _OvertakenError  # the other writer may have used the same ids, which the next attempt checks
-        topic_partition = one.known.topic_partition
-        records = [
-            ActionRecord(one.key, LogPosition(topic_partition.partition, offset), now_ms, append)
-            for offset, append in zip(offsets, one.appends, strict=True)
-        ]
-        results, after = append_outcomes(records, before)
-        appended: list[Appended] = []
-        for pending, append, result in zip(one.pending, one.appends, results, strict=True):
-            match result:
-                case Appended():
-                    appended.append(result)
-                case ExpectationFailed() if append.expect != pending.draft.expect and pending.draft.expect.holds(
-                    before
-                ):
-                    raise _OvertakenError
-                case ExpectationFailed():
-                    raise _ConflictFoundError(one.key, pending.draft, before)
-                case Overtaken(actual=actual):
-                    raise ForkedJournalError(
-                        f"the transaction was not committed: journal {one.key} was already at event {actual}, so an "
-                        f"append cannot start at {append.range.first}",
-                        hint="omit seq_nr to number the events automatically, or pass an expectation",
-                    )
-        return _Validated(one.key, StateAtOffset(topic_partition, offsets[-1], after), one.pending, tuple(appended))
+        return _outcomes(one, before, offsets, now_ms)
+
+
+def _outcomes(one: _Numbered, before: JournalState | None, offsets: Sequence[int], now_ms: int) -> _Validated:
+    """Evaluate a journal's appends against its state just before them. Raise unless all of them take effect."""
+    topic_partition = one.known.topic_partition
+    records = [
+        ActionRecord(one.key, LogPosition(topic_partition.partition, Offset(offset)), now_ms, append)
+        for offset, append in zip(offsets, one.appends, strict=True)
+    ]
+    results, after = append_outcomes(records, before)
+    appended: list[Appended] = []
+    for pending, append, result in zip(one.pending, one.appends, results, strict=True):
+        match result:
+            case Appended():
+                appended.append(result)
+            case ExpectationFailed() if append.expect != pending.draft.expect and pending.draft.expect.holds(before):
+                raise _OvertakenError
+            case ExpectationFailed():
+                raise _ConflictFoundError(one.key, pending.draft, before)
+            case Overtaken(actual=actual):
+                raise ForkedJournalError(
+                    f"the transaction was not committed: journal {one.key} was already at event {actual}, so an "
+                    f"append cannot start at {append.range.first}",
+                    hint="omit seq_nr to number the events automatically, or pass an expectation",
+                )
+    return _Validated(
+        one.key, StateAtOffset(topic_partition, offsets[-1], after), one.pending, tuple(appended), records
+    )
+
+
+def _is_current(known: StateAtOffset, own: range | None) -> bool:
+    return own is not None and own.start - 1 <= known.offset < own.stop
 
 
 def _by_key(appends: Sequence[PendingAppend]) -> dict[JournalKey, list[PendingAppend]]:

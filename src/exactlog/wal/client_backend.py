@@ -16,6 +16,7 @@ from exactlog.core.model.error_code import ErrorCode
 from exactlog.core.model.errors import ExactlogError, KafkaError, OffsetOutOfRangeError, UnavailableError
 from exactlog.core.model.ids import Offset, TopicPartition
 from exactlog.core.record.batch_builder import NewRecord
+from exactlog.core.record.record_format import Record
 from exactlog.core.wal.errors import RegionTopicsError
 from exactlog.wal.ports import (
     AppendUnsettledError,
@@ -95,18 +96,24 @@ class ClientBackend:
 
     async def read(self, topic: str, start: int, end: int) -> AsyncGenerator[StoredRecord, None]:
         """See `WalBackend`."""
+        async with contextlib.aclosing(self.read_lists(topic, start, end)) as lists:
+            async for records in lists:
+                for record in records:
+                    yield StoredRecord(record.offset, record.key, record.value)
+
+    async def read_lists(self, topic: str, start: int, end: int) -> AsyncGenerator[Sequence[Record], None]:
+        """See `ListReader`."""
         topic_partition = TopicPartition(topic, 0)
         if start >= end:
             return
-        records = self._client.consume(
+        lists = self._client.consume_lists(
             {topic_partition: Offset(start)},
             ends={topic_partition: Offset(end)},
             isolation=IsolationLevel.READ_COMMITTED,
         )
         try:
-            async for found in records:
-                record = found.record
-                yield StoredRecord(record.offset, record.key, record.value)
+            async for _, records in lists:
+                yield records
         except DamagedBatchError as error:
             raise DamagedRecordsError(str(error), offset=error.offset, next_offset=error.next_offset) from error
 
@@ -114,14 +121,18 @@ class ClientBackend:
         """See `WalBackend`."""
         await self._client.delete_records({TopicPartition(topic, 0): Offset(offset)})
 
-    async def writer(self, transactional_id: str) -> "_ClientWriter":
+    async def writer(self, transactional_id: str) -> "ClientWriter":
         """See `WalBackend`."""
         producer = self._client.transactional_producer(transactional_id, timeout_ms=self._transaction_timeout_ms)
         await producer.init()
-        return _ClientWriter(self, producer)
+        return self._writer_of(transactional_id, producer)
+
+    def _writer_of(self, transactional_id: str, producer: TransactionalProducer) -> "ClientWriter":
+        del transactional_id
+        return ClientWriter(self, producer)
 
 
-class _ClientWriter:
+class ClientWriter:
     """Implements `LogWriter` with one transaction for each append."""
 
     def __init__(self, backend: ClientBackend, producer: TransactionalProducer) -> None:

@@ -1,11 +1,12 @@
 """The interfaces that a region needs: a log backend, its writer, and a payload codec."""
 
 from collections.abc import AsyncGenerator, Mapping, Sequence
-from typing import Protocol, Self, TypeVar
+from typing import Protocol, Self, TypeVar, runtime_checkable
 
 from msgspec import Struct
 
 from exactlog.core.model.errors import ExactlogError, UnavailableError
+from exactlog.core.record.record_format import Record
 
 Payload = TypeVar("Payload")
 
@@ -131,6 +132,14 @@ class WalBackend(Protocol):
     async def __aexit__(self, *exception: object) -> None: ...
 
 
+@runtime_checkable
+class ListReader(Protocol):
+    """An optional addition to `WalBackend` that makes reads several times faster."""
+
+    def read_lists(self, topic: str, start: int, end: int) -> AsyncGenerator[Sequence[Record], None]:
+        """Yield the records of `WalBackend.read` in lists that are not empty. Raises as `read`."""
+
+
 class PayloadCodec(Protocol[Payload]):
     """Converts payloads to and from bytes."""
 
@@ -139,3 +148,15 @@ class PayloadCodec(Protocol[Payload]):
 
     def decode(self, data: bytes, /) -> Payload:
         """Return the payload. An exception is reported as an `UnreadableRecordError` for that entry."""
+
+
+class BytesCodec:
+    """The `PayloadCodec` for payloads that are already bytes."""
+
+    def encode(self, payload: bytes | bytearray | memoryview, /) -> bytes | bytearray | memoryview:
+        """See `PayloadCodec`."""
+        return payload
+
+    def decode(self, data: bytes, /) -> bytes:
+        """See `PayloadCodec`."""
+        return data

@@ -1,32 +1,43 @@
 """Reads a topic past corrupt ranges that an operator has chosen to skip."""
 
-from collections.abc import AsyncGenerator, Callable, Collection
+from collections.abc import AsyncGenerator, Callable, Collection, Sequence
 from contextlib import aclosing
+from functools import partial
 
+from exactlog.core.record.record_format import Record
 from exactlog.core.wal.errors import UnreadableRecordError
-from exactlog.wal.ports import DamagedRecordsError, StoredRecord, WalBackend
+from exactlog.wal.ports import DamagedRecordsError, ListReader, StoredRecord, WalBackend
 
 OnDamage = Callable[[DamagedRecordsError], None]
 
 
 async def readable_records(
     backend: WalBackend, topic: str, start: int, end: int, *, on_damage: OnDamage
-) -> AsyncGenerator[StoredRecord, None]:
-    """Yield the committed records from `start` up to the exclusive `end`, resuming after corruption.
+) -> AsyncGenerator[Sequence[StoredRecord | Record], None]:
+    """Yield lists of the committed records from `start` up to the exclusive `end`, resuming after corruption.
 
     `on_damage` is called for each corrupt range, and raises to stop the read.
     """
+    read = backend.read_lists if isinstance(backend, ListReader) else partial(_one_by_one, backend)
     while start < end:
         try:
-            async with aclosing(backend.read(topic, start, end)) as records:
-                async for record in records:
-                    start = record.offset + 1
-                    yield record
+            async with aclosing(read(topic, start, end)) as lists:
+                async for records in lists:
+                    start = records[-1].offset + 1
+                    yield records
         except DamagedRecordsError as damage:
             on_damage(damage)
             start = max(start + 1, damage.next_offset)
         else:
             return
+
+
+async def _one_by_one(
+    backend: WalBackend, topic: str, start: int, end: int
+) -> AsyncGenerator[Sequence[StoredRecord | Record], None]:
+    async with aclosing(backend.read(topic, start, end)) as records:
+        async for record in records:
+            yield (record,)
 
 
 def reject_unless_skipped(region: int, skipped: Collection[int]) -> OnDamage:

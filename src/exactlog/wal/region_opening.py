@@ -9,6 +9,7 @@ from msgspec import Struct
 
 from exactlog.client.arguments import INT64_MAX, check_integer
 from exactlog.core.model.errors import DecodeError, OffsetOutOfRangeError, UnavailableError
+from exactlog.core.record.record_format import Record
 from exactlog.core.wal.errors import (
     RegionMetaLostError,
     RegionNotFoundError,
@@ -143,13 +144,14 @@ class RegionOpening:
             nonlocal damage, is_any
             is_any, damage = True, newest_snapshot_error(self._topics.region, offset=found.offset, error=found)
 
-        records = readable_records(self._backend, topic, bounds.start, bounds.stable_end, on_damage=on_damage)
-        async for record in records:
+        lists = readable_records(self._backend, topic, bounds.start, bounds.stable_end, on_damage=on_damage)
+        async for records in lists:
             is_any = True
-            try:
-                newest, damage = self._decode(record), None
-            except (DecodeError, ValueError) as error:
-                damage = newest_snapshot_error(self._topics.region, offset=record.offset, error=error)
+            for record in records:
+                try:
+                    newest, damage = self._decode(record), None
+                except (DecodeError, ValueError) as error:
+                    damage = newest_snapshot_error(self._topics.region, offset=record.offset, error=error)
         if damage is not None:
             self._accept(damage)
         if not is_any:
@@ -170,7 +172,7 @@ class RegionOpening:
                 )
             )
 
-    def _decode(self, record: StoredRecord) -> RegionSnapshot:
+    def _decode(self, record: StoredRecord | Record) -> RegionSnapshot:
         region = self._topics.region
         if record.key is None or record.value is None:
             raise DecodeError("the record has no key or no value")
@@ -200,10 +202,11 @@ class RegionOpening:
             reject(found)
             recovery.replay_damage(found.offset, min(found.next_offset, bounds.stable_end))
 
-        records = readable_records(self._backend, topic, plan.start, bounds.stable_end, on_damage=on_damage)
+        lists = readable_records(self._backend, topic, plan.start, bounds.stable_end, on_damage=on_damage)
         try:
-            async for record in records:
-                recovery.replay(record.offset, record.key, record.value)
+            async for records in lists:
+                for record in records:
+                    recovery.replay(record.offset, record.key, record.value)
         except OffsetOutOfRangeError as error:
             raise trimmed(self._topics.region, error) from error
         if options.is_loss_accepted:

@@ -1,22 +1,41 @@
 """Reads a region's unmarked entries from its data topic."""
 
 import itertools
-from collections.abc import AsyncGenerator, Collection, Mapping
+from collections.abc import AsyncGenerator, Collection, Iterator, Mapping, Sequence
 from contextlib import aclosing
-from typing import Generic, TypeVar
+from typing import Generic, TypeVar, cast
+
+from msgspec import Struct
 
 from exactlog.core.model.errors import OffsetOutOfRangeError
+from exactlog.core.record.record_format import Record
 from exactlog.core.wal.bounds import SequenceRange
 from exactlog.core.wal.errors import UnreadableRecordError
-from exactlog.core.wal.log_records import LiveEntries, LogEntry, missing_entry_error, read_log_record
+from exactlog.core.wal.log_records import LiveEntries, missing_entry_error, split_log_record
 from exactlog.core.wal.region_meta import RegionMeta
 from exactlog.core.wal.region_topics import RegionTopics
 from exactlog.wal.entries import OnProgress, ScanProgress, WalEntry
-from exactlog.wal.ports import PayloadCodec, WalBackend
+from exactlog.wal.ports import BytesCodec, PayloadCodec, StoredRecord, WalBackend
 from exactlog.wal.readable_records import readable_records, reject_unless_skipped
 from exactlog.wal.region_opening import trimmed
 
 Payload = TypeVar("Payload")
+
+
+class _Scan(Struct):
+    """The progress of one scan. `count` is the number of entries returned so far."""
+
+    live: LiveEntries
+    end: int
+    on_progress: OnProgress | None
+    count: int = 0
+
+    def report(self, offset: int) -> None:
+        if self.on_progress is not None:
+            live = self.live
+            self.on_progress(
+                ScanProgress(offset, self.end, self.count, live.duplicate_count, live.last_duplicate_offset)
+            )
 
 
 class RegionReader(Generic[Payload]):
@@ -44,80 +63,107 @@ class RegionReader(Generic[Payload]):
             return
         end, last = meta.current_high_watermark, min(sequences.last, meta.last_sequence)
         live = LiveEntries(self._mark_of, first=sequences.first)
-        async with aclosing(self._live_entries(start, end, due={table: last}, live=live)) as entries:
-            async for entry in entries:
-                if entry.sequence > last:
-                    return
-                if entry.sequence >= sequences.first:
-                    yield self._decoded(entry)
-                if entry.sequence == last:
-                    return
+        async with aclosing(self._live_entries(start, end, due={table: last}, live=live)) as parts:
+            async for entries in parts:
+                for entry in entries:
+                    if entry.sequence > last:
+                        return
+                    if entry.sequence >= sequences.first:
+                        yield self._decoded(entry)
+                    if entry.sequence == last:
+                        return
 
     async def scan(
         self, tables: Collection[int] | None, *, every: int, on_progress: OnProgress | None
     ) -> AsyncGenerator[WalEntry[Payload], None]:
         """Yield the unmarked entries of some or all tables in write order, up to the end of the log at the start."""
-        known = self._meta.tables
-        due = {table: known[table].last_sequence for table in (known if tables is None else tables) if table in known}
-        start, end = self._meta.safe_delete_offset, self._meta.high_watermark
-        live = LiveEntries(self._mark_of)
-        count = 0
-
-        def report_progress(offset: int) -> None:
-            if on_progress is not None:
-                on_progress(ScanProgress(offset, end, count, live.duplicate_count, live.last_duplicate_offset))
-
-        async with aclosing(self._live_entries(start, end, due=due, live=live)) as entries:
-            async for entry in entries:
-                yield self._decoded(entry)
-                count += 1
-                if count % every == 0:
-                    report_progress(entry.offset + 1)
-        report_progress(end)
+        scan = _Scan(LiveEntries(self._mark_of), self._meta.high_watermark, on_progress)
+        async with aclosing(self._scanned(tables, scan)) as parts:
+            async for entries in parts:
+                for entry in entries:
+                    yield entry
+                    scan.count += 1
+                    if scan.count % every == 0:
+                        scan.report(entry.offset + 1)
+        scan.report(scan.end)
 
     async def scan_batches(
         self, tables: Collection[int] | None, *, batch_size: int, on_progress: OnProgress | None
     ) -> AsyncGenerator[list[WalEntry[Payload]], None]:
         """Yield the entries of `scan` in lists of at most `batch_size`."""
+        scan = _Scan(LiveEntries(self._mark_of), self._meta.high_watermark, on_progress)
         batch: list[WalEntry[Payload]] = []
-        async with aclosing(self.scan(tables, every=batch_size, on_progress=on_progress)) as entries:
-            async for entry in entries:
-                batch.append(entry)
-                if len(batch) == batch_size:
+        async with aclosing(self._scanned(tables, scan)) as parts:
+            async for entries in parts:
+                batch += itertools.islice(entries, batch_size - len(batch))
+                while len(batch) == batch_size:
+                    offset = batch[-1].offset
                     yield batch
-                    batch = []
+                    scan.count += batch_size
+                    scan.report(offset + 1)
+                    batch = list(itertools.islice(entries, batch_size))
+        scan.count += len(batch)
+        scan.report(scan.end)
         if batch:
             yield batch
 
     # ---------------------------------------------------------------------------------------------------------
 
+    async def _scanned(
+        self, tables: Collection[int] | None, scan: _Scan
+    ) -> AsyncGenerator[Iterator[WalEntry[Payload]], None]:
+        known = self._meta.tables
+        due = {table: known[table].last_sequence for table in (known if tables is None else tables) if table in known}
+        async with aclosing(
+            self._live_entries(self._meta.safe_delete_offset, scan.end, due=due, live=scan.live)
+        ) as parts:
+            async for entries in parts:
+                is_raw = type(self._codec) is BytesCodec
+                yield cast("Iterator[WalEntry[Payload]]", entries) if is_raw else map(self._decoded, entries)
+
     async def _live_entries(
         self, start: int, end: int, *, due: Mapping[int, int], live: LiveEntries
-    ) -> AsyncGenerator[LogEntry, None]:
-        """Yield the entries that `live` accepts. `due` maps each wanted table to the last sequence it must reach."""
+    ) -> AsyncGenerator[Iterator[WalEntry[bytes]], None]:
+        """Yield the entries that `live` accepts, as lazy iterators. Exhaust each one before requesting the next.
+
+        `due` maps each wanted table to the last sequence that it must reach.
+        """
         ticket = next(self._tickets)
         self.reader_offsets[ticket] = start
         try:
             reject = reject_unless_skipped(self._topics.region, self._meta.skipped_offsets)
             found = readable_records(self._backend, self._topics.data, start, end, on_damage=reject)
-            async with aclosing(found) as records:
-                async for record in records:
-                    self.reader_offsets[ticket] = record.offset
-                    if record.offset in self._meta.skipped_offsets:
-                        continue
-                    entry = read_log_record(
-                        self._topics.region, offset=record.offset, key=record.key, value=record.value
-                    )
-                    if entry.table in due:
-                        self._check_is_complete(live, entry.table, entry.sequence - 1, before=entry.offset)
-                        if live.sees(entry.table, entry.sequence, entry.offset):
-                            yield entry
+            async with aclosing(found) as lists:
+                async for records in lists:
+                    yield self._entries_in(records, ticket, due, live)
             for table, last in due.items():
                 self._check_is_complete(live, table, last, before=end)
         except OffsetOutOfRangeError as error:
             raise trimmed(self._topics.region, error) from error
         finally:
             del self.reader_offsets[ticket]
+
+    def _entries_in(
+        self, records: Sequence[StoredRecord | Record], ticket: int, due: Mapping[int, int], live: LiveEntries
+    ) -> Iterator[WalEntry[bytes]]:
+        """Yield the accepted entries of some records. A replay spends most of its time in this loop."""
+        region, tables, skipped = self._topics.region, self._meta.tables, self._meta.skipped_offsets
+        positions, last_seen = self.reader_offsets, live.last_seen
+        for record in records:
+            offset = positions[ticket] = record.offset
+            if offset in skipped:
+                continue
+            table, sequence, payload = split_log_record(region, offset, record.key, record.value)
+            if table not in due:
+                continue
+            if sequence == last_seen.get(table, 0) + 1:  # neither a gap nor a duplicate
+                last_seen[table] = sequence
+                is_accepted = sequence >= tables[table].latest_mark_deleted
+            else:
+                self._check_is_complete(live, table, sequence - 1, before=offset)
+                is_accepted = live.sees(table, sequence, offset)
+            if is_accepted:
+                yield WalEntry(table, sequence, payload, offset)
 
     def _check_is_complete(self, live: LiveEntries, table: int, last: int, *, before: int) -> None:
         """Raise if the metadata has an entry up to `last` below offset `before` that the read did not find.
@@ -134,7 +180,7 @@ class RegionReader(Generic[Payload]):
         known = self._meta.tables.get(table)
         return 1 if known is None else known.latest_mark_deleted
 
-    def _decoded(self, entry: LogEntry) -> WalEntry[Payload]:
+    def _decoded(self, entry: WalEntry[bytes]) -> WalEntry[Payload]:
         try:
             payload = self._codec.decode(entry.payload)
         except Exception as error:

@@ -17,7 +17,7 @@ from exactlog.core.wal.region_topics import REGION_MAX, RegionTopics, check_name
 from exactlog.wal.backends import open_backend
 from exactlog.wal.blocking import SyncWal
 from exactlog.wal.entries import RegionStats
-from exactlog.wal.ports import PayloadCodec, WalBackend
+from exactlog.wal.ports import BytesCodec, PayloadCodec, WalBackend
 from exactlog.wal.region import Region
 from exactlog.wal.region_opening import OpenOptions, RegionOpening, skip_set
 
@@ -26,18 +26,6 @@ _log = logging.getLogger(__name__)
 Payload = TypeVar("Payload")
 
 NAMESPACE_DEFAULT = "wal"  # as in HoraeDB
-
-
-class BytesCodec:
-    """The `PayloadCodec` for payloads that are already bytes."""
-
-    def encode(self, payload: bytes | bytearray | memoryview, /) -> bytes | bytearray | memoryview:
-        """See `PayloadCodec`."""
-        return payload
-
-    def decode(self, data: bytes, /) -> bytes:
-        """See `PayloadCodec`."""
-        return data
 
 
 class Wal(Generic[Payload]):

@@ -1,4 +1,4 @@
-"""Group commit for a region: writes that arrive during one append share the next transaction."""
+"""Group commit for a region: writes that arrive during one append share the next one."""
 
 import asyncio
 from collections import deque
@@ -32,7 +32,7 @@ class WriteQueue:
         self._writer = writer
         self._calls: deque[_Call] = deque()
         self._pending_bytes = 0
-        self._room = asyncio.Condition()
+        self._has_room = asyncio.Event()
         self._working: asyncio.Task[None] | None = None
         self._is_closed = False
 
@@ -41,23 +41,23 @@ class WriteQueue:
 
         Cancelling the caller does not withdraw a queued write.
         """
-        async with self._room:
-            await self._room.wait_for(lambda: self._is_closed or self._pending_bytes < PENDING_BYTES_MAX)
-            if self._is_closed:
-                raise RegionClosedError(f"region {self._region} is closed", region=self._region)
-            self._writer.check_may_write()
-            call = _Call(batch, asyncio.get_running_loop().create_future())
-            self._calls.append(call)
-            self._pending_bytes += call.size_bytes
+        while self._pending_bytes >= PENDING_BYTES_MAX and not self._is_closed:
+            self._has_room.clear()
+            await self._has_room.wait()
+        if self._is_closed:
+            raise RegionClosedError(f"region {self._region} is closed", region=self._region)
+        self._writer.check_may_write()
+        call = _Call(batch, asyncio.get_running_loop().create_future())
+        self._calls.append(call)
+        self._pending_bytes += call.size_bytes
         if self._working is None or self._working.done():
             self._working = asyncio.create_task(self._work())
-        return await asyncio.shield(call.outcome)
+        return await call.outcome
 
     async def close(self) -> None:
         """Reject new writes, and wait for the queued ones."""
-        async with self._room:
-            self._is_closed = True
-            self._room.notify_all()
+        self._is_closed = True
+        self._has_room.set()
         if self._working is not None:
             await asyncio.wait([self._working])
 
@@ -70,9 +70,8 @@ class WriteQueue:
                 for call in group:
                     if not call.outcome.done():  # the worker was cancelled with its event loop
                         call.outcome.cancel()
-                async with self._room:
-                    self._pending_bytes -= sum(call.size_bytes for call in group)
-                    self._room.notify_all()
+                    self._pending_bytes -= call.size_bytes
+                self._has_room.set()
 
     def _next_group(self) -> list[_Call]:
         group = [self._calls.popleft()]
@@ -102,10 +101,10 @@ class WriteQueue:
         for call, result in zip(group, assigned.results, strict=True):
             if isinstance(result, WalError):
                 _fail(call, result)
-            else:
+            elif not call.outcome.done():
                 call.outcome.set_result(result)
 
 
 def _fail(call: _Call, error: Exception) -> None:
-    call.outcome.set_exception(error)
-    call.outcome.exception()  # marks it as retrieved, in case the caller was cancelled
+    if not call.outcome.done():  # otherwise its caller was cancelled
+        call.outcome.set_exception(error)

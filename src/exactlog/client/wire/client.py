@@ -70,7 +70,9 @@ class WireClient:
         self.produce = producer.produce
         self.init_producer_id = producer.init_producer_id
         self.append = WireAppender(self._cluster, settings).append
-        self.consume = WireConsumer(self._cluster, admin, settings).consume
+        consumer = WireConsumer(self._cluster, admin, settings)
+        self.consume = consumer.consume
+        self.consume_lists = consumer.consume_lists
 
     async def __aenter__(self) -> Self:
         return self

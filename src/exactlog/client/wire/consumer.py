@@ -39,6 +39,8 @@ from exactlog.core.protocol.messages.fetch import (
     PartitionData,
 )
 from exactlog.core.record.batch_builder import NO_LEADER_EPOCH
+from exactlog.core.record.batch_format import BatchHeader
+from exactlog.core.record.record_format import Record
 
 _LAST_VERSION_WITH_NAMES: Final = 12
 _FIRST_VERSION_WITH_LAST_EPOCH: Final = 12
@@ -79,6 +81,32 @@ class WireConsumer:
             for topic_partition, fetched in (await reading.fetch_round()).items():
                 for found in reading.records(topic_partition, fetched):
                     yield found
+
+    async def consume_lists(
+        self,
+        starts: Mapping[TopicPartition, Offset],
+        *,
+        ends: Mapping[TopicPartition, Offset] | None = None,
+        isolation: IsolationLevel = IsolationLevel.READ_UNCOMMITTED,
+    ) -> AsyncIterator[tuple[TopicPartition, list[Record]]]:
+        """See `Consumer`."""
+        ends = ends or {}
+        reading = FetchLoop(
+            self._cluster, self._admin, self._settings, starts, ends=ends, isolation=isolation, include_control=False
+        )
+        while reading.unfinished_partitions:
+            for topic_partition, fetched in (await reading.fetch_round()).items():
+                for batch in reading.batches(topic_partition, fetched):
+                    header, start = batch.header, reading.positions[topic_partition]
+                    try:
+                        records = list(batch.records())
+                    except DecodeError as error:
+                        raise _damaged(topic_partition, header, error) from error
+                    end = ends.get(topic_partition, header.next_offset)
+                    if header.base_offset < start or header.next_offset > end:
+                        records = [record for record in records if start <= record.offset < end]
+                    if records:
+                        yield topic_partition, records
 
 
 class FetchLoop:
@@ -149,11 +177,7 @@ class FetchLoop:
                         yield ConsumedRecord(topic_partition, record, batch)
                         self.positions[topic_partition] = Offset(record.offset + 1)
             except DecodeError as error:
-                raise DamagedBatchError(
-                    f"{topic_partition}: the batch at offset {batch.base_offset}: {error}",
-                    offset=batch.base_offset,
-                    next_offset=batch.next_offset,
-                ) from error
+                raise _damaged(topic_partition, batch, error) from error
             next_offset = batch.next_offset if end is None else min(batch.next_offset, end)
             self._advance(topic_partition, next_offset, batch.leader_epoch)
             if self.positions[topic_partition] == end:
@@ -353,6 +377,14 @@ class FetchLoop:
                 result.error_code, f"fetch from {topic_partition}", f"offset {position} is past the end of the log"
             )
         return refusal(result.error_code, f"fetch from {topic_partition}")
+
+
+def _damaged(topic_partition: TopicPartition, batch: BatchHeader, error: DecodeError) -> DamagedBatchError:
+    return DamagedBatchError(
+        f"{topic_partition}: the batch at offset {batch.base_offset}: {error}",
+        offset=batch.base_offset,
+        next_offset=batch.next_offset,
+    )
 
 
 def _high_watermark(fetched: PartitionData) -> Offset | None:

@@ -126,6 +126,13 @@ class TransactionShard:
         entry = self._head.get(transactional_id)
         return transactional_id in self._ending or (entry is not None and entry.state.is_prepared)
 
+    def is_idle_under(self, transactional_id: str, producer_id: ProducerId, producer_epoch: int) -> bool:
+        """Return whether this producer holds the id, counting uncommitted decisions, and has no open transaction."""
+        entry = self._head.get(transactional_id)
+        if entry is None or entry.partitions:
+            return False
+        return (entry.producer_id, entry.producer_epoch) == (producer_id, producer_epoch)
+
     def _end_is_decided(self, transactional_id: str, draft: Draft) -> None:
         left = self._ending.pop(transactional_id) - 1
         if left:

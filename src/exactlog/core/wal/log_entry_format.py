@@ -25,7 +25,7 @@ LOG_NAMESPACE: Final = 1
 KEY_VERSION: Final = 0
 VALUE_VERSION: Final = 0
 
-_KEY: Final = struct.Struct(">BQQQB")
+KEY: Final = struct.Struct(">BQQQB")
 _VALUE_PREFIX: Final = bytes([VALUE_VERSION])
 
 
@@ -39,14 +39,14 @@ class LogKey(Struct, frozen=True, gc=False):
 
 def encode_log_key(key: LogKey) -> bytes:
     """Encode a key as 26 bytes."""
-    return _KEY.pack(LOG_NAMESPACE, key.region, key.table, key.sequence, KEY_VERSION)
+    return KEY.pack(LOG_NAMESPACE, key.region, key.table, key.sequence, KEY_VERSION)
 
 
 def decode_log_key(data: bytes) -> LogKey:
     """Decode a key. Raise `DecodeError` if its size, namespace or version is wrong."""
-    if len(data) != _KEY.size:
-        raise DecodeError(f"the key has {len(data)} bytes instead of {_KEY.size}")
-    namespace, region, table, sequence, version = _KEY.unpack(data)
+    if len(data) != KEY.size:
+        raise DecodeError(f"the key has {len(data)} bytes instead of {KEY.size}")
+    namespace, region, table, sequence, version = KEY.unpack(data)
     if namespace != LOG_NAMESPACE:
         raise DecodeError(f"the key has namespace {namespace} instead of {LOG_NAMESPACE}")
     if version != KEY_VERSION:

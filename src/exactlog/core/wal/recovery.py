@@ -3,7 +3,7 @@
 from msgspec import Struct
 
 from exactlog.core.wal.errors import RegionDataLostError, UnreadableRecordError
-from exactlog.core.wal.log_records import read_log_record
+from exactlog.core.wal.log_records import split_log_record
 from exactlog.core.wal.region_meta import RegionMeta, known_losses, recovery_start
 from exactlog.core.wal.region_snapshot_format import RegionSnapshot
 
@@ -55,10 +55,10 @@ class Recovery:
         if offset in self.meta.skipped_offsets:
             self.meta.replay_skip(offset)
             return
-        entry = read_log_record(self.meta.region, offset=offset, key=key, value=value)
+        table, sequence, _ = split_log_record(self.meta.region, offset, key, value)
         if self._plan.missing_from is not None or not self.meta.skipped_offsets:
-            self._notice_gap(entry.table, entry.sequence, offset)
-        self.meta.replay(entry.table, entry.sequence, offset)
+            self._notice_gap(table, sequence, offset)
+        self.meta.replay(table, sequence, offset)
         self.replayed_count += 1
 
     def replay_damage(self, offset: int, next_offset: int) -> None:

@@ -95,7 +95,7 @@ class RegionMeta:
 
     def replay(self, table: int, sequence: int, offset: int) -> None:
         """Record an entry at this offset."""
-        self.tables.setdefault(table, TableMeta(table)).replay(sequence, offset)
+        (self.tables.get(table) or self.tables.setdefault(table, TableMeta(table))).replay(sequence, offset)
         self.high_watermark = max(self.high_watermark, offset + 1)
 
     def replay_skip(self, offset: int) -> None:

@@ -14,6 +14,7 @@ from typing import Final
 
 from exactlog.journal.blocking import BlockingJournal, BlockingTransaction
 from exactlog.journal.event_record import EventRecord
+from exactlog.journal.eventsourcing.insert_queue import InsertQueue
 from exactlog.journal.eventsourcing.open_logs import LogReference, TopicUse
 from exactlog.journal.eventsourcing.persistence_errors import persistence_errors
 
@@ -52,6 +53,11 @@ class RecordedTopic:
             InterfaceError: the log is closed.
         """
         return self._log_reference.log.journals[self.name, key_id]
+
+    def new_insert_queue(self) -> InsertQueue:
+        """Create the queue for one recorder's inserts."""
+        journals, notifications = self._log_reference.log.journals, self.journal(NOTIFICATIONS).original.key
+        return InsertQueue(journals.original, journals.loop, notifications, self._use.transactional_id)
 
     @contextmanager
     def transaction(self) -> Iterator[BlockingTransaction]:

@@ -1,14 +1,14 @@
 """The `eventsourcing` library's recorders, implemented on journals.
 
-Each insert is one Kafka transaction that holds the aggregates' events, their copies in the notification log, and the
-tracking record. An aggregate's versions must increase: a version that is not above its last one is rejected.
+Each insert commits the aggregates' events, their copies in the notification log and the tracking record in one
+transaction, which concurrent inserts share. An aggregate's versions must increase: a version that is not above its last
+one is rejected.
 """
 
 import logging
-from collections import OrderedDict, defaultdict
+from collections import defaultdict
 from collections.abc import Iterator, Sequence
 from contextlib import contextmanager
-from threading import Lock
 from typing import Any, Final
 from uuid import UUID
 
@@ -27,20 +27,21 @@ from eventsourcing.persistence import (
 )
 
 from exactlog.core.model.errors import DecodeError, ExactlogError
+from exactlog.journal.appending import Draft
 from exactlog.journal.blocking import BlockingTransaction
 from exactlog.journal.event_record import Envelope, EventRecord
+from exactlog.journal.eventsourcing.insert_queue import Insert
 from exactlog.journal.eventsourcing.notification_format import decode_notification, encode_notification
 from exactlog.journal.eventsourcing.persistence_errors import persistence_errors
 from exactlog.journal.eventsourcing.recorded_topic import EVENTS, NOTIFICATIONS, RESERVED, RecordedTopic
 from exactlog.journal.eventsourcing.subscription import JournalSubscription
-from exactlog.journal.transaction import PendingAppend
+from exactlog.journal.open_journals import JournalTransaction
 
 _log = logging.getLogger(__name__)
 
 _APPEND_BYTES_MAX: Final = 512 * 1024
 """The limit for event states in one record. By default, brokers accept records of about 1 MiB."""
 
-_AGGREGATES_REMEMBERED_MAX: Final = 10_000
 _LOOK_BACK_GROWTH: Final = 16
 _TRACKINGS_KEPT_MAX: Final = 1_000
 
@@ -67,8 +68,7 @@ class JournalAggregateRecorder(_JournalRecorder, AggregateRecorder):
     def __init__(self, recorded: RecordedTopic, *, purpose: str = EVENTS) -> None:
         super().__init__(recorded)
         self._prefix = "" if purpose == EVENTS else f"{RESERVED}{purpose}/"
-        self._lock = Lock()
-        self._last_numbers: OrderedDict[str, int] = OrderedDict()
+        self._inserts = recorded.new_insert_queue()
 
     def insert_events(self, stored_events: Sequence[StoredEvent], **kwargs: Any) -> Sequence[int] | None:  # noqa: ANN401
         """Record events atomically.
@@ -77,8 +77,7 @@ class JournalAggregateRecorder(_JournalRecorder, AggregateRecorder):
             IntegrityError: one of the versions, or a later version of its aggregate, is already recorded.
             PersistenceError: see `persistence_errors`.
         """
-        with self._recording(stored_events) as transaction:
-            self._record(transaction, stored_events, **kwargs)
+        self._insert(stored_events, **kwargs)
         return None
 
     def select_events(
@@ -103,37 +102,20 @@ class JournalAggregateRecorder(_JournalRecorder, AggregateRecorder):
         with persistence_errors():
             return [_stored_event(originator_id, record) for record in records]
 
-    @contextmanager
-    def _recording(self, stored_events: Sequence[StoredEvent]) -> Iterator[BlockingTransaction]:
-        """Open the transaction of an insert.
-
-        A recorder runs one transaction at a time. If another thread has recorded the same version while this one
-        waited, a read detects that, which is cheaper than a transaction that has to be aborted.
-        """
-        firsts: dict[str, int] = {}
-        lasts: dict[str, int] = {}
-        self.recorded.check_open()  # before the lock, which a fork may have copied while it was held
+    def _insert(self, stored_events: Sequence[StoredEvent], **kwargs: Any) -> list[int]:  # noqa: ANN401
+        """Encode an insert in the caller's thread, wait for its group commit, and return its notification ids."""
+        self.recorded.check_open()
         for event in stored_events:
             _check_stored_event(event)
-            key_id, number = self._key_id(event.originator_id), event.originator_version + 1
-            firsts[key_id] = min(number, firsts.get(key_id, number))
-            lasts[key_id] = max(number, lasts.get(key_id, number))
-        with self._lock:
-            for key_id, first in firsts.items():
-                if self._last_numbers.get(key_id, 0) >= first:
-                    self._reject_stale_version(key_id, first)
-            with self.recorded.transaction() as transaction:
-                yield transaction
-            for key_id, last in lasts.items():
-                self._last_numbers[key_id] = last
-                self._last_numbers.move_to_end(key_id)
-            while len(self._last_numbers) > _AGGREGATES_REMEMBERED_MAX:
-                self._last_numbers.popitem(last=False)
+        transaction = JournalTransaction()
+        with persistence_errors():
+            self._record(BlockingTransaction(transaction), stored_events, **kwargs)
+            size_bytes = sum(len(event.state) + len(event.topic) for event in stored_events)
+            insert = Insert(transaction, self._notifications_of(stored_events), size_bytes)
+            return self._inserts.commit(insert)
 
-    def _reject_stale_version(self, key_id: str, first: int) -> None:
-        last = self.recorded.last_number(key_id)
-        if last is not None and last >= first:
-            raise IntegrityError(f"cannot record version {first - 1} of {key_id}: it is already at version {last - 1}")
+    def _notifications_of(self, stored_events: Sequence[StoredEvent]) -> list[Draft]:  # noqa: ARG002  for subclasses
+        return []
 
     def _record(self, transaction: BlockingTransaction, stored_events: Sequence[StoredEvent], **_: Any) -> None:  # noqa: ANN401
         """Queue the appends of an insert. Subclasses add their own."""
@@ -186,14 +168,7 @@ class JournalApplicationRecorder(JournalAggregateRecorder, ApplicationRecorder):
 
     def insert_events(self, stored_events: Sequence[StoredEvent], **kwargs: Any) -> Sequence[int] | None:  # noqa: ANN401
         """Record events atomically and return their notification ids. Raises the errors of the base class."""
-        with self._recording(stored_events) as transaction:
-            self._record(transaction, stored_events, **kwargs)
-            pending = self._notify(transaction, stored_events)
-        ids: list[int] = []
-        for chunk, append in pending:
-            assert append.appended is not None, "the transaction was committed"
-            ids.extend(range(append.appended.seq_nr - len(chunk) + 1, append.appended.seq_nr + 1))
-        return ids
+        return self._insert(stored_events, **kwargs)
 
     def select_notifications(
         self,
@@ -223,26 +198,9 @@ class JournalApplicationRecorder(JournalAggregateRecorder, ApplicationRecorder):
         """Follow the notifications after `gt` indefinitely, including those that other processes record."""
         return JournalSubscription(self, self.recorded, gt=gt, topics=topics)
 
-    def _notify(
-        self, transaction: BlockingTransaction, stored_events: Sequence[StoredEvent]
-    ) -> list[tuple[Sequence[StoredEvent], PendingAppend]]:
-        journal = self.recorded.journal(NOTIFICATIONS)
-        return [
-            (
-                chunk,
-                transaction.append(
-                    journal,
-                    [
-                        Envelope(
-                            encode_notification(event.originator_id, event.originator_version, event.state),
-                            frozenset({event.topic}),
-                        )
-                        for event in chunk
-                    ],
-                ),
-            )
-            for chunk in _chunks(stored_events)
-        ]
+    def _notifications_of(self, stored_events: Sequence[StoredEvent]) -> list[Draft]:
+        journal = self.recorded.journal(NOTIFICATIONS).original
+        return [journal.draft(list(map(_notification_envelope, chunk))) for chunk in _chunks(stored_events)]
 
 
 class JournalTrackingRecorder(_JournalRecorder, TrackingRecorder):
@@ -348,6 +306,11 @@ def _stored_event(originator_id: UUID | str, record: EventRecord) -> StoredEvent
     return StoredEvent(
         originator_id=originator_id, originator_version=record.seq_nr - 1, topic=topic, state=record.event
     )
+
+
+def _notification_envelope(event: StoredEvent) -> Envelope:
+    payload = encode_notification(event.originator_id, event.originator_version, event.state)
+    return Envelope(payload, frozenset({event.topic}))
 
 
 def _notification(record: EventRecord) -> Notification:

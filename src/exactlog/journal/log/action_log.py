@@ -103,9 +103,13 @@ class ActionLog:
                 hint="read the journal, or retry the append with the same event_ids",
             )
         written = ActionRecord(key, LogPosition(topic_partition.partition, produced.offset), now_ms, action)
-        if self._written is not None:
-            self._written(topic_partition, written)
+        self.note_written(topic_partition, written)
         return written
+
+    def note_written(self, topic_partition: TopicPartition, record: ActionRecord) -> None:
+        """Report an action that this process has committed outside a Kafka transaction."""
+        if self._written is not None:
+            self._written(topic_partition, record)
 
     async def end(self, topic_partition: TopicPartition) -> int:
         """Return the high watermark, which includes the records of open transactions."""

@@ -5,12 +5,25 @@ from contextlib import asynccontextmanager
 from functools import partial
 from typing import TypeAlias
 
+from msgspec import Struct
+
 from exactlog.client.adapters import connect
 from exactlog.client.ports import Client, ClientSettings
+from exactlog.node.direct_log import DirectLog
 from exactlog.node.log_url import AtBrokers, parse_log_url, start_own_broker
 
 Connect: TypeAlias = Callable[[], Client]
 """Creates a client with its own connections, so that its long fetches do not delay other clients."""
+
+
+class EmbeddedBrokers(Struct, frozen=True):
+    """The client factory of a broker on this event loop, which also allows direct appends."""
+
+    connect: Connect
+    direct: DirectLog
+
+    def __call__(self) -> Client:
+        return self.connect()
 
 
 @asynccontextmanager
@@ -30,6 +43,6 @@ async def open_brokers(url: str, settings: ClientSettings | None = None) -> Asyn
         return
     node = await start_own_broker(location, config_source="the URL of the log")
     try:
-        yield partial(connect, f"kafka://{node.bootstrap_servers}", settings)
+        yield EmbeddedBrokers(partial(connect, f"kafka://{node.bootstrap_servers}", settings), DirectLog(node))
     finally:
         await node.stop()

@@ -179,6 +179,11 @@ class PartitionLog:
         return self.committed.end_offset
 
     @property
+    def next_offset(self) -> int:
+        """The offset that the next append gets. It is above the high watermark while writes are pending."""
+        return self._head.offset
+
+    @property
     def last_stable_offset(self) -> Offset:
         """The first offset that a read_committed consumer must not see. No transaction is open below it."""
         return self.committed.last_stable_offset

@@ -1,0 +1,92 @@
+"""Concurrent inserts share a commit, and each still succeeds or fails alone."""
+
+import asyncio
+import time
+from concurrent.futures import ThreadPoolExecutor
+from contextlib import contextmanager
+from threading import Event
+
+import pytest
+from eventsourcing.persistence import IntegrityError, OperationalError, StoredEvent
+
+from tests.conformance.eventsourcing.places import Embedded, OnABroker
+
+
+def event(name, version):
+    return StoredEvent(name, version, "happened", f"{name}{version}".encode())
+
+
+@contextmanager
+def queued_together(recorder, inserts, *, then=None):
+    """Queue the inserts in order while the event loop is blocked, and yield their futures."""
+    loop, released = recorder.recorded.journal("any").loop, Event()
+
+    async def block():
+        released.wait()
+        if then is not None:
+            then()
+
+    with ThreadPoolExecutor(len(inserts)) as threads:
+        loop.submit(block())
+        futures = []
+        for events in inserts:
+            futures.append(threads.submit(recorder.insert_events, events))
+            while len(recorder._inserts._calls) < len(futures):
+                time.sleep(0.001)
+        released.set()
+        yield futures
+
+
+class GroupCases:
+    def test_group_gets_consecutive_ids_and_one_notification_record(self):
+        recorder = self.new_factory().application_recorder()
+        inserts = [[event("a", 0), event("a", 1)], [event("b", 0)], [event("c", 0), event("d", 0)]]
+        with queued_together(recorder, inserts) as futures:
+            assert [future.result() for future in futures] == [[1, 2], [3], [4, 5]]
+        assert [each.state for each in recorder.select_notifications(1, 10)] == [b"a0", b"a1", b"b0", b"c0", b"d0"]
+        assert len({record.offset for record in recorder.recorded.journal("$notifications").read()}) == 1
+
+    def test_conflicts_fail_alone_and_leave_no_gap(self):
+        factory = self.new_factory()
+        factory.application_recorder().insert_events([event("old", 0)])
+        recorder = factory.application_recorder()  # it does not remember that insert
+        inserts = [[event("a", 0)], [event("x", 0), event("old", 0)], [event("b", 0)], [event("a", 0)], [event("c", 0)]]
+        with queued_together(recorder, inserts) as futures:
+            outcomes = [type(future.exception()) if future.exception() else future.result() for future in futures]
+        assert outcomes == [[2], IntegrityError, [3], IntegrityError, [4]]
+        assert [each.state for each in recorder.select_notifications(1, 10)] == [b"old0", b"a0", b"b0", b"c0"]
+        assert recorder.select_events("x") == []
+
+
+class TestOnABroker(OnABroker, GroupCases):
+    pass
+
+
+class TestEmbedded(Embedded, GroupCases):
+    def test_insert_sees_an_append_that_bypassed_the_recorder(self):
+        recorder = self.new_factory().application_recorder()
+        recorder.insert_events([event("a", 0)])
+        recorder.recorded.journal("a").append([b"version 1"])
+        with pytest.raises(IntegrityError):
+            recorder.insert_events([event("a", 1)])
+        assert recorder.insert_events([event("a", 2)]) == [2]
+
+    def test_inserts_use_no_transaction_markers(self):
+        recorder = self.new_factory().application_recorder()
+        for version in range(3):
+            recorder.insert_events([event("a", version)])
+        assert [record.offset for record in recorder.recorded.journal("a").read()] == [0, 2, 4]
+
+    def test_cancelled_commit_releases_every_caller_with_an_unknown_outcome(self):
+        recorder = self.new_factory().application_recorder()
+
+        def cancel_the_commit():
+            def cancel():
+                for task in asyncio.all_tasks():
+                    if "InsertQueue" in task.get_coro().__qualname__:
+                        task.cancel()
+
+            asyncio.get_running_loop().call_soon(cancel)
+
+        with queued_together(recorder, [[event("a", 0)], [event("a", 1)]], then=cancel_the_commit) as futures:
+            assert [type(future.exception()) for future in futures] == [OperationalError] * 2
