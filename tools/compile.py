@@ -5,7 +5,6 @@ reason and still succeeds, because the same source also runs interpreted.
 """
 
 import ast
-import os
 import runpy
 import shutil
 import subprocess
@@ -26,6 +25,8 @@ from setuptools import setup
 library, *paths = sys.argv[1:]
 options = ["--config-file=", "--ignore-missing-imports", "--follow-imports=silent"]
 extensions = mypycify([*options, *paths], group_name=library, debug_level="0")
+for extension in extensions:  # Hidden symbols allow inlining. A new warning must not cost users the extension.
+    extension.extra_compile_args += ["-fvisibility=hidden", "-Wno-error"]
 setup(name="extensions", packages=[], ext_modules=extensions, script_args=["-q", "build_ext", "--build-lib", "lib"])
 """
 # Loading the result here keeps an extension that cannot be loaded from being installed.
@@ -87,8 +88,6 @@ def _run_python(program: str, arguments: list[str], directory: Path) -> None:
     subprocess.run(
         [sys.executable, "-c", program, *arguments],
         cwd=directory,
-        # Without this flag, the C compiler may not inline one function of a shared library into another.
-        env=os.environ | {"CFLAGS": f"{os.environ.get('CFLAGS', '')} -fvisibility=hidden"},
         check=True,
         stdout=subprocess.PIPE,
         stderr=subprocess.STDOUT,

@@ -230,7 +230,7 @@ def test_request_with_the_most_entries_is_answered_in_order_and_one_more_closes_
 
 @pytest.mark.parametrize(("count", "is_closed"), [(1_000, False), (1_001, True)])
 def test_produce_may_repeat_a_partition_only_in_a_request_of_few_batches(raw, count, is_closed):
-    parts = (PartitionProduceData(records=batch_of(b"v")),) * count
+    parts = (PartitionProduceData(records=batch_of(bytes(300))),) * count
     request = ProduceRequest(acks=1, topic_data=(TopicProduceData(name=raw.create_topic().name, partition_data=parts),))
 
     raw.send(request, 9)

@@ -6,7 +6,6 @@ unknown version of ApiVersions, which gets a response so that the client can pic
 
 import asyncio
 import logging
-import sys
 from collections.abc import Callable, Coroutine, Mapping, Sequence
 from time import perf_counter
 
@@ -43,6 +42,8 @@ TURN_S = 0.05
 """After this long, the remaining requests of one socket read wait until other connections have had a turn."""
 LARGE_REQUEST_BYTES = 16 * 1024
 """A larger request without records may have thousands of entries."""
+_FEW_BATCHES_BYTES = 256 * 1024
+"""A smaller Produce request is cheap whatever it repeats, and too frequent to pay for that check."""
 LATENCY_BOUNDS_S = (0.0005, 0.001, 0.0025, 0.005, 0.01, 0.025, 0.05, 0.1, 0.25, 0.5, 1.0, 2.5, 10.0)
 
 
@@ -59,20 +60,20 @@ class _Route(Struct, frozen=True):
     handler: Handler
     response_format: ResponseFormat
     requests: Counter
-    bytes_max: int
+    has_records: bool
     mentions: Mentions | None
     latency: Histogram | None
     """None without HTTP. Nothing would export it then, and timing slows every request."""
 
     def read(self, frame: bytearray, offset: int) -> Message:
         """Decode a request's body. Raise `RequestLimitError` if it exceeds a limit."""
-        if len(frame) > self.bytes_max:
+        if not self.has_records and len(frame) > REQUEST_WITHOUT_RECORDS_BYTES_MAX:
+            limit = REQUEST_WITHOUT_RECORDS_BYTES_MAX
             raise RequestLimitError(
-                f"it has {len(frame)} bytes, and the limit for a request without records is {self.bytes_max}"
+                f"it has {len(frame)} bytes, and the limit for a request without records is {limit}"
             )
         request, _ = self.decode(frame, offset)
-        # A small Produce request has few batches, and is too frequent to pay for the check.
-        if self.mentions is not None and (self.bytes_max < sys.maxsize or len(frame) > LARGE_REQUEST_BYTES):
+        if self.mentions is not None and (not self.has_records or len(frame) > _FEW_BATCHES_BYTES):
             check_mentions(self.mentions(request))
         return request
 
@@ -154,7 +155,7 @@ class Dispatcher:
         if route.latency is not None:
             slot = _TimedSlot(slot, route.latency, perf_counter())
         context = context_of(header, self._broker, connection, slot, route.response_format)
-        if len(frame) > LARGE_REQUEST_BYTES and header.api_key != ApiKey.PRODUCE:
+        if not route.has_records and len(frame) > LARGE_REQUEST_BYTES:
             self._handle_answer(_handle_large(route, request, context, slot, header), context, connection)
         else:
             self._handle_answer(route.handler(request, context), context, connection)
@@ -194,7 +195,7 @@ class Dispatcher:
                 RESPONSE_HEADERS[response_header_version(header.api_key, header.api_version)],
             ),
             self._broker.metrics.counter("exactlog_requests_total", "Requests by API.", labels={"api": api.name}),
-            sys.maxsize if holds_records(request) else REQUEST_WITHOUT_RECORDS_BYTES_MAX,
+            holds_records(request),
             mentions_of(api.key),
             request_latency(self._broker.metrics, api.name) if self._broker.config.has_http else None,
         )

@@ -73,29 +73,29 @@ class RecordCursor:
         Raises:
             DecodeError: the record is malformed, or the content does not hold exactly `count` records.
         """
-        size: i64 = len(self.content)
+        content, position = self.content, self.position
+        size: i64 = len(content)
         if self.index + 1 >= self.count:
-            if self.position != size:
-                raise DecodeError(f"{size - self.position} bytes follow the last of {self.count} records")
+            if position != size:
+                raise DecodeError(f"{size - position} bytes follow the last of {self.count} records")
             return False
         self.index += 1
-        self.start = self.position
-        length = self._varint()
-        self.body = self.position
-        self.position += 1
-        self.timestamp_delta = self._varlong()
-        self.timestamp_end = self.position
-        self.offset_delta = self._varint()
-        self.key_length = self._varint()
-        self.key_start = self.position
+        self.start = position
+        length, position = self._read(content, position, 32)
+        self.body = position
+        self.timestamp_delta, position = self._read(content, position + 1, 64)
+        self.timestamp_end = position
+        self.offset_delta, position = self._read(content, position, 32)
+        self.key_length, position = self._read(content, position, 32)
+        self.key_start = position
         if self.key_length > 0:
-            self.position += self.key_length
-        self.value_length = self._varint()
-        self.value_start = self.position
+            position += self.key_length
+        self.value_length, position = self._read(content, position, 32)
+        self.value_start = position
         if self.value_length > 0:
-            self.position += self.value_length
-        self.header_count = self._varint()
-        self.headers_start = self.position
+            position += self.value_length
+        self.header_count, position = self._read(content, position, 32)
+        self.position = self.headers_start = position
         if self.header_count != 0:
             self._skip_headers()
         if self.position != self.body + length or self.position > size:
@@ -154,37 +154,33 @@ class RecordCursor:
         return self.content[self.position - length : self.position]
 
     def _varint(self) -> i64:
-        content, position = self.content, self.position
+        value, self.position = self._read(self.content, self.position, 32)
+        return value
+
+    def _read(self, content: bytes, position: i64, bits: i64) -> tuple[i64, i64]:
+        """Return the zigzag varint at `position` and the position after it."""
         if position + 1 < len(content):
             raw: i64 = content[position]
             if raw < 0x80:
-                self.position = position + 1
-                return (raw >> 1) ^ -(raw & 1)
+                return (raw >> 1) ^ -(raw & 1), position + 1
             second: i64 = content[position + 1]
             if second < 0x80:
-                self.position = position + 2
                 raw = raw & 0x7F | second << 7
-                return (raw >> 1) ^ -(raw & 1)
-        return self._long_integer(32)
+                return (raw >> 1) ^ -(raw & 1), position + 2
+        return self._read_long(position, bits)
 
-    def _varlong(self) -> i64:
-        content, position = self.content, self.position
-        if position + 1 < len(content) and (content[position] < 0x80 or content[position + 1] < 0x80):
-            return self._varint()
-        return self._long_integer(64)
-
-    def _long_integer(self, bits: int) -> int:
+    def _read_long(self, position: i64, bits: int) -> tuple[i64, i64]:
         raw = 0
         for shift in range(0, bits, 7):
-            if self.position >= len(self.content):
+            if position >= len(self.content):
                 raise DecodeError(f"the batch ends inside record {self.index} of {self.count}")
-            group = self.content[self.position]
-            self.position += 1
+            group = self.content[position]
+            position += 1
             raw |= (group & 0x7F) << shift
             if group < 0x80:
                 if shift + 7 > bits and raw >> bits:
                     break
-                return (raw >> 1) ^ -(raw & 1)
+                return (raw >> 1) ^ -(raw & 1), position
         raise DecodeError(f"a variable-length integer is longer than {bits} bits")
 
 
