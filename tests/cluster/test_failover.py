@@ -264,6 +264,20 @@ def test_follower_lists_all_members_and_redirects_to_the_leader(cluster):
     assert raised.value.args[0].code() == KafkaError.INVALID_REQUEST
 
 
+def test_member_outside_the_set_has_port_0_unless_only_brokers_are_requested(cluster):
+    produce(new_producer(cluster.bootstrap_servers), "orders", [b"x"])
+    away, real = a_follower(cluster), {node_id: host_and_port(cluster, node_id)[1] for node_id in (1, 2, 3)}
+
+    def ports(topics):
+        brokers = ask(cluster, cluster.leader, MetadataRequest(topics=topics), MetadataResponse, 9).brokers
+        return {broker.node_id: broker.port for broker in brokers}
+
+    assert ports(None) == real
+    cluster.kill(away)
+    wait_until(lambda: ports(None) == real | {away: 0})
+    assert ports(()) == real
+
+
 def test_single_survivor_acknowledges_nothing_until_a_second_member_returns(cluster):
     producer, leader = new_producer(cluster.bootstrap_servers), cluster.leader
     produce(producer, "orders", [b"first"])

@@ -125,10 +125,15 @@ def _respond(request: MetadataRequest, context: RequestContext, errors: Found) -
         topics = tuple([_describe(topic, request, context, view) for topic in found])
     else:
         topics = tuple([_look_up(each, request, context, view, errors) for each in _requested(request.topics)])
+    # A frozen member still accepts connections, and franz-go keeps its cached coordinator until connecting fails. So a
+    # member outside the in-sync set gets port 0. Tools that describe the cluster request no topics, and get real ports.
+    reachable = view.in_sync if topics else view.replicas
     return MetadataResponse(
         brokers=tuple(
             [
-                MetadataResponseBroker(node_id=node, host=at.host, port=at.port, rack=view.racks.get(node))
+                MetadataResponseBroker(
+                    node_id=node, host=at.host, port=at.port if node in reachable else 0, rack=view.racks.get(node)
+                )
                 for node, at in view.brokers.items()
             ]
         ),
