@@ -9,6 +9,7 @@ from hypothesis import strategies as st
 from exactlog.core.model.errors import InvariantError
 from exactlog.core.model.metrics import Registry
 from exactlog.network import Connection, NetworkLimits, Reply
+from exactlog.network.frames import PartialFrames
 from exactlog.network.network_metrics import NetworkMetrics
 from tests.unit.network.harness import ToyHandler, answer_later, echo, framed
 
@@ -62,6 +63,7 @@ class PlayedOwner:
         self.limits = NetworkLimits(**limits)
         self.metrics = NetworkMetrics(Registry(), read_connection_count=int, read_pending_bytes=int)
         self.receive_buffer = memoryview(bytearray(256))
+        self.partial_frames = PartialFrames(2**31)
         self.is_vectored = True
         self.is_reading_paused = False
         self.turns: list[Connection] = []
