@@ -37,7 +37,7 @@ def header(api_key, version, correlation_id=1, client_id=b"\x00\x03raw"):
 # --- unsupported APIs and versions --------------------------------------------------------------------------------
 
 
-@pytest.mark.parametrize("api_key", [4, 5, 6, 7, 17, 36, 99, 1_000, 32_767, -1, -32_768])
+@pytest.mark.parametrize("api_key", [4, 5, 6, 7, 38, 58, 99, 1_000, 32_767, -1, -32_768])
 @pytest.mark.parametrize("version", [0, 3, -1])
 def test_unknown_api_key_closes_the_connection(raw, api_key, version):
     raw.send_bytes(frame(header(api_key, version) + bytes(64)))

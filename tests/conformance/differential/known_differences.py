@@ -50,6 +50,8 @@ def _compiled(pattern):
 
 
 ABORTED_AFTER = "Fetch lists only aborted transactions that begin before the end of its records"
+ACL_UNKNOWN = "an ACL or filter with an unknown number gets an error instead of a closed connection"
+EMPTY_SALT = "a credential without a salt is rejected"
 NORMALISED = "setting values are returned normalised"
 TRAILING_BYTES = "bytes after a produced batch are rejected, not dropped"
 CODEC = "an unknown compression codec gets UNSUPPORTED_COMPRESSION_TYPE"
@@ -163,6 +165,12 @@ TRANSACTIONS = (
 )
 
 REST = (
+    *(
+        _known(api, ACL_UNKNOWN, "* 0", f"1.{api}", theirs="the connection is closed")
+        for api in ("DescribeAcls", "CreateAcls", "DeleteAcls")
+    ),
+    _known("AlterUserScramCredentials", EMPTY_SALT, "*.salt empty", "1.*/results/0/error_*"),
+    _known("AlterUserScramCredentials", CRASH, "*.salted_password empty", "1.*/results/0/error_*"),
     _known("ApiVersions", SERVED_APIS, "*", "*/api_keys/*", ours="missing"),
     _known("ApiVersions", OLD_VERSIONS, "*", "*/api_keys/*/min_version"),
     _known("ApiVersions", UNKNOWN_VERSION, "versions that nobody has", "*.bytes/api_keys/*", theirs="missing"),

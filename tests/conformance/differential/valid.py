@@ -2,11 +2,14 @@
 
 from exactlog.core.protocol.api_keys import ApiKey
 from exactlog.core.protocol.messages.alter_configs import AlterableConfig, AlterConfigsRequest, AlterConfigsResource
+from exactlog.core.protocol.messages.alter_user_scram_credentials import AlterUserScramCredentialsRequest
 from exactlog.core.protocol.messages.api_versions import ApiVersionsRequest
 from exactlog.core.protocol.messages.consumer_group_describe import ConsumerGroupDescribeRequest
 from exactlog.core.protocol.messages.consumer_group_heartbeat import ConsumerGroupHeartbeatRequest
+from exactlog.core.protocol.messages.create_acls import AclCreation, CreateAclsRequest
 from exactlog.core.protocol.messages.create_partitions import CreatePartitionsRequest, CreatePartitionsTopic
 from exactlog.core.protocol.messages.create_topics import CreatableTopic, CreatableTopicConfig, CreateTopicsRequest
+from exactlog.core.protocol.messages.delete_acls import DeleteAclsFilter, DeleteAclsRequest
 from exactlog.core.protocol.messages.delete_groups import DeleteGroupsRequest
 from exactlog.core.protocol.messages.delete_records import (
     DeleteRecordsPartition,
@@ -14,6 +17,7 @@ from exactlog.core.protocol.messages.delete_records import (
     DeleteRecordsTopic,
 )
 from exactlog.core.protocol.messages.delete_topics import DeleteTopicsRequest, DeleteTopicState
+from exactlog.core.protocol.messages.describe_acls import DescribeAclsRequest
 from exactlog.core.protocol.messages.describe_cluster import DescribeClusterRequest
 from exactlog.core.protocol.messages.describe_configs import DescribeConfigsRequest, DescribeConfigsResource
 from exactlog.core.protocol.messages.describe_groups import DescribeGroupsRequest
@@ -23,6 +27,10 @@ from exactlog.core.protocol.messages.describe_topic_partitions import (
     Cursor,
     DescribeTopicPartitionsRequest,
     DescribeTopicPartitionsTopic,
+)
+from exactlog.core.protocol.messages.describe_user_scram_credentials import (
+    DescribeUserScramCredentialsRequest,
+    UserName,
 )
 from exactlog.core.protocol.messages.find_coordinator import FindCoordinatorRequest
 from exactlog.core.protocol.messages.heartbeat import HeartbeatRequest
@@ -58,9 +66,12 @@ from exactlog.core.protocol.messages.offset_for_leader_epoch import (
     OffsetForLeaderPartition,
     OffsetForLeaderTopic,
 )
+from exactlog.core.protocol.messages.sasl_authenticate import SaslAuthenticateRequest
+from exactlog.core.protocol.messages.sasl_handshake import SaslHandshakeRequest
 from exactlog.core.protocol.messages.sync_group import SyncGroupRequest, SyncGroupRequestAssignment
 from tests.conformance.differential.scenarios_of_consumer_groups import assignable_topic
 from tests.conformance.differential.transaction import ABORT, Transaction, markers_request
+from tests.security.support import acl, by_position, upsertion
 from tests.support.raw_client import batch_of, fetch_request, produce_request, sequenced
 
 VALID = {}
@@ -363,3 +374,44 @@ def list_transactions(peer):
     return ListTransactionsRequest(
         state_filters=("Ongoing",), producer_id_filters=(transaction.identity.producer_id,), duration_filter=0
     )
+
+
+# --- security. Neither broker has SASL or ACLs here; tests/security compares brokers that have them. ---
+
+
+@valid(ApiKey.SASL_HANDSHAKE)
+def sasl_handshake(peer):
+    return SaslHandshakeRequest(mechanism="PLAIN")
+
+
+@valid(ApiKey.SASL_AUTHENTICATE)
+def sasl_authenticate(peer):
+    return SaslAuthenticateRequest(auth_bytes=b"\0user\0password")
+
+
+@valid(ApiKey.DESCRIBE_ACLS)
+def describe_acls(peer):
+    return by_position(DescribeAclsRequest, acl("user", "READ", "TOPIC"))
+
+
+@valid(ApiKey.CREATE_ACLS)
+def create_acls(peer):
+    return CreateAclsRequest(creations=(by_position(AclCreation, acl("user", "READ", "TOPIC")),))
+
+
+@valid(ApiKey.DELETE_ACLS)
+def delete_acls(peer):
+    return DeleteAclsRequest(filters=(by_position(DeleteAclsFilter, acl("user", "READ", "TOPIC")),))
+
+
+@valid(ApiKey.DESCRIBE_USER_SCRAM_CREDENTIALS)
+def describe_user_scram_credentials(peer):
+    request = DescribeUserScramCredentialsRequest(users=(UserName(name=peer.name("user")),))
+    peer.quietly(alter_user_scram_credentials(peer))
+    peer.until(lambda: peer.quietly(request).results[0].error_code == 0)
+    return request
+
+
+@valid(ApiKey.ALTER_USER_SCRAM_CREDENTIALS)
+def alter_user_scram_credentials(peer):
+    return AlterUserScramCredentialsRequest(upsertions=(upsertion(peer.name("user")),))
