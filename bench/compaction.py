@@ -23,7 +23,13 @@ from random import Random
 from typing import NamedTuple
 
 from confluent_kafka import KafkaError, Message, Producer
-from confluent_kafka.admin import AdminClient, AlterConfigOpType, ConfigEntry, ConfigResource, NewTopic
+from confluent_kafka.admin import (  # type: ignore[attr-defined]  # the package has no __all__
+    AdminClient,
+    AlterConfigOpType,
+    ConfigEntry,
+    ConfigResource,
+    NewTopic,
+)
 
 from bench.quantiles import last_quantile
 from demo.served_broker import ServedBroker
@@ -105,7 +111,7 @@ def serving(settings: Mapping[str, int]) -> Iterator[tuple[ServedBroker, Path]]:
             yield broker, data
 
 
-def client_settings(address: str) -> dict[str, str | int]:
+def client_settings(address: str) -> dict[str, str | int | float | bool]:
     return {"bootstrap.servers": address, "log_level": 0}  # the clients outlive the broker, and would log that
 
 
