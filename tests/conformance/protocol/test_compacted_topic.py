@@ -101,7 +101,8 @@ def test_timestamp_lookup_ignores_a_batch_without_records(tmp_path):
 
 def test_replaced_segment_files_are_deleted_after_their_delay(data_dir):
     before = sorted(path.name for path in (data_dir / NAME).glob("*.log"))
-    with Broker(data_dir, config={"delta.checkpoint.min.interval.ms": "0"}) as broker, RawClient(broker.port) as raw:
+    config = {"delta.checkpoint.min.interval.ms": "0", "log.cleaner.enable": False}
+    with Broker(data_dir, config=config) as broker, RawClient(broker.port) as raw:
         (topic,) = [topic for topic in topics_of(raw) if topic.name == "orders"]
         seen = values(read_on(raw, topic))
         for number in range(RECORDS, RECORDS + 25):

@@ -105,6 +105,8 @@ def _find_line_ends(read_at: ReadAt) -> "array[int]":
             ends.append(position + newline + 1)
             newline = chunk.find(b"\n", newline + 1)
         position += len(chunk)
+        if len(chunk) < _CHUNK_BYTES:
+            break
     if position > (ends[-1] if ends else 0):
         ends.append(position)
     return ends

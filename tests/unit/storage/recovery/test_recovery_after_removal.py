@@ -213,14 +213,14 @@ def test_rewritten_segment_keeps_its_name():
     assert state_of(disk.open()) == before
 
 
-def test_other_generation_of_a_segment_is_reported_for_later_removal():
-    """An uncommitted or superseded rewrite leaves such files."""
+def test_unpublished_generation_of_a_segment_is_deleted_immediately():
+    """The next compaction reuses the name, so a later deletion would remove its records."""
     disk, _ = trimmed(before=3, log_start=0, after=0)
     for name in (f"{0:020d}.g1.log", f"{0:020d}.g1.index"):
         replace_file(disk.filesystem, f"{DIRECTORY}/{name}", b"?")
 
-    assert recovered(disk.filesystem).removed_files == [f"{0:020d}.g1.log"]
-    assert disk.filesystem.exists(f"{DIRECTORY}/{0:020d}.g1.index")
+    assert recovered(disk.filesystem).removed_files == []
+    assert [name for name in disk.filesystem.list_names(DIRECTORY) if ".g1." in name] == []
 
 
 # --- the files of removed segments are deleted --------------------------------------------------------------------
