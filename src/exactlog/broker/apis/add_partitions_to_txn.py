@@ -16,17 +16,18 @@ Errors:
 
 from collections.abc import Iterable, Iterator, Mapping, Sequence
 from functools import partial
+from typing import Final
 
 from msgspec import Struct
 
-from exactlog.broker.handling.coordinator_requests import OutcomeCollector, submit_to_shard
+from exactlog.broker.handling.coordinator_requests import Later, OutcomeCollector, RequestWaiter, submit_to_shard
 from exactlog.broker.handling.error_versions import error_for_version
 from exactlog.broker.handling.limit_rejections import log_transaction_rejection
 from exactlog.broker.request_context import RequestContext
 from exactlog.broker.topics.partition_lookup import closed_partitions, open_partitions
 from exactlog.core.model.authorization import CLUSTER_NAME, Operation, ResourceType
 from exactlog.core.model.decisions import Decision, Waiter
-from exactlog.core.model.error_code import ErrorCode
+from exactlog.core.model.error_code import NO_ERROR, ErrorCode
 from exactlog.core.model.ids import ProducerEpoch, ProducerId, TopicPartition
 from exactlog.core.model.topic_name import TRANSACTION_STATE, is_internal
 from exactlog.core.protocol.messages.add_partitions_to_txn import (
@@ -42,14 +43,46 @@ from exactlog.core.transaction.shard import TransactionShard
 
 FENCED_SINCE = 2
 SEVERAL_SINCE = 4
+# Module-level aliases avoid a slow enum lookup in every request.
+_WRITE: Final = Operation.WRITE
+_TOPIC: Final = ResourceType.TOPIC
+_TRANSACTIONAL_ID: Final = ResourceType.TRANSACTIONAL_ID
+
+_Errors = Mapping[tuple[str, int], ErrorCode]
+"""Error codes by topic and partition index."""
 
 
-async def handle(request: AddPartitionsToTxnRequest, context: RequestContext) -> AddPartitionsToTxnResponse | None:
+def handle(request: AddPartitionsToTxnRequest, context: RequestContext) -> AddPartitionsToTxnResponse | Later:
+    """Add the partitions. Only a request that must open a partition or load a shard holds up its connection."""
     is_from_client = context.api_version < SEVERAL_SINCE
     if not is_from_client and not context.allows(Operation.CLUSTER_ACTION, ResourceType.CLUSTER, CLUSTER_NAME):
         return AddPartitionsToTxnResponse(error_code=ErrorCode.CLUSTER_AUTHORIZATION_FAILED)
     transactions = (_transaction_of_client(request),) if is_from_client else request.transactions
     precheck_errors = [_precheck(transaction, context) for transaction in transactions]
+    if is_from_client and not precheck_errors[0] and _submit_if_ready(transactions[0], context):
+        return None
+    return _handle_slowly(transactions, precheck_errors, context)
+
+
+def _submit_if_ready(transaction: AddPartitionsToTxnTransaction, context: RequestContext) -> bool:
+    """Submit a client's checked transaction if its shard is loaded and its partitions are open. Return whether so."""
+    (adding,) = _shard_requests(transaction, context)
+    runner = context.broker.transactions.find(adding.transactional_id)
+    if runner is None or closed_partitions(context.broker.topics, adding.partitions):
+        return False
+
+    def respond(outcome: Struct | ErrorCode) -> AddPartitionsToTxnResponse:
+        errors: _Errors = dict.fromkeys(adding.partitions, _error_of(adding, outcome, context))
+        return AddPartitionsToTxnResponse(results_by_topic_v3_and_below=_topic_results(transaction, errors))
+
+    waiter = RequestWaiter(context, respond, respond)
+    runner.decide(lambda shard, now_ms: shard.add_partitions(adding, waiter, now_ms=now_ms), request_waiter=waiter)
+    return True
+
+
+async def _handle_slowly(
+    transactions: Sequence[AddPartitionsToTxnTransaction], precheck_errors: Sequence[_Errors], context: RequestContext
+) -> None:
     shard_requests = [
         shard_request
         for transaction, rejected in zip(transactions, precheck_errors, strict=True)
@@ -61,11 +94,14 @@ async def handle(request: AddPartitionsToTxnRequest, context: RequestContext) ->
 
     def respond(outcomes: Sequence[Struct | ErrorCode]) -> AddPartitionsToTxnResponse:
         answers = iter([_error_of(*pair, context) for pair in zip(shard_requests, outcomes, strict=True)])
-        results = []
-        for transaction, rejected in zip(transactions, precheck_errors, strict=True):
-            errors = rejected or _errors_by_partition(transaction, answers)
-            results.append(_result(transaction, errors))
-        if is_from_client:
+        results = [
+            AddPartitionsToTxnResult(
+                transactional_id=transaction.transactional_id,
+                topic_results=_topic_results(transaction, rejected or _errors_by_partition(transaction, answers)),
+            )
+            for transaction, rejected in zip(transactions, precheck_errors, strict=True)
+        ]
+        if context.api_version < SEVERAL_SINCE:
             return AddPartitionsToTxnResponse(results_by_topic_v3_and_below=results[0].topic_results)
         return AddPartitionsToTxnResponse(results_by_transaction=tuple(results))
 
@@ -75,11 +111,6 @@ async def handle(request: AddPartitionsToTxnRequest, context: RequestContext) ->
         later = submit_to_shard(shards, shard_request.transactional_id, partial(_decide, shard_request), slot)
         if later is not None:
             await later
-    return None
-
-
-_Errors = Mapping[tuple[str, int], ErrorCode]
-"""Error codes by topic and partition index."""
 
 
 def _decide(shard_request: AddPartitionsRequest, shard: TransactionShard, waiter: Waiter, now_ms: int) -> Decision:
@@ -101,30 +132,29 @@ def _names_of(transaction: AddPartitionsToTxnTransaction) -> list[tuple[str, int
 
 def _precheck(transaction: AddPartitionsToTxnTransaction, context: RequestContext) -> _Errors:
     """Return the errors that can be found without the coordinator. The result is empty if there are none."""
-    names = _names_of(transaction)
     is_from_client = context.api_version < SEVERAL_SINCE
     transactional_id = transaction.transactional_id
-    if is_from_client and not context.allows(Operation.WRITE, ResourceType.TRANSACTIONAL_ID, transactional_id):
-        return dict.fromkeys(names, ErrorCode.TRANSACTIONAL_ID_AUTHORIZATION_FAILED)
-    found = {
-        (name, index): _check_partition(name, index, context, is_from_client=is_from_client) for name, index in names
-    }
-    if any(error is not ErrorCode.NONE for error in found.values()):
-        return {
-            name: error if error is not ErrorCode.NONE else ErrorCode.OPERATION_NOT_ATTEMPTED
-            for name, error in found.items()
-        }
-    return {} if transactional_id else dict.fromkeys(names, ErrorCode.INVALID_REQUEST)
+    if is_from_client and not context.allows(_WRITE, _TRANSACTIONAL_ID, transactional_id):
+        return dict.fromkeys(_names_of(transaction), ErrorCode.TRANSACTIONAL_ID_AUTHORIZATION_FAILED)
+    errors = {}
+    for topic in transaction.topics:
+        for index in topic.partitions:
+            error = _check_partition(topic.name, index, context, is_from_client=is_from_client)
+            if error is not NO_ERROR:
+                errors[topic.name, index] = error
+    if errors:
+        return dict.fromkeys(_names_of(transaction), ErrorCode.OPERATION_NOT_ATTEMPTED) | errors
+    return {} if transactional_id else dict.fromkeys(_names_of(transaction), ErrorCode.INVALID_REQUEST)
 
 
 def _check_partition(name: str, index: int, context: RequestContext, *, is_from_client: bool) -> ErrorCode:
     topic = context.broker.topics.by_name(name)
     is_forbidden = is_internal(name) if is_from_client else name == TRANSACTION_STATE
-    if is_forbidden or (is_from_client and not context.allows(Operation.WRITE, ResourceType.TOPIC, name)):
+    if is_forbidden or (is_from_client and not context.allows(_WRITE, _TOPIC, name)):
         return ErrorCode.TOPIC_AUTHORIZATION_FAILED
     if topic is None or not 0 <= index < topic.partition_count:
         return ErrorCode.UNKNOWN_TOPIC_OR_PARTITION
-    return ErrorCode.NONE
+    return NO_ERROR
 
 
 def _shard_requests(transaction: AddPartitionsToTxnTransaction, context: RequestContext) -> list[AddPartitionsRequest]:
@@ -164,6 +194,8 @@ def _errors_by_partition(transaction: AddPartitionsToTxnTransaction, answers: It
 
 def _error_of(request: AddPartitionsRequest, outcome: Struct | ErrorCode, context: RequestContext) -> ErrorCode:
     error = outcome.error_code if isinstance(outcome, ErrorAnswer) else ErrorCode.UNKNOWN_SERVER_ERROR
+    if error is NO_ERROR:
+        return error
     if isinstance(outcome, ErrorCode):
         error = outcome
     log_transaction_rejection(
@@ -177,19 +209,14 @@ def _error_of(request: AddPartitionsRequest, outcome: Struct | ErrorCode, contex
     return error_for_version(context.api_version, error, fenced_since=FENCED_SINCE)
 
 
-def _result(transaction: AddPartitionsToTxnTransaction, errors: _Errors) -> AddPartitionsToTxnResult:
-    return AddPartitionsToTxnResult(
-        transactional_id=transaction.transactional_id,
-        topic_results=tuple(
-            AddPartitionsToTxnTopicResult(
-                name=topic.name,
-                results_by_partition=tuple(
-                    AddPartitionsToTxnPartitionResult(
-                        partition_index=index, partition_error_code=errors[topic.name, index]
-                    )
-                    for index in topic.partitions
-                ),
-            )
-            for topic in transaction.topics
-        ),
-    )
+def _topic_results(
+    transaction: AddPartitionsToTxnTransaction, errors: _Errors
+) -> tuple[AddPartitionsToTxnTopicResult, ...]:
+    results = []
+    for topic in transaction.topics:
+        of_topic = [
+            AddPartitionsToTxnPartitionResult(partition_index=index, partition_error_code=errors[topic.name, index])
+            for index in topic.partitions
+        ]
+        results.append(AddPartitionsToTxnTopicResult(name=topic.name, results_by_partition=tuple(of_topic)))
+    return tuple(results)
