@@ -44,6 +44,7 @@ from exactlog.node.durability import Durability
 from exactlog.node.listeners import check_certificates, open_listeners
 from exactlog.storage.catalog.boot_id import note_boot
 from exactlog.storage.catalog.catalog import CATALOG_NAME, Catalog
+from exactlog.storage.engines.commit_journal_engine import CommitJournalEngine
 from exactlog.storage.fs.background import BackgroundWork
 from exactlog.storage.fs.descriptor_limit import RESERVED_DESCRIPTORS, fit_file_cache, raise_descriptor_limit
 from exactlog.storage.fs.directory_lock import DirectoryLock
@@ -349,6 +350,7 @@ class _Parts:
             self.engine,
             flush_mode=self._flush_mode,
             publishes_in_round=self._flush_mode is FlushMode.COMMIT and not self.durability.is_journaled,
+            may_sync_on_loop=isinstance(self.engine, CommitJournalEngine) and isinstance(node.filesystem, OsFilesystem),
             loop=self._loop,
             clock=node.clock,
             metrics=node.metrics_registry,

@@ -1,8 +1,9 @@
 """The commit scheduler: decides when a round starts, collects its writes, and applies the outcomes.
 
 In flush mode `commit` a round is synced on the I/O thread, one round at a time. Writes that arrive meanwhile form the
-next round, after a short linger. In `interval` and `none` a round only writes to the page cache. That is faster than a
-thread switch, so the round runs inline on the event loop.
+next round, after a short linger. A lone client's small round is synced on the event loop instead while the disk is
+quick, which saves two thread switches. In `interval` and `none` a round only writes to the page cache. That is faster
+than a thread switch, so the round always runs inline on the event loop.
 
 A round takes the pending writes of every partition, or it does not start. The transaction coordinator relies on this:
 if one partition were left out, the outcome of a transaction could be acknowledged without its marker there.
@@ -42,6 +43,9 @@ T = TypeVar("T")
 DEFERRED_WRITE_DELAY_MS = 10
 """The longest time that a deferred write waits to share a round before it gets its own."""
 
+SYNCED_ON_LOOP_BYTES_MAX: Final = 32 * 1024
+"""A larger round uses the I/O thread, so that its client's next batches are received during the sync."""
+
 _FLUSH_POLL_S: Final = 0.001
 _IS_LEADING: Final = attrgetter("is_leading")
 _INCOMPLETE: Final = WriteFailed("the group commit was cancelled because one of its partitions failed", 0)
@@ -61,6 +65,7 @@ class CommitScheduler:
 
     Args:
         publishes_in_round: whether every round also publishes its delta versions. Otherwise the publisher does.
+        may_sync_on_loop: whether the engine waits only for a local disk, so that a round may block the event loop.
         on_sync_failed: called once with the reason when a sync fails. After that, no round runs and no pending write
             is acknowledged.
     """
@@ -71,6 +76,7 @@ class CommitScheduler:
         *,
         flush_mode: FlushMode,
         publishes_in_round: bool,
+        may_sync_on_loop: bool = False,
         loop: asyncio.AbstractEventLoop,
         clock: Clock,
         metrics: Registry,
@@ -80,6 +86,7 @@ class CommitScheduler:
         self._is_inline = flush_mode is not FlushMode.COMMIT
         self._syncs_on_interval = flush_mode is FlushMode.INTERVAL
         self._publishes_in_round = publishes_in_round
+        self._may_sync_on_loop = may_sync_on_loop
         self._loop = loop
         self._clock = clock
         self._metrics = RoundMetrics(metrics)
@@ -292,7 +299,18 @@ class CommitScheduler:
             self._finish_round(partitions, writes, self._writer.write(writes))
         else:
             self._enter(_WRITING)
-            self._writer.submit(writes, partial(self._finish_round, partitions, writes))
+            if self._syncs_on_loop():
+                self._finish_round(partitions, writes, self._writer.write(writes))
+            else:
+                self._writer.submit(writes, partial(self._finish_round, partitions, writes))
+
+    def _syncs_on_loop(self) -> bool:
+        return (
+            self._may_sync_on_loop
+            and not self._linger.is_burst
+            and self._uncommitted_bytes <= SYNCED_ON_LOOP_BYTES_MAX
+            and self._writer.is_quick_and_idle
+        )
 
     def _gather(self) -> None:
         """Run the callbacks that append to this round."""

@@ -22,6 +22,13 @@ class IoThread:
         self._queue: SimpleQueue[Work | None] = SimpleQueue()
         self._thread: Thread | None = None
         self._is_stopped = False
+        self._submitted = 0
+        self._finished = 0  # Only the thread writes this, so the two counts need no lock.
+
+    @property
+    def is_idle(self) -> bool:
+        """Whether every submitted task has finished."""
+        return self._finished == self._submitted
 
     def submit(self, work: Work) -> None:
         """Queue a task.
@@ -35,6 +42,7 @@ class IoThread:
             # A daemon thread lets the process exit even if its broker was never stopped. That exit acts like a kill.
             self._thread = Thread(target=self._run, name="exactlog-round", daemon=True)
             self._thread.start()
+        self._submitted += 1
         self._queue.put(work)
 
     def stop(self) -> None:
@@ -51,3 +59,4 @@ class IoThread:
                 work()
             except BaseException:  # Later tasks must still run.
                 _logger.critical("a task on the group commit I/O thread raised an unexpected error", exc_info=True)
+            self._finished += 1

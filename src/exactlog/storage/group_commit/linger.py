@@ -23,14 +23,26 @@ class Linger:
 
     Attributes:
         has_appended: set by the commit scheduler when it gets work for the next round.
+        is_burst: whether the current wait has seen a second socket read, or follows a round that had work queued.
     """
 
-    __slots__ = ("_deadline", "_is_reading", "_loop", "_on_quiet", "_reads", "_seen", "_turns_left", "has_appended")
+    __slots__ = (
+        "_deadline",
+        "_is_reading",
+        "_loop",
+        "_on_quiet",
+        "_reads",
+        "_seen",
+        "_turns_left",
+        "has_appended",
+        "is_burst",
+    )
 
     def __init__(self, loop: asyncio.AbstractEventLoop, then: Callable[[], None]) -> None:
         self._loop = loop
         self._on_quiet = then
         self.has_appended = False
+        self.is_burst = False
         self._is_reading = False
         self._reads = 0
         """The total number of socket reads that appended something."""
@@ -49,10 +61,12 @@ class Linger:
 
     def wait(self) -> None:
         """Start waiting. A lone client waits for only one loop iteration."""
+        self.is_burst = False
         self._wait(turns=1, seen=self._reads + self._is_reading)
 
     def wait_after_burst(self) -> None:
         """Start waiting just after a round has ended. The requests that its responses trigger are part of the burst."""
+        self.is_burst = True
         self._wait(turns=QUIET_TURNS, seen=self._reads)
 
     def _wait(self, *, turns: int, seen: int) -> None:
@@ -61,7 +75,7 @@ class Linger:
 
     def _check(self) -> None:
         if self._seen != self._reads:
-            self._turns_left, self._seen = QUIET_TURNS, self._reads
+            self._turns_left, self._seen, self.is_burst = QUIET_TURNS, self._reads, True
         else:
             self._turns_left -= 1
         # Overlapping waits share the counter, so it can go below zero.

@@ -22,7 +22,7 @@ class RoundState(IntEnum):
     GATHERING = auto()
     """Coordinators are appending their last records. Everything appended now belongs to the round that is starting."""
     WRITING = auto()
-    """The I/O thread is writing a round. An unsynced round is written on the event loop and skips this state."""
+    """A round is being written and synced. An unsynced round skips this state."""
 
 
 ROUND_TRANSITIONS: Final[Mapping[RoundState, frozenset[RoundState]]] = MappingProxyType(

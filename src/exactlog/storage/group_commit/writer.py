@@ -4,7 +4,8 @@ import asyncio
 import logging
 from collections.abc import Callable, Sequence
 from concurrent.futures import Future
-from typing import TypeVar
+from time import perf_counter
+from typing import Final, TypeVar
 
 from exactlog.storage.engines.port import DurabilityEngine, PartitionWrite, SyncFailed, WriteOutcome
 from exactlog.storage.group_commit.io_thread import IoThread
@@ -14,6 +15,10 @@ from exactlog.storage.partition.partition_log import PartitionLog
 _logger = logging.getLogger(__name__)
 
 T = TypeVar("T")
+
+QUICK_WRITE_S_MAX = 0.002
+"""The longest average write that may block the event loop. A switch to the I/O thread and back takes about 0.1 ms."""
+_NEWEST_WEIGHT: Final = 1 / 8
 
 
 class RoundWriter:
@@ -35,6 +40,7 @@ class RoundWriter:
         self._metrics = metrics
         self._on_sync_failed = on_sync_failed
         self._thread = IoThread()
+        self._average_write_s = 0.0
         self.is_stopped = False
         """Once set, no write starts and no outcome is applied. It is never cleared.
 
@@ -42,13 +48,21 @@ class RoundWriter:
         round would be acknowledged on top of data that is not on disk.
         """
 
+    @property
+    def is_quick_and_idle(self) -> bool:
+        """Whether recent writes were quick, and the I/O thread is not using the engine."""
+        return self._average_write_s < QUICK_WRITE_S_MAX and self._thread.is_idle
+
     def write(self, writes: Sequence[PartitionWrite]) -> Sequence[WriteOutcome]:
         """Call the engine on the current thread and return one outcome for each write."""
+        began = perf_counter()
         try:
             return self._engine.commit(writes)
         except Exception as error:  # A bug in the engine leaves the disk in an unknown state, like a failed sync.
             _logger.exception("the durability engine raised an unexpected error")
             return [SyncFailed(f"the durability engine raised an unexpected error: {error!r}")] * len(writes)
+        finally:
+            self._average_write_s += (perf_counter() - began - self._average_write_s) * _NEWEST_WEIGHT
 
     def submit(self, writes: Sequence[PartitionWrite], on_done: Callable[[Sequence[WriteOutcome]], None]) -> None:
         """Call the engine on the I/O thread, then call `on_done` with the outcomes on the event loop."""

@@ -13,6 +13,7 @@ from exactlog.core.model.topic_name import CONSUMER_OFFSETS, TRANSACTION_STATE
 from exactlog.storage.engines.port import SyncFailed, WriteFailed
 from exactlog.storage.fs.filesystem import MemoryFilesystem
 from exactlog.storage.group_commit import committer as round_committer
+from exactlog.storage.group_commit import writer as round_writer
 from exactlog.storage.group_commit.committer import CommitScheduler
 from exactlog.storage.settings import FlushMode
 from exactlog.testing.fs.failing_filesystem import FailingFilesystem
@@ -34,6 +35,7 @@ class GatedEngine:
         self.is_gated = False
         self.running = 0
         self.rounds = []
+        self.ran_on_loop = []
         self.outcome_of = lambda write: None
 
     def take_sync_seconds(self):
@@ -43,6 +45,7 @@ class GatedEngine:
         assert self.running == 0, "two rounds at a time"
         self.running += 1
         self.rounds.append([write.name for write in writes])
+        self.ran_on_loop.append(threading.current_thread().name != "exactlog-round")
         if self.is_gated:
             self._begun.release()
             assert self._may_end.acquire(timeout=PATIENCE_S)
@@ -61,7 +64,7 @@ class GatedEngine:
 class Served:
     """Partitions with a commit scheduler on the running loop."""
 
-    def __init__(self, filesystem, flush_mode):
+    def __init__(self, filesystem, flush_mode, **options):
         self.failed_syncs = []
         self.metrics = Registry()
         self.disk = DataDirectory(filesystem, flush_mode=flush_mode)
@@ -74,6 +77,7 @@ class Served:
             clock=ManualClock(),
             metrics=self.metrics,
             on_sync_failed=self.failed_syncs.append,
+            **options,
         )
         self.disk.store._mark_dirty = self.committer.mark_dirty
 
@@ -96,8 +100,8 @@ async def serve():
     """Return a factory for `Served` objects, which are closed after the test."""
     made = []
 
-    def make(flush_mode=FlushMode.COMMIT, filesystem=None):
-        made.append(Served(MemoryFilesystem() if filesystem is None else filesystem, flush_mode))
+    def make(flush_mode=FlushMode.COMMIT, filesystem=None, **options):
+        made.append(Served(MemoryFilesystem() if filesystem is None else filesystem, flush_mode, **options))
         return made[-1]
 
     yield make
@@ -114,6 +118,87 @@ async def until(condition):
 async def some_turns():
     for _ in range(5):
         await asyncio.sleep(0)
+
+
+# --- syncing on the event loop -----------------------------------------------------------------------------------
+
+
+@pytest.fixture
+def write_seconds(monkeypatch):
+    """A list whose only item is the time that each write appears to take."""
+    seconds, now = [0.0], [0.0]
+
+    def perf_counter():
+        now[0] += seconds[0]
+        return now[0]
+
+    monkeypatch.setattr(round_writer, "perf_counter", perf_counter)
+    return seconds
+
+
+async def runs_on_loop(served, partition, *values):
+    """Append each value in its own socket read, wait for the commit, and return whether the loop wrote the round."""
+    asks = []
+    for reader, value in enumerate(values):
+        served.committer.hold()
+        asks.append(served.append(partition, batch_of(value)))
+        served.committer.release(reader)
+    await until(lambda: all(ask.offset is not None for ask in asks) and served.committer._writer._thread.is_idle)
+    return served.engine.ran_on_loop[-1]
+
+
+@pytest.mark.usefixtures("write_seconds")
+@pytest.mark.parametrize(
+    ("is_allowed", "values", "expected"),
+    [
+        (True, [b"lone"], True),
+        (False, [b"lone"], False),
+        (True, [b"two", b"clients"], False),
+        (True, [bytes(round_committer.SYNCED_ON_LOOP_BYTES_MAX)], False),
+    ],
+    ids=["lone", "not-allowed", "burst", "large"],
+)
+async def test_only_a_small_round_of_a_lone_client_syncs_on_the_loop(serve, is_allowed, values, expected):
+    served = serve(may_sync_on_loop=is_allowed)
+    partition = served.make()
+
+    assert await runs_on_loop(served, partition, *values) is expected
+    assert values_of(partition) == values
+
+
+async def test_slow_sync_moves_rounds_to_the_thread_until_the_disk_is_quick_again(serve, write_seconds):
+    served = serve(may_sync_on_loop=True)
+    partition = served.make()
+    write_seconds[0] = 0.1
+    assert await runs_on_loop(served, partition, b"stalls")
+
+    write_seconds[0] = 0.0
+    assert [await runs_on_loop(served, partition, b"quick") for _ in range(16)] == [False] * 14 + [True] * 2
+
+
+@pytest.mark.usefixtures("write_seconds")
+async def test_round_of_a_lone_client_waits_for_work_on_the_thread(serve):
+    served = serve(may_sync_on_loop=True)
+    partition, may_end = served.make(), threading.Event()
+    work = asyncio.ensure_future(served.committer.between_rounds(lambda: may_end.wait(PATIENCE_S)))
+    await some_turns()
+    ask = served.append(partition, batch_of(b"a"))
+    await some_turns()
+    assert served.engine.rounds == []
+
+    may_end.set()
+    await work
+    await until(lambda: ask.offset == 0)
+
+
+@pytest.mark.usefixtures("write_seconds")
+async def test_failed_sync_on_the_loop_acknowledges_nothing(serve):
+    served = serve(may_sync_on_loop=True)
+    served.engine.outcome_of = lambda write: SyncFailed("lost")
+    ask = served.append(served.make(), batch_of(b"a"))
+    await until(lambda: served.failed_syncs)
+
+    assert (served.engine.ran_on_loop, served.failed_syncs, ask.offset) == ([True], ["lost"], None)
 
 
 # --- one round at a time -----------------------------------------------------------------------------------------
