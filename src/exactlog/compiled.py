@@ -13,7 +13,11 @@ from importlib.util import source_hash, spec_from_file_location
 from pathlib import Path
 from typing import Final
 
-MODULES: Final = ("exactlog.core.record.record_scan",)
+MODULES: Final = (
+    "exactlog.core.codec.zigzag",
+    "exactlog.core.record.record_encoding",
+    "exactlog.core.record.record_scan",
+)
 """The modules to compile. Each must behave the same when it is interpreted."""
 LIBRARY: Final = "exactlog._native"
 """The name of mypyc's compilation group. Its shared library holds the code of all modules."""

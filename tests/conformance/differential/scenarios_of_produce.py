@@ -9,7 +9,7 @@ from exactlog.core.protocol.api_keys import ApiKey
 from exactlog.core.protocol.messages.produce import PartitionProduceData, ProduceRequest, TopicProduceData
 from exactlog.core.record.batch_builder import NewRecord, build_batch
 from exactlog.core.record.batch_format import HEADER, BatchHeader
-from exactlog.core.record.record_format import encode_record
+from exactlog.core.record.record_encoding import encode_record
 from tests.conformance.differential.hostile import NOBODY
 from tests.conformance.differential.scenario import scenario
 from tests.support.raw_client import batch_of, fetch_request, produce_request, sequenced

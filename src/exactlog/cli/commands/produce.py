@@ -27,7 +27,7 @@ from exactlog.core.model.error_code import ErrorCode
 from exactlog.core.model.errors import ExactlogError, NotFoundError, UnavailableError
 from exactlog.core.model.limits import FRAME_BYTES_MAX
 from exactlog.core.record.batch_builder import NewRecord
-from exactlog.core.record.record_format import Headers
+from exactlog.core.record.record_encoding import Headers
 
 _HEADING: Final = f"{'PARTITION':>9}  {'FIRST OFFSET':>12}  {'LAST OFFSET':>12}  {'RECORDS':>9}"
 _APPEND_HEADING: Final = f"{_HEADING}  {'DELTA VERSION':>13}"

@@ -8,10 +8,9 @@ unsigned varint.
 
 Decoders return the value and the position after it. They raise ``IndexError`` on truncated input, so that a caller that
 reads many fields needs only one ``try`` and can report what was truncated. One- and two-byte values, the common case,
-have a fast path. Encoders look small values up in a table.
+have a fast path. Encoders look small values up in a table. mypyc compiles this module (see `exactlog.compiled`).
 """
 
-from collections.abc import Callable
 from typing import Final
 
 from exactlog.core.codec.wire_types import Buffer
@@ -80,19 +79,14 @@ def _decode(buffer: Buffer, position: int, *, bits: int) -> tuple[int, int]:
     raise DecodeError(f"a variable-length integer is longer than {bits} bits")
 
 
-class _Encoded(dict[int, bytes]):
-    """Precomputed encodings of small numbers. Other numbers are encoded on lookup."""
-
-    def __init__(self, *, bits: int) -> None:
-        super().__init__((value, _encode(value, bits=bits)) for value in (_NULL, *range(_KNOWN_END)))
-        self._bits = bits
-
-    def __missing__(self, value: int) -> bytes:
-        return _encode(value, bits=self._bits)
+_KNOWN: Final = [_encode(value, bits=32) for value in range(_NULL, _KNOWN_END)]
 
 
-encode_varint: Final[Callable[[int], bytes]] = _Encoded(bits=32).__getitem__
-"""Encode an int32. Raises ``ValueError`` if the value is out of range."""
+def encode_varint(value: int) -> bytes:
+    """Encode an int32. Raises ``ValueError`` if the value is out of range."""
+    return _KNOWN[value - _NULL] if _NULL <= value < _KNOWN_END else _encode(value, bits=32)
 
-encode_varlong: Final[Callable[[int], bytes]] = _Encoded(bits=64).__getitem__
-"""Encode an int64. Raises ``ValueError`` if the value is out of range."""
+
+def encode_varlong(value: int) -> bytes:
+    """Encode an int64. Raises ``ValueError`` if the value is out of range."""
+    return _KNOWN[value - _NULL] if _NULL <= value < _KNOWN_END else _encode(value, bits=64)

@@ -39,7 +39,8 @@ from exactlog.core.journal.keys import SEQ_NR_MAX, SEQ_NR_MIN, JournalKey, LogPo
 from exactlog.core.model.errors import DecodeError
 from exactlog.core.model.ids import NO_TIMESTAMP, TimestampMs, TopicPartition
 from exactlog.core.record.batch_builder import NewRecord
-from exactlog.core.record.record_format import Headers, Record
+from exactlog.core.record.record_encoding import Headers
+from exactlog.core.record.record_format import Record
 
 ACTION_HEADER: Final = "journal.action"
 

@@ -30,7 +30,7 @@ from exactlog.core.record.batch_format import (
     TRANSACTIONAL_BIT,
     checksum,
 )
-from exactlog.core.record.record_format import Headers, encode_record
+from exactlog.core.record.record_encoding import Headers, encode_records
 
 NO_LEADER_EPOCH: Final = LeaderEpoch(-1)
 FIRST_OFFSET: Final = Offset(0)
@@ -75,7 +75,7 @@ def build_batch(
     if not records:
         raise ValueError("a batch needs at least one record")
     base_timestamp = records[0].timestamp_ms
-    content = compress(compression, _encode_records(records, base_timestamp=base_timestamp))
+    content = compress(compression, encode_records(records, base_timestamp))
     size_bytes = BATCH_OVERHEAD + len(content)
     bits = LOG_APPEND_TIME_BIT * (append_time_ms is not None)
     bits |= TRANSACTIONAL_BIT * is_transactional | CONTROL_BIT * is_control
@@ -101,12 +101,3 @@ def build_batch(
     batch = bytearray(head + content)
     CRC.pack_into(batch, CRC_POSITION, checksum(batch, 0, size_bytes))
     return batch
-
-
-def _encode_records(records: Sequence[NewRecord], *, base_timestamp: TimestampMs) -> bytes:
-    return b"".join(
-        [
-            encode_record(index, record.timestamp_ms - base_timestamp, record.key, record.value, record.headers)
-            for index, record in enumerate(records)
-        ]
-    )

@@ -19,16 +19,15 @@
 As in Kafka, any negative length is read as null, and invalid UTF-8 in a header name is read as U+FFFD.
 """
 
-from collections.abc import Iterator, Sequence
+from collections.abc import Iterator
 from contextlib import suppress
 from functools import partial
-from typing import Final, TypeAlias
+from typing import Final
 
 import msgspec
 
 from exactlog.core.codec.compression import Compression, decompress
 from exactlog.core.codec.wire_types import Buffer
-from exactlog.core.codec.zigzag import encode_varint, encode_varlong
 from exactlog.core.model.errors import DecodeError
 from exactlog.core.model.ids import Offset, TimestampMs
 from exactlog.core.model.limits import RECORDS_DECOMPRESSED_BYTES_MAX
@@ -36,16 +35,11 @@ from exactlog.core.model.steps import Steps
 from exactlog.core.record.batch_format import BATCH_OVERHEAD, BatchHeader, decode_header
 from exactlog.core.record.record_scan import IS_COMPILED, RecordCursor, build_records
 
-Headers: TypeAlias = Sequence[tuple[str, bytes | None]]
-
 SLICE_BYTES: Final = 512 * 1024 if IS_COMPILED else 16 * 1024
 """The bytes to scan between two pauses. With the smallest possible records, this takes about 5 ms."""
 QUICK_COMPRESSED_BYTES_MAX: Final = 64 * 1024
 """More input than this is decompressed in a thread. It may consist of tiny frames, which each take microseconds."""
 _QUICK_DECOMPRESSED_BYTES_MAX: Final = 1024 * 1024
-
-_NO_HEADERS = encode_varint(0)
-_NO_ATTRIBUTES = b"\x00"
 
 
 class Record(msgspec.Struct, frozen=True, gc=False):
@@ -56,34 +50,6 @@ class Record(msgspec.Struct, frozen=True, gc=False):
     key: bytes | None
     value: bytes | None
     headers: tuple[tuple[str, bytes | None], ...] = ()
-
-
-def encode_record(
-    offset_delta: int, timestamp_delta: int, key: bytes | None, value: bytes | None, headers: Headers
-) -> bytes:
-    """Encode one record; ``ValueError`` if a delta or a length does not fit its type."""
-    body = b"".join(
-        (
-            _NO_ATTRIBUTES,
-            encode_varlong(timestamp_delta),
-            encode_varint(offset_delta),
-            encode_varint(-1 if key is None else len(key)),
-            key or b"",
-            encode_varint(-1 if value is None else len(value)),
-            value or b"",
-            _encode_headers(headers) if headers else _NO_HEADERS,
-        )
-    )
-    return encode_varint(len(body)) + body
-
-
-def _encode_headers(headers: Headers) -> bytes:
-    parts = [encode_varint(len(headers))]
-    for name, value in headers:
-        encoded_name = name.encode()
-        parts += (encode_varint(len(encoded_name)), encoded_name)
-        parts += (encode_varint(-1),) if value is None else (encode_varint(len(value)), value)
-    return b"".join(parts)
 
 
 def decode_records(buffer: Buffer, position: int = 0, *, header: BatchHeader | None = None) -> Iterator[Record]:

@@ -5,7 +5,8 @@ from exactlog.core.codec.zigzag import encode_varint
 from exactlog.core.model.errors import DecodeError
 from exactlog.core.record.batch_builder import NewRecord, build_batch
 from exactlog.core.record.batch_format import BATCH_OVERHEAD, decode_header
-from exactlog.core.record.record_format import Record, decode_records, encode_record
+from exactlog.core.record.record_encoding import encode_record
+from exactlog.core.record.record_format import Record, decode_records
 
 
 def batch_of(content: bytes, *, count: int, codec: Compression = Compression.NONE) -> bytearray:
@@ -149,3 +150,10 @@ def test_unknown_codec_raises_decode_error():
 
     with pytest.raises(DecodeError, match="codec 6"):
         list(decode_records(batch))
+
+
+@pytest.mark.parametrize("kind", [bytearray, memoryview])
+def test_record_is_encoded_from_any_bytes_like_values(kind):
+    expected = encode_record(0, 0, b"key", b"value", [("name", b"header")])
+
+    assert encode_record(0, 0, kind(b"key"), kind(b"value"), [["name", kind(b"header")]]) == expected

@@ -13,7 +13,7 @@ from hypothesis import strategies as st
 from exactlog import compiled
 from exactlog.core.model.errors import DecodeError
 from exactlog.core.record import record_scan
-from exactlog.core.record.record_format import encode_record
+from exactlog.core.record.record_encoding import encode_record
 
 SOURCE = "core/record/record_scan.py"
 INT64 = st.integers(-(2**63), 2**63 - 1) | st.integers(-200, 20_000)

@@ -13,7 +13,8 @@ from exactlog.core.model.errors import DamageError, DecodeError, InvariantError
 from exactlog.core.model.sequences import add_to_sequence
 from exactlog.core.record.batch_builder import NewRecord, build_batch
 from exactlog.core.record.batch_format import BATCH_OVERHEAD, decode_header
-from exactlog.core.record.record_format import decode_records, encode_record
+from exactlog.core.record.record_encoding import encode_record
+from exactlog.core.record.record_format import decode_records
 from exactlog.pipeline.read import arrow_rows
 from exactlog.pipeline.read.arrow_rows import ROWS_MAX, read_rows
 from exactlog.pipeline.read.source import Slice, VisibleBatch

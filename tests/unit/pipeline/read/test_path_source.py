@@ -26,7 +26,7 @@ from exactlog.core.record.batch_format import (
     checksum,
     decode_header,
 )
-from exactlog.core.record.record_format import encode_record
+from exactlog.core.record.record_encoding import encode_record
 from exactlog.pipeline.read.arrow_rows import read_rows
 from exactlog.pipeline.read.path_source import PathSource
 from exactlog.pipeline.read.planning import plan_tasks
