@@ -23,6 +23,7 @@ from exactlog.core.journal.errors import Repartitioned
 from exactlog.core.model.errors import ExactlogError
 from exactlog.core.model.ids import TopicPartition
 from exactlog.pipeline.read.stream_offsets import OtherLogError, parse_offset
+from exactlog.pipeline.spark.capabilities import checkpoint_package
 
 if TYPE_CHECKING:
     from pyspark.sql import SparkSession
@@ -76,7 +77,7 @@ class JournalCheckpoint:
         jvm: Any = spark._jvm  # noqa: SLF001  no public API exposes Spark's checkpoint file manager
         self._path = jvm.org.apache.hadoop.fs.Path
         configuration = spark._jsc.hadoopConfiguration()  # noqa: SLF001
-        files = jvm.org.apache.spark.sql.execution.streaming.checkpointing.CheckpointFileManager
+        files = getattr(jvm, f"{checkpoint_package()}.CheckpointFileManager")
         self._files = files.create(self._path(self.location), configuration)
 
     def open(self) -> None:

@@ -343,8 +343,6 @@ class _Export:
                 is_stopped = is_stopped or not self._run_pass(is_stopping, is_first=False)
             except UnavailableError as error:
                 _log.warning("the export waits for the broker: %s", error)
-        if self._corrupt:
-            _log.warning("%d value(s) do not fit the schema; they are in the column %s", self._corrupt, CORRUPT)
         return self._report(is_stopped=is_stopped)
 
     def _open_first(self) -> None:
@@ -474,7 +472,9 @@ class _Export:
         self._commit(files, {(topic_ids[name], name.partition): upto for name, upto in work.reached.items()})
         self._files += len(files)
         self._bytes += sum(file.size_bytes for file in files)
-        self._corrupt += sum(file.corrupt_count for file in files)
+        if corrupt := sum(file.corrupt_count for file in files):
+            self._corrupt += corrupt
+            _log.warning("%d value(s) do not fit the schema; they are in the column %s", corrupt, CORRUPT)
         for topic_partition, upto in work.reached.items():
             self._reached[topic_partition] = upto.offset
         for file in files:

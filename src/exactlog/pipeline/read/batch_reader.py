@@ -17,7 +17,7 @@ from pyspark.sql.datasource import DataSourceReader, InputPartition
 from exactlog.core.model.errors import VersionExpiredError
 from exactlog.core.model.ids import TopicPartition
 from exactlog.pipeline.errors import InvalidOptionError, preserve_hints
-from exactlog.pipeline.read.bounds import bounded_extents
+from exactlog.pipeline.read.bounds import bounded_extents, check_start
 from exactlog.pipeline.read.broker_source import BrokerSource
 from exactlog.pipeline.read.lost_records import GuardedSource
 from exactlog.pipeline.read.narrowing import Interval, Narrowing
@@ -136,7 +136,13 @@ class BatchReader(DataSourceReader):
 
     def _extents(self, source: BrokerSource | PathSource) -> Mapping[TopicPartition, Extent]:
         extents = source.extents()
-        return extents if isinstance(source, PathSource) else bounded_extents(self.options, extents, source)
+        if not isinstance(source, PathSource):
+            return bounded_extents(self.options, extents, source)
+        if isinstance(version := self.options.starting_version, int) and version:  # Version 0 means earliest.
+            for topic_partition, extent in extents.items():
+                start = source.first_added(topic_partition, version)
+                check_start(self.options, topic_partition, extent, start, extent.end_offset)
+        return extents
 
     def _pieces(self, source: BrokerSource | PathSource) -> Iterator[Slice]:
         """Yield the slice to read from each partition."""

@@ -71,13 +71,18 @@ def bounded_extents(
     return bounded
 
 
-def _check_range(options: ReadOptions, topic_partition: TopicPartition, extent: Extent, start: int, end: int) -> None:
+def check_start(options: ReadOptions, topic_partition: TopicPartition, extent: Extent, start: int, end: int) -> None:
+    """Apply `failOnDataLoss` to the part of a requested range that lies before the extent."""
     if start < min(extent.start_offset, end):
         if options.fail_on_data_loss:
             error = OffsetOutOfRangeError(f"{_named(topic_partition)}, offset {start}", oldest=extent.start_offset)
-            error.hint = f"Start at offset {extent.start_offset} or later. {ACCEPT_LOSS}"
+            error.hint = f"Start the read later. {ACCEPT_LOSS}"
             raise error
         warn_of_loss(LostRange(*topic_partition, start, min(extent.start_offset, end)))
+
+
+def _check_range(options: ReadOptions, topic_partition: TopicPartition, extent: Extent, start: int, end: int) -> None:
+    check_start(options, topic_partition, extent, start, end)
     if end > max(extent.end_offset, start):
         problem = f"{_named(topic_partition)} is readable up to offset {extent.end_offset}, not up to offset {end}"
         if options.fail_on_data_loss:

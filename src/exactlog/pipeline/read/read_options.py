@@ -96,7 +96,7 @@ class ReadOptions(Struct, frozen=True, kw_only=True):
         bootstrap: comma-separated `host:port` addresses. None if a directory is read.
         client_properties: see `Connection.properties`.
         topics: the topics to read. Empty means all except internal topics.
-        topic_pattern: a regular expression that the whole name of a topic must match.
+        topic_pattern: a regular expression that must match somewhere in a topic's name, as in Spark.
         assignment: the partitions of `topics` to read. None means all.
         has_kafka_columns: whether the rows have the columns of Spark's Kafka source.
         include_headers: whether the default columns include `headers`.
@@ -163,7 +163,7 @@ class ReadOptions(Struct, frozen=True, kw_only=True):
         """Return whether a topic is read. An internal topic is read only if it is named."""
         if self.topics:
             return topic in self.topics
-        return not is_internal(topic) and (self.topic_pattern is None or bool(re.fullmatch(self.topic_pattern, topic)))
+        return not is_internal(topic) and (self.topic_pattern is None or bool(re.search(self.topic_pattern, topic)))
 
     def selects(self, topic_partition: TopicPartition) -> bool:
         """Return whether a partition of a selected topic is read."""

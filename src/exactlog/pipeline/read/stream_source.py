@@ -105,8 +105,8 @@ class StreamedDirectory(PathSource):
     def begin(self, topic_partition: TopicPartition, extent: Extent, start: int | str | None) -> Position:
         oldest = self._open(topic_partition).oldest_version
         if isinstance(start, int):
-            added = max(extent.start_offset, self.first_added(topic_partition, start))
-            return Position(added, max(oldest, start - 1))
+            added = self.first_added(topic_partition, start)  # The stream checks whether it has been deleted.
+            return Position(added if start else max(extent.start_offset, added), max(oldest, start - 1))
         if start == "latest":
             return Position(extent.end_offset, extent.version)
         return Position(extent.start_offset, oldest)

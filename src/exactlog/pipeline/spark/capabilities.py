@@ -18,3 +18,11 @@ def parallelism(spark: "SparkSession") -> int:
     if not is_connect(spark):
         return spark.sparkContext.defaultParallelism
     return int(spark.range(_PROBED_ROWS).selectExpr("max(spark_partition_id()) + 1").collect()[0][0])
+
+
+def checkpoint_package() -> str:
+    """Return the Java package of Spark's checkpoint file managers, which moved in Spark 4.1."""
+    import pyspark  # noqa: PLC0415  optional dependency
+
+    streaming = "org.apache.spark.sql.execution.streaming"
+    return streaming if pyspark.__version__.startswith("4.0.") else f"{streaming}.checkpointing"

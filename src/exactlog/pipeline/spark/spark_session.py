@@ -10,7 +10,7 @@ from typing import TYPE_CHECKING, Any, Final
 
 from exactlog.core.model.errors import ConfigError, ExactlogError
 from exactlog.pipeline.errors import explain, java_message
-from exactlog.pipeline.spark.capabilities import is_connect
+from exactlog.pipeline.spark.capabilities import checkpoint_package, is_connect
 from exactlog.pipeline.spark.spark_requirements import (
     require_cluster,
     require_jars,
@@ -47,13 +47,11 @@ SETTINGS: Final[Mapping[str, str]] = {
     "spark.ui.showConsoleProgress": "false",
     "spark.sql.session.timeZone": "UTC",
     FILTER_PUSHDOWN: "true",
-    # Spark's default manager adds 45 to 55 ms to each micro-batch on a local file system.
-    "spark.sql.streaming.checkpointFileManagerClass": (
-        "org.apache.spark.sql.execution.streaming.checkpointing.FileSystemBasedCheckpointFileManager"
-    ),
     "spark.sql.execution.arrow.pyspark.enabled": "true",
 }
 """The default settings of a session. The caller's settings override them."""
+
+_CHECKPOINT_MANAGER: Final = "spark.sql.streaming.checkpointFileManagerClass"
 
 _LOCAL_SETTINGS: Final[Mapping[str, str]] = {
     # Spark's default of 200 shuffle partitions suits a cluster, not one machine.
@@ -208,6 +206,8 @@ def _configuration(master: str | None, app_name: str, wanted: Mapping[str, str])
     is_local = master is not None and master.startswith("local")
     for name, value in {**SETTINGS, **(_LOCAL_SETTINGS if is_local else {})}.items():
         conf.setIfMissing(name, value)
+    # Spark's default manager adds 45 to 55 ms to each micro-batch on a local file system.
+    conf.setIfMissing(_CHECKPOINT_MANAGER, f"{checkpoint_package()}.FileSystemBasedCheckpointFileManager")
     if master is not None:
         conf.setMaster(master)
     return conf

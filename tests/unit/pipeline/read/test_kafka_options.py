@@ -66,8 +66,8 @@ def losses(capsys):
     ("options", "expected"),
     [
         ({"subscribe": "a", "kafka.group.id": "g", "maxOffsetsPerTrigger": 1}, ALL_OF_A),
-        ({"subscribePattern": "a"}, ALL_OF_A),
-        ({"subscribePattern": "a.+"}, [("ab", 0, offset) for offset in range(4)]),
+        ({"subscribePattern": "^a$"}, ALL_OF_A),
+        ({"subscribePattern": "b"}, [("ab", 0, offset) for offset in range(4)]),
         ({"assign": {"a": [1]}}, ALL_OF_A[4:]),
         ({"subscribe": "a", "startingOffsets": {"a": {0: 3, 1: -2}}}, ALL_OF_A[3:]),
         ({"subscribe": "a", "endingOffsets": {"a": {0: -1, 1: 1}}}, ALL_OF_A[:5]),
@@ -169,6 +169,20 @@ def test_records_deleted_after_planning_fail_or_are_reported(log, capsys, option
     assert "failOnDataLoss" in caught.value.hint
     assert [row[2] for row in rows_of(tolerant, None if options else tasks)] == [2, 3, 4, 5]
     assert losses(capsys) == ["topic orders, partition 0: offsets 0 to 1 were deleted before they were read"]
+
+
+def test_starting_version_whose_records_were_deleted_is_a_loss(log, capsys):
+    place = log.add_partition(0)
+    log.write_versions(place, 4)
+    log.remove_before(place, 3)
+    options = {"path": log.root, "startingVersion": "2"}
+
+    for read in (BatchReader(PLACE, options).partitions, StreamQuery(**options).run_batch):
+        with pytest.raises(ExactlogError) as caught:
+            read()
+        assert caught.value.code == "offset-out-of-range"
+    assert rows_of(BatchReader(PLACE, options | {"failOnDataLoss": "false"})) == [("orders", 0, 3)]
+    assert "offsets 1 to 2 " in losses(capsys)[0]
 
 
 @pytest.mark.parametrize(("oldest", "survivors"), [(6, [6, 7, 8]), (9, [])])
