@@ -12,7 +12,7 @@ from typing import TYPE_CHECKING
 
 if TYPE_CHECKING:
     from exactlog.client.adapters import ClientUrlError, connect
-    from exactlog.client.ports import EARLIEST, LATEST, Client, ClientSettings, IsolationLevel
+    from exactlog.client.ports import EARLIEST, LATEST, AuthenticationError, Client, ClientSettings, IsolationLevel
     from exactlog.client.transactions import OutcomeUnknownError
     from exactlog.core.deltalog.append_conditions import Committed, Conflicted, PayloadDiffers, Unavailable
     from exactlog.core.model.ids import TopicPartition
@@ -21,6 +21,7 @@ if TYPE_CHECKING:
 __all__ = [
     "EARLIEST",
     "LATEST",
+    "AuthenticationError",
     "Client",
     "ClientSettings",
     "ClientUrlError",
@@ -37,7 +38,14 @@ __all__ = [
 
 _EXPORTS = {
     "exactlog.client.adapters": ("ClientUrlError", "connect"),
-    "exactlog.client.ports": ("EARLIEST", "LATEST", "Client", "ClientSettings", "IsolationLevel"),
+    "exactlog.client.ports": (
+        "EARLIEST",
+        "LATEST",
+        "AuthenticationError",
+        "Client",
+        "ClientSettings",
+        "IsolationLevel",
+    ),
     "exactlog.client.transactions": ("OutcomeUnknownError",),
     "exactlog.core.deltalog.append_conditions": ("Committed", "Conflicted", "PayloadDiffers", "Unavailable"),
     "exactlog.core.model.ids": ("TopicPartition",),

@@ -25,7 +25,7 @@ def connect(url: str, settings: ClientSettings | None = None) -> Client:
     connects on its first operation.
 
     Raises:
-        ClientUrlError: the URL is malformed or has an unsupported scheme.
+        ClientUrlError: the URL is malformed, has an unsupported scheme, or contradicts `bootstrap.servers`.
     """
     scheme, separator, _ = url.partition(":")
     if separator and scheme in _UNSUPPORTED_SCHEMES:
@@ -34,7 +34,11 @@ def connect(url: str, settings: ClientSettings | None = None) -> Client:
         raise ClientUrlError(
             f"{url}: not a broker URL", hint="write kafka://HOST:PORT, for example kafka://127.0.0.1:9092"
         )
-    return WireClient(bootstrap_addresses(url), settings or ClientSettings())
+    addresses, settings = bootstrap_addresses(url), settings or ClientSettings()
+    servers = settings.properties.get("bootstrap.servers")
+    if servers and set(addresses).isdisjoint(bootstrap_addresses(servers)):
+        raise ClientUrlError(f"{url}: the property bootstrap.servers is {servers}", hint="remove the property")
+    return WireClient(addresses, settings)
 
 
 def bootstrap_addresses(url: str) -> tuple[Address, ...]:

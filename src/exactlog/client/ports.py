@@ -4,11 +4,12 @@ Every operation retries transient failures until `ClientSettings.deadline_ms`. A
 raises `TypeError` or `ValueError` before anything is written. Other errors derive from `ExactlogError`, and any
 operation can raise these:
 
-    UnavailableError   no broker was reachable, or transient errors lasted until the deadline
-    NotFoundError      the topic or partition does not exist
-    UnsupportedError   the broker does not support the request
-    KafkaError         any other rejection; `kafka_error` has the code
-    DecodeError        a response or batch is malformed; a `DamagedBatchError` has the offsets
+    UnavailableError     no broker was reachable, or transient errors lasted until the deadline
+    AuthenticationError  TLS or SASL failed; this is never retried
+    NotFoundError        the topic or partition does not exist
+    UnsupportedError     the broker does not support the request
+    KafkaError           any other rejection; `kafka_error` has the code
+    DecodeError          a response or batch is malformed; a `DamagedBatchError` has the offsets
 """
 
 from collections.abc import AsyncIterator, Awaitable, Callable, Collection, Mapping, Sequence
@@ -36,6 +37,7 @@ from exactlog.client.transactions import (
 )
 from exactlog.core.codec.compression import Compression
 from exactlog.core.deltalog.append_conditions import Committed, Conflicted, PayloadDiffers, Unavailable
+from exactlog.core.model.error_code import ErrorCode
 from exactlog.core.model.errors import DecodeError, ExactlogError, UnavailableError
 from exactlog.core.model.ids import (
     BrokerId,
@@ -48,6 +50,7 @@ from exactlog.core.model.isolation_level import IsolationLevel as IsolationLevel
 from exactlog.core.record.batch_builder import NewRecord
 from exactlog.core.record.batch_format import BatchHeader
 from exactlog.core.record.record_format import Record
+from exactlog.core.security.client_properties import ClientProperties
 
 
 class DamagedBatchError(DecodeError):
@@ -66,6 +69,16 @@ class DamagedBatchError(DecodeError):
 
 class NoBrokerError(UnavailableError):
     """No bootstrap address accepted a connection within `ClientSettings.first_connection_ms`. Nothing was sent."""
+
+
+class AuthenticationError(ExactlogError):
+    """The client and the broker disagree about TLS or SASL, or one rejected the other's certificate or password."""
+
+    code = "not-allowed"
+
+    def __init__(self, message: str, *, kafka_error: ErrorCode | None = None, hint: str = "") -> None:
+        super().__init__(message, hint=hint)
+        self.kafka_error = kafka_error
 
 
 class LogTruncatedError(ExactlogError):
@@ -108,7 +121,7 @@ class ClientSettings(msgspec.Struct, frozen=True, kw_only=True):
 
     Attributes:
         client_id: the name that brokers log for this client.
-        connect_timeout_ms: limit for the TCP connection, and again for the ApiVersions handshake.
+        connect_timeout_ms: limit for the TCP connection, and again for TLS and for each response of the handshake.
         request_timeout_ms: limit for one response.
         deadline_ms: limit for one operation, including its retries.
         first_connection_ms: how long a client that has never connected retries while every address refuses the
@@ -118,6 +131,8 @@ class ClientSettings(msgspec.Struct, frozen=True, kw_only=True):
         batch_bytes_max: size limit of a batch before compression.
         fetch_bytes_max: size limit of a Fetch response.
         fetch_wait_ms_max: how long a Fetch waits for a record.
+        properties: TLS and SASL properties with librdkafka's names, such as `security.protocol`. An unsupported or
+            invalid property raises `ConfigError`.
     """
 
     client_id: str = "exactlog"
@@ -130,6 +145,10 @@ class ClientSettings(msgspec.Struct, frozen=True, kw_only=True):
     batch_bytes_max: int = 1_000_000
     fetch_bytes_max: int = 8 * 1024 * 1024
     fetch_wait_ms_max: int = 500
+    properties: Mapping[str, str] = ClientProperties()
+
+    def __post_init__(self) -> None:
+        msgspec.structs.force_setattr(self, "properties", ClientProperties(self.properties))
 
 
 class BrokerAddress(msgspec.Struct, frozen=True):

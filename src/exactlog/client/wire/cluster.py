@@ -12,7 +12,7 @@ import msgspec
 from exactlog.client.ports import ClientSettings, NoBrokerError, PartitionDescription
 from exactlog.client.wire.addresses import Address
 from exactlog.client.wire.broker_versions import VERSION_MAX, BrokerVersions
-from exactlog.client.wire.connection import BrokerConnection, WireConnection
+from exactlog.client.wire.connection import BrokerConnection, HandshakeError, WireConnection
 from exactlog.client.wire.refusals import as_error_code, check, refusal
 from exactlog.core.model.error_code import ErrorCode
 from exactlog.core.model.errors import KafkaError, NotFoundError, UnavailableError
@@ -114,6 +114,7 @@ class Cluster:
         """Return whether the operating system has rejected every connection for `first_connection_ms`."""
         limit_ms, causes = self._settings.first_connection_ms, [failure.__cause__ for failure in failures]
         is_refused = all(isinstance(cause, OSError) and not isinstance(cause, TimeoutError) for cause in causes)
+        is_refused = is_refused and not any(isinstance(failure, HandshakeError) for failure in failures)
         if limit_ms is None or self._connections or not is_refused:
             return False
         now = asyncio.get_running_loop().time()
@@ -189,13 +190,15 @@ class Cluster:
             connection = self._connections.get(key)
             if connection is not None and not connection.is_closed:
                 return connection
+            # A SASL listener closes the connection at the first request, without a reason.
+            suspects_sasl = connection is not None and not self._brokers and not connection.has_served
             if connection is not None:
                 await connection.close()
             if (shared := self._connect_errors.get(key)) is not None and shared is not earlier_error:
                 # An attempt failed while this task waited for the lock. Repeating it would add up the timeouts.
                 raise UnavailableError(str(shared), hint=shared.hint)
             try:
-                connection = await WireConnection.open(address, self._settings, self)
+                connection = await WireConnection.open(address, self._settings, self, suspects_sasl=suspects_sasl)
             except BaseException as error:
                 self.note_failure(address)
                 if isinstance(error, UnavailableError):

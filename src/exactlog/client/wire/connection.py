@@ -4,24 +4,30 @@ import asyncio
 import contextlib
 import os
 import socket
+import ssl
 import struct
+import time
+from functools import partial
 from typing import Final, Protocol, Self, TypeVar
 
 from exactlog import __version__
-from exactlog.client.ports import ClientSettings
+from exactlog.client.ports import AuthenticationError, ClientSettings
 from exactlog.client.tasks import stop_task
 from exactlog.client.wire.addresses import Address
 from exactlog.client.wire.broker_versions import BrokerVersions, served_versions
 from exactlog.client.wire.refusals import check
+from exactlog.client.wire.sasl import check_sasl_is_off, log_in
+from exactlog.client.wire.tls import tls_context, tls_rejection
 from exactlog.core.codec.message_codec import decode
 from exactlog.core.codec.message_schema import Message
 from exactlog.core.model.error_code import ErrorCode
-from exactlog.core.model.errors import DecodeError, InvariantError, UnavailableError
+from exactlog.core.model.errors import DecodeError, ExactlogError, InvariantError, UnavailableError
 from exactlog.core.model.limits import FRAME_BYTES_MAX
 from exactlog.core.protocol.api_keys import APIS, ApiKey
 from exactlog.core.protocol.framing import FRAME_SIZE, frame_request
 from exactlog.core.protocol.headers import RequestHeader, decode_response_header, response_header_version
 from exactlog.core.protocol.messages.api_versions import ApiVersionsRequest, ApiVersionsResponse
+from exactlog.core.security.client_properties import ClientProperties
 
 Response = TypeVar("Response", bound=Message)
 
@@ -29,6 +35,12 @@ _CORRELATION_ID: Final = struct.Struct(">i")
 _ERROR_CODE: Final = struct.Struct(">h")
 _CORRELATION_ID_MAX: Final = 2**31 - 1
 _API_VERSIONS_VERSION: Final = 4  # the first that lists features whose lowest level is 0 (KAFKA-17011)
+_SESSION_FRACTION: Final = 0.8  # of a SASL session's lifetime, after which the client authenticates again
+_FLUSH_POLL_S: Final = 0.002
+
+
+class HandshakeError(UnavailableError):
+    """The peer accepted the connection, but closed it or sent something unexpected before its first response."""
 
 
 class ConnectionOwner(Protocol):
@@ -62,6 +74,7 @@ class WireConnection:
     Attributes:
         address: the broker's address.
         versions: the API versions that the broker supports.
+        has_served: whether a request has received a response, apart from the handshake.
     """
 
     def __init__(
@@ -74,36 +87,110 @@ class WireConnection:
     ) -> None:
         self.address = address
         self.versions = BrokerVersions(str(address), {})
+        self.has_served = False
         self._settings = settings
+        self._client_id = settings.properties.get("client.id", settings.client_id)
         self._owner = owner
         self._reader = reader
         self._writer = writer
+        self._socket_transport = writer.transport  # with TLS, the transport below it
+        self._socket_error: OSError | None = None
+        self._renew_session_at: float | None = None
+        self._session_lock = asyncio.Lock()
         self._pending: dict[int, asyncio.Future[bytes]] = {}
         self._correlation_id = 0
         self._lost: str | None = None  # the reason, once it is lost
         self._receiving = asyncio.create_task(self._receive())
 
     @classmethod
-    async def open(cls, address: Address, settings: ClientSettings, owner: ConnectionOwner | None = None) -> Self:
-        """Connect and negotiate API versions. Raise `UnavailableError` if either fails or times out."""
+    async def open(
+        cls,
+        address: Address,
+        settings: ClientSettings,
+        owner: ConnectionOwner | None = None,
+        *,
+        suspects_sasl: bool = False,
+    ) -> Self:
+        """Connect, negotiate API versions and authenticate.
+
+        Args:
+            address: the broker's address.
+            settings: the timeouts and the security properties.
+            owner: the pool that the connection belongs to.
+            suspects_sasl: whether a client without SASL spends a request to check that the broker needs none.
+
+        Raises:
+            UnavailableError: the connection failed or timed out.
+            AuthenticationError: TLS or SASL failed in a way that a retry would repeat.
+            ConfigError: a certificate or key cannot be loaded.
+        """
+        properties = ClientProperties(settings.properties)
+        # The files are read for each connection, so that a long-lived client uses renewed certificates.
+        context = await asyncio.to_thread(tls_context, properties) if properties.protocol.has_tls else None
         timeout_ms = settings.connect_timeout_ms if owner is None else owner.cap_timeout(settings.connect_timeout_ms)
         try:
-            async with asyncio.timeout(timeout_ms / 1000):
-                reader, writer = await asyncio.open_connection(address.host, address.port)
-        except TimeoutError as error:
-            raise UnavailableError(f"{address}: no connection within {timeout_ms} ms") from error
-        except OSError as error:
-            raise UnavailableError(
-                f"{address}: {_reason(error)}",
-                hint="is a broker running there? `exactlog serve` starts one; --bootstrap names another",
-            ) from error
-        connection = cls(address, settings, reader, writer, owner)
+            connection = await cls._greet(address, settings, owner, context, timeout_ms)
+        except UnavailableError as error:
+            if rejection := tls_rejection(address, error.__cause__):
+                raise rejection from error.__cause__
+            if isinstance(error, HandshakeError):
+                await cls._check_tls_matches(address, settings, timeout_ms, has_tls=context is not None)
+            raise
         try:
-            await connection._negotiate(timeout_ms=min(timeout_ms, settings.request_timeout_ms))
+            if properties.protocol.has_sasl:
+                await cls._log_in(connection, timeout_ms)
+            elif suspects_sasl:
+                await check_sasl_is_off(partial(cls._call, connection, timeout_ms=timeout_ms), connection.versions)
         except BaseException:
             await connection.close()
             raise
         return connection
+
+    @classmethod
+    async def _greet(
+        cls,
+        address: Address,
+        settings: ClientSettings,
+        owner: ConnectionOwner | None,
+        context: ssl.SSLContext | None,
+        timeout_ms: int,
+    ) -> Self:
+        """Open the socket and negotiate API versions."""
+        reader, writer = await _open_socket(address, timeout_ms)
+        socket_transport = writer.transport
+        if context is not None:
+            await _start_tls(writer, address, context, timeout_ms)
+        connection = cls(address, settings, reader, writer, owner)
+        connection._socket_transport = socket_transport
+        try:
+            await connection._negotiate(timeout_ms=min(timeout_ms, settings.request_timeout_ms))
+        except BaseException as error:
+            await connection.close()
+            if isinstance(error, UnavailableError) and not isinstance(error.__cause__, TimeoutError):
+                # TLS 1.3 rejects a client's certificate only after the handshake, so the cause may be an alert.
+                raise HandshakeError(str(error)) from connection._socket_error
+            raise
+        return connection
+
+    @classmethod
+    async def _check_tls_matches(
+        cls, address: Address, settings: ClientSettings, timeout_ms: int, *, has_tls: bool
+    ) -> None:
+        """Raise `AuthenticationError` if the broker responds with TLS switched the other way.
+
+        A closed connection alone proves nothing, because a stopping broker or a proxy closes it too. The probe sends no
+        credentials, and its TLS context trusts nobody, so a TLS listener always fails its verification.
+        """
+        context = None if has_tls else ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)
+        try:
+            await (await cls._greet(address, settings, None, context, timeout_ms)).close()
+        except ExactlogError as error:
+            if isinstance(error.__cause__, ssl.SSLCertVerificationError):
+                hint = "Set security.protocol to SSL or SASL_SSL, and ssl.ca.location for a private authority."
+                raise AuthenticationError(f"{address}: the broker expects TLS", hint=hint) from None
+        else:
+            hint = "Use the port of a TLS listener, or set security.protocol to PLAINTEXT or SASL_PLAINTEXT."
+            raise AuthenticationError(f"{address}: the broker does not use TLS on this port", hint=hint) from None
 
     @property
     def is_closed(self) -> bool:
@@ -131,14 +218,24 @@ class WireConnection:
             UnavailableError: the connection was lost or the request timed out. The broker may have applied it.
             DecodeError: the response is malformed.
         """
+        if self._renew_session_at is not None:
+            await self._renew_session()
         frame = await self._exchange(request, version=version, timeout_ms=timeout_ms)
+        self.has_served = True
         return self._decode(response, frame, version=version)
 
     async def send_without_response(self, request: Message, *, version: int) -> None:
         """Send a Produce request with acks=0. Raise `UnavailableError` if the connection is lost."""
+        if self._renew_session_at is not None:
+            await self._renew_session()
         self._write(request, version=version)
-        self._writer.transport.set_write_buffer_limits(0)  # flush fully, so that a close cannot drop it
+        transport = self._writer.transport
+        if transport is self._socket_transport:
+            transport.set_write_buffer_limits(0)  # flush fully, so that a close cannot drop it
         await self._drain()
+        while self._socket_transport.get_write_buffer_size():  # asyncio's TLS cannot wait for the buffer below it
+            await asyncio.sleep(_FLUSH_POLL_S)
+            await self._drain()
 
     def give_up(self) -> None:
         """Close the socket without waiting. Pending requests fail with `UnavailableError`."""
@@ -153,6 +250,33 @@ class WireConnection:
             await self._writer.wait_closed()
 
     # -----------------------------------------------------------------------------------------------------------
+
+    async def _log_in(self, timeout_ms: int) -> None:
+        started = time.monotonic()
+        exchange = partial(self._call, timeout_ms=timeout_ms)
+        lifetime_ms = await log_in(exchange, self.versions, ClientProperties(self._settings.properties))
+        self._renew_session_at = started + _SESSION_FRACTION * lifetime_ms / 1000 if lifetime_ms > 0 else None
+
+    async def _renew_session(self) -> None:
+        """Authenticate again if the session is about to expire (KIP-368).
+
+        No request may be sent during the exchange. The lock is fair, so waiting requests keep their order. After a
+        failure the caller reconnects, and that login decides whether the failure is permanent.
+        """
+        async with self._session_lock:
+            if self._renew_session_at is None or time.monotonic() < self._renew_session_at:
+                return
+            try:
+                await self._log_in(self.request_timeout_ms)
+            except BaseException as error:
+                self._fail("the SASL session could not be renewed")
+                if isinstance(error, ExactlogError):
+                    raise self._lost_error() from error
+                raise
+
+    async def _call(self, request: Message, response: type[Response], *, version: int, timeout_ms: int) -> Response:
+        frame = await self._exchange(request, version=version, timeout_ms=timeout_ms)
+        return self._decode(response, frame, version=version)
 
     async def _negotiate(self, *, timeout_ms: int) -> None:
         """Request API versions. A broker that lacks our version lists its own in a version 0 response (KIP-511)."""
@@ -195,7 +319,7 @@ class WireConnection:
             api_key=request.api_key,
             api_version=version,
             correlation_id=self._correlation_id,
-            client_id=self._settings.client_id,
+            client_id=self._client_id,
         )
         self._writer.writelines(frame_request(header, request))
         return self._correlation_id
@@ -204,7 +328,7 @@ class WireConnection:
         try:
             await self._writer.drain()
         except OSError as error:
-            self._fail(_reason(error))
+            self._fail_with(error)
             raise self._lost_error() from error
 
     def _decode(self, response: type[Response], frame: bytes, *, version: int) -> Response:
@@ -234,9 +358,13 @@ class WireConnection:
         except asyncio.IncompleteReadError:
             self._fail("the broker closed the connection")
         except OSError as error:
-            self._fail(_reason(error))
+            self._fail_with(error)
         finally:
             self._fail("the receiving task has stopped")
+
+    def _fail_with(self, error: OSError) -> None:
+        self._socket_error = self._socket_error or error
+        self._fail(_reason(error))
 
     def _fail(self, reason: str, *, timed_out: bool = False) -> None:
         """Mark the connection as lost, and fail all pending requests."""
@@ -255,6 +383,33 @@ class WireConnection:
         return UnavailableError(f"{self.address}: connection lost: {self._lost}")
 
 
+async def _open_socket(address: Address, timeout_ms: int) -> tuple[asyncio.StreamReader, asyncio.StreamWriter]:
+    try:
+        async with asyncio.timeout(timeout_ms / 1000):
+            return await asyncio.open_connection(address.host, address.port)
+    except TimeoutError as error:
+        raise UnavailableError(f"{address}: no connection within {timeout_ms} ms") from error
+    except OSError as error:
+        raise UnavailableError(
+            f"{address}: {_reason(error)}",
+            hint="is a broker running there? `exactlog serve` starts one; --bootstrap names another",
+        ) from error
+
+
+async def _start_tls(writer: asyncio.StreamWriter, address: Address, context: ssl.SSLContext, timeout_ms: int) -> None:
+    try:
+        async with asyncio.timeout(timeout_ms / 1000):
+            await writer.start_tls(context, server_hostname=address.host)
+    except BaseException as error:
+        writer.transport.abort()
+        if isinstance(error, TimeoutError):
+            raise UnavailableError(f"{address}: no TLS handshake within {timeout_ms} ms") from error
+        if isinstance(error, OSError):
+            reason = _reason(error) or "the broker closed the connection"
+            raise HandshakeError(f"{address}: the TLS handshake failed: {reason}") from error
+        raise
+
+
 def _api_versions_request() -> ApiVersionsRequest:
     return ApiVersionsRequest(client_software_name="exactlog", client_software_version=__version__)
 
@@ -266,7 +421,7 @@ def _begins_with_unsupported_version(frame: bytes) -> bool:
 
 def _reason(error: OSError) -> str:
     """Return the operating system's error text, which asyncio replaces with its own."""
-    if error.errno is None or isinstance(error, socket.gaierror):
+    if error.errno is None or isinstance(error, socket.gaierror | ssl.SSLError):
         return error.strerror or str(error)
     return os.strerror(error.errno)
 

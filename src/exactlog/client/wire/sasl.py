@@ -1,0 +1,90 @@
+"""The client's side of SASL, on a connection that carries no other request meanwhile."""
+
+import asyncio
+import secrets
+from collections.abc import Mapping
+from typing import Protocol, TypeVar
+
+from exactlog.client.ports import AuthenticationError
+from exactlog.client.wire.broker_versions import BrokerVersions
+from exactlog.client.wire.refusals import check
+from exactlog.core.codec.message_schema import Message
+from exactlog.core.model.error_code import ErrorCode
+from exactlog.core.protocol.api_keys import ApiKey
+from exactlog.core.protocol.messages.sasl_authenticate import SaslAuthenticateRequest, SaslAuthenticateResponse
+from exactlog.core.protocol.messages.sasl_handshake import SaslHandshakeRequest, SaslHandshakeResponse
+from exactlog.core.security.credentials import SCRAM_MECHANISMS
+from exactlog.core.security.sasl import PLAIN, SaslError, ScramClient, plain_message
+
+Response = TypeVar("Response", bound=Message)
+
+
+class Exchange(Protocol):
+    """Sends a request and returns its response."""
+
+    async def __call__(self, request: Message, response: type[Response], *, version: int) -> Response: ...
+
+
+async def log_in(exchange: Exchange, versions: BrokerVersions, properties: Mapping[str, str]) -> int:
+    """Authenticate, and return the lifetime of the session in milliseconds, or 0 if it does not expire.
+
+    Raises:
+        AuthenticationError: the broker rejected the mechanism or the user, or could not prove its own identity.
+    """
+    mechanism, user, password = (properties[f"sasl.{name}"] for name in ("mechanism", "username", "password"))
+    await _choose(exchange, versions, mechanism)
+
+    async def send(message: bytes) -> SaslAuthenticateResponse:
+        request, version = SaslAuthenticateRequest(auth_bytes=message), versions.pick(ApiKey.SASL_AUTHENTICATE)
+        response = await exchange(request, SaslAuthenticateResponse, version=version)
+        if response.error_code == ErrorCode.SASL_AUTHENTICATION_FAILED:
+            raise AuthenticationError(
+                f"{versions.broker}: the broker rejected the user name or password of {user!r} ({mechanism})",
+                hint="Check sasl.username and sasl.password, and that the user has a password for this mechanism.",
+                kafka_error=ErrorCode.SASL_AUTHENTICATION_FAILED,
+            )
+        check(response.error_code, f"{versions.broker}: authenticate")
+        return response
+
+    if mechanism == PLAIN:
+        return (await send(plain_message(user, password))).session_lifetime_ms
+    scram = ScramClient(SCRAM_MECHANISMS[mechanism], user, password, nonce=secrets.token_hex(24))
+    try:
+        challenge = await send(scram.first())
+        proof = await send(await asyncio.to_thread(scram.final, challenge.auth_bytes))
+        scram.verify(proof.auth_bytes)
+    except SaslError as error:
+        raise AuthenticationError(f"{versions.broker}: {error}") from error
+    return proof.session_lifetime_ms
+
+
+async def check_sasl_is_off(exchange: Exchange, versions: BrokerVersions) -> None:
+    """Raise `AuthenticationError` if the listener uses SASL. Only such a listener lists its mechanisms."""
+    if not versions.serves(ApiKey.SASL_HANDSHAKE):
+        return
+    version = versions.pick(ApiKey.SASL_HANDSHAKE)
+    response = await exchange(SaslHandshakeRequest(), SaslHandshakeResponse, version=version)
+    if response.error_code == ErrorCode.UNSUPPORTED_SASL_MECHANISM and response.mechanisms:
+        raise AuthenticationError(
+            f"{versions.broker}: the broker expects SASL ({', '.join(response.mechanisms)})",
+            hint="Set security.protocol to SASL_SSL or SASL_PLAINTEXT, with sasl.mechanism, sasl.username and "
+            "sasl.password.",
+        )
+
+
+async def _choose(exchange: Exchange, versions: BrokerVersions, mechanism: str) -> None:
+    version = versions.pick(ApiKey.SASL_HANDSHAKE, at_least=1)
+    response = await exchange(SaslHandshakeRequest(mechanism=mechanism), SaslHandshakeResponse, version=version)
+    if response.error_code == ErrorCode.UNSUPPORTED_SASL_MECHANISM:
+        raise AuthenticationError(
+            f"{versions.broker}: the SASL mechanism {mechanism} is not enabled on the broker",
+            hint=f"Set sasl.mechanism. The broker offers {', '.join(response.mechanisms) or 'none'}.",
+            kafka_error=ErrorCode.UNSUPPORTED_SASL_MECHANISM,
+        )
+    if response.error_code == ErrorCode.ILLEGAL_SASL_STATE:
+        raise AuthenticationError(
+            f"{versions.broker}: the broker does not use SASL on this port",
+            hint="Use the port of a SASL listener, or set security.protocol to SSL or PLAINTEXT.",
+            kafka_error=ErrorCode.ILLEGAL_SASL_STATE,
+        )
+    check(response.error_code, f"{versions.broker}: choose a SASL mechanism")
