@@ -53,7 +53,7 @@ def read_member_file(filesystem: Filesystem, root: str) -> MemberFile | None:
         found = msgspec.json.decode(filesystem.read_file(path), type=MemberFile)
     except FileNotFoundError:
         return None
-    except msgspec.DecodeError as error:
+    except (msgspec.DecodeError, UnicodeDecodeError, RecursionError) as error:
         hint = "Empty the directory and run `exactlog cluster join --replace`."
         raise DamageError(f"{path} is corrupt: {error}", hint=hint) from error
     if found.format != _FORMAT_VERSION:

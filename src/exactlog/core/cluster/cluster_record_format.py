@@ -85,7 +85,7 @@ def decode_record(content: bytes) -> ClusterRecord:
     """
     try:
         record = msgspec.json.decode(content, type=ClusterRecord)
-    except msgspec.DecodeError as error:
+    except (msgspec.DecodeError, UnicodeDecodeError, RecursionError) as error:
         raise DecodeError(f"the cluster record is malformed: {error}") from error
     if not 1 <= record.format <= FORMAT_VERSION:
         raise DecodeError(

@@ -103,5 +103,5 @@ def decode_message(body: bytes, crc: int) -> LinkMessage:
         raise DecodeError("a message from another member does not match its CRC")
     try:
         return _MESSAGES.decode(body)
-    except msgspec.DecodeError as error:
+    except (msgspec.DecodeError, UnicodeDecodeError, RecursionError) as error:
         raise DecodeError(f"a message from another member is malformed: {error}") from error

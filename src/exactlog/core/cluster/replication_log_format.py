@@ -126,7 +126,7 @@ def decode_changes(payload: bytes) -> list[Change]:
     """
     try:
         changes: list[Change] = _CHANGES.decode(payload)
-    except msgspec.DecodeError as error:
+    except (msgspec.DecodeError, UnicodeDecodeError, RecursionError) as error:
         raise DecodeError(f"an entry is malformed: {error}") from error
     for change in changes:
         _check_path(change.path)

@@ -248,9 +248,24 @@ def _find_round(read: ReadBytes, size_bytes: int, position: int, sequence: int, 
     head_end = _HEAD_SIZE.size + _HEAD_SIZE.unpack_from(payload)[0]
     try:
         journaled = _decode_head(payload[_HEAD_SIZE.size : head_end])
-    except msgspec.MsgspecError as error:
+    except (msgspec.DecodeError, UnicodeDecodeError, RecursionError) as error:
         raise DamageError(
             f"record {sequence} at byte {position} has a valid checksum but an invalid descriptor: {error}"
         ) from error
+    if not _describes(journaled, size - head_end):
+        raise DamageError(
+            f"record {sequence} at byte {position} has a valid checksum, but its descriptor does not match its content"
+        )
     end = start + size
     return FoundRound(sequence, position, end + -end % ALIGNMENT, journaled, payload[head_end:])
+
+
+def _describes(journaled: JournaledRound, content_size: int) -> bool:
+    """Return whether the listed ranges are possible and fill the content exactly."""
+    pieces = [piece for partition in journaled.partitions for piece in partition.bytes]
+    commit_sizes = [commit.size for partition in journaled.partitions for commit in partition.commits]
+    return (
+        all(piece.position >= 0 and piece.size >= 0 for piece in pieces)
+        and min(commit_sizes, default=0) >= 0
+        and sum(piece.stored_size for piece in pieces) + sum(commit_sizes) == content_size
+    )

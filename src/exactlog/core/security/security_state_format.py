@@ -90,7 +90,7 @@ def decode_security_state(text: str) -> SecurityState:
     """Decode the state, or raise `DamageError`."""
     try:
         state = msgspec.json.decode(text, type=SecurityState)
-    except msgspec.DecodeError as error:
+    except (msgspec.DecodeError, UnicodeDecodeError, RecursionError) as error:
         hint = "restore catalog.db from a backup"
         raise DamageError(f"catalog: the users and ACLs are malformed: {error}", hint=hint) from error
     if state.format != _FORMAT_VERSION:

@@ -64,26 +64,28 @@ def expected_of(*rounds: Round, first: int = HEADER.first_sequence) -> list[tupl
 
 
 texts = st.text(max_size=40)
-runs = st.builds(
-    JournaledBytes,
-    segment=texts,
-    position=INT64,
-    size=INT64,
-    is_new=st.booleans(),
-    crc=st.none() | st.integers(0, 2**32 - 1),
+COUNT, SMALL = st.integers(0, 2**63 - 1), st.integers(0, 100)
+runs = st.builds(JournaledBytes, texts, COUNT, SMALL, st.booleans(), st.none()) | st.builds(
+    JournaledBytes, texts, COUNT, COUNT, st.booleans(), st.integers(0, 2**32 - 1)
 )
 partitions = st.builds(
     JournaledPartition,
     directory=texts,
     topic_id=texts,
     bytes=st.lists(runs, max_size=3).map(tuple),
-    commits=st.lists(st.builds(JournaledCommit, version=INT64, size=INT64), max_size=3).map(tuple),
+    commits=st.lists(st.builds(JournaledCommit, version=INT64, size=SMALL), max_size=3).map(tuple),
 )
-rounds = st.builds(
-    Round,
-    journaled=st.builds(JournaledRound, partitions=st.lists(partitions, max_size=3).map(tuple)),
-    content=st.lists(st.binary(max_size=100), max_size=4),
-)
+
+
+@st.composite
+def rounds_with_content(draw: st.DrawFn) -> Round:
+    listed = tuple(draw(st.lists(partitions, max_size=3)))
+    sizes = [piece.stored_size for each in listed for piece in each.bytes]
+    sizes += [commit.size for each in listed for commit in each.commits]
+    return Round(JournaledRound(listed), [draw(st.binary(min_size=size, max_size=size)) for size in sizes])
+
+
+rounds = rounds_with_content()
 headers = st.builds(
     FileHeader, number=st.integers(1, 2**63 - 1), first_sequence=st.integers(0, 2**62), salt=st.integers(0, 2**32 - 1)
 )
