@@ -112,13 +112,12 @@ class RegionReader(Generic[Payload]):
     async def _scanned(
         self, tables: Collection[int] | None, scan: _Scan
     ) -> AsyncGenerator[Iterator[WalEntry[Payload]], None]:
-        known = self._meta.tables
+        known, is_raw = self._meta.tables, type(cast("object", self._codec)) is BytesCodec
         due = {table: known[table].last_sequence for table in (known if tables is None else tables) if table in known}
         async with aclosing(
             self._live_entries(self._meta.safe_delete_offset, scan.end, due=due, live=scan.live)
         ) as parts:
             async for entries in parts:
-                is_raw = type(self._codec) is BytesCodec
                 yield cast("Iterator[WalEntry[Payload]]", entries) if is_raw else map(self._decoded, entries)
 
     async def _live_entries(

@@ -4,6 +4,7 @@ Usage: python -m tests.conformance.eventsourcing.dying_follower LAST STEP
 
 It resumes after the last recorded position and continues to LAST. Each position adds one event to each of three
 aggregates. While recording LAST, it kills itself at STEP: `before_produce_K`, `before_commit` or `after_commit`.
+An embedded log appends directly, which counts as the one produce.
 """
 
 import os
@@ -13,6 +14,7 @@ import sys
 from eventsourcing.persistence import InfrastructureFactory, StoredEvent, Tracking
 
 from exactlog.client.wire.transactional_producer import WireTransactionalProducer
+from exactlog.node.direct_log import DirectAppend, DirectLog
 
 AGGREGATES = ("a", "b", "c")
 
@@ -27,6 +29,7 @@ def events_of(position):
 
 def die_at(step):
     produce, commit = WireTransactionalProducer.produce, WireTransactionalProducer.commit
+    append, wait = DirectLog.append, DirectAppend.wait
     produced = 0
 
     async def counted_produce(self, *args, **kwargs):
@@ -43,6 +46,18 @@ def die_at(step):
         if step == "after_commit":
             die()
 
+    def counted_append(self, *args):
+        if step == "before_produce_0":
+            die()
+        return append(self, *args)
+
+    async def counted_wait(self):
+        if step == "before_commit":
+            die()
+        assert await wait(self)
+        die()
+
+    DirectLog.append, DirectAppend.wait = counted_append, counted_wait
     WireTransactionalProducer.produce = counted_produce
     WireTransactionalProducer.commit = counted_commit
 
