@@ -1,10 +1,12 @@
 """One request cannot cause unbounded work. The cases come from the API table, so they include every new API."""
 
 import pytest
+from msgspec.structs import replace
 
 from bench.worst_requests import NAME, build, entries_of, shapes
-from exactlog.broker import dispatch
+from exactlog.broker import dispatch, request_limits
 from exactlog.broker.api_table import API_TABLE
+from exactlog.broker.apis import produce
 from exactlog.core.codec.compression import Compression
 from exactlog.core.codec.message_codec import decoder, encode_bytes
 from exactlog.core.codec.message_schema import is_flexible
@@ -14,12 +16,21 @@ from exactlog.core.model.errors import DecodeError, RequestLimitError
 from exactlog.core.model.limits import HEADER_TAGGED_FIELDS_MAX, RESOURCE_MENTIONS_MAX
 from exactlog.core.protocol.api_keys import APIS
 from exactlog.core.protocol.headers import RequestHeader, decode_request_header, encode_request_header
+from exactlog.core.protocol.messages.describe_configs import DescribeConfigsRequest, DescribeConfigsResource
 from exactlog.core.protocol.messages.describe_groups import DescribeGroupsRequest
+from exactlog.core.protocol.messages.init_producer_id import InitProducerIdRequest
+from exactlog.core.protocol.messages.list_offsets import ListOffsetsPartition, ListOffsetsRequest, ListOffsetsTopic
 from exactlog.core.protocol.messages.metadata import MetadataRequest, MetadataRequestTopic
 from exactlog.core.protocol.messages.offset_commit import (
     OffsetCommitRequest,
     OffsetCommitRequestPartition,
     OffsetCommitRequestTopic,
+)
+from exactlog.core.protocol.messages.offset_fetch import (
+    OffsetFetchRequest,
+    OffsetFetchRequestGroup,
+    OffsetFetchRequestTopic,
+    OffsetFetchRequestTopics,
 )
 from exactlog.core.protocol.messages.produce import PartitionProduceData, ProduceRequest, TopicProduceData
 from exactlog.core.record.batch_builder import NewRecord, build_batch
@@ -28,7 +39,7 @@ from exactlog.core.record.record_format import SLICE_BYTES
 from exactlog.core.record.record_validation import RecordRules, RequestBudget, validate_in_steps, validate_quickly
 from exactlog.testing import Broker
 from tests.support.broker_fixtures import NO_RETENTION
-from tests.support.raw_client import BY_NAME, ConnectionClosed, RawClient, batch_of, encode_request, frame
+from tests.support.raw_client import BY_NAME, ConnectionClosed, RawClient, batch_of, encode_request, frame, sequenced
 
 ENTRIES = 200
 """The limit of this module's broker. It keeps the requests small."""
@@ -42,6 +53,7 @@ def limited():
     """A broker with a low limit on entries. Its topic and group `NAME` have large descriptions."""
     with pytest.MonkeyPatch.context() as patch, Broker(config={"in.memory": True, **NO_RETENTION}) as broker:
         patch.setattr(dispatch, "REQUEST_ENTRIES_MAX", ENTRIES)
+        patch.setattr(dispatch, "entries_for_all_resources", lambda *_: 0)
         yield broker
 
 
@@ -116,11 +128,79 @@ def test_tagged_fields_of_the_request_header_are_limited():
         decode_request_header(header + unknown_tags(HEADER_TAGGED_FIELDS_MAX + 1))
 
 
-def test_resource_may_be_described_a_few_times_in_one_request(large):
+def test_resource_that_is_named_many_times_is_described_four_times(large):
     raw, _ = large
+    configs = (DescribeConfigsResource(resource_type=2, resource_name=NAME),) * 40
+    offsets = (OffsetFetchRequestTopic(name=NAME, partition_indexes=(0,) * 5 + (1,)),)
 
-    assert len(raw.ask(DescribeGroupsRequest(groups=(NAME,) * RESOURCE_MENTIONS_MAX), 5).groups) == 4
-    assert response_size(raw, DescribeGroupsRequest(groups=(NAME,) * (RESOURCE_MENTIONS_MAX + 1)), 5) is None
+    groups = raw.ask(DescribeGroupsRequest(groups=(NAME,) * 5 + ("other",)), 5).groups
+    results = raw.ask(DescribeConfigsRequest(resources=configs), 4).results
+    (topic,) = raw.ask(OffsetFetchRequest(group_id=NAME, topics=offsets), 7).topics
+
+    assert [group.group_id for group in groups] == [NAME] * 4 + ["other"]
+    assert [(result.resource_name, result.error_code) for result in results] == [(NAME, 0)] * 4
+    assert [part.partition_index for part in topic.partitions] == [0, 0, 0, 0, 1]
+
+
+def test_limit_on_entries_grows_with_the_brokers_partitions(monkeypatch):
+    monkeypatch.setattr(dispatch, "REQUEST_ENTRIES_MAX", 10)
+    monkeypatch.setattr(dispatch, "entries_for_all_resources", request_limits.entries_for_all_resources)
+    with Broker(config={"in.memory": True}) as broker, RawClient(broker.port) as raw:
+        raw.create_topic(NAME, partitions=20)
+        parts = tuple(ListOffsetsPartition(partition_index=index, timestamp=-1) for index in range(60))
+        every, too_many = (
+            ListOffsetsRequest(replica_id=-1, topics=(ListOffsetsTopic(name=NAME, partitions=each),))
+            for each in (parts[:20], parts)
+        )
+        topics = (OffsetFetchRequestTopics(name=NAME, partition_indexes=tuple(range(20))),)
+        groups = tuple(OffsetFetchRequestGroup(group_id=str(number), topics=topics) for number in range(25))
+
+        assert [part.offset for part in raw.ask(every, 7).topics[0].partitions] == [0] * 20
+        assert response_size(raw, too_many, 7) is None
+        with RawClient(broker.port) as user_interface:
+            fetched = user_interface.ask(OffsetFetchRequest(groups=groups), 8).groups
+
+    assert [(group.group_id, group.error_code, len(group.topics[0].partitions)) for group in fetched] == [
+        (str(number), 0, 20) for number in range(25)
+    ]
+
+
+@pytest.mark.parametrize("acks", [0, -1])
+@pytest.mark.parametrize("is_transactional", [False, True])
+def test_produce_in_parts_keeps_the_order_of_batches_results_and_requests(limited, monkeypatch, acks, is_transactional):
+    monkeypatch.setattr(produce, "BATCHES_PER_PART_MAX", 2)
+    with RawClient(limited.port) as raw:
+        one, two = raw.create_topic(partitions=3), raw.create_topic(partitions=2)
+        transactional_id = one.name if is_transactional else None
+        init = raw.ask(InitProducerIdRequest(transactional_id=transactional_id, transaction_timeout_ms=60_000), 4)
+
+        def request(*topics):
+            def data(index, sequence):
+                fields = {"epoch": init.producer_epoch, "is_transactional": is_transactional}
+                return PartitionProduceData(index=index, records=sequenced(init.producer_id, sequence, b"v", **fields))
+
+            topic_data = tuple(
+                TopicProduceData(name=topic.name, partition_data=tuple(data(*each) for each in batches))
+                for topic, batches in topics
+            )
+            return ProduceRequest(transactional_id=transactional_id, acks=acks, topic_data=topic_data), 12
+
+        first = request((one, [(0, 0), (1, 0), (2, 0)]), (two, [(1, 0), (0, 0), (1, 1), (1, 2)]))
+        raw.send(*first, is_answered=acks != 0)
+        raw.send(replace(request((two, [(1, 3)]))[0], acks=-1), 12)
+
+        def results():
+            return [
+                (topic.name, [(part.index, part.error_code, part.base_offset) for part in topic.partition_responses])
+                for topic in raw.receive().responses
+            ]
+
+        if acks:
+            assert results() == [
+                (one.name, [(0, 0, 0), (1, 0, 0), (2, 0, 0)]),
+                (two.name, [(1, 0, 0), (0, 0, 0), (1, 0, 1), (1, 0, 2)]),
+            ]
+        assert results() == [(two.name, [(1, 0, 3)])]
 
 
 def test_topic_id_with_different_names_is_described_once(large):

@@ -7,6 +7,7 @@ unknown version of ApiVersions, which gets a response so that the client can pic
 import asyncio
 import logging
 from collections.abc import Callable, Coroutine, Mapping, Sequence
+from contextlib import suppress
 from time import perf_counter
 
 from msgspec import Struct
@@ -16,7 +17,7 @@ from exactlog.broker.apis.api_versions import unsupported_version_response
 from exactlog.broker.faults.response_faults import AnswerFaults, Call
 from exactlog.broker.rejection_log import log_rejection
 from exactlog.broker.request_context import RequestContext, ResponseFormat, ResponseSlot, abandon_requests, context_of
-from exactlog.broker.request_limits import Mentions, check_mentions, mentions_of
+from exactlog.broker.request_limits import MentionLimit, entries_for_all_resources, mention_limit_of
 from exactlog.broker.services import BrokerServices
 from exactlog.core.codec.message_codec import decoder, encode, encoder
 from exactlog.core.codec.message_schema import Message, holds_records
@@ -56,26 +57,37 @@ def request_latency(metrics: Registry, api_name: str) -> Histogram:
 class _Route(Struct, frozen=True):
     """The decoder, handler and response format of one API version."""
 
-    decode: Callable[[Buffer, int], tuple[Message, int]]
+    decode: Callable[..., tuple[Message, int]]
     handler: Handler
     response_format: ResponseFormat
     requests: Counter
     has_records: bool
-    mentions: Mentions | None
+    limit_mentions: MentionLimit | None
     latency: Histogram | None
     """None without HTTP. Nothing would export it then, and timing slows every request."""
 
-    def read(self, frame: bytearray, offset: int) -> Message:
+    def read(self, frame: bytearray, offset: int, broker: BrokerServices) -> Message:
         """Decode a request's body. Raise `RequestLimitError` if it exceeds a limit."""
         if not self.has_records and len(frame) > REQUEST_WITHOUT_RECORDS_BYTES_MAX:
             limit = REQUEST_WITHOUT_RECORDS_BYTES_MAX
             raise RequestLimitError(
                 f"it has {len(frame)} bytes, and the limit for a request without records is {limit}"
             )
-        request, _ = self.decode(frame, offset)
-        if self.mentions is not None and (not self.has_records or len(frame) > _FEW_BATCHES_BYTES):
-            check_mentions(self.mentions(request))
+        request: Message
+        try:
+            request, _ = self.decode(frame, offset)
+        except RequestLimitError:  # counting the broker's resources is too slow for every request
+            request = self._decode_many_entries(frame, offset, broker)
+        if self.limit_mentions is not None and (not self.has_records or len(frame) > _FEW_BATCHES_BYTES):
+            return self.limit_mentions(request)
         return request
+
+    def _decode_many_entries(self, frame: bytearray, offset: int, broker: BrokerServices) -> Message:
+        limit = entries_for_all_resources(int.from_bytes(frame[:2]), broker)
+        if limit > REQUEST_ENTRIES_MAX:
+            with suppress(RequestLimitError):
+                return self.decode(frame, offset, limit)[0]
+        raise RequestLimitError(f"it has more than {max(limit, REQUEST_ENTRIES_MAX)} array entries and tagged fields")
 
 
 class _TimedSlot(Struct):
@@ -135,7 +147,7 @@ class Dispatcher:
                 head = encode_response_header(header.correlation_id, header_version=0)
                 reply.send([head, *encode(unsupported_version_response(ADVERTISED_VERSIONS), 0)])
                 return
-            request = route.read(frame, body)
+            request = route.read(frame, body, self._broker)
         except RequestLimitError as error:
             log_rejection(APIS[int.from_bytes(frame[:2])].name, "connection closed", f"{connection.peer}: {error}")
             connection.close("malformed-request")
@@ -196,7 +208,7 @@ class Dispatcher:
             ),
             self._broker.metrics.counter("exactlog_requests_total", "Requests by API.", labels={"api": api.name}),
             holds_records(request),
-            mentions_of(api.key),
+            mention_limit_of(api.key),
             request_latency(self._broker.metrics, api.name) if self._broker.config.has_http else None,
         )
         self._routes[header.api_key, header.api_version] = route

@@ -8,7 +8,7 @@ an assigned topic), GROUP_ID_NOT_FOUND (also for a classic group), UNSUPPORTED_V
 NOT_COORDINATOR, COORDINATOR_NOT_AVAILABLE, COORDINATOR_LOAD_IN_PROGRESS.
 """
 
-from collections.abc import Iterable, Mapping, Sequence
+from collections.abc import Iterable, Mapping
 from typing import Final
 from uuid import UUID
 
@@ -16,7 +16,8 @@ from msgspec import Struct
 
 from exactlog.broker.coordinator.groups import Runner
 from exactlog.broker.handling.authorized_operations import NOT_ASKED, authorized_operations
-from exactlog.broker.handling.coordinator_requests import OutcomeCollector, read_latest
+from exactlog.broker.handling.coordinator_requests import FutureWaiter, read_latest
+from exactlog.broker.handling.turns import in_turns
 from exactlog.broker.request_context import RequestContext
 from exactlog.core.group.requests import ConsumerDescription, ConsumerGroupDescription
 from exactlog.core.model.authorization import Operation, ResourceType
@@ -40,16 +41,16 @@ class _Found(Struct, frozen=True):
     group: ConsumerGroupDescription | None
 
 
-async def handle(request: ConsumerGroupDescribeRequest, context: RequestContext) -> None:
-    group_ids = tuple(dict.fromkeys(request.group_ids))
-
-    def respond(outcomes: Sequence[Struct | ErrorCode]) -> ConsumerGroupDescribeResponse:
-        found = zip(group_ids, outcomes, strict=True)
-        return ConsumerGroupDescribeResponse(groups=tuple(_describe(*each, request, context) for each in found))
-
-    groups = context.broker.groups
-    for group_id, slot in zip(group_ids, OutcomeCollector(len(group_ids), context, respond).slots, strict=True):
-        _read(_precheck(group_id, context) or groups.find(group_id) or await groups.load(group_id), group_id, slot)
+async def handle(request: ConsumerGroupDescribeRequest, context: RequestContext) -> ConsumerGroupDescribeResponse:
+    groups, waiters = context.broker.groups, {}
+    async for group_id in in_turns(dict.fromkeys(request.group_ids)):
+        waiter = waiters[group_id] = FutureWaiter()
+        _read(_precheck(group_id, context) or groups.find(group_id) or await groups.load(group_id), group_id, waiter)
+    described = [
+        _describe(group_id, await waiter.outcome, request, context)
+        async for group_id, waiter in in_turns(waiters.items())
+    ]
+    return ConsumerGroupDescribeResponse(groups=tuple(described))
 
 
 def _precheck(group_id: str, context: RequestContext) -> ErrorCode | None:

@@ -9,13 +9,14 @@ Errors: GROUP_AUTHORIZATION_FAILED, TOPIC_AUTHORIZATION_FAILED, UNKNOWN_TOPIC_ID
 STALE_MEMBER_EPOCH (KIP-848), NOT_COORDINATOR, COORDINATOR_NOT_AVAILABLE, COORDINATOR_LOAD_IN_PROGRESS.
 """
 
-from collections.abc import Iterable, Mapping, Sequence
+from collections.abc import Coroutine, Mapping, Sequence
 from collections.abc import Set as AbstractSet
 
 from msgspec import Struct
 
 from exactlog.broker.coordinator.groups import Runner
-from exactlog.broker.handling.coordinator_requests import Later, OutcomeCollector, read_when_committed
+from exactlog.broker.handling.coordinator_requests import FutureWaiter, Later, RequestWaiter, read_when_committed
+from exactlog.broker.handling.turns import in_turns
 from exactlog.broker.request_context import RequestContext
 from exactlog.core.codec.message_schema import Message
 from exactlog.core.group.requests import CommittedOffset, ErrorAnswer
@@ -56,22 +57,38 @@ class _Found(Struct, frozen=True):
         return self.offsets.get(key, _NOTHING), ErrorCode.NONE
 
 
-def handle(request: OffsetFetchRequest, context: RequestContext) -> Later:
+def handle(request: OffsetFetchRequest, context: RequestContext) -> Later | Coroutine[None, None, Message]:
     groups, only_stable = _groups_of(request, context), request.require_stable
+    if len(groups) != 1:
+        return _handle_in_turns(groups, context, only_stable=only_stable)
+    (group,) = groups
 
-    def respond(outcomes: Sequence[Struct | ErrorCode]) -> Message:
-        described = [_describe(group, outcome, context) for group, outcome in zip(groups, outcomes, strict=True)]
+    def respond(outcome: Struct | ErrorCode) -> Message:
+        described = _describe(group, outcome, context)
         if context.api_version >= SEVERAL_GROUPS_SINCE:
-            return OffsetFetchResponse(groups=tuple(described))
-        return _for_one_group(described[0], context)
+            return OffsetFetchResponse(groups=(described,))
+        return _for_one_group(described, context)
 
-    slots = OutcomeCollector(len(groups), context, respond).slots
-    late = [
-        (group, slot)
-        for group, slot in zip(groups, slots, strict=True)
-        if not _read(context.broker.groups.find(group.group_id), group, slot, context, only_stable=only_stable)
+    waiter = RequestWaiter(context, respond, respond)
+    if _read(context.broker.groups.find(group.group_id), group, waiter, context, only_stable=only_stable):
+        return None
+    return _read_when_loaded(group, waiter, context, only_stable=only_stable)
+
+
+async def _handle_in_turns(
+    groups: Sequence[OffsetFetchRequestGroup], context: RequestContext, *, only_stable: bool
+) -> Message:
+    """Serve other connections after each group, because each may have thousands of partitions."""
+    waiters = []
+    async for group in in_turns(groups):
+        waiters.append(waiter := FutureWaiter())
+        if not _read(context.broker.groups.find(group.group_id), group, waiter, context, only_stable=only_stable):
+            await _read_when_loaded(group, waiter, context, only_stable=only_stable)
+    described = [
+        _describe(group, await waiter.outcome, context)
+        async for group, waiter in in_turns(zip(groups, waiters, strict=True), 1)
     ]
-    return _read_when_loaded(late, context, only_stable=only_stable) if late else None
+    return OffsetFetchResponse(groups=tuple(described))
 
 
 def _groups_of(request: OffsetFetchRequest, context: RequestContext) -> Sequence[OffsetFetchRequestGroup]:
@@ -116,11 +133,9 @@ def _read(
 
 
 async def _read_when_loaded(
-    late: Iterable[tuple[OffsetFetchRequestGroup, Waiter]], context: RequestContext, *, only_stable: bool
+    group: OffsetFetchRequestGroup, waiter: Waiter, context: RequestContext, *, only_stable: bool
 ) -> None:
-    for group, waiter in late:
-        runner = await context.broker.groups.load(group.group_id)
-        _read(runner, group, waiter, context, only_stable=only_stable)
+    _read(await context.broker.groups.load(group.group_id), group, waiter, context, only_stable=only_stable)
 
 
 def _describe(

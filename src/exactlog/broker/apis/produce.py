@@ -17,12 +17,15 @@ Versions: 0 to 2 are advertised but rejected (KAFKA-18659); 8 error messages; 9 
 write adds its partition to the transaction (KIP-890); 13 topic ids (KIP-516).
 """
 
+import asyncio
 import logging
-from collections.abc import Coroutine, Sequence
+from collections.abc import Callable, Coroutine, Sequence
 from contextlib import suppress
+from functools import partial
 from typing import Final, assert_never
 
 from msgspec import Struct
+from msgspec.structs import replace
 
 from exactlog.broker.handling.transactional_produce import (
     check_transactional_request,
@@ -72,6 +75,8 @@ _rejections = RateLimitedLog(_logger, logging.WARNING)
 TOPIC_IDS_SINCE = 13
 ZSTD_SINCE = 7
 LEGAL_ACKS = (-1, 0, 1)
+BATCHES_PER_PART_MAX = 1_000
+"""The batches that are checked and appended without serving other connections in between."""
 ERRORS_WITH_LOG_START = frozenset(
     {
         ErrorCode.INVALID_PRODUCER_EPOCH,
@@ -112,27 +117,55 @@ def handle(request: ProduceRequest, context: RequestContext) -> Coroutine[None, 
         if refusal is not None:
             produce.refuse(refusal)
             return None
+    if sum([len(data.partition_data) for data in request.topic_data]) > BATCHES_PER_PART_MAX:
+        return _handle_in_parts(request, context)
     writes, closed = produce.check()
     if closed or produce.unchecked:
-        return _handle_slowly(produce, closed)
+        return _handle_slowly(produce, closed, RequestBudget(quick_bytes=0))
     produce.append(writes)
     return None
 
 
-async def _handle_slowly(produce: "_PendingProduce", closed: list[TopicPartition]) -> None:
+async def _handle_in_parts(request: ProduceRequest, context: RequestContext) -> None:
+    """Handle a request with very many batches as several consecutive requests, which share one response."""
+    batches = [(data, part) for data in request.topic_data for part in data.partition_data]
+    starts = range(0, len(batches), BATCHES_PER_PART_MAX)
+    finished: dict[int, Sequence[PartitionProduceResponse]] = {}
+
+    def finish(start: int, results: Sequence[PartitionProduceResponse]) -> None:
+        finished[start] = results
+        if len(finished) == len(starts):
+            _respond(request, context, [result for at in starts for result in finished[at]])
+
+    budget = RequestBudget(quick_bytes=0)
+    for start in starts:
+        await asyncio.sleep(0.001)  # unlike sleep(0), this resumes only after the loop has read the sockets
+        chosen = batches[start : start + BATCHES_PER_PART_MAX]
+        part = replace(request, topic_data=tuple(replace(data, partition_data=(each,)) for data, each in chosen))
+        produce = _PendingProduce(part, context, context.broker.clock.now_ms(), budget, then=partial(finish, start))
+        writes, closed = produce.check()
+        if closed or produce.unchecked:
+            await _handle_slowly(produce, closed, budget)
+        else:
+            produce.append(writes)
+
+
+async def _handle_slowly(produce: "_PendingProduce", closed: list[TopicPartition], budget: RequestBudget) -> None:
     """Open the closed partitions and validate the long batches, then append the request.
 
     The request is checked again after each wait, because topics may have changed. The connection delivers no other
     request meanwhile, so a producer's batches stay in order.
     """
-    broker, budget = produce.context.broker, RequestBudget(quick_bytes=0)
+    broker = produce.context.broker
     if closed:
         await open_partitions(broker.topics, closed)
     verdicts: dict[int, RecordsVerdict] = {}
     while True:
         for result_index, batch, header, rules in produce.unchecked:
             verdicts[result_index] = await broker.long_work.run(validate_in_steps(batch, header, rules, budget))
-        produce = _PendingProduce(produce.request, produce.context, broker.clock.now_ms(), budget, verdicts)
+        produce = _PendingProduce(
+            produce.request, produce.context, broker.clock.now_ms(), budget, verdicts, produce.then
+        )
         writes, _ = produce.check()
         if not produce.unchecked:
             produce.append(writes)
@@ -147,6 +180,7 @@ class _PendingProduce(Struct, eq=False):
     Attributes:
         now_ms: the time of validation, or 0 if queued appends must read the clock again.
         verdicts: the results of `validate_in_steps`, by result index.
+        then: for a part of a request, receives the results instead of the client.
         unchecked: the arguments for `validate_in_steps` of each batch that `check` found too long.
         may_add: see `Writer`.
         queued: the number of transactional batches that are neither appended nor rejected yet.
@@ -157,6 +191,7 @@ class _PendingProduce(Struct, eq=False):
     now_ms: TimestampMs
     budget: RequestBudget
     verdicts: dict[int, RecordsVerdict] | None = None
+    then: Callable[[Sequence[PartitionProduceResponse]], None] | None = None
     unchecked: list[tuple[int, Buffer, BatchHeader, RecordRules]] = []
     may_add: bool = False
     queued: int = 0
@@ -330,7 +365,7 @@ class _PendingProduce(Struct, eq=False):
         elif self._has_error:
             self.context.close(_ACKS_0_FAILED)  # With acks=0, this is the only way to signal an error.
         elif not self.queued:  # With queued batches the request stays in flight, which limits further reads.
-            self.context.skip()
+            self._send()
 
     def set_result(self, write: "_PartitionAppend", result: PartitionProduceResponse) -> None:
         """Record one partition's result."""
@@ -363,20 +398,27 @@ class _PendingProduce(Struct, eq=False):
         if self._deferred_bytes and not self.queued:
             self.context.release_deferred(self._deferred_bytes)
             if self.request.acks == 0 and not self._has_error:
-                self.context.skip()
+                self._send()
 
     def _send(self) -> None:
-        results, start = self._results, 0
-        topics = []
-        for data in self.request.topic_data:
-            if data.partition_data:
-                stop = start + len(data.partition_data)
-                of_topic = tuple(results[start:stop])
-                topics.append(
-                    TopicProduceResponse(name=data.name, topic_id=data.topic_id, partition_responses=of_topic)
-                )
-                start = stop
-        self.context.answer(ProduceResponse(responses=tuple(topics)))
+        if self.then is None:
+            _respond(self.request, self.context, self._results)
+        else:
+            self.then(self._results)
+
+
+def _respond(request: ProduceRequest, context: RequestContext, results: Sequence[PartitionProduceResponse]) -> None:
+    if request.acks == 0:
+        context.skip()
+        return
+    topics, start = [], 0
+    for data in request.topic_data:
+        if data.partition_data:
+            stop = start + len(data.partition_data)
+            of_topic = tuple(results[start:stop])
+            topics.append(TopicProduceResponse(name=data.name, topic_id=data.topic_id, partition_responses=of_topic))
+            start = stop
+    context.answer(ProduceResponse(responses=tuple(topics)))
 
 
 class _PartitionAppend(Struct, eq=False):

@@ -15,6 +15,7 @@ from collections.abc import Sequence
 from msgspec import Struct
 
 from exactlog.broker.handling.coordinator_requests import OutcomeCollector
+from exactlog.broker.handling.turns import CHEAP_ENTRIES_PER_TURN, in_turns
 from exactlog.broker.request_context import RequestContext
 from exactlog.core.model.authorization import CLUSTER_NAME, Operation, ResourceType
 from exactlog.core.model.decisions import ProducerIdentity
@@ -31,7 +32,7 @@ from exactlog.core.record.control_record_format import TransactionMarker
 
 
 async def handle(request: WriteTxnMarkersRequest, context: RequestContext) -> WriteTxnMarkersResponse | None:
-    """Append all markers in one event loop iteration, and respond when they are committed."""
+    """Append the markers, and respond when they are committed."""
     targets = [
         (marker, TopicPartition(topic.name, index))
         for marker in request.markers
@@ -41,9 +42,9 @@ async def handle(request: WriteTxnMarkersRequest, context: RequestContext) -> Wr
     if not _may_write(context):
         return _respond(request, [ErrorCode.CLUSTER_AUTHORIZATION_FAILED] * len(targets))
     writer = context.broker.transactions.markers
-    await writer.make_ready([partition for _, partition in targets])
+    await writer.make_ready(list(dict.fromkeys(partition for _, partition in targets)))
     slots = OutcomeCollector(len(targets), context, lambda outcomes: _respond(request, outcomes)).slots
-    for (marker, partition), slot in zip(targets, slots, strict=True):
+    async for (marker, partition), slot in in_turns(zip(targets, slots, strict=True), CHEAP_ENTRIES_PER_TURN):
         if marker.producer_id < 0 or marker.producer_epoch < 0:
             slot.fail(ErrorCode.INVALID_REQUEST)
             continue

@@ -65,7 +65,7 @@ class GroupCoordinator(Shards[GroupShard]):
         self._expiry_interval_ms = config.offsets_retention_check_interval_ms
         self._tasks: set[asyncio.Task[None]] = set()
         topics.when_deleted(self._on_any_topic_deleted)
-        metrics.gauge("exactlog_groups", "Consumer groups that are loaded.", read=self._count_groups)
+        metrics.gauge("exactlog_groups", "Consumer groups that are loaded.", read=self.count_groups)
 
     def force_rebalance(self, group_id: str) -> bool:
         """Rebalance a group now, as if a member had joined. Return False if the group is not loaded."""
@@ -104,7 +104,8 @@ class GroupCoordinator(Shards[GroupShard]):
         for runner in loaded.runners:
             runner.decide(lambda shard, now_ms: shard.delete_topic(topic, topic_id=topic_id, now_ms=now_ms))
 
-    def _count_groups(self) -> int:
+    def count_groups(self) -> int:
+        """Count the groups of all loaded shards."""
         return sum(runner.machine.group_count for runner in self.runners())
 
 

@@ -1,5 +1,6 @@
 """Helpers that submit a request to a coordinator shard and turn its result into a response."""
 
+import asyncio
 from collections.abc import Callable, Coroutine, Sequence
 from typing import Any, TypeAlias
 
@@ -94,6 +95,20 @@ class OutcomeCollector:
         self._missing -= 1
         if not self._missing:
             self._context.finish(lambda: self._context.answer(self._respond(self._outcomes)))
+
+
+class FutureWaiter:
+    """An outcome that an asynchronous handler awaits, so that it can build a long response in turns."""
+
+    def __init__(self) -> None:
+        self.outcome: asyncio.Future[Struct | ErrorCode] = asyncio.get_running_loop().create_future()
+
+    def answer(self, outcome: Struct | ErrorCode) -> None:
+        if not self.outcome.done():  # shutdown may have cancelled the handler
+            self.outcome.set_result(outcome)
+
+    def fail(self, error_code: ErrorCode) -> None:
+        self.answer(error_code)
 
 
 def read_latest(runner: Runner, read: Callable[[GroupShard], Struct], waiter: Waiter) -> None:

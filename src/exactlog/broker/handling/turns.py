@@ -7,11 +7,13 @@ from typing import Final, TypeVar
 T = TypeVar("T")
 
 ENTRIES_PER_TURN: Final = 16
+CHEAP_ENTRIES_PER_TURN: Final = 1_000
+"""For entries that take about 10 microseconds each."""
 
 
-async def in_turns(entries: Iterable[T]) -> AsyncIterator[T]:
+async def in_turns(entries: Iterable[T], per_turn: int = ENTRIES_PER_TURN) -> AsyncIterator[T]:
     """Yield the entries, and return to the event loop after every few."""
     for number, entry in enumerate(entries, 1):
         yield entry
-        if number % ENTRIES_PER_TURN == 0:
+        if number % per_turn == 0:
             await asyncio.sleep(0)

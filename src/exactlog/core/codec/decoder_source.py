@@ -57,6 +57,7 @@ def write_decoder(
         version: the API version.
         from_view: whether the buffer is a memoryview, whose slices must be copied before they are decoded as text.
         entries_max: the array entries and tagged fields that a message may have in total, or None for no limit.
+            A third argument of `decode` overrides the number.
     """
     writer = _DecoderWriter(message, version, from_view=from_view, entries_max=entries_max)
     writer.write(message)
@@ -94,14 +95,13 @@ class _DecoderWriter(SourceWriter):
 
     def write(self, message: type[Message]) -> None:
         self.constant("_StructError", struct.error)
-        with self.block("def decode(buffer, offset=0):"):
+        limit = "" if self._entries_max is None else f", entries={self._entries_max}"
+        with self.block(f"def decode(buffer, offset=0{limit}):"):
             if not self._from_view:
                 with self.block("if type(buffer) is memoryview:"):
-                    self.line("return _decode_view(buffer, offset)")
+                    self.line(f"return _decode_view(buffer, offset{limit and ', entries'})")
             with self.block("try:"):
                 self.line("limit = len(buffer)")
-                if self._entries_max is not None:
-                    self.line(f"entries = {self._entries_max}")
                 if holds_records(message):
                     self.line("view = buffer" if self._from_view else "view = memoryview(buffer)")
                 decoded = self._structure(message, "")
@@ -385,7 +385,7 @@ class _DecoderWriter(SourceWriter):
             return
         self.line(f"entries -= {count}")
         with self.block("if entries < 0:"):
-            reason = f"it has more than {self._entries_max} array entries and tagged fields"
+            reason = "it has too many array entries and tagged fields"
             self.line(f"raise {self.constant('_RequestLimitError', RequestLimitError)}({reason!r})")
 
     def _raise(self, text: str, *, cause: str | None = None) -> None:

@@ -53,12 +53,11 @@ def encode_bytes(message: Message, version: int) -> bytes:
     return b"".join(encode(message, version))
 
 
-def decoder(
-    message: type[M], version: int, *, entries_max: int | None = None
-) -> Callable[[Buffer, int], tuple[M, int]]:
+def decoder(message: type[M], version: int, *, entries_max: int | None = None) -> Callable[..., tuple[M, int]]:
     """Return the compiled decoder, which maps `(buffer, offset)` to the message and its end offset.
 
     The decoder raises `RequestLimitError` for a message with more than `entries_max` array entries and tagged fields.
+    It then accepts another limit as its third argument.
 
     Raises:
         DecodeError: the version does not exist. The returned function raises it for malformed bytes.
@@ -83,15 +82,15 @@ def encoder(message: type[M], version: int) -> Callable[[M], list[Buffer]]:
 
 def _compile_decoder(
     message: type[M], version: int, entries_max: int | None, *, from_view: bool
-) -> Callable[[Buffer, int], tuple[M, int]]:
+) -> Callable[..., tuple[M, int]]:
     if version not in versions_of(message):
         raise DecodeError(f"{message.__name__} has no version {version}; its versions are {message.versions}")
     source, namespace = write_decoder(message, version, from_view=from_view, entries_max=entries_max)
 
-    def decode_view(view: memoryview, offset: int) -> tuple[M, int]:
+    def decode_view(view: memoryview, *arguments: int) -> tuple[M, int]:
         compiled = _decoders.get((message, version, True, entries_max))
         compiled = compiled or _compile_decoder(message, version, entries_max, from_view=True)
-        return compiled(view, offset)
+        return compiled(view, *arguments)
 
     namespace["_decode_view"] = decode_view
     compiled: Callable[[Buffer, int], tuple[M, int]] = _function(

@@ -14,10 +14,10 @@ REQUESTS_IN_FLIGHT_PER_CONNECTION_MAX: Final = 64  # reading pauses above this; 
 # Limits a connection's unsent responses, and also its deferred requests.
 PENDING_BYTES_PER_CONNECTION_MAX: Final = 64 * 1024 * 1024
 REQUEST_WITHOUT_RECORDS_BYTES_MAX: Final = 4 * 1024 * 1024  # decoding can expand tiny elements 60-fold
-# Array entries and tagged fields, at all depths together. A request for 10,000 topics of one partition has 20,000.
+# Array entries and tagged fields, at all depths together. A broker with many partitions or groups allows more.
 REQUEST_ENTRIES_MAX: Final = 25_000
 HEADER_TAGGED_FIELDS_MAX: Final = 1_000  # Kafka defines none
-RESOURCE_MENTIONS_MAX: Final = 4  # how often one request may ask for the description of the same group, topic or id
+RESOURCE_MENTIONS_MAX: Final = 4  # how often one response describes the same group, topic or id
 PARTIAL_FRAME_BYTES_MAX: Final = 512 * 1024 * 1024  # the buffers of all half-received frames; five of the largest
 SHUTDOWN_LINGER_MS: Final = 500  # how long shutdown waits for a client to close after its last response
 RECEIVE_BUFFER_BYTES: Final = 256 * 1024  # one buffer shared by all connections
