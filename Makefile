@@ -71,6 +71,10 @@ test-long: static $(VENV)/.full $(SPARK_CLASSES_IF_JAVA) ## as test-full, with e
 	$(PYTEST) -q -n $(JOBS) --long $(ARGS)
 	HYPOTHESIS_PROFILE=full $(PYTEST) -q -n $(JOBS) --long --engine files -m "not same_on_either" $(ARGS) || test $$? -eq 5
 
+.PHONY: fuzz
+fuzz: $(VENV)/.fuzz compile ## fuzz each of the six parser targets with atheris for five minutes, two at a time
+	@$(BIN)/python -m tests.fuzz $(ARGS)
+
 .PHONY: check
 check: static ## static checks and coverage floors
 	EXACTLOG_INTERPRETED=1 $(PYTEST) -n $(JOBS) -q -m "not peer and not slow" --cov --cov-report= $(ARGS)
@@ -157,6 +161,7 @@ lock: $(VENV)/.run ## pin the newest allowed versions in requirements/
 	@$(BIN)/uv pip compile $(UV_FLAGS) --all-extras --group dev -c requirements/spark.txt \
 		pyproject.toml requirements/build.in -o requirements/dev.txt
 	@$(BIN)/uv pip compile $(UV_FLAGS) --group full -c requirements/dev.txt -o requirements/full.txt
+	@$(BIN)/uv pip compile $(UV_FLAGS) --group fuzz -o requirements/fuzz.txt
 
 .PHONY: clean
 clean: ## remove .venv, caches and results
@@ -200,6 +205,11 @@ $(VENV)/.dev: requirements/dev.txt $(VENV)/.run
 $(VENV)/.full: requirements/full.txt $(VENV)/.dev
 	@echo "Installing Playwright and schemathesis into $(VENV)"
 	@$(INSTALL_LOCKED) requirements/full.txt
+	@touch $@
+
+$(VENV)/.fuzz: requirements/fuzz.txt $(VENV)/.dev
+	@echo "Installing atheris into $(VENV)"
+	@$(INSTALL_LOCKED) requirements/fuzz.txt
 	@touch $@
 
 .cache/spark-classes.jsa: $(VENV)/.dev
