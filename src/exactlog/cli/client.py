@@ -2,13 +2,16 @@
 
 import asyncio
 import contextlib
+import dataclasses
 import signal
-from collections.abc import Awaitable, Callable
+from collections.abc import Awaitable, Callable, Mapping
 from typing import Final, TypeVar
 
+from exactlog.cli.client_properties import read_properties
 from exactlog.cli.settings import Settings
 from exactlog.client.adapters import ClientUrlError, bootstrap_addresses, connect
 from exactlog.client.ports import Client, ClientSettings
+from exactlog.core.security.client_properties import ClientProperties
 
 Result = TypeVar("Result")
 
@@ -16,16 +19,43 @@ DEADLINE_MS: Final = 10_000  # per operation: enough for a slow disk, short enou
 FIRST_CONNECTION_MS: Final = 1_000  # lets a script use a broker that it has only just started
 
 
+def bootstrap_of(settings: Settings) -> str:
+    """Return the addresses of `--bootstrap`, or else of the property `bootstrap.servers`, or else the default."""
+    servers = None if settings.has_bootstrap else _properties(settings).get("bootstrap.servers")
+    return (servers or settings.bootstrap).strip().removeprefix("kafka://")
+
+
+def client_properties(settings: Settings) -> ClientProperties:
+    """Return the properties of -X and `--command-config`, without the address. Raises `ConfigError`."""
+    return ClientProperties({name: text for name, text in _properties(settings).items() if name != "bootstrap.servers"})
+
+
+def target_settings(settings: Settings, to: str, file: str | None, assignments: tuple[str, ...]) -> Settings:
+    """Return the options for a second cluster. The first one's password is never sent to another address."""
+    if file is None and not assignments and to.removeprefix("kafka://") == bootstrap_of(settings):
+        return settings
+    return dataclasses.replace(
+        settings, bootstrap=to, has_bootstrap=True, command_config=file, assignments=assignments, properties=None
+    )
+
+
+def _properties(settings: Settings) -> Mapping[str, str]:
+    if settings.properties is None:
+        settings.properties = read_properties(settings.command_config, settings.assignments)
+    return settings.properties
+
+
 def broker_url(settings: Settings, *, option: str = "--bootstrap") -> str:
     """Return the URL of the broker. `option` is named in the hint. Raises `ClientUrlError`."""
-    url = f"kafka://{settings.bootstrap}"
+    bootstrap = bootstrap_of(settings)
+    url = f"kafka://{bootstrap}"
     try:
         for address in bootstrap_addresses(url):
             address.host.encode("idna")  # as the resolver does
     except (ClientUrlError, UnicodeError) as error:
         # The client's hint describes a URL, but the option takes plain addresses.
         raise ClientUrlError(
-            f"{settings.bootstrap!r} is not a valid broker address",
+            f"{bootstrap!r} is not a valid broker address",
             hint=f"Set {option} to HOST:PORT, or to several addresses separated by commas.",
         ) from error
     return url
@@ -47,6 +77,7 @@ def client_settings(settings: Settings, *, default_ms: int | None = None, is_ser
         connect_timeout_ms=min(timeout_ms, usual.connect_timeout_ms),
         fetch_wait_ms_max=min(timeout_ms // 4, usual.fetch_wait_ms_max),  # an idle fetch must end before the deadline
         first_connection_ms=None if settings.timeout_ms or is_service else FIRST_CONNECTION_MS,
+        properties=client_properties(settings),
     )
 
 

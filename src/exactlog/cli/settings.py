@@ -2,7 +2,7 @@
 
 import sys
 from collections.abc import Mapping
-from dataclasses import dataclass
+from dataclasses import dataclass, field
 from importlib import import_module
 from typing import TYPE_CHECKING, Final
 
@@ -16,6 +16,7 @@ if TYPE_CHECKING:
 
 BOOTSTRAP_DEFAULT: Final = "127.0.0.1:9092"
 BOOTSTRAP_VARIABLE: Final = "EXACTLOG_BOOTSTRAP"
+COMMAND_CONFIG_VARIABLE: Final = "EXACTLOG_COMMAND_CONFIG"
 
 
 @dataclass(slots=True)
@@ -29,6 +30,10 @@ class Settings:
         timeout_ms: the limit for one operation on a broker, or None for the command's default.
         quiet: whether to print only errors on standard error.
         verbose: how many times -v was given.
+        has_bootstrap: whether `bootstrap` was given, and so overrides the property `bootstrap.servers`.
+        command_config: the file of client properties.
+        assignments: the values of -X.
+        properties: the client properties of both, once `cli.client` has read them. A pipe can be read only once.
     """
 
     bootstrap: str = BOOTSTRAP_DEFAULT
@@ -37,6 +42,10 @@ class Settings:
     verbose: int = 0
     is_raw: bool = False
     timeout_ms: int | None = None
+    has_bootstrap: bool = False
+    command_config: str | None = None
+    assignments: tuple[str, ...] = field(default=(), repr=False)
+    properties: Mapping[str, str] | None = field(default=None, repr=False)
 
     def output_of_list(self) -> OutputFormat:
         """Return the format for a list or an object. The default is a table on a terminal and JSON elsewhere."""
@@ -68,6 +77,22 @@ def global_options(*, is_root: bool) -> list[click.Option]:
             callback=_store_bootstrap,
             expose_value=False,
             help=f"Broker address. Default: ${BOOTSTRAP_VARIABLE}, or else {BOOTSTRAP_DEFAULT}.",
+        ),
+        click.Option(
+            ["-X", "client_assignments"],
+            metavar="KEY=VALUE",
+            multiple=True,
+            callback=_store_assignments,
+            expose_value=False,
+            help="TLS or SASL property of the client, such as security.protocol=SASL_SSL. Repeatable.",
+        ),
+        click.Option(
+            ["--command-config"],
+            metavar="FILE",
+            envvar=COMMAND_CONFIG_VARIABLE if is_root else None,
+            callback=_store,
+            expose_value=False,
+            help=f"File of client properties, which -X overrides. Default: ${COMMAND_CONFIG_VARIABLE}.",
         ),
         click.Option(
             ["--timeout", "timeout_ms"],
@@ -203,6 +228,11 @@ def _add_global_options(command: click.Command, *, is_root: bool) -> None:
 def _store_bootstrap(context: click.Context, parameter: click.Parameter, value: str | None) -> None:
     """Store the address without a `kafka://` prefix, so that the Python API's URLs work here too."""
     _store(context, parameter, value and value.removeprefix("kafka://"))
+    context.ensure_object(Settings).has_bootstrap |= bool(value)
+
+
+def _store_assignments(context: click.Context, _parameter: click.Parameter, value: tuple[str, ...]) -> None:
+    context.ensure_object(Settings).assignments += value
 
 
 def _store_timeout(context: click.Context, parameter: click.Parameter, value: str | None) -> None:

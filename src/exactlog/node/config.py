@@ -35,6 +35,7 @@ ENVIRONMENT_PREFIX: Final = "EXACTLOG_"
 ENVIRONMENT_OTHERS: Final = frozenset(
     {
         "EXACTLOG_BOOTSTRAP",
+        "EXACTLOG_COMMAND_CONFIG",
         "EXACTLOG_INTERPRETED",
         "EXACTLOG_JOURNAL_STORE",
         "EXACTLOG_KILL_AT",
@@ -153,6 +154,8 @@ def _settings_of_environment(environment: Mapping[str, str]) -> list[Setting]:
             continue
         suffix = variable.removeprefix(ENVIRONMENT_PREFIX)
         if suffix not in names:
+            if suffix.startswith("CLIENT_"):  # read by exactlog.journal.eventsourcing
+                continue
             hint = unknown_key_hint(
                 suffix.lower().replace("_", "."),
                 [name.replace("_", ".") for name in names.values()],

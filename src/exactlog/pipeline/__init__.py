@@ -7,6 +7,7 @@ this package can be imported without them.
 from typing import TYPE_CHECKING
 
 if TYPE_CHECKING:
+    from exactlog.pipeline.connection import Connection
     from exactlog.pipeline.data_source import ExactlogDataSource
     from exactlog.pipeline.errors import explain
     from exactlog.pipeline.event_journal.compact import compact_store
@@ -26,6 +27,7 @@ if TYPE_CHECKING:
     from exactlog.pipeline.spark.spark_session import register, session
 
 __all__ = [
+    "Connection",
     "ExactlogDataSource",
     "ReplicationSettings",
     "clean_regions",
@@ -52,6 +54,7 @@ _MODULES = {
     "ExactlogDataSource": "exactlog.pipeline.data_source",
     "ReplicationSettings": "exactlog.pipeline.event_journal.driver",
     "clean_regions": "exactlog.pipeline.jobs.clean_wal",
+    "Connection": "exactlog.pipeline.connection",
     "compact_log": "exactlog.pipeline.jobs.compact_log",
     "compact_store": "exactlog.pipeline.event_journal.compact",
     "copy_topics": "exactlog.pipeline.jobs.topic_copy",

@@ -10,6 +10,8 @@ from msgspec.structs import replace
 from exactlog.client.adapters import bootstrap_addresses, connect
 from exactlog.client.ports import Client, ClientSettings
 from exactlog.client.wire.cluster import Cluster
+from exactlog.core.model.errors import ConfigError
+from exactlog.core.security.client_properties import ClientProperties
 from exactlog.pipeline.errors import InvalidOptionError
 
 KAFKA_PREFIX: Final = "kafka."
@@ -18,8 +20,24 @@ KAFKA_PREFIX: Final = "kafka."
 TIMEOUT_PROPERTY: Final = "default.api.timeout.ms"
 """The Java client's name for the time limit of one operation, including its retries."""
 
-_CLIENT_PREFIXES: Final = ("kafka.security.", "kafka.ssl.", "kafka.sasl.", KAFKA_PREFIX + TIMEOUT_PROPERTY)
+_CLIENT_PREFIXES: Final = (
+    "kafka.security.",
+    "kafka.ssl.",
+    "kafka.sasl.",
+    "kafka.enable.ssl.",
+    KAFKA_PREFIX + TIMEOUT_PROPERTY,
+)
+_PROPERTY_NAME: Final = re.compile(r"(?<![\w.])(?=(?:security|sasl|ssl|enable)\.\w)")
 _SCHEME: Final = "kafka://"
+
+
+class _HiddenPairs(tuple[tuple[str, str], ...]):
+    """Properties that no `repr` of a job's options shows, because they can hold a password."""
+
+    __slots__ = ()
+
+    def __repr__(self) -> str:
+        return "(...)"
 
 
 class Connection(Struct, frozen=True):
@@ -33,6 +51,21 @@ class Connection(Struct, frozen=True):
     bootstrap: str
     properties: tuple[tuple[str, str], ...] = ()
 
+    @classmethod
+    def of(cls, properties: Mapping[str, str]) -> "Connection":
+        """Build the `bootstrap` argument of a job from librdkafka's properties, including `bootstrap.servers`.
+
+        Raises:
+            InvalidOptionError: a property is missing, unsupported or invalid.
+        """
+        others = dict(properties)
+        bootstrap = others.pop("bootstrap.servers", None)
+        if not bootstrap:
+            raise InvalidOptionError("the property bootstrap.servers is missing")
+        checked = cls(bootstrap, tuple(others.items())).settings(ClientSettings()).properties
+        timeout = {name: text for name, text in others.items() if name == TIMEOUT_PROPERTY}
+        return cls(bootstrap, _HiddenPairs(sorted({**checked, **timeout}.items())))
+
     @property
     def url(self) -> str:
         return _SCHEME + self.bootstrap
@@ -41,7 +74,7 @@ class Connection(Struct, frozen=True):
         """Return the settings for a client of this broker.
 
         Raises:
-            InvalidOptionError: the timeout is malformed, or a property asks for security that the client lacks.
+            InvalidOptionError: the timeout is malformed, or a property is unsupported or invalid.
         """
         security = dict(self.properties)
         if (timeout := security.pop(TIMEOUT_PROPERTY, None)) is not None:
@@ -50,13 +83,11 @@ class Connection(Struct, frozen=True):
                     f"{KAFKA_PREFIX}{TIMEOUT_PROPERTY} must be a positive integer, not {timeout!r}"
                 )
             base = replace(base, deadline_ms=int(timeout))
-        for name, value in security.items():
-            if (name, value.upper()) != ("security.protocol", "PLAINTEXT"):
-                raise InvalidOptionError(
-                    f"{KAFKA_PREFIX}{name} is not supported: exactlog's Spark source connects without TLS or SASL",
-                    hint="Use a PLAINTEXT listener, or Spark's own Kafka source.",
-                )
-        return base
+        try:
+            return replace(base, properties=ClientProperties(security))
+        except ConfigError as error:
+            message, hint = (_PROPERTY_NAME.sub(KAFKA_PREFIX, text) for text in (str(error), error.hint))
+            raise InvalidOptionError(message, hint=hint) from None
 
     def client(self, base: ClientSettings) -> Client:
         """Create a client without connecting. Raises `ClientUrlError` for a malformed address."""
@@ -91,6 +122,6 @@ def split_client_options(options: Mapping[str, str]) -> tuple[tuple[tuple[str, s
         InvalidOptionError: the client cannot apply one of them.
     """
     own = {name for name in options if name.lower().startswith(_CLIENT_PREFIXES)}
-    properties = tuple(sorted((name.lower().removeprefix(KAFKA_PREFIX), options[name]) for name in own))
+    properties = _HiddenPairs(sorted((name.lower().removeprefix(KAFKA_PREFIX), options[name]) for name in own))
     Connection("", properties).settings(ClientSettings())
     return properties, {name: value for name, value in options.items() if name not in own}

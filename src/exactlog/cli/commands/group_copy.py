@@ -1,12 +1,12 @@
 """`exactlog group copy-offsets`: let a consumer group continue on a copy of its topics."""
 
-import dataclasses
 from typing import Final
 
 import click
 
 from exactlog.cli.arguments.completion_names import complete_groups, complete_topics
-from exactlog.cli.client import open_client, run_with_client
+from exactlog.cli.client import open_client, run_with_client, target_settings
+from exactlog.cli.client_properties import target_options
 from exactlog.cli.formats.output import Row, write_rows
 from exactlog.cli.settings import Command, Settings
 from exactlog.client.offset_translation import translate_group
@@ -19,9 +19,20 @@ _COLUMNS: Final = ("topic", "partition", "source_offset", "target_offset", "unre
 @click.argument("group_id", metavar="GROUP", shell_complete=complete_groups)
 @click.argument("topics", metavar="[TOPIC]...", nargs=-1, shell_complete=complete_topics)
 @click.option("--to", "to", required=True, metavar="HOST:PORT", help="The cluster that holds the copied topics.")
+@target_options
 @click.option("--dry-run", is_flag=True, help="Show the translated offsets without committing them.")
 @click.pass_obj
-def copy_offsets(settings: Settings, /, *, group_id: str, topics: tuple[str, ...], to: str, dry_run: bool) -> None:
+def copy_offsets(
+    settings: Settings,
+    /,
+    *,
+    group_id: str,
+    topics: tuple[str, ...],
+    to: str,
+    to_config: str | None,
+    to_assignments: tuple[str, ...],
+    dry_run: bool,
+) -> None:
     """Translate the offsets of GROUP to topics that `pipeline copy` has copied, and commit them there.
 
     Stop the producers and the group, and finish the copy first. The command compares each unread record with its copy,
@@ -29,7 +40,7 @@ def copy_offsets(settings: Settings, /, *, group_id: str, topics: tuple[str, ...
     """
 
     async def copy(source: Client) -> list[Row]:
-        async with open_client(dataclasses.replace(settings, bootstrap=to), option="--to") as target:
+        async with open_client(target_settings(settings, to, to_config, to_assignments), option="--to") as target:
             translated = await translate_group(source, target, group_id, topics)
             if translated and not dry_run:
                 await target.commit_offsets(group_id, {place: each.target for place, each in translated.items()})

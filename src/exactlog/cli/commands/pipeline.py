@@ -11,6 +11,8 @@ import msgspec
 from msgspec import Struct
 
 from exactlog.cli.arguments.positions import AsOfVersion, parse_as_of
+from exactlog.cli.client_properties import target_options
+from exactlog.cli.errors import InvalidUsageError
 from exactlog.cli.formats.output import write_object, write_rows
 from exactlog.cli.settings import Group, Settings, import_command, split_assignment
 
@@ -77,10 +79,11 @@ class JobGroup(Group):
 
 def connection_of(settings: Settings) -> "Connection":
     """Return the broker that the command line names. Every job reaches it through this value."""
+    from exactlog.cli.client import bootstrap_of, client_properties  # noqa: PLC0415  keeps startup fast
     from exactlog.pipeline.connection import TIMEOUT_PROPERTY, Connection  # noqa: PLC0415  keeps startup fast
 
     timeout = () if settings.timeout_ms is None else ((TIMEOUT_PROPERTY, str(settings.timeout_ms)),)
-    return Connection(settings.bootstrap.removeprefix("kafka://"), timeout)
+    return Connection(bootstrap_of(settings), (*client_properties(settings).items(), *timeout))
 
 
 def job_options(command: Callable[..., object], *, reads_path: bool = True) -> Callable[..., object]:
@@ -243,6 +246,7 @@ def tables(settings: Settings, /, *, job: Job, as_of: str | None) -> None:
 @pipeline.command()
 @connector_option
 @click.option("--to", metavar="HOST:PORT", required=True, help="Address of the target broker.")
+@target_options
 @click.option("--id", "txn_app_id", required=True, help="Name of this copy job. Reuse it to resume the job.")
 @click.option("--checkpoint", metavar="DIR", required=True, help="Checkpoint directory. Reuse it to resume the job.")
 @click.option("--target-topic", metavar="TOPIC", help="Write all records to this topic. Default: keep the topic names.")
@@ -258,6 +262,8 @@ def copy(
     job: Job,
     connector: "Connector",
     to: str,
+    to_config: str | None,
+    to_assignments: tuple[str, ...],
     txn_app_id: str,
     checkpoint: str,
     target_topic: str | None,
@@ -270,12 +276,18 @@ def copy(
     A killed job resumes from its checkpoint without duplicates. The first SIGTERM or Ctrl-C stops the job after the
     current transaction, and the second stops it immediately.
     """
+    from exactlog.cli.client import target_settings  # noqa: PLC0415  keeps startup fast
     from exactlog.pipeline import copy_topics  # noqa: PLC0415  keeps startup fast
 
+    if job.path is not None and settings.assignments:
+        raise InvalidUsageError(
+            "-X applies to the source broker, not to --path", hint="Use --to-property for the target."
+        )
+    target = connection_of(target_settings(settings, to, to_config, to_assignments))
     with running(settings, job) as (spark, stop):
         report = copy_topics(
             spark,
-            to=to,
+            to=target,
             txn_app_id=txn_app_id,
             checkpoint=checkpoint,
             path=job.path,

@@ -6,7 +6,7 @@ from collections.abc import AsyncIterator, Iterable
 from typing import Final
 
 from exactlog.cli.diagnostics.findings import Finding, fail, ok, warn
-from exactlog.client.ports import Client, ClientSettings, ClusterDescription
+from exactlog.client.ports import AuthenticationError, Client, ClientSettings, ClusterDescription
 from exactlog.client.wire.addresses import Address
 from exactlog.client.wire.broker_versions import BrokerVersions
 from exactlog.client.wire.connection import WireConnection
@@ -20,7 +20,11 @@ _LOOPBACK: Final = frozenset({"127.0.0.1", "::1", "localhost", "0.0.0.0"})  # no
 async def check_address(address: Address, settings: ClientSettings) -> AsyncIterator[Finding]:
     """Check whether a broker responds at the address or, if none does, whether one could listen there."""
     try:
-        connection = await WireConnection.open(address, settings)
+        connection = await WireConnection.open(address, settings, suspects_sasl=True)
+    except AuthenticationError as error:
+        why = "commands and clients with these properties cannot connect"
+        yield fail("security", str(error), why=why, hint=f"{error.hint} Pass them with -X or --command-config.".strip())
+        return
     except (UnavailableError, DecodeError) as error:
         yield _no_broker_finding(address, error)
         return

@@ -24,12 +24,12 @@ _TLS: Final = (
     "enable.ssl.certificate.verification",
 )
 _NAMES: Final = ("bootstrap.servers", "client.id", "security.protocol", *_SASL, *_TLS)
-_ALIASES: Final = {
-    "sasl.mechanisms": "sasl.mechanism",
+JAVA_STORE_NAMES: Final = {
     "ssl.truststore.location": "ssl.ca.location",
     "ssl.truststore.certificates": "ssl.ca.pem",
     "ssl.keystore.location": "ssl.certificate.location",
 }
+_ALIASES: Final = {"sasl.mechanisms": "sasl.mechanism", **JAVA_STORE_NAMES}
 _CHOICES: Final = {
     "security.protocol": tuple(protocol.value for protocol in SecurityProtocol),
     "sasl.mechanism": (PLAIN, *SCRAM_MECHANISMS),
@@ -135,7 +135,9 @@ def _choice(name: str, value: str) -> str:
     for choice in _CHOICES[name]:
         if choice.lower() == value.strip().lower():
             return choice
-    raise ConfigError(f"{name}={value} is not supported", hint=f"Use one of {', '.join(filter(None, _CHOICES[name]))}.")
+    raise ConfigError(
+        f"the value of {name} is not supported", hint=f"Use one of {', '.join(filter(None, _CHOICES[name]))}."
+    )
 
 
 def _jaas_user(text: str) -> Iterator[tuple[str, str]]:

@@ -10,6 +10,7 @@ from eventsourcing.persistence import (
 )
 from eventsourcing.utils import Environment, EnvType, resolve_topic, strtobool
 
+from exactlog.client.ports import ClientSettings
 from exactlog.journal.eventsourcing.open_logs import LogReference, TopicUse
 from exactlog.journal.eventsourcing.persistence_errors import persistence_errors
 from exactlog.journal.eventsourcing.recorded_topic import EVENTS, RecordedTopic
@@ -24,6 +25,7 @@ from exactlog.node.log_url import InDirectory, parse_log_url
 T = TypeVar("T")
 
 _TOPIC_WITHOUT_NAME: Final = "stored_events"
+_CLIENT_PREFIX: Final = "EXACTLOG_CLIENT_"
 
 
 class JournalFactory(InfrastructureFactory[JournalTrackingRecorder]):
@@ -35,6 +37,7 @@ class JournalFactory(InfrastructureFactory[JournalTrackingRecorder]):
         EXACTLOG_REPLICATE           n if another process replicates the topic into the store
         EXACTLOG_TRANSACTIONAL_ID    for a single instance: a restart aborts the transaction that it left open
         EXACTLOG_REPLICATION_FACTOR  the replication factor of a new topic; the default is the cluster's
+        EXACTLOG_CLIENT_*            a TLS or SASL property: EXACTLOG_CLIENT_SASL_USERNAME is sasl.username
         CREATE_TABLE                 n if the topic already exists
 
     Raises:
@@ -92,7 +95,9 @@ class JournalFactory(InfrastructureFactory[JournalTrackingRecorder]):
 
     def _recorded(self) -> RecordedTopic:
         if self._log_reference is None:
-            self._log_reference = LogReference(self._url, self.env.get(self.EXACTLOG_STORE_URL, "memory:"))
+            self._log_reference = LogReference(
+                self._url, self.env.get(self.EXACTLOG_STORE_URL, "memory:"), self._client_settings()
+            )
         topic = self.env.get(self.EXACTLOG_TOPIC) or self.env.name.lower() or _TOPIC_WITHOUT_NAME
         transactional_id = self.env.get(self.EXACTLOG_TRANSACTIONAL_ID) or None
         with persistence_errors():
@@ -106,6 +111,13 @@ class JournalFactory(InfrastructureFactory[JournalTrackingRecorder]):
             replication_factor=self._replication_factor(),
         )
         return RecordedTopic(self._log_reference, topic, use)
+
+    def _client_settings(self) -> ClientSettings:
+        prefixes = self.env.create_keys(_CLIENT_PREFIX)
+        names = {key.removeprefix(prefix) for key in self.env for prefix in prefixes if key.startswith(prefix)}
+        properties = {name.lower().replace("_", "."): self.env.get(_CLIENT_PREFIX + name, "") for name in sorted(names)}
+        with persistence_errors():
+            return ClientSettings(properties=properties)
 
     def _replication_factor(self) -> int | None:
         text = self.env.get(self.EXACTLOG_REPLICATION_FACTOR)

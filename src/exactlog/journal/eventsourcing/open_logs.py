@@ -1,6 +1,6 @@
 """Shares open logs between the recorder factories of one process.
 
-A process can open a data directory only once, so factories with the same log and store share one `OpenLog`. It is
+A process can open a data directory only once, so factories with the same settings share one `OpenLog`. It is
 closed when the last factory is closed or garbage collected, or when the process exits. A forked child opens its own.
 """
 
@@ -20,7 +20,7 @@ from eventsourcing.persistence import InterfaceError
 from msgspec import Struct
 
 from exactlog.client.blocking_loop import BlockingLoop
-from exactlog.client.ports import LATEST
+from exactlog.client.ports import LATEST, ClientSettings
 from exactlog.client.replication import check_replication_factor
 from exactlog.client.transactions import TRANSACTION_TIMEOUT_MS_DEFAULT
 from exactlog.client.wire.partitioner import partition_of_key
@@ -70,16 +70,19 @@ class OpenLog:
     Args:
         url: the log's URL.
         store_url: the store's URL.
+        client_settings: the settings of the Kafka clients.
     """
 
-    def __init__(self, url: str, store_url: str) -> None:
+    def __init__(self, url: str, store_url: str, client_settings: ClientSettings | None = None) -> None:
         self._lock = threading.Lock()
         self._topics: dict[str, TopicUse] = {}
         self._background = _Background()
         self._loop = BlockingLoop(_THREAD_NAME, closed=closed_error)
         with ExitStack() as opening:
             opening.callback(self._loop.close)
-            opened = self._loop.within(Journals.open(url, store=store_url, settings=_SETTINGS))
+            opened = self._loop.within(
+                Journals.open(url, store=store_url, settings=_SETTINGS, client_settings=client_settings)
+            )
             journals = opening.enter_context(opened)
             opening.callback(self._stop_background)
             self._closing = opening.pop_all()
@@ -181,9 +184,10 @@ async def _call_on_commits(brokers: Connect, topic: str, key_id: str, call: Call
 class _Shared:
     """A reference-counted `OpenLog`."""
 
-    def __init__(self, url: str, store_url: str) -> None:
+    def __init__(self, url: str, store_url: str, client_settings: ClientSettings | None = None) -> None:
         self._url = url
         self._store_url = store_url
+        self._client_settings = client_settings
         self._lock = threading.Lock()  # reopening a directory waits until it is closed
         self._log: OpenLog | None = None
         self._references = 0
@@ -192,7 +196,7 @@ class _Shared:
     def acquire(self) -> OpenLog:
         with self._lock:
             if self._log is None:
-                self._log = OpenLog(self._url, self._store_url)
+                self._log = OpenLog(self._url, self._store_url, self._client_settings)
                 _open_logs.add(self)
             self._references += 1
             return self._log
@@ -220,7 +224,7 @@ class _Shared:
 
 
 _lock = threading.Lock()
-_shared: dict[tuple[str, str], _Shared] = {}
+_shared: dict[tuple[str, str, ClientSettings | None], _Shared] = {}
 _open_logs: set[_Shared] = set()
 
 
@@ -244,15 +248,17 @@ class LogReference:
         DatabaseError: a URL is malformed.
     """
 
-    def __init__(self, url: str, store_url: str) -> None:
+    def __init__(self, url: str, store_url: str, client_settings: ClientSettings | None = None) -> None:
         with persistence_errors():
             location = parse_log_url(url, what="the log in EXACTLOG_URL")
             if isinstance(location, InMemory):
-                shared = _Shared(url, store_url)
+                shared = _Shared(url, store_url, client_settings)
             else:
                 named = str(Path(location.directory).resolve()) if isinstance(location, InDirectory) else url
                 with _lock:
-                    shared = _shared.setdefault((named, store_url), _Shared(url, store_url))
+                    shared = _shared.setdefault(
+                        (named, store_url, client_settings), _Shared(url, store_url, client_settings)
+                    )
             self._log = shared.acquire()
         self._shared = shared
         self._finalizer = weakref.finalize(self, _release_in_thread, shared, self._log)

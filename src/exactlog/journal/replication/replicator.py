@@ -14,13 +14,13 @@ from typing import Final
 from msgspec import Struct
 
 from exactlog.client.groups import MemberSettings
-from exactlog.client.ports import Client, ConsumedRecord, GroupConsumer
+from exactlog.client.ports import AuthenticationError, Client, ConsumedRecord, GroupConsumer
 from exactlog.client.tasks import all_of
 from exactlog.core.journal.errors import HeadLost
 from exactlog.core.journal.read_plan import head_lost
 from exactlog.core.journal.validation import names_of
 from exactlog.core.model.clock import Clock
-from exactlog.core.model.errors import ExactlogError, NotFoundError
+from exactlog.core.model.errors import ConfigError, ExactlogError, NotFoundError
 from exactlog.core.model.ids import Offset, TopicPartition
 from exactlog.core.model.isolation_level import IsolationLevel
 from exactlog.core.record.record_format import Record
@@ -136,21 +136,31 @@ class Replicator:
             )
 
     async def run(self) -> None:
-        """Replicate until cancelled. The next replicator repeats any unfinished work."""
-        async with self._shared.brokers() as client, asyncio.TaskGroup() as topics:
-            while True:
-                for name in await self._new_topics(client):
-                    topic = _TopicReplicator(name, self._shared)
-                    topic.skip_from_the_start(self._skipped)
-                    self._topics[name] = topic
-                    topics.create_task(topic.run())
-                await asyncio.sleep(self._shared.settings.discovery_ms / 1000)
+        """Replicate until cancelled. The next replicator repeats any unfinished work.
 
-    async def _new_topics(self, client: Client) -> list[str]:
+        Raises:
+            AuthenticationError: the broker rejected the first connection. Later rejections are logged and retried.
+            ConfigError: the client's certificates could not be loaded for the first connection.
+        """
+        async with self._shared.brokers() as client:
+            names = await self._new_topics(client, is_first=True)
+            async with asyncio.TaskGroup() as topics:
+                while True:
+                    for name in names:
+                        topic = _TopicReplicator(name, self._shared)
+                        topic.skip_from_the_start(self._skipped)
+                        self._topics[name] = topic
+                        topics.create_task(topic.run())
+                    await asyncio.sleep(self._shared.settings.discovery_ms / 1000)
+                    names = await self._new_topics(client)
+
+    async def _new_topics(self, client: Client, *, is_first: bool = False) -> list[str]:
         """Return the matching topics that are not replicated yet, or none if the topics cannot be listed."""
         try:
             listed = await client.list_topics()
-        except Exception as error:  # noqa: BLE001  the topics that are already running must continue
+        except Exception as error:  # the topics that are already running must continue
+            if is_first and isinstance(error, AuthenticationError | ConfigError):
+                raise
             _log.warning("cannot list topics, and will try again: %s", error)
             return []
         return [

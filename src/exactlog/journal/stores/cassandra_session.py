@@ -11,6 +11,7 @@ from collections.abc import AsyncIterator, Callable, Sequence
 from typing import Any, Final
 
 from exactlog.client.tasks import all_of
+from exactlog.client.wire.tls import tls_context
 from exactlog.core.journal.errors import Retriable
 from exactlog.core.model.errors import ExactlogError
 from exactlog.journal.stores.cassandra_location import CassandraLocation
@@ -81,7 +82,8 @@ class CassandraSession:
 
     @classmethod
     async def connect(cls, location: CassandraLocation) -> "CassandraSession":
-        """Connect to the cluster. Raises `Retriable` if no node accepts the connection."""
+        """Connect to the cluster. Raises `Retriable` if no node accepts, and `ConfigError` for a bad TLS file."""
+        context = None if location.tls is None else await asyncio.to_thread(tls_context, location.tls)
         auth = None if location.user is None else PlainTextAuthProvider(location.user, location.password or "")
         profile = ExecutionProfile(
             load_balancing_policy=TokenAwarePolicy(DCAwareRoundRobinPolicy(location.local_dc or "")),
@@ -96,6 +98,7 @@ class CassandraSession:
                 list(location.contact_points),
                 port=location.contact_points[0][1],
                 auth_provider=auth,
+                ssl_context=context,
                 execution_profiles={EXEC_PROFILE_DEFAULT: profile},
             )
             session = await asyncio.to_thread(cluster.connect)
@@ -103,7 +106,8 @@ class CassandraSession:
             if cluster is not None:
                 await asyncio.to_thread(cluster.shutdown)
             raise Retriable(
-                f"cannot connect to {location}: {error}", hint="check the address, the user and the password"
+                f"cannot connect to {location}: {error}",
+                hint="check the address, the user, the password and the TLS options",
             ) from error
         return cls(location, cluster, session)
 

@@ -6,13 +6,15 @@
     sqlite:////var/lib/journals.db               an absolute path
     cassandra://host[:port][,host[:port]...]/keyspace[?option=value&...]
 
-The Cassandra options are `local_dc`, `replication_factor`, `user` and `password` (see `CassandraLocation`).
+The Cassandra options are `local_dc`, `replication_factor`, `user`, `password`, and `tls=true` with the client's
+`ssl.*` properties (see `CassandraLocation`).
 """
 
 from typing import Final
 from urllib.parse import parse_qsl, unquote
 
 from exactlog.core.journal.rows import SEGMENT_SIZE_DEFAULT
+from exactlog.core.model.errors import ConfigError
 from exactlog.journal.store_ports import JournalStore
 from exactlog.journal.stores.cassandra_location import CassandraLocation
 from exactlog.journal.stores.errors import StoreUrlError
@@ -66,8 +68,12 @@ def cassandra_place(url: str) -> CassandraLocation:
     if not (address.startswith("//") and hosts and slash and keyspace):
         raise StoreUrlError(f"the store URL {shown!r} needs a host and a keyspace", hint=_HINT)
     try:
-        options = dict(parse_qsl(query, strict_parsing=True)) if query else {}
-        if unknown := options.keys() - {"local_dc", "replication_factor", "user", "password"}:
+        options = _options(query)
+        tls = {name: options.pop(name) for name in list(options) if name.startswith(("ssl.", "enable.ssl."))}
+        has_tls = options.get("tls") == "true"
+        if not has_tls and (tls or options.get("tls", "false") != "false"):
+            raise ValueError("tls must be true or false, and the ssl.* options need tls=true")
+        if unknown := options.keys() - {"local_dc", "replication_factor", "user", "password", "tls"}:
             raise StoreUrlError(f"{shown!r}: no such option: {', '.join(sorted(unknown))}", hint=_HINT)
         return CassandraLocation(
             contact_points=tuple(_contact_point(host) for host in hosts.split(",")),
@@ -76,9 +82,19 @@ def cassandra_place(url: str) -> CassandraLocation:
             replication_factor=int(options.get("replication_factor", "1")),
             user=options.get("user"),
             password=options.get("password"),
+            tls=tls if has_tls else None,
         )
     except ValueError as error:
         raise StoreUrlError(f"{shown!r}: {error}", hint=_HINT) from None
+    except ConfigError as error:
+        raise StoreUrlError(f"{shown!r}: {error}", hint=error.hint) from None
+
+
+def _options(query: str) -> dict[str, str]:
+    try:
+        return dict(parse_qsl(query, strict_parsing=True)) if query else {}
+    except ValueError:  # its message quotes the field, which may be part of a password
+        raise ValueError("an option is not of the form name=value; write & in a value as %26") from None
 
 
 def _contact_point(host: str) -> tuple[str, int]:

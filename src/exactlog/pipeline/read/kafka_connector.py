@@ -5,10 +5,14 @@ last stable offset, so it never waits for unreadable records (SPARK-24720).
 """
 
 import json
+import re
 from collections import defaultdict
 from collections.abc import Iterable, Mapping
 from typing import TYPE_CHECKING, Final, Literal
 
+from exactlog.client.ports import ClientSettings
+from exactlog.core.security.client_properties import JAVA_STORE_NAMES
+from exactlog.pipeline.connection import KAFKA_PREFIX, TIMEOUT_PROPERTY, Connection
 from exactlog.pipeline.errors import InvalidOptionError
 from exactlog.pipeline.read.read_options import ReadOptions
 from exactlog.pipeline.read.source import Slice
@@ -26,6 +30,7 @@ OFFSETS_PER_BATCH: Final = 1_000_000
 """The size of a micro-batch. Spark's Kafka source has no byte limit."""
 
 _LOG_APPEND_TIME: Final = 1
+_JAVA_SECURITY: Final = "org.apache.kafka.common.security"
 
 
 def require_broker(options: ReadOptions, connector: Connector) -> None:
@@ -78,11 +83,36 @@ def in_our_columns(rows: "DataFrame") -> "DataFrame":
     )
 
 
+def java_properties(connection: Connection) -> dict[str, str]:
+    """Translate the properties for the Java client. Raises `InvalidOptionError` if it has no equivalent."""
+    found = dict(connection.settings(ClientSettings()).properties)
+    found |= {name: value for name, value in connection.properties if name == TIMEOUT_PROPERTY}
+    if "sasl.username" in found:
+        module = "plain.PlainLoginModule" if found["sasl.mechanism"] == "PLAIN" else "scram.ScramLoginModule"
+        user, password = (re.sub(r'["\\]', r"\\\g<0>", found.pop(name)) for name in ("sasl.username", "sasl.password"))
+        found["sasl.jaas.config"] = f'{_JAVA_SECURITY}.{module} required username="{user}" password="{password}";'
+    certificate = found.get("ssl.certificate.location")
+    is_verified = found.pop("enable.ssl.certificate.verification", "true") == "true"
+    if found.pop("ssl.key.location", certificate) != certificate or not is_verified:
+        raise InvalidOptionError(
+            "Spark's source for Kafka needs the key and the certificate in one file, and always verifies the broker",
+            hint="Use exactlog's source, or remove ssl.key.location and enable.ssl.certificate.verification.",
+        )
+    if found.get("ssl.ca.location") == "probe":
+        del found["ssl.ca.location"]
+    if found.get("ssl.endpoint.identification.algorithm") == "none":
+        found["ssl.endpoint.identification.algorithm"] = ""
+    for java_name, name in JAVA_STORE_NAMES.items():
+        if name in found:
+            found |= {java_name: found.pop(name), f"{java_name.rpartition('.')[0]}.type": "PEM"}
+    return found
+
+
 def _options(options: ReadOptions) -> dict[str, str]:
     connection = options.connection
     assert connection is not None, "require_broker has passed"
     return {
-        **connection.kafka_options(),
+        **{KAFKA_PREFIX + name: value for name, value in java_properties(connection).items()},
         "kafka.bootstrap.servers": connection.bootstrap,
         "kafka.isolation.level": options.isolation.name.lower(),
         "includeHeaders": "true",
