@@ -182,6 +182,16 @@ class TransactionCoordinator(Shards[TransactionShard]):
             then: called once with NONE or an error, if possible before the registration is committed. The data that it
                 appends then shares a round with the registration. It must wait for that commit before it responds.
         """
+        runner = self.find(writer.transactional_id)
+        if (
+            not writer.may_add
+            and runner is not None
+            and runner.machine.accepts_write(
+                writer.transactional_id, writer.producer_id, writer.producer_epoch, partitions
+            )
+        ):
+            then(NO_ERROR, _succeed_immediately)
+            return
         request = AddPartitionsRequest(
             transactional_id=writer.transactional_id,
             producer_id=writer.producer_id,
@@ -191,7 +201,6 @@ class TransactionCoordinator(Shards[TransactionShard]):
             answers_before_commit=True,
             transaction_version=2 if writer.may_add else 1,
         )
-        runner = self.find(writer.transactional_id)
         if runner is None:
             self._spawn(self._add_when_loaded(request, then))
         else:
@@ -340,6 +349,10 @@ class _CountingShard(TransactionShard):
 def _add(runner: TransactionRunner, request: AddPartitionsRequest, then: AddCallback) -> None:
     waiter = _OneWaiter(then, runner.when_committed)
     runner.decide(lambda shard, now_ms: shard.add_partitions(request, waiter, now_ms=now_ms), request_waiter=waiter)
+
+
+def _succeed_immediately(callback: WaitCallback) -> None:
+    callback(NO_ERROR)
 
 
 def _fail_immediately(callback: WaitCallback) -> None:

@@ -17,7 +17,7 @@ from exactlog.core.model.errors import InvariantError
 from exactlog.core.model.ids import ProducerEpoch, ProducerId, TopicPartition
 from exactlog.core.model.limits import DEFERRED_REQUESTS_PER_TRANSACTION_MAX, TRANSACTIONS_PER_CHECK_MAX
 from exactlog.core.transaction.aborting import abort, abort_orphan
-from exactlog.core.transaction.adding import add_partitions
+from exactlog.core.transaction.adding import add_partitions, is_current_epoch
 from exactlog.core.transaction.deferred_requests import DeferredRequests
 from exactlog.core.transaction.draft import NO_PRODUCER_ID_YET, Draft
 from exactlog.core.transaction.ending import end_transaction
@@ -270,6 +270,28 @@ class TransactionShard:
     def is_settled(self, transactional_id: str) -> bool:
         """Return whether the id has no uncommitted decisions, in which case both states share its entry object."""
         return self._head.get(transactional_id) is self._committed.get(transactional_id)
+
+    def accepts_write(
+        self,
+        transactional_id: str,
+        producer_id: ProducerId,
+        producer_epoch: ProducerEpoch,
+        partitions: tuple[TopicPartition, ...],
+    ) -> bool:
+        """Return whether the partitions are durably part of the producer's ongoing transaction.
+
+        A write then needs no decision. Otherwise `add_partitions` finds the error, or what the write must wait for.
+        """
+        entry = self._head.get(transactional_id)
+        return (
+            entry is not None
+            and entry.state is ONGOING
+            and entry.producer_id == producer_id
+            and is_current_epoch(producer_epoch, entry.producer_epoch)
+            and entry is self._committed.get(transactional_id)
+            and transactional_id not in self._ending
+            and set(entry.partitions).issuperset(partitions)
+        )
 
     def exceeded_limit(self, transactional_id: str, error: ErrorCode, *, partition_count: int) -> str | None:
         """Describe the limit behind the error of a request that just tried to add partitions. None if there is none."""

@@ -5,7 +5,7 @@ import pytest
 from exactlog.core.model.error_code import ErrorCode
 from exactlog.core.model.ids import TopicPartition
 from exactlog.core.model.limits import DEFERRED_REQUESTS_PER_TRANSACTION_MAX
-from tests.support.transaction_runtime import BILLS, ORDERS, START_MS, TransactionRuntime, identity
+from tests.support.transaction_runtime import BILLS, ID, ORDERS, START_MS, TransactionRuntime, identity
 
 
 def prepared(runtime, *, version=2, is_commit=True):
@@ -254,3 +254,33 @@ def test_exceeded_limit_is_none_while_a_request_only_waits_for_markers():
     transactional_id = runtime.entry().transactional_id
 
     assert runtime.shard.exceeded_limit(transactional_id, ErrorCode.CONCURRENT_TRANSACTIONS, partition_count=1) is None
+
+
+# --- writes that need no decision -------------------------------------------------------------------------------
+
+
+def test_write_is_accepted_only_between_the_commit_of_its_partition_and_the_end():
+    runtime = TransactionRuntime()
+    producer_id, epoch = producer = runtime.producer()
+    runtime.commits_at_once = False
+
+    def accepts(producer_id=producer_id, epoch=epoch, partitions=(ORDERS,)):
+        return runtime.shard.accepts_write(ID, producer_id, epoch, partitions)
+
+    assert not accepts()
+    runtime.add(producer, ORDERS)
+    assert not accepts()
+    runtime.commit()
+    assert accepts()
+    assert not accepts(producer_id=producer_id + 1)
+    assert not accepts(epoch=epoch + 1)
+    assert not accepts(partitions=(BILLS, ORDERS))
+    runtime.shard.expect_end(ID)
+    assert not accepts()
+
+
+def test_write_is_not_accepted_in_a_prepared_transaction():
+    runtime = TransactionRuntime()
+    producer = prepared(runtime, version=1)
+
+    assert not runtime.shard.accepts_write(ID, *producer, (ORDERS,))
