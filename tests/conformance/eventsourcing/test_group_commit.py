@@ -5,6 +5,7 @@ import time
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import contextmanager
 from threading import Event
+from uuid import uuid4
 
 import pytest
 from eventsourcing.persistence import IntegrityError, OperationalError, StoredEvent
@@ -56,6 +57,16 @@ class GroupCases:
         assert outcomes == [[2], IntegrityError, [3], IntegrityError, [4]]
         assert [each.state for each in recorder.select_notifications(1, 10)] == [b"old0", b"a0", b"b0", b"c0"]
         assert recorder.select_events("x") == []
+
+    def test_fenced_group_fails_instead_of_taking_the_transactional_id_back(self):
+        self.env["EXACTLOG_TRANSACTIONAL_ID"] = name = f"single-{uuid4()}"
+        recorder = self.new_factory().application_recorder()
+        recorder.insert_events([event("a", 0)])
+        journals = recorder.recorded._log_reference.log.journals
+        journals.loop.wait(journals.original.parts.client.transactional_producer(name).init())
+        with queued_together(recorder, [[event("a", 1)], [event("b", 0)]]) as futures:
+            assert [type(future.exception()) for future in futures] == [OperationalError] * 2
+        assert recorder.max_notification_id() == 1
 
 
 class TestOnABroker(OnABroker, GroupCases):

@@ -11,7 +11,7 @@ from msgspec.structs import replace
 
 from exactlog.client.blocking_loop import BlockingLoop
 from exactlog.client.transactions import OutcomeUnknownError
-from exactlog.core.journal.errors import ForkedJournalError
+from exactlog.core.journal.errors import Fenced, ForkedJournalError
 from exactlog.core.journal.keys import JournalKey
 from exactlog.core.model.errors import ExactlogError
 from exactlog.journal.appending import Draft
@@ -178,5 +178,10 @@ class InsertQueue:
 
 
 def _is_rejection(error: Exception) -> bool:
-    """Return whether an error means that nothing was written, and that trying again would not help."""
-    return isinstance(error, ExactlogError) and not error.retryable and not isinstance(error, OutcomeUnknownError)
+    """Return whether an error means that nothing was written, and that one insert may have caused it.
+
+    `Fenced` concerns all inserts. Retrying them would take the transactional id back without reporting that.
+    """
+    if isinstance(error, OutcomeUnknownError | Fenced):
+        return False
+    return isinstance(error, ExactlogError) and not error.retryable
