@@ -37,6 +37,8 @@ class BlockingLoop:
     def __init__(self, name: str, *, closed: Callable[[], Exception]) -> None:
         self._closed = closed
         self._pid = os.getpid()
+        self._is_closed = False
+        self._submitting = threading.RLock()  # reentrant, because a finalizer may submit work
         self._loop = asyncio.new_event_loop()
         self._thread = threading.Thread(target=self._loop.run_forever, name=name, daemon=True)
         self._thread.start()
@@ -61,11 +63,13 @@ class BlockingLoop:
 
     def submit(self, work: Coroutine[Any, Any, Result]) -> Future[Result]:
         """Schedule a coroutine without waiting for it. Coroutines start in the order of submission."""
-        if self.is_inherited or self._loop.is_closed():
-            work.close()
-            self.check_process()
-            raise self._closed()
-        return asyncio.run_coroutine_threadsafe(work, self._loop)
+        if not self.is_inherited:
+            with self._submitting:
+                if not self._is_closed:
+                    return asyncio.run_coroutine_threadsafe(work, self._loop)
+        work.close()
+        self.check_process()
+        raise self._closed()
 
     def wait(self, work: Coroutine[Any, Any, Result]) -> Result:
         """Run a coroutine and return its result. If the caller is interrupted, cancel it and wait until it ends."""
@@ -75,7 +79,7 @@ class BlockingLoop:
             return future.result()
         except BaseException:
             is_interrupted = future is None or not future.done()  # it may have started during `submit`
-            if is_interrupted and not self.is_inherited and not self._loop.is_closed():
+            if is_interrupted and not self.is_inherited and not self._is_closed:
                 asyncio.run_coroutine_threadsafe(_cancel(work), self._loop).result()
             raise
 
@@ -120,8 +124,11 @@ class BlockingLoop:
         """Cancel all tasks and stop the thread. Do nothing in a forked child."""
         if self.is_inherited:
             return
-        self.cancel_all()
-        self.wait(self._loop.shutdown_asyncgens())
+        with self._submitting:  # work that came after the cancellation would never end, and its caller would hang
+            cancelling = self.submit(_cancel_all())
+            self._is_closed = True
+        cancelling.result()
+        asyncio.run_coroutine_threadsafe(self._loop.shutdown_asyncgens(), self._loop).result()
         self._loop.call_soon_threadsafe(self._loop.stop)
         self._thread.join()
         self._loop.close()

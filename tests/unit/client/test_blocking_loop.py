@@ -239,3 +239,21 @@ def test_closed_loop_raises_the_error_supplied_by_its_owner():
     loop.close()
     with pytest.raises(ClosedError, match="it is closed"):
         loop.wait(Counter().thread_name(""))
+
+
+def test_work_submitted_during_close_is_rejected_instead_of_never_ending():
+    loop, outcomes = BlockingLoop("closing", closed=lambda: ClosedError("it is closed")), []
+
+    async def submit_when_cancelled():
+        try:
+            await asyncio.Event().wait()
+        finally:
+            try:
+                outcomes.append(loop.submit(asyncio.Event().wait()))
+            except ClosedError as error:
+                outcomes.append(error.code)
+
+    loop.submit(submit_when_cancelled())
+    loop.wait(asyncio.sleep(0))
+    loop.close()
+    assert outcomes == ["closed"]
