@@ -10,6 +10,8 @@ from confluent_kafka.admin import AdminClient, AlterConfigOpType, ConfigEntry, C
 from exactlog.core.codec.message_codec import decode
 from exactlog.core.model.error_code import ErrorCode
 from exactlog.core.model.errors import ConfigError
+from exactlog.core.protocol.messages.api_versions import ApiVersionsRequest
+from exactlog.core.protocol.messages.find_coordinator import FindCoordinatorRequest
 from exactlog.core.protocol.messages.init_producer_id import InitProducerIdRequest, InitProducerIdResponse
 from exactlog.core.protocol.messages.list_offsets import (
     ListOffsetsPartition,
@@ -32,6 +34,7 @@ from tests.cluster.support import (
     values_of,
     wait_until,
 )
+from tests.support.raw_client import RawClient
 
 pytestmark = [pytest.mark.slow, pytest.mark.timeout(300)]
 
@@ -120,6 +123,23 @@ def test_isolated_member_reports_no_leader_and_closes_so_that_clients_try_anothe
             session.ask(request, 9)
     finally:
         session.drop()
+
+
+@pytest.mark.parametrize("does_take_over", [False, True])
+def test_find_coordinator_after_a_waiting_request_gets_a_retriable_error_before_the_close(does_take_over):
+    # With the default minimum of two, the follower cannot serve without the killed leader.
+    config = {**FAST, "cluster.min.in.sync": 1} if does_take_over else FAST
+    with Cluster(size=2, config=config) as cluster, RawClient(host_and_port(cluster, 2)[1]) as client:
+        metadata = MetadataRequest(topics=(MetadataRequestTopic(name="orders"),))
+        cluster.isolate(1)
+        cluster.isolate(2)  # so that it cannot take over before it has the requests
+        cluster.kill(1)
+        client.send_all((ApiVersionsRequest(), 0), (metadata, 9), (FindCoordinatorRequest(key="g"), 3))
+        client.receive()
+        cluster.heal()
+        assert client.receive().topics[0].error_code == ErrorCode.LEADER_NOT_AVAILABLE
+        assert client.receive().error_code == ErrorCode.COORDINATOR_NOT_AVAILABLE
+        assert client.is_closed()
 
 
 @pytest.mark.parametrize("seed", [1, 2])

@@ -2,6 +2,7 @@
 
 import json
 import shutil
+import time
 from types import SimpleNamespace
 
 import pytest
@@ -16,11 +17,16 @@ from exactlog.cluster.admin import (
     update_record,
     upgrade_cluster,
 )
+from exactlog.cluster.protocol.leader import Leader
 from exactlog.cluster.protocol.record_store import MemoryRecordStore
+from exactlog.cluster.serving.forwarding import ForwardedRequests
+from exactlog.cluster.serving.leader_node import LeaderNode
 from exactlog.core.cluster.cluster_record_format import decode_record
 from exactlog.core.model.errors import ConfigError, DecodeError, NotFoundError, UnavailableError
+from exactlog.core.protocol.messages.metadata import MetadataRequest
 from exactlog.testing import Cluster
 from tests.cluster.support import FAST, new_producer, numbered, produce, values_of, wait_until
+from tests.support.raw_client import RawClient
 
 NO_FAILOVER = {"cluster.timeout.ms": 600_000}
 """With this timeout, only a handover can change the leader during a test."""
@@ -47,6 +53,23 @@ def test_handover_and_shutdown_change_the_leader_without_waiting_for_the_timeout
         produce(producer, "t", numbered(10, 15))
         assert cluster.in_sync == [1, 2]
         assert values_of(cluster.address(cluster.leader), "t") == numbered(0, 15)
+
+
+@pytest.mark.slow
+def test_handover_that_is_requested_again_while_the_broker_stops_keeps_its_successor(monkeypatch):
+    def delayed(method):
+        def call(self):
+            time.sleep(0.2)
+            method(self)
+
+        return call
+
+    with Cluster(config=NO_FAILOVER) as cluster:
+        # The control thread repeats its request while the event loop is blocked, and announces the successor late.
+        monkeypatch.setattr(LeaderNode, "_release", delayed(LeaderNode._release))
+        monkeypatch.setattr(Leader, "close", delayed(delayed(delayed(delayed(Leader.close)))))
+        hand_over(cluster._store, 3, timeout_s=30)
+        assert cluster.leader == 3
 
 
 def test_follower_that_disconnects_leaves_the_set_without_waiting_for_the_timeout():
@@ -104,6 +127,13 @@ def test_member_restores_the_fields_that_an_older_release_dropped_from_the_recor
         store = cluster._store
         update_record(store, lambda record: record.with_member(replace(record.members[0], format_max=1)))
         wait_until(lambda: read_record(store).record.members[0].format_max == 2)
+
+
+def test_follower_forwards_to_the_client_listener_of_a_leader_of_format_1(monkeypatch):
+    monkeypatch.setattr("exactlog.cluster.node.FORMAT_VERSION", 1)
+    monkeypatch.setattr(ForwardedRequests, "serve", lambda *_: None)  # that release closes such a link
+    with Cluster(size=2, config=NO_FAILOVER) as cluster, RawClient(int(cluster.address(2).split(":")[1])) as client:
+        assert client.ask(MetadataRequest(topics=()), 9).controller_id == 1
 
 
 @pytest.mark.slow

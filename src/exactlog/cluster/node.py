@@ -234,6 +234,7 @@ class ClusterNode:
             while True:
                 leader = await self._takeovers.get()
                 assert self._following is not None
+                await self._following.end_forwarding()
                 self._following.abandon()
                 await self._lead(leader)
                 await self._follow()
@@ -260,7 +261,9 @@ class ClusterNode:
 
     def _begin_handover(self, leader: Leader) -> None:
         is_busy = self._handover is not None and not self._handover.done()
-        if not is_busy and not self._is_stopping and self._serving is not None and self._serving[1] is leader:
+        if is_busy or self._is_stopping or leader.is_closed:
+            return
+        if self._serving is not None and self._serving[1] is leader:
             self._handover = asyncio.ensure_future(self._hand_over(*self._serving))
 
     async def _hand_over(self, node: LeaderNode, leader: Leader) -> None:

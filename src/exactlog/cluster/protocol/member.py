@@ -136,6 +136,8 @@ class Member:
         Args:
             is_leaving: whether `close` follows.
         """
+        if leader.is_closed:  # a repeated call must not forget the successor
+            return
         ready, requested = leader.ready_successors(), self.stored.record.successor
         self._successor = requested if requested in ready else next(iter(ready), None)
         self._is_leaving = is_leaving
@@ -164,16 +166,23 @@ class Member:
         Raises:
             LinkError: the member cannot be reached.
         """
-        address = parse_host_port(other.link_address)
+        return self._connect(other.node_id, other.link_address, self._tls)
+
+    def open_as_client(self, other: MemberEntry) -> Link:
+        """Connect to another member's first listener for clients, without TLS. Raises as `open_link`."""
+        return self._connect(other.node_id, other.bootstrap_servers, None)
+
+    def _connect(self, node_id: int, host_port: str, tls: ClusterTls | None) -> Link:
+        address = parse_host_port(host_port)
         if address is None:
-            raise LinkError(f"node {other.node_id} has no link address")
+            raise LinkError(f"node {node_id} has no address")
         timeout_s = self._timing.takeover_s / 3  # short, because a takeover waits until this call has returned
         try:
             link = Link(self._dial(address, timeout_s), timeout_s=timeout_s)
         except OSError as error:
-            raise LinkError(f"cannot connect to node {other.node_id} at {other.link_address}: {error}") from error
-        if self._tls is not None:
-            link.secure(self._tls, server_host=address[0])
+            raise LinkError(f"cannot connect to node {node_id} at {host_port}: {error}") from error
+        if tls is not None:
+            link.secure(tls, server_host=address[0])
         link.set_timeout(self._timing.takeover_s)
         return link
 

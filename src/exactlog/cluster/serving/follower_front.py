@@ -3,12 +3,16 @@
 Consumers can fetch. Other requests for a partition or a coordinator get the error that makes a client look up the
 leader again. Requests that clients send to any broker are forwarded to the leader. During a failover they wait a few
 seconds for the next one.
+
+A connection whose request found no leader is closed, because this member may be cut off, and the Java client tries no
+other member while the connection is open. FindCoordinator gets its error first, also if it is queued after that
+request, because aiokafka treats a close during FindCoordinator as fatal.
 """
 
 import asyncio
 from collections.abc import Coroutine
 from functools import partial
-from typing import Final
+from typing import Any, Final
 
 from exactlog.broker.api_table import API_TABLE, Answer, Handler
 from exactlog.broker.apis import fetch
@@ -38,6 +42,7 @@ from exactlog.core.protocol.messages.metadata import (
 from exactlog.core.protocol.messages.produce import ProduceRequest
 
 _FOLLOWER_FETCH_SINCE: Final = 11
+_CLOSE_DELAY_S: Final = 0.02  # long enough to read a queued request, and shorter than a client's retry backoff
 
 _LOCAL: Final = frozenset({ApiKey.API_VERSIONS, ApiKey.SASL_HANDSHAKE, ApiKey.SASL_AUTHENTICATE})
 """These keep their ordinary handlers."""
@@ -81,6 +86,8 @@ class FollowerFront:
     def __init__(self, membership: MemberView, forwarder: Forwarder) -> None:
         self._membership = membership
         self._forwarder = forwarder
+        self._forwarding: set[asyncio.Task[Any]] = set()
+        self._closing_count = 0  # connections that are about to be closed
 
     def handlers(self) -> dict[int, Handler]:
         """Return the handlers that replace the ordinary ones. An API that is not listed here is forwarded."""
@@ -91,8 +98,16 @@ class FollowerFront:
             **dict.fromkeys(_LISTINGS, self._list),
             ApiKey.PRODUCE: _produce,
             ApiKey.FETCH: self._fetch,
+            ApiKey.FIND_COORDINATOR: self._find_coordinator,
             ApiKey.INIT_PRODUCER_ID: self._init_producer_id,
         }
+
+    async def end_forwarding(self) -> None:
+        """Stop forwarding, and return when the waiting requests have their errors."""
+        self._forwarder.close()
+        if self._forwarding:
+            await asyncio.wait(self._forwarding)
+            await asyncio.sleep(_CLOSE_DELAY_S)
 
     def _fetch(self, request: FetchRequest, context: RequestContext) -> Answer | Coroutine[None, None, Answer]:
         is_consumer = max(request.replica_id, request.replica_state.replica_id) < 0
@@ -107,6 +122,11 @@ class FollowerFront:
             return _reject(ErrorCode.COORDINATOR_NOT_AVAILABLE, request, context)
         return APIS[request.api_key].response()
 
+    def _find_coordinator(self, request: Message, context: RequestContext) -> Answer | Coroutine[None, None, Answer]:
+        if self._forwarder.is_closed or (self._closing_count and self._membership.member.heard_leader is None):
+            return self._give_up(request, context)
+        return self._forward(request, context)
+
     def _init_producer_id(
         self, request: InitProducerIdRequest, context: RequestContext
     ) -> Message | Coroutine[None, None, Answer]:
@@ -115,6 +135,10 @@ class FollowerFront:
         return self._forward(request, context)
 
     async def _forward(self, request: Message, context: RequestContext) -> Answer:
+        task = asyncio.current_task()
+        assert task is not None
+        self._forwarding.add(task)
+        task.add_done_callback(self._forwarding.discard)
         key, version = request.api_key, context.api_version
         header = RequestHeader(api_key=key, api_version=version, correlation_id=0, client_id=context.client_id)
         frame = b"".join([encode_request_header(header), *encode(request, version)])
@@ -131,12 +155,22 @@ class FollowerFront:
                 if was_sent and key not in _REPEATABLE:
                     break  # its outcome is unknown, and only a closed connection says so
             await asyncio.sleep(POLL_S)
+        return self._give_up(request, context)
+
+    def _give_up(self, request: Message, context: RequestContext) -> Answer:
+        """Return a retriable error if the response can express one, and close the connection."""
+
+        def close() -> None:
+            self._closing_count -= 1
+            context.close("no-leader")
+
         unavailable = self._response_without_leader(request, context)
-        if unavailable is not None:
-            context.answer(unavailable)
-        # This member may be cut off. The Java client would never try another while this connection is open.
-        context.close("no-leader")
-        return None
+        if unavailable is None:
+            context.close("no-leader")
+        else:
+            self._closing_count += 1
+            asyncio.get_running_loop().call_later(_CLOSE_DELAY_S, close)
+        return unavailable
 
     def _response_without_leader(self, request: Message, context: RequestContext) -> Message | None:
         """Return a retriable error, or None if the response has no way to express one."""

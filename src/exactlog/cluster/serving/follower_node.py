@@ -43,8 +43,9 @@ class FollowerNode(Node):
         super().__init__(config, filesystem=_ReadOnlyFilesystem())
         self.membership = self._membership = membership
         self._replica = membership.replica
-        self._forwarder = Forwarder(membership.member)
-        self.handlers = FollowerFront(membership, self._forwarder).handlers()
+        self._forwarder = Forwarder(membership.member, config)
+        self._front = FollowerFront(membership, self._forwarder)
+        self.handlers = self._front.handlers()
         self._loop = asyncio.get_running_loop()
         self._has_new_catalog = asyncio.Event()
         self._tasks: list[asyncio.Task[None]] = []
@@ -61,6 +62,10 @@ class FollowerNode(Node):
     def kill(self) -> None:
         self._stop_following()
         super().kill()
+
+    async def end_forwarding(self) -> None:
+        """Fail the requests that wait for a leader, because a takeover is about to close their connections."""
+        await self._front.end_forwarding()
 
     def _stop_following(self) -> None:
         self._forwarder.close()

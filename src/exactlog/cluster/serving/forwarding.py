@@ -2,6 +2,9 @@
 
 The follower has authenticated the client. It sends the client's principal and address along, and the leader authorizes
 the request as if that client had sent it directly.
+
+A leader that knows only format 1 of the record has no such links, and no security. During an upgrade, a follower
+without security sends the request to that leader's listener for clients.
 """
 
 import asyncio
@@ -17,6 +20,8 @@ from exactlog.cluster.protocol.link import TRANSFER_TIMEOUT_S, Link, LinkError
 from exactlog.cluster.protocol.member import Member
 from exactlog.core.cluster.cluster_record_format import MemberEntry
 from exactlog.core.cluster.link_format import Forward, KafkaFrame
+from exactlog.core.config.broker_configs import BrokerConfig
+from exactlog.core.config.listeners import SecurityProtocol
 from exactlog.core.model.limits import REQUEST_WITHOUT_RECORDS_BYTES_MAX
 from exactlog.network.connection import Peer
 
@@ -25,13 +30,17 @@ _logger = logging.getLogger(__name__)
 POLL_S: Final = 0.02
 _IN_FLIGHT_MAX: Final = 16  # for each follower; further requests wait
 _MESSAGE_OVERHEAD_BYTES: Final = 1024
+_FORWARD_SINCE_FORMAT: Final = 2
 
 
 class Forwarder:
     """The follower's side. Links block, so each request in flight takes a thread."""
 
-    def __init__(self, member: Member) -> None:
+    def __init__(self, member: Member, config: BrokerConfig) -> None:
         self._member = member
+        self._has_security = config.acl_enabled or any(
+            listener.protocol is not SecurityProtocol.PLAINTEXT for listener in config.client_listeners
+        )
         self._threads = concurrent.futures.ThreadPoolExecutor(_IN_FLIGHT_MAX, thread_name_prefix="exactlog-forward")
         self._in_flight: set[_Attempt] = set()
         self.is_closed = False
@@ -40,7 +49,7 @@ class Forwarder:
         """Send a request to the leader, until this member stops hearing it. Return (may have been sent, response)."""
         if self.is_closed:
             return False, None
-        attempt = _Attempt()
+        attempt = _Attempt(as_client=leader.format_max < _FORWARD_SINCE_FORMAT and not self._has_security)
         self._in_flight.add(attempt)
         result = asyncio.wrap_future(self._threads.submit(attempt.run, self._member, leader, client, frame))
         try:
@@ -62,8 +71,9 @@ class Forwarder:
 class _Attempt:
     """One request on one link. After `interrupt`, a false `was_sent` proves that the request has no effect."""
 
-    def __init__(self) -> None:
+    def __init__(self, *, as_client: bool) -> None:
         self.was_sent = False
+        self._as_client = as_client
         self._is_interrupted = False
         self._link: Link | None = None
 
@@ -71,13 +81,18 @@ class _Attempt:
         try:
             if self._is_interrupted:
                 return None
-            link = self._link = member.open_link(leader)
+            link = self._link = member.open_as_client(leader) if self._as_client else member.open_link(leader)
             try:
-                link.send(client)
-                if link.receive() != client or self._is_interrupted:
+                if not self._as_client:
+                    link.send(client)
+                    if link.receive() != client:
+                        return None
+                if self._is_interrupted:
                     return None
                 self.was_sent = True
                 link.set_timeout(TRANSFER_TIMEOUT_S)
+                if self._as_client:
+                    return link.exchange_as_client(frame)
                 link.send(KafkaFrame(frame))
                 response = link.receive()
             finally:
