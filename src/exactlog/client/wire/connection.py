@@ -126,7 +126,7 @@ class WireConnection:
         """
         properties = ClientProperties(settings.properties)
         # The files are read for each connection, so that a long-lived client uses renewed certificates.
-        context = await asyncio.to_thread(tls_context, properties) if properties.protocol.has_tls else None
+        context = await asyncio.to_thread(tls_context, properties) if properties.has_tls else None
         timeout_ms = settings.connect_timeout_ms if owner is None else owner.cap_timeout(settings.connect_timeout_ms)
         try:
             connection = await cls._greet(address, settings, owner, context, timeout_ms)
@@ -137,7 +137,7 @@ class WireConnection:
                 await cls._check_tls_matches(address, settings, timeout_ms, has_tls=context is not None)
             raise
         try:
-            if properties.protocol.has_sasl:
+            if properties.has_sasl:
                 await cls._log_in(connection, timeout_ms)
             elif suspects_sasl:
                 await check_sasl_is_off(partial(cls._call, connection, timeout_ms=timeout_ms), connection.versions)

@@ -8,7 +8,6 @@ from collections.abc import Iterator, Mapping
 from difflib import get_close_matches
 from typing import Final
 
-from exactlog.core.config.listeners import SecurityProtocol
 from exactlog.core.model.errors import ConfigError
 from exactlog.core.security.credentials import SCRAM_MECHANISMS
 from exactlog.core.security.sasl import PLAIN
@@ -31,7 +30,7 @@ JAVA_STORE_NAMES: Final = {
 }
 _ALIASES: Final = {"sasl.mechanisms": "sasl.mechanism", **JAVA_STORE_NAMES}
 _CHOICES: Final = {
-    "security.protocol": tuple(protocol.value for protocol in SecurityProtocol),
+    "security.protocol": ("PLAINTEXT", "SSL", "SASL_PLAINTEXT", "SASL_SSL"),
     "sasl.mechanism": (PLAIN, *SCRAM_MECHANISMS),
     "ssl.endpoint.identification.algorithm": ("https", "none", ""),
     "enable.ssl.certificate.verification": ("true", "false"),
@@ -53,8 +52,9 @@ class ClientProperties(Mapping[str, str]):
         for name, value in _translate(properties or {}):
             if self._values.setdefault(name, value) != value:
                 raise ConfigError(f"the client property {name} is set twice, under different names")
-        self.protocol = SecurityProtocol(self.get("security.protocol", "PLAINTEXT"))
-        self._check_combination()
+        protocol = self.get("security.protocol", "PLAINTEXT")
+        self.has_tls, self.has_sasl = protocol.endswith("SSL"), protocol.startswith("SASL")
+        self._check_combination(protocol)
 
     def __getitem__(self, name: str) -> str:
         return self._values[name]
@@ -71,18 +71,17 @@ class ClientProperties(Mapping[str, str]):
     def __repr__(self) -> str:
         return repr({name: "..." if name.endswith(("password", "pem")) else value for name, value in self.items()})
 
-    def _check_combination(self) -> None:
-        protocol = self.protocol
+    def _check_combination(self, protocol: str) -> None:
         for names, is_used, choices in (
-            (_SASL, protocol.has_sasl, "SASL_SSL or SASL_PLAINTEXT"),
-            (_TLS, protocol.has_tls, "SASL_SSL or SSL"),
+            (_SASL, self.has_sasl, "SASL_SSL or SASL_PLAINTEXT"),
+            (_TLS, self.has_tls, "SASL_SSL or SSL"),
         ):
             if not is_used and (unused := [name for name in names if name in self]):
                 raise ConfigError(
                     f"{unused[0]} has no effect with security.protocol={protocol}",
                     hint=f"Set security.protocol to {choices}, or remove the property.",
                 )
-        if protocol.has_sasl and (missing := [name for name in _SASL if not self.get(name)]):
+        if self.has_sasl and (missing := [name for name in _SASL if not self.get(name)]):
             raise ConfigError(
                 f"security.protocol={protocol} needs {' and '.join(missing)}",
                 hint="The mechanisms are PLAIN, SCRAM-SHA-256 and SCRAM-SHA-512.",
