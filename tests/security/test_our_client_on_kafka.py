@@ -10,7 +10,7 @@ from exactlog.client import AuthenticationError, ClientSettings, connect
 from exactlog.client.wire.addresses import Address
 from exactlog.client.wire.connection import WireConnection
 from exactlog.core.protocol.messages.metadata import MetadataRequest, MetadataResponse
-from exactlog.pipeline import Connection, copy_topics
+from exactlog.pipeline import Connection, copy_topics, export_parquet
 from exactlog.testing import Security
 from tests.http.support import wait_until
 from tests.peers.apache_kafka import ApacheKafka
@@ -124,19 +124,25 @@ def test_spark_reads_and_writes_without_showing_the_password(kafka, spark, tmp_p
         topics=["source"],
         target_topic="target",
         txn_app_id="copy",
-        checkpoint=tmp_path,
+        checkpoint=tmp_path / "copy",
     )
+    stream = spark.readStream.format("exactlog").options(**options, subscribe="source", startingOffsets="earliest")
+    writer = stream.load().select("value").writeStream.format("exactlog").options(**options, topic="target")
+    query = writer.option("checkpointLocation", str(tmp_path / "stream")).trigger(availableNow=True).start()
+    query.awaitTermination()
+    export_parquet(spark, bootstrap=connection, topics=["target"], target=tmp_path / "export")
     read = spark.read.format("exactlog").options(**options, subscribe="target").load()
-    assert [bytes(row.value) for row in read.collect()] == [b"placed"]
+    assert [bytes(row.value) for row in read.collect()] == [b"placed"] * 2
 
+    query.explain(extended=True)
     read.explain(extended=True)
     read.explain("formatted")
     executions = spark._jsparkSession.sharedState().statusStore().executionsList()  # the source of the UI's SQL tab
     plans = [executions.apply(index).physicalPlanDescription() for index in range(executions.size())]
-    checkpoint = [file.read_text("latin-1") for file in tmp_path.rglob("*") if file.is_file()]
+    files = [file.read_text("latin-1") for file in tmp_path.rglob("*") if file.is_file()]
     assert plans
-    assert checkpoint
-    children = Path(f"/proc/{spark.sparkContext._gateway.proc.pid}/cmdline")
-    command_line = children.read_text() if children.exists() else ""
-    for text in (*plans, *checkpoint, *capfd.readouterr(), str(spark.conf.getAll), command_line):
+    assert files
+    jvm = Path(f"/proc/{spark.sparkContext._gateway.proc.pid}/cmdline")
+    command_line = jvm.read_text() if jvm.exists() else ""
+    for text in (*plans, *files, str(query.recentProgress), *capfd.readouterr(), str(spark.conf.getAll), command_line):
         assert SECRET not in text
