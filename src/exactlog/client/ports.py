@@ -448,6 +448,12 @@ class Consumer(Protocol):
     ) -> AsyncIterator[tuple[TopicPartition, list[Record]]]:
         """Like `consume`, but yield the records of each batch as one list, which is faster. No list is empty."""
 
+    def consume_at(self, topic_partition: TopicPartition, offsets: Sequence[int]) -> AsyncIterator[ConsumedRecord]:
+        """Yield the records at these ascending offsets, with small fetches that skip the records between them.
+
+        The read is uncommitted. Raises the errors of `consume`.
+        """
+
     def join_group(
         self,
         group_id: str,
@@ -460,6 +466,7 @@ class Consumer(Protocol):
         settings: MemberSettings | None = None,
         before_commit: Callable[[], None] = lambda: None,
         find_start: Callable[[TopicPartition], Awaitable[Offset]] | None = None,
+        after_fetch: Callable[[], Awaitable[None]] | None = None,
     ) -> "GroupConsumer":
         """Return a group member that uses the `range` assignor. Other members may use any Kafka client.
 
@@ -474,6 +481,8 @@ class Consumer(Protocol):
             before_commit: called before each offset commit. An exception prevents the commit.
             find_start: returns the start offset of each newly assigned partition and overrides the committed one, for
                 callers that store their progress elsewhere. A result below the log start selects the log start.
+            after_fetch: awaited when the caller has received the last record of a fetch, or the last one before a
+                rebalance. The next commit and the next fetch wait for it, so a caller can process records in bulk.
         """
 
 

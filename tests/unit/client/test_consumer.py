@@ -48,6 +48,21 @@ async def values_of(records) -> list[bytes]:
     return [consumed.record.value async for consumed in records]
 
 
+async def test_consume_at_yields_only_the_given_offsets_and_skips_far_with_small_fetches():
+    cluster = ToyCluster(broker_count=1)
+    (log,) = cluster.add_topic("orders", leaders=(1,)).logs
+    for first in range(0, 1_000, 4):
+        fill(log, *(b"%d" % offset for offset in range(first, first + 4)))
+    log.append(build_marker_batch(TransactionMarker(True, 0), producer_id=1, producer_epoch=0, timestamp_ms=0))
+    async with running(cluster) as client:
+        assert await values_of(client.consume_at(PLACE, [])) == []
+        assert await values_of(client.consume_at(PLACE, [1, 3, 9, 999, 1_000])) == [b"1", b"3", b"9", b"999"]
+
+    fetches = [request for _, request in cluster.brokers[0].requests if isinstance(request, FetchRequest)]
+    assert fetches[0].topics[0].partitions[0].fetch_offset == 1
+    assert all(fetch.topics[0].partitions[0].partition_max_bytes < 10_000 for fetch in fetches)
+
+
 async def test_consume_stops_before_the_end_offset():
     cluster = cluster_with(1)
     async with running(cluster) as client:

@@ -66,6 +66,23 @@ async def test_member_joins_reads_commits_and_leaves():
     assert lived[-1].members[0].member_id == "member-0"
 
 
+async def test_after_fetch_runs_after_the_fetched_records_and_before_their_commit():
+    cluster, received, seen = cluster_with(), [], []
+
+    async def after_fetch():
+        seen.append((len(received), dict(cluster.group.committed)))
+
+    async with (
+        running(cluster) as client,
+        client.join_group("g", "orders", ends=ENDS, after_fetch=after_fetch) as member,
+    ):
+        async for found in member.records():
+            received.append(found)  # noqa: PERF401  the callback reads the list
+
+    assert seen[-1] == (6, {})
+    assert cluster.group.committed == ENDS
+
+
 async def test_next_member_resumes_at_the_committed_offset():
     cluster = cluster_with()
     cluster.group.committed = {PLACES[0]: 2, PLACES[1]: 3}

@@ -73,6 +73,7 @@ class WireClient:
         consumer = WireConsumer(self._cluster, admin, settings)
         self.consume = consumer.consume
         self.consume_lists = consumer.consume_lists
+        self.consume_at = consumer.consume_at
 
     async def __aenter__(self) -> Self:
         return self
@@ -138,6 +139,7 @@ class WireClient:
         settings: MemberSettings | None = None,
         before_commit: Callable[[], None] = lambda: None,
         find_start: Callable[[TopicPartition], Awaitable[Offset]] | None = None,
+        after_fetch: Callable[[], Awaitable[None]] | None = None,
     ) -> WireGroupConsumer:
         """See `Client`."""
         member = settings or MemberSettings()
@@ -156,4 +158,5 @@ class WireClient:
             commit_interval_ms=member.commit_interval_ms,
             before_commit=before_commit,
             find_start=find_start,
+            after_fetch=after_fetch,
         )

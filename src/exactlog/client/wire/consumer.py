@@ -1,6 +1,7 @@
 """Consuming: repeated Fetch requests to partition leaders, up to end offsets or forever."""
 
 import asyncio
+from bisect import bisect_left
 from collections import defaultdict
 from collections.abc import AsyncIterator, Iterable, Iterator, Mapping, Sequence
 from typing import Final
@@ -46,6 +47,10 @@ _LAST_VERSION_WITH_NAMES: Final = 12
 _FIRST_VERSION_WITH_LAST_EPOCH: Final = 12
 _PARTITION_BYTES_MAX: Final = 1024 * 1024  # Kafka's max.partition.fetch.bytes: no partition starves another
 _FETCH_BYTES_MIN: Final = 1
+_NEAR_OFFSETS: Final = 128
+"""`consume_at` requests records that are at most this far apart in one fetch."""
+_BYTES_PER_OFFSET: Final = 1024
+"""The record size that it assumes. A broker returns the first batch whole, whatever the limit (KIP-74)."""
 
 Fetched = dict[TopicPartition, PartitionData]
 Failures = dict[TopicPartition, ExactlogError]
@@ -108,6 +113,39 @@ class WireConsumer:
                     if records:
                         yield topic_partition, records
 
+    async def consume_at(
+        self, topic_partition: TopicPartition, offsets: Sequence[int]
+    ) -> AsyncIterator[ConsumedRecord]:
+        """See `Consumer`."""
+        reading = FetchLoop(
+            self._cluster,
+            self._admin,
+            self._settings,
+            {},
+            ends={},
+            isolation=IsolationLevel.READ_UNCOMMITTED,
+            include_control=False,
+        )
+        at = 0
+        while at < len(offsets):
+            first = offsets[at]
+            last = offsets[bisect_left(offsets, first + _NEAR_OFFSETS, at) - 1]
+            reading.seek(topic_partition, Offset(first))
+            reading.partition_bytes_max = (last - first + 1) * _BYTES_PER_OFFSET
+            for batch in reading.batches(topic_partition, (await reading.fetch_round())[topic_partition]):
+                header = batch.header
+                after = bisect_left(offsets, header.next_offset, at)
+                wanted, at = set(offsets[at:after]), after
+                try:
+                    records = [record for record in batch.records() if record.offset in wanted] if wanted else []
+                except DecodeError as error:
+                    raise _damaged(topic_partition, header, error) from error
+                for record in records:
+                    yield ConsumedRecord(topic_partition, record, header)
+                if at == len(offsets):
+                    return
+            at = bisect_left(offsets, reading.positions[topic_partition], at)  # a marker may be at a wanted offset
+
 
 class FetchLoop:
     """One reader's positions and fetch loop.
@@ -117,6 +155,7 @@ class FetchLoop:
 
     Attributes:
         positions: the next offset of each partition, including those that have reached their end.
+        partition_bytes_max: the size limit for each partition in the next fetch.
     """
 
     def __init__(
@@ -131,6 +170,7 @@ class FetchLoop:
         include_control: bool,
     ) -> None:
         self.positions = dict(starts)
+        self.partition_bytes_max = _PARTITION_BYTES_MAX
         self._cluster = cluster
         self._admin = admin
         self._settings = settings
@@ -151,6 +191,11 @@ class FetchLoop:
             for topic_partition, position in self.positions.items()
             if topic_partition not in ends or position < ends[topic_partition]
         ]
+
+    def seek(self, topic_partition: TopicPartition, offset: Offset) -> None:
+        """Set a position. The epoch of the last batch is dropped, because it may have ended before that offset."""
+        self.positions[topic_partition] = offset
+        self._last_epochs.pop(topic_partition, None)
 
     async def fetch_round(self) -> Fetched:
         """Fetch from all leaders, retrying until one responds. The result is empty if there are no new records."""
@@ -337,7 +382,7 @@ class FetchLoop:
                     current_leader_epoch=topics[topic_partition.topic].leader_epoch(topic_partition.partition),
                     fetch_offset=self.positions[topic_partition],
                     last_fetched_epoch=last_epochs.get(topic_partition, NO_LEADER_EPOCH),
-                    partition_max_bytes=_PARTITION_BYTES_MAX,
+                    partition_max_bytes=self.partition_bytes_max,
                 )
             )
         request = FetchRequest(

@@ -3,6 +3,7 @@
 import asyncio
 import logging
 from collections.abc import AsyncIterator, Awaitable, Callable, Mapping
+from itertools import chain, starmap
 from types import TracebackType
 from typing import Self
 
@@ -34,6 +35,7 @@ class WireGroupConsumer:
         commit_interval_ms: int,
         before_commit: Callable[[], None],
         find_start: Callable[[TopicPartition], Awaitable[Offset]] | None,
+        after_fetch: Callable[[], Awaitable[None]] | None,
     ) -> None:
         self._cluster = cluster
         self._admin = admin
@@ -46,6 +48,7 @@ class WireGroupConsumer:
         self._commit_interval_s = commit_interval_ms / 1000
         self._before_commit = before_commit
         self._find_start = find_start
+        self._after_fetch = after_fetch
         self._reading: FetchLoop | None = None
         self._committed: dict[TopicPartition, Offset] = {}
         self._last: ConsumedRecord | None = None
@@ -129,14 +132,15 @@ class WireGroupConsumer:
         assert reading is not None, "the member has joined"
         commit_at = now() + self._commit_interval_s
         while reading.unfinished_partitions and not is_stale.is_set():
-            for topic_partition, fetched in (await reading.fetch_round()).items():
-                for found in reading.records(topic_partition, fetched):
-                    self._last = found
-                    yield found
-                    if is_stale.is_set():
-                        self._mark_processed(found)
-                        return
-            if now() >= commit_at:
+            for found in chain.from_iterable(starmap(reading.records, (await reading.fetch_round()).items())):
+                self._last = found
+                yield found
+                if is_stale.is_set():
+                    self._mark_processed(found)
+                    break
+            if self._after_fetch is not None:
+                await self._after_fetch()
+            if now() >= commit_at and not is_stale.is_set():  # `records` commits before a rebalance
                 await self._commit()
                 commit_at = now() + self._commit_interval_s
         if self._ends is None:
