@@ -80,8 +80,7 @@ class Journals(OpenJournals):
             _head_cache(brokers, opened, settings, metrics) as cache,
             _replicator(brokers, opened, clock, replicate),
         ):
-            waits_ms, written = settings.no_progress_ms, None if cache is None else cache.written
-            actions = ActionLog(client, clock, no_progress_ms=waits_ms, metrics=metrics, written=written)
+            actions = ActionLog(client, clock, no_progress_ms=settings.no_progress_ms, metrics=metrics, cache=cache)
             topics = TopicGuard(client, actions, opened, replication_factor=settings.replication_factor)
             views = ViewLoader(actions, opened, settings, metrics, writer=writer, cache=cache, topics=topics)
             reader = EventReader(views, actions, opened, metrics)

@@ -7,6 +7,7 @@ from typing import Final
 from msgspec import Struct
 
 from exactlog import __version__
+from exactlog.core.journal.action_index import ACTIONS_MAX
 from exactlog.core.journal.new_actions import Writer
 
 
@@ -31,9 +32,11 @@ class JournalSettings(Struct, frozen=True, kw_only=True):
         buffer_actions_max: a scan buffers up to this many of the journal's actions, to avoid fetching them again.
         buffer_bytes_max: the limit for the payload bytes in that buffer.
         head_cache: keep a summary of each partition's unreplicated tail (its head), so that reads need not scan it.
-        cache_wait_ms: how long a read waits for the head cache to reach its barrier.
+        cache_wait_ms: a read stops waiting for the head cache when the cache has not advanced for this long.
         cache_idle_ms: the head cache drops a partition that has not been read for this long.
-        cache_steps_max: the head cache's size limit per partition, roughly in journals.
+        cache_steps_max: the limit for the head cache's summaries per partition, roughly in journals.
+        cache_actions_max: the limit for the head cache's index per partition, in actions of 8 bytes each. A read scans
+            the part of the unreplicated tail that is older.
         pointer_ms: the interval at which the head cache polls the store's pointer and the log.
         append_attempts_max: how often an append is renumbered and retried when other writers are first.
         conflict_events_max: the most events that a `Conflict` carries.
@@ -52,6 +55,7 @@ class JournalSettings(Struct, frozen=True, kw_only=True):
     cache_wait_ms: int = 1_000
     cache_idle_ms: int = 600_000
     cache_steps_max: int = 10_000
+    cache_actions_max: int = ACTIONS_MAX
     pointer_ms: int = 1_000
     append_attempts_max: int = 20
     conflict_events_max: int = 100

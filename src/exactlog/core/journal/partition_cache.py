@@ -7,25 +7,28 @@ The cache is bounded. When it holds too many steps, it evicts the oldest journal
 still complete. A journal with an undecodable action or too many undecided steps is marked as unknown, which does not
 affect other journals.
 
-The cache also keeps the offsets of recent journals' last actions after they are replicated. A writer uses them to check
-that its journal has not changed since it last saw it.
+The cache also has an `ActionIndex`, which is much smaller per action than a summary and so reaches further back. A
+reader uses it to fetch only its journal's records, and a writer to check that its journal has not changed.
 """
 
+from array import array
+from collections import OrderedDict
 from collections.abc import Iterable
 from typing import Final, TypeAlias
 
 from msgspec import Struct
 from msgspec.structs import replace
 
+from exactlog.core.journal.action_index import ACTIONS_MAX, ActionIndex
 from exactlog.core.journal.actions import ActionRecord, Mark
 from exactlog.core.journal.head_summary import HeadSummary, add_action, empty_summary
+from exactlog.core.journal.read_plan import IndexedRange, OffsetRange
 from exactlog.core.model.ids import TopicPartition
 
 STEPS_MAX: Final = 10_000
 """Limit for all journals of a partition, about 3 MB. kafka-journal caches the same number of journals."""
 STEPS_PER_JOURNAL_MAX: Final = 256
 """Limit for one journal's undecided conditional actions. Adding one copies the whole list."""
-_NONE: Final = -1
 EVICTED_FRACTION: Final = 0.1
 """The fraction of the steps that is evicted at a time, so that eviction does not run on every action."""
 
@@ -41,7 +44,7 @@ class Found(Struct, frozen=True):
 
 
 class Unknown(Struct, frozen=True):
-    """The reader has to scan the log. `reason` is a metric label: limited, unreadable or undecided."""
+    """The reader has to fetch the journal's actions. `reason` is a metric label: limited, unreadable or undecided."""
 
     reason: str
 
@@ -80,6 +83,7 @@ class PartitionCache:
         *,
         start: int,
         steps_max: int = STEPS_MAX,
+        actions_max: int = ACTIONS_MAX,
         evicted_fraction: float = EVICTED_FRACTION,
     ) -> None:
         """Create an empty cache. `start` is the first offset to be added, and all before it must be replicated."""
@@ -91,9 +95,8 @@ class PartitionCache:
         self._steps_max = steps_max
         self._evicted_fraction = evicted_fraction
         self._steps = 0
-        self._entries: dict[str, _Entry] = {}  # ordered by last action
-        self._touched: dict[str, tuple[int, int]] = {}  # the offsets of each journal's last two actions, same order
-        self._touched_from = start
+        self._entries: OrderedDict[str, _Entry] = OrderedDict()  # ordered by last action
+        self._index = ActionIndex(start=start, actions_max=actions_max)
 
     @property
     def start(self) -> int:
@@ -133,7 +136,8 @@ class PartitionCache:
         """Evict what the store has replicated up to `pointer`, and return how many offsets the pointer advanced."""
         moved = max(0, pointer - self._pointer)
         if pointer >= self._end:  # the offsets in between are never added
-            self._touched_from = max(self._touched_from, pointer + 1)
+            self._index.start = max(self._index.start, pointer + 1)
+        self._index.remove(pointer)
         self._pointer = max(self._pointer, pointer)
         while self._entries:
             key_id, entry = next(iter(self._entries.items()))
@@ -159,10 +163,16 @@ class PartitionCache:
 
     def is_untouched(self, key_id: str, *, after: int, before: int) -> bool:
         """Return True if the journal certainly has no action strictly between the two offsets."""
-        if after + 1 < self._touched_from or before > self.end:
+        if after + 1 < self._index.start or before > self.end:
             return False
-        last, last_but_one = self._touched.get(key_id, (_NONE, _NONE))
-        return last <= after or (last >= before and last_but_one <= after)
+        return next(self._index.offsets(key_id, after + 1, before), None) is None
+
+    def locate(self, key_id: str, offsets: OffsetRange) -> IndexedRange | None:
+        """Return the part of a range that is indexed, with the journal's offsets in it, or None if no part is."""
+        start, end = max(offsets.start, self._index.start), min(offsets.end, self.end)
+        if start >= end:
+            return None
+        return IndexedRange(start, end, array("q", self._index.offsets(key_id, start, end)))
 
     def put_settled(self, key_id: str, summary: HeadSummary) -> None:
         """Replace a summary from `get` by its settled form, which is equivalent and smaller."""
@@ -197,18 +207,11 @@ class PartitionCache:
 
     def _put_entry(self, key_id: str, entry: _Entry) -> None:
         """Insert an entry as the most recent one."""
-        self._touch(key_id, entry.last_offset)
+        self._index.add(key_id, entry.last_offset)
         self._entries[key_id] = entry
         self._steps += entry.size
         if self._steps > self._steps_max:
             self._evict_oldest()
-
-    def _touch(self, key_id: str, offset: int) -> None:
-        last, _ = self._touched.pop(key_id, (_NONE, _NONE))
-        self._touched[key_id] = offset, last
-        if len(self._touched) > self._steps_max:
-            last, _ = self._touched.pop(next(iter(self._touched)))
-            self._touched_from = max(self._touched_from, last + 1)
 
     def _evict_oldest(self) -> None:
         steps_left = int(self._steps_max * (1 - self._evicted_fraction))

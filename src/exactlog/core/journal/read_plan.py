@@ -13,7 +13,7 @@ The store's rows are at least as new as its head row, and the log is read to the
 has every event before the barrier, and is the same whichever path it took.
 """
 
-from collections.abc import Iterator
+from collections.abc import Iterator, Sequence
 from enum import Enum
 
 from msgspec import Struct
@@ -49,6 +49,14 @@ class OffsetRange(Struct, frozen=True):
 
     start: int
     end: int
+
+
+class IndexedRange(Struct, frozen=True):
+    """A range in which all committed actions of a journal, other than marks, are at the ascending `offsets`."""
+
+    start: int
+    end: int
+    offsets: Sequence[int]
 
 
 class LogPart(Struct, frozen=True, kw_only=True):

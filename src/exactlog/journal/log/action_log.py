@@ -2,9 +2,9 @@
 
 import asyncio
 from collections import defaultdict
-from collections.abc import AsyncIterator, Callable
+from collections.abc import AsyncIterator, Iterator
 from contextlib import AsyncExitStack, suppress
-from typing import Final, TypeAlias
+from typing import Final, Protocol
 
 from exactlog.client.ports import EARLIEST, LATEST, Client, ConsumedRecord
 from exactlog.client.transactions import OutcomeUnknownError
@@ -13,7 +13,7 @@ from exactlog.core.journal.actions import Action, ActionRecord
 from exactlog.core.journal.errors import HeadLost, Repartitioned, Retriable
 from exactlog.core.journal.event_journal_format import ACTION_HEADER, decode_action, encode_action
 from exactlog.core.journal.keys import JournalKey, LogPosition
-from exactlog.core.journal.read_plan import OffsetRange, head_lost
+from exactlog.core.journal.read_plan import IndexedRange, OffsetRange, head_lost
 from exactlog.core.model.clock import Clock
 from exactlog.core.model.errors import OffsetOutOfRangeError, UnavailableError
 from exactlog.core.model.ids import Offset, TopicPartition
@@ -24,9 +24,6 @@ from exactlog.journal.log.closing import closing
 from exactlog.journal.log.watchdog import Watchdog
 from exactlog.journal.metrics import JournalMetrics, Spared
 from exactlog.journal.store_binding import store_ahead
-
-Written: TypeAlias = Callable[[TopicPartition, ActionRecord], None]
-"""A callback for each action that this process writes."""
 
 _STALL_MS: Final = 1_000
 """After this long without a record, a scan checks whether an open transaction is what blocks it."""
@@ -40,6 +37,16 @@ _SAMPLED_KEYS: Final = 32
 """With this many keys in the right partition, a doubled partition count is missed once in four billion times."""
 
 
+class OffsetCache(Protocol):
+    """A cache that may know the offsets of a journal's actions."""
+
+    def written(self, topic_partition: TopicPartition, record: ActionRecord) -> None:
+        """Add an action that this process has just written, so that it need not be fetched."""
+
+    def locate(self, topic_partition: TopicPartition, key_id: str, offsets: OffsetRange) -> IndexedRange | None:
+        """Return the part of a range that is indexed now, with the journal's offsets in it, or None if no part is."""
+
+
 class ActionLog:
     """Writes actions and reads those of one journal. The caller owns the client.
 
@@ -48,7 +55,7 @@ class ActionLog:
         clock: the source of record timestamps.
         no_progress_ms: a read fails if no record arrives for this long.
         metrics: the counters to update.
-        written: called for each action that is written.
+        cache: the head cache, if there is one.
     """
 
     def __init__(
@@ -58,7 +65,7 @@ class ActionLog:
         *,
         no_progress_ms: int,
         metrics: JournalMetrics,
-        written: Written | None = None,
+        cache: OffsetCache | None = None,
     ) -> None:
         self._client = client
         self._clock = clock
@@ -66,7 +73,7 @@ class ActionLog:
         self._metrics = metrics
         self._partition_counts: dict[str, int] = {}
         self._stalled_at: dict[TopicPartition, int] = {}  # the last stable offset at which a scan last stalled
-        self._written = written
+        self._cache = cache
         self._locks: defaultdict[str, asyncio.Lock] = defaultdict(asyncio.Lock)
 
     async def partition_of(self, key: JournalKey) -> TopicPartition:
@@ -108,8 +115,8 @@ class ActionLog:
 
     def note_written(self, topic_partition: TopicPartition, record: ActionRecord) -> None:
         """Report an action that this process has committed outside a Kafka transaction."""
-        if self._written is not None:
-            self._written(topic_partition, record)
+        if self._cache is not None:
+            self._cache.written(topic_partition, record)
 
     async def end(self, topic_partition: TopicPartition) -> int:
         """Return the high watermark, which includes the records of open transactions."""
@@ -136,6 +143,8 @@ class ActionLog:
     ) -> AsyncIterator[ActionRecord]:
         """Yield one journal's committed actions in an offset range that ends at or before the high watermark.
 
+        Marks may be left out.
+
         Raises:
             HeadLost: the start of the range was deleted from the log.
             DecodeError: one of the actions is malformed.
@@ -144,15 +153,17 @@ class ActionLog:
         key = key_id.encode()
         self._metrics.spared[Spared.PARTITIONS].inc(self._partition_counts.get(topic_partition.topic, 1) - 1)
         skipped, decoded = self._metrics.spared[Spared.DECODING], self._metrics.decoded
-        async with closing(self._records_for_key(topic_partition, offsets, key)) as records:
-            async for record in records:
-                if record.key != key:
-                    skipped.value += 1
-                    continue
-                decoded.value += 1
-                action = decode_action(topic_partition, record)
-                if action is not None:
-                    yield action
+        indexed = None if self._cache is None else self._cache.locate(topic_partition, key_id, offsets)
+        for records in self._sources(topic_partition, offsets, key, indexed):
+            async with closing(records):
+                async for record in records:
+                    if record.key != key:
+                        skipped.value += 1
+                        continue
+                    decoded.value += 1
+                    action = decode_action(topic_partition, record)
+                    if action is not None:
+                        yield action
 
     async def records(self, topic_partition: TopicPartition, offsets: OffsetRange) -> AsyncIterator[Record]:
         """Yield the committed records of an offset range that ends at or before the high watermark.
@@ -162,6 +173,28 @@ class ActionLog:
             Retriable: no record arrived for `no_progress_ms`.
         """
         async with closing(self._consume(topic_partition, offsets, wait_ms=self._no_progress_ms)) as consumed:
+            async for found in consumed:
+                yield found.record
+
+    def _sources(
+        self, topic_partition: TopicPartition, offsets: OffsetRange, key: bytes, indexed: IndexedRange | None
+    ) -> Iterator[AsyncIterator[Record]]:
+        """Yield the record streams that cover a range in order. Only the parts outside `indexed` are scanned."""
+        if indexed is None:
+            yield self._records_for_key(topic_partition, offsets, key)
+            return
+        if offsets.start < indexed.start:
+            yield self._records_for_key(topic_partition, OffsetRange(offsets.start, indexed.start), key)
+        if indexed.offsets:
+            yield self._indexed_records(topic_partition, indexed)
+        if indexed.end < offsets.end:
+            yield self._records_for_key(topic_partition, OffsetRange(indexed.end, offsets.end), key)
+
+    async def _indexed_records(self, topic_partition: TopicPartition, indexed: IndexedRange) -> AsyncIterator[Record]:
+        """Yield the records at the indexed offsets. They are known to be committed."""
+        records = self._client.consume_at(topic_partition, indexed.offsets)
+        offsets = OffsetRange(indexed.start, indexed.end)
+        async with closing(self._watched(records, topic_partition, offsets, wait_ms=self._no_progress_ms)) as consumed:
             async for found in consumed:
                 yield found.record
 
@@ -268,7 +301,7 @@ class ActionLog:
         except HeadLost:  # retention has just deleted them
             return []
 
-    async def _consume(
+    def _consume(
         self,
         topic_partition: TopicPartition,
         offsets: OffsetRange,
@@ -276,18 +309,24 @@ class ActionLog:
         wait_ms: int,
         is_raw: bool = False,
     ) -> AsyncIterator[ConsumedRecord]:
-        """Yield the records of a range, and raise `_StalledError` if none arrives for `wait_ms`.
-
-        With `is_raw`, uncommitted records and transaction markers are included.
-        """
-        if offsets.start >= offsets.end:
-            return
+        """Stream the records of a range. With `is_raw`, uncommitted records and transaction markers are included."""
         records = self._client.consume(
             {topic_partition: Offset(offsets.start)},
             ends={topic_partition: Offset(offsets.end)},
             isolation=IsolationLevel.READ_UNCOMMITTED if is_raw else IsolationLevel.READ_COMMITTED,
             include_control=is_raw,
         )
+        return self._watched(records, topic_partition, offsets, wait_ms=wait_ms)
+
+    async def _watched(
+        self,
+        records: AsyncIterator[ConsumedRecord],
+        topic_partition: TopicPartition,
+        offsets: OffsetRange,
+        *,
+        wait_ms: int,
+    ) -> AsyncIterator[ConsumedRecord]:
+        """Yield the records of a range, and raise `_StalledError` if none arrives for `wait_ms`."""
         watchdog = Watchdog(wait_ms)
         async with closing(records), AsyncExitStack() as stack:
             stack.callback(watchdog.close)

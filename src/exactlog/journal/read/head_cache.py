@@ -1,8 +1,8 @@
 """Follows the unreplicated tail (the head) of each partition that is read, so that reads need not scan it.
 
-A follower reads its partition from the store's pointer, keeps a small summary per journal, and evicts summaries once
-they are replicated. The cache is only an optimization: if it is new, too slow, or has evicted a journal, the read scans
-the log.
+A follower reads its partition from the store's pointer, keeps a small summary per journal and an index of the actions,
+and evicts both once they are replicated. The cache is only an optimization. Without a summary, a read fetches the
+journal's actions by the index, and it scans any offsets that the index does not cover.
 
 A follower fetches when a reader needs a later offset, with one Fetch for all concurrent readers. It also fetches
 periodically, so that it never falls far behind. Actions written by this process are added directly and are not fetched.
@@ -18,6 +18,7 @@ from exactlog.core.journal.actions import ActionRecord
 from exactlog.core.journal.event_journal_format import decode_action
 from exactlog.core.journal.head_summary import HeadSummary
 from exactlog.core.journal.partition_cache import Ahead, Behind, Found, PartitionCache, Unknown
+from exactlog.core.journal.read_plan import IndexedRange, OffsetRange
 from exactlog.core.model.errors import DecodeError, ExactlogError
 from exactlog.core.model.ids import Offset, TopicPartition
 from exactlog.journal.log.brokers import Connect
@@ -80,10 +81,15 @@ class HeadCache:
             follower.cache.put_settled(key_id, summary)
 
     def written(self, topic_partition: TopicPartition, record: ActionRecord) -> None:
-        """Add an action that this process has just written, so that it need not be fetched."""
+        """See `OffsetCache.written`."""
         follower = self._followers.get(topic_partition)
         if follower is not None:
             follower.add_own(record)
+
+    def locate(self, topic_partition: TopicPartition, key_id: str, offsets: OffsetRange) -> IndexedRange | None:
+        """See `OffsetCache.locate`."""
+        follower = self._followers.get(topic_partition)
+        return None if follower is None or follower.cache is None else follower.cache.locate(key_id, offsets)
 
     def _follower(self, topic_partition: TopicPartition) -> "_Follower":
         follower = self._followers.get(topic_partition)
@@ -128,23 +134,27 @@ class _Follower:
         return None if self.cache is None else self.cache.end
 
     async def wait_for(self, end: int) -> PartitionCache | None:
-        """Return the cache once it has reached `end`, or None if that takes too long."""
+        """Return the cache once it has reached `end`, or None if it stalls.
+
+        A cache that is advancing is worth the wait, because every reader would otherwise scan the same records.
+        """
         self._requested_at = asyncio.get_running_loop().time()
         if self.cache is None or self.cache.end < end:
             self._wanted = max(self._wanted, end)
             self._requested.set()
             if self.cache is not None and self.cache.end == self._stalled_at:
                 return None
-        before = self.end
-        try:
-            async with asyncio.timeout(self._settings.cache_wait_ms / 1000):
-                while not self.is_stopped:
-                    if self.cache is not None and self.cache.end >= end:
-                        return self.cache
-                    await self._moved.wait()
-        except TimeoutError:
+        while not self.is_stopped:
+            if self.cache is not None and self.cache.end >= end:
+                return self.cache
+            before = self.end
+            with suppress(TimeoutError):
+                async with asyncio.timeout(self._settings.cache_wait_ms / 1000):
+                    while self.end == before and not self.is_stopped:
+                        await self._moved.wait()
             if self.end == before:
                 self._stalled_at = before
+                break
         return None
 
     def add_own(self, record: ActionRecord) -> None:
@@ -165,7 +175,10 @@ class _Follower:
             async with AsyncExitStack() as connected, asyncio.TaskGroup() as tasks:
                 start = await self._pointer() + 1
                 self.cache = PartitionCache(
-                    self._topic_partition, start=start, steps_max=self._settings.cache_steps_max
+                    self._topic_partition,
+                    start=start,
+                    steps_max=self._settings.cache_steps_max,
+                    actions_max=self._settings.cache_actions_max,
                 )
                 # Use a separate client, because an open transaction can block its fetches.
                 client = await connected.enter_async_context(self._brokers())
@@ -243,5 +256,6 @@ class _Follower:
         self._notify()
 
     def _notify(self) -> None:
+        """Wake the readers that are waiting now."""
         self._moved.set()
-        self._moved = asyncio.Event()
+        self._moved.clear()

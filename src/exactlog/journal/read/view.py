@@ -193,6 +193,14 @@ class ViewLoader:
             summary, _ = await self._scan(known, key, end=end)
         return summary.state_after(known.state)  # the summary is settled, so it ignores this argument
 
+    async def summary_to(self, key: JournalKey, stored: StoredState, *, end: int) -> HeadSummary:
+        """Return the settled summary of the log after `stored` and before `end`. Raises the errors of `load`."""
+        known = StateAtOffset(stored.topic_partition, stored.offset, _state(stored.head))
+        if await self.is_untouched(key, known, end=end):
+            return settle(empty_summary(stored.topic_partition, stored.offset + 1, end), known.state)
+        summary, _ = await self._scan(known, key, end=end)
+        return summary
+
     async def applied(self, key: JournalKey, record: ActionRecord) -> JournalState | None:
         """Return the state after an action if it is the last one that the store has applied, and otherwise None."""
         head = (await self.stored(key)).head

@@ -213,7 +213,7 @@ def test_is_untouched_covers_replicated_offsets():
 def test_is_untouched_is_false_for_unknown_offsets():
     not_read = a_cache(at(0, "a"), at(1, "b"))
     not_read.remove(2)
-    forgotten = a_cache(at(0, "a"), at(1, "b"), at(2, "c"), at(3, "d"), steps_max=2)
+    forgotten = a_cache(at(0, "a"), at(1, "b"), at(2, "c"), at(3, "d"), actions_max=2)
 
     assert [not_read.is_untouched("a", after=after, before=3) for after in (0, 1, 2)] == [False, False, True]
     assert [forgotten.is_untouched("a", after=after, before=4) for after in (0, 1, 2)] == [False, True, True]
@@ -221,7 +221,7 @@ def test_is_untouched_is_false_for_unknown_offsets():
 
 @given(st.data())
 def test_is_untouched_is_never_true_across_an_action(data):
-    cache, seen, end, pointer = a_cache(steps_max=4, evicted_fraction=0.5), [], 0, -1
+    cache, seen, end, pointer = a_cache(steps_max=4, actions_max=8, evicted_fraction=0.5), [], 0, -1
     for _ in range(data.draw(st.integers(1, 25))):
         key_id, kind = data.draw(st.sampled_from("abcdef")), data.draw(st.integers(0, 9))
         if kind == 0 and end:
@@ -247,7 +247,7 @@ def test_is_untouched_is_never_true_across_an_action(data):
                 is_there = any(of == key_id and after < offset < before for of, offset in seen)
                 is_untouched = cache.is_untouched(key_id, after=after, before=before)
                 assert not (is_there and is_untouched)
-                if cache._touched_from <= after + 1 and before == end:
+                if cache._index.start <= after + 1:
                     assert is_untouched == (not is_there)
 
 

@@ -1,0 +1,201 @@
+"""Decides which appends a subscription delivers, usually without reading the topic before its position.
+
+Whether an append took effect depends on its journal's state before it. There are two ways to learn that state:
+
+- A *lookup* gets it from the store when the subscription first meets the journal. If the store is behind the append,
+  its state is advanced over the journal's unreplicated actions. If it is ahead, its event rows show whether the append
+  took effect, because each row has the offset of its append.
+- A *replay* folds the action headers of the whole topic, after which the state of every journal is known.
+
+A later delete or purge removes the evidence from the store. So after it has read the store, a lookup reads ahead to the
+end of the log, which shows every delete and purge that the store can have applied. A subscription replays if one of
+them may have interfered, if the store fails, or once its lookups have cost as much as a replay.
+"""
+
+import logging
+from collections.abc import AsyncIterator
+from typing import Final, NamedTuple
+
+from exactlog.client.ports import Client, IsolationLevel
+from exactlog.core.journal.action_fold import apply_action
+from exactlog.core.journal.actions import ActionRecord, Append, Delete, Purge
+from exactlog.core.journal.event_journal_format import decode_action
+from exactlog.core.journal.rows import HeadRow
+from exactlog.core.journal.state import JournalState, next_free_seq_nr
+from exactlog.core.model.errors import DecodeError, ExactlogError
+from exactlog.core.model.ids import Offset, TopicPartition
+from exactlog.core.record.record_format import Record
+from exactlog.journal.log.closing import closing
+from exactlog.journal.parts import Parts
+
+_log = logging.getLogger(__name__)
+
+LOOKUP_COST: Final = 50
+"""The number of records that a replay folds in the time of one lookup."""
+
+
+class _Outcome(NamedTuple):
+    """The result of a lookup.
+
+    Attributes:
+        first_seq_nr: the first new sequence number of the append, or None if it has no effect.
+        after: the journal's state after the append, or None if that is unknown or the journal does not exist.
+        is_from_rows: the outcome relies on event rows, which a delete may have removed.
+    """
+
+    first_seq_nr: int | None = None
+    after: JournalState | None = None
+    is_from_rows: bool = False
+
+
+class SubscriptionStates:
+    """The journal states of one subscription, about 200 bytes each.
+
+    Args:
+        parts: the shared components.
+        client: the client for reading the topic.
+        topic_partition: the topic's only partition.
+        end: the end of the topic when the subscription started. Purges before it hide the events that they removed.
+    """
+
+    def __init__(self, parts: Parts, client: Client, topic_partition: TopicPartition, *, end: int) -> None:
+        self._parts = parts
+        self._client = client
+        self._topic_partition = topic_partition
+        self._end = end
+        self._states: dict[str, JournalState] = {}
+        self._is_replayed = False  # after a replay, a journal without a state does not exist
+        self._purged_at: dict[str, int] = {}  # each journal's last purge before `end` that is known to take effect
+        self._lookup_cost = 0
+        self._read_ahead_to = 0
+        self._last_purge: dict[str, int] = {}  # among the records read ahead, with or without effect
+        self._deleted_to: dict[str, int] = {}  # likewise
+
+    async def apply(self, record: ActionRecord) -> int | None:
+        """Apply the next action. For an append that is to be delivered, return its first new sequence number."""
+        key_id, action = record.key.id, record.action
+        if not self._is_replayed and key_id not in self._states:
+            if not isinstance(action, Append) or self._is_purged(record):
+                return None
+            outcome = await self._look_up(record, action)
+            if outcome is not None:
+                if outcome.after is not None:
+                    self._states[key_id] = outcome.after
+                return outcome.first_seq_nr
+            await self._replay(record.offset)
+        before = _apply(self._states, record)
+        return None if self._is_purged(record) else _first_seq_nr(record, before)
+
+    def _is_purged(self, record: ActionRecord) -> bool:
+        return record.offset < self._purged_at.get(record.key.id, 0)
+
+    # --- lookups ------------------------------------------------------------------------------------------------------
+
+    async def _look_up(self, record: ActionRecord, append: Append) -> _Outcome | None:
+        """Return the outcome of an append, or None if that takes a replay."""
+        self._lookup_cost += LOOKUP_COST
+        if self._lookup_cost > record.offset:
+            return None
+        try:
+            outcome = await self._from_store(record, append)
+        except ExactlogError as error:
+            _log.warning("cannot look up journal %s, so the subscription reads its whole topic: %s", record.key, error)
+            return None
+        await self._read_ahead(record.offset)
+        if self._is_purged(record):
+            return _Outcome()
+        key_id = record.key.id
+        if outcome is None or self._last_purge.get(key_id, 0) > record.offset:
+            return None
+        return None if outcome.is_from_rows and self._deleted_to.get(key_id, 0) >= append.range.first else outcome
+
+    async def _from_store(self, record: ActionRecord, append: Append) -> _Outcome | None:
+        """Return the outcome that holds unless a later delete or purge has changed the store, or None if in doubt."""
+        stored = await self._parts.views.stored(record.key)
+        if stored.head is not None and stored.head.offset >= record.offset:
+            return await self._from_rows(record, append, stored.head)
+        before = None if stored.head is None else stored.head.state
+        if stored.offset < record.offset:
+            if not self._parts.views.has_cache:  # each lookup then scans the unreplicated tail
+                self._lookup_cost += record.offset - stored.offset
+            summary = await self._parts.views.summary_to(record.key, stored, end=record.offset)
+            if summary.doubt_at(before) is not None:
+                return None
+            before = summary.state_after(before)
+        return _Outcome(_first_seq_nr(record, before), apply_action(before, record))
+
+    async def _from_rows(self, record: ActionRecord, append: Append, head: HeadRow) -> _Outcome:
+        async with closing(self._parts.store.rows(record.key, head, append.range)) as rows:
+            async for row in rows:
+                if row.place.offset == record.offset:
+                    after = JournalState(append.range.last, record_id=head.record_id)  # `delete_to` decides nothing
+                    return _Outcome(row.seq_nr, after, is_from_rows=True)
+        return _Outcome(is_from_rows=True)
+
+    async def _read_ahead(self, start: int) -> None:
+        """Note the deletes and purges from `start` up to the current end of the log."""
+        end = max(self._end, await self._parts.log.stable_end(self._topic_partition))
+        async for record in self._actions(max(start, self._read_ahead_to), end):
+            key_id, action = record.key.id, record.action
+            if isinstance(action, Delete):
+                self._deleted_to[key_id] = max(action.to, self._deleted_to.get(key_id, 0))
+            elif isinstance(action, Purge):
+                self._last_purge[key_id] = record.offset
+                if action.expect.is_any and record.offset < self._end:
+                    self._purged_at[key_id] = record.offset
+        self._read_ahead_to = end
+
+    # --- the replay ---------------------------------------------------------------------------------------------------
+
+    async def _replay(self, offset: int) -> None:
+        """Compute the states before `offset`, and find the purges that take effect between it and `end`."""
+        self._states = {}
+        async for record in self._actions(0, offset):
+            _apply(self._states, record)
+        ahead = dict(self._states)
+        async for record in self._actions(offset, self._end):
+            before = _apply(ahead, record)
+            if isinstance(record.action, Purge) and record.action.expect.holds(before):
+                self._purged_at[record.key.id] = record.offset
+        self._is_replayed = True
+
+    async def _actions(self, start: int, end: int) -> AsyncIterator[ActionRecord]:
+        """Yield the actions of a range. A malformed one is skipped, because it only fails its own delivery."""
+        async for record in committed_records(self._client, self._topic_partition, start, end):
+            try:
+                action = decode_action(self._topic_partition, record)
+            except DecodeError:
+                continue
+            if action is not None:
+                yield action
+
+
+async def committed_records(
+    client: Client, topic_partition: TopicPartition, start: int, end: int | None
+) -> AsyncIterator[Record]:
+    """Yield the committed records from `start` up to `end`, or forever if it is None."""
+    records = client.consume(
+        {topic_partition: Offset(start)},
+        ends=None if end is None else {topic_partition: Offset(end)},
+        isolation=IsolationLevel.READ_COMMITTED,
+    )
+    async with closing(records):
+        async for found in records:
+            yield found.record
+
+
+def _first_seq_nr(record: ActionRecord, before: JournalState | None) -> int | None:
+    """Return the lowest number that an append may add, or None for another action or a failed expectation."""
+    is_effective = isinstance(record.action, Append) and record.action.expect.holds(before)
+    return next_free_seq_nr(before) if is_effective else None
+
+
+def _apply(states: dict[str, JournalState], record: ActionRecord) -> JournalState | None:
+    """Apply an action to the state of its journal, and return the state before it."""
+    before = states.get(record.key.id)
+    after = apply_action(before, record)
+    if after is None:
+        states.pop(record.key.id, None)
+    else:
+        states[record.key.id] = after
+    return before
