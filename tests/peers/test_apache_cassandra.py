@@ -490,6 +490,73 @@ async def test_key_journal_caches_head_row_until_purge(open_store):
         assert (await head_of(opened.store, script.key)).created_ms == 8
 
 
+# --- the head rows that a replicator caches ---------------------------------------------------------------------------
+
+
+async def poll(partition, *records):
+    key_ids = dict.fromkeys(record.key.id for record in records)
+    batches = {key_id: optimize_actions(one for one in records if one.key.id == key_id) for key_id in key_ids}
+    return await partition.apply_all(batches, now_ms=1)
+
+
+def head_reads(store, before=None):
+    """Record the store's head row reads from now on. `before` is awaited before each."""
+    reads, read = [], store.head_with_write_time
+
+    async def recording(key):
+        reads.append(key.id)
+        if before is not None:
+            await before()
+        return await read(key)
+
+    store.head_with_write_time = recording
+    return reads
+
+
+async def test_replicator_reads_a_head_row_once_per_assignment(open_store, monkeypatch):
+    monkeypatch.setattr(cassandra_store, "CACHED_HEADS_MAX", 1)
+    async with open_store(10) as opened:
+        script, partition = ActionScript(JournalKey("cached", "a")), opened.store.topic("cached").partition(0)
+        reads = head_reads(opened.store)
+        for number in (1, 2, 3):
+            await poll(partition, script.append(number))
+        assert reads == ["a"]
+        partition.forget_heads()
+        await poll(partition, script.append(4))
+        await poll(partition, ActionScript(JournalKey("cached", "b"), offset=4).append(1))  # evicts the first
+        await poll(partition, script.append(5))
+
+        assert reads == ["a", "a", "b", "a"]
+        assert await seq_nrs(opened.store, script.key) == [1, 2, 3, 4, 5]
+
+
+async def test_zombie_drops_its_cached_head_row_when_a_successor_has_written(open_store):
+    async with open_store(10) as one, open_store(10) as two:
+        zombie, successor = (opened.store.topic("zombie").partition(0) for opened in (one, two))
+        script = ActionScript(JournalKey("zombie", "a"))
+        first, second, third, fourth = (script.append(number) for number in (1, 2, 3, 4))
+        await poll(zombie, first)
+        await poll(successor, second, third)
+        await poll(zombie, second)
+        assert (await head_of(two.store, script.key)).seq_nr == 3
+
+        await poll(successor, fourth)
+        assert await seq_nrs(two.store, script.key) == [1, 2, 3, 4]
+
+
+async def test_poll_that_a_successor_overtakes_fails_and_invalidates_the_successors_cache(open_store):
+    async with open_store(10) as one, open_store(10) as two:
+        zombie, successor = (opened.store.topic("overtaken").partition(0) for opened in (one, two))
+        script = ActionScript(JournalKey("overtaken", "a"))
+        first, second, third = (script.append(number) for number in (1, 2, 3))
+        head_reads(one.store, before=lambda: poll(successor, first))
+        with pytest.raises(Retriable):
+            await poll(zombie, first, second, third)
+
+        await poll(successor, second)
+        assert await seq_nrs(two.store, script.key) == [1, 2, 3]
+
+
 async def test_unreachable_node_raises_retriable():
     with pytest.raises(Retriable, match=r"cassandra://127\.0\.0\.1:1/journal"):
         await CassandraJournalStore(NOBODY).__aenter__()

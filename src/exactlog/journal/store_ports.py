@@ -35,7 +35,7 @@ attribute `row_bytes_max`, and writers then reject larger events and snapshots.
 
 from collections.abc import AsyncIterator, Mapping, Sequence
 from datetime import date
-from typing import Protocol, Self, runtime_checkable
+from typing import Protocol, Self, TypeAlias, runtime_checkable
 from uuid import UUID
 
 from exactlog.core.journal.batches import Batch
@@ -43,6 +43,7 @@ from exactlog.core.journal.events import EventRow
 from exactlog.core.journal.key_plan import KeyPlan
 from exactlog.core.journal.keys import SEQ_NR_MIN, JournalKey, SeqRange
 from exactlog.core.journal.rows import DueJournal, HeadRow, PointerRow, SnapshotRow
+from exactlog.core.model.errors import ExactlogError
 from exactlog.core.model.ids import TopicPartition
 
 
@@ -162,6 +163,25 @@ class PartitionJournal(Protocol):
 
     def key(self, key_id: str) -> KeyJournal:
         """Return the writer for one journal. Different journals may be written concurrently."""
+
+
+Outcomes: TypeAlias = Mapping[str, KeyPlan | ExactlogError]
+"""For each journal id, the plan that was executed, or the permanent error that prevented it."""
+
+
+@runtime_checkable
+class BulkJournal(Protocol):
+    """Optional part of a `PartitionJournal`: writes the journals of a poll together, which is faster."""
+
+    async def apply_all(self, batches: Mapping[str, Sequence[Batch]], *, now_ms: int) -> Outcomes:
+        """Do what `KeyJournal.apply` does for each journal id. A permanent error affects only its journal.
+
+        Raises:
+            Retriable: the store is unavailable. Some steps may have been executed.
+        """
+
+    def forget_heads(self) -> None:
+        """Drop any cached head rows, because another replicator may have written to the partition."""
 
 
 class TopicJournal(Protocol):

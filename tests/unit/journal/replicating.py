@@ -12,7 +12,10 @@ from exactlog.journal.replication.replicator import Replicator, ReplicatorSettin
 from exactlog.node.clock import SystemClock
 
 QUICK = ReplicatorSettings(
-    discovery_ms=20, backoff_ms=10, member=MemberSettings(heartbeat_interval_ms=50, session_timeout_ms=6_000)
+    discovery_ms=20,
+    linger_ms=2,
+    backoff_ms=10,
+    member=MemberSettings(heartbeat_interval_ms=50, session_timeout_ms=6_000),
 )
 
 

@@ -44,6 +44,8 @@ class _LaterDelete:
 def optimize_actions(records: Iterable[ActionRecord]) -> tuple[Batch, ...]:
     """Return the batches for actions of one journal, which must be in log order."""
     changes = [_Change(record, record.action) for record in records if not isinstance(record.action, Mark)]
+    if len(changes) == 1:  # the usual case when a poll has many journals
+        return (_single(changes[0]),)
     purges = [at for at, change in enumerate(changes) if isinstance(change.action, Purge) and change.is_unconditional]
     batches: list[Batch] = []
     if purges:

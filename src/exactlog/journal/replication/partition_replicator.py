@@ -1,33 +1,31 @@
-"""Replicates one partition: applies each poll to the store, several journals concurrently, and moves the pointer last.
+"""Replicates one partition: applies each poll to the store, and moves the pointer last.
 
 `ActionApplier` applies the records that it is given. The in-process replicator and the Spark tasks both use it.
 `PartitionReplicator` adds access to the log, and fills any gap between the store's pointer and those records.
 """
 
-import asyncio
 import logging
 from collections import defaultdict
-from collections.abc import AsyncIterator, Iterable, Sequence
+from collections.abc import AsyncIterator, Iterable, Mapping, Sequence
 from typing import Final, Protocol
 
-from exactlog.client.tasks import all_of
 from exactlog.core.journal.actions import ActionRecord
 from exactlog.core.journal.batch_optimizer import optimize_actions
 from exactlog.core.journal.event_journal_format import decode_action
+from exactlog.core.journal.key_plan import KeyPlan
 from exactlog.core.journal.purge_cuts import cut_at_purges, is_conditional_purge
 from exactlog.core.journal.read_plan import OffsetRange, head_lost
 from exactlog.core.model.clock import Clock
-from exactlog.core.model.errors import DecodeError, ExactlogError
+from exactlog.core.model.errors import DecodeError
 from exactlog.core.model.ids import TopicPartition
 from exactlog.core.record.record_format import Record
 from exactlog.journal.replication.quarantine import Quarantine, QuarantinedRecord
 from exactlog.journal.replication.replication_metrics import ReplicationMetrics
-from exactlog.journal.store_ports import PartitionJournal
+from exactlog.journal.store_ports import BulkJournal, Outcomes, PartitionJournal
+from exactlog.journal.stores.write_path import apply_each
 
 _log = logging.getLogger(__name__)
 
-CONCURRENT_KEYS_MAX: Final = 64
-"""Journals written concurrently: enough to hide a store's latency without overloading it."""
 GAP_RECORDS_MAX: Final = 5_000
 """Records of a gap that are applied together."""
 GAP_BYTES_MAX: Final = 16 * 1024 * 1024
@@ -63,6 +61,7 @@ class ActionApplier:
         self.topic_partition = topic_partition
         self.quarantine = Quarantine(topic_partition)
         self._journal = journal
+        self._bulk = journal if isinstance(journal, BulkJournal) else None
         self._clock = clock
         self._metrics = metrics
         self._pointer: int | None = None
@@ -88,6 +87,12 @@ class ActionApplier:
         """Set the position, and replace the quarantine by these records from before it."""
         self._position = position
         self.quarantine.restore(quarantined)
+        self.forget_heads()
+
+    def forget_heads(self) -> None:
+        """See `BulkJournal.forget_heads`."""
+        if self._bulk is not None:
+            self._bulk.forget_heads()
 
     async def move_to(self, position: int) -> None:
         """Advance the position, and move the pointer up to it or to just before the first quarantined record."""
@@ -136,9 +141,19 @@ class ActionApplier:
         return decoded
 
     async def _apply_group(self, group: Sequence[ActionRecord]) -> None:
-        slots = asyncio.Semaphore(CONCURRENT_KEYS_MAX)
         by_key = self._by_key(group)
-        await all_of(self._apply_key(key_id, actions, slots) for key_id, actions in by_key.items())
+        for key_id, outcome in (await self._write(by_key)).items():
+            if isinstance(outcome, KeyPlan):
+                self._report(key_id, outcome, actions=len(by_key[key_id]))
+            else:
+                await self._apply_singly(key_id, by_key[key_id])
+
+    async def _write(self, by_key: Mapping[str, Sequence[ActionRecord]]) -> Outcomes:
+        batches = {key_id: optimize_actions(actions) for key_id, actions in by_key.items()}
+        now_ms = self._clock.now_ms()
+        if self._bulk is not None:
+            return await self._bulk.apply_all(batches, now_ms=now_ms)
+        return await apply_each(batches, lambda key_id: self._journal.key(key_id).apply(batches[key_id], now_ms=now_ms))
 
     def _by_key(self, group: Sequence[ActionRecord]) -> dict[str, list[ActionRecord]]:
         """Group actions by journal, leaving out those that a quarantined record blocks.
@@ -162,34 +177,29 @@ class ActionApplier:
             by_key[key_id].append(action)
         return by_key
 
-    async def _apply_key(self, key_id: str, actions: list[ActionRecord], slots: asyncio.Semaphore) -> None:
-        """Apply one journal's actions. A permanent error quarantines its record and affects no other journal."""
-        async with slots:
-            for group in (actions, *([action] for action in actions)):
-                try:
-                    plan = await self._journal.key(key_id).apply(optimize_actions(group), now_ms=self._clock.now_ms())
-                except ExactlogError as error:
-                    if error.retryable:
-                        raise
-                    if len(group) > 1:
-                        continue  # retry one action at a time, so that those before the bad one are applied
-                    self._quarantine_record(key_id, group[0].offset, str(error))
-                    return
-                self._metrics.actions.inc(len(group))
-                self._metrics.refused.inc(len(plan.refused))
-                for fork in plan.forks:
-                    self._metrics.forks.inc()
-                    _log.warning(
-                        "%s offset %d, journal %s: events %d to %d reuse sequence numbers; those up to %d are ignored",
-                        self.topic_partition,
-                        fork.offset,
-                        key_id,
-                        fork.range.first,
-                        fork.range.last,
-                        fork.last_seq_nr,
-                    )
-                if group is actions:
-                    return
+    async def _apply_singly(self, key_id: str, actions: Sequence[ActionRecord]) -> None:
+        """Apply a journal's actions one at a time after a permanent error, and quarantine the first that fails."""
+        for action in actions:
+            outcome = (await self._write({key_id: [action]}))[key_id]
+            if not isinstance(outcome, KeyPlan):
+                self._quarantine_record(key_id, action.offset, str(outcome))
+                return
+            self._report(key_id, outcome, actions=1)
+
+    def _report(self, key_id: str, plan: KeyPlan, *, actions: int) -> None:
+        self._metrics.actions.inc(actions)
+        self._metrics.refused.inc(len(plan.refused))
+        for fork in plan.forks:
+            self._metrics.forks.inc()
+            _log.warning(
+                "%s offset %d, journal %s: events %d to %d reuse sequence numbers; those up to %d are ignored",
+                self.topic_partition,
+                fork.offset,
+                key_id,
+                fork.range.first,
+                fork.range.last,
+                fork.last_seq_nr,
+            )
 
     def _quarantine_record(self, key_id: str | None, offset: int, reason: str) -> None:
         quarantined = self.quarantine.add(key_id, offset, reason)
@@ -245,6 +255,10 @@ class PartitionReplicator:
             await self.catch_up(first)
         await self._applier.apply(records)
         await self._applier.move_to(last + 1)
+
+    def forget_heads(self) -> None:
+        """See `BulkJournal.forget_heads`."""
+        self._applier.forget_heads()
 
     async def skip(self, offset: int) -> None:
         """Skip a quarantined record, and replicate the actions that it blocked."""

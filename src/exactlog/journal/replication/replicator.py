@@ -8,13 +8,14 @@ import asyncio
 import logging
 import random
 from collections import defaultdict
-from collections.abc import AsyncIterator, Collection, Mapping
+from collections.abc import Collection, Mapping
+from itertools import starmap
 from typing import Final
 
 from msgspec import Struct
 
 from exactlog.client.groups import MemberSettings
-from exactlog.client.ports import AuthenticationError, Client, ConsumedRecord, GroupConsumer
+from exactlog.client.ports import AuthenticationError, Client
 from exactlog.client.tasks import all_of
 from exactlog.core.journal.errors import HeadLost
 from exactlog.core.journal.read_plan import head_lost
@@ -35,7 +36,8 @@ from exactlog.journal.store_ports import IdentifiedStore, JournalStore
 
 _log = logging.getLogger(__name__)
 
-_PERIODIC_COMMIT_FRACTION: Final = 0.9
+_BACKLOG_BYTES: Final = 128 * 1024
+"""A fetch with this many value bytes suggests a backlog, so the next one follows immediately."""
 
 
 class ReplicatorSettings(Struct, frozen=True, kw_only=True):
@@ -47,6 +49,8 @@ class ReplicatorSettings(Struct, frozen=True, kw_only=True):
         discovery_ms: the interval between checks for new topics.
         poll_records_max: the most records that are applied together.
         poll_bytes_max: the limit for the value bytes of those records.
+        linger_ms: the shortest interval between two small fetches. Records that trickle in are then applied together,
+            which costs far less than one commit each. The first record after a pause is applied immediately.
         backoff_ms: the pause after a first failure. It doubles with each further failure.
         backoff_ms_max: the longest pause.
         no_progress_ms: reading a gap fails, and is retried later, if no record arrives for this long.
@@ -57,6 +61,7 @@ class ReplicatorSettings(Struct, frozen=True, kw_only=True):
     discovery_ms: int = 3_000
     poll_records_max: int = 1_000
     poll_bytes_max: int = 16 * 1024 * 1024
+    linger_ms: int = 50
     backoff_ms: int = 100
     backoff_ms_max: int = 60_000
     no_progress_ms: int = 10_000
@@ -170,10 +175,16 @@ class Replicator:
         ]
 
 
-class _RevokedError(ExactlogError):
-    """A rebalance is about to revoke partitions, and some of their fetched records are not applied yet."""
+class _Count:
+    """The number of some records, and their value bytes."""
 
-    code = "revoked"
+    def __init__(self) -> None:
+        self.records = 0
+        self.value_bytes = 0
+
+    def add(self, record: Record) -> None:
+        self.records += 1
+        self.value_bytes += len(record.value or b"")
 
 
 class _TopicReplicator:
@@ -187,8 +198,9 @@ class _TopicReplicator:
         self._partitions: dict[TopicPartition, PartitionReplicator] = {}
         self._skipped: dict[TopicPartition, list[int]] = {}
         self._lock = asyncio.Lock()
-        self._unapplied: list[ConsumedRecord] = []
-        self._committed_at = 0.0
+        self._unapplied: defaultdict[TopicPartition, list[Record]] = defaultdict(list)
+        self._poll = _Count()  # of `_unapplied`
+        self._fetch = _Count()  # of the current fetch, which may be split into several polls
         self._log: ActionLog | None = None
 
     @property
@@ -220,7 +232,8 @@ class _TopicReplicator:
                 self._report(self._topic, error)
             self._shared.metrics.restarts.inc()
             self._partitions.clear()
-            self._unapplied = []
+            self._unapplied.clear()
+            self._poll = _Count()
             if self._shared.metrics.polls.value > polls:
                 backoff_ms = self._settings.backoff_ms
             await asyncio.sleep(backoff_ms * random.uniform(0.5, 1) / 1000)  # noqa: S311  jitter
@@ -247,6 +260,8 @@ class _TopicReplicator:
     async def _find_start(self, topic_partition: TopicPartition) -> Offset:
         """Return the offset after the store's pointer. The group's committed offset may be ahead of the store."""
         assert self._log is not None, "set before the group is joined"
+        if topic_partition in self._partitions:  # another replicator may have had it since the last assignment
+            self._partitions[topic_partition].forget_heads()
         log_start = await self._log.start(topic_partition)
         pointer = await self._shared.store.topic(topic_partition.topic).partition(topic_partition.partition).pointer()
         start = 0 if pointer is None else pointer.offset + 1
@@ -270,72 +285,41 @@ class _TopicReplicator:
             isolation=IsolationLevel.READ_COMMITTED,
             include_control=True,
             settings=self._settings.member,
-            before_commit=self._before_commit,
             find_start=self._find_start,
+            after_fetch=self._after_fetch,
         )
         async with consumer:
-            while True:
-                try:
-                    await self._read(consumer)
-                except _RevokedError:
-                    await self._apply()  # apply the fetched records before the partitions are revoked
-                except asyncio.CancelledError:
-                    self._unapplied = []  # the next replicator resumes from the store's pointer
-                    raise
-
-    async def _read(self, consumer: GroupConsumer) -> None:
-        """Collect the records that are already fetched, and apply them while the next fetch is in flight."""
-        self._committed_at = asyncio.get_running_loop().time()
-        records = consumer.records()
-        value_bytes = 0
-        while True:
-            next_record = asyncio.ensure_future(_next(records))
-            try:
-                await asyncio.sleep(0)  # an already fetched record is ready after this
-                if self._unapplied and not next_record.done():
+            async for found in consumer.records():
+                self._unapplied[found.place].append(found.record)
+                self._fetch.add(found.record)
+                self._poll.add(found.record)
+                is_full = self._poll.records >= self._settings.poll_records_max
+                if is_full or self._poll.value_bytes >= self._settings.poll_bytes_max:
                     await self._apply()
-                    value_bytes = 0
-                found = await next_record
-            finally:
-                if not next_record.done():
-                    next_record.cancel()
-                    await asyncio.wait([next_record])
-            self._unapplied.append(found)
-            value_bytes += len(found.record.value or b"")
-            is_full = len(self._unapplied) >= self._settings.poll_records_max
-            if is_full or value_bytes >= self._settings.poll_bytes_max:
-                await self._apply()
-                value_bytes = 0
+        raise _EndedError("the group consumer stopped unexpectedly")
 
-    def _before_commit(self) -> None:
-        """Prevent the commit that precedes a rebalance while records are unapplied, so that they are applied first.
-
-        That commit is recognized by coming earlier than the commit interval. Periodic commits may run ahead of the
-        store, which is harmless because replication resumes from the store's pointer.
-        """
-        now = asyncio.get_running_loop().time()
-        interval_s = self._settings.member.commit_interval_ms / 1000
-        if self._unapplied and now - self._committed_at < interval_s * _PERIODIC_COMMIT_FRACTION:
-            raise _RevokedError(f"topic {self._topic}: partitions are being reassigned")
-        self._committed_at = now
+    async def _after_fetch(self) -> None:
+        """Apply the rest of a fetch, before any rebalance. After a small fetch, let more records accumulate."""
+        now = asyncio.get_running_loop().time
+        next_fetch_at = now() + self._settings.linger_ms / 1000
+        fetch, self._fetch = self._fetch, _Count()
+        await self._apply()
+        if 0 < fetch.records < self._settings.poll_records_max and fetch.value_bytes < _BACKLOG_BYTES:
+            await asyncio.sleep(next_fetch_at - now())
 
     # --- applying -----------------------------------------------------------------------------------------------------
 
     async def _apply(self) -> None:
         if not self._unapplied:
             return
-        by_partition: defaultdict[TopicPartition, list[Record]] = defaultdict(list)
-        for found in self._unapplied:
-            by_partition[found.place].append(found.record)
         async with self._lock:
-            await all_of(
-                self._apply_partition(topic_partition, records) for topic_partition, records in by_partition.items()
-            )
+            await all_of(starmap(self._apply_partition, self._unapplied.items()))
         now_ms = self._shared.clock.now_ms()
-        for records in by_partition.values():
+        for records in self._unapplied.values():
             self._shared.metrics.latency.observe(max(0, now_ms - records[-1].timestamp_ms) / 1000)
         self._shared.metrics.polls.inc()
-        self._unapplied = []
+        self._unapplied.clear()
+        self._poll = _Count()
 
     async def _apply_partition(self, topic_partition: TopicPartition, records: list[Record]) -> None:
         try:
@@ -359,13 +343,6 @@ class _TopicReplicator:
                 partition.quarantine.skip(offset)
             self._partitions[topic_partition] = partition
         return partition
-
-
-async def _next(records: AsyncIterator[ConsumedRecord]) -> ConsumedRecord:
-    try:
-        return await anext(records)
-    except StopAsyncIteration:
-        raise _EndedError("the group consumer stopped unexpectedly") from None
 
 
 class _EndedError(ExactlogError):

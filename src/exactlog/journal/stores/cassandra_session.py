@@ -125,7 +125,12 @@ class CassandraSession:
 
     async def execute(self, statement: Statement) -> Sequence[Row]:
         """Execute a statement and return all its rows. After a `Retriable` error it may still have taken effect."""
-        return [row async for page in self.pages(statement) for row in page]
+        page = await self._page(statement, None)
+        rows = list(page.current_rows)
+        while page.paging_state is not None:
+            page = await self._page(statement, page.paging_state)
+            rows += page.current_rows
+        return rows
 
     async def pages(self, statement: Statement) -> AsyncIterator[Sequence[Row]]:
         """Execute a statement and yield its rows page by page."""
@@ -139,7 +144,10 @@ class CassandraSession:
 
     async def execute_all(self, statements: Sequence[Statement]) -> None:
         """Execute statements concurrently. Even if one fails, none is still in flight when this returns."""
-        await all_of(map(self.execute, statements))
+        if len(statements) == 1:  # the usual case, which needs no task
+            await self.execute(statements[0])
+        else:
+            await all_of(map(self.execute, statements))
 
     async def execute_once(self, cql: str, parameters: Sequence[object] = ()) -> Sequence[Row]:
         """Execute a statement without retries, such as a schema change or a lock operation.

@@ -14,8 +14,10 @@ Pointers do not use these timestamps. They move by lightweight transactions.
 
 import asyncio
 import time
+from collections import OrderedDict
 from collections.abc import AsyncIterator, Awaitable, Callable, Iterator, Mapping, Sequence
 from datetime import date
+from functools import partial
 from typing import Final, Self
 from uuid import UUID, uuid4
 
@@ -42,6 +44,7 @@ from exactlog.core.journal.rows import (
 )
 from exactlog.core.journal.segments import event_segments, head_segments
 from exactlog.core.model.ids import TopicPartition
+from exactlog.journal.store_ports import Outcomes
 from exactlog.journal.stores.cassandra_location import CassandraLocation
 from exactlog.journal.stores.cassandra_schema import CassandraSchema
 from exactlog.journal.stores.cassandra_session import CassandraSession
@@ -57,15 +60,22 @@ from exactlog.journal.stores.cassandra_tables import (
     snapshot_of,
 )
 from exactlog.journal.stores.counted_rows import CountedRows, range_within
-from exactlog.journal.stores.event_journal_store_format import CLOCK_SETTING, STORE_ID_SETTING, incarnation_key
-from exactlog.journal.stores.write_path import TopicTier, check_segment_size
+from exactlog.journal.stores.event_journal_store_format import (
+    CLOCK_SETTING,
+    STORE_ID_SETTING,
+    WRITER_SETTING,
+    incarnation_key,
+)
+from exactlog.journal.stores.write_path import PartitionTier, TopicTier, apply_each, check_segment_size
 
 CONCURRENT_SEGMENTS_MAX: Final = 32
 """The most segments that are queried concurrently. A read uses more than one only to cross a gap."""
 SEGMENTS_WALKED_MAX: Final = 100_000
 """For a range with more segments than this, a slow table scan finds the segments that have rows."""
+CACHED_HEADS_MAX: Final = 10_000
+"""The most head rows that a replicator caches per partition, about 8 MB."""
 
-
+_CLAIMS_MAX: Final = 5
 _RESERVED_US: Final = 100
 """Write timestamps reserved at a time. A plan with more steps extends the reservation."""
 
@@ -258,7 +268,7 @@ class CassandraJournalStore:
 
     def topic(self, topic: str) -> TopicTier:
         """See `ReplicatedJournal.topic`."""
-        return TopicTier(self, topic, segment_size=self._segment_size)
+        return TopicTier(topic, partial(_CassandraPartition, self, segment_size=self._segment_size))
 
     async def raise_pointer(self, topic_partition: TopicPartition, offset: int, *, now_ms: int) -> None:
         """Create the pointer, or move it forward.
@@ -337,11 +347,44 @@ class CassandraJournalStore:
         await asyncio.wait([task])  # unlike `await task`, this does not cancel it for the other callers
         return task.result()
 
+    async def reserve_as_writer(self, topic_partition: TopicPartition, token: str | None) -> tuple[int, str]:
+        """Reserve timestamps as the partition's registered writer. Return the first one and the writer's token.
+
+        The token is new unless `token` is still registered. A writer checks its token after it reserves, and writes
+        only if the check succeeds. So the timestamps that earlier writers use are lower than the ones returned here.
+
+        Raises:
+            Retriable: another replicator keeps registering itself.
+        """
+        for _ in range(_CLAIMS_MAX):
+            at_us = await self._reserve(topic_partition.topic)  # a shared reservation could predate the registration
+            if token is not None and await self.setting(_writer_setting(topic_partition)) == token:
+                return at_us, token
+            token = await self.register_writer(topic_partition, at_us=at_us)
+        raise self._other_writer(topic_partition)
+
+    async def register_writer(self, topic_partition: TopicPartition, *, at_us: int) -> str:
+        """Replace the partition's registered writer by a new token, and return it."""
+        token = str(uuid4())
+        await self._session.execute(self._tables.bound("put_setting", _writer_setting(topic_partition), token, at_us))
+        return token
+
+    async def check_writer(self, topic_partition: TopicPartition, token: str) -> None:
+        """Raise `Retriable` unless the token is still registered."""
+        if await self.setting(_writer_setting(topic_partition)) != token:
+            raise self._other_writer(topic_partition)
+
+    def _other_writer(self, topic_partition: TopicPartition) -> Retriable:
+        return Retriable(
+            f"{self._place}: another replicator has written to {topic_partition} during this poll",
+            hint="this is expected after a stall; otherwise check that all replicators use the same consumer group",
+        )
+
     async def advance_clock(self, scope: str, to_us: int) -> None:
         """Record that timestamps up to `to_us` may be in use. The value is its own timestamp, so the highest wins."""
         self._now_us = max(self._now_us, to_us)
         key = CLOCK_SETTING.format(scope=scope)
-        await self._session.execute(self._tables.bound("put_clock", key, str(to_us), to_us))
+        await self._session.execute(self._tables.bound("put_setting", key, str(to_us), to_us))
 
     async def _reserve(self, scope: str) -> int:
         used_us = int(await self.setting(CLOCK_SETTING.format(scope=scope)) or 0)
@@ -408,9 +451,56 @@ def _snapshot_clock(key: JournalKey) -> str:
     return f"{key.topic}:snapshots"
 
 
+def _writer_setting(topic_partition: TopicPartition) -> str:
+    return WRITER_SETTING.format(topic=topic_partition.topic, partition=topic_partition.partition)
+
+
 def _chunks(segments: Sequence[int]) -> Iterator[Sequence[int]]:
     for start in range(0, len(segments), CONCURRENT_SEGMENTS_MAX):
         yield segments[start : start + CONCURRENT_SEGMENTS_MAX]
+
+
+class _CassandraPartition(PartitionTier):
+    """A `BulkJournal` that caches the head rows that it has written, across polls.
+
+    A cached row is current as long as this object stays the partition's registered writer, because it was written with
+    a higher timestamp than any earlier writer has. Each poll checks the registration at the point where it would
+    otherwise read the head rows, so a replicator that has lost its partition notices its successor just as early.
+
+    The poll checks again after its writes. If a successor has registered meanwhile, they may have lost against the
+    successor's, so the poll fails and the pointer does not move.
+    """
+
+    _tables: CassandraJournalStore
+
+    def __init__(self, store: CassandraJournalStore, topic_partition: TopicPartition, *, segment_size: int) -> None:
+        super().__init__(store, topic_partition, segment_size=segment_size)
+        self._token: str | None = None
+        self._journals: OrderedDict[str, _CassandraKeyJournal] = OrderedDict()  # least recently written first
+
+    async def apply_all(self, batches: Mapping[str, Sequence[Batch]], *, now_ms: int) -> Outcomes:
+        reserved_from, token = await self._tables.reserve_as_writer(self._topic_partition, self._token)
+        if token != self._token:
+            self._token = token
+            self.forget_heads()
+        context = self._context_at(now_ms)
+        outcomes = await apply_each(
+            batches, lambda key_id: self._journal(key_id).apply_reserved(batches[key_id], context, reserved_from)
+        )
+        while len(self._journals) > CACHED_HEADS_MAX:
+            self._journals.popitem(last=False)
+        await self._tables.check_writer(self._topic_partition, token)
+        return outcomes
+
+    def forget_heads(self) -> None:
+        self._journals.clear()
+
+    def _journal(self, key_id: str) -> "_CassandraKeyJournal":
+        if key_id not in self._journals:
+            key = JournalKey(self._topic_partition.topic, key_id)
+            self._journals[key_id] = self._tables.key_journal(key, self._context_at)
+        self._journals.move_to_end(key_id)
+        return self._journals[key_id]
 
 
 class _CassandraKeyJournal:
@@ -428,24 +518,31 @@ class _CassandraKeyJournal:
         self._context_at = context_at
         self._located: tuple[int, HeadRow | None] | None = None
         self._at_us = 0  # the last timestamp that was used
-        self._reserved_us = 0  # the last one that the stored clock covers
+        self._reserved_from = 0
 
     async def apply(self, batches: Sequence[Batch], *, now_ms: int) -> KeyPlan:
-        scope = self._key.topic
         if self._located is None:
-            reserved_from = await self._store.reserve_timestamps(scope)
+            self._reserved_from = await self._store.reserve_timestamps(self._key.topic)
+        return await self.apply_reserved(batches, self._context_at(now_ms), self._reserved_from)
+
+    async def apply_reserved(self, batches: Sequence[Batch], context: PlanContext, reserved_from: int) -> KeyPlan:
+        """Apply batches with the timestamps that the caller has reserved."""
+        cached, self._located = self._located, None  # restored only if every step succeeds
+        if cached is None:
             segment, head, written_us = await self._store.head_with_write_time(self._key)
-            self._at_us, self._reserved_us = max(reserved_from, written_us), reserved_from + _RESERVED_US
         else:
-            segment, head = self._located
-        self._located = None  # restored only if every step succeeds
-        plan = plan_batches(head, batches, self._context_at(now_ms))
-        if self._at_us + len(plan.steps) > self._reserved_us:
-            self._reserved_us = self._at_us + len(plan.steps)
-            await self._store.advance_clock(scope, self._reserved_us)
+            (segment, head), written_us = cached, self._at_us
+        self._at_us = max(reserved_from, written_us)
+        plan = plan_batches(head, batches, context)
+        if self._at_us + len(plan.steps) > reserved_from + _RESERVED_US:
+            await self._store.advance_clock(self._key.topic, self._at_us + len(plan.steps))
+        if cached is None and written_us > reserved_from and plan.steps:
+            # A newer writer may have cached this row. It must drop its cache, because these steps will replace the row.
+            await self._store.register_writer(context.topic_partition, at_us=written_us)
         for step in plan.steps:
             self._at_us += 1
             await self._store.carry_out_step(self._key, segment, self._at_us, step)
-        if plan.head is not None:
+        # A row that was only read is not cached, because a late write of an earlier replicator may still replace it.
+        if plan.head is not None and (plan.steps or cached is not None):
             self._located = segment, plan.head
         return plan

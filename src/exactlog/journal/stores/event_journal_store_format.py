@@ -26,6 +26,7 @@ from exactlog.core.model.ids import ZERO_UUID
 STORE_ID_SETTING: Final = "exactlog-store-id"
 TOPIC_ID_SETTING: Final = "exactlog-topic-id:{topic}"
 CLOCK_SETTING: Final = "exactlog-clock:{scope}"
+WRITER_SETTING: Final = "exactlog-writer:{topic}:{partition}"
 
 _RESET: Final = "reset"
 _TRUE: Final = "true"

@@ -2,6 +2,7 @@
 
 from collections.abc import AsyncIterator, Callable, Iterator, Mapping, Sequence
 from datetime import date
+from functools import partial
 from typing import Self, TypeAlias
 from uuid import UUID, uuid4
 
@@ -30,7 +31,7 @@ from exactlog.core.journal.segments import event_segment
 from exactlog.core.model.ids import TopicPartition
 from exactlog.journal.stores.counted_rows import CountedRows, range_within
 from exactlog.journal.stores.sorted_rows import SortedRows
-from exactlog.journal.stores.write_path import TopicTier, check_segment_size
+from exactlog.journal.stores.write_path import PartitionTier, TopicTier, check_segment_size
 
 _Segments: TypeAlias = dict[int, SortedRows]
 """One journal's rows, by segment."""
@@ -126,7 +127,7 @@ class MemoryJournalStore:
 
     def topic(self, topic: str) -> TopicTier:
         """See `ReplicatedJournal.topic`."""
-        return TopicTier(self, topic, segment_size=self._segment_size)
+        return TopicTier(topic, partial(PartitionTier, self, segment_size=self._segment_size))
 
     async def raise_pointer(self, topic_partition: TopicPartition, offset: int, *, now_ms: int) -> None:
         """See `WrittenTables.raise_pointer`."""

@@ -1,13 +1,14 @@
 """A store in one SQLite file.
 
 One thread writes and another reads (see `sqlite_thread.py`), so readers never wait for a writer. The file is in WAL
-mode, so other processes can read it concurrently and take turns writing. The changes of one poll to one journal are
-atomic, including the read of its head row. Journals that are written concurrently share one commit and one sync.
+mode, so other processes can read it concurrently and take turns writing. The changes of one poll to one partition are
+atomic, including the reads of the head rows. Partitions that are written concurrently share one commit and one sync.
 """
 
 import sqlite3
 from collections.abc import AsyncIterator, Callable, Mapping, Sequence
 from datetime import date
+from functools import partial
 from pathlib import Path
 from typing import Final, Self
 from uuid import UUID, uuid4, uuid5
@@ -27,14 +28,16 @@ from exactlog.core.journal.rows import (
     SnapshotRow,
     Step,
 )
+from exactlog.core.model.errors import ExactlogError
 from exactlog.core.model.ids import TopicPartition
+from exactlog.journal.store_ports import Outcomes
 from exactlog.journal.stores import sqlite_tables as tables
 from exactlog.journal.stores.counted_rows import CountedRows, range_within
 from exactlog.journal.stores.errors import StoreSchemaError
 from exactlog.journal.stores.event_journal_store_format import STORE_ID_SETTING
 from exactlog.journal.stores.sqlite_schema import migrate_schema, schema_version
 from exactlog.journal.stores.sqlite_thread import SqliteThread
-from exactlog.journal.stores.write_path import TopicTier, check_segment_size
+from exactlog.journal.stores.write_path import PartitionTier, TopicTier, apply_each, check_segment_size
 
 BUSY_MS_MAX: Final = 10_000
 """How long a writer waits for another process's write lock before it raises `Retriable`."""
@@ -235,7 +238,7 @@ class SqliteJournalStore:
 
     def topic(self, topic: str) -> TopicTier:
         """See `ReplicatedJournal.topic`."""
-        return TopicTier(self, topic, segment_size=self._segment_size)
+        return TopicTier(topic, partial(_SqlitePartition, self, segment_size=self._segment_size))
 
     async def raise_pointer(self, topic_partition: TopicPartition, offset: int, *, now_ms: int) -> None:
         """See `WrittenTables.raise_pointer`."""
@@ -247,14 +250,17 @@ class SqliteJournalStore:
         """See `WrittenTables.key_journal`."""
         return _SqliteKeyJournal(self, key, context_at)
 
-    async def apply_batches(self, key: JournalKey, batches: Sequence[Batch], context: PlanContext) -> KeyPlan:
-        """Read the head row, plan the batches, and execute the steps, all in one transaction."""
+    async def apply_batches(self, batches: Mapping[str, Sequence[Batch]], context: PlanContext) -> dict[str, KeyPlan]:
+        """Read the head rows of these journal ids, plan their batches, and execute the steps, in one transaction."""
 
-        def plan_and_execute(connection: sqlite3.Connection) -> KeyPlan:
-            plan = plan_batches(tables.select_head(connection, key), batches, context)
-            for step in plan.steps:
-                tables.carry_out_step(connection, key, step)
-            return plan
+        def plan_and_execute(connection: sqlite3.Connection) -> dict[str, KeyPlan]:
+            plans = {}
+            for key_id, key_batches in batches.items():
+                key = JournalKey(context.topic_partition.topic, key_id)
+                plans[key_id] = plan = plan_batches(tables.select_head(connection, key), key_batches, context)
+                for step in plan.steps:
+                    tables.carry_out_step(connection, key, step)
+            return plans
 
         return await self._writer.run(plan_and_execute)
 
@@ -283,6 +289,24 @@ class SqliteJournalStore:
         )
 
 
+class _SqlitePartition(PartitionTier):
+    """A `BulkJournal` that applies a poll as one job of the writer thread."""
+
+    _tables: SqliteJournalStore
+
+    async def apply_all(self, batches: Mapping[str, Sequence[Batch]], *, now_ms: int) -> Outcomes:
+        try:
+            return await self._tables.apply_batches(batches, self._context_at(now_ms))
+        except ExactlogError as error:
+            if error.retryable:
+                raise
+        # The transaction was rolled back. Applying each journal separately shows which ones fail.
+        return await apply_each(batches, lambda key_id: self.key(key_id).apply(batches[key_id], now_ms=now_ms))
+
+    def forget_heads(self) -> None:
+        """Do nothing, because every transaction reads its head rows."""
+
+
 class _SqliteKeyJournal:
     def __init__(self, store: SqliteJournalStore, key: JournalKey, context_at: Callable[[int], PlanContext]) -> None:
         self._store = store
@@ -290,7 +314,8 @@ class _SqliteKeyJournal:
         self._context_at = context_at
 
     async def apply(self, batches: Sequence[Batch], *, now_ms: int) -> KeyPlan:
-        return await self._store.apply_batches(self._key, batches, self._context_at(now_ms))
+        plans = await self._store.apply_batches({self._key.id: batches}, self._context_at(now_ms))
+        return plans[self._key.id]
 
 
 def _page(

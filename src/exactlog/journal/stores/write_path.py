@@ -1,21 +1,25 @@
 """The `TopicJournal` and `PartitionJournal` implementations that all built-in stores share."""
 
-from collections.abc import Callable
-from typing import Protocol
+from collections.abc import Awaitable, Callable, Collection
+from typing import Final, Protocol
 
+from exactlog.client.tasks import all_of
 from exactlog.core.journal.errors import JournalInputError
-from exactlog.core.journal.key_plan import PlanContext
+from exactlog.core.journal.key_plan import KeyPlan, PlanContext
 from exactlog.core.journal.keys import JournalKey
 from exactlog.core.journal.rows import SEGMENT_SIZE_MIN, PointerRow
+from exactlog.core.model.errors import ExactlogError
 from exactlog.core.model.ids import TopicPartition
-from exactlog.journal.store_ports import KeyJournal
+from exactlog.journal.store_ports import KeyJournal, Outcomes
 
 SEGMENT_SIZE_MAX = 2**31 - 1
 """The largest value of kafka-journal's `segment_size` column."""
+CONCURRENT_KEYS_MAX: Final = 64
+"""Journals written concurrently: enough to hide a store's latency without overloading it."""
 
 
 class WrittenTables(Protocol):
-    """The operations that a store provides to `TopicTier` and `PartitionTier`."""
+    """The operations that a store provides to `PartitionTier`."""
 
     async def pointer(self, topic_partition: TopicPartition) -> PointerRow | None:
         """See `PartitionJournal.pointer`."""
@@ -28,16 +32,15 @@ class WrittenTables(Protocol):
 
 
 class TopicTier:
-    """A store's `TopicJournal`."""
+    """A store's `TopicJournal`. `open_partition` creates the writer for one partition."""
 
-    def __init__(self, tables: WrittenTables, topic: str, *, segment_size: int) -> None:
-        self._tables = tables
+    def __init__(self, topic: str, open_partition: Callable[[TopicPartition], "PartitionTier"]) -> None:
         self._topic = topic
-        self._segment_size = segment_size
+        self._open_partition = open_partition
 
     def partition(self, partition: int) -> "PartitionTier":
         """See `TopicJournal.partition`."""
-        return PartitionTier(self._tables, TopicPartition(self._topic, partition), segment_size=self._segment_size)
+        return self._open_partition(TopicPartition(self._topic, partition))
 
 
 class PartitionTier:
@@ -66,6 +69,24 @@ class PartitionTier:
 
     def _context_at(self, now_ms: int) -> PlanContext:
         return PlanContext(topic_partition=self._topic_partition, now_ms=now_ms, segment_size=self._segment_size)
+
+
+async def apply_each(key_ids: Collection[str], apply: Callable[[str], Awaitable[KeyPlan]]) -> Outcomes:
+    """Call `apply` for several journals concurrently. A temporary error is raised once no call is in flight."""
+    outcomes: dict[str, KeyPlan | ExactlogError] = {}
+    pending = iter(key_ids)
+
+    async def work() -> None:
+        for key_id in pending:
+            try:
+                outcomes[key_id] = await apply(key_id)
+            except ExactlogError as error:
+                if error.retryable:
+                    raise
+                outcomes[key_id] = error
+
+    await all_of(work() for _ in range(min(len(key_ids), CONCURRENT_KEYS_MAX)))
+    return outcomes
 
 
 def check_segment_size(segment_size: int) -> int:

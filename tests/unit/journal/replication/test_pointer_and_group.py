@@ -3,19 +3,14 @@
 import asyncio
 
 import pytest
-from msgspec.structs import replace
 
 from exactlog.client.adapters import connect
-from exactlog.client.groups import MemberSettings
 from exactlog.core.journal.keys import SEQ_NR_MAX, JournalKey, SeqRange
 from exactlog.core.model.ids import Offset, TopicPartition
 from exactlog.journal import Journals
 from exactlog.journal.stores.memory_store import MemoryJournalStore
 from exactlog.testing import Broker
-from tests.unit.journal.replicating import QUICK, pointer_at, replicating, until
-
-EAGER = replace(QUICK, member=MemberSettings(heartbeat_interval_ms=50, session_timeout_ms=6_000, commit_interval_ms=50))
-"""Commits the consumed offsets every 50 ms."""
+from tests.unit.journal.replicating import pointer_at, replicating
 
 
 class SameStore(MemoryJournalStore):
@@ -26,8 +21,11 @@ class SameStore(MemoryJournalStore):
         self.__dict__ |= store.__dict__
         self.is_held = asyncio.Event()
         self.is_held.set()
+        self.is_blocked = asyncio.Event()
 
     async def carry_out(self, key, steps):
+        if not self.is_held.is_set():
+            self.is_blocked.set()
         await self.is_held.wait()
         await super().carry_out(key, steps)
 
@@ -63,19 +61,16 @@ async def test_replicator_starts_at_pointer_when_group_is_ahead(journal, log_url
 
 
 async def test_successor_rereads_poll_that_was_committed_but_not_applied(journal, log_url, store, topic):
-    """The first replicator commits its offset while the store is blocked, then stops. No further record arrives."""
+    """The first replicator is stopped while the store is blocked, and commits. No further record arrives."""
     dying = SameStore(store)
     async with connect(log_url) as client:
-        async with replicating(log_url, dying, topic, settings=EAGER):
+        async with replicating(log_url, dying, topic):
             first = await journal.append(["1"])
             await pointer_at(store, topic, first.offset)
             dying.is_held.clear()
             last = await journal.append(["2", "3"])
-
-            async def has_run_ahead():
-                return await committed(client, store, topic) > last.offset
-
-            await until(has_run_ahead)
+            await dying.is_blocked.wait()
+        assert await committed(client, store, topic) > last.offset
         assert (await store.pointer(TopicPartition(topic, 0))).offset == first.offset
 
         async with replicating(log_url, store, topic):

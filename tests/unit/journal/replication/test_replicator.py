@@ -3,6 +3,7 @@
 import asyncio
 
 import pytest
+from msgspec.structs import replace
 
 from exactlog.client.adapters import connect
 from exactlog.core.journal.errors import Retriable
@@ -22,9 +23,11 @@ from exactlog.journal.replication.quarantine import SkippedRecord
 from exactlog.journal.replication.replication_metrics import ReplicationMetrics
 from exactlog.journal.replication.replicator import Replicator, ReplicatorSettings
 from exactlog.journal.stores.memory_store import MemoryJournalStore
+from exactlog.journal.stores.sqlite_store import SqliteJournalStore
+from exactlog.journal.stores.sqlite_thread import SqliteThread
 from exactlog.node.clock import SystemClock
 from tests.support.cancelling import cancel_after
-from tests.unit.journal.replicating import pointer_at, replicating, until
+from tests.unit.journal.replicating import QUICK, pointer_at, replicating, until
 
 
 async def stored(store, topic, key_id):
@@ -101,6 +104,44 @@ async def test_malformed_record_quarantines_only_its_journal(journals, log_url, 
         assert replicator.quarantined == ()
         assert await stored(store, topic, "bad") == (2, [1, 2])
         assert await pointer_at(store, topic, 0) > poison
+
+
+async def test_first_record_is_applied_immediately_and_later_ones_linger(journals, log_url, store, topic):
+    first = await journals[topic, "a"].append([1])
+    async with replicating(log_url, store, topic, settings=replace(QUICK, linger_ms=3_600_000)) as replicator:
+        await pointer_at(store, topic, first.offset)
+        for number in range(10):
+            await journals[topic, "a"].append([number])
+        assert replicator.metrics.polls.value == 1
+
+
+async def test_full_fetch_is_followed_without_lingering(journals, log_url, store, topic):
+    await journals[topic, "a"].append([1])
+    async with replicating(log_url, store, topic, settings=replace(QUICK, linger_ms=3_600_000, poll_records_max=1)):
+        for number in range(3):
+            await pointer_at(store, topic, (await journals[topic, "a"].append([number])).offset)
+    assert await stored(store, topic, "a") == (4, [1, 2, 3, 4])
+
+
+def first_append(offset, key_id, value=None):
+    action = new_append([NewEvent(TextPayload("1"))], last_seq_nr=0)
+    record = encode_action(JournalKey("orders", key_id), action, timestamp_ms=1)
+    return Record(offset, 1, record.key, value or record.value, record.headers)
+
+
+async def test_poll_is_one_sqlite_job_and_a_bad_payload_quarantines_only_its_journal(tmp_path, monkeypatch):
+    jobs, run = [], SqliteThread.run
+    monkeypatch.setattr(SqliteThread, "run", lambda thread, work: jobs.append(work) or run(thread, work))
+    async with SqliteJournalStore(tmp_path / "store.db") as store:
+        metrics = ReplicationMetrics()
+        applier = ActionApplier(TopicPartition("orders", 0), store.topic("orders").partition(0), SystemClock(), metrics)
+        await applier.apply([first_append(offset, f"e{offset}") for offset in range(100)])
+        assert len(jobs) == 1
+
+        await applier.apply([first_append(100, "a"), first_append(101, "bad", b"?"), first_append(102, "b")])
+        assert [(record.key_id, record.offset) for record in applier.quarantine.records] == [("bad", 101)]
+        assert await is_stored(store, "orders", {"e0": 1, "e99": 1, "a": 1, "bad": 0, "b": 1})
+        assert metrics.actions.value == 102
 
 
 async def test_record_can_be_skipped_at_startup(journals, log_url, store, topic):
