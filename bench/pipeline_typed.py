@@ -7,6 +7,7 @@ log's columns by hand. The runs alternate, after a warm-up of each.
 import os
 import re
 import statistics
+import subprocess
 import time
 from collections.abc import Sequence
 from contextlib import suppress
@@ -24,7 +25,6 @@ from demo.served_broker import ServedBroker
 from exactlog.pipeline.connection import Connection
 from exactlog.pipeline.jobs.load import load_records
 from tests.peers import PROJECT
-from tests.support.spark_programs import workers_of
 
 if TYPE_CHECKING:
     from pyspark.sql import SparkSession
@@ -91,10 +91,12 @@ def _time_query(
     return time.monotonic() - began, tuple(result)
 
 
-def _task_peak_mb() -> float:
-    """Return the highest resident memory that any Python worker has had."""
-    peaks = [0]
-    for pid in workers_of(os.getpid()):
-        with suppress(OSError):  # The process has exited.
-            peaks += map(int, re.findall(r"VmHWM:\s*(\d+) kB", Path(f"/proc/{pid}/status").read_text()))
-    return max(peaks) * 1024 / 1e6
+def _task_peak_mb(pid: int | None = None) -> float:
+    """Return the highest resident memory that any Python worker below a process has had."""
+    process, peaks = Path(f"/proc/{pid or os.getpid()}"), [0.0]
+    with suppress(OSError):  # The process has exited.
+        if b"pyspark.daemon" in (process / "cmdline").read_bytes():
+            peaks += (int(kib) * 1024 / 1e6 for kib in re.findall(r"VmHWM:\s*(\d+)", (process / "status").read_text()))
+        children = subprocess.run(["pgrep", "-P", process.name], capture_output=True, text=True, check=False).stdout
+        peaks += (_task_peak_mb(int(child)) for child in children.split())
+    return max(peaks)

@@ -92,7 +92,8 @@ def test_each_flight_reaches_the_delta_table_once(files, tmp_path):
             for process in started:
                 if process.poll() is None:
                     os.killpg(process.pid, signal.SIGKILL)
-                process.communicate()
+                process.wait()
+                process.stdout.close()
 
     original = pyarrow.concat_tables(map(pyarrow.csv.read_csv, files), promote_options="default")
     found = pyarrow.Table.from_struct_array(DeltaTable(target).to_pyarrow_table(columns=["value"])["value"])

@@ -11,8 +11,8 @@ from pyspark.sql.datasource import (
     DataSourceWriter,
 )
 
+from exactlog.pipeline.capabilities import has_admission_control
 from exactlog.pipeline.errors import preserve_hints
-from exactlog.pipeline.spark.spark_requirements import has_admission_control
 
 if TYPE_CHECKING:
     from pyspark.sql.types import StructType

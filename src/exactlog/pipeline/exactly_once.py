@@ -19,9 +19,9 @@ from msgspec.structs import replace
 
 from exactlog.client.ports import Client
 from exactlog.core.model.errors import ExactlogError
+from exactlog.pipeline.capabilities import is_connect, parallelism
 from exactlog.pipeline.connection import Connection, connection_to
 from exactlog.pipeline.errors import InvalidOptionError, explain
-from exactlog.pipeline.spark.capabilities import is_connect, parallelism
 from exactlog.pipeline.write.batch_input import fingerprint, input_of_query
 from exactlog.pipeline.write.batch_record import (
     BatchId,

@@ -22,8 +22,8 @@ from msgspec.structs import replace
 from exactlog.core.journal.errors import Repartitioned
 from exactlog.core.model.errors import ExactlogError
 from exactlog.core.model.ids import TopicPartition
+from exactlog.pipeline.capabilities import checkpoint_package
 from exactlog.pipeline.read.stream_offsets import OtherLogError, parse_offset
-from exactlog.pipeline.spark.capabilities import checkpoint_package
 
 if TYPE_CHECKING:
     from pyspark.sql import SparkSession

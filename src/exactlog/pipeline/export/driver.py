@@ -19,6 +19,7 @@ from msgspec.structs import replace
 from exactlog.core.deltalog.log_path import parse_partition_directory_name
 from exactlog.core.model.errors import ExactlogError, OffsetOutOfRangeError, UnavailableError
 from exactlog.core.model.ids import TopicPartition
+from exactlog.pipeline.capabilities import parallelism
 from exactlog.pipeline.connection import Connection
 from exactlog.pipeline.errors import InvalidOptionError, explain
 from exactlog.pipeline.export.columns import ExportColumns, export_columns, parse_json_values, parse_value_type
@@ -38,7 +39,6 @@ from exactlog.pipeline.read.path_source import PathSource
 from exactlog.pipeline.read.read_options import ReadOptions, options_of_log, parse_read_options
 from exactlog.pipeline.read.source import Extent, Slice
 from exactlog.pipeline.read.source_factory import open_source
-from exactlog.pipeline.spark.capabilities import parallelism
 from exactlog.pipeline.typed.value_schema import CORRUPT, ValueSchemaError, is_inferred
 from exactlog.storage.catalog.catalog import CATALOG_NAME
 

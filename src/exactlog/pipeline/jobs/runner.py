@@ -13,8 +13,8 @@ import msgspec
 
 from exactlog.client.blocking_loop import BlockingLoop
 from exactlog.core.model.errors import ExactlogError, InvariantError
+from exactlog.pipeline.capabilities import parallelism
 from exactlog.pipeline.errors import explain, preserve_hints
-from exactlog.pipeline.spark.capabilities import parallelism
 
 if TYPE_CHECKING:
     import pyarrow as pa

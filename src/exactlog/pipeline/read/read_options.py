@@ -18,6 +18,7 @@ from exactlog.core.model.errors import NotFoundError
 from exactlog.core.model.ids import TopicPartition
 from exactlog.core.model.isolation_level import IsolationLevel
 from exactlog.core.model.topic_name import is_internal
+from exactlog.pipeline.capabilities import has_admission_control
 from exactlog.pipeline.connection import Connection, connection_to, split_client_options
 from exactlog.pipeline.errors import InvalidOptionError as InvalidOptionError  # noqa: PLC0414  its released import path
 from exactlog.pipeline.read.kafka_options import (
@@ -31,7 +32,6 @@ from exactlog.pipeline.read.kafka_options import (
     parse_offsets,
     parse_times,
 )
-from exactlog.pipeline.spark.spark_requirements import has_admission_control
 
 T = TypeVar("T")
 

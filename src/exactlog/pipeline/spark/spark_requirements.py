@@ -6,7 +6,6 @@ import shutil
 import socket
 import subprocess
 from collections.abc import Iterable
-from importlib.util import find_spec
 from pathlib import Path
 from typing import Final
 
@@ -78,11 +77,6 @@ def require_version(version: str) -> None:
             f"exactlog needs Spark {SPARK_MIN[0]}.{SPARK_MIN[1]} or a later {SPARK_MIN[0]}.x, not Spark {version}",
             hint=INSTALL_HINT,
         )
-
-
-def has_admission_control() -> bool:
-    """Return whether Python stream sources can limit their micro-batches, as they can from Spark 4.2 (SPARK-53999)."""
-    return find_spec("pyspark.sql.streaming.datasource") is not None
 
 
 def require_lakehouse() -> None:

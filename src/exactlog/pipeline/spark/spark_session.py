@@ -9,8 +9,8 @@ from pathlib import Path
 from typing import TYPE_CHECKING, Any, Final
 
 from exactlog.core.model.errors import ConfigError, ExactlogError
+from exactlog.pipeline.capabilities import checkpoint_package, is_connect
 from exactlog.pipeline.errors import explain, java_message
-from exactlog.pipeline.spark.capabilities import checkpoint_package, is_connect
 from exactlog.pipeline.spark.spark_requirements import (
     require_cluster,
     require_jars,

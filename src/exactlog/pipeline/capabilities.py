@@ -1,5 +1,6 @@
-"""What a Spark session can do, whether it is a classic session or a client of Spark Connect."""
+"""The differences between Spark versions, and between a classic session and a Spark Connect client."""
 
+from importlib.util import find_spec
 from typing import TYPE_CHECKING, Final
 
 if TYPE_CHECKING:
@@ -17,7 +18,8 @@ def parallelism(spark: "SparkSession") -> int:
     """Return the number of tasks that Spark runs concurrently."""
     if not is_connect(spark):
         return spark.sparkContext.defaultParallelism
-    return int(spark.range(_PROBED_ROWS).selectExpr("max(spark_partition_id()) + 1").collect()[0][0])
+    numbers = spark.range(_PROBED_ROWS).selectExpr("spark_partition_id() AS number")
+    return int(numbers.selectExpr("max(number) + 1").collect()[0][0])
 
 
 def checkpoint_package() -> str:
@@ -26,3 +28,8 @@ def checkpoint_package() -> str:
 
     streaming = "org.apache.spark.sql.execution.streaming"
     return streaming if pyspark.__version__.startswith("4.0.") else f"{streaming}.checkpointing"
+
+
+def has_admission_control() -> bool:
+    """Return whether Python stream sources can limit their micro-batches, as they can from Spark 4.2 (SPARK-53999)."""
+    return find_spec("pyspark.sql.streaming.datasource") is not None
