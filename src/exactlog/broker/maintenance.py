@@ -6,7 +6,7 @@ from collections.abc import Callable, Sequence
 from weakref import WeakKeyDictionary
 
 from exactlog.broker.log_cleaner import LogCleaner
-from exactlog.broker.services import BrokerServices
+from exactlog.broker.services import BrokerServices, allows_current_format
 from exactlog.broker.topics.topic_registry import NotOpenYet, Topic
 from exactlog.core.deltalog.version_cleanup import PACK_VERSIONS
 from exactlog.core.model.errors import DamageError
@@ -28,6 +28,7 @@ class TopicMaintenance:
     def __init__(self, services: BrokerServices, *, on_sync_failed: Callable[[str], None]) -> None:
         self._topics = services.topics
         self._clock = services.clock
+        self._cluster = services.cluster
         self._versions_retention_ms = services.config.delta_versions_retention_ms
         self._retaining: asyncio.Task[None] | None = None
         self._sweeping: asyncio.Task[None] | None = None
@@ -82,7 +83,8 @@ class TopicMaintenance:
                 await asyncio.sleep(0)
         for partition in self._topics.open_partitions():
             # Only a table that is long enough to be packed gains from the newer format.
-            if partition.table.version >= PACK_VERSIONS and partition.upgrade_format():
+            is_long = partition.table.version >= PACK_VERSIONS
+            if is_long and allows_current_format(self._cluster) and partition.upgrade_format():
                 await changed.add(partition)
             await self._expire_versions(partition)
         await changed.wait()

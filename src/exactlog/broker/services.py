@@ -102,11 +102,20 @@ class Membership(Protocol):
     def disk_shortage(self) -> str | None:
         """Why producers must be rejected, while the disk of an in-sync member is nearly full."""
 
+    @property
+    def is_upgraded(self) -> bool:
+        """Whether the cluster record keeps out the releases that cannot open this release's table format."""
+
     def view(self, listener: str = "") -> ClusterView:
         """Return the brokers as the clients of a listener see them."""
 
     def status(self) -> ClusterStatus:
         """Return the state of the cluster, for operators."""
+
+
+def allows_current_format(cluster: Membership | None) -> bool:
+    """Return whether tables may get this release's format. They may not while an older release could take over."""
+    return cluster is None or cluster.is_upgraded
 
 
 class BrokerServices(Struct, frozen=True, kw_only=True):

@@ -25,7 +25,7 @@ from exactlog.broker.maintenance import TopicMaintenance
 from exactlog.broker.producer_ids import ProducerIds
 from exactlog.broker.running_config import RunningConfig
 from exactlog.broker.security.access import AccessControl
-from exactlog.broker.services import BrokerServices, Membership, random_topic_id
+from exactlog.broker.services import BrokerServices, Membership, allows_current_format, random_topic_id
 from exactlog.broker.state.fetch_budget import FetchBudget
 from exactlog.broker.state.fetch_sessions import Sessions
 from exactlog.broker.timers import Timers
@@ -412,6 +412,7 @@ class _Parts:
                 versions_keep=config.delta_versions_keep,
                 is_journaled=self.durability.is_journaled,
                 boot_epoch=note_boot(self.catalog, leader_epoch),
+                allows_current_format=lambda: allows_current_format(self._node.membership),
             ),
             background=self.background,
             mark_dirty=self.committer.mark_dirty,

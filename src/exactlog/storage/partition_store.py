@@ -73,6 +73,8 @@ class NodeSettings(Struct, frozen=True):
 
     Data written in this epoch or later has not been through a power cut, so it is present even if it was never synced.
     """
+    allows_current_format: Callable[[], bool] = lambda: True
+    """Whether a new table gets this release's format, instead of format 1. Called on any thread."""
 
 
 class PartitionStore:
@@ -137,7 +139,7 @@ class PartitionStore:
             partition=topic_partition.partition,
             topic_id=topic_id,
             created=created,
-            format_version=FORMAT_VERSION,
+            format_version=FORMAT_VERSION if self._settings.allows_current_format() else 1,
             config={**settings.topic_config, FLUSH_MODE_KEY: settings.flush_mode},
         )
         chain = VersionChain(TableState(table=str(topic_partition)), settings)
