@@ -78,6 +78,25 @@ async def test_retention_of_versions_keeps_them_longer(tmp_path, retention_ms, o
         assert node.table().oldest_version == oldest
 
 
+@pytest.mark.parametrize(("version", "is_torn"), [(17, True), (20, True), (20, False)])
+async def test_versions_still_expire_after_a_power_cut_lost_a_commit_file(tmp_path, monkeypatch, version, is_torn):
+    monkeypatch.setattr(node_module, "note_boot", lambda _, leader_epoch: leader_epoch)  # Each startup is a reboot.
+    unsynced = {"flush.mode": "none"}
+    async with maintained(tmp_path, RETAINED, settings=unsynced) as node:
+        await node.write_rounds(10)
+        await node.partition.background.wait()
+        records, disk = node.records(), node.node.filesystem
+    path = f"{node.partition.directory}/_delta_log/{version:020d}.json"
+    disk.open(path).truncate(0) if is_torn else disk.remove(path)
+    async with maintained(tmp_path, filesystem=disk, settings=unsynced) as node:
+        assert node.records() == records
+        await node.write_rounds(15)
+        await trim(node)
+        assert node.table().oldest_version == 40
+        assert len(delta_log_names(node)) < 25
+        assert await node.findings() == set()
+
+
 async def test_idempotency_key_outlives_its_records_and_its_version(tmp_path):
     async def append(node):
         batch = build_batch([NewRecord(b"paid", b"a")])

@@ -47,9 +47,11 @@ class PackingProgress(Struct, frozen=True):
     def of(cls, delta_log: DeltaLogFiles, *, pack_versions: int = PACK_VERSIONS) -> "PackingProgress":
         """Derive the progress from a listing. A range whose packing was interrupted comes next."""
         newest_version, runs = delta_log.newest_version, delta_log.versions.runs
+        # After a power cut, the newest version may have only a checkpoint. The next version then starts a new run.
+        is_continued = bool(runs) and runs[-1].last_version == newest_version
         first_version = find_first_unpacked(
             delta_log.loose_versions,
-            oldest_version=runs[-1].first_version if runs else DeltaVersion(newest_version + 1),
+            oldest_version=runs[-1].first_version if is_continued else DeltaVersion(newest_version + 1),
             newest_version=newest_version,
             pack_versions=pack_versions,
         )

@@ -116,6 +116,8 @@ def recover(
         checkpoint = choose_checkpoint(history, files, boot_epoch=boot_epoch)
         if checkpoint is not None:
             recovery.start_from(checkpoint)
+            if boot_epoch is None or checkpoint.leader_epoch < boot_epoch:
+                recovery.remove_torn_commits()
         recovery.replay_commits()
         recovery.finish_publications()
         recovery.adopt_tail()
@@ -176,6 +178,26 @@ class _Recovery:
         )
 
     # --- versions -----------------------------------------------------------------------------------------------
+
+    def remove_torn_commits(self) -> None:
+        """Remove the commit files up to the checkpoint that a power cut has torn, in flush modes `interval` and `none`.
+
+        Recovery does not need them. Packing and expiry continue after a missing version, but never pass a corrupt one.
+        """
+        if not self._is_lenient:
+            return
+        covered = sorted(each for each in self._delta_log.loose_versions if 0 < each <= self.log.table.version)
+        torn = [version for version in covered if self._history.is_torn(version)]
+        for version in torn:
+            self._filesystem.remove(self._history.path_of(version))
+        if torn:
+            _logger.warning(
+                "%s: a power cut tore %d commit files, so the versions up to %d are lost, but not their records",
+                self._name,
+                len(torn),
+                torn[-1],
+            )
+            self._delta_log.list_names()
 
     def replay_commits(self) -> None:
         """Replay the delta commits after the checkpoint, checking their bytes and batches."""

@@ -72,9 +72,13 @@ class PartitionHistory:
         if any(pack.last_version >= version for pack in self.delta_log.packs):
             return False
         try:
-            return is_half_written(self._filesystem.read_file(self.path_of(version)))
+            return self.is_torn(version)
         except FileNotFoundError:
             return True
+
+    def is_torn(self, version: DeltaVersion) -> bool:
+        """Return whether a version's own commit file is incomplete in a way that a power cut can explain."""
+        return is_half_written(self._filesystem.read_file(self.path_of(version)))
 
     def find_mismatch(self, metadata: TableMetadata) -> str | None:
         """Return the reason why metadata belongs to another partition or is unsupported, or None if it is usable."""
