@@ -100,11 +100,12 @@ def test_restart_aborts_an_interrupted_transaction_without_a_retry():
         assert http.values("t", "wait=20") == ["later"]
 
 
-def test_keys_expire_after_a_day_and_a_full_index_rejects_only_new_keys(monkeypatch):
+@pytest.mark.parametrize("default_policy", ["delete", "compact"])
+def test_keys_expire_after_a_day_and_a_full_index_rejects_only_new_keys(monkeypatch, default_policy):
     monkeypatch.setattr(idempotency_keys, "IDEMPOTENCY_KEYS_MAX", 2)
-    with Broker(http=True, config={"in.memory": True}) as broker:
+    with Broker(http=True, config={"in.memory": True, "log.cleanup.policy": default_policy}) as broker:
         http = Http(broker.http_url)
-        broker.create_topic("t")
+        broker.create_topic("t", config={"cleanup.policy": "delete"})
         assert [http.run(writing("t", key), key).status for key in "abc"] == [201, 201, 503]
         broker.clock.advance_ms(DAY_MS - 600_000)
         assert http.run(writing("t", "a"), "a").json["replayed"]

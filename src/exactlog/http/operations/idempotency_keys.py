@@ -27,6 +27,7 @@ from exactlog.storage.partition.partition_log import PartitionLog
 KEYS_TOPIC: Final = "__http_idempotency_keys"
 _FORMAT_VERSION: Final = 1
 _TOPIC_CONFIG: Final = {
+    "cleanup.policy": "delete",  # keys would never expire under a broker default of compact
     "retention.ms": str(IDEMPOTENCY_KEY_RETENTION_MS),
     "retention.bytes": "-1",
     "segment.ms": str(60 * 60 * 1_000),
