@@ -40,16 +40,19 @@ from exactlog.core.protocol.messages.describe_configs import (
 
 
 async def handle(request: DescribeConfigsRequest, context: RequestContext) -> DescribeConfigsResponse:
-    return DescribeConfigsResponse(
-        results=tuple([_describe(resource, request, context) async for resource in in_turns(request.resources)])
-    )
+    defaults = describe_broker_config(context.broker.running.layers)  # takes several times as long as one topic
+    results = [_describe(resource, request, context, defaults) async for resource in in_turns(request.resources)]
+    return DescribeConfigsResponse(results=tuple(results))
 
 
 def _describe(
-    resource: DescribeConfigsResource, request: DescribeConfigsRequest, context: RequestContext
+    resource: DescribeConfigsResource,
+    request: DescribeConfigsRequest,
+    context: RequestContext,
+    defaults: Sequence[ConfigEntry],
 ) -> DescribeConfigsResult:
     try:
-        entries = _entries(resource, context)
+        entries = _entries(resource, context, defaults)
     except KafkaError as error:
         return DescribeConfigsResult(
             error_code=error.error_code,
@@ -80,7 +83,9 @@ def _select_keys(entries: Sequence[ConfigEntry], resource: DescribeConfigsResour
     ]
 
 
-def _entries(resource: DescribeConfigsResource, context: RequestContext) -> Sequence[ConfigEntry]:
+def _entries(
+    resource: DescribeConfigsResource, context: RequestContext, defaults: Sequence[ConfigEntry]
+) -> Sequence[ConfigEntry]:
     """Return the configuration of a resource.
 
     Raises:
@@ -88,7 +93,7 @@ def _entries(resource: DescribeConfigsResource, context: RequestContext) -> Sequ
     """
     match resource.resource_type:
         case ConfigResourceType.TOPIC:
-            return _topic_entries(resource.resource_name, context)
+            return _topic_entries(resource.resource_name, context, defaults)
         case ConfigResourceType.BROKER:
             return _broker_entries(resource.resource_name, resource.configuration_keys or (), context)
         case _:
@@ -98,7 +103,7 @@ def _entries(resource: DescribeConfigsResource, context: RequestContext) -> Sequ
             )
 
 
-def _topic_entries(name: str, context: RequestContext) -> Sequence[ConfigEntry]:
+def _topic_entries(name: str, context: RequestContext, defaults: Sequence[ConfigEntry]) -> Sequence[ConfigEntry]:
     if not context.allows(Operation.DESCRIBE_CONFIGS, ResourceType.TOPIC, name):
         raise KafkaError(ErrorCode.TOPIC_AUTHORIZATION_FAILED)
     topic = context.broker.topics.by_name(name)
@@ -107,7 +112,7 @@ def _topic_entries(name: str, context: RequestContext) -> Sequence[ConfigEntry]:
         if fault is not None:
             raise KafkaError(ErrorCode.INVALID_TOPIC_EXCEPTION, f"Topic name is invalid: {fault}")
         raise KafkaError(ErrorCode.UNKNOWN_TOPIC_OR_PARTITION, f"There is no topic '{name}'.")
-    return describe_topic_config(topic.config, broker=describe_broker_config(context.broker.running.layers))
+    return describe_topic_config(topic.config, broker=defaults)
 
 
 def _broker_entries(name: str, requested: Iterable[str], context: RequestContext) -> Sequence[ConfigEntry]:

@@ -7,18 +7,14 @@ Errors, per group: INVALID_GROUP_ID, GROUP_AUTHORIZATION_FAILED, GROUP_ID_NOT_FO
 is reported as `Dead` without an error), NOT_COORDINATOR, COORDINATOR_NOT_AVAILABLE, COORDINATOR_LOAD_IN_PROGRESS.
 """
 
-from collections.abc import Iterable, Sequence
-
 from msgspec import Struct
 
-from exactlog.broker.coordinator.groups import Runner
 from exactlog.broker.handling.authorized_operations import NOT_ASKED, authorized_operations
-from exactlog.broker.handling.coordinator_requests import Later, OutcomeCollector, read_latest
+from exactlog.broker.handling.coordinator_requests import FutureWaiter, read_latest
+from exactlog.broker.handling.turns import in_turns
 from exactlog.broker.request_context import RequestContext
-from exactlog.core.codec.message_schema import Message
 from exactlog.core.group.requests import GroupDescription
 from exactlog.core.model.authorization import Operation, ResourceType
-from exactlog.core.model.decisions import Waiter
 from exactlog.core.model.error_code import ErrorCode
 from exactlog.core.protocol.messages.describe_groups import (
     DescribedGroup,
@@ -37,40 +33,24 @@ class _Found(Struct, frozen=True):
     group: GroupDescription | None
 
 
-def handle(request: DescribeGroupsRequest, context: RequestContext) -> Later:
-
-    def respond(outcomes: Sequence[Struct | ErrorCode]) -> Message:
-        described = [
-            _describe(group_id, outcome, request, context)
-            for group_id, outcome in zip(request.groups, outcomes, strict=True)
-        ]
-        return DescribeGroupsResponse(groups=tuple(described))
-
-    slots = OutcomeCollector(len(request.groups), context, respond).slots
-    late = [
-        (group_id, slot)
-        for group_id, slot in zip(request.groups, slots, strict=True)
-        if not _read(context.broker.groups.find(group_id), group_id, slot, context)
+async def handle(request: DescribeGroupsRequest, context: RequestContext) -> DescribeGroupsResponse:
+    waiters = [await _read(group_id, context) async for group_id in in_turns(request.groups)]
+    described = [
+        _describe(group_id, await waiter.outcome, request, context)
+        async for group_id, waiter in in_turns(zip(request.groups, waiters, strict=True))
     ]
-    return _read_when_loaded(late, context) if late else None
+    return DescribeGroupsResponse(groups=tuple(described))
 
 
-def _read(runner: Runner | ErrorCode | None, group_id: str, waiter: Waiter, context: RequestContext) -> bool:
-    """Read one group. Return False if its shard must be loaded first."""
+async def _read(group_id: str, context: RequestContext) -> FutureWaiter:
+    groups, waiter = context.broker.groups, FutureWaiter()
     if not context.allows(Operation.DESCRIBE, ResourceType.GROUP, group_id):
         waiter.fail(ErrorCode.GROUP_AUTHORIZATION_FAILED)
-    elif runner is None:
-        return False
-    elif isinstance(runner, ErrorCode):
+    elif isinstance(runner := groups.find(group_id) or await groups.load(group_id), ErrorCode):
         waiter.fail(runner)
     else:
         read_latest(runner, lambda shard: _Found(shard.describe(group_id)), waiter)
-    return True
-
-
-async def _read_when_loaded(late: Iterable[tuple[str, Waiter]], context: RequestContext) -> None:
-    for group_id, waiter in late:
-        _read(await context.broker.groups.load(group_id), group_id, waiter, context)
+    return waiter
 
 
 def _describe(

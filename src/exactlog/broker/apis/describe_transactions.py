@@ -14,6 +14,7 @@ from itertools import groupby
 from msgspec import Struct
 
 from exactlog.broker.handling.coordinator_requests import OutcomeCollector, read_when_committed
+from exactlog.broker.handling.turns import in_turns
 from exactlog.broker.request_context import RequestContext
 from exactlog.core.model.authorization import Operation, ResourceType
 from exactlog.core.model.error_code import ErrorCode
@@ -46,7 +47,7 @@ async def handle(request: DescribeTransactionsRequest, context: RequestContext) 
         )
 
     slots = OutcomeCollector(len(ids), context, respond).slots
-    for transactional_id, error_code, slot in zip(ids, errors, slots, strict=True):
+    async for transactional_id, error_code, slot in in_turns(zip(ids, errors, slots, strict=True)):
         if error_code is not ErrorCode.NONE:
             slot.fail(error_code)
             continue
