@@ -233,7 +233,7 @@ class _TopicReplicator:
             self._shared.metrics.restarts.inc()
             self._partitions.clear()
             self._unapplied.clear()
-            self._poll = _Count()
+            self._poll, self._fetch = _Count(), _Count()
             if self._shared.metrics.polls.value > polls:
                 backoff_ms = self._settings.backoff_ms
             await asyncio.sleep(backoff_ms * random.uniform(0.5, 1) / 1000)  # noqa: S311  jitter
