@@ -13,7 +13,7 @@ from collections.abc import Sequence
 from dataclasses import dataclass
 from pathlib import Path
 
-from bench import broker_rows, library_rows
+from bench import broker_rows, journal_rows, library_rows
 from bench.chart import Bar, bar_chart
 from bench.report import END, Table, aligned, describe_machine, put_table
 from bench.rows import Durations, Goal, Row
@@ -22,6 +22,7 @@ from tests.peers import PROJECT
 ROWS: tuple[Row, ...] = (
     *broker_rows.RATE_ROWS,
     *library_rows.ROWS,
+    *journal_rows.ROWS,
     *broker_rows.FOOTPRINT_ROWS,
 )
 
