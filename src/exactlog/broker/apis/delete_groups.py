@@ -6,11 +6,12 @@ Errors, per group: INVALID_GROUP_ID, GROUP_AUTHORIZATION_FAILED, GROUP_ID_NOT_FO
 COORDINATOR_NOT_AVAILABLE, COORDINATOR_LOAD_IN_PROGRESS.
 """
 
-from collections.abc import Coroutine, Iterable, Sequence
+from collections.abc import Sequence
 
 from msgspec import Struct
 
 from exactlog.broker.handling.coordinator_requests import Later, OutcomeCollector, submit_to_group
+from exactlog.broker.handling.turns import CHEAP_ENTRIES_PER_TURN, in_turns
 from exactlog.broker.request_context import RequestContext
 from exactlog.core.codec.message_schema import Message
 from exactlog.core.group.requests import ErrorAnswer
@@ -25,7 +26,7 @@ from exactlog.core.protocol.messages.delete_groups import (
 )
 
 
-def handle(request: DeleteGroupsRequest, context: RequestContext) -> Later:
+async def handle(request: DeleteGroupsRequest, context: RequestContext) -> None:
     names = tuple(dict.fromkeys(request.groups_names))
 
     def respond(outcomes: Sequence[Struct | ErrorCode]) -> Message:
@@ -37,9 +38,9 @@ def handle(request: DeleteGroupsRequest, context: RequestContext) -> Later:
         )
 
     slots = OutcomeCollector(len(names), context, respond).slots
-    pending = [_delete(name, slot, context) for name, slot in zip(names, slots, strict=True)]
-    late = [deletion for deletion in pending if deletion is not None]
-    return _await_all(late) if late else None
+    async for name, slot in in_turns(zip(names, slots, strict=True), CHEAP_ENTRIES_PER_TURN):
+        if (late := _delete(name, slot, context)) is not None:
+            await late
 
 
 def _delete(group_id: str, waiter: Waiter, context: RequestContext) -> Later:
@@ -50,11 +51,6 @@ def _delete(group_id: str, waiter: Waiter, context: RequestContext) -> Later:
         waiter.fail(ErrorCode.GROUP_AUTHORIZATION_FAILED)
         return None
     return submit_to_group(group_id, context, decide, waiter)
-
-
-async def _await_all(late: Iterable[Coroutine[None, None, None]]) -> None:
-    for deletion in late:
-        await deletion
 
 
 def _error_of(outcome: Struct | ErrorCode) -> ErrorCode:
