@@ -79,7 +79,9 @@ async def test_retention_of_versions_keeps_them_longer(tmp_path, retention_ms, o
 
 
 @pytest.mark.parametrize(("version", "is_torn"), [(17, True), (20, True), (20, False)])
-async def test_versions_still_expire_after_a_power_cut_lost_a_commit_file(tmp_path, monkeypatch, version, is_torn):
+async def test_versions_still_expire_after_a_power_cut_lost_a_commit_file(
+    tmp_path, monkeypatch, caplog, version, is_torn
+):
     monkeypatch.setattr(node_module, "note_boot", lambda _, leader_epoch: leader_epoch)  # Each startup is a reboot.
     unsynced = {"flush.mode": "none"}
     async with maintained(tmp_path, RETAINED, settings=unsynced) as node:
@@ -90,11 +92,17 @@ async def test_versions_still_expire_after_a_power_cut_lost_a_commit_file(tmp_pa
     disk.open(path).truncate(0) if is_torn else disk.remove(path)
     async with maintained(tmp_path, filesystem=disk, settings=unsynced) as node:
         assert node.records() == records
+        node.partition.move_log_start(18)
+        await node.published()
+        assert await node.findings() == {"versions-lost", "segment-removed"}
+        await node.sweep()
         await node.write_rounds(15)
+        await node.retain()
         await trim(node)
         assert node.table().oldest_version == 40
         assert len(delta_log_names(node)) < 25
         assert await node.findings() == set()
+    assert [record for record in caplog.records if record.levelname == "ERROR"] == []
 
 
 async def test_idempotency_key_outlives_its_records_and_its_version(tmp_path):

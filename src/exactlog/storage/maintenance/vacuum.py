@@ -90,6 +90,10 @@ def expire_obsolete(
         lambda bounds: bounds.end_offset > gone_offset or parse_timestamp(bounds.timestamp) > before_ms
     )
     cutoff = last if needed is None else DeltaVersion(needed - 1)
+    oldest, newest = delta_log.oldest_version, delta_log.newest_version
+    if not any(oldest <= version <= cutoff for version in delta_log.checkpoint_versions):
+        # A checkpoint before a gap, such as a power cut leaves, cannot be the start of the remaining versions.
+        return VacuumReport(oldest_version=oldest, newest_version=newest, reason="no checkpoint is old enough")
     return _expire_below(filesystem, partition_directory, delta_log, cutoff, dry_run=False)
 
 

@@ -170,7 +170,7 @@ class TableVerifier:
         if self._table is None and version == 0:
             self._table = TableState(table=DELTA_LOG_DIRECTORY)
             self._bytes.begin()
-            self._recovery.begin_here()
+            self._recovery.begin_at(version)
         if self._table is not None and self._table.version == version - 1:
             self._replay(document, decoded, self._table)
         elif self._chain is not None and self._chain[0] == version - 1 and self._chain[1] != decoded.commit.prev_crc:
@@ -189,7 +189,8 @@ class TableVerifier:
         kind = Kind.VERSIONS_LOST if self._is_lenient else Kind.VERSIONS_MISSING
         message = f"versions {before + 1} to {version - 1} are missing, though version {version} exists"
         self._add_finding(kind, DELTA_LOG_DIRECTORY, message, version=before + 1)
-        self._lose(before + 1)
+        if (first_needed := max(before, self._recovery.start) + 1) < version:  # a checkpoint may lie within the gap
+            self._lose(first_needed)
         is_resumed = self._table is not None and self._table.version == version - 1
         self._oldest_version = DeltaVersion(version - 1) if is_resumed else None
 
@@ -273,7 +274,7 @@ class TableVerifier:
             self._add_finding(Kind.CHECKPOINT_DAMAGED, file, str(error).removeprefix(f"{file}: "), version=version)
             return
         if not self._is_lenient or self._has_segment_data(checkpoint):
-            self._recovery.begin_here()
+            self._recovery.begin_at(version)
         if self._table is None or self._table.version != version:
             self._resume_from(checkpoint)
             return
@@ -395,9 +396,11 @@ class _RecoveryCheck:
     def __init__(self) -> None:
         self.failure: str | None = "version 0 has expired, and no checkpoint has all of its segment data"
         self._first_lost: int | None = None
+        self.start = -1
 
-    def begin_here(self) -> None:
-        """Record that recovery could start at this point."""
+    def begin_at(self, version: int) -> None:
+        """Record that recovery could start at this version."""
+        self.start = version
         self.failure = self._first_lost = None
 
     def lose(self, version: int) -> None:
