@@ -85,9 +85,7 @@ class _Attempt:
             try:
                 if not self._as_client:
                     link.send(client)
-                    if link.receive() != client:
-                        return None
-                if self._is_interrupted:
+                if (not self._as_client and link.receive() != client) or self._is_interrupted:
                     return None
                 self.was_sent = True
                 link.set_timeout(TRANSFER_TIMEOUT_S)
