@@ -105,6 +105,20 @@ async def test_versions_still_expire_after_a_power_cut_lost_a_commit_file(
     assert [record for record in caplog.records if record.levelname == "ERROR"] == []
 
 
+async def test_reader_steps_over_a_version_that_has_only_a_checkpoint(tmp_path):
+    async with maintained(tmp_path, settings={"flush.mode": "none"}) as node:
+        await node.write_rounds(4)
+        await node.clean()
+        await node.sweep()
+        await node.write_rounds(4)
+        await node.partition.background.wait()
+        node.node.filesystem.remove(f"{node.partition.directory}/_delta_log/{15:020d}.json")
+        assert [each.delta_version for each in node.table().read_stored()][-6:] == [13, 14, None, 16, 17, 18]
+        with pytest.raises(VersionExpiredError) as raised:
+            node.records(as_of_version=8)
+        assert raised.value.oldest == 9
+
+
 async def test_idempotency_key_outlives_its_records_and_its_version(tmp_path):
     async def append(node):
         batch = build_batch([NewRecord(b"paid", b"a")])

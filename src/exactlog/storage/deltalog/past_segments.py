@@ -89,13 +89,13 @@ class PastSegments:
         """Raise if a segment's file is missing: `VersionExpiredError` if a known version replaced it."""
         if self._files.filesystem.exists(f"{self._directory}/{entry.name}"):
             return
-        for later in map(DeltaVersion, range(newest, version, -1)):
-            commit = TableVersions(self._delta_log, table=self._table, newest=newest).commit(later)
+        versions = TableVersions(self._delta_log, table=self._table, newest=newest)
+        for commit in versions.commits(limit=newest - version, newest_first=True):
             removed = [operation.segment for operation in commit.operations if operation.type == "remove"]
             if commit.is_rewriting and not all(
                 self._files.filesystem.exists(f"{self._directory}/{name}") for name in removed
             ):
-                raise VersionExpiredError(self._table, oldest=later)
+                raise VersionExpiredError(self._table, oldest=commit.version)
         raise FileNotFoundError(errno.ENOENT, os.strerror(errno.ENOENT), f"{self._directory}/{entry.name}")
 
 

@@ -67,8 +67,12 @@ class TableVersions:
             oldest = DeltaVersion(max(oldest, newest - limit + 1))
         numbers: Iterable[int] = range(newest, oldest - 1, -1) if newest_first else range(oldest, newest + 1)
         for version in map(DeltaVersion, numbers):
-            if version in self._delta_log.versions:  # otherwise only its checkpoint exists
+            if self.has_commit(version):
                 yield self.commit(version)
+
+    def has_commit(self, version: int) -> bool:
+        """Return whether a version's commit is listed. A readable version without one has a checkpoint."""
+        return DeltaVersion(version) in self._delta_log.versions
 
     def commit(self, version: DeltaVersion) -> DeltaCommit:
         """Read the delta commit of a listed version.
@@ -213,6 +217,8 @@ class AddingVersions:
         commit = self._commit
         try:
             while commit is not None and commit.end_offset <= offset:
+                if not self._versions.has_commit(commit.version + 1):
+                    return None
                 commit = self._versions.commit(DeltaVersion(commit.version + 1))
         except VersionExpiredError:
             return None
