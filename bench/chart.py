@@ -39,8 +39,8 @@ def bar_chart(bars: Sequence[Bar]) -> str:
         y = TOP + ROW_HEIGHT * index
         colour = FASTER if bar.ratio >= 1 else SLOWER
         lines += [
-            f'<text x="10" y="{y + 15}">{escape(bar.work)}</text>',
-            f'<text x="10" y="{y + 29}" font-size="11" fill="#666">{escape(bar.peer)}</text>',
+            f'<text x="10" y="{y + 15}">{_text(bar.work)}</text>',
+            f'<text x="10" y="{y + 29}" font-size="11" fill="#666">{_text(bar.peer)}</text>',
             f'<path d="M{_x(1)} {y + 18}H{_x(bar.ratio)}" stroke="{colour}" stroke-width="16"/>',
             f'<path d="M{_x(bar.aim)} {y + 6}v24" stroke="black" stroke-width="2"/>',
             f'<text x="{WIDTH - 10}" y="{y + 22}" text-anchor="end">{bar.ratio:.2f}x</text>',
@@ -51,3 +51,7 @@ def bar_chart(bars: Sequence[Bar]) -> str:
 def _x(ratio: float) -> int:
     share = math.log(min(max(ratio, RATIO_MIN), RATIO_MAX) / RATIO_MIN, RATIO_MAX / RATIO_MIN)
     return round(AXIS_LEFT + share * (AXIS_RIGHT - AXIS_LEFT))
+
+
+def _text(markdown: str) -> str:
+    return escape(markdown.replace("`", ""))
