@@ -14,6 +14,7 @@ from exactlog.core.model.errors import ConfigError
 from exactlog.core.protocol.messages.describe_cluster import DescribeClusterRequest
 from exactlog.core.protocol.messages.find_coordinator import FindCoordinatorRequest
 from exactlog.core.protocol.messages.metadata import MetadataRequest
+from exactlog.network.tls import TlsLayer
 from exactlog.node import listeners
 from exactlog.node.config import load_config
 from exactlog.node.node import Node
@@ -123,6 +124,17 @@ def test_large_and_pipelined_requests_pass_through_tls(broker, mutual, version):
 
         assert offsets == list(range(len(values)))
         assert offsets_and_values(client.fetch(topic, 0).records) == list(enumerate(values))
+
+
+def test_large_response_does_not_grow_the_tls_buffer(broker, mutual, monkeypatch):
+    sizes, send, value = [], TlsLayer._send, bytes(range(256)) * 12_000
+    monkeypatch.setattr(TlsLayer, "_send", lambda layer: (sizes.append(layer._outgoing.pending), send(layer)))
+    with SecureClient(broker.port, mutual.ssl_context("admin")) as client:
+        topic = client.create_topic()
+        client.produce(topic, batch_of(value))
+
+        assert offsets_and_values(client.fetch(topic, 0).records) == [(0, value)]
+    assert max(sizes) < len(value) / 10
 
 
 def test_certificate_subject_is_the_principal(broker, mutual):

@@ -21,6 +21,8 @@ _logger = logging.getLogger(__name__)
 
 _HANDSHAKE_RECORD: Final = 0x16
 _READ_BYTES: Final = 64 * 1024
+_WRITE_BYTES: Final = 128 * 1024
+"""Large responses are encrypted in pieces of this size, because a `MemoryBIO` keeps its largest size forever."""
 _VERIFY_MODES: Final = {"none": ssl.CERT_NONE, "requested": ssl.CERT_OPTIONAL, "required": ssl.CERT_REQUIRED}
 _SHORT_NAMES: Final = {
     "commonName": "CN",
@@ -182,8 +184,10 @@ class TlsLayer(asyncio.Protocol):
     def writelines(self, parts: Iterable[bytes | bytearray | memoryview]) -> None:
         if self._is_established and not self._is_shut:
             for part in parts:
-                if part:
-                    self._tls.write(part)
+                for start in range(0, len(part), _WRITE_BYTES):
+                    self._tls.write(memoryview(part)[start : start + _WRITE_BYTES])
+                    if self._outgoing.pending >= _WRITE_BYTES:
+                        self._send()
             self._send()
 
     def write_eof(self) -> None:
