@@ -21,7 +21,7 @@ from exactlog.core.security.credentials import Credential, ScramMechanism, deriv
 from exactlog.core.security.sasl import SaslError, ScramClient, ScramServer, plain_message
 from exactlog.node.config import load_config
 from exactlog.testing import Broker, Security
-from tests.security.support import PASSWORD, QUICK, SALTED, USERS, SecureClient, connected, upsertion
+from tests.security.support import PASSWORD, QUICK, SALTED, USERS, SecureClient, connected, logged_in, upsertion
 from tests.support.raw_client import batch_of, frame
 
 MECHANISMS = ["PLAIN", "SCRAM-SHA-256", "SCRAM-SHA-512"]
@@ -173,6 +173,22 @@ def test_timeout_closes_unauthenticated_connections_and_those_of_deleted_users()
         assert silent.is_closed()
         assert bob.is_closed()
         assert admin.metadata().error_code == 0
+
+
+def test_adding_a_deleted_user_again_does_not_keep_its_old_connections():
+    with (
+        sasl_broker() as broker,
+        connected(broker) as admin,
+        connected(broker, "alice") as alice,
+        connected(broker, "bob") as old,
+    ):
+        admin.delete_user("bob")
+        admin.add_users("alice", "bob")
+        with logged_in(broker.port, "bob", PASSWORD) as new:
+            broker.clock.advance_ms(5_000)
+
+            assert new.metadata().error_code == alice.metadata().error_code == 0
+            assert old.is_closed()
 
 
 def test_failure_is_delayed():

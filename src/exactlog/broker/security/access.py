@@ -33,6 +33,7 @@ class AccessControl:
         self._executor = executor
         self._changing = asyncio.Lock()
         self.state = SecurityState(os.urandom(SECRET_BYTES))
+        self._accounts: dict[str, object] = {}  # a user that is deleted and added again gets another object
         self.passwords = Passwords(lambda: self.state)
         self.authorizer: AclAuthorizer | None = None
         if config.acl_enabled:
@@ -44,6 +45,11 @@ class AccessControl:
     def reload(self, catalog: Catalog) -> None:
         """Use the users and ACLs of this catalog, as a follower must after each change. Any thread may call this."""
         self._use(catalog.security_state() or self.state)
+
+    def watch_deletion(self, user: str) -> Callable[[], bool]:
+        """Return a function that is true once the user has been deleted, even if its name is in use again."""
+        account = self._accounts.get(user)
+        return lambda: account is None or self._accounts.get(user) is not account
 
     async def change(self, compute: Callable[[SecurityState], tuple[SecurityState, Result]]) -> Result:
         """Store and use the state that `compute` returns, and return its result. It runs in a thread.
@@ -69,4 +75,5 @@ class AccessControl:
     def _use(self, state: SecurityState) -> None:
         if self.authorizer is not None and state.acls != self.state.acls:
             self.authorizer.load(state.acls)
+        self._accounts = {user: self._accounts.get(user) or object() for user in state.users}
         self.state = state

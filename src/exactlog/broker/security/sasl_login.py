@@ -110,8 +110,7 @@ class SaslLogin:
         else:
             _respond(reply, header, SaslAuthenticateResponse(error_message=None, auth_bytes=answer))
         if is_proven:
-            user, access = self._user, self._access
-            connection.authenticate(f"User:{user}", is_revoked=lambda: user not in access.state.users)
+            connection.authenticate(f"User:{self._user}", is_revoked=self._access.watch_deletion(self._user))
         connection.release()
 
     async def _evaluate(self, message: bytes) -> tuple[bytes, bool]:
