@@ -179,6 +179,15 @@ def test_format_rises_only_with_the_first_user_or_acl(tmp_path):
     assert format_of(tmp_path) == 3
 
 
+def test_first_user_makes_the_catalog_unreadable_for_other_local_users(tmp_path):
+    with Broker(tmp_path) as broker, SecureClient(broker.port) as client:
+        (tmp_path / "catalog.db").chmod(0o664)
+        client.create_topic()
+        assert (tmp_path / "catalog.db").stat().st_mode & 0o777 == 0o664
+        client.add_users("carol")
+        assert (tmp_path / "catalog.db").stat().st_mode & 0o777 == 0o660
+
+
 def test_corrupt_users_stop_the_start(tmp_path):
     with closing(Catalog(str(tmp_path / "catalog.db"))) as catalog:
         catalog.put("security", '{"users": 1}')
@@ -195,3 +204,4 @@ def test_stored_directory_of_format_3_opens_and_warns_if_its_acls_are_off(tmp_pa
         assert admin.acls() == [acl("alice", "READ", "TOPIC", "orders", prefixed=True)]
     with Broker(tmp_path):
         assert "NOT ENFORCED" in caplog.text
+        assert "users are NOT USED" in caplog.text

@@ -107,6 +107,8 @@ def security_notices(listeners: list[Listener], config: BrokerConfig, access: Ac
             notices.append(f"NO ENCRYPTION on {listener}: records and PLAIN passwords can be read on the network")
     if config.ssl_client_auth != "none" and SecurityProtocol.SSL not in {*protocols, config.http_protocol}:
         notices.append("ssl.client.auth has no effect, because no listener has the protocol SSL")
+    if access.state.users and not any(protocol.has_sasl for protocol in (*protocols, config.http_protocol)):
+        notices.append(f"{len(access.state.users)} stored users are NOT USED, because no listener requires SASL")
     if access.state.acls and not config.acl_enabled:
         notices.append(f"{len(access.state.acls)} stored ACLs are NOT ENFORCED, because acl.enabled is false")
     if config.acl_enabled and not (

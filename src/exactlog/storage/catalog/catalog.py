@@ -26,6 +26,7 @@ from exactlog.core.model.errors import DamageError
 from exactlog.core.model.ids import ProducerId
 from exactlog.core.model.limits import PRODUCER_ID_BLOCK_SIZE
 from exactlog.core.security.security_state_format import SecurityState, decode_security_state, encode_security_state
+from exactlog.storage.fs.permissions import deny_others
 
 CATALOG_NAME = "catalog.db"
 
@@ -101,6 +102,7 @@ class Catalog:
     def __init__(self, path: str | None, *, allow_member: bool = False) -> None:
         self._allow_member = allow_member
         self._lock = threading.Lock()
+        self._file = path
         self._path = path or "in memory"
         try:
             self._connection = sqlite3.connect(path or ":memory:", isolation_level=None, check_same_thread=False)
@@ -253,6 +255,8 @@ class Catalog:
     def set_security_state(self, state: SecurityState) -> None:
         """Replace the users and ACLs. Raise `KafkaError` if they exceed a limit."""
         text = encode_security_state(state)
+        if self._file is not None:
+            deny_others(self._file)  # first, because SQLite gives its rollback journal the same mode
         with self._locked(), self._transaction():
             self._put(_SECURITY, text)
             self._put_format(is_member=self._number("format_version", default=0) in _MEMBER_FORMAT_VERSIONS)

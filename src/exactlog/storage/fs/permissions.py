@@ -1,0 +1,18 @@
+"""Keeps other local users away from the files that hold credentials."""
+
+import logging
+import stat
+from pathlib import Path
+
+_logger = logging.getLogger(__name__)
+
+
+def deny_others(path: str) -> None:
+    """Remove the access of users outside the owner and group. Some file systems cannot, so a failure is only logged."""
+    target = Path(path)
+    try:
+        mode = stat.S_IMODE(target.stat().st_mode)
+        if mode & stat.S_IRWXO:
+            target.chmod(mode & ~stat.S_IRWXO)
+    except OSError as error:
+        _logger.warning("other local users may be able to read the credentials in %s: %s", path, error.strerror)
