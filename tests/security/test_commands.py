@@ -79,6 +79,17 @@ def test_user_and_acl_added_before_the_first_start_are_in_force(run, tmp_path):
         assert run(f"user list --data-dir {tmp_path}")[0] == 9
 
 
+@pytest.mark.parametrize(("option", "partitions"), [("", None), ("--partitions 2", 2)])
+def test_topic_create_succeeds_without_permission_to_describe(run, tmp_path, option, partitions):
+    run(f"acl add --principal ANONYMOUS --operation create --topic orders --data-dir {tmp_path}")
+
+    with Broker(tmp_path, config={"acl.enabled": True}) as broker:
+        code, created = run(f"topic create orders {option} -b {broker.bootstrap_servers}")
+
+    assert (code, created["created"], created["partitions"]) == (0, True, partitions)
+    assert created["topic_id"] is not None
+
+
 @pytest.mark.parametrize(
     ("line", "stdin", "code"),
     [

@@ -259,7 +259,7 @@ def topic_row(topic: TopicListing | TopicDescription) -> Row:
     return {
         "topic": topic.name,
         "topic_id": None if topic.topic_id is None else str(topic.topic_id),
-        "partitions": partition_count,
+        "partitions": None if partition_count < 0 else partition_count,
         "internal": topic.is_internal,
     }
 

@@ -36,6 +36,7 @@ from exactlog.core.protocol.messages.create_partitions import (
 from exactlog.core.protocol.messages.create_topics import (
     CreatableTopic,
     CreatableTopicConfig,
+    CreatableTopicResult,
     CreateTopicsRequest,
     CreateTopicsResponse,
 )
@@ -142,7 +143,7 @@ class WireAdmin:
         )
         needs_defaults = -1 in {partition_count, replication_factor}
 
-        async def attempt() -> None:
+        async def attempt() -> CreatableTopicResult:
             connection = await self._cluster.controller_connection()
             # The broker accepts -1 for its defaults from version 4 (KIP-464).
             version = connection.versions.pick(ApiKey.CREATE_TOPICS, at_least=4 if needs_defaults else 0)
@@ -150,9 +151,17 @@ class WireAdmin:
             response = await connection.request(request, CreateTopicsResponse, version=version)
             result = single_result(response.topics, what)
             self._check(result.error_code, what, result.error_message)
+            return result
 
-        await self._change(what, attempt, ErrorCode.TOPIC_ALREADY_EXISTS)
-        created = await self._retry(f"wait for topic {name}", lambda: self._find_ready(name))
+        result = await self._change(what, attempt, ErrorCode.TOPIC_ALREADY_EXISTS)
+        try:
+            created = await self._retry(f"wait for topic {name}", lambda: self._find_ready(name))
+        except ExactlogError as error:
+            if error.kafka_error is not ErrorCode.TOPIC_AUTHORIZATION_FAILED:
+                raise
+            # CREATE does not imply DESCRIBE. The topic exists, but its count of partitions may be unknown (-1).
+            count = max(result.num_partitions, partition_count)
+            return TopicListing(name, _id_or_none(result.topic_id), count, is_internal=False)
         warn_of_single_replica(name, created.partitions, broker_count=self._cluster.broker_count)
         return _listing(created)
 
@@ -273,17 +282,17 @@ class WireAdmin:
     async def _retry(self, what: str, attempt: Callable[[], Awaitable[Result]]) -> Result:
         return await retry(what, attempt, self._settings)
 
-    async def _change(self, what: str, attempt: Callable[[], Awaitable[None]], if_repeated: ErrorCode) -> None:
+    async def _change(self, what: str, attempt: Callable[[], Awaitable[Result]], if_repeated: ErrorCode) -> Result:
         """Retry a change that is not idempotent, and that fails with `if_repeated` once it has been applied."""
         attempt_count = 0
 
-        async def counted() -> None:
+        async def counted() -> Result:
             nonlocal attempt_count
             attempt_count += 1
-            await attempt()
+            return await attempt()
 
         try:
-            await self._retry(what, counted)
+            return await self._retry(what, counted)
         except ExactlogError as error:
             if attempt_count > 1 and error.kafka_error is if_repeated:
                 error.hint = "this call was retried, and an earlier attempt may have succeeded; check the topic"
