@@ -280,7 +280,8 @@ class Admin(Protocol):
     ) -> TopicListing:
         """Create a topic, and wait until each partition has a leader. -1 selects the broker's default.
 
-        Logs a warning if the topic gets one replica on a multi-broker cluster.
+        Logs a warning if the topic gets one replica on a multi-broker cluster. A client that may not describe the topic
+        does not wait, and its result has the partition count -1 if the broker chose the count and does not report it.
 
         Raises:
             KafkaError: TOPIC_ALREADY_EXISTS, INVALID_TOPIC_EXCEPTION, INVALID_CONFIG and others.

@@ -34,7 +34,7 @@ from exactlog.cluster.settings import (
     advertised_http_url,
     check_cluster_config,
     cluster_tls,
-    links_bypass_security,
+    is_secured,
     listen_address,
     print_address,
 )
@@ -45,6 +45,7 @@ from exactlog.network.server import ListenError, bind
 from exactlog.storage.fs.atomic_write import remove_tree
 from exactlog.storage.fs.directory_lock import DirectoryLock
 from exactlog.storage.fs.filesystem import OsFilesystem
+from exactlog.storage.fs.permissions import deny_others
 
 T = TypeVar("T")
 
@@ -138,7 +139,9 @@ class ClusterNode:
         check_membership(stored.record, identity, self._root)
         self.node_id, self.cluster_id = identity.node_id, stored.record.cluster_id
         listener = self._resources.enter_context(_listen(*listen_address(self.config)))
-        if links_bypass_security(self.config):
+        if is_secured(self.config):
+            deny_others(self._root)  # the replication log and snapshots contain the catalog too
+        if is_secured(self.config) and self._tls is None:
             _logger.warning(
                 "NO AUTHENTICATION on cluster.listen: any process that can reach it bypasses users and ACLs; "
                 "set cluster.tls.ca, cluster.tls.cert and cluster.tls.key"

@@ -83,13 +83,12 @@ def cluster_tls(config: BrokerConfig) -> ClusterTls | None:
     return load_cluster_tls(config.cluster_tls_ca, config.cluster_tls_cert, config.cluster_tls_key, names=_TLS_KEYS)
 
 
-def links_bypass_security(config: BrokerConfig) -> bool:
-    """Return whether clients must authenticate or are subject to ACLs, but links between members are not protected."""
-    is_secured = config.acl_enabled or any(
-        listener.protocol.has_sasl or (listener.protocol.has_tls and config.ssl_client_auth != "none")
-        for listener in config.client_listeners
+def is_secured(config: BrokerConfig) -> bool:
+    """Return whether some clients must authenticate, or are subject to ACLs."""
+    protocols = (config.http_protocol, *(listener.protocol for listener in config.client_listeners))
+    return config.acl_enabled or any(
+        protocol.has_sasl or (protocol.has_tls and config.ssl_client_auth != "none") for protocol in protocols
     )
-    return is_secured and not config.cluster_tls_ca
 
 
 def advertised_http_url(config: BrokerConfig, listening_url: str | None) -> str:
