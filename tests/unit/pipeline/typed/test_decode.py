@@ -11,6 +11,7 @@ from hypothesis import strategies as st
 from pyspark.sql.types import BinaryType, LongType, StringType, StructType
 
 from exactlog.pipeline.read.batch_reader import BatchReader
+from exactlog.pipeline.read.limited_stream_reader import StreamReader
 from exactlog.pipeline.read.read_options import parse_read_options
 from exactlog.pipeline.read.row_layout import default_schema
 from exactlog.pipeline.typed import decode
@@ -198,3 +199,16 @@ def test_unencodable_column_is_rejected():
     check_encodable(pa.schema([("b", pa.binary()), ("m", pa.map_(pa.int32(), pa.list_(pa.float32())))]))
     with pytest.raises(UnencodableTypeError, match="wait"):
         check_encodable(pa.schema([("wait", pa.list_(pa.duration("us")))]))
+
+
+def test_typed_stream_may_select_only_fields(tmp_path):
+    log = Log(tmp_path)
+    writer = log.written[log.add_partition(0)].writer
+    writer.in_a_round(writer.plain, b'{"id": 1, "item": "tea"}')
+    reader = StreamReader(StructType().add("id", LongType()), {"path": log.root, "valueSchema": "id LONG, item STRING"})
+
+    start = reader.initialOffset()
+    (batch,) = reader.read(*reader.partitions(start, reader.latestOffset(start, reader.getDefaultReadLimit())))
+    log.close()
+
+    assert batch.to_pylist() == [{"id": 1}]
