@@ -101,6 +101,7 @@ def test_topic_create_succeeds_without_permission_to_describe(run, tmp_path, opt
         ("acl add --principal alice --topic a", b"", 2),
         ("acl add --principal alice --operation read --topic a*", b"", 2),
         ("acl add --principal alice --operation read --topic a --host example.test", b"", 2),
+        ("acl add --principal user:alice --operation read --topic a --deny", b"", 2),
         ("acl delete --operation read", b"", 2),
     ],
 )

@@ -292,7 +292,11 @@ def test_described_value_has_its_source_and_the_values_that_it_overrides(raw, to
         ),
         ([("retention.ms", SET, None)], (ErrorCode.INVALID_REQUEST, "Null value not supported for : retention.ms")),
         (
-            [("retention.ms", SET, "1"), ("log.retention.ms", SET, "1")],
+            [("retention.ms", SET, "1"), ("retention.ms", SET, "1")],
+            (ErrorCode.INVALID_REQUEST, "Error due to duplicate config keys"),
+        ),
+        (
+            [("retention.ms", SET, "1"), ("log.retention.ms", SET, "2")],
             (ErrorCode.INVALID_REQUEST, "Error due to duplicate config keys"),
         ),
     ],

@@ -25,9 +25,12 @@ from tests.unit.core.codec.message_strategies import (
 # kio 0.6.5 lacks the versions that Kafka 4.0 removed and the newest ones of 4.4. The descriptor tests cover those.
 UNKNOWN_TO_KIO = {
     "ApiVersions": {5},
+    "CreateAcls": {0},
     "CreateTopics": {0, 1},
+    "DeleteAcls": {0},
     "DeleteGroups": {3},
     "DeleteTopics": {0},
+    "DescribeAcls": {0},
     "DescribeConfigs": {0},
     "DescribeLogDirs": {0},
     "ListOffsets": {0},

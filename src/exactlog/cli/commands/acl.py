@@ -156,6 +156,9 @@ def _check(added: Acl) -> None:
     """Reject an invalid ACL, and those that Kafka accepts although they would never apply."""
     if fault := added.fault():
         raise InvalidUsageError(fault)
+    kind, _, user = added.principal.partition(":")
+    if kind != "User":
+        raise InvalidUsageError(f"no client can have the principal {added.principal}", hint=f"Use User:{user}.")
     name = added.resource_name
     if (
         WILDCARD in name

@@ -99,6 +99,7 @@ def change_broker_config(
         raise KafkaError(
             ErrorCode.INVALID_REQUEST, f"Cannot update these configs dynamically: [{', '.join(static_keys)}]"
         )
+    check_changes(changes)
     renamed = [ConfigChange(_canonical_name(change.name), change.operation, change.value) for change in changes]
     renamed = list(dict.fromkeys(renamed))  # DescribeConfigs lists a key under each name, and tools write all back
     check_changes(renamed)
