@@ -362,6 +362,7 @@ class Producer(Protocol):
         partition: int | None = None,
         acks: int = ACKS_ALL,
         compression: Compression = Compression.NONE,
+        acknowledged: dict[int, ProducedRecord] | None = None,
     ) -> tuple[ProducedRecord, ...]:
         """Append records, and return the partition and offset of each, in the order given.
 
@@ -371,7 +372,8 @@ class Producer(Protocol):
 
         With `ACKS_ALL` the producer is idempotent, so its retries never duplicate records. With other settings, a batch
         that may have been appended is not retried. A call with several batches is not atomic: the error's hint says how
-        many records were acknowledged.
+        many records were acknowledged. To learn which ones, pass an empty dictionary as `acknowledged`: the call
+        adds each acknowledged record under its index, also if it fails later.
 
         Raises:
             OutcomeUnknownError: a batch may or may not have been appended.

@@ -136,3 +136,9 @@ def test_interleaved_partitions_get_one_batch_each(run, new_topic):
 
     assert [row["records"] for row in run("produce", topic, "--json", stdin=content.encode()).rows] == [10, 10, 10]
     assert [row["value"] for row in run("consume", topic, "-p", 1).rows] == [str(index) for index in range(1, 30, 3)]
+
+
+@pytest.mark.parametrize("content", [b"a\n\xff\n", b"\x1f\x8b\xff\n", "日本語\n漢字語\n".encode("utf-16-le")])
+def test_lines_that_are_not_text_name_the_raw_format(run, exactlog_topic, content):
+    assert "--format raw" in run("produce", exactlog_topic, stdin=content).error["hint"]
+    assert pairs(run, exactlog_topic) == []

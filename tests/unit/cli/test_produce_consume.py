@@ -1,5 +1,8 @@
 import io
 import json
+import os
+import re
+import sys
 import uuid
 
 import pytest
@@ -7,6 +10,7 @@ import pytest
 from exactlog.cli import client as client_module
 from exactlog.cli.commands.produce import RecordOptions, RecordSource, acknowledged_rows, produce_lines
 from exactlog.cli.errors import PartlyDoneError
+from exactlog.cli.formats import input as input_module
 from exactlog.cli.formats.input import InputOptions, InputReader
 from exactlog.cli.formats.output import RowPrinter
 from exactlog.client.ports import ProducedRecord
@@ -148,11 +152,12 @@ class FailingClient:
     async def partition_count(self, topic):
         return 2
 
-    async def produce(self, topic, records, *, partition, compression):
+    async def produce(self, topic, records, *, partition, compression, acknowledged):
         self.batches += 1
         if self.batches == 2:
             raise UnavailableError("the broker has gone", hint="Wait.")
-        return tuple(ProducedRecord(0, offset) for offset in range(len(records)))
+        acknowledged.update({offset: ProducedRecord(0, offset) for offset in range(len(records))})
+        return tuple(acknowledged.values())
 
 
 async def test_error_after_some_records_reports_the_written_count():
@@ -166,6 +171,51 @@ async def test_error_after_some_records_reports_the_written_count():
             RowPrinter("jsonl", heading="", line_of=str),
         )
     assert (caught.value.retryable, caught.value.hint) == (True, "Wait.")
+
+
+def reported_numbers(ran):
+    """Return the count and the line numbers that precede the cause."""
+    assert (ran.code, ran.error["code"]) == (8, "partly-done")
+    return [int(number) for number in re.findall("[0-9]+", ran.error["message"].partition(":")[0])]
+
+
+def test_rejected_record_in_a_batch_reports_the_records_before_it(run, exactlog_topic):
+    run("topic", "alter", exactlog_topic, "-c", "max.message.bytes=1000")
+    ran = run("produce", exactlog_topic, "--format", "csv", stdin=b"name\na\nb\nc\n" + b"x" * 2000 + b"\nd\n")
+
+    assert reported_numbers(ran) == [3, 4]
+    assert [(row["first_offset"], row["last_offset"]) for row in ran.rows] == [(0, 2)]
+    assert len(run("consume", exactlog_topic).rows) == 3
+
+
+def test_rejected_record_reports_later_lines_of_other_partitions(run, wide_topic):
+    run("topic", "alter", wide_topic, "-c", "max.message.bytes=1000")
+    records = [(0, "a"), (0, "x" * 2000), (0, "b"), (1, "c"), (1, "d")]
+    lines = "".join(json.dumps({"partition": at, "value": value}) + "\n" for at, value in records)
+
+    assert reported_numbers(run("produce", wide_topic, "--json", stdin=lines.encode())) == [3, 2, 5]
+    assert sorted(values(run("consume", wide_topic))) == ["a", "c", "d"]
+
+
+@pytest.mark.parametrize(("options", "count"), [((), 4), (("--txn", "resumable", "--batch", 3), 3)])
+def test_invalid_line_reports_the_last_written_line(run, exactlog_topic, monkeypatch, options, count):
+    monkeypatch.setattr(input_module, "CHUNK_BYTES", 9)
+    ran = run("produce", exactlog_topic, "--format", "jsonl", *options, stdin=b"\n1\n2\n3\n4\n5\n{x\n")
+
+    assert reported_numbers(ran) == [count, count + 1]
+    assert values(run("consume", exactlog_topic)) == ["1", "2", "3", "4"][:count]
+
+
+@pytest.mark.parametrize("options", [(), ("--txn", "piped", "--batch", 2)])
+def test_closed_output_pipe_does_not_cut_the_input_short(run, exactlog_topic, monkeypatch, options):
+    monkeypatch.setattr(input_module, "CHUNK_BYTES", 4)
+    reading, writing = os.pipe()
+    os.close(reading)
+    with os.fdopen(writing, "w") as closed, monkeypatch.context() as patch:
+        patch.setattr(sys, "stdout", closed)
+        assert run("produce", exactlog_topic, *options, stdin=b"a\nb\nc\nd\n").code == 0
+
+    assert values(run("consume", exactlog_topic)) == ["a", "b", "c", "d"]
 
 
 def test_ranges_are_contiguous_and_offsets_may_be_unknown():

@@ -2,7 +2,7 @@
 
 import asyncio
 from collections import defaultdict
-from collections.abc import AsyncIterator, Callable, Iterator, Sequence
+from collections.abc import AsyncIterator, Callable, Iterable, Iterator, Sequence
 from itertools import groupby
 from typing import BinaryIO, Final, assert_never, get_args
 
@@ -13,7 +13,7 @@ from exactlog.cli.arguments.input_options import argument_bytes, checked_input, 
 from exactlog.cli.client import run_with_client
 from exactlog.cli.errors import InvalidUsageError, PartlyDoneError, PayloadDiffersError, VersionConflictError
 from exactlog.cli.formats.input import InputFormat, InputReader
-from exactlog.cli.formats.output import Row, RowPrinter, flush_output
+from exactlog.cli.formats.output import OutputClosed, Row, RowPrinter, discard_output, flush_output
 from exactlog.cli.formats.records import ProducibleRecord, is_printed_record, key_in_field, parse_record
 from exactlog.cli.progress import Progress
 from exactlog.cli.settings import Command, Settings, split_assignment
@@ -70,12 +70,13 @@ class RecordOptions(Struct, frozen=True):
         elif self.is_json or (self.has_json_values and key is None and not self.headers and is_printed_record(item)):
             found = parse_record(item, number=number)
             if found is not None and (self.partition is not None or self.ignores_partitions):
-                return ProducibleRecord(found.record, self.partition)
+                return ProducibleRecord(found.record, self.partition, number)
             return found
         elif self.key_delimiter is not None and self.key_delimiter in item:
             key, _, value = item.partition(self.key_delimiter)
         is_null = self.is_empty_null and not value
-        return ProducibleRecord(NewRecord(None if is_null else value, key=key, headers=self.headers), self.partition)
+        record = NewRecord(None if is_null else value, key=key, headers=self.headers)
+        return ProducibleRecord(record, self.partition, number)
 
 
 class RecordSource:
@@ -293,38 +294,59 @@ async def produce_lines(client: Client, source: RecordSource, printer: RowPrinte
         PartlyDoneError: an error occurred after some records were acknowledged.
     """
     topic, compression = source.options.topic, source.options.compression
-    acknowledged_count = 0
+    count = last_line = 0
+    missing_line: int | None = None
     try:
         async for records in source.chunks(client):
             for batches in concurrent_batches(records):
+                acknowledged: list[dict[int, ProducedRecord]] = [{} for _ in batches]
                 outcomes = await asyncio.gather(
-                    *(client.produce(topic, batch, partition=at, compression=compression) for at, batch in batches),
+                    *(
+                        client.produce(
+                            topic, _new_records(batch), partition=at, compression=compression, acknowledged=found
+                        )
+                        for (at, batch), found in zip(batches, acknowledged, strict=True)
+                    ),
                     return_exceptions=True,
                 )
-                produced = [one for outcome in outcomes if not isinstance(outcome, BaseException) for one in outcome]
-                acknowledged_count += len(produced)
+                sent = [(batch, found) for (_, batch), found in zip(batches, acknowledged, strict=True)]
+                produced = [one for found in acknowledged for one in found.values()]
+                count += len(produced)
+                last_line = max([last_line, *(batch[max(found)].line for batch, found in sent if found)])
                 source.progress.clear()
-                for row in acknowledged_rows(topic, produced):
-                    printer.write(row)
-                flush_output()
+                _print_rows(printer, acknowledged_rows(topic, produced))
                 if errors := [outcome for outcome in outcomes if isinstance(outcome, BaseException)]:
+                    lines = (one.line for batch, found in sent for at, one in enumerate(batch) if at not in found)
+                    missing_line = min(lines, default=None)
                     # An unknown outcome comes first: a rejection would suggest that the other records are absent.
                     raise max(errors, key=lambda error: isinstance(error, OutcomeUnknownError))
     except ExactlogError as error:
-        if not acknowledged_count:
-            raise
-        raise PartlyDoneError(f"failed after {acknowledged_count} records were written: {error}", error) from error
+        if count:
+            extent = _extent(last_line, missing_line, is_known=not isinstance(error, OutcomeUnknownError))
+            raise PartlyDoneError(f"failed after {count} records were written ({extent}): {error}", error) from error
+        if error.code == "usage":
+            error.hint = f"{error.hint} No record was written.".lstrip()
+        raise
 
 
-def concurrent_batches(records: Sequence[ProducibleRecord]) -> Iterator[list[tuple[int | None, list[NewRecord]]]]:
+def _extent(last_line: int, missing_line: int | None, *, is_known: bool) -> str:
+    """Describe the written part of the input, given its last line and the first line that failed."""
+    if missing_line is not None and missing_line <= last_line:
+        return f"all before line {missing_line}, and some through line {last_line}"
+    return f"through line {last_line}, and {'no' if is_known else 'possibly'} later ones"
+
+
+def concurrent_batches(
+    records: Sequence[ProducibleRecord],
+) -> Iterator[list[tuple[int | None, list[ProducibleRecord]]]]:
     """Yield groups of batches, one batch per partition, that can be sent concurrently without reordering a partition.
 
     A record that names no partition may be routed to any, so it never shares a group with one that names its own.
     """
     for _, run in groupby(records, key=lambda record: record.partition is None):
-        batches: defaultdict[int | None, list[NewRecord]] = defaultdict(list)
+        batches: defaultdict[int | None, list[ProducibleRecord]] = defaultdict(list)
         for record in run:
-            batches[record.partition].append(record.record)
+            batches[record.partition].append(record)
         yield list(batches.items())
 
 
@@ -333,6 +355,7 @@ class TransactionalLines:
 
     Attributes:
         committed_count: the number of records known to be committed.
+        committed_line: the input line of the last of them.
     """
 
     def __init__(
@@ -343,6 +366,8 @@ class TransactionalLines:
         printer: RowPrinter,
     ) -> None:
         self.committed_count = 0
+        self.committed_line = 0
+        self._written_line = 0
         self._producer = producer
         self._source = source
         self._transactions = transactions
@@ -358,6 +383,7 @@ class TransactionalLines:
             remaining = self._transactions.remaining(in_transaction=count, in_all=self.committed_count + count)
             chunk, records = records[:remaining], records[remaining:] if remaining is not None else ()
             self._written += await _produce_batches(self._producer, self._source.options, chunk)
+            self._written_line = chunk[-1].line
             if self.committed_count + len(self._written) == self._transactions.abort_after:
                 await self._end(is_commit=False)
                 return False
@@ -372,11 +398,12 @@ class TransactionalLines:
 
     async def _end(self, *, is_commit: bool) -> None:
         await (self._producer.commit() if is_commit else self._producer.abort())
-        self.committed_count += len(self._written) * is_commit
+        if is_commit:
+            self.committed_count += len(self._written)
+            self.committed_line = self._written_line
         self._source.progress.clear()
-        for row in acknowledged_rows(self._source.options.topic, self._written):
-            self._printer.write({**row, "outcome": "committed" if is_commit else "aborted"})
-        flush_output()
+        rows = acknowledged_rows(self._source.options.topic, self._written)
+        _print_rows(self._printer, ({**row, "outcome": "committed" if is_commit else "aborted"} for row in rows))
         self._written = []
 
 
@@ -398,9 +425,8 @@ async def produce_in_transactions(
         except ExactlogError as error:
             if not lines.committed_count:
                 raise
-            raise PartlyDoneError(
-                f"failed after {lines.committed_count} records were committed: {error}", error
-            ) from error
+            done = f"{lines.committed_count} records were committed (through line {lines.committed_line})"
+            raise PartlyDoneError(f"failed after {done}: {error}", error) from error
 
 
 async def _produce_batches(
@@ -409,7 +435,7 @@ async def _produce_batches(
     produced: list[ProducedRecord] = []
     for batches in concurrent_batches(records):
         for acknowledged in await all_of(
-            producer.produce(options.topic, batch, partition=partition, compression=options.compression)
+            producer.produce(options.topic, _new_records(batch), partition=partition, compression=options.compression)
             for partition, batch in batches
         ):
             produced += acknowledged
@@ -432,7 +458,7 @@ async def append_lines(client: Client, source: RecordSource, conditions: Conditi
     result = await client.append(
         options.topic,
         partition,
-        [record.record for record in records],
+        _new_records(records),
         expected_version=conditions.expected_version,
         txn_id=conditions.txn_id,
         compression=options.compression,
@@ -475,6 +501,20 @@ async def choose_partition(client: Client, options: RecordOptions, records: Sequ
             hint="Choose the partition with -p.",
         )
     return partition
+
+
+def _new_records(records: Iterable[ProducibleRecord]) -> list[NewRecord]:
+    return [record.record for record in records]
+
+
+def _print_rows(printer: RowPrinter, rows: Iterable[Row]) -> None:
+    """Print offset ranges. A closed pipe, as after `| head`, must not end the command with input left unwritten."""
+    try:
+        for row in rows:
+            printer.write(row)
+        flush_output()
+    except OutputClosed:
+        discard_output()
 
 
 def acknowledged_rows(topic: str, produced: Sequence[ProducedRecord]) -> Iterator[Row]:

@@ -10,7 +10,7 @@ from typing import BinaryIO, Final, Literal
 import msgspec
 
 from exactlog.core.text.csv_rows import CsvReader
-from exactlog.core.text.decoding import ENCODING_HINT, InputError, LineSplitter, TextDecoder
+from exactlog.core.text.decoding import InputError, LineSplitter, TextDecoder
 from exactlog.core.text.json_values import Arrays, JsonSplitter
 
 CHUNK_BYTES: Final = 256 * 1024
@@ -47,10 +47,7 @@ class InputReader:
         self.bytes_read = 0
         self._stream = stream
         self._options = options
-        hint = (
-            f"{ENCODING_HINT} Binary lines need produce --format raw." if options.format == "lines" else ENCODING_HINT
-        )
-        self._decoder = TextDecoder(options.encoding, hint=hint)
+        self._decoder = TextDecoder(options.encoding)
         self._lines = LineSplitter()
         self._json = JsonSplitter(
             arrays or (Arrays.ALL if options.format == "json" else Arrays.DOCUMENT),
@@ -83,7 +80,12 @@ class InputReader:
     def _split(self, chunk: bytes, *, is_last: bool) -> list[Item]:
         if self._options.format == "raw":
             return self._lines.feed(chunk, is_last=is_last)
-        text = self._decoder.feed(chunk, is_last=is_last)
+        try:
+            text = self._decoder.feed(chunk, is_last=is_last)
+        except InputError as error:
+            if self._options.format == "lines":
+                error.hint += " To write the bytes unchanged, use produce --format raw."
+            raise
         if self._options.format == "lines":
             return self._lines.feed(text.encode(), is_last=is_last)
         if self._options.format != "csv":

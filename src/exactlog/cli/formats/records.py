@@ -56,10 +56,11 @@ _fields_decoder: Final = msgspec.json.Decoder(dict[str, msgspec.Raw])
 
 
 class ProducibleRecord(Struct, frozen=True):
-    """A record to write, with its partition if the input named one."""
+    """A record to write, with its partition if the input named one, and the input line on which it starts."""
 
     record: NewRecord
     partition: int | None
+    line: int
 
 
 def record_row(
@@ -144,7 +145,7 @@ def parse_record(line: str | bytes, *, number: int) -> ProducibleRecord | None:
         headers=tuple((name, _decode_bytes(value)) for name, value in document.headers),
         timestamp_ms=NO_TIMESTAMP if document.timestamp is None else TimestampMs(document.timestamp),
     )
-    return ProducibleRecord(record, document.partition)
+    return ProducibleRecord(record, document.partition, number)
 
 
 def is_printed_record(value: bytes) -> bool:

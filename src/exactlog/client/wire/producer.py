@@ -79,6 +79,7 @@ class WireProducer:
         partition: int | None = None,
         acks: int = ACKS_ALL,
         compression: Compression = Compression.NONE,
+        acknowledged: dict[int, ProducedRecord] | None = None,
     ) -> tuple[ProducedRecord, ...]:
         """See `Producer`."""
         check_write(topic, partition, records, compression)
@@ -88,7 +89,9 @@ class WireProducer:
         async def produce_batch(topic_partition: TopicPartition, batch: Sequence[NewRecord]) -> Offset | None:
             return await self._append(topic_partition, batch, options)
 
-        return await self._distributor.produce(topic, records, produce_batch, partition=partition)
+        return await self._distributor.produce(
+            topic, records, produce_batch, partition=partition, acknowledged=acknowledged
+        )
 
     async def init_producer_id(self) -> ProducerIdentity:
         """See `Producer`."""

@@ -58,6 +58,7 @@ class RecordDistributor:
         *,
         partition: int | None,
         prepare: Callable[[Collection[TopicPartition]], Awaitable[None]] = _nothing_to_prepare,
+        acknowledged: dict[int, ProducedRecord] | None = None,
     ) -> tuple[ProducedRecord, ...]:
         """Send the records, and return the partition and offset of each, in the order given.
 
@@ -68,6 +69,7 @@ class RecordDistributor:
                 again.
             partition: None selects it by key, or with the sticky partitioner.
             prepare: called once with all target partitions, before anything is sent.
+            acknowledged: see `Producer.produce`.
 
         Raises:
             ExactlogError: one partition's error, after all partitions have finished.
@@ -83,21 +85,19 @@ class RecordDistributor:
         for index, chosen in enumerate(choices):
             by_partition[TopicPartition(topic, chosen)].append(index)
         await prepare(by_partition)
-        produced: dict[int, ProducedRecord] = {}
+        produced = {} if acknowledged is None else acknowledged
 
         async def produce_to(topic_partition: TopicPartition, indexes: list[int]) -> None:
             async with self._locks[topic_partition]:
                 for batch in _in_batches(indexes, stamped, bytes_max=self._settings.batch_bytes_max):
-                    batch_records = [stamped[index] for index in batch]
-                    offsets = await _produce_or_halve(topic_partition, batch_records, produce_batch)
-                    for index, offset in zip(batch, offsets, strict=True):
-                        produced[index] = ProducedRecord(topic_partition.partition, offset)
+                    await _produce_or_halve(topic_partition, batch, stamped, produce_batch, produced)
 
         outcomes = await asyncio.gather(
             *(produce_to(topic_partition, indexes) for topic_partition, indexes in by_partition.items()),
             return_exceptions=True,
         )
-        _raise_first(outcomes, produced_count=len(produced), record_count=len(records))
+        is_hinted = acknowledged is None and len(records) > 1
+        _raise_first(outcomes, f"at least {len(produced)} of {len(records)} records were appended" if is_hinted else "")
         return tuple(produced[index] for index in range(len(records)))
 
     def _choose(self, topic: TopicMetadata, records: Sequence[NewRecord]) -> list[int]:
@@ -123,20 +123,25 @@ def stamp(record: NewRecord, *, now_ms: int) -> NewRecord:
 
 
 async def _produce_or_halve(
-    topic_partition: TopicPartition, records: Sequence[NewRecord], produce_batch: ProduceBatch
-) -> list[Offset | None]:
-    """Send the records and return their offsets, halving a batch that is rejected as too large."""
+    topic_partition: TopicPartition,
+    batch: list[int],
+    records: Sequence[NewRecord],
+    produce_batch: ProduceBatch,
+    produced: dict[int, ProducedRecord],
+) -> None:
+    """Send the records at the indexes `batch` and add them to `produced`, halving a batch that is too large."""
     try:
-        base_offset = await produce_batch(topic_partition, records)
+        base_offset = await produce_batch(topic_partition, [records[index] for index in batch])
     except KafkaError as error:
-        if error.kafka_error not in _TOO_LARGE or len(records) == 1:
+        if error.kafka_error not in _TOO_LARGE or len(batch) == 1:
             raise
-        middle = len(records) // 2
-        first_half = await _produce_or_halve(topic_partition, records[:middle], produce_batch)
-        return first_half + await _produce_or_halve(topic_partition, records[middle:], produce_batch)
-    if base_offset is None:
-        return [None] * len(records)
-    return [Offset(base_offset + delta) for delta in range(len(records))]
+        middle = len(batch) // 2
+        for half in (batch[:middle], batch[middle:]):
+            await _produce_or_halve(topic_partition, half, records, produce_batch, produced)
+        return
+    for delta, index in enumerate(batch):
+        offset = None if base_offset is None else Offset(base_offset + delta)
+        produced[index] = ProducedRecord(topic_partition.partition, offset)
 
 
 def _size_of(record: NewRecord) -> int:
@@ -159,12 +164,11 @@ def _in_batches(indexes: Iterable[int], records: Sequence[NewRecord], *, bytes_m
         yield batch
 
 
-def _raise_first(outcomes: Iterable[BaseException | None], *, produced_count: int, record_count: int) -> None:
+def _raise_first(outcomes: Iterable[BaseException | None], progress: str) -> None:
     # An unknown outcome comes first: a rejection would suggest that all other records are absent.
     for outcome in sorted(outcomes, key=lambda outcome: not isinstance(outcome, OutcomeUnknownError)):
         if outcome is None:
             continue
-        if isinstance(outcome, ExactlogError) and record_count > 1:
-            progress = f"at least {produced_count} of {record_count} records were appended"
+        if isinstance(outcome, ExactlogError) and progress:
             outcome.hint = f"{outcome.hint}; {progress}" if outcome.hint else progress
         raise outcome
