@@ -173,7 +173,7 @@ def _variable_suffix(name: str) -> str:
 
 def _settings_of_file(file: Path) -> list[Setting]:
     try:
-        if file.suffix == ".properties":
+        if file.suffix.lower() == ".properties":
             properties = parse_properties(file.read_bytes()).items()
             return [_setting(name, text, source=f"{file}, line {line}") for name, (text, line) in properties]
         document = tomllib.loads(decode_text(file.read_bytes()))
