@@ -111,6 +111,38 @@ def test_bad_properties_are_a_usage_error(broker, run, tmp_path, option, named):
     assert (code, named in output) == (2, True)
 
 
+def test_second_half_of_a_wrapped_password_is_not_quoted(run, tmp_path):
+    (tmp_path / "broken").write_text("sasl.password=first-half\nAs3cret==\n")
+    code, output = run(f"topic list --command-config {tmp_path / 'broken'}")
+    assert (code, "line 2 " in output) == (2, True)
+
+
+def test_tuning_keys_in_a_file_get_one_notice(broker, run, tmp_path):
+    tuning = {"acks": "all", "session.timeout.ms": 45000, "basic.auth.user.info": "key:s3cret"}
+    code, output = run(f"topic list --command-config {config_file(tmp_path / 'f', broker.client_config() | tuning)}")
+    assert (code, output.count(", ".join(tuning))) == (0, 1)
+
+
+@pytest.mark.parametrize("name", ["isolation.level", "transactional.id", "ssl.protocol", "sasl.login.retry.backoff.ms"])
+def test_other_keys_in_a_file_are_rejected(broker, run, tmp_path, name):
+    file = config_file(tmp_path / "client.properties", broker.client_config() | {name: "1"})
+    code, output = run(f"topic list --command-config {file}")
+    assert (code, name in output) == (2, True)
+
+
+def test_address_in_the_properties_overrides_the_environment_but_not_the_flag(broker, run, tmp_path, monkeypatch):
+    file = config_file(tmp_path / "client.properties", broker.client_config())
+    with Broker(config=QUICK) as other:
+        monkeypatch.setenv("EXACTLOG_BOOTSTRAP", other.bootstrap_servers)
+        assert run(f"topic list --command-config {file}")[0] == 0
+        assert run(f"-b {other.bootstrap_servers} topic list --command-config {file}")[0] == 5
+
+
+def test_serve_rejects_client_properties(run):
+    code, output = run("serve --in-memory --port 0 -X security.protocol=SASL_SSL")
+    assert (code, "--set" in output) == (2, True)
+
+
 def test_doctor_names_a_mismatch(broker, run, tmp_path):
     def findings(options):
         output = run(f"doctor --data-dir {tmp_path} -b {broker.bootstrap_servers} --timeout 1m {options}")[1]
@@ -173,7 +205,9 @@ def test_properties_are_translated_for_the_java_client(broker):
         java_properties(Connection.of(properties | {"ssl.key.location": "key.pem"}))
 
 
-@pytest.mark.parametrize("options", ["tls=yes", "ssl.ca.location=ca.pem", "tls=true&ssl.ca=a", "password=a&s3cret"])
+@pytest.mark.parametrize(
+    "options", ["tls=yes", "tls=", "ssl.ca.location=ca.pem", "tls=true&ssl.ca=a", "password=a&s3cret"]
+)
 def test_bad_cassandra_options_are_rejected(options):
     with pytest.raises(StoreUrlError) as raised:
         cassandra_place(f"cassandra://127.0.0.1/journal?{options}")

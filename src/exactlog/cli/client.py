@@ -41,7 +41,7 @@ def target_settings(settings: Settings, to: str, file: str | None, assignments: 
 
 def _properties(settings: Settings) -> Mapping[str, str]:
     if settings.properties is None:
-        settings.properties = read_properties(settings.command_config, settings.assignments)
+        settings.properties = read_properties(settings.command_config, settings.assignments, say=settings.say)
     return settings.properties
 
 

@@ -1,8 +1,9 @@
 """Reads a client's TLS and SASL properties from the command line. No error quotes a line, which may be a password."""
 
+import re
 from collections.abc import Callable, Sequence
 from pathlib import Path
-from typing import TypeVar
+from typing import Final, TypeVar
 
 import click
 
@@ -11,16 +12,28 @@ from exactlog.core.text.properties import parse_properties
 
 Function = TypeVar("Function", bound=Callable[..., object])
 
-_MAY_BE_EMPTY = "ssl.endpoint.identification.algorithm"
+_MAY_BE_EMPTY: Final = "ssl.endpoint.identification.algorithm"
+_NAME: Final = re.compile(r"[a-z]+|[A-Za-z]+(\.[\w-]+)+")
+# Common keys in files that are shared with Kafka's tools. None secures the broker link. `isolation.level` and
+# `transactional.id` are absent on purpose, because ignoring them would drop a guarantee.
+_UNUSED: Final = re.compile(
+    r"acks|retries|[a-z.]+\.(ms|bytes)|batch\.(size|num\.messages)|buffer\.memory|compression\.(type|codec)"
+    r"|enable\.(idempotence|auto\.commit)|auto\.offset\.reset|group\.(id|protocol)|client\.(dns\.lookup|rack)"
+    r"|max\.(request\.size|poll\.records|in\.flight\.requests\.per\.connection)|(key|value)\.(de)?serializer"
+    r"|api\.version\.request|broker\.version\.fallback|socket\.keepalive\.enable|schema\.registry\.url"
+    r"|basic\.auth\.(credentials\.source|user\.info)"
+)
 
 
-def read_properties(file: str | None, assignments: Sequence[str]) -> dict[str, str]:
+def read_properties(file: str | None, assignments: Sequence[str], *, say: Callable[[str], None]) -> dict[str, str]:
     """Return the properties of a file, overridden by `key=value` assignments. They are not validated yet.
+
+    The file's tuning keys are left out, and reported through `say`.
 
     Raises:
         InvalidUsageError: the file cannot be read, or an entry has no value.
     """
-    properties = {} if file is None else _read_file(file)
+    properties = {} if file is None else _read_file(file, say)
     for assignment in assignments:
         name, equals, value = assignment.partition("=")
         if not equals or not name.strip():
@@ -38,12 +51,18 @@ def target_options(command: Function) -> Function:
     return file(one(command))
 
 
-def _read_file(file: str) -> dict[str, str]:
+def _read_file(file: str, say: Callable[[str], None]) -> dict[str, str]:
     try:
         entries = parse_properties(Path(file).read_bytes())
     except OSError as error:
         raise InvalidUsageError(f"cannot read the client properties in {file}: {error.strerror}") from error
-    for name, entry in entries.items():
-        if not entry.value and name != _MAY_BE_EMPTY:
-            raise InvalidUsageError(f"line {entry.line} of {file} has no value", hint="Write key=value on one line.")
-    return {name: entry.value for name, entry in entries.items()}
+    unused = [name for name in entries if _UNUSED.fullmatch(name) and not name.startswith(("sasl.", "ssl."))]
+    used = {name: entry for name, entry in entries.items() if name not in unused}
+    for name, entry in used.items():
+        if not _NAME.fullmatch(name) or (not entry.value and name != _MAY_BE_EMPTY):
+            raise InvalidUsageError(
+                f"line {entry.line} of {file} is not a property with a value", hint="Write key=value on one line."
+            )
+    if unused:
+        say(f"these properties in {file} have no effect on exactlog's commands: {', '.join(unused)}")
+    return {name: entry.value for name, entry in used.items()}

@@ -30,7 +30,7 @@ class Settings:
         timeout_ms: the limit for one operation on a broker, or None for the command's default.
         quiet: whether to print only errors on standard error.
         verbose: how many times -v was given.
-        has_bootstrap: whether `bootstrap` was given, and so overrides the property `bootstrap.servers`.
+        has_bootstrap: whether `bootstrap` comes from a flag, and so overrides the property `bootstrap.servers`.
         command_config: the file of client properties.
         assignments: the values of -X.
         properties: the client properties of both, once `cli.client` has read them. A pipe can be read only once.
@@ -228,7 +228,8 @@ def _add_global_options(command: click.Command, *, is_root: bool) -> None:
 def _store_bootstrap(context: click.Context, parameter: click.Parameter, value: str | None) -> None:
     """Store the address without a `kafka://` prefix, so that the Python API's URLs work here too."""
     _store(context, parameter, value and value.removeprefix("kafka://"))
-    context.ensure_object(Settings).has_bootstrap |= bool(value)
+    is_flag = context.get_parameter_source("bootstrap") is not click.core.ParameterSource.ENVIRONMENT
+    context.ensure_object(Settings).has_bootstrap |= bool(value) and is_flag
 
 
 def _store_assignments(context: click.Context, _parameter: click.Parameter, value: tuple[str, ...]) -> None:

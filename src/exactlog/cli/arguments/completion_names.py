@@ -53,6 +53,7 @@ def _complete(
     from exactlog.core.model.errors import ExactlogError  # noqa: PLC0415
 
     settings = context.ensure_object(Settings)
+    settings.quiet = True
 
     async def ask() -> Iterable[str]:
         async with open_client(settings, default_ms=COMPLETION_TIMEOUT_MS) as client:

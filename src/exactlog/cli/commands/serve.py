@@ -107,6 +107,8 @@ def serve(
 
     if data_dir is not None and in_memory:
         raise InvalidUsageError("--data-dir and --in-memory cannot be used together", hint="Use only one of them.")
+    if settings.assignments:
+        raise InvalidUsageError("-X sets a client property, which a broker does not use", hint="Use --set KEY=VALUE.")
     overrides = [(name.replace("_", "."), str(value)) for name, value in flags.items() if value is not None]
     if in_memory:
         overrides.append(("in.memory", "true"))

@@ -92,9 +92,11 @@ def cassandra_place(url: str) -> CassandraLocation:
 
 def _options(query: str) -> dict[str, str]:
     try:
-        return dict(parse_qsl(query, strict_parsing=True)) if query else {}
+        pairs = parse_qsl(query, keep_blank_values=True, strict_parsing=True) if query else []
     except ValueError:  # its message quotes the field, which may be part of a password
         raise ValueError("an option is not of the form name=value; write & in a value as %26") from None
+    # An empty `tls=`, as from an unset shell variable, must not select plaintext.
+    return {name: value for name, value in pairs if value or name == "tls"}
 
 
 def _contact_point(host: str) -> tuple[str, int]:
