@@ -94,18 +94,21 @@ def test_unusable_certificate_fails_the_start_before_any_file_is_written(tmp_pat
 
 
 @pytest.mark.parametrize(
-    ("listener", "warning"),
+    ("listener", "http_host", "warning"),
     [
-        ("PLAINTEXT://0.0.0.0:1", "NO AUTHENTICATION"),
-        ("SASL_PLAINTEXT://0.0.0.0:1", "NO ENCRYPTION"),
-        ("PLAINTEXT://:1", None),
+        ("PLAINTEXT://0.0.0.0:1", "localhost", "NO AUTHENTICATION"),
+        ("SASL_PLAINTEXT://0.0.0.0:1", "127.0.0.1", "NO ENCRYPTION"),
+        ("SASL_PLAINTEXT://:1", "0.0.0.0", "NO ENCRYPTION"),
+        ("PLAINTEXT://:1", "127.0.0.1", None),
     ],
 )
-async def test_unprotected_listener_beyond_loopback_gets_a_warning(listener, warning):
+async def test_unprotected_listener_beyond_loopback_gets_a_warning(listener, http_host, warning):
     node = Node(load_config(overrides=[("port", "0"), ("in.memory", "true")]))
     await node.start()
     await node.stop()
-    config = load_config(overrides=[("listeners", listener)])  # never bound
+    config = load_config(
+        overrides=[("listeners", listener), ("http.host", http_host), ("http.port", "2")]
+    )  # never bound
 
     notices = listeners.security_notices(list(config.client_listeners), config, node.services.access)
 

@@ -1,6 +1,5 @@
 """Checks a broker configuration for use in a cluster."""
 
-import ipaddress
 import re
 from typing import Final
 
@@ -9,6 +8,7 @@ from exactlog.cluster.protocol.tls import ClusterTls, load_cluster_tls
 from exactlog.core.config.broker_configs import BrokerConfig, parse_host_port
 from exactlog.core.config.listeners import ANY_ADDRESS
 from exactlog.core.model.errors import ConfigError
+from exactlog.node.listeners import is_loopback_host
 
 _TLS_KEYS: Final = "cluster.tls.ca, cluster.tls.cert and cluster.tls.key"
 _HTTP_URL: Final = re.compile(r"https?://(\[[0-9A-Fa-f:.]+\]|[A-Za-z0-9._-]+)(:[0-9]{1,5})?/?")
@@ -59,7 +59,7 @@ def check_cluster_config(config: BrokerConfig) -> None:
 def _check_is_protected(config: BrokerConfig, listening: str) -> None:
     hint = "or, if only trusted machines can reach that address, set cluster.insecure=true."
     if cluster_tls(config) is None:
-        if not _is_loopback(listening):
+        if not is_loopback_host(listening):
             raise ConfigError(
                 f"cluster.listen={config.cluster_listen} is not a loopback address, and links between members have no "
                 "encryption or authentication",
@@ -67,7 +67,7 @@ def _check_is_protected(config: BrokerConfig, listening: str) -> None:
             )
     elif config.cluster_etcd:
         for endpoint in parse_etcd_urls(config.cluster_etcd):
-            if not endpoint.is_tls and not _is_loopback(endpoint.host):
+            if not endpoint.is_tls and not is_loopback_host(endpoint.host):
                 raise ConfigError(
                     f"cluster.tls.* is set, but cluster.etcd reaches {endpoint.host} without TLS",
                     hint=f"Use an https:// URL; {hint}",
@@ -114,10 +114,3 @@ def listen_address(config: BrokerConfig) -> tuple[str, int]:
 
 def print_address(host: str, port: int) -> str:
     return f"[{host}]:{port}" if ":" in host else f"{host}:{port}"
-
-
-def _is_loopback(host: str) -> bool:
-    try:
-        return ipaddress.ip_address(host).is_loopback
-    except ValueError:
-        return host == "localhost"

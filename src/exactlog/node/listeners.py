@@ -85,6 +85,14 @@ def _preparer(
     return prepare
 
 
+def is_loopback_host(host: str) -> bool:
+    """Return whether a host name or address can be reached only from this machine."""
+    try:
+        return ipaddress.ip_address(host).is_loopback
+    except ValueError:
+        return host == "localhost"
+
+
 def security_notices(listeners: list[Listener], config: BrokerConfig, access: AccessControl) -> list[str]:
     """List what an operator may have overlooked in the security settings."""
     opened = {listener.name for listener in listeners}
@@ -96,7 +104,7 @@ def security_notices(listeners: list[Listener], config: BrokerConfig, access: Ac
     protocols = {listener.protocol for listener in listeners}
     for listener in listeners:
         protocol = listener.protocol
-        if ipaddress.ip_address(listener.host).is_loopback:
+        if is_loopback_host(listener.host):
             continue
         if not protocol.has_sasl and not (protocol.has_tls and config.ssl_client_auth == "required"):
             power = "acts as User:ANONYMOUS" if config.acl_enabled else "can read, write and delete all data"
@@ -105,6 +113,8 @@ def security_notices(listeners: list[Listener], config: BrokerConfig, access: Ac
             )
         elif not protocol.has_tls:
             notices.append(f"NO ENCRYPTION on {listener}: records and PLAIN passwords can be read on the network")
+    if config.has_http and not config.http_protocol.has_tls and not is_loopback_host(config.http_host):
+        notices.append(f"NO ENCRYPTION on http://{config.http_host}: records and passwords can be read on the network")
     if config.ssl_client_auth != "none" and SecurityProtocol.SSL not in {*protocols, config.http_protocol}:
         notices.append("ssl.client.auth has no effect, because no listener has the protocol SSL")
     if access.state.users and not any(protocol.has_sasl for protocol in (*protocols, config.http_protocol)):
