@@ -46,9 +46,11 @@ def measure_typed(spark: "SparkSession", broker: ServedBroker, *, records: int, 
 
     small = [run("exactlog", "few")[0] for _ in range(repeat + 1)][1:]
     small_peak = _task_peak_mb()
-    ours, theirs = [], []
+    ours, theirs, peaks = [], [], []
     for _ in range(repeat + 1):
-        (our_seconds, our_sums), (their_seconds, their_sums) = run("exactlog", "many"), run("kafka", "many")
+        our_seconds, our_sums = run("exactlog", "many")
+        peaks.append(_task_peak_mb())  # Read it now, because Spark stops idle workers after a minute.
+        their_seconds, their_sums = run("kafka", "many")
         if our_sums != their_sums or our_sums[0] != records:
             raise RuntimeError(f"the sources disagree on {records:,} records: {our_sums} and {their_sums}")
         ours.append(our_seconds)
@@ -62,7 +64,7 @@ def measure_typed(spark: "SparkSession", broker: ServedBroker, *, records: int, 
             statistics.median(ours) / statistics.median(small)
         ],
         f"peak memory of a task at {few:,} rows, MB": [small_peak],
-        f"peak memory of a task at {records:,} rows, MB": [_task_peak_mb()],
+        f"peak memory of a task at {records:,} rows, MB": [max(peaks)],
     }
 
 
