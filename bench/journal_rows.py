@@ -103,7 +103,7 @@ def _cassandra(durations: Durations) -> Iterator[Sides]:
         Cluster(["127.0.0.1"], port=cassandra.port) as cluster,
     ):
         log_url, store_url = f"kafka://{broker.address}", f"cassandra://127.0.0.1:{cassandra.port}/{KEYSPACE}"
-        asyncio.run(_replicated_per_second(log_url, store_url, turns))  # creates the tables and warms up the JVM
+        asyncio.run(_replicated_per_second(log_url, store_url, min(turns, 3)))  # creates the tables and warms up
         session = cluster.connect()
         yield Sides(
             lambda: asyncio.run(_replicated_per_second(log_url, store_url, turns)),
