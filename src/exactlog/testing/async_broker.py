@@ -55,7 +55,6 @@ class AsyncBroker:
     ) -> None:
         self._broker = Broker(data_dir, port, config, http=http, security=security, make_node=make_node)
         self.security = self._broker.security
-        self.client_config = self._broker.client_config
         self.clock: MovableClock = self._broker.clock
         self.faults: Faults = self._broker.faults
         self._lock = asyncio.Lock()
@@ -80,6 +79,7 @@ class AsyncBroker:
     create_topic = _awaited(Broker.create_topic)
     metrics = _awaited(Broker.metrics)
     describe = _awaited(Broker.describe)
+    client_config = _awaited(Broker.client_config)
 
     @property
     def bootstrap_servers(self) -> str:

@@ -20,7 +20,7 @@ MODES = {
     "in memory": [("in.memory", "true")],
     "journal": [("commit.engine", "journal")],
     "files": [("commit.engine", "files")],
-    "interval": [("flush.mode", "interval")],
+    "interval": [("flush.mode", "interval"), ("flush.interval.ms", "600000")],  # a periodic sync would be counted
 }
 
 

@@ -15,7 +15,7 @@ def test_reference_lists_own_options_but_not_global_or_hidden_ones():
     lines = cli_page.render(cli_page.MARKER).splitlines()
 
     [produce] = [line for line in lines if line.startswith("- `produce TOPIC ")]
-    [consume] = [line for line in lines if line.startswith("- `consume TOPIC ")]
+    [consume] = [line for line in lines if line.startswith("- `consume TOPIC... ")]
     assert "[--json]" in produce
     assert "[-p|--partition N]..." in consume
     assert not {"[--json]", "[--as-of", "[-b|--bootstrap"} & set(consume.split())
