@@ -15,11 +15,19 @@ import numpy as np
 import pyarrow as pa
 import pyarrow.compute as pc
 
-from exactlog.pipeline.typed.json_objects import Number, by_halves, load_object, parse_objects, select_objects
+from exactlog.pipeline.typed.json_objects import (
+    Number,
+    by_halves,
+    load_object,
+    parse_objects,
+    reject_large_scales,
+    select_objects,
+)
 from exactlog.pipeline.typed.repair import quoted_pattern, repair
 from exactlog.pipeline.typed.value_schema import ValueSchemaError
 
 _SHORT_INTEGER: Final = re.compile(r"-?[0-9]{1,18}")
+_DECIMAL256_DIGITS: Final = 76
 
 
 class Decoded(NamedTuple):
@@ -62,6 +70,7 @@ class ValueDecoder:
 
     def _parse_as_observed(self, objects: pa.Array) -> Decoded:
         """Parse values on the assumption that they quote the same fields as the first of them."""
+        reject_large_scales(objects, self._schema)
         first = load_object(objects[0].as_py()) or {}
         for field in self._schema:
             value = first.get(field.name)
@@ -94,8 +103,6 @@ class ValueDecoder:
                 fits = pc.match_substring_regex(column, f"^(?:{pattern})$")
                 is_corrupt = pc.or_(is_corrupt, pc.and_not(pc.not_equal(column, ""), fits).fill_null(fill_value=False))
                 column = pc.if_else(fits, column, None)
-            elif "decimal" in str(field.type):
-                column.validate(full=True)  # The reader does not check a decimal's precision.
             columns.append(_convert(column, field.type))
         return Decoded(columns, is_corrupt)
 
@@ -114,9 +121,10 @@ def _parsed_type(data_type: pa.DataType, name: str) -> pa.DataType:
         return pa.list_(_parsed_type(data_type.value_type, name))
     if types.is_date(data_type):
         return pa.timestamp("us")
-    if quoted_pattern(data_type) is not None or any(
-        check(data_type) for check in (types.is_string, types.is_decimal, types.is_timestamp)
-    ):
+    if types.is_decimal(data_type):
+        # The reader checks no precision, and wraps around when scaling overflows. The cast to the final type checks it.
+        return pa.decimal256(_DECIMAL256_DIGITS, data_type.scale)
+    if quoted_pattern(data_type) is not None or types.is_string(data_type) or types.is_timestamp(data_type):
         return data_type
     raise ValueSchemaError(
         f"field {name} of the value schema has the unsupported type {data_type}",

@@ -10,7 +10,15 @@ from typing import Final, TypeAlias
 
 import pyarrow as pa
 
-from exactlog.pipeline.typed.json_objects import Json, Number, by_halves, load_object, parse_objects, select_objects
+from exactlog.pipeline.typed.json_objects import (
+    Json,
+    Number,
+    by_halves,
+    load_object,
+    parse_objects,
+    reject_large_scales,
+    select_objects,
+)
 from exactlog.pipeline.typed.value_schema import CORRUPT, ValueSchemaError, quote
 
 Shape: TypeAlias = "dict[str, Shape] | list[Shape] | str | None"
@@ -27,7 +35,7 @@ _ARROW_TYPES: Final = {
     None: pa.null(),
     "boolean": pa.bool_(),
     "bigint": pa.int64(),
-    _WIDE_INTEGER: pa.decimal128(38, 0),
+    _WIDE_INTEGER: pa.decimal256(38, 0),
     "double": pa.float64(),
     "string": pa.string(),
 }
@@ -38,7 +46,9 @@ def widen(fields: "dict[str, Shape]", values: pa.Array) -> None:
     """Widen `fields` in place so that they cover the binary values that are JSON objects."""
 
     def check(objects: pa.Array) -> pa.Table:
-        return parse_objects(objects, pa.schema(_arrow_type(fields)), unknown="error")
+        schema = pa.schema(_arrow_type(fields))
+        reject_large_scales(objects, schema)
+        return parse_objects(objects, schema, unknown="error")
 
     for some, table in by_halves(select_objects(values)[1], check):
         if table is None:

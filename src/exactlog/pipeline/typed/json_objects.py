@@ -21,6 +21,8 @@ ROWS_IN_PYTHON_MAX: Final = 8
 """A range that Arrow rejects is halved until it has this many values. Only those are then parsed in Python."""
 
 _WHITESPACE: Final = " \t\r\n"
+# An exponent of -40 or less, 38 digits after the point, or an escape that hides such a number in a string.
+_LARGE_SCALE: Final = r'[0-9.][eE]-0*([4-9]|[1-9][0-9]+)[0-9]["\s,\]}]|\.[0-9]{38}|\\u00(2[dDeE]|3[0-9]|[46]5)'
 
 
 class Number(str):
@@ -60,6 +62,16 @@ def parse_objects(objects: pa.Array, schema: pa.Schema, *, unknown: Literal["ign
     if table.num_rows != len(objects):
         raise pa.ArrowInvalid("a value holds several JSON documents")
     return table
+
+
+def reject_large_scales(objects: pa.Array, schema: pa.Schema) -> None:
+    """Raise `pa.ArrowInvalid` if a decimal field could get a number with a scale above 76.
+
+    Arrow's reader uses the scale as an unchecked index into its powers of ten, so `1e-2000000000` crashes the process.
+    """
+    has_decimal = any("decimal" in str(data_type) for data_type in schema.types)
+    if has_decimal and pc.match_substring_regex(objects, _LARGE_SCALE).true_count:
+        raise pa.ArrowInvalid("a number has too many digits after the point")
 
 
 def by_halves(

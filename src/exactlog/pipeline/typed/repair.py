@@ -5,10 +5,14 @@ import math
 import re
 from datetime import UTC, datetime, timedelta
 from decimal import ROUND_HALF_UP, Context, Decimal
+from typing import Final
 
 import pyarrow as pa
 
 from exactlog.pipeline.typed.json_objects import Json, Number, load_object
+
+_ISO_START: Final = re.compile(r"[0-9]{4}-?[0-9]{2}-?[0-9]{2}(?:[Tt ]|$)")
+"""Python accepts any character after the date, so it would read the epoch time 1701011200000 as a day in 1701."""
 
 
 def quoted_pattern(data_type: pa.DataType) -> str | None:
@@ -78,8 +82,10 @@ def _fit_scalar(value: Json, data_type: pa.DataType) -> str:
     if types.is_temporal(data_type) and isinstance(value, str):
         if isinstance(value, Number) and types.is_timestamp(data_type):  # Spark reads an integer as seconds.
             instant = datetime.fromtimestamp(0, UTC) + timedelta(seconds=int(value))
-        else:
+        elif _ISO_START.match(value):
             instant = datetime.fromisoformat(value)
+        else:
+            raise ValueError(value)
         return json.dumps((instant.astimezone(UTC) if instant.tzinfo else instant).isoformat())
     raise ValueError(value)
 

@@ -103,6 +103,14 @@ UTC_TIME = pa.timestamp("us", "UTC")
         (pa.decimal128(5, 2), "1.555", Decimal("1.56")),
         (pa.decimal128(5, 2), '"1.5"', Decimal("1.50")),
         (pa.decimal128(5, 2), "9999", CORRUPT),
+        (pa.decimal128(38, 18), "4933848887325716871822276", CORRUPT),
+        (pa.decimal128(38, 0), "9" * 38, Decimal("9" * 38)),
+        (pa.list_(pa.decimal128(5, 2)), "[1, 9999]", CORRUPT),
+        (pa.decimal128(5, 2), "1e-2000000000", Decimal(0)),
+        (pa.decimal128(5, 2), '"1\\u0065-2000000000"', Decimal(0)),
+        (pa.decimal128(38, 38), "0." + "3" * 99, Decimal("0." + "3" * 38)),
+        (pa.date32(), "1710101012345", CORRUPT),
+        (UTC_TIME, '"1701011200000"', CORRUPT),
         (pa.date32(), '"2024-02-29"', date(2024, 2, 29)),
         (pa.date32(), '"2023-02-29"', CORRUPT),
         (UTC_TIME, '"2024-01-01 02:00:00+02:00"', datetime(2024, 1, 1, tzinfo=UTC)),
@@ -150,6 +158,14 @@ def test_inference_sees_every_value_and_keeps_text_as_text():
     rest = "`tags` array<bigint>, `mixed` string, `big` decimal(38,0), `in` struct<`a` array<struct<`b` bigint>>>"
     assert fields_ddl(fields, unknown=None) == f"`n` double, `day` string, `zip` string, {rest}"
     assert "`none` string" in fields_ddl(fields, unknown="string")
+
+
+def test_inference_widens_a_wide_integer_for_a_tiny_fraction():
+    fields = {}
+
+    widen(fields, pa.array([b'{"n": 18446744073709551616}'] * 20 + [b'{"n": 1e-2000000000}']))
+
+    assert fields == {"n": "double"}
 
 
 def test_typed_read_renames_a_log_column_that_a_field_hides(tmp_path):
