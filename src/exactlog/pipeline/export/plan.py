@@ -20,6 +20,9 @@ from exactlog.pipeline.read.source import Extent, Slice
 BYTES_PER_WAVE_DEFAULT = 4 * 1024 * 1024 * 1024
 """The amount of the log in one commit. A killed export loses at most this much work."""
 
+_BYTES_PER_OFFSET_ASSUMED = 512
+"""Used if a broker reports no sizes. Otherwise an upsert's driver would hold the whole backlog."""
+
 
 class LogReplacedError(ExactlogError):
     """The log ends before the exported offset, so it is another log or an older copy."""
@@ -156,11 +159,12 @@ def cut_into_waves(
     taken_bytes = 0
     for part in parts:
         for piece in slices[part.topic_partition]:
-            if taken and taken_bytes + piece.size_bytes > bytes_max:
+            size = piece.size_bytes or (piece.end_offset - piece.start_offset) * _BYTES_PER_OFFSET_ASSUMED
+            if taken and taken_bytes + size > bytes_max:
                 yield _wave(taken, parts)
                 taken, taken_bytes = [], 0
             taken.append(piece)
-            taken_bytes += piece.size_bytes
+            taken_bytes += size
     if taken:
         yield _wave(taken, parts)
 

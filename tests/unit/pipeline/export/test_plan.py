@@ -116,6 +116,15 @@ def test_waves_cover_every_offset_once_and_in_order(ends, step, bytes_max):
     assert versions == {each.topic_partition: 3 for each in parts if each.end_offset}  # set with the last slice
 
 
+def test_backlog_of_unknown_size_is_still_cut_into_waves():
+    whole = part(0, 1_500_000)
+    pieces = [Slice(whole.topic, whole.partition, at, at + 500_000) for at in range(0, 1_500_000, 500_000)]
+
+    waves = cut_into_waves([whole], {whole.topic_partition: pieces}, bytes_max=256 * 1024 * 1024)
+
+    assert [wave.slices for wave in waves] == [(piece,) for piece in pieces]
+
+
 def test_version_is_recorded_only_with_its_last_slice():
     whole = part(0, 30)
 
