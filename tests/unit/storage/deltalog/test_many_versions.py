@@ -266,6 +266,7 @@ def test_vacuum_touches_little_besides_the_expired_files(tables, is_packed):
         assert report.files_removed == gone
         assert report.versions_expired >= versions - 1_100
         assert watched.names("list_names") == ["list_names"]
-        assert len(watched.operations) <= 2 * gone + 20
+        packs_max = versions // 1_000 if is_packed else 0  # each pack is removed after a directory sync
+        assert len(watched.operations) <= 2 * gone + packs_max + 20
         assert watched.bytes_read < 10_000
         open_table(filesystem, versions + 50)
