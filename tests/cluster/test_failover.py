@@ -125,11 +125,9 @@ def test_isolated_member_reports_no_leader_and_closes_so_that_clients_try_anothe
         session.drop()
 
 
-@pytest.mark.parametrize("does_take_over", [False, True])
-def test_find_coordinator_after_a_waiting_request_gets_a_retriable_error_before_the_close(does_take_over):
+def test_find_coordinator_after_a_waiting_request_gets_a_retriable_error_before_the_close():
     # With the default minimum of two, the follower cannot serve without the killed leader.
-    config = {**FAST, "cluster.min.in.sync": 1} if does_take_over else FAST
-    with Cluster(size=2, config=config) as cluster, RawClient(host_and_port(cluster, 2)[1]) as client:
+    with Cluster(size=2, config=FAST) as cluster, RawClient(host_and_port(cluster, 2)[1]) as client:
         metadata = MetadataRequest(topics=(MetadataRequestTopic(name="orders"),))
         cluster.isolate(1)
         cluster.isolate(2)  # so that it cannot take over before it has the requests

@@ -2,8 +2,9 @@
 
 The member owns the directory lock, the protocol threads and the HTTP socket for its whole life. Clients are served by a
 `FollowerNode`, except while it leads. Each takeover starts a new broker on the up-to-date directory, so a failover is
-an ordinary startup. When the leadership ends, that broker is killed. Its Kafka clients get no further response, and its
-HTTP clients learn that the outcome of their writes is unknown.
+an ordinary startup, except that the broker inherits the follower's Kafka listeners and connections. When the leadership
+ends, that broker is killed. Its Kafka clients get no further response, and its HTTP clients learn that the outcome of
+their writes is unknown.
 """
 
 import asyncio
@@ -28,6 +29,7 @@ from exactlog.cluster.protocol.link import Dial
 from exactlog.cluster.protocol.member import Member, check_membership
 from exactlog.cluster.protocol.record_store import EtcdRecordStore, RecordStore
 from exactlog.cluster.serving.follower_node import FollowerNode
+from exactlog.cluster.serving.forwarding import Forwarder
 from exactlog.cluster.serving.leader_node import LeaderNode
 from exactlog.cluster.serving.membership import MemberView
 from exactlog.cluster.settings import (
@@ -91,6 +93,7 @@ class ClusterNode:
         self._replica: Replica | None = None
         self._member: Member | None = None
         self._view: MemberView | None = None
+        self._forwarder: Forwarder | None = None
         self._http_socket: socket.socket | None = None
         self._following: FollowerNode | None = None
         self._serving: tuple[LeaderNode, Leader] | None = None
@@ -169,6 +172,8 @@ class ClusterNode:
             on_failure=lambda error: _call_soon(loop, self._fail, error),
         )
         self._view = MemberView(self._member, self._replica)
+        self._forwarder = Forwarder(self._view, self.config)  # it outlives a follower, as its waiting requests do
+        self._resources.callback(self._forwarder.close)
         if self.config.has_http:  # it stays open, so connections wait during a change of role instead of failing
             self._http_socket = self._resources.enter_context(await bind(self.config.http_host, self.config.http_port))
         self.config = replace(self.config, node_id=self.node_id)
@@ -226,8 +231,9 @@ class ClusterNode:
     async def _follow(self) -> FollowerNode:
         """Start the broker of a follower."""
         assert self._view is not None
+        assert self._forwarder is not None
         self._view.leading = None
-        node = self._following = FollowerNode(self.config, self._view)
+        node = self._following = FollowerNode(self.config, self._view, self._forwarder)
         node.http_socket = self._http_socket
         await node.start()
         return node
@@ -235,11 +241,7 @@ class ClusterNode:
     async def _change_roles(self) -> None:
         try:
             while True:
-                leader = await self._takeovers.get()
-                assert self._following is not None
-                await self._following.end_forwarding()
-                self._following.abandon()
-                await self._lead(leader)
+                await self._lead(await self._takeovers.get())
                 await self._follow()
         except Exception as error:  # noqa: BLE001  `wait_stopped` raises it
             self._fail(error)
@@ -247,12 +249,16 @@ class ClusterNode:
     async def _lead(self, leader: Leader) -> None:
         """Serve clients until the leadership ends."""
         assert self._view is not None
-        self._view.leading, self._following = leader, None
+        assert self._following is not None
+        await self._following.stop_following()
         loop, node = asyncio.get_running_loop(), LeaderNode(self.config, leader, self._view)
         node.http_socket = self._http_socket
+        self._following.pass_clients_to(node)
+        self._view.leading, self._following = leader, None
         try:
             await node.start()
         except Exception:
+            node.kill()
             if leader.is_closed:
                 return
             raise
@@ -289,6 +295,8 @@ class ClusterNode:
         if self._roles is not None:
             self._roles.cancel()
             await asyncio.wait([self._roles])
+        if self._forwarder is not None:
+            self._forwarder.close()
         if self._following is not None:
             await self._following.stop()
         if self._serving is not None:

@@ -43,11 +43,7 @@ class TcpServer:
     def __init__(self, handler: FrameHandler, limits: NetworkLimits, metrics: Registry, clock: Clock) -> None:
         self.handler = handler
         self.limits = limits
-        self.metrics = NetworkMetrics(
-            metrics,
-            read_connection_count=lambda: self.connection_count,
-            read_pending_bytes=lambda: self.pending_bytes,
-        )
+        self.metrics = self._register_metrics(metrics)
         self.receive_buffer = memoryview(bytearray(RECEIVE_BUFFER_BYTES))
         self.partial_frames = PartialFrames(max(limits.partial_frame_bytes_max, 2 * limits.frame_bytes_max))
         self.is_vectored = False
@@ -114,6 +110,11 @@ class TcpServer:
             lambda: prepare(self._make_connection()), sock=listening, backlog=LISTEN_BACKLOG
         )
         self._listeners.append(listener)
+
+    def switch_handler(self, handler: FrameHandler, metrics: Registry) -> None:
+        """Deliver all further frames to another handler. The previous one must still respond to those that it has."""
+        self.handler = handler
+        self.metrics = self._register_metrics(metrics)
 
     async def stop(self, *, drain_ms: int) -> None:
         """Stop accepting connections and frames, respond to the requests in flight, and close each connection.
@@ -218,6 +219,11 @@ class TcpServer:
         self._note_progress()
 
     # -----------------------------------------------------------------------------------------------------------
+
+    def _register_metrics(self, registry: Registry) -> NetworkMetrics:
+        return NetworkMetrics(
+            registry, read_connection_count=lambda: self.connection_count, read_pending_bytes=lambda: self.pending_bytes
+        )
 
     def _make_connection(self) -> Connection:
         return Connection(self, next(self._ids), now_ms=self._clock.monotonic_ms())

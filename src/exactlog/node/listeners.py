@@ -69,7 +69,7 @@ def _preparer(
     def prepare(connection: Connection) -> asyncio.BaseProtocol:
         connection.listener = name
         connection.require_login(
-            SaslLogin(config, access, server.handler) if protocol.has_sasl else None,
+            SaslLogin(config, access, server) if protocol.has_sasl else None,
             timeout_ms=config.connection_authentication_timeout_ms,
             frame_bytes_max=config.sasl_server_max_receive_size,
         )

@@ -11,7 +11,7 @@ import socket
 import uuid
 from collections.abc import Callable, Mapping
 from concurrent.futures import ThreadPoolExecutor
-from typing import TYPE_CHECKING
+from typing import TYPE_CHECKING, NamedTuple
 
 from msgspec.structs import replace
 
@@ -74,6 +74,13 @@ class NodeStoppedError(ExactlogError):
     code = "node-stopped"
 
 
+class _Clients(NamedTuple):
+    """A node's Kafka listeners and connections, and the users that their logins refer to."""
+
+    server: TcpServer
+    access: AccessControl
+
+
 class Node:
     """One broker. It can be started once, and belongs to the event loop that runs `start`.
 
@@ -107,6 +114,7 @@ class Node:
         self.filesystem: Filesystem = filesystem or (MemoryFilesystem() if config.data_dir is None else OsFilesystem())
         self._lock: DirectoryLock | None = None
         self._parts: _Parts | None = None
+        self._inherited: _Clients | None = None
         self._is_killed = False
         self._stopped = asyncio.Event()
 
@@ -157,9 +165,10 @@ class Node:
         check_certificates(self.config)
         self._lock = self.lock_directory()
         try:
-            self._parts = _Parts(self)
+            self._parts = _Parts(self, self._inherited)
             self.cluster_id = self._parts.services.cluster_id
-            await open_listeners(self.listeners, self._parts.server, self.config, self._parts.access)
+            if self._inherited is None:
+                await open_listeners(self.listeners, self._parts.server, self.config, self._parts.access)
             if not self.is_follower:
                 self._parts.start_coordinating()
             if http_server is not None:
@@ -179,6 +188,8 @@ class Node:
         if self._parts is not None and not self._is_killed:
             self._is_killed = True
             self._parts.abort()
+        elif self._parts is None and self._inherited is not None:
+            self._inherited.server.abort()
         self._release()
 
     def abandon(self) -> None:
@@ -186,6 +197,18 @@ class Node:
         if self._parts is not None and not self._is_killed:
             self._parts.fail_http_requests()
         self.kill()
+
+    def pass_clients_to(self, successor: "Node") -> None:
+        """Abandon the node, but leave its Kafka listeners and connections open for a node that has not started yet.
+
+        Start or kill `successor` before the event loop runs again. Its `start` takes the connections before it first
+        suspends, so no request reaches a closed broker. Requests in flight stay with this node's handlers.
+        """
+        assert self._parts is not None
+        successor.listeners = self.listeners
+        successor._inherited = _Clients(self._parts.server, self._parts.access)  # noqa: SLF001  the same class
+        self._parts.owns_server = False
+        self.abandon()
 
     async def wait_stopped(self) -> None:
         """Wait until the node has stopped, for any reason.
@@ -272,7 +295,7 @@ class Node:
 class _Parts:
     """The components of a started node, from the disk up to the socket."""
 
-    def __init__(self, node: Node) -> None:
+    def __init__(self, node: Node, inherited: _Clients | None) -> None:
         config = node.config
         self._node = node
         self._loop = asyncio.get_running_loop()
@@ -288,7 +311,11 @@ class _Parts:
         self.catalog = node.open_catalog()
         leader_epoch = self.catalog.advance_owner_epoch()
         self.running = RunningConfig(config, self.catalog, self._executor)
-        self.access = AccessControl(config, self.catalog, self._executor)
+        if inherited is None:
+            self.access = AccessControl(config, self.catalog, self._executor)
+        else:
+            self.access = inherited.access
+            self.access.switch_catalog(self.catalog, self._executor)
         self.background = BackgroundWork(self._loop, self._executor, on_sync_failed=node.on_sync_failed)
         self._open_files = OpenFiles(node.filesystem, files_max=config.open_files_max)
         self.durability = node.make_durability(self._root, self._open_files)
@@ -321,12 +348,15 @@ class _Parts:
         self.export = self._make_export()
         self.services = self._assemble_services(leader_epoch)
         self.dispatcher = Dispatcher(self.services, node.faults, node.handlers)
-        self.server = TcpServer(
-            node.frame_handler(self.dispatcher),
-            _network_limits(config, connections_max),
-            node.metrics_registry,
-            node.clock,
-        )
+        handler = node.frame_handler(self.dispatcher)
+        if inherited is None:
+            limits = _network_limits(config, connections_max)
+            self.server = TcpServer(handler, limits, node.metrics_registry, node.clock)
+        else:
+            self.server = inherited.server
+            self.server.switch_handler(handler, node.metrics_registry)
+            self.server.sweep()  # closes the connections of deleted users that the previous node still knew
+        self.owns_server = True
         self.committer.bound_uncommitted(
             UNCOMMITTED_BYTES_PER_BROKER_MAX, pause=self.server.pause_reading, resume=self.server.resume_reading
         )
@@ -492,7 +522,8 @@ class _Parts:
         """Shut down immediately."""
         if self._http is not None:
             self._http.abort()
-        self.server.abort()
+        if self.owns_server:
+            self.server.abort()
         self._close()
 
     def _close(self) -> None:

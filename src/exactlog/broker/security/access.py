@@ -46,6 +46,12 @@ class AccessControl:
         """Use the users and ACLs of this catalog, as a follower must after each change. Any thread may call this."""
         self._use(catalog.security_state() or self.state)
 
+    def switch_catalog(self, catalog: Catalog, executor: Executor) -> None:
+        """Use and change another catalog from now on. Existing logins stay valid if their users are in it."""
+        self._catalog = catalog
+        self._executor = executor
+        self._use(catalog.security_state() or SecurityState(self.state.secret))
+
     def watch_deletion(self, user: str) -> Callable[[], bool]:
         """Return a function that is true once the user has been deleted, even if its name is in use again."""
         account = self._accounts.get(user)

@@ -27,7 +27,8 @@ from exactlog.core.protocol.messages.sasl_authenticate import SaslAuthenticateRe
 from exactlog.core.protocol.messages.sasl_handshake import SaslHandshakeRequest, SaslHandshakeResponse
 from exactlog.core.security.credentials import SCRAM_MECHANISMS
 from exactlog.core.security.sasl import PLAIN, SaslError, ScramServer, parse_plain_message, wrong_credentials
-from exactlog.network import Connection, FrameHandler, Reply
+from exactlog.network import Connection, Reply
+from exactlog.network.connection import ConnectionOwner
 
 _API_VERSIONS_MAX: Final = 3  # a client needs two if the broker does not know its first version
 
@@ -35,10 +36,10 @@ _API_VERSIONS_MAX: Final = 3  # a client needs two if the broker does not know i
 class SaslLogin:
     """The state of one connection's SASL exchange."""
 
-    def __init__(self, config: BrokerConfig, access: AccessControl, handler: FrameHandler) -> None:
+    def __init__(self, config: BrokerConfig, access: AccessControl, server: ConnectionOwner) -> None:
         self._config = config
         self._access = access
-        self._handler = handler
+        self._server = server
         self._api_versions_count = 0
         self._mechanism = ""
         self._has_bare_frames = False
@@ -56,7 +57,7 @@ class SaslLogin:
             key, version = header.api_key, header.api_version
             if key == ApiKey.API_VERSIONS and not self._mechanism and self._api_versions_count < _API_VERSIONS_MAX:
                 self._api_versions_count += 1
-                self._handler.frame_received(connection, frame, reply)
+                self._server.handler.frame_received(connection, frame, reply)
             elif key != (ApiKey.SASL_AUTHENTICATE if self._mechanism else ApiKey.SASL_HANDSHAKE):
                 self._reject(connection, f"the client sent {APIS[key].name} first; is it configured for SASL?")
             elif version not in APIS[key].versions:

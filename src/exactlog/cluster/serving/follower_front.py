@@ -2,7 +2,7 @@
 
 Consumers can fetch. Other requests for a partition or a coordinator get the error that makes a client look up the
 leader again. Requests that clients send to any broker are forwarded to the leader. During a failover they wait a few
-seconds for the next one.
+seconds for the next one. If that is this member, they are forwarded to its own link address.
 
 A connection whose request found no leader is closed, because this member may be cut off, and the Java client tries no
 other member while the connection is open. FindCoordinator gets its error first, also if it is queued after that
@@ -12,7 +12,7 @@ request, because aiokafka treats a close during FindCoordinator as fatal.
 import asyncio
 from collections.abc import Coroutine
 from functools import partial
-from typing import Any, Final
+from typing import Final
 
 from exactlog.broker.api_table import API_TABLE, Answer, Handler
 from exactlog.broker.apis import fetch
@@ -86,7 +86,6 @@ class FollowerFront:
     def __init__(self, membership: MemberView, forwarder: Forwarder) -> None:
         self._membership = membership
         self._forwarder = forwarder
-        self._forwarding: set[asyncio.Task[Any]] = set()
         self._closing_count = 0  # connections that are about to be closed
 
     def handlers(self) -> dict[int, Handler]:
@@ -102,16 +101,10 @@ class FollowerFront:
             ApiKey.INIT_PRODUCER_ID: self._init_producer_id,
         }
 
-    async def end_forwarding(self) -> None:
-        """Stop forwarding, and return when the waiting requests have their errors."""
-        self._forwarder.close()
-        if self._forwarding:
-            await asyncio.wait(self._forwarding)
-            await asyncio.sleep(_CLOSE_DELAY_S)
-
     def _fetch(self, request: FetchRequest, context: RequestContext) -> Answer | Coroutine[None, None, Answer]:
         is_consumer = max(request.replica_id, request.replica_state.replica_id) < 0
-        if is_consumer and context.api_version >= _FOLLOWER_FETCH_SINCE and self._membership.is_current:
+        is_serving = self._membership.is_follower and self._membership.is_current  # a request can outlast a takeover
+        if is_consumer and context.api_version >= _FOLLOWER_FETCH_SINCE and is_serving:
             return fetch.handle(request, context)
         if request.session_epoch > 0:  # such a request may list no partition that could carry the error
             return _reject(ErrorCode.FETCH_SESSION_ID_NOT_FOUND, request, context)
@@ -123,7 +116,7 @@ class FollowerFront:
         return APIS[request.api_key].response()
 
     def _find_coordinator(self, request: Message, context: RequestContext) -> Answer | Coroutine[None, None, Answer]:
-        if self._forwarder.is_closed or (self._closing_count and self._membership.member.heard_leader is None):
+        if self._closing_count and self._membership.leader is None:
             return self._give_up(request, context)
         return self._forward(request, context)
 
@@ -135,18 +128,14 @@ class FollowerFront:
         return self._forward(request, context)
 
     async def _forward(self, request: Message, context: RequestContext) -> Answer:
-        task = asyncio.current_task()
-        assert task is not None
-        self._forwarding.add(task)
-        task.add_done_callback(self._forwarding.discard)
         key, version = request.api_key, context.api_version
         header = RequestHeader(api_key=key, api_version=version, correlation_id=0, client_id=context.client_id)
         frame = b"".join([encode_request_header(header), *encode(request, version)])
         client = Forward(self._membership.record.history, context.client_host, context.principal, context.listener)
         now = asyncio.get_running_loop().time
         deadline = now() + 2 * context.broker.config.cluster_timeout_ms / 1000
-        while now() < deadline and not self._forwarder.is_closed:
-            leader = self._membership.member.heard_leader
+        while not self._forwarder.is_closed:
+            leader = self._membership.leader
             if leader is not None:
                 was_sent, response = await self._forwarder.exchange(leader, client, frame)
                 if response is not None:
@@ -154,6 +143,8 @@ class FollowerFront:
                     return decode(APIS[key].response, version, response, body)
                 if was_sent and key not in _REPEATABLE:
                     break  # its outcome is unknown, and only a closed connection says so
+            if now() >= deadline:  # after the attempt, because a takeover can block the loop beyond the deadline
+                break
             await asyncio.sleep(POLL_S)
         return self._give_up(request, context)
 

@@ -39,15 +39,14 @@ class FollowerNode(Node):
 
     registry_class = FollowedTopics
 
-    def __init__(self, config: BrokerConfig, membership: MemberView) -> None:
+    def __init__(self, config: BrokerConfig, membership: MemberView, forwarder: Forwarder) -> None:
         super().__init__(config, filesystem=_ReadOnlyFilesystem())
         self.membership = self._membership = membership
         self._replica = membership.replica
-        self._forwarder = Forwarder(membership.member, config)
-        self._front = FollowerFront(membership, self._forwarder)
-        self.handlers = self._front.handlers()
+        self.handlers = FollowerFront(membership, forwarder).handlers()
         self._loop = asyncio.get_running_loop()
         self._has_new_catalog = asyncio.Event()
+        self._reading_catalog = asyncio.Lock()
         self._tasks: list[asyncio.Task[None]] = []
 
     async def start(self) -> None:
@@ -56,19 +55,19 @@ class FollowerNode(Node):
         self._tasks = [asyncio.ensure_future(work()) for work in (self._follow_catalog, self._watch_membership)]
 
     async def stop(self) -> None:
-        self._stop_following()
+        self._cancel_tasks()
         await super().stop()
 
     def kill(self) -> None:
-        self._stop_following()
+        self._cancel_tasks()
         super().kill()
 
-    async def end_forwarding(self) -> None:
-        """Fail the requests that wait for a leader, because a takeover is about to close their connections."""
-        await self._front.end_forwarding()
+    async def stop_following(self) -> None:
+        """Finish the last read of the catalog, whose thread could otherwise overwrite the leader's newer users."""
+        async with self._reading_catalog:
+            self._cancel_tasks()
 
-    def _stop_following(self) -> None:
-        self._forwarder.close()
+    def _cancel_tasks(self) -> None:
         for task in self._tasks:
             task.cancel()
 
@@ -129,7 +128,8 @@ class FollowerNode(Node):
             await self._has_new_catalog.wait()
             self._has_new_catalog.clear()
             try:
-                self._followed.adopt(await asyncio.to_thread(self._read_catalog))
+                async with self._reading_catalog:
+                    self._followed.adopt(await asyncio.to_thread(self._read_catalog))
             except (DamageError, OSError) as error:
                 _logger.error("this follower serves no topics until the catalog changes: %s", error)
                 self._followed.adopt(())

@@ -18,6 +18,7 @@ from exactlog.broker.local_requests import LocalRequests
 from exactlog.cluster.protocol.leader import Leader
 from exactlog.cluster.protocol.link import TRANSFER_TIMEOUT_S, Link, LinkError
 from exactlog.cluster.protocol.member import Member
+from exactlog.cluster.serving.membership import MemberView
 from exactlog.core.cluster.cluster_record_format import MemberEntry
 from exactlog.core.cluster.link_format import Forward, KafkaFrame
 from exactlog.core.config.broker_configs import BrokerConfig
@@ -36,8 +37,9 @@ _FORWARD_SINCE_FORMAT: Final = 2
 class Forwarder:
     """The follower's side. Links block, so each request in flight takes a thread."""
 
-    def __init__(self, member: Member, config: BrokerConfig) -> None:
-        self._member = member
+    def __init__(self, membership: MemberView, config: BrokerConfig) -> None:
+        self._membership = membership
+        self._member = membership.member
         self._has_security = config.acl_enabled or any(
             listener.protocol is not SecurityProtocol.PLAINTEXT for listener in config.client_listeners
         )
@@ -53,7 +55,7 @@ class Forwarder:
         self._in_flight.add(attempt)
         result = asyncio.wrap_future(self._threads.submit(attempt.run, self._member, leader, client, frame))
         try:
-            while not result.done() and self._member.heard_leader == leader:
+            while not result.done() and self._membership.leader == leader:
                 await asyncio.wait([result], timeout=POLL_S)
         finally:
             attempt.interrupt()

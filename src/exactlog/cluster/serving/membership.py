@@ -45,6 +45,14 @@ class MemberView:
         return is_in_sync and self.member.heard_leader is not None and self.replica.applier.applied >= self._redo_until
 
     @property
+    def leader(self) -> MemberEntry | None:
+        """The leader that this member hears, or this member while it leads with a lease."""
+        if self.leading is None:
+            return self.member.heard_leader
+        record = self.record
+        return record.member(record.leader) if self.is_current else None
+
+    @property
     def disk_shortage(self) -> str | None:
         return None if self.leading is None else self.leading.disk_shortage
 
@@ -69,7 +77,7 @@ class MemberView:
         )
 
     def status(self) -> ClusterStatus:
-        record, leading = self.record, self.leading
+        record, leading, leader = self.record, self.leading, self.leader
 
         def status_of(member: MemberEntry) -> MemberStatus:
             return MemberStatus(
@@ -81,10 +89,6 @@ class MemberView:
                 entries_behind=None if leading is None else leading.entries_behind(member.directory_id),
             )
 
-        if leading is None:
-            leader = self.member.heard_leader
-        else:
-            leader = record.member(record.leader) if self.is_current else None
         return ClusterStatus(
             epoch=record.epoch,
             leader=None if leader is None else status_of(leader),
