@@ -28,6 +28,8 @@ def test_connection_to_a_follower_works_after_it_replaces_a_killed_leader():
         assert cluster.leader == 2
         assert raw.ask(FIND_COORDINATOR, 3).node_id == 2
         assert create_error(raw, "orders") == ErrorCode.NONE
+        ports = {broker.node_id: broker.port for broker in raw.ask(MetadataRequest(topics=None), 9).brokers}
+        assert ports == {1: port_of(cluster, 1), 2: port_of(cluster, 2)}
 
 
 def test_requests_in_flight_get_responses_at_a_takeover_and_the_old_leader_closes(monkeypatch):

@@ -127,7 +127,8 @@ def _respond(request: MetadataRequest, context: RequestContext, errors: Found) -
         topics = tuple([_look_up(each, request, context, view, errors) for each in _requested(request.topics)])
     # A frozen member still accepts connections, and franz-go keeps its cached coordinator until connecting fails. So a
     # member outside the in-sync set gets port 0. Tools that describe the cluster request no topics, and get real ports.
-    reachable = view.in_sync if topics else view.replicas
+    # A stopped member keeps its port too, because an idle librdkafka client can still have port 0 when it leads again.
+    reachable = view.in_sync + view.stopped if topics else view.replicas
     return MetadataResponse(
         brokers=tuple(
             [

@@ -113,6 +113,7 @@ class Member:
         self._link_slots = threading.Semaphore(_LINKS_MAX)
         self._leader: Leader | None = None
         self._follower: Follower | None = None
+        self.refused_by: set[int] = set()  # the node ids whose ports were closed at the last attempt to connect
         self._waiting_since = time.monotonic()
         """The start of the wait before a takeover. A previous run may have answered a heartbeat just before this."""
         self._read_at = 0.0
@@ -177,9 +178,12 @@ class Member:
         if address is None:
             raise LinkError(f"node {node_id} has no address")
         timeout_s = self._timing.takeover_s / 3  # short, because a takeover waits until this call has returned
+        self.refused_by.discard(node_id)
         try:
             link = Link(self._dial(address, timeout_s), timeout_s=timeout_s)
         except OSError as error:
+            if isinstance(error, ConnectionRefusedError):
+                self.refused_by.add(node_id)
             raise LinkError(f"cannot connect to node {node_id} at {host_port}: {error}") from error
         if tls is not None:
             link.secure(tls, server_host=address[0])
