@@ -282,18 +282,32 @@ def test_follower_lists_all_members_and_redirects_to_the_leader(cluster):
     assert raised.value.args[0].code() == KafkaError.INVALID_REQUEST
 
 
-def test_member_outside_the_set_has_port_0_unless_only_brokers_are_requested(cluster):
-    produce(new_producer(cluster.bootstrap_servers), "orders", [b"x"])
-    away, real = a_follower(cluster), {node_id: host_and_port(cluster, node_id)[1] for node_id in (1, 2, 3)}
+class SilentCluster(Cluster):
+    """A cluster in which connecting to an isolated member times out, instead of being refused."""
 
-    def ports(topics):
-        brokers = ask(cluster, cluster.leader, MetadataRequest(topics=topics), MetadataResponse, 9).brokers
-        return {broker.node_id: broker.port for broker in brokers}
+    def _dial(self, *arguments):
+        try:
+            return super()._dial(*arguments)
+        except ConnectionRefusedError as error:
+            raise (TimeoutError() if self._isolated else error) from None
 
-    assert ports(None) == real
-    cluster.kill(away)
-    wait_until(lambda: ports(None) == real | {away: 0})
-    assert ports(()) == real
+
+def test_only_a_silent_previous_leader_has_port_0_and_only_in_topic_metadata():
+    with SilentCluster(config=FAST) as cluster:
+        produce(new_producer(cluster.bootstrap_servers), "orders", [b"x"])
+        old, real = cluster.leader, {node_id: host_and_port(cluster, node_id)[1] for node_id in (1, 2, 3)}
+
+        def ports(topics):
+            brokers = ask(cluster, cluster.leader, MetadataRequest(topics=topics), MetadataResponse, 9).brokers
+            return {broker.node_id: broker.port for broker in brokers}
+
+        cluster.isolate(old)
+        assert (ports(None), ports(())) == (real | {old: 0}, real)
+        cluster.heal()
+        wait_until(lambda: ports(None) == real)
+        cluster.kill(old)
+        wait_until(lambda: old not in cluster.in_sync)
+        assert ports(None) == real
 
 
 def test_single_survivor_acknowledges_nothing_until_a_second_member_returns(cluster):

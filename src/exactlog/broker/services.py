@@ -51,14 +51,14 @@ class ClusterView(Struct, frozen=True):
         replicas: the node ids of all brokers, the leader first. Each one holds every partition.
         in_sync: the node ids of those that have all committed data.
         racks: the rack of each broker that has one.
-        stopped: the node ids of those whose process was not running at the last contact.
+        frozen: the node id of the previous leader, while it may accept connections without responding.
     """
 
     brokers: Mapping[int, Address]
     replicas: tuple[int, ...]
     in_sync: tuple[int, ...]
     racks: Mapping[int, str] = {}
-    stopped: tuple[int, ...] = ()
+    frozen: int | None = None
 
 
 class MemberStatus(Struct, frozen=True, kw_only=True):

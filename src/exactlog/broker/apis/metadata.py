@@ -125,15 +125,15 @@ def _respond(request: MetadataRequest, context: RequestContext, errors: Found) -
         topics = tuple([_describe(topic, request, context, view) for topic in found])
     else:
         topics = tuple([_look_up(each, request, context, view, errors) for each in _requested(request.topics)])
-    # A frozen member still accepts connections, and franz-go keeps its cached coordinator until connecting fails. So a
-    # member outside the in-sync set gets port 0. Tools that describe the cluster request no topics, and get real ports.
-    # A stopped member keeps its port too, because an idle librdkafka client can still have port 0 when it leads again.
-    reachable = view.in_sync + view.stopped if topics else view.replicas
+    # A frozen leader still accepts connections, and franz-go keeps its cached coordinator until connecting fails. So it
+    # gets port 0. No other member does, because an idle librdkafka client can still have port 0 when that member leads.
+    # Tools that describe the cluster request no topics, and get real ports.
+    unreachable = view.frozen if topics else None
     return MetadataResponse(
         brokers=tuple(
             [
                 MetadataResponseBroker(
-                    node_id=node, host=at.host, port=at.port if node in reachable else 0, rack=view.racks.get(node)
+                    node_id=node, host=at.host, port=0 if node == unreachable else at.port, rack=view.racks.get(node)
                 )
                 for node, at in view.brokers.items()
             ]

@@ -113,7 +113,9 @@ class Member:
         self._link_slots = threading.Semaphore(_LINKS_MAX)
         self._leader: Leader | None = None
         self._follower: Follower | None = None
-        self.refused_by: set[int] = set()  # the node ids whose ports were closed at the last attempt to connect
+        self._refused_by: set[int] = set()  # the node ids whose ports were closed at the last attempt to connect
+        self.frozen_leader: int | None = None
+        """The leader that this member replaced although its port was not closed, until it is in sync again."""
         self._waiting_since = time.monotonic()
         """The start of the wait before a takeover. A previous run may have answered a heartbeat just before this."""
         self._read_at = 0.0
@@ -178,12 +180,12 @@ class Member:
         if address is None:
             raise LinkError(f"node {node_id} has no address")
         timeout_s = self._timing.takeover_s / 3  # short, because a takeover waits until this call has returned
-        self.refused_by.discard(node_id)
+        self._refused_by.discard(node_id)
         try:
             link = Link(self._dial(address, timeout_s), timeout_s=timeout_s)
         except OSError as error:
             if isinstance(error, ConnectionRefusedError):
-                self.refused_by.add(node_id)
+                self._refused_by.add(node_id)
             raise LinkError(f"cannot connect to node {node_id} at {host_port}: {error}") from error
         if tls is not None:
             link.secure(tls, server_host=address[0])
@@ -268,6 +270,10 @@ class Member:
             # The session may have answered one more heartbeat while it was closing.
             successor = replica.state.takeover(record) if self._may_take_over() else None
             if successor is not None and self._write(self.stored.revision, successor):
+                previous = record.member(record.leader)
+                self.frozen_leader = (
+                    None if previous is None or previous.node_id in self._refused_by else previous.node_id
+                )
                 self._lead()
         elif self._follower is None and record.leader != replica.member.directory_id:
             leader = record.member(record.leader)
@@ -341,6 +347,9 @@ class Member:
         elif time.monotonic() - self._read_at >= RECORD_POLL_S or time.monotonic() >= leader.lease_until:
             self._read()
         leader.observe(self.stored)
+        record = self.stored.record
+        if any(each.node_id == self.frozen_leader and each.directory_id in record.in_sync for each in record.members):
+            self.frozen_leader = None
 
     def _warn_of_small_set(self, *, is_serving: bool) -> None:
         size, minimum = len(self.stored.record.in_sync), self._config.cluster_min_in_sync

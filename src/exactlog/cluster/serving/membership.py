@@ -74,7 +74,7 @@ class MemberView:
             replicas=tuple(member.node_id for member in members),
             in_sync=tuple(member.node_id for member in members if member.directory_id in record.in_sync),
             racks={member.node_id: member.rack for member in members if member.rack},
-            stopped=tuple(member.node_id for member in members if member.node_id in self.member.refused_by),
+            frozen=self.member.frozen_leader,
         )
 
     def status(self) -> ClusterStatus:
