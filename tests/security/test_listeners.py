@@ -226,8 +226,15 @@ def test_shutdown_responds_to_a_request_in_flight_over_tls():
 @pytest.mark.slow
 def test_plaintext_broker_loads_neither_tls_nor_sasl():
     program = (
-        "import sys; from exactlog.testing import Broker\n"
-        "with Broker(): print([each for each in sys.modules if each.endswith(('.tls', '.sasl', 'trustme'))])"
+        "import asyncio, sys\n"
+        "from exactlog.node.config import load_config\n"
+        "from exactlog.node.node import Node\n"  # not `testing.Broker`, which also loads the client
+        "async def serve():\n"
+        "    node = Node(load_config(overrides=[('port', '0'), ('in.memory', 'true')]))\n"
+        "    await node.start()\n"
+        "    await node.stop()\n"
+        "asyncio.run(serve())\n"
+        "print([each for each in sys.modules if each.endswith(('.tls', '.sasl', 'trustme'))])"
     )
 
     assert subprocess.check_output([sys.executable, "-c", program], text=True) == "[]\n"
