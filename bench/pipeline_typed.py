@@ -59,7 +59,7 @@ def measure_typed(spark: "SparkSession", broker: ServedBroker, *, records: int, 
     return {
         "typed read, rows/s": [records / seconds for seconds in ours],
         "Spark's Kafka source with from_json, rows/s": [records / seconds for seconds in theirs],
-        "typed read, times as fast (aim: at least 1.5)": [statistics.median(theirs) / statistics.median(ours)],
+        "typed read, percent of that (aim: at least 150)": [100 * statistics.median(theirs) / statistics.median(ours)],
         f"time for {records:,} rows over time for {few:,} (aim: at most 12)": [
             statistics.median(ours) / statistics.median(small)
         ],
