@@ -3,10 +3,13 @@
 Error messages that copy Apache Kafka's text are compared in full.
 """
 
+import gc
+
 import pytest
 
 from exactlog.core.config.topic_configs import TOPIC_CONFIG_KEYS
 from exactlog.core.model.error_code import ErrorCode
+from exactlog.core.model.errors import KafkaError
 from exactlog.core.record.batch_format import decode_header
 from exactlog.storage.deltalog.table_reader import TableReader
 from exactlog.storage.fs.filesystem import OsFilesystem
@@ -307,3 +310,15 @@ def test_invalid_broker_change_is_rejected_and_changes_nothing(raw, changes, ref
     assert alter_incrementally(raw, (BROKER, name, *changes), validate_only=validate_only) == [refusal]
 
     assert described(raw, BROKER, "1")["retention.ms"].config_source == DEFAULT
+
+
+def test_rejected_resources_leave_no_cyclic_garbage(raw):
+    resources = [(TOPIC, f"no-such-topic-{number}", ("retention.ms", SET, "1")) for number in range(50)]
+    gc.disable()
+    try:
+        refusals = alter_incrementally(raw, *resources)
+        assert {refusal.error_code for refusal in refusals} == {ErrorCode.UNKNOWN_TOPIC_OR_PARTITION}
+        alter_incrementally(raw, (TOPIC, "another", ("retention.ms", SET, "1")))  # the first request has ended now
+        assert not [each for each in gc.get_objects() if type(each) is KafkaError and "no-such-topic-" in str(each)]
+    finally:
+        gc.enable()

@@ -52,7 +52,9 @@ async def alter_all(
             check_changes(alteration.changes)
             await _alter(alteration, context, validate_only=validate_only)
         except KafkaError as error:
-            errors.append(error)
+            # A copy has no traceback. Thousands of tracebacks to this frame would be cyclic garbage, and collecting
+            # that stalls all clients.
+            errors.append(KafkaError(error.error_code, str(error)))
         else:
             errors.append(None)
     return errors
