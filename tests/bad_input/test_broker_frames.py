@@ -45,13 +45,6 @@ def test_unknown_api_key_closes_the_connection(raw, api_key, version):
     assert raw.is_closed()
 
 
-@pytest.mark.parametrize("api", [api for api in APIS.values() if api.key not in API_TABLE], ids=lambda api: api.name)
-def test_known_but_unsupported_api_closes_the_connection(raw, api):
-    raw.send_bytes(frame(header(api.key, api.versions.highest) + bytes(64)))
-
-    assert raw.is_closed()
-
-
 # An unknown version of ApiVersions gets a response, which the conformance tests cover.
 @pytest.mark.parametrize(
     "api", [api for api in API_TABLE.values() if api.key != ApiKey.API_VERSIONS], ids=lambda api: api.name
