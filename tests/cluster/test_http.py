@@ -21,6 +21,8 @@ def cluster():
         assert http(running, running.leader).post("topics", {"name": "orders"}).status == 201
         for node_id in (1, 2, 3):
             wait_until(lambda: is_ready(running, node_id))  # noqa: B023  called immediately
+            # A follower redirects reads of a topic whose creation it has not applied yet.
+            wait_until(lambda: http(running, node_id).read("orders").status == 200)  # noqa: B023
         yield running
 
 
