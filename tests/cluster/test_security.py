@@ -1,5 +1,6 @@
 """Listeners, users and ACLs on followers."""
 
+import threading
 from types import SimpleNamespace
 
 import pytest
@@ -18,7 +19,7 @@ from exactlog.node.config import load_config
 from exactlog.testing import Cluster, Security
 from tests.cluster.support import FAST, new_producer, numbered, produce, wait_until
 from tests.cluster.test_follower_fetch import RACKS, RackConsumer, a_follower
-from tests.security.support import USERS, SecureClient, acl, logged_in
+from tests.security.support import PASSWORD, USERS, SecureClient, acl, logged_in
 from tests.security.test_http import Https
 from tests.support.raw_client import ConnectionClosed
 
@@ -40,8 +41,8 @@ def port_of(cluster, node_id):
     return int(cluster.address(node_id).rpartition(":")[2])
 
 
-def client(cluster, node_id, user):
-    return logged_in(port_of(cluster, node_id), user, context=cluster.security.ssl_context())
+def client(cluster, node_id, user, password=None):
+    return logged_in(port_of(cluster, node_id), user, password, context=cluster.security.ssl_context())
 
 
 def https(cluster, node_id, user, password=None):
@@ -119,15 +120,40 @@ def test_member_that_is_cut_off_neither_accepts_nor_rejects_a_password(cluster):
     assert https(cluster, follower, "admin").get("/metrics").status == 200
 
 
-def test_leader_rejects_a_deleted_user_that_a_follower_still_knows(cluster, monkeypatch):
+@pytest.mark.parametrize("is_added_again", [False, True])
+def test_leader_rejects_a_deleted_user_that_a_follower_still_knows(cluster, monkeypatch, is_added_again):
     monkeypatch.setattr(FollowerNode, "_read_catalog", lambda _: [])
     with client(cluster, a_follower(cluster), "bob") as bob, client(cluster, cluster.leader, "admin") as admin:
         admin.add_acls(acl("bob", "CREATE", "TOPIC"))
         assert create_error(bob, "before") == ErrorCode.NONE
         admin.delete_user("bob")
+        if is_added_again:
+            admin.add_users("bob")
         with pytest.raises(CLOSED):
             create_error(bob, "after")
         assert {topic.name for topic in admin.metadata().topics} == {"orders", "before"}
+
+
+@pytest.mark.quick
+def test_follower_closes_connections_of_a_user_that_was_replaced_between_two_catalog_reads(cluster, monkeypatch):
+    follower, may_read, read = a_follower(cluster), threading.Event(), FollowerNode._read_catalog
+    with (
+        client(cluster, follower, "bob") as old,
+        client(cluster, follower, "alice") as alice,
+        client(cluster, cluster.leader, "admin") as admin,
+    ):
+        monkeypatch.setattr(FollowerNode, "_read_catalog", lambda node: may_read.wait() and read(node))
+        try:
+            admin.delete_user("bob")
+            admin.add_users("alice", "bob")
+            admin.add_acls(acl("*", "READ", "TOPIC"))
+        finally:
+            may_read.set()
+        wait_until(lambda: fetch_error(alice) == ErrorCode.NONE)
+        with client(cluster, follower, "bob", PASSWORD) as new:
+            assert old.is_closed()
+            assert fetch_error(new) == fetch_error(alice) == ErrorCode.NONE
+            assert new.metadata().error_code == alice.metadata().error_code == ErrorCode.NONE
 
 
 def test_metadata_has_the_addresses_of_the_listener_that_the_client_used(caplog):

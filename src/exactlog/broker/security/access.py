@@ -4,7 +4,9 @@ import asyncio
 import os
 from collections.abc import Callable
 from concurrent.futures import Executor
-from typing import TypeVar
+from typing import Final, TypeVar
+
+from msgspec.structs import replace
 
 from exactlog.broker.rejection_log import logged_error
 from exactlog.broker.security.passwords import Passwords
@@ -15,6 +17,8 @@ from exactlog.core.security.security_state_format import SECRET_BYTES, SecurityS
 from exactlog.storage.catalog.catalog import Catalog
 
 Result = TypeVar("Result")
+
+_ACCOUNT_BYTES: Final = 8
 
 
 class AccessControl:
@@ -33,7 +37,6 @@ class AccessControl:
         self._executor = executor
         self._changing = asyncio.Lock()
         self.state = SecurityState(os.urandom(SECRET_BYTES))
-        self._accounts: dict[str, object] = {}  # a user that is deleted and added again gets another object
         self.passwords = Passwords(lambda: self.state)
         self.authorizer: AclAuthorizer | None = None
         if config.acl_enabled:
@@ -54,8 +57,8 @@ class AccessControl:
 
     def watch_deletion(self, user: str) -> Callable[[], bool]:
         """Return a function that is true once the user has been deleted, even if its name is in use again."""
-        account = self._accounts.get(user)
-        return lambda: account is None or self._accounts.get(user) is not account
+        account = self.state.account(user)
+        return lambda: account is None or self.state.account(user) != account
 
     async def change(self, compute: Callable[[SecurityState], tuple[SecurityState, Result]]) -> Result:
         """Store and use the state that `compute` returns, and return its result. It runs in a thread.
@@ -67,6 +70,7 @@ class AccessControl:
         def apply() -> Result:
             state, result = compute(self.state)
             if state != self.state:
+                state = replace(state, accounts=self._accounts_of(state))
                 self._catalog.set_security_state(state)
                 self._use(state)
             return result
@@ -78,8 +82,12 @@ class AccessControl:
                 reason = f"cannot store the users and ACLs: {error}"
                 raise logged_error("a change of users or ACLs", ErrorCode.KAFKA_STORAGE_ERROR, reason) from error
 
+    def _accounts_of(self, changed: SecurityState) -> dict[str, str]:
+        """Keep the account ids of the remaining users, and assign one to each new user."""
+        kept = {user: account for user, account in self.state.accounts.items() if user in changed.users}
+        return kept | {user: os.urandom(_ACCOUNT_BYTES).hex() for user in changed.users if user not in self.state.users}
+
     def _use(self, state: SecurityState) -> None:
         if self.authorizer is not None and state.acls != self.state.acls:
             self.authorizer.load(state.acls)
-        self._accounts = {user: self._accounts.get(user) or object() for user in state.users}
         self.state = state

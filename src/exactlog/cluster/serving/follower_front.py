@@ -131,7 +131,9 @@ class FollowerFront:
         key, version = request.api_key, context.api_version
         header = RequestHeader(api_key=key, api_version=version, correlation_id=0, client_id=context.client_id)
         frame = b"".join([encode_request_header(header), *encode(request, version)])
-        client = Forward(self._membership.record.history, context.client_host, context.principal, context.listener)
+        history, principal = self._membership.record.history, context.principal
+        account = context.broker.access.state.account(principal.removeprefix("User:"))
+        client = Forward(history, context.client_host, principal, context.listener, account or "")
         now = asyncio.get_running_loop().time
         deadline = now() + 2 * context.broker.config.cluster_timeout_ms / 1000
         while not self._forwarder.is_closed:

@@ -78,9 +78,8 @@ class LeaderNode(Node):
         listener = next((each for each in self.listeners if each.name == client.listener), None)
         if listener is None:
             return False
-        return (
-            not listener.protocol.has_sasl or client.principal.removeprefix("User:") in self.services.access.state.users
-        )
+        account = self.services.access.state.account(client.principal.removeprefix("User:"))
+        return not listener.protocol.has_sasl or account == client.account
 
     def on_sync_failed(self, reason: str) -> None:
         if not self._leader.is_closed:

@@ -72,6 +72,8 @@ class Forward(Struct, frozen=True, tag="forward"):
     host: str
     principal: str
     listener: str
+    account: str = ""
+    """The account id that the follower knows for the client's user."""
 
 
 class KafkaFrame(Struct, frozen=True, tag="kafka-frame"):

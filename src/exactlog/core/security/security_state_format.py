@@ -30,15 +30,22 @@ class SecurityState(Struct, frozen=True):
     Attributes:
         secret: random bytes from which decoy credentials are derived.
         users: the credentials of each user, in the order of their mechanisms. A user has at least one.
+        accounts: the random id of each user that a running broker added. It lasts until the user is deleted, so a
+            follower that misses the deletion can still distinguish the user from a later one of the same name.
     """
 
     secret: bytes
     users: dict[str, tuple[Credential, ...]] = {}
     acls: tuple[Acl, ...] = ()
     format: int = _FORMAT_VERSION
+    accounts: dict[str, str] = {}
 
     def __repr__(self) -> str:
         return f"SecurityState({len(self.users)} users, {len(self.acls)} ACLs)"
+
+    def account(self, user: str) -> str | None:
+        """Return the user's account id, which is empty if it was assigned none. Return None for an unknown user."""
+        return self.accounts.get(user, "") if user in self.users else None
 
     def credential(self, user: str, mechanism: ScramMechanism | None = None) -> Credential | None:
         """Return the user's credential for the mechanism. Without a mechanism, return the strongest one."""
