@@ -12,7 +12,9 @@ from deltalake import DeltaTable
 from exactlog.cli.main import main
 from exactlog.pipeline import export_delta, register_tables, write_exactly_once
 from exactlog.pipeline.export import driver
+from exactlog.pipeline.read import inference
 from exactlog.pipeline.read.lost_records import LostRange
+from exactlog.pipeline.typed.value_schema import ValueSchemaError
 from exactlog.testing import Broker
 from tests.support.written_topics import committed_in
 
@@ -146,6 +148,41 @@ def test_following_upsert_adds_fields_and_applies_tombstones(spark, broker, tmp_
 
     assert commits == [[{"id": 1}, {"id": 1}], [{"id": 2, "color": "red"}]]
     assert (report.rows, report.lag, report.is_stopped) == (4, 0, True)
+
+
+@pytest.mark.quick
+def test_following_export_waits_for_a_value_to_infer_from(spark, broker, tmp_path, monkeypatch, caplog):
+    produce(broker, b"text", None)
+    arguments = {"bootstrap": broker.bootstrap_servers, "target": tmp_path / "lake", "schema": "infer"}
+    later, scanned, lines, scan = [{"id": 1}, {"id": None}], [], [], inference.scan_fields
+
+    def scan_and_produce(session, options, tasks):
+        scanned.extend((piece.start_offset, piece.end_offset) for task in tasks for piece in task)
+        assert not arguments["target"].exists()
+        if later:
+            produce(broker, later.pop())
+        return scan(session, options, tasks)
+
+    with pytest.raises(ValueSchemaError):
+        export_delta(spark, **arguments)
+    stopped = export_delta(spark, **arguments, follow=True, is_stopping=lambda: True)
+    monkeypatch.setattr(inference, "scan_fields", scan_and_produce)
+    caplog.clear()
+    report = export_delta(
+        spark,
+        **arguments,
+        follow=True,
+        interval_s=0,
+        progress=lines.append,
+        is_stopping=lambda: any(line.startswith("wave") for line in lines),
+    )
+
+    assert (stopped.rows, stopped.lag, stopped.target_version) == (0, 2, None)
+    assert scanned == [(0, 2), (2, 3), (3, 4)]
+    assert caplog.text.count("JSON object") == 1
+    assert (report.rows, report.lag, report.corrupt) == (4, 0, 1)
+    assert exported(arguments["target"])[2:] == [{"id": None}, {"id": 1}]
+    assert exported(arguments["target"], "_corrupt_record") == [b"text", None, None, None]
 
 
 def test_export_reports_records_deleted_under_its_tasks_once(spark, broker, tmp_path, monkeypatch):

@@ -326,6 +326,7 @@ class _Export:
         self._is_open = False
         self._exported: dict[tuple[str, int], int | None] = {}  # The offset of each partition, as this run last saw it.
         self._first_offsets: dict[tuple[str, int], int] = {}
+        self._scanned: dict[tuple[str, int], int] = {}  # The values before these offsets have no field to infer.
         self._parts: dict[TopicPartition, LogPart] = {}  # All that this run has planned.
         self._lost: dict[tuple[str, int, int], LostRange] = {}
         self._rows: Counter[TopicPartition] = Counter()
@@ -394,7 +395,12 @@ class _Export:
             size = sum(part.size_bytes for part in parts)
             self._progress(f"to export: about {_shown_size(size)} of the log, in {len(parts)} partition(s)")
         if parts and is_inferred(self._settings.schema):
-            self._add_inferred_fields([piece for pieces in slices.values() for piece in pieces])
+            self._add_inferred_fields(
+                [rest for part in parts for rest in self._not_scanned(part, slices[part.topic_partition])]
+            )
+            if not self._is_open:
+                self._wait_for_fields(parts)
+                return True
         for number, work in enumerate(waves, start=1):
             if is_stopping():
                 self._progress(f"stopped before wave {number} of {len(waves)}; the next run resumes there")
@@ -420,11 +426,26 @@ class _Export:
             if wider != known:
                 self._open(wider)
                 self._progress(f"the values now have the type {wider.simpleString()}")
-        elif known is None:
+
+    def _not_scanned(self, part: LogPart, slices: Sequence[Slice]) -> list[Slice]:
+        start = self._scanned.get((part.topic_id, part.partition), 0)
+        return [replace(each, start_offset=max(each.start_offset, start)) for each in slices if each.end_offset > start]
+
+    def _wait_for_fields(self, parts: Sequence[LogPart]) -> None:
+        """Leave the parts for a later pass, which plans them again because the target records no progress.
+
+        Raises:
+            ValueSchemaError: the run does not follow the log, so it has no later pass.
+        """
+        problem = "the records hold no JSON object with a field"
+        if not self._settings.follow:
             raise ValueSchemaError(
-                "cannot infer the value schema: the records hold no JSON object with a field",
+                f"cannot infer the value schema: {problem}",
                 hint="Give the schema as DDL, or leave it out to export the values as bytes.",
             )
+        if not self._scanned:
+            _log.warning("the export waits for a value from which to infer the schema: %s", problem)
+        self._scanned |= {(part.topic_id, part.partition): part.end_offset for part in parts}
 
     def _plan(self) -> list[LogPart]:
         parts = []
