@@ -138,9 +138,23 @@ def test_address_in_the_properties_overrides_the_environment_but_not_the_flag(br
         assert run(f"-b {other.bootstrap_servers} topic list --command-config {file}")[0] == 5
 
 
-def test_serve_rejects_client_properties(run):
-    code, output = run("serve --in-memory --port 0 -X security.protocol=SASL_SSL")
-    assert (code, "--set" in output) == (2, True)
+@pytest.mark.parametrize(
+    ("command", "hint"),
+    [
+        ("serve -X security.protocol=SASL_SSL", "--set"),
+        ("serve --command-config client.properties", "--config"),
+        ("--command-config client.properties serve", "--config"),
+    ],
+)
+def test_serve_rejects_client_properties(run, command, hint):
+    code, output = run(f"{command} --in-memory --set no.such.key=1")
+    assert (code, hint in output, "no.such.key" in output) == (2, True, False)
+
+
+def test_serve_accepts_the_variable_that_names_client_properties(run, monkeypatch):
+    monkeypatch.setenv("EXACTLOG_COMMAND_CONFIG", "client.properties")
+    _, output = run("serve --in-memory --set no.such.key=1")
+    assert "no.such.key" in output  # it got as far as the configuration
 
 
 def test_doctor_names_a_mismatch(broker, run, tmp_path):

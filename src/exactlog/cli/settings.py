@@ -32,6 +32,7 @@ class Settings:
         verbose: how many times -v was given.
         has_bootstrap: whether `bootstrap` comes from a flag, and so overrides the property `bootstrap.servers`.
         command_config: the file of client properties.
+        has_command_config: whether `command_config` comes from a flag, and not from the environment.
         assignments: the values of -X.
         properties: the client properties of both, once `cli.client` has read them. A pipe can be read only once.
     """
@@ -44,6 +45,7 @@ class Settings:
     timeout_ms: int | None = None
     has_bootstrap: bool = False
     command_config: str | None = None
+    has_command_config: bool = False
     assignments: tuple[str, ...] = field(default=(), repr=False)
     properties: Mapping[str, str] | None = field(default=None, repr=False)
 
@@ -90,7 +92,7 @@ def global_options(*, is_root: bool) -> list[click.Option]:
             ["--command-config"],
             metavar="FILE",
             envvar=COMMAND_CONFIG_VARIABLE if is_root else None,
-            callback=_store,
+            callback=_store_command_config,
             expose_value=False,
             help=f"File of client properties, which -X overrides. Default: ${COMMAND_CONFIG_VARIABLE}.",
         ),
@@ -228,8 +230,16 @@ def _add_global_options(command: click.Command, *, is_root: bool) -> None:
 def _store_bootstrap(context: click.Context, parameter: click.Parameter, value: str | None) -> None:
     """Store the address without a `kafka://` prefix, so that the Python API's URLs work here too."""
     _store(context, parameter, value and value.removeprefix("kafka://"))
-    is_flag = context.get_parameter_source("bootstrap") is not click.core.ParameterSource.ENVIRONMENT
-    context.ensure_object(Settings).has_bootstrap |= bool(value) and is_flag
+    context.ensure_object(Settings).has_bootstrap |= bool(value) and _is_flag(context, "bootstrap")
+
+
+def _store_command_config(context: click.Context, parameter: click.Parameter, value: str | None) -> None:
+    _store(context, parameter, value)
+    context.ensure_object(Settings).has_command_config |= bool(value) and _is_flag(context, "command_config")
+
+
+def _is_flag(context: click.Context, name: str) -> bool:
+    return context.get_parameter_source(name) is not click.core.ParameterSource.ENVIRONMENT
 
 
 def _store_assignments(context: click.Context, _parameter: click.Parameter, value: tuple[str, ...]) -> None:

@@ -109,6 +109,10 @@ def serve(
         raise InvalidUsageError("--data-dir and --in-memory cannot be used together", hint="Use only one of them.")
     if settings.assignments:
         raise InvalidUsageError("-X sets a client property, which a broker does not use", hint="Use --set KEY=VALUE.")
+    if settings.has_command_config:  # the variable may be set for the clients in the same shell
+        raise InvalidUsageError(
+            "--command-config sets client properties, which a broker does not use", hint="Use --config FILE."
+        )
     overrides = [(name.replace("_", "."), str(value)) for name, value in flags.items() if value is not None]
     if in_memory:
         overrides.append(("in.memory", "true"))
