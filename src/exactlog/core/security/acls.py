@@ -5,7 +5,7 @@ from typing import Final
 
 from msgspec import Struct
 
-from exactlog.core.model.authorization import CLUSTER_NAME
+from exactlog.core.model.authorization import CLUSTER_NAME, Operation, ResourceType
 
 ANY: Final = 1
 """In a filter, it matches every value of a numeric field."""
@@ -18,10 +18,10 @@ TEXT_BYTES_MAX: Final = 32_767
 class AclResource(IntEnum):
     """The resource types of `ResourceType`, and those that only Kafka checks."""
 
-    TOPIC = 2
-    GROUP = 3
-    CLUSTER = 4
-    TRANSACTIONAL_ID = 5
+    TOPIC = ResourceType.TOPIC
+    GROUP = ResourceType.GROUP
+    CLUSTER = ResourceType.CLUSTER
+    TRANSACTIONAL_ID = ResourceType.TRANSACTIONAL_ID
     DELEGATION_TOKEN = 6
     USER = 7
 
@@ -30,16 +30,16 @@ class AclOperation(IntEnum):
     """ALL, the operations of `Operation`, and those that only Kafka checks."""
 
     ALL = 2
-    READ = 3
-    WRITE = 4
-    CREATE = 5
-    DELETE = 6
-    ALTER = 7
-    DESCRIBE = 8
-    CLUSTER_ACTION = 9
-    DESCRIBE_CONFIGS = 10
-    ALTER_CONFIGS = 11
-    IDEMPOTENT_WRITE = 12
+    READ = Operation.READ
+    WRITE = Operation.WRITE
+    CREATE = Operation.CREATE
+    DELETE = Operation.DELETE
+    ALTER = Operation.ALTER
+    DESCRIBE = Operation.DESCRIBE
+    CLUSTER_ACTION = Operation.CLUSTER_ACTION
+    DESCRIBE_CONFIGS = Operation.DESCRIBE_CONFIGS
+    ALTER_CONFIGS = Operation.ALTER_CONFIGS
+    IDEMPOTENT_WRITE = Operation.IDEMPOTENT_WRITE
     CREATE_TOKENS = 13
     DESCRIBE_TOKENS = 14
     TWO_PHASE_COMMIT = 15
