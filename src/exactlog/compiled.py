@@ -15,8 +15,10 @@ from typing import Final
 
 MODULES: Final = (
     "exactlog.core.codec.zigzag",
+    "exactlog.core.record.plain_batches",
     "exactlog.core.record.record_encoding",
     "exactlog.core.record.record_scan",
+    "exactlog.core.wal.entry_scan",
 )
 """The modules to compile. Each must behave the same when it is interpreted."""
 LIBRARY: Final = "exactlog._native"

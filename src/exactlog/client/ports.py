@@ -449,7 +449,7 @@ class Consumer(Protocol):
         ends: Mapping[TopicPartition, Offset] | None = None,
         isolation: IsolationLevel = IsolationLevel.READ_UNCOMMITTED,
     ) -> AsyncIterator[tuple[TopicPartition, list[Record]]]:
-        """Like `consume`, but yield the records of each batch as one list, which is faster. No list is empty."""
+        """Like `consume`, but yield the records in lists of whole batches, which is faster. No list is empty."""
 
     def consume_at(self, topic_partition: TopicPartition, offsets: Sequence[int]) -> AsyncIterator[ConsumedRecord]:
         """Yield the records at these ascending offsets, with small fetches that skip the records between them.

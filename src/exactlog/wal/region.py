@@ -217,8 +217,7 @@ class Region(Generic[Payload]):
         """Return what a clean-up would delete now and why the rest is kept, without changing anything."""
         self._check_open()
         bounds = await self._backend.bounds(self._topics.data)
-        readers = tuple(self._reader.reader_offsets.values())
-        return decide_cleaning(self._meta, log_start=bounds.start, reader_offsets=readers)
+        return decide_cleaning(self._meta, log_start=bounds.start, reader_offsets=self._reader.reader_offsets)
 
     async def clean(self) -> CleanResult:
         """Delete the records that no table or reader needs. A snapshot is made durable first.
@@ -261,7 +260,7 @@ class Region(Generic[Payload]):
             end=bounds.end,
             pin=pin,
             pinned_offsets=0 if pin is None else bounds.end - pin.offset,
-            reader_offsets=tuple(sorted(self._reader.reader_offsets.values())),
+            reader_offsets=self._reader.reader_offsets,
             replay_count=self._replayed_count if self._writer is None else self._writer.replayed_since,
             findings=self.findings,
         )

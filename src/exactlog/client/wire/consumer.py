@@ -41,6 +41,7 @@ from exactlog.core.protocol.messages.fetch import (
 )
 from exactlog.core.record.batch_builder import NO_LEADER_EPOCH
 from exactlog.core.record.batch_format import BatchHeader
+from exactlog.core.record.plain_batches import decode_plain_batches
 from exactlog.core.record.record_format import Record
 
 _LAST_VERSION_WITH_NAMES: Final = 12
@@ -101,6 +102,9 @@ class WireConsumer:
         )
         while reading.unfinished_partitions:
             for topic_partition, fetched in (await reading.fetch_round()).items():
+                if plain := reading.plain_records(topic_partition, fetched):
+                    yield topic_partition, plain
+                    continue
                 for batch in reading.batches(topic_partition, fetched):
                     header, start = batch.header, reading.positions[topic_partition]
                     try:
@@ -251,6 +255,21 @@ class FetchLoop:
             self._advance(topic_partition, next_offset, batch.header.leader_epoch)
             if self.positions[topic_partition] == end:
                 return
+
+    def plain_records(self, topic_partition: TopicPartition, fetched: PartitionData) -> list[Record] | None:
+        """Return all data records of a response, and move the position past them. This is much faster than `batches`.
+
+        Return None, and keep the position, if the response has no data records or needs the checks of `batches`.
+        """
+        if fetched.aborted_transactions or not fetched.records:
+            return None
+        end = min(fetched.high_watermark, self._ends.get(topic_partition, fetched.high_watermark))
+        decoded = decode_plain_batches(bytes(fetched.records), self.positions[topic_partition], end, Record)
+        if decoded is None or not decoded[0]:
+            return None
+        records, next_offset, leader_epoch = decoded
+        self._advance(topic_partition, Offset(next_offset), leader_epoch)
+        return records
 
     def _advance(self, topic_partition: TopicPartition, offset: Offset, leader_epoch: int) -> None:
         if offset >= self.positions[topic_partition]:

@@ -1,23 +1,23 @@
-"""Decodes records of a data topic as entries, and filters out marked and duplicate ones."""
+"""Decodes records of a data topic as entries."""
 
-from collections.abc import Callable
-from typing import Final
+from typing import Protocol
 
 from msgspec import Struct
 
 from exactlog.core.model.errors import DecodeError
 from exactlog.core.wal.errors import UnreadableRecordError
-from exactlog.core.wal.log_entry_format import (
-    KEY,
-    KEY_VERSION,
-    LOG_NAMESPACE,
-    VALUE_VERSION,
-    decode_log_key,
-    decode_log_value,
-)
+from exactlog.core.wal.log_entry_format import decode_log_key, decode_log_value
 
-_KEY_BYTES: Final = KEY.size
-_unpack_key: Final = KEY.unpack
+
+class KeyedRecord(Protocol):
+    """The fields of a record that hold an entry."""
+
+    @property
+    def offset(self) -> int: ...
+    @property
+    def key(self) -> bytes | None: ...
+    @property
+    def value(self) -> bytes | None: ...
 
 
 class LogEntry(Struct, frozen=True, gc=False):
@@ -49,16 +49,6 @@ def read_log_record(region: int, *, offset: int, key: bytes | None, value: bytes
         ) from error
 
 
-def split_log_record(region: int, offset: int, key: bytes | None, value: bytes | None) -> tuple[int, int, bytes]:
-    """Return the table, sequence and payload of a record. This is a faster `read_log_record`, with its errors."""
-    if key is not None and len(key) == _KEY_BYTES and value and value[0] == VALUE_VERSION:
-        namespace, found_region, table, sequence, version = _unpack_key(key)
-        if namespace == LOG_NAMESPACE and found_region == region and sequence and version == KEY_VERSION:
-            return table, sequence, value[1:]
-    entry = read_log_record(region, offset=offset, key=key, value=value)
-    return entry.table, entry.sequence, entry.payload
-
-
 def missing_entry_error(region: int, *, table: int, sequence: int, offset: int) -> UnreadableRecordError:
     """Return the error for an entry that corruption has hidden from its recorded offset."""
     return UnreadableRecordError(
@@ -70,34 +60,3 @@ def missing_entry_error(region: int, *, table: int, sequence: int, offset: int) 
         hint="restore the topic from a backup, or continue without the entry: open the region with "
         f"skip_offsets=[{offset}]",
     )
-
-
-class LiveEntries:
-    """Filters a stream of entries, dropping marked entries and duplicates.
-
-    Attributes:
-        last_seen: the highest sequence so far of each table.
-        duplicate_count: the number of entries whose sequence had already occurred.
-        last_duplicate_offset: the offset of the last such entry, or None.
-    """
-
-    def __init__(self, mark_of: Callable[[int], int], *, first: int = 0) -> None:
-        """Take a function that returns a table's current mark, and the lowest sequence that the reader wants."""
-        self._first = first
-        self._mark_of = mark_of
-        self.last_seen: dict[int, int] = {}
-        self.duplicate_count = 0
-        self.last_duplicate_offset: int | None = None
-
-    def expected(self, table: int) -> int:
-        """Return the next sequence that the reader should get for a table."""
-        return max(self._first, self.last_seen.get(table, 0) + 1, self._mark_of(table))
-
-    def sees(self, table: int, sequence: int, offset: int) -> bool:
-        """Record the next entry of the stream, and return whether the reader gets it."""
-        if sequence <= self.last_seen.get(table, 0):
-            self.duplicate_count += 1
-            self.last_duplicate_offset = offset
-            return False
-        self.last_seen[table] = sequence
-        return sequence >= self._mark_of(table)

@@ -2,8 +2,8 @@
 
 from msgspec import Struct
 
+from exactlog.core.wal.entry_scan import split_log_record
 from exactlog.core.wal.errors import RegionDataLostError, UnreadableRecordError
-from exactlog.core.wal.log_records import split_log_record
 from exactlog.core.wal.region_meta import RegionMeta, known_losses, recovery_start
 from exactlog.core.wal.region_snapshot_format import RegionSnapshot
 

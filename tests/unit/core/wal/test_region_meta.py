@@ -2,7 +2,9 @@
 
 import pytest
 
+from exactlog.core.record.record_format import Record
 from exactlog.core.wal.cleaning import KeptBy, decide_cleaning, snapshot_is_due
+from exactlog.core.wal.entry_scan import EntryScan
 from exactlog.core.wal.errors import (
     MarkOutOfRangeError,
     RegionDataLostError,
@@ -12,7 +14,7 @@ from exactlog.core.wal.errors import (
 )
 from exactlog.core.wal.limits import SNAPSHOT_ENTRIES_DUE
 from exactlog.core.wal.log_entry_format import LogKey, encode_log_key
-from exactlog.core.wal.log_records import LiveEntries, read_log_record
+from exactlog.core.wal.log_records import LogEntry, read_log_record
 from exactlog.core.wal.recovery import Recovery, plan_recovery
 from exactlog.core.wal.region_meta import Pin, RegionMeta, known_losses, recovery_start
 from exactlog.core.wal.region_snapshot_format import RegionSnapshot, TableSnapshot
@@ -196,11 +198,17 @@ def test_foreign_record_error_has_its_offset(record_key, value, told):
 
 
 def test_reader_skips_duplicates_and_marked_entries():
-    live = LiveEntries({1: 3}.get)
+    meta = region_of(*((1, sequence, sequence) for sequence in range(1, 6)))
+    meta.tables[1].latest_mark_deleted = 3
+    live = EntryScan(meta, {1: 5}, offset=0)
+    records = [
+        Record(offset, 0, encode_log_key(LogKey(REGION, 1, sequence)), b"\0payload")
+        for offset, sequence in enumerate([1, 2, 3, 3, 4, 2, 5])
+    ]
 
-    seen = [live.sees(1, sequence, offset) for offset, sequence in enumerate([1, 2, 3, 3, 4, 2, 5])]
+    seen = list(live.entries(records, LogEntry))
 
-    assert seen == [False, False, True, False, True, False, True]
+    assert seen == [LogEntry(1, 3, b"payload", 2), LogEntry(1, 4, b"payload", 4), LogEntry(1, 5, b"payload", 6)]
     assert (live.duplicate_count, live.last_duplicate_offset) == (2, 5)
 
 
