@@ -28,7 +28,7 @@ from exactlog.core.journal.errors import EventIdReused, Fenced, ForkedJournalErr
 from exactlog.core.journal.event_journal_format import encode_action
 from exactlog.core.journal.keys import JournalKey, LogPosition
 from exactlog.core.journal.new_actions import check_event_ids
-from exactlog.core.journal.state import JournalState
+from exactlog.core.journal.state import JournalState, next_free_seq_nr
 from exactlog.core.journal.validation import check_offsets, check_text
 from exactlog.core.model.errors import ExactlogError
 from exactlog.core.model.ids import Offset, TopicPartition
@@ -347,7 +347,7 @@ class Transactor:
         for one in pending:
             append = self._appender.numbered(key, one.draft, state)
             appends.append(append)
-            last = max(append.range.last, 0 if state is None else state.seq_nr)
+            last = max(append.range.last, next_free_seq_nr(state) - 1)
             state = JournalState(last)  # no record id: the previous append may start the incarnation
         return _Numbered(key, known, tuple(pending), tuple(appends))
 

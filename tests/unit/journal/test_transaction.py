@@ -5,6 +5,7 @@ import asyncio
 import pytest
 
 from exactlog.client.adapters import connect
+from exactlog.core.journal.actions import Delete
 from exactlog.core.model.ids import TopicPartition
 from exactlog.core.record.batch_builder import NewRecord
 from exactlog.journal import (
@@ -15,6 +16,7 @@ from exactlog.journal import (
     ForkedJournalError,
     Journals,
     JournalSettings,
+    ReadBarrier,
     Retriable,
 )
 
@@ -143,3 +145,17 @@ async def test_wait_for_foreign_transaction_is_bounded(log_url, store, topic):
                 transaction.append(journals[topic, "a"], ["z"])
         await producer.abort()
         assert await events(patient[topic, "a"]) == ["x", "y"]
+
+
+@pytest.mark.parametrize("barrier", list(ReadBarrier))
+async def test_transaction_numbers_a_reset_journal_after_its_own_first_append(barrier):
+    """kafka-journal can delete from a journal that does not exist. With END_OFFSET the commit is a direct append."""
+    async with Journals.open("memory:", settings=JournalSettings(barrier=barrier)) as journals:
+        await journals["reset", "other"].append(["creates the topic"])
+        journal, log = journals["reset", "e"], journals.parts.log
+        await log.write(journal.key, await log.partition_of(journal.key), Delete(to=10))
+        async with journals.transaction() as transaction:
+            transaction.append(journal, [Envelope("a", seq_nr=1)])
+            transaction.append(journal, ["b"])
+
+        assert [(record.seq_nr, record.event) async for record in journal.read()] == [(1, "a"), (2, "b")]
