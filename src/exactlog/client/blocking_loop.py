@@ -71,6 +71,14 @@ class BlockingLoop:
         self.check_process()
         raise self._closed()
 
+    def call_soon(self, callback: Callable[[], object]) -> None:
+        """Schedule a function on the loop. This is cheaper than `submit`, but reports no result."""
+        self.check_process()
+        with self._submitting:
+            if self._is_closed:
+                raise self._closed()
+            self._loop.call_soon_threadsafe(callback)
+
     def wait(self, work: Coroutine[Any, Any, Result]) -> Result:
         """Run a coroutine and return its result. If the caller is interrupted, cancel it and wait until it ends."""
         future: Future[Result] | None = None

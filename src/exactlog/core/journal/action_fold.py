@@ -9,8 +9,6 @@ from exactlog.core.journal.keys import record_id_of
 from exactlog.core.journal.state import JournalState
 from exactlog.core.model.ids import TopicPartition
 
-_UNUSED_ID = UUID(int=0)
-
 
 def apply_action(state: JournalState | None, record: ActionRecord) -> JournalState | None:
     """Return a journal's state after an action. If the action is ignored, return the same object."""
@@ -20,7 +18,7 @@ def apply_action(state: JournalState | None, record: ActionRecord) -> JournalSta
         case Append(expect=expect) | Delete(expect=expect) | Purge(expect=expect) if not expect.holds(state):
             return state
         case Append(range=numbers):
-            record_id = incarnation_started_by(record) if state is None else _UNUSED_ID  # it is slow to compute
+            record_id = incarnation_started_by(record) if state is None else None  # it is slow to compute
             return states.append(state, first=numbers.first, last=numbers.last, record_id=record_id)
         case Delete(to=to):
             return states.delete(state, to=to, record_id=incarnation_started_by(record))

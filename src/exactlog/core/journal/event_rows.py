@@ -1,6 +1,7 @@
 """Converts an append in the log to one row per event."""
 
 from itertools import pairwise
+from uuid import UUID
 
 from msgspec.structs import replace
 
@@ -30,8 +31,10 @@ def payload_of(record: ActionRecord) -> AppendPayload:
     return payload
 
 
-def rows_of(record: ActionRecord, payload: AppendPayload | None = None) -> tuple[EventRow, ...]:
-    """Return the rows of an append, without record ids. Pass `payload` if it is already decoded.
+def rows_of(
+    record: ActionRecord, payload: AppendPayload | None = None, *, record_id: UUID | None = None
+) -> tuple[EventRow, ...]:
+    """Return the rows of an append. Pass `payload` if it is already decoded.
 
     Raises:
         DecodeError: see `payload_of`.
@@ -47,7 +50,10 @@ def rows_of(record: ActionRecord, payload: AppendPayload | None = None) -> tuple
         version=append.version,
         metadata=RecordMetadata(append.header_data, payload.data, payload.expire_after),
         headers=append.headers,
+        record_id=record_id,
     )
+    if len(payload.events) == 1 and not append.event_ids:
+        return (template,)
     event_ids = append.event_ids or (None,) * len(payload.events)
     return tuple(
         replace(template, event=event, event_id=event_id)

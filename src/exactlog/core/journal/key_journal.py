@@ -21,8 +21,6 @@ reported as a fork.
 from collections.abc import Sequence
 from typing import Final
 
-from msgspec.structs import replace
-
 from exactlog.core.journal import state as states
 from exactlog.core.journal.actions import ActionRecord, Append
 from exactlog.core.journal.batches import AppendBatch, Batch, DeleteBatch, PurgeBatch
@@ -110,10 +108,10 @@ class _PlanBuilder:
         if append.range.first < next_free_seq_nr:
             self._forks.append(Fork(record.offset, append.range, next_free_seq_nr - 1))
         first = min(append.range.first, batch.first_seq_nr)  # a dropped append still starts the journal
-        record_id = record_id_of(self._context.topic_partition, batch.first_offset)
+        record_id = record_id_of(self._context.topic_partition, batch.first_offset) if state is None else None
         after = states.append(state, first=first, last=append.range.last, record_id=record_id)
-        rows = (row for row in rows_of(record, payload) if row.seq_nr >= next_free_seq_nr)
-        self._rows.extend(replace(row, record_id=after.record_id) for row in rows)
+        rows = rows_of(record, payload, record_id=after.record_id)
+        self._rows += [row for row in rows if row.seq_nr >= next_free_seq_nr]
         expiry = expiry_of(payload.expire_after, timestamp_ms=record.timestamp_ms)
         self._move_head(after, record.offset, origin=append.origin, expiry=expiry)
 

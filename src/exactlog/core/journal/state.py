@@ -37,7 +37,7 @@ class JournalState(Struct, frozen=True):
     record_id: UUID | None = None
 
 
-def append(state: JournalState | None, *, first: int, last: int, record_id: UUID) -> JournalState:
+def append(state: JournalState | None, *, first: int, last: int, record_id: UUID | None) -> JournalState:
     """Return the state after events `first` to `last`. `record_id` is used if they create the journal."""
     if state is None:
         return JournalState(last, first - 1, record_id=record_id)

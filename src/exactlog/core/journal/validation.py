@@ -5,7 +5,7 @@ reject, has to be rejected here.
 """
 
 from collections.abc import Iterable, Mapping
-from typing import Final
+from typing import Final, cast
 from uuid import UUID
 
 from exactlog.core.journal.errors import JournalInputError
@@ -20,6 +20,8 @@ NAME_BYTES_MAX: Final = 65_000
 
 REPEATED_BYTES_MAX: Final = 256 * 1024 * 1024
 """Limit for the metadata and headers of an append times its number of events. A store repeats them in every row."""
+
+_COLLECTIONS: Final = frozenset({list, tuple, frozenset})
 
 
 def check_text(value: object, *, what: str, bytes_max: int | None = None) -> str:
@@ -37,6 +39,8 @@ def check_text(value: object, *, what: str, bytes_max: int | None = None) -> str
 
 def check_items(values: object, *, what: str) -> tuple[object, ...]:
     """Return the items of a collection. Reject a single value that merely happens to be iterable."""
+    if type(values) in _COLLECTIONS:  # the abstract base classes below are slow to check
+        return tuple(cast("Iterable[object]", values))
     is_model = hasattr(values, "model_dump")  # a pydantic model iterates over its fields
     is_single = isinstance(values, str | bytes | bytearray | memoryview | Mapping) or is_model
     if is_single or not isinstance(values, Iterable):

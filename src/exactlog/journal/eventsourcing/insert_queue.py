@@ -1,9 +1,9 @@
 """Group commit for a recorder: inserts that arrive during one transaction share the next one."""
 
+import asyncio
 import threading
 from collections import OrderedDict, deque
 from collections.abc import Sequence
-from concurrent.futures import Future
 from typing import Final
 
 from msgspec import Struct
@@ -75,7 +75,8 @@ class InsertQueue:
         self._calls: deque[_Call] = deque()
         self._group: list[_Call] = []
         self._lock = threading.Lock()
-        self._is_working = False
+        self._is_working = False  # whether the task runs or is about to start
+        self._working: asyncio.Task[None] | None = None  # used only on the loop
         self._last_numbers: OrderedDict[JournalKey, int] = OrderedDict()
 
     def commit(self, insert: Insert) -> list[int]:
@@ -83,33 +84,38 @@ class InsertQueue:
 
         Interrupting the caller does not withdraw the insert.
         """
-        call, working = _Call(insert), None
+        call = _Call(insert)
         with self._lock:
             if not self._is_working:
-                working = self._loop.submit(self._work())
+                self._loop.call_soon(self._start)
                 self._is_working = True
             self._calls.append(call)
-        if working is not None:
-            working.add_done_callback(self._on_ended)
         return call.wait()
+
+    def _start(self) -> None:
+        if self._working is None:  # a caller that was interrupted may have scheduled this too
+            self._working = asyncio.create_task(self._work())
+            self._working.add_done_callback(self._on_failed)
 
     async def _work(self) -> None:
         while True:
             with self._lock:
                 if not self._calls:
-                    self._is_working = False
+                    assert self._working is not None, "it is this task"
+                    self._working.remove_done_callback(self._on_failed)
+                    self._group, self._working, self._is_working = [], None, False
                     return
             await self._take_group()
             await self._commit_group(self._group)
 
-    def _on_ended(self, working: Future[None]) -> None:
-        """Release all callers if the task did not finish, which happens when the log is closed under them."""
+    def _on_failed(self, working: asyncio.Task[None]) -> None:
+        """Release all callers, because the task did not finish. That happens when the log is closed under them."""
         reason = "the log was closed" if working.cancelled() else working.exception()
-        if reason is not None:
-            with self._lock:
-                calls, self._calls, self._is_working = [*self._group, *self._calls], deque(), False
-            for call in calls:
-                call.finish(OutcomeUnknownError(f"the events may or may not be recorded: {reason}"))
+        with self._lock:
+            calls, self._calls = [*self._group, *self._calls], deque()
+            self._group, self._working, self._is_working = [], None, False
+        for call in calls:
+            call.finish(OutcomeUnknownError(f"the events may or may not be recorded: {reason}"))
 
     async def _take_group(self) -> None:
         """Take the next inserts in order, as long as they fit and write different journals."""

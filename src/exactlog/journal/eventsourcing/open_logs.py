@@ -33,7 +33,7 @@ from exactlog.journal.journals import Journals
 from exactlog.journal.log.brokers import Connect
 from exactlog.journal.log.closing import closing
 from exactlog.journal.log.topic_guard import create_topic
-from exactlog.journal.replication.replicator import Replicator
+from exactlog.journal.replication.replicator import Replicator, ReplicatorSettings
 from exactlog.journal.settings import JournalSettings, ReadBarrier
 from exactlog.journal.store_binding import checked_topic, describe
 from exactlog.node.log_url import InDirectory, InMemory, parse_log_url
@@ -42,6 +42,9 @@ _log = logging.getLogger(__name__)
 
 # All saves of an application append to `$notifications`, so concurrent writers need many retries.
 _SETTINGS: Final = JournalSettings(barrier=ReadBarrier.END_OFFSET, append_attempts_max=100)
+# The replicator competes with the saves for the interpreter, and larger polls cost less for each event. The recorders
+# also read the unreplicated tail, so the delay changes none of their results.
+_REPLICATOR_SETTINGS: Final = ReplicatorSettings(linger_ms=250)
 _THREAD_NAME: Final = "exactlog-recorders"
 _RETRY_PAUSE_S: Final = 0.2
 _STOP_TIMEOUT_S: Final = 3.0
@@ -127,7 +130,9 @@ class OpenLog:
         if use.transactional_id is not None:
             await parts.client.fence_producers(use.transactional_id, timeout_ms=TRANSACTION_TIMEOUT_MS_DEFAULT)
         if use.is_replicated and not (before is not None and before.is_replicated):
-            replicator = Replicator(parts.brokers, parts.store, parts.clock, topic_prefixes=(topic,))
+            replicator = Replicator(
+                parts.brokers, parts.store, parts.clock, topic_prefixes=(topic,), settings=_REPLICATOR_SETTINGS
+            )
             _ = await self._background.start(replicator.run())
 
 
@@ -269,8 +274,9 @@ class LogReference:
         """The log. Raises `InterfaceError` after `close`, and in a forked child."""
         if not self._finalizer.alive:
             raise closed_error()
-        with persistence_errors():
-            self._log.journals.loop.check_process()
+        if self._log.journals.loop.is_inherited:
+            with persistence_errors():
+                self._log.journals.loop.check_process()
         return self._log
 
     def close(self) -> None:

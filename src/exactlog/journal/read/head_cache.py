@@ -32,6 +32,8 @@ _log = logging.getLogger(__name__)
 
 _OWN_RECORDS_MAX: Final = 1_000
 """Limit for own actions that wait for the records before them. Further ones are fetched like any others."""
+_OWN_RECORDS_AT_A_TIME: Final = 64
+"""While no reader needs them, own actions enter the cache in groups, which takes a third of the time for each."""
 
 
 class HeadCache:
@@ -89,7 +91,8 @@ class HeadCache:
     def locate(self, topic_partition: TopicPartition, key_id: str, offsets: OffsetRange) -> IndexedRange | None:
         """See `OffsetCache.locate`."""
         follower = self._followers.get(topic_partition)
-        return None if follower is None or follower.cache is None else follower.cache.locate(key_id, offsets)
+        cache = None if follower is None else follower.current()
+        return None if cache is None else cache.locate(key_id, offsets)
 
     def _follower(self, topic_partition: TopicPartition) -> "_Follower":
         follower = self._followers.get(topic_partition)
@@ -131,7 +134,14 @@ class _Follower:
     @property
     def end(self) -> int | None:
         """The offset that the cache has reached, or None if it has not started."""
-        return None if self.cache is None else self.cache.end
+        cache = self.current()
+        return None if cache is None else cache.end
+
+    def current(self) -> PartitionCache | None:
+        """Return the cache, after adding the queued own actions that it has reached."""
+        if self.cache is not None:
+            self._take_own(self.cache)
+        return self.cache
 
     async def wait_for(self, end: int) -> PartitionCache | None:
         """Return the cache once it has reached `end`, or None if it stalls.
@@ -139,10 +149,10 @@ class _Follower:
         A cache that is advancing is worth the wait, because every reader would otherwise scan the same records.
         """
         self._requested_at = asyncio.get_running_loop().time()
-        if self.cache is None or self.cache.end < end:
+        if (reached := self.end) is None or reached < end:
             self._wanted = max(self._wanted, end)
             self._requested.set()
-            if self.cache is not None and self.cache.end == self._stalled_at:
+            if reached is not None and reached == self._stalled_at:
                 return None
         while not self.is_stopped:
             if self.cache is not None and self.cache.end >= end:
@@ -158,11 +168,12 @@ class _Follower:
         return None
 
     def add_own(self, record: ActionRecord) -> None:
-        """Queue an own action. It enters the cache as soon as the cache reaches its offset."""
+        """Queue an own action. It enters the cache, without a fetch, once the cache has reached its offset."""
         if self.cache is None or record.offset < self.cache.end or len(self._own) >= _OWN_RECORDS_MAX:
             return
         self._own[record.offset] = record
-        self._take_own(self.cache)
+        if self._wanted > self.cache.end or len(self._own) >= _OWN_RECORDS_AT_A_TIME:
+            self._take_own(self.cache)
 
     async def stop(self) -> None:
         self._task.cancel()
@@ -204,7 +215,9 @@ class _Follower:
         now = asyncio.get_running_loop().time
         while now() - self._requested_at < self._settings.cache_idle_ms / 1000:
             await asyncio.sleep(self._settings.pointer_ms / 1000)
-            if cache.remove(await self._pointer()):
+            pointer = await self._pointer()
+            self._take_own(cache)  # first, because the index would otherwise have a gap
+            if cache.remove(pointer):
                 self._notify()
 
     async def _follow(self, cache: PartitionCache, client: Client) -> None:
@@ -221,6 +234,7 @@ class _Follower:
                     {self._topic_partition: LATEST}, isolation=IsolationLevel.READ_COMMITTED
                 )
                 self._wanted = max(self._wanted, int(listed[self._topic_partition].offset or 0))
+            self._take_own(cache)
             if self._wanted > cache.end:
                 await self._read(cache, client, end=self._wanted)
 
