@@ -12,7 +12,8 @@ from exactlog.core.transaction.requests import EndRequest
 from tests.support.transaction_runtime import BILLS, ID, ORDERS, TransactionRuntime
 
 ADD_ORDERS, ADD_BILLS, COMMIT = "add orders", "add bills", "commit"
-STEPS = st.lists(st.sampled_from([ADD_ORDERS, ADD_BILLS, COMMIT, "decide an end", "write markers"]), max_size=40)
+BROKER_STEPS = ["decide an end", "end atomically", "write markers"]
+STEPS = st.lists(st.sampled_from([ADD_ORDERS, ADD_BILLS, COMMIT, *BROKER_STEPS]), max_size=40)
 PARTITIONS = {ADD_ORDERS: ORDERS, ADD_BILLS: BILLS}
 
 
@@ -64,11 +65,17 @@ class Pipeline:
             shard.expect_end(ID)
             self.expected.append((request, waiter))
 
-    def decide_an_end(self):
+    def decide_an_end(self, append_markers=None):
         if self.expected:
             request, waiter = self.expected.pop(0)
-            decision = self.runtime.shard.end(request, waiter, was_expected=True, now_ms=self.runtime.now_ms)
+            decision = self.runtime.shard.end(
+                request, waiter, was_expected=True, append_markers=append_markers, now_ms=self.runtime.now_ms
+            )
             self.runtime.carry_out(decision)
+
+    def append_markers(self, effect):
+        self.ended.append(set(effect.partitions))
+        return True
 
     def write_markers(self):
         self.ended += [set(effect.partitions) for effect in self.runtime.write_markers()]
@@ -101,6 +108,7 @@ def test_pipelined_requests_apply_in_order_and_get_one_response_each(steps):
             {
                 COMMIT: pipeline.commit,
                 "decide an end": pipeline.decide_an_end,
+                "end atomically": lambda: pipeline.decide_an_end(pipeline.append_markers),
                 "write markers": pipeline.write_markers,
             }[step]()
     pipeline.finish()

@@ -145,7 +145,7 @@ class TransactionRuntime:
         )
         return self.decide(lambda waiter: self.shard.add_partitions(request, waiter, now_ms=self.now_ms), "add")
 
-    def end(self, producer, *, is_commit=True, version=2, transactional_id=ID):
+    def end(self, producer, *, is_commit=True, version=2, transactional_id=ID, **options):
         producer_id, producer_epoch = producer
         request = EndRequest(
             transactional_id=transactional_id,
@@ -154,7 +154,7 @@ class TransactionRuntime:
             is_commit=is_commit,
             transaction_version=version,
         )
-        return self.decide(lambda waiter: self.shard.end(request, waiter, now_ms=self.now_ms), "end")
+        return self.decide(lambda waiter: self.shard.end(request, waiter, now_ms=self.now_ms, **options), "end")
 
     def fence(self, transactional_id=ID):
         return self.decide(lambda waiter: self.shard.fence(transactional_id, waiter, now_ms=self.now_ms)).error_code

@@ -4,17 +4,18 @@ All three keep two rules. A marker must never survive a crash without the outcom
 An outcome must never survive without the data that it commits. The more a round guarantees, the fewer rounds it takes:
 
     strategy         used with                     data          Prepare   markers    Complete
-    AtomicEnd        the commit journal            round <= n    n         n          n
+    AtomicEnd        the commit journal            round <= n    none      n          n
     OrderedEnd       flush mode interval or none   round < n     n, first  n          round > n
     SyncedFilesEnd   commit.engine=files           round < n     n         round > n  after the markers
 
-In each case the EndTxn response is sent when round n is committed.
+In each case the EndTxn response is sent when round n is committed. `AtomicEnd` writes a Prepare record in round n only
+if a partition cannot take its marker yet.
 """
 
 from abc import ABC, abstractmethod
 from collections.abc import Callable, Mapping, Sequence
 from functools import partial
-from typing import ClassVar, Final, Protocol
+from typing import Final, Protocol
 
 from msgspec import Struct
 
@@ -22,13 +23,14 @@ from exactlog.broker.coordinator.shard_runner import ShardRunner
 from exactlog.broker.coordinator.transaction_fault_points import END_BEFORE_PREPARE
 from exactlog.core.model.decisions import Decision, Waiter
 from exactlog.core.model.error_code import NO_ERROR, ErrorCode
-from exactlog.core.transaction.requests import EndAnswer, EndRequest, ErrorAnswer
+from exactlog.core.transaction.requests import EndAnswer, EndRequest, ErrorAnswer, WriteMarkers
 from exactlog.core.transaction.shard import TransactionShard
 from exactlog.storage.engines.port import RoundGuarantee
 from exactlog.storage.group_commit.committer import CommitScheduler
 from exactlog.storage.partition.waiters import WaitFunction
 
 TransactionRunner = ShardRunner[TransactionShard]
+AppendMarkers = Callable[[WriteMarkers], bool]
 
 
 class Coordinator(Protocol):
@@ -37,10 +39,11 @@ class Coordinator(Protocol):
     def uncommitted_writes(self, runner: TransactionRunner, request: EndRequest) -> list[WaitFunction]:
         """Return one wait function for each log that holds uncommitted writes of the transaction."""
 
-    def write_markers(
-        self, effect: Struct, *, in_round_of: TransactionRunner | None = None, completes_on_append: bool = False
-    ) -> None:
-        """Write the markers of an outcome, then complete the transaction. See `MarkerWriter.carry_out`."""
+    def append_markers(self, effect: WriteMarkers) -> bool:
+        """Try to append the markers of an outcome to an atomic round. See `MarkerWriter.append_all`."""
+
+    def write_markers(self, effect: Struct, *, in_round_of: TransactionRunner | None = None) -> None:
+        """Write the markers of an outcome, then complete the transaction. See `MarkerWriter.write_all`."""
 
 
 class EndTxnStrategy(ABC):
@@ -74,16 +77,15 @@ class SyncedFilesEnd(EndTxnStrategy):
 class OrderedEnd(EndTxnStrategy):
     """Puts the outcome and the markers in one round, which writes the coordinator's partition first."""
 
-    _COMPLETES_ON_APPEND: ClassVar[bool] = False
-
     def __init__(self, coordinator: Coordinator, rounds: CommitScheduler) -> None:
         super().__init__(coordinator, rounds)
         self._ends: list[PendingEnd] = []
         """The requests to decide when the next round is gathered.
 
         Deciding there guarantees that the outcome and the markers share a round, and that a failure between the two
-        cancels it (`CommitScheduler.withdraw`).
+        cancels it (`CommitScheduler.mark_incomplete`).
         """
+        self._append_markers: AppendMarkers | None = None
 
     def prepare(self, end: "PendingEnd") -> None:
         """Queue the request for the next round."""
@@ -94,15 +96,19 @@ class OrderedEnd(EndTxnStrategy):
 
     def _decide_all(self) -> None:
         ends, self._ends = self._ends, []
-        write_markers, completes = self._coordinator.write_markers, self._COMPLETES_ON_APPEND
         for end in ends:
-            end.decide(partial(write_markers, in_round_of=end.runner, completes_on_append=completes))
+            end.decide(partial(self._write_markers, end.runner), self._append_markers)
+
+    def _write_markers(self, runner: TransactionRunner, effect: Struct) -> None:
+        self._coordinator.write_markers(effect, in_round_of=runner)
 
 
 class AtomicEnd(OrderedEnd):
-    """Puts the outcome, the markers, the Complete record and any remaining data in one all-or-nothing round."""
+    """Puts the markers, the Complete record and any remaining data in one all-or-nothing round."""
 
-    _COMPLETES_ON_APPEND = True
+    def __init__(self, coordinator: Coordinator, rounds: CommitScheduler) -> None:
+        super().__init__(coordinator, rounds)
+        self._append_markers = coordinator.append_markers
 
     def begin(self, end: "PendingEnd") -> None:
         """Do not wait: each write of the transaction is committed, is in the same round, or has got an error."""
@@ -169,15 +175,20 @@ class PendingEnd(Struct, eq=False):
             when_committed(self._on_write_finished)
         self._on_write_finished(NO_ERROR)
 
-    def decide(self, on_effect_now: Callable[[Struct], None] | None = None) -> None:
-        """Decide the outcome. See `ShardRunner.decide` for the argument."""
-        self.runner.decide(self._decide, request_waiter=self._waiter, on_effect_now=on_effect_now)
+    def decide(
+        self, on_effect_now: Callable[[Struct], None] | None = None, append_markers: AppendMarkers | None = None
+    ) -> None:
+        """Decide the outcome. See `ShardRunner.decide` and `TransactionShard.end` for the arguments."""
+
+        def end(shard: TransactionShard, now_ms: int) -> Decision:
+            END_BEFORE_PREPARE.reach()
+            return shard.end(
+                self.request, self._waiter, was_expected=self._is_expected, append_markers=append_markers, now_ms=now_ms
+            )
+
+        self.runner.decide(end, request_waiter=self._waiter, on_effect_now=on_effect_now)
 
     def _on_write_finished(self, _: ErrorCode) -> None:
         self._missing -= 1
         if not self._missing:
             self._strategy.prepare(self)
-
-    def _decide(self, shard: TransactionShard, now_ms: int) -> Decision:
-        END_BEFORE_PREPARE.reach()
-        return shard.end(self.request, self._waiter, was_expected=self._is_expected, now_ms=now_ms)

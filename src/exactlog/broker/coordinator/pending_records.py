@@ -72,7 +72,8 @@ class KeepLatestBuffer:
         self._now_ms = TimestampMs(0)
 
     def add(self, records: Sequence[CoordinatorRecord], *, now_ms: TimestampMs) -> None:
-        self._newest.update([(record.encode_key(), record) for record in records])
+        for record in records:
+            self._newest[record.encode_key()] = record
         self.count += len(records)
         self._now_ms = now_ms
 

@@ -7,7 +7,7 @@ counts as done if it was deleted or has seen a newer producer or coordinator epo
 
 import asyncio
 import logging
-from collections.abc import Callable, Sequence
+from collections.abc import Callable, Iterator, Sequence
 from functools import partial
 from typing import Final
 
@@ -70,7 +70,6 @@ class _Job(Struct, eq=False):
     effect: WriteMarkers
     then: Callable[[], None]
     in_round_of: ShardRunner[TransactionShard] | None
-    completes_on_append: bool
     identity: ProducerIdentity
     key: _Key
     partitions: tuple[TopicPartition, ...]
@@ -219,13 +218,33 @@ class MarkerWriter:
 
     # --- all markers of a transaction ---------------------------------------------------------------------------
 
+    def append_all(self, effect: WriteMarkers) -> bool:
+        """Try to append all markers of an outcome to the round being gathered, and return whether that succeeded.
+
+        Nothing waits for the commit, so the round must be atomic and hold the outcome. After a failure, use
+        `write_all`. It may repeat some markers, which is harmless.
+        """
+        targets = list(map(self._find, effect.partitions))
+        if ErrorCode in map(type, targets):
+            return False
+        marker = TransactionMarker(effect.is_commit, effect.coordinator_epoch)
+        identity, version = ProducerIdentity(effect.producer_id, effect.producer_epoch), effect.transaction_version
+        try:
+            for target in _with_fault_points(targets):
+                if self._append_to(target, marker, identity, transaction_version=version, refused=_ignore) is None:
+                    return False
+            END_BEFORE_COMPLETE.reach()
+        except Exception:  # The round also carries other transactions.
+            _logger.exception("cannot append the markers of transaction %s, will retry", effect.transactional_id)
+            return False
+        return True
+
     def write_all(
         self,
         effect: WriteMarkers,
         then: Callable[[], None],
         *,
         in_round_of: ShardRunner[TransactionShard] | None = None,
-        completes_on_append: bool = False,
     ) -> None:
         """Write all markers of an outcome, and call `then` when they are committed.
 
@@ -235,8 +254,6 @@ class MarkerWriter:
             in_round_of: the shard whose outcome is in the round being gathered, or None if the outcome is committed.
                 Markers that miss this round are written later only if the outcome was committed. Otherwise a failed
                 round could be followed by markers for an outcome that was rolled back.
-            completes_on_append: call `then` as soon as all markers are appended to this round. The round must be
-                atomic.
         """
         identity = ProducerIdentity(effect.producer_id, effect.producer_epoch)
         key = (effect.transactional_id or effect.partitions, identity, effect.is_commit)
@@ -248,7 +265,7 @@ class MarkerWriter:
             # Replace the old job. Its outcome was rolled back or its shard is gone, so it would be dropped.
             present.attempt += 1
             self._timers.cancel((self, key))
-        job = self._jobs[key] = _Job(effect, then, in_round_of, completes_on_append, identity, key, effect.partitions)
+        job = self._jobs[key] = _Job(effect, then, in_round_of, identity, key, effect.partitions)
         self._try(job)
 
     def stop(self) -> None:
@@ -265,8 +282,6 @@ class MarkerWriter:
         if _NOT_READY.isdisjoint(targets):
             self._append_all(job, targets)
             return
-
-        job.completes_on_append = False
 
         async def append_when_ready() -> None:
             try:
@@ -297,22 +312,14 @@ class MarkerWriter:
         identity, version = job.identity, effect.transaction_version
         appended: list[tuple[PartitionLog | GroupRunner, Callable[[ErrorCode], None]]] = []
         try:
-            END_AFTER_PREPARE.reach()
-            for partition, target in zip(job.partitions, targets, strict=True):
-                if appended:
-                    MARKER_AFTER_SOME.reach()
-                MARKER_BEFORE.reach()
+            for partition, target in zip(job.partitions, _with_fault_points(targets), strict=True):
                 on_done = partial(self._on_marker_done, job, attempt, partition)
                 log = self._append_to(target, marker, identity, transaction_version=version, refused=on_done)
                 if log is not None:
                     appended.append((log, on_done))
-            MARKER_AFTER_ALL.reach()
         except Exception:  # Markers appended so far are not tracked. A duplicate marker is harmless.
             _logger.exception("cannot append the markers for %s, will retry", job)
             self._retry_later(job, job.partitions)
-            return
-        if job.completes_on_append and not job.failed and job.missing == 1 + len(appended):
-            self._end(job)  # They commit atomically with the outcome, so there is no need to wait.
             return
         for log, then in appended:
             log.when_committed(then)
@@ -364,5 +371,19 @@ class MarkerWriter:
         job.attempt += 1
         job.partitions = partitions
         job.failed = {}
-        job.completes_on_append = False
         self._timers.set((self, job.key), RETRY_MS, retry)
+
+
+def _with_fault_points(targets: Sequence[_Target]) -> Iterator[_Target]:
+    """Yield the targets of a transaction's markers, and reach the fault points before, between and after them."""
+    END_AFTER_PREPARE.reach()
+    for position, target in enumerate(targets):
+        if position:
+            MARKER_AFTER_SOME.reach()
+        MARKER_BEFORE.reach()
+        yield target
+    MARKER_AFTER_ALL.reach()
+
+
+def _ignore(_error: ErrorCode) -> None:
+    pass

@@ -282,17 +282,21 @@ class TransactionCoordinator(Shards[TransactionShard]):
 
     # --- effects and background work ----------------------------------------------------------------------------
 
-    def write_markers(
-        self, effect: Struct, *, in_round_of: TransactionRunner | None = None, completes_on_append: bool = False
-    ) -> None:
-        """Write the markers of an outcome, then complete the transaction. See `MarkerWriter.carry_out`."""
+    def append_markers(self, effect: WriteMarkers) -> bool:
+        """Try to append the markers of an outcome to an atomic round. See `MarkerWriter.append_all`."""
+        is_appended = self.markers.append_all(effect)
+        if is_appended:
+            (self._committed if effect.is_commit else self._aborted).inc()
+        return is_appended
+
+    def write_markers(self, effect: Struct, *, in_round_of: TransactionRunner | None = None) -> None:
+        """Write the markers of an outcome, then complete the transaction. See `MarkerWriter.write_all`."""
         if not isinstance(effect, WriteMarkers):
             raise InvariantError(f"no handler for effect {effect!r}")
-        then = partial(self._complete, effect, in_round_of)
-        self.markers.write_all(effect, then, in_round_of=in_round_of, completes_on_append=completes_on_append)
+        self.markers.write_all(effect, partial(self._complete, effect, in_round_of), in_round_of=in_round_of)
 
     def _complete(self, effect: WriteMarkers, runner: TransactionRunner | None) -> None:
-        """Complete a transaction whose markers are committed or in the same atomic round.
+        """Complete a transaction whose markers are committed.
 
         If its shard is not loaded, the next load writes the markers again and completes it.
         """

@@ -7,7 +7,7 @@ from msgspec import Struct
 from exactlog.core.model.decisions import Answer, CancelTimer, Decision, SetTimer, Waiter
 from exactlog.core.model.error_code import ErrorCode
 from exactlog.core.model.ids import ProducerId
-from exactlog.core.transaction.entry import TransactionEntry
+from exactlog.core.transaction.entry import TransactionEntry, complete
 from exactlog.core.transaction.limits import TransactionLimits
 from exactlog.core.transaction.requests import WriteMarkers
 from exactlog.core.transaction.states import DEAD, PREPARE_COMMIT, check_transition
@@ -53,6 +53,14 @@ class Draft(Struct, eq=False):
         self._records += (TransactionRecord(entry.transactional_id, entry),)
         if entry.state.is_prepared:
             self.write_markers(entry)
+
+    def complete_if(self, append_markers: Callable[[WriteMarkers], bool]) -> None:
+        """Write the prepared entry, if this draft has one, as complete instead, provided its markers are appended."""
+        if self._effects and append_markers(self._effects[0]):
+            (record,) = self._records
+            assert record.entry is not None
+            completed = complete(record.entry, now_ms=self.now_ms)
+            self._records, self._effects = (TransactionRecord(record.transactional_id, completed),), ()
 
     def remove(self, entry: TransactionEntry) -> None:
         """Write a tombstone for a transactional id."""

@@ -1,7 +1,7 @@
 """The transaction coordinator for one partition of `__transaction_state`, as a pure state machine.
 
 A transaction is Ongoing from its first partition on. One Prepare record decides its outcome. Its markers are then
-written, and after that it is Complete.
+written, and after that it is Complete. If the markers commit atomically with the outcome, only Complete is written.
 
 The runner must replay a decision's records onto the head state before it requests another decision, and onto the
 committed state once they are committed. It then sends the responses and executes the effects. If a group commit fails,
@@ -94,14 +94,28 @@ class TransactionShard:
             self._answer(request, waiter, error, draft)
         return draft.decision()
 
-    def end(self, request: EndRequest, waiter: Waiter, *, was_expected: bool = False, now_ms: int) -> Decision:
+    def end(
+        self,
+        request: EndRequest,
+        waiter: Waiter,
+        *,
+        was_expected: bool = False,
+        append_markers: Callable[[WriteMarkers], bool] | None = None,
+        now_ms: int,
+    ) -> Decision:
         """Handle EndTxn. The waiter gets an `EndAnswer`.
 
         Call it only when the transaction's partitions and data are committed or in the same atomic group commit. If
         that means waiting, call `expect_end` first and pass `was_expected`.
+
+        Args:
+            append_markers: tries to append all markers to the atomic group commit that will hold this decision, and
+                returns whether it did. The transaction is then complete at once, and needs no Prepare record.
         """
         draft = self._draft(now_ms)
         draft.answer(waiter, end_transaction(request, draft))
+        if append_markers is not None:
+            draft.complete_if(append_markers)
         if was_expected:
             self._end_is_decided(request.transactional_id, draft)
         return draft.decision()

@@ -31,6 +31,57 @@ def test_end_prepares_then_writes_markers_then_completes(version, epoch, is_comm
     assert (runtime.state(), runtime.entry().partitions) == (f"Complete{outcome}", ())
 
 
+@pytest.mark.parametrize("version", [1, 2])
+@pytest.mark.parametrize("is_commit", [True, False])
+@pytest.mark.parametrize("epoch", [0, 32_766])
+def test_end_with_appended_markers_writes_one_record_with_the_same_result(version, is_commit, epoch):
+    in_steps, at_once = TransactionRuntime(), TransactionRuntime()
+    for runtime in (in_steps, at_once):
+        producer = runtime.last_epoch(epoch)
+        runtime.add(producer, ORDERS, BILLS)
+    expected = in_steps.end(producer, is_commit=is_commit, version=version)
+    appended = []
+
+    def append_markers(effect):
+        appended.append(effect)
+        return True
+
+    ended = at_once.end(producer, is_commit=is_commit, version=version, append_markers=append_markers)
+
+    assert (told(ended), appended, at_once.effects) == (told(expected), in_steps.write_markers(), [])
+    assert at_once.log == [*in_steps.log[:-2], in_steps.log[-1]]
+
+
+def test_end_is_prepared_if_its_markers_cannot_be_appended():
+    runtime = TransactionRuntime()
+    producer = runtime.producer()
+    runtime.add(producer)
+
+    runtime.end(producer, append_markers=lambda _: False)
+
+    assert (runtime.state(), len(runtime.effects)) == ("PrepareCommit", 1)
+
+
+def test_rejected_end_appends_no_markers():
+    runtime = TransactionRuntime()
+
+    ended = runtime.end(runtime.producer(), append_markers=lambda _: pytest.fail("no transaction is open"))
+
+    assert ended.error_code is ErrorCode.INVALID_TXN_STATE
+
+
+def test_transaction_is_open_again_if_the_group_commit_with_its_markers_fails():
+    runtime = TransactionRuntime()
+    producer = runtime.producer()
+    runtime.add(producer)
+    runtime.commits_at_once = False
+    ended = runtime.end(producer, append_markers=lambda _: True)
+
+    runtime.fail_round()
+
+    assert (ended.error_code, runtime.state(), runtime.effects) == (ErrorCode.NOT_COORDINATOR, "Ongoing", [])
+
+
 def test_markers_are_not_written_before_the_outcome_is_committed():
     runtime = TransactionRuntime()
     producer = runtime.producer()
