@@ -164,7 +164,7 @@ class OsFilesystem:
         return file.read_at(file.size(), 0)
 
     def exists(self, path: str) -> bool:
-        return os.path.exists(path)
+        return os.access(path, os.F_OK)  # unlike `os.path.exists`, this raises no exception internally
 
     def file_size(self, path: str) -> int:
         return os.stat(path).st_size

@@ -61,7 +61,7 @@ class InFlightGroups(Struct, frozen=True, gc=False):
     version: ClosedVersion | None
 
     def group_write(self) -> GroupWrite:
-        segments = [group.segment_write() for group in self.groups]
+        segments = list(map(WriteGroup.segment_write, self.groups))
         return GroupWrite(segments, None if self.version is None else self.version.write)
 
 
@@ -161,8 +161,9 @@ class CommittedLog:
 
     def notify(self) -> None:
         """Call all watchers."""
-        for callback in list(self._watchers):
-            callback()
+        if self._watchers:
+            for callback in list(self._watchers):
+                callback()
 
     # --- advancing ----------------------------------------------------------------------------------------------
 

@@ -445,13 +445,12 @@ class PartitionLog:
                 self._in_flight.append(InFlightGroups(pending.uncommitted_groups, version))
             self._head.take_forming()
         else:
-            self._in_flight = [InFlightGroups((group,), None) for group in self._head.take_forming()]
-        writes = [carried.group_write() for carried in self._in_flight]
+            self._in_flight.append(InFlightGroups(self._head.take_forming(), None))
         is_tied, self._has_markers = self.is_always_tied or self._has_markers, False
         return PartitionWrite(
             name=self._name,
             directory=self.directory,
-            groups=writes,
+            groups=list(map(InFlightGroups.group_write, self._in_flight)),
             size_bytes=size_bytes,
             durable=self._is_durable,
             topic_id=self._topic_id,

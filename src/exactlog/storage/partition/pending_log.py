@@ -39,6 +39,7 @@ class PendingLog:
         offset: the offset of the next record.
         producers: the producer state, including pending batches.
         open_group: the group that the next batch joins, or None if that batch starts a new group.
+        forming_bytes: the size of the groups that are waiting for the next round.
     """
 
     __slots__ = (
@@ -49,6 +50,7 @@ class PendingLog:
         "_segment",
         "_settings",
         "_versions",
+        "forming_bytes",
         "offset",
         "open_group",
         "producers",
@@ -67,6 +69,7 @@ class PendingLog:
         self.producers = ProducerStates(committed.producers.entries())
         self.open_group: WriteGroup | None = None
         self._forming: list[WriteGroup] = []
+        self.forming_bytes = 0
         self._versions = versions
         self._files = files
         self._directory = directory
@@ -121,6 +124,7 @@ class PendingLog:
             group = self._begin_group(header)
         group.add(header, batch, producer)
         group.first_undecided_offset = self.producers.first_undecided_offset
+        self.forming_bytes += len(batch)
         self._segment.position = group.end_position
         self.offset = group.end_offset
         return group
@@ -140,15 +144,10 @@ class PendingLog:
         """Whether any group is waiting for the next round."""
         return bool(self._forming)
 
-    @property
-    def forming_bytes(self) -> int:
-        """The size of the groups that are waiting for the next round."""
-        return sum([group.size for group in self._forming])
-
     def take_forming(self) -> list[WriteGroup]:
         """Close the open group and return all waiting groups for a round."""
         taken, self._forming = self._forming, []
-        self.open_group = None
+        self.open_group, self.forming_bytes = None, 0
         return taken
 
     def begin_segment(self, base_offset: int) -> None:
