@@ -1,17 +1,19 @@
 """The broker rejects an invalid batch with Kafka's error code, stores none of it, and accepts other partitions."""
 
 import struct
+import threading
 
 import pytest
 
+from exactlog.broker.state import long_work
 from exactlog.core.codec.compression import Compression
 from exactlog.core.model.error_code import ErrorCode
 from exactlog.core.protocol.messages.produce import PartitionProduceData, ProduceRequest, TopicProduceData
-from exactlog.core.record import batch_format
+from exactlog.core.record import batch_format, record_validation
 from exactlog.core.record.batch_builder import NewRecord, build_batch
 from exactlog.core.record.batch_format import CRC_POSITION, checksum
 from exactlog.core.record.control_record_format import TransactionMarker, build_marker_batch
-from tests.support.raw_client import BY_NAME, batch_of, sequenced
+from tests.support.raw_client import BY_NAME, batch_of, produce_request, sequenced
 
 LENGTH, MAGIC, ATTRIBUTES, LAST_OFFSET_DELTA, PRODUCER_EPOCH, SEQUENCE, COUNT = 8, 16, 21, 23, 51, 53, 57
 
@@ -121,3 +123,28 @@ def test_undecodable_records_are_rejected(raw, codec, policy):
 
     assert raw.produce(topic, unreadable(codec)).error_code == ErrorCode.INVALID_RECORD
     assert raw.fetch(topic, 0).high_watermark == 0
+
+
+def test_requests_waiting_for_validation_share_a_memory_limit(raw, connect, monkeypatch):
+    topic = raw.create_topic(compression_type="gzip")  # every batch is recompressed on a thread
+    is_working, may_finish = threading.Event(), threading.Event()
+    compress = record_validation.compress
+
+    def compress_slowly(*arguments, **options):
+        is_working.set()
+        assert may_finish.wait(30)
+        return compress(*arguments, **options)
+
+    monkeypatch.setattr(record_validation, "compress", compress_slowly)
+    monkeypatch.setattr(long_work, "LONG_WORK_BYTES_MAX", 1_000)
+    first = connect()
+    first.send(produce_request(topic, batch_of(b"x" * 2_000)), BY_NAME)  # alone, it may exceed the limit
+    assert is_working.wait(30)
+
+    rejected = raw.produce(topic, sequenced(1, 0, b"second"))
+    may_finish.set()
+
+    assert rejected.error_code == ErrorCode.NOT_ENOUGH_REPLICAS
+    assert first.receive().responses[0].partition_responses[0].base_offset == 0
+    assert raw.produce(topic, sequenced(1, 1, b"third")).error_code == ErrorCode.OUT_OF_ORDER_SEQUENCE_NUMBER
+    assert raw.produce(topic, sequenced(1, 0, b"second")).base_offset == 1

@@ -63,6 +63,7 @@ from exactlog.core.record.record_validation import (
     RecordRules,
     RecordsVerdict,
     RequestBudget,
+    ValidRecords,
     validate_in_steps,
     validate_quickly,
 )
@@ -104,6 +105,10 @@ _CODECS: Final = {"producer": None, "uncompressed": Compression.NONE} | {
 
 _ACKS_0_FAILED: Final = "acks-0-failed"
 _NOT_COMMITTED: Final = "The write was not committed. Retry it."
+_OVERLOADED: Final = InvalidRecords(
+    ErrorCode.NOT_ENOUGH_REPLICAS,  # All clients retry this error, and know that nothing was written.
+    "Too many large or compressed requests are waiting to be validated. Retry the batch.",
+)
 _NO_RESULT: Final = PartitionProduceResponse()
 """The placeholder for a partition whose result is not known yet."""
 
@@ -117,7 +122,10 @@ def handle(request: ProduceRequest, context: RequestContext) -> Coroutine[None, 
         if refusal is not None:
             produce.refuse(refusal)
             return None
-    if sum([len(data.partition_data) for data in request.topic_data]) > BATCHES_PER_PART_MAX:
+    batch_count = 0
+    for data in request.topic_data:
+        batch_count += len(data.partition_data)
+    if batch_count > BATCHES_PER_PART_MAX:
         return _handle_in_parts(request, context)
     writes, closed = produce.check()
     if closed or produce.unchecked:
@@ -162,7 +170,9 @@ async def _handle_slowly(produce: "_PendingProduce", closed: list[TopicPartition
     verdicts: dict[int, RecordsVerdict] = {}
     while True:
         for result_index, batch, header, rules in produce.unchecked:
-            verdicts[result_index] = await broker.long_work.run(validate_in_steps(batch, header, rules, budget))
+            steps = validate_in_steps(batch, header, rules, budget)
+            frame_bytes = memoryview(memoryview(batch).obj).nbytes  # the batch keeps its whole frame in memory
+            verdicts[result_index] = await broker.long_work.run_if_room(steps, held_bytes=frame_bytes) or _OVERLOADED
         produce = _PendingProduce(
             produce.request, produce.context, broker.clock.now_ms(), budget, verdicts, produce.then
         )
@@ -267,13 +277,15 @@ class _PendingProduce(Struct, eq=False):
         try:
             self._check_request(part, topic.name, topic.config)
         except KafkaError as error:
-            if error.error_code in (ErrorCode.NOT_ENOUGH_REPLICAS, ErrorCode.KAFKA_STORAGE_ERROR):
+            if error.error_code is ErrorCode.NOT_ENOUGH_REPLICAS:
                 _log_rejection(partition.topic_partition, error.error_code, str(error))
             return _refusal(part.index, error.error_code, str(error), partition=partition)
         verdict = self._validate(part.records or b"", topic.config, result_index)
         if verdict is None:
             return _NO_RESULT
-        if isinstance(verdict, InvalidRecords):
+        if not isinstance(verdict, ValidRecords):
+            if verdict is _OVERLOADED:
+                _log_rejection(partition.topic_partition, verdict.error_code, verdict.message)
             return _refusal(
                 part.index, verdict.error_code, verdict.message, partition=partition, faults=verdict.record_errors
             )
@@ -290,7 +302,7 @@ class _PendingProduce(Struct, eq=False):
             return self.verdicts[result_index]
         is_zstd_known = self.context.api_version >= ZSTD_SINCE
         header = validate_header(batch, batch_bytes_max=config.max_message_bytes, is_zstd_known=is_zstd_known)
-        if isinstance(header, InvalidRecords):
+        if not isinstance(header, BatchHeader):
             return header
         rules = _rules_of(config, self.now_ms)
         verdict = validate_quickly(batch, header, rules, self.budget)

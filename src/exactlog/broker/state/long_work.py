@@ -3,6 +3,7 @@
 import asyncio
 from typing import Final, TypeVar
 
+from exactlog.core.model.limits import LONG_WORK_BYTES_MAX
 from exactlog.core.model.steps import Steps
 
 T = TypeVar("T")
@@ -16,6 +17,17 @@ class LongWork:
 
     def __init__(self) -> None:
         self._places = asyncio.Semaphore(JOBS_MAX)
+        self._held_bytes = 0
+
+    async def run_if_room(self, steps: Steps[T], *, held_bytes: int) -> T | None:
+        """Like `run`, for a request that holds memory meanwhile. Return None if others hold too much already."""
+        if self._held_bytes and self._held_bytes + held_bytes > LONG_WORK_BYTES_MAX:
+            return None
+        self._held_bytes += held_bytes
+        try:
+            return await self.run(steps)
+        finally:
+            self._held_bytes -= held_bytes
 
     async def run(self, steps: Steps[T]) -> T:
         async with self._places:

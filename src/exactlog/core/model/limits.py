@@ -19,6 +19,7 @@ REQUEST_ENTRIES_MAX: Final = 25_000
 HEADER_TAGGED_FIELDS_MAX: Final = 1_000  # Kafka defines none
 RESOURCE_MENTIONS_MAX: Final = 4  # how often one response describes the same group, topic or id
 PARTIAL_FRAME_BYTES_MAX: Final = 512 * 1024 * 1024  # the buffers of all half-received frames; five of the largest
+LONG_WORK_BYTES_MAX: Final = 512 * 1024 * 1024  # the requests that wait for long work, such as decompression
 SHUTDOWN_LINGER_MS: Final = 500  # how long shutdown waits for a client to close after its last response
 RECEIVE_BUFFER_BYTES: Final = 256 * 1024  # one buffer shared by all connections
 CLOSE_LINGER_MS: Final = 5_000  # how long a closing connection waits for the client to read its last responses
