@@ -7,8 +7,10 @@ import pytest
 from confluent_kafka import Producer
 from msgspec.structs import replace
 
+from exactlog.cluster.serving import follower_front
 from exactlog.cluster.serving.follower_node import FollowerNode
 from exactlog.cluster.settings import check_cluster_config
+from exactlog.core.cluster.link_format import Forward
 from exactlog.core.model.error_code import ErrorCode
 from exactlog.core.model.errors import ConfigError
 from exactlog.core.protocol.messages.create_topics import CreatableTopic, CreateTopicsRequest
@@ -132,6 +134,18 @@ def test_leader_rejects_a_deleted_user_that_a_follower_still_knows(cluster, monk
         with pytest.raises(CLOSED):
             create_error(bob, "after")
         assert {topic.name for topic in admin.metadata().topics} == {"orders", "before"}
+
+
+def test_leader_serves_a_follower_that_sends_no_account_ids(cluster, monkeypatch):
+    monkeypatch.setattr(follower_front, "Forward", lambda *fields: Forward(*fields[:4]))
+    with client(cluster, cluster.leader, "admin") as admin:
+        admin.add_users("carol")
+        admin.add_acls(acl("carol", "CREATE", "TOPIC"), acl("*", "READ", "TOPIC"))
+    follower = a_follower(cluster)
+    with client(cluster, follower, "alice") as alice:
+        wait_until(lambda: fetch_error(alice) == ErrorCode.NONE)
+    with client(cluster, follower, "carol", PASSWORD) as carol:
+        assert create_error(carol, "forwarded") == ErrorCode.NONE
 
 
 @pytest.mark.quick

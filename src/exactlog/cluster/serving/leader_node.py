@@ -79,7 +79,7 @@ class LeaderNode(Node):
         if listener is None:
             return False
         account = self.services.access.state.account(client.principal.removeprefix("User:"))
-        return not listener.protocol.has_sasl or account == client.account
+        return not listener.protocol.has_sasl or (account is not None and client.account in (None, account))
 
     def on_sync_failed(self, reason: str) -> None:
         if not self._leader.is_closed:

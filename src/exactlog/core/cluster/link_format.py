@@ -72,8 +72,8 @@ class Forward(Struct, frozen=True, tag="forward"):
     host: str
     principal: str
     listener: str
-    account: str = ""
-    """The account id that the follower knows for the client's user."""
+    account: str | None = None
+    """The account id that the follower knows for the client's user. None from a release without account ids."""
 
 
 class KafkaFrame(Struct, frozen=True, tag="kafka-frame"):
