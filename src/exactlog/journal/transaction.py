@@ -12,8 +12,8 @@ import asyncio
 import logging
 import math
 import random
+from collections import defaultdict
 from collections.abc import Mapping, Sequence
-from contextlib import AsyncExitStack
 from typing import Final
 from uuid import uuid4
 
@@ -37,7 +37,6 @@ from exactlog.journal.log.brokers import EmbeddedBrokers
 from exactlog.journal.parts import Parts
 from exactlog.journal.read.view import StateAtOffset
 from exactlog.journal.settings import ReadBarrier
-from exactlog.node.direct_log import DirectLog
 
 _log = logging.getLogger(__name__)
 
@@ -124,7 +123,7 @@ class Transactor:
         is_unmarked = parts.settings.barrier is ReadBarrier.END_OFFSET
         self._direct = parts.brokers.direct if isinstance(parts.brokers, EmbeddedBrokers) and is_unmarked else None
         self._producers: dict[str, TransactionalProducer] = {}
-        self._locks: dict[str, asyncio.Lock] = {}
+        self._locks: defaultdict[str, asyncio.Lock] = defaultdict(asyncio.Lock)
         self._own_id = f"exactlog-journals-{uuid4()}"
         self._finishing: dict[str, asyncio.Task[None]] = {}
 
@@ -146,25 +145,32 @@ class Transactor:
         if not transaction.appends and not transaction.offsets:
             return
         name = check_text(transactional_id or self._own_id, what="a transactional id")
-        for topic in sorted({pending.key.topic for pending in transaction.appends}):
+        by_key = _by_key(transaction.appends)
+        for topic in sorted({key.topic for key in by_key}):
             await self._views.topics.prepare_write(topic)
-        async with AsyncExitStack() as locks:
-            await locks.enter_async_context(self._locks.setdefault(name, asyncio.Lock()))
-            for key in sorted({pending.key for pending in transaction.appends}):
-                await locks.enter_async_context(self._appender.states.lock(key))
-            if self._direct is not None and await self._commit_directly(self._direct, transaction, name):
+        held: list[asyncio.Lock] = []
+        try:
+            for lock in (self._locks[name], *map(self._appender.states.lock, sorted(by_key))):
+                await lock.acquire()
+                held.append(lock)
+            if not await self._commit_directly(transaction, by_key, name):
+                await self._commit_with_retries(transaction, name)
+        finally:
+            for lock in held:
+                lock.release()
+
+    async def _commit_with_retries(self, transaction: Transaction, name: str) -> None:
+        for attempt in range(self._settings.append_attempts_max):
+            try:
+                await self._attempt(transaction, name)
+            except _OvertakenError:
+                await asyncio.sleep(random.uniform(0, 0.01 * attempt))  # noqa: S311  jitter
+            except ProducerFencedError as error:
+                if await self._recover(name):  # a fenced transaction is never committed, so a retry is safe
+                    continue
+                raise Fenced(f"transactional id {name}: {error}", hint=error.hint) from error
+            else:
                 return
-            for attempt in range(self._settings.append_attempts_max):
-                try:
-                    await self._attempt(transaction, name)
-                except _OvertakenError:
-                    await asyncio.sleep(random.uniform(0, 0.01 * attempt))  # noqa: S311  jitter
-                except ProducerFencedError as error:
-                    if await self._recover(name):  # a fenced transaction is never committed, so a retry is safe
-                        continue
-                    raise Fenced(f"transactional id {name}: {error}", hint=error.hint) from error
-                else:
-                    return
         raise Retriable(
             "the transaction was not committed: other writers appended first in all "
             f"{self._settings.append_attempts_max} attempts",
@@ -173,14 +179,17 @@ class Transactor:
 
     # --- a direct append ----------------------------------------------------------------------------------------------
 
-    async def _commit_directly(self, direct: DirectLog, transaction: Transaction, name: str) -> bool:
+    async def _commit_directly(
+        self, transaction: Transaction, by_key: Mapping[JournalKey, Sequence[PendingAppend]], name: str
+    ) -> bool:
         """Validate a transaction and append it as one batch. Return False, with nothing written, if it is unsuitable.
 
         A journal's state is current if only direct appends follow it, because those update the cached states.
         """
-        if transaction.offsets or any(pending.draft.has_ids for pending in transaction.appends):
+        direct = self._direct
+        if direct is None or transaction.offsets or any(pending.draft.has_ids for pending in transaction.appends):
             return False
-        producer, by_key = await self._producer(name), _by_key(transaction.appends)
+        producer = await self._producer(name)
         states = {}
         for key in by_key:
             known = self._appender.states.get(key, seen_within_s=math.inf)

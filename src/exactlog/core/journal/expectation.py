@@ -66,6 +66,8 @@ def expectation_of(expect: Expectation | int) -> Expectation:
     Raises:
         JournalInputError: it is neither a valid `Expectation` nor an integer from 1 to 2^63-1.
     """
+    if expect is ANY:
+        return ANY
     if isinstance(expect, Expectation):
         if not all(map(isinstance, (expect.exists, expect.record_id), (bool | None, UUID | None))):
             raise JournalInputError(f"invalid {expect!r}: exists must be a bool and record_id a UUID")

@@ -44,7 +44,7 @@ _log = logging.getLogger(__name__)
 _SETTINGS: Final = JournalSettings(barrier=ReadBarrier.END_OFFSET, append_attempts_max=100)
 # The replicator competes with the saves for the interpreter, and larger polls cost less for each event. The recorders
 # also read the unreplicated tail, so the delay changes none of their results.
-_REPLICATOR_SETTINGS: Final = ReplicatorSettings(linger_ms=250)
+_REPLICATOR_SETTINGS: Final = ReplicatorSettings(linger_ms=500)
 _THREAD_NAME: Final = "exactlog-recorders"
 _RETRY_PAUSE_S: Final = 0.2
 _STOP_TIMEOUT_S: Final = 3.0

@@ -8,10 +8,15 @@
 | `$PURPOSE/ID` | an aggregate's records for another purpose, such as `$snapshots/ID` |
 """
 
-from collections.abc import Callable, Collection, Iterator
+from collections.abc import Callable, Collection, Iterable, Iterator
 from contextlib import closing, contextmanager
 from typing import Final
 
+from exactlog.core.journal.events import NO_HEADERS
+from exactlog.core.journal.keys import JournalKey
+from exactlog.core.journal.new_actions import NewEvent
+from exactlog.core.journal.validation import NAME_BYTES_MAX, check_row_sizes, check_text
+from exactlog.journal.appending import Draft
 from exactlog.journal.blocking import BlockingJournal, BlockingTransaction
 from exactlog.journal.event_record import EventRecord
 from exactlog.journal.eventsourcing.insert_queue import InsertQueue
@@ -41,6 +46,7 @@ class RecordedTopic:
         self._use = use
         with persistence_errors():
             share.log.use_topic(name, use)
+        self._row_bytes_max = share.log.journals.original.parts.row_bytes_max
 
     def check_open(self) -> None:
         """Raise `InterfaceError` if the log is closed, or was opened by the parent of this forked process."""
@@ -54,10 +60,24 @@ class RecordedTopic:
         """
         return self._log_reference.log.journals[self.name, key_id]
 
+    def key(self, key_id: str) -> JournalKey:
+        """Return the key of a journal to write. Raises `JournalInputError` for an invalid id."""
+        return JournalKey(self.name, check_text(key_id, what="a journal id", bytes_max=NAME_BYTES_MAX))
+
+    def draft(self, events: Iterable[NewEvent]) -> Draft:
+        """Return an unconditional append of valid events. Raises `JournalInputError` if the store cannot hold one.
+
+        `Journal.draft` does the same for arbitrary objects and options, and is slower.
+        """
+        draft = Draft(events=tuple(events), headers=NO_HEADERS)
+        if self._row_bytes_max is not None:
+            check_row_sizes((event.payload for event in draft.events), (), row_bytes_max=self._row_bytes_max)
+        return draft
+
     def new_insert_queue(self) -> InsertQueue:
         """Create the queue for one recorder's inserts."""
-        journals, notifications = self._log_reference.log.journals, self.journal(NOTIFICATIONS).original.key
-        return InsertQueue(journals.original, journals.loop, notifications, self._use.transactional_id)
+        journals = self._log_reference.log.journals
+        return InsertQueue(journals.original, journals.loop, self.key(NOTIFICATIONS), self._use.transactional_id)
 
     @contextmanager
     def transaction(self) -> Iterator[BlockingTransaction]:

@@ -26,6 +26,10 @@ from eventsourcing.persistence import (
     TrackingRecorder,
 )
 
+from exactlog.core.journal.keys import check_seq_nr
+from exactlog.core.journal.new_actions import NewEvent
+from exactlog.core.journal.payload import BinaryPayload
+from exactlog.core.journal.validation import NAME_BYTES_MAX, check_text
 from exactlog.core.model.errors import DecodeError, ExactlogError
 from exactlog.journal.appending import Draft
 from exactlog.journal.blocking import BlockingTransaction
@@ -109,7 +113,7 @@ class JournalAggregateRecorder(_JournalRecorder, AggregateRecorder):
             _check_stored_event(event)
         transaction = JournalTransaction()
         with persistence_errors():
-            self._record(BlockingTransaction(transaction), stored_events, **kwargs)
+            self._record(transaction, stored_events, **kwargs)
             size_bytes = sum(len(event.state) + len(event.topic) for event in stored_events)
             insert = Insert(transaction, self._notifications_of(stored_events), size_bytes)
             return self._inserts.commit(insert)
@@ -117,7 +121,7 @@ class JournalAggregateRecorder(_JournalRecorder, AggregateRecorder):
     def _notifications_of(self, stored_events: Sequence[StoredEvent]) -> list[Draft]:  # noqa: ARG002  for subclasses
         return []
 
-    def _record(self, transaction: BlockingTransaction, stored_events: Sequence[StoredEvent], **_: Any) -> None:  # noqa: ANN401
+    def _record(self, transaction: JournalTransaction, stored_events: Sequence[StoredEvent], **_: Any) -> None:  # noqa: ANN401
         """Queue the appends of an insert. Subclasses add their own."""
         by_id: defaultdict[str, list[StoredEvent]] = defaultdict(list)
         for event in stored_events:
@@ -127,12 +131,9 @@ class JournalAggregateRecorder(_JournalRecorder, AggregateRecorder):
             versions = [event.originator_version for event in events]
             if len(set(versions)) < len(versions):
                 raise IntegrityError(f"cannot record events of {key_id} with duplicate versions: {versions}")
-            journal = self.recorded.journal(key_id)
+            key = self.recorded.key(key_id)
             for chunk in _chunks(events):
-                envelopes = [
-                    Envelope(event.state, frozenset({event.topic}), event.originator_version + 1) for event in chunk
-                ]
-                transaction.append(journal, envelopes)
+                transaction.add(key, self.recorded.draft(map(_aggregate_event, chunk)))
 
     def _key_id(self, originator_id: UUID | str) -> str:
         key_id = str(originator_id)
@@ -199,8 +200,7 @@ class JournalApplicationRecorder(JournalAggregateRecorder, ApplicationRecorder):
         return JournalSubscription(self, self.recorded, gt=gt, topics=topics)
 
     def _notifications_of(self, stored_events: Sequence[StoredEvent]) -> list[Draft]:
-        journal = self.recorded.journal(NOTIFICATIONS).original
-        return [journal.draft(list(map(_notification_envelope, chunk))) for chunk in _chunks(stored_events)]
+        return [self.recorded.draft(map(_notification_event, chunk)) for chunk in _chunks(stored_events)]
 
 
 class JournalTrackingRecorder(_JournalRecorder, TrackingRecorder):
@@ -267,11 +267,11 @@ class JournalProcessRecorder(JournalTrackingRecorder, JournalApplicationRecorder
             self._prune_tracking(tracking)
         return ids
 
-    def _record(self, transaction: BlockingTransaction, stored_events: Sequence[StoredEvent], **kwargs: Any) -> None:  # noqa: ANN401
+    def _record(self, transaction: JournalTransaction, stored_events: Sequence[StoredEvent], **kwargs: Any) -> None:  # noqa: ANN401
         super()._record(transaction, stored_events, **kwargs)
         tracking: Tracking | None = kwargs.get("tracking")
         if tracking is not None:
-            self._track(transaction, tracking)
+            self._track(BlockingTransaction(transaction), tracking)
 
 
 def _check_stored_event(event: StoredEvent) -> None:
@@ -308,9 +308,15 @@ def _stored_event(originator_id: UUID | str, record: EventRecord) -> StoredEvent
     )
 
 
-def _notification_envelope(event: StoredEvent) -> Envelope:
+def _aggregate_event(event: StoredEvent) -> NewEvent:
+    tag = check_text(event.topic, what="a tag", bytes_max=NAME_BYTES_MAX)
+    return NewEvent(BinaryPayload(bytes(event.state)), frozenset({tag}), check_seq_nr(event.originator_version + 1))
+
+
+def _notification_event(event: StoredEvent) -> NewEvent:
+    """Build the copy of an event that `_aggregate_event` has accepted."""
     payload = encode_notification(event.originator_id, event.originator_version, event.state)
-    return Envelope(payload, frozenset({event.topic}))
+    return NewEvent(BinaryPayload(payload), frozenset({event.topic}))
 
 
 def _notification(record: EventRecord) -> Notification:

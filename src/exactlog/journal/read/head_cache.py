@@ -33,7 +33,7 @@ _log = logging.getLogger(__name__)
 _OWN_RECORDS_MAX: Final = 1_000
 """Limit for own actions that wait for the records before them. Further ones are fetched like any others."""
 _OWN_RECORDS_AT_A_TIME: Final = 64
-"""While no reader needs them, own actions enter the cache in groups, which takes a third of the time for each."""
+"""While no reader needs them, own actions enter the cache in groups, which halves the time for each."""
 
 
 class HeadCache:
