@@ -28,7 +28,7 @@ SETTINGS = JournalSettings(barrier=ReadBarrier.END_OFFSET, journals_remembered_m
 
 
 class Writers:
-    """Runs random operations, and records what their callers were told."""
+    """Runs random operations, and records their results."""
 
     def __init__(self, journals, disk, chance):
         self.journals, self.disk, self.chance = journals, disk, chance
