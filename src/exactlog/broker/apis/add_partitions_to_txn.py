@@ -35,6 +35,7 @@ from exactlog.core.protocol.messages.add_partitions_to_txn import (
     AddPartitionsToTxnRequest,
     AddPartitionsToTxnResponse,
     AddPartitionsToTxnResult,
+    AddPartitionsToTxnTopic,
     AddPartitionsToTxnTopicResult,
     AddPartitionsToTxnTransaction,
 )
@@ -57,23 +58,39 @@ def handle(request: AddPartitionsToTxnRequest, context: RequestContext) -> AddPa
     is_from_client = context.api_version < SEVERAL_SINCE
     if not is_from_client and not context.allows(Operation.CLUSTER_ACTION, ResourceType.CLUSTER, CLUSTER_NAME):
         return AddPartitionsToTxnResponse(error_code=ErrorCode.CLUSTER_AUTHORIZATION_FAILED)
-    transactions = (_transaction_of_client(request),) if is_from_client else request.transactions
-    precheck_errors = [_precheck(transaction, context) for transaction in transactions]
-    if is_from_client and not precheck_errors[0] and _submit_if_ready(transactions[0], context):
+    if is_from_client and _submit_if_ready(request, context):
         return None
-    return _handle_slowly(transactions, precheck_errors, context)
+    transactions = (_transaction_of_client(request),) if is_from_client else request.transactions
+    return _handle_slowly(transactions, [_precheck(transaction, context) for transaction in transactions], context)
 
 
-def _submit_if_ready(transaction: AddPartitionsToTxnTransaction, context: RequestContext) -> bool:
-    """Submit a client's checked transaction if its shard is loaded and its partitions are open. Return whether so."""
-    (adding,) = _shard_requests(transaction, context)
-    runner = context.broker.transactions.find(adding.transactional_id)
-    if runner is None or closed_partitions(context.broker.topics, adding.partitions):
+def _submit_if_ready(request: AddPartitionsToTxnRequest, context: RequestContext) -> bool:
+    """Submit a client's request and return True if it is allowed, its shard is loaded and its partitions are open."""
+    transactional_id, topics = request.v3_and_below_transactional_id, request.v3_and_below_topics
+    runner = context.broker.transactions.find(transactional_id)
+    if runner is None or not transactional_id or not context.allows(_WRITE, _TRANSACTIONAL_ID, transactional_id):
         return False
+    registry, partitions = context.broker.topics, []
+    for topic in topics:
+        name = topic.name
+        if registry.by_name(name) is None or is_internal(name) or not context.allows(_WRITE, _TOPIC, name):
+            return False
+        for index in topic.partitions:
+            log = registry.open_partition(name, index)
+            if log is None or log.failure is not None:
+                return False
+            partitions.append(log.topic_partition)
+    adding = AddPartitionsRequest(
+        transactional_id=transactional_id,
+        producer_id=ProducerId(request.v3_and_below_producer_id),
+        producer_epoch=ProducerEpoch(request.v3_and_below_producer_epoch),
+        partitions=tuple(partitions),
+        transaction_version=1,
+    )
 
     def respond(outcome: Struct | ErrorCode) -> AddPartitionsToTxnResponse:
-        errors: _Errors = dict.fromkeys(adding.partitions, _error_of(adding, outcome, context))
-        return AddPartitionsToTxnResponse(results_by_topic_v3_and_below=_topic_results(transaction, errors))
+        errors: _Errors = dict.fromkeys(partitions, _error_of(adding, outcome, context))
+        return AddPartitionsToTxnResponse(results_by_topic_v3_and_below=_topic_results(topics, errors))
 
     waiter = RequestWaiter(context, respond, respond)
     runner.decide(lambda shard, now_ms: shard.add_partitions(adding, waiter, now_ms=now_ms), request_waiter=waiter)
@@ -97,7 +114,9 @@ async def _handle_slowly(
         results = [
             AddPartitionsToTxnResult(
                 transactional_id=transaction.transactional_id,
-                topic_results=_topic_results(transaction, rejected or _errors_by_partition(transaction, answers)),
+                topic_results=_topic_results(
+                    transaction.topics, rejected or _errors_by_partition(transaction, answers)
+                ),
             )
             for transaction, rejected in zip(transactions, precheck_errors, strict=True)
         ]
@@ -210,10 +229,10 @@ def _error_of(request: AddPartitionsRequest, outcome: Struct | ErrorCode, contex
 
 
 def _topic_results(
-    transaction: AddPartitionsToTxnTransaction, errors: _Errors
+    topics: Sequence[AddPartitionsToTxnTopic], errors: _Errors
 ) -> tuple[AddPartitionsToTxnTopicResult, ...]:
     results = []
-    for topic in transaction.topics:
+    for topic in topics:
         of_topic = [
             AddPartitionsToTxnPartitionResult(partition_index=index, partition_error_code=errors[topic.name, index])
             for index in topic.partitions
