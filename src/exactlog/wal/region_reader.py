@@ -61,7 +61,7 @@ class RegionReader(Generic[Payload]):
         if start is None:
             return
         end, last = meta.current_high_watermark, min(sequences.last, meta.last_sequence)
-        live = EntryScan(self._meta, {table: last}, offset=start, first=sequences.first)
+        live = EntryScan(self._meta, {int(table): int(last)}, offset=int(start), first=int(sequences.first))
         async with aclosing(self._live_entries(live, end)) as parts:
             async for entries in parts:
                 for entry in entries:
@@ -110,7 +110,8 @@ class RegionReader(Generic[Payload]):
 
     def _new_scan(self, tables: Collection[int] | None, on_progress: OnProgress | None) -> _Scan:
         meta, known = self._meta, self._meta.tables
-        due = {table: known[table].last_sequence for table in (known if tables is None else tables) if table in known}
+        wanted = known if tables is None else tables
+        due = {int(table): known[table].last_sequence for table in wanted if table in known}
         return _Scan(EntryScan(meta, due, offset=meta.safe_delete_offset), meta.high_watermark, on_progress)
 
     async def _scanned(self, scan: _Scan) -> AsyncGenerator[Iterator[WalEntry[Payload]], None]:

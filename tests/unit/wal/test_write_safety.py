@@ -8,7 +8,7 @@ from exactlog.client import ClientSettings, connect
 from exactlog.client.wire import transactional_producer
 from exactlog.core.model.errors import NotFoundError
 from exactlog.testing import Broker, ErrorCode
-from exactlog.wal import RegionFenced, Wal, WriteOutcomeUnknownError
+from exactlog.wal import Included, RegionFenced, Wal, WriteOutcomeUnknownError
 from exactlog.wal.client_backend import ClientBackend
 from tests.support.patience import impatient
 
@@ -136,3 +136,16 @@ async def test_invalid_write_is_rejected_without_affecting_concurrent_writes(tab
 
         assert (good, [isinstance(result, error) for result in bad]) == (1, [True, True])
         assert [entry.payload async for entry in region.scan()] == [b"good"]
+
+
+async def test_numpy_integers_are_accepted_as_ids_and_sequences(client):
+    number = pytest.importorskip("numpy").int64
+    async with Wal.open(ClientBackend(client)) as wal:
+        region = await wal.open_region(number(1), create=True)
+        await region.write(number(3), [b"a", b"b", b"c"])
+        await region.mark_deleted(number(3), number(1))
+
+        scanned = [entry.payload async for entry in region.scan(tables=[number(3)])]
+        read = [entry.payload async for entry in region.read(number(3), Included(number(3)), Included(number(3)))]
+
+    assert (scanned, read) == ([b"b", b"c"], [b"c"])
