@@ -5,31 +5,45 @@ from __future__ import annotations
 from collections.abc import Callable, Iterator, Sequence
 from typing import TYPE_CHECKING, Final, TypeVar, final
 
+from exactlog.core.record.record_scan import IS_COMPILED
 from exactlog.core.wal.log_entry_format import KEY, KEY_VERSION, LOG_NAMESPACE, VALUE_VERSION
 from exactlog.core.wal.log_records import KeyedRecord, missing_entry_error, read_log_record
 
 if TYPE_CHECKING:
+    from mypy_extensions import i64
+
     from exactlog.core.wal.region_meta import RegionMeta
 
 T = TypeVar("T")
 
 _KEY_BYTES: Final[int] = KEY.size
-_unpack_key: Final[Callable[[bytes], tuple[int, int, int, int, int]]] = KEY.unpack
 
 
 def split_log_record(region: int, offset: int, key: bytes | None, value: bytes | None) -> tuple[int, int, bytes]:
     """Return the table, sequence and payload of a record. This is a faster `read_log_record`, with its errors."""
     if key is not None and value is not None and len(key) == _KEY_BYTES and len(value) and value[0] == VALUE_VERSION:
-        namespace, found_region, table, sequence, version = _unpack_key(key)
-        if namespace == LOG_NAMESPACE and found_region == region and sequence and version == KEY_VERSION:
-            return table, sequence, value[1:]
+        sequence = _uint64(key, 17)
+        if key[0] == LOG_NAMESPACE and _uint64(key, 1) == region and sequence and key[25] == KEY_VERSION:
+            return _uint64(key, 9), sequence, value[1:]
     entry = read_log_record(region, offset=offset, key=key, value=value)
     return entry.table, entry.sequence, entry.payload
+
+
+def _uint64(key: bytes, start: i64) -> int:
+    """Read a big-endian number. Compiled, the loop is much faster than a call that allocates its result."""
+    if not IS_COMPILED or key[start] > 0x7F:  # such a number would overflow an `i64`
+        return int.from_bytes(key[start : start + 8])
+    number: i64 = 0
+    for position in range(start, start + 8):
+        number = number << 8 | key[position]
+    return int(number)
 
 
 @final
 class EntryScan:
     """One read of a data topic. It drops marked entries and duplicates, and detects missing entries.
+
+    The compiled form accepts only `int` for a number, so callers must convert others, such as NumPy's.
 
     Args:
         meta: the region's metadata. A mark takes effect even if it is set during the read.
