@@ -185,6 +185,30 @@ def test_following_export_waits_for_a_value_to_infer_from(spark, broker, tmp_pat
     assert exported(arguments["target"], "_corrupt_record") == [b"text", None, None, None]
 
 
+def test_waiting_export_infers_from_the_values_that_it_waited_past(spark, broker, tmp_path, monkeypatch):
+    produce(broker, {"id": []})
+    target, later, lines, scan = tmp_path / "lake", [{"id": 1}], [], inference.scan_fields
+
+    def scan_and_produce(*arguments):
+        if later:
+            produce(broker, later.pop())
+        return scan(*arguments)
+
+    monkeypatch.setattr(inference, "scan_fields", scan_and_produce)
+    report = export_delta(
+        spark,
+        bootstrap=broker.bootstrap_servers,
+        target=target,
+        schema="infer",
+        follow=True,
+        interval_s=0,
+        progress=lines.append,
+        is_stopping=lambda: any(line.startswith("wave") for line in lines),
+    )
+
+    assert (report.corrupt, exported(target)) == (0, [{"id": "[]"}, {"id": "1"}])
+
+
 def test_export_reports_records_deleted_under_its_tasks_once(spark, broker, tmp_path, monkeypatch):
     produce(broker, b"a", b"b", b"c")
     arguments = {"bootstrap": broker.bootstrap_servers, "target": tmp_path}

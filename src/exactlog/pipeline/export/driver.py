@@ -47,6 +47,7 @@ if TYPE_CHECKING:
     from pyspark.sql.types import StructType
 
     from exactlog.pipeline.read.broker_source import BrokerSource
+    from exactlog.pipeline.typed.infer import Shape
 
 _log = logging.getLogger("exactlog.pipeline")
 
@@ -327,6 +328,7 @@ class _Export:
         self._exported: dict[tuple[str, int], int | None] = {}  # The offset of each partition, as this run last saw it.
         self._first_offsets: dict[tuple[str, int], int] = {}
         self._scanned: dict[tuple[str, int], int] = {}  # The values before these offsets have no field to infer.
+        self._scanned_fields: dict[str, Shape] = {}  # What those values hold, such as an empty array.
         self._parts: dict[TopicPartition, LogPart] = {}  # All that this run has planned.
         self._lost: dict[tuple[str, int, int], LostRange] = {}
         self._rows: Counter[TopicPartition] = Counter()
@@ -416,16 +418,20 @@ class _Export:
         """Read all values of the slices, so that no field is dropped, and add the new fields to the target."""
         from exactlog.pipeline.export.evolution import with_new_fields  # noqa: PLC0415  only inference needs these
         from exactlog.pipeline.read.inference import scan_fields  # noqa: PLC0415
-        from exactlog.pipeline.typed.infer import fields_ddl  # noqa: PLC0415
+        from exactlog.pipeline.typed.infer import fields_ddl, merge  # noqa: PLC0415
 
         known = self._columns.value_type
-        ddl = fields_ddl(scan_fields(self._spark, self._settings.options, self._tasks(slices)), unknown=None)
+        fields, self._scanned_fields = self._scanned_fields, {}
+        merge(fields, scan_fields(self._spark, self._settings.options, self._tasks(slices)))
+        ddl = fields_ddl(fields, unknown=None)
         if ddl:
             found = parse_value_type(self._spark, ddl)
             wider = found if known is None else with_new_fields(known, found)
             if wider != known:
                 self._open(wider)
                 self._progress(f"the values now have the type {wider.simpleString()}")
+        elif known is None:
+            self._scanned_fields = fields
 
     def _not_scanned(self, part: LogPart, slices: Sequence[Slice]) -> list[Slice]:
         start = self._scanned.get((part.topic_id, part.partition), 0)
