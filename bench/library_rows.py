@@ -20,7 +20,7 @@ from bench.rows import Durations, Row, Sides
 from bench.workloads import MeasurementError
 
 AGGREGATES: Final = 50
-REPLAYED: Final = 100_000
+REPLAYED: Final = 500_000
 ENTRY: Final = bytes(100)
 
 
