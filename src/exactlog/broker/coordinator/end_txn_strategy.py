@@ -1,6 +1,6 @@
 """The three protocols for ending a transaction. The coordinator chooses one at startup.
 
-All three keep two rules. A marker must never survive a crash without the outcome (the Prepare record) that it carries.
+All three keep two rules. A marker must never survive a crash without the record of the outcome that it carries.
 An outcome must never survive without the data that it commits. The more a round guarantees, the fewer rounds it takes:
 
     strategy         used with                     data          Prepare   markers    Complete
