@@ -214,7 +214,8 @@ def forget_open(patch, hit):
     on_recovery(patch, change)
 
 
-@mutant("a restart forgets producers", "duplicate", "sequence-broken", "fenced-write", crashes=4)
+# The fault shows only if a crash falls between a commit and its response, which few crashes do.
+@mutant("a restart forgets producers", "duplicate", "sequence-broken", "fenced-write", crashes=16)
 def forget_producers(patch, hit):
     def change(recovered):
         hit()
