@@ -155,8 +155,8 @@ docs: $(VENV)/.dev ## regenerate the generated parts of the manual
 .PHONY: lock
 lock: $(VENV)/.run ## pin the newest allowed versions in requirements/
 	@$(PIP) install uv
-	@$(BIN)/uv pip compile $(UV_FLAGS) --extra kafka --extra http pyproject.toml requirements/build.in -o requirements/run.txt
-	@$(BIN)/uv pip compile $(UV_FLAGS) --extra kafka --extra http --extra spark --extra lakehouse -c requirements/run.txt \
+	@$(BIN)/uv pip compile $(UV_FLAGS) --extra kafka --extra http --extra backup pyproject.toml requirements/build.in -o requirements/run.txt
+	@$(BIN)/uv pip compile $(UV_FLAGS) --extra kafka --extra http --extra backup --extra spark --extra lakehouse -c requirements/run.txt \
 		-c requirements/spark.in pyproject.toml requirements/build.in -o requirements/spark.txt
 	@$(BIN)/uv pip compile $(UV_FLAGS) --all-extras --group dev -c requirements/spark.txt \
 		pyproject.toml requirements/build.in -o requirements/dev.txt
