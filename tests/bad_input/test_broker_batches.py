@@ -97,15 +97,15 @@ def test_invalid_batch_is_rejected_and_other_partitions_are_written(raw, records
         version,
     )
 
-    answers = response.responses[0].partition_responses
-    assert [(ErrorCode(answer.error_code), answer.base_offset) for answer in answers] == [
+    responses = response.responses[0].partition_responses
+    assert [(ErrorCode(reply.error_code), reply.base_offset) for reply in responses] == [
         (ErrorCode.NONE, 0),
         (error, -1),
         (ErrorCode.NONE, 0),
     ]
     assert [raw.fetch(topic, 0, partition=index).high_watermark for index in range(3)] == [1, 0, 1]
     if version == BY_NAME:
-        assert answers[1].error_message
+        assert responses[1].error_message
 
 
 def unreadable(codec):

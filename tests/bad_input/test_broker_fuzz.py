@@ -75,15 +75,15 @@ def damages(draw):
     return damage
 
 
-def answers_until_the_end(client):
+def responses_until_the_end(client):
     """Half-close the connection, and return the frames that arrive before the broker closes it."""
     client.finish_sending()
-    answers = []
+    responses = []
     while True:
         try:
-            answers.append(client.receive_frame())
+            responses.append(client.receive_frame())
         except ConnectionClosed:
-            return answers
+            return responses
 
 
 @pytest.mark.sample(6)
@@ -99,11 +99,11 @@ def test_corrupted_request_gets_at_most_one_response(broker, api, data, damage, 
 
     with nobody_else_hurt(broker), RawClient(broker.port) as client:
         client.send_bytes(frame(damaged or b"\x00"))
-        answers = answers_until_the_end(client)
+        responses = responses_until_the_end(client)
 
-    assert len(answers) <= 1
-    if answers and not is_in_its_header:
-        assert struct.unpack_from(">i", answers[0]) == (CORRELATION_ID,)
+    assert len(responses) <= 1
+    if responses and not is_in_its_header:
+        assert struct.unpack_from(">i", responses[0]) == (CORRELATION_ID,)
 
 
 @given(pieces=st.lists(st.tuples(st.sampled_from(list(API_TABLE)), damages() | st.none()), min_size=1, max_size=8))
@@ -116,7 +116,7 @@ def test_pipelined_corrupted_and_valid_requests_get_responses_in_order(broker, p
 
     with nobody_else_hurt(broker), RawClient(broker.port) as client:
         client.send_bytes(stream)
-        ids = [struct.unpack_from(">i", answer)[0] for answer in answers_until_the_end(client)]
+        ids = [struct.unpack_from(">i", response)[0] for response in responses_until_the_end(client)]
 
     assert ids == sorted(set(ids))
 

@@ -31,15 +31,15 @@ def a_checkpoint() -> bytes:
     return encode_checkpoint(snapshot.to_checkpoint(segment_details=details_of(snapshot)))
 
 
-def refuse_commit(document: bytes) -> str:
-    return _refuse(decode_commit, document, COMMIT_PATH)
+def reject_commit(document: bytes) -> str:
+    return _reject(decode_commit, document, COMMIT_PATH)
 
 
-def refuse_checkpoint(document: bytes) -> str:
-    return _refuse(decode_checkpoint, document, CHECKPOINT_PATH)
+def reject_checkpoint(document: bytes) -> str:
+    return _reject(decode_checkpoint, document, CHECKPOINT_PATH)
 
 
-def _refuse(decode: Callable[..., Any], document: bytes, path: str) -> str:
+def _reject(decode: Callable[..., Any], document: bytes, path: str) -> str:
     with pytest.raises(DamageError) as damage:
         decode(document, path_hint=path)
     assert str(damage.value).startswith(f"{path}: ")
@@ -48,7 +48,7 @@ def _refuse(decode: Callable[..., Any], document: bytes, path: str) -> str:
 
 both = pytest.mark.parametrize(
     ("refuse", "document"),
-    [(refuse_commit, a_commit()), (refuse_checkpoint, a_checkpoint())],
+    [(reject_commit, a_commit()), (reject_checkpoint, a_checkpoint())],
     ids=["commit", "checkpoint"],
 )
 
@@ -73,88 +73,88 @@ both = pytest.mark.parametrize(
         (b'{"crc":"00000000"}\n', "missing required field"),
     ],
 )
-def test_malformed_file_is_rejected_with_the_cause(refuse, document, content, reason):
-    assert reason in refuse(content)
+def test_malformed_file_is_rejected_with_the_cause(reject, document, content, reason):
+    assert reason in reject(content)
 
 
 @both
-def test_file_truncated_at_any_byte_is_rejected(refuse, document):
+def test_file_truncated_at_any_byte_is_rejected(reject, document):
     for size in range(len(document)):
-        assert refuse(document[:size])
+        assert reject(document[:size])
 
 
 @both
-def test_any_flipped_bit_is_detected(refuse, document):
+def test_any_flipped_bit_is_detected(reject, document):
     for position in range(len(document)):
         for bit in range(8):
             damaged = bytearray(document)
             damaged[position] ^= 1 << bit
-            assert refuse(bytes(damaged))
+            assert reject(bytes(damaged))
 
 
 @both
-def test_file_without_a_final_newline_is_reported_as_truncated(refuse, document):
-    assert "truncated" in refuse(document[:-1])
+def test_file_without_a_final_newline_is_reported_as_truncated(reject, document):
+    assert "truncated" in reject(document[:-1])
 
 
 @both
-def test_trailing_bytes_are_rejected(refuse, document):
-    assert "valid JSON" in refuse(document + b"{}")
-    assert "valid JSON" in refuse(document + document)
-    assert "valid JSON" in refuse(document + b"\0")
+def test_trailing_bytes_are_rejected(reject, document):
+    assert "valid JSON" in reject(document + b"{}")
+    assert "valid JSON" in reject(document + document)
+    assert "valid JSON" in reject(document + b"\0")
 
 
 @both
-def test_byte_order_mark_is_rejected(refuse, document):
-    assert "valid JSON" in refuse(b"\xef\xbb\xbf" + document)
+def test_byte_order_mark_is_rejected(reject, document):
+    assert "valid JSON" in reject(b"\xef\xbb\xbf" + document)
 
 
 @both
-def test_invalid_utf8_is_rejected(refuse, document):
-    assert "valid JSON" in refuse(document.replace(b"payment-93", b"payment-\xff3"))
+def test_invalid_utf8_is_rejected(reject, document):
+    assert "valid JSON" in reject(document.replace(b"payment-93", b"payment-\xff3"))
 
 
 @both
 @pytest.mark.parametrize("crc", ["00000000", "", "0", 0, None, True, [], "ABCDEF00", "0x12345678"])
-def test_crc_mismatch_error_names_both_values(refuse, document, crc):
+def test_crc_mismatch_error_names_both_values(reject, document, crc):
     found = json.loads(document)
     right = found["crc"]
 
-    message = refuse(spell(found | {"crc": crc}))
+    message = reject(spell(found | {"crc": crc}))
     assert re.search(f"crc .*{re.escape(repr(crc))}.*'{right}'", message)
 
 
 @both
-def test_upper_case_crc_is_rejected(refuse, document):
+def test_upper_case_crc_is_rejected(reject, document):
     found = json.loads(document)
     number = 0
     while found["crc"].upper() == found["crc"]:  # until the CRC contains a letter
         number += 1
         found = json.loads(seal(found, unknown={"note": number}))
 
-    assert found["crc"] in refuse(spell(found | {"crc": found["crc"].upper()}))
+    assert found["crc"] in reject(spell(found | {"crc": found["crc"].upper()}))
 
 
 @both
-def test_duplicate_key_is_rejected(refuse, document):
-    assert "duplicated" in refuse(document.replace(b'{"version":1,', b'{"version":0,"version":1,', 1))
-    assert "duplicated" in refuse(document.replace(b'{"version":1,', b'{"version":1,"version":1,', 1))
+def test_duplicate_key_is_rejected(reject, document):
+    assert "duplicated" in reject(document.replace(b'{"version":1,', b'{"version":0,"version":1,', 1))
+    assert "duplicated" in reject(document.replace(b'{"version":1,', b'{"version":1,"version":1,', 1))
 
 
 @both
-def test_non_canonical_value_is_rejected(refuse, document):
-    assert "canonical" in refuse(document.replace(b'"payment-93"', b'"\\u0070ayment-93"', 1))
-    assert "canonical" in refuse(document.replace(b'"offset_start":0', b'"offset_start":-0', 1))
+def test_non_canonical_value_is_rejected(reject, document):
+    assert "canonical" in reject(document.replace(b'"payment-93"', b'"\\u0070ayment-93"', 1))
+    assert "canonical" in reject(document.replace(b'"offset_start":0', b'"offset_start":-0', 1))
 
 
 @both
-def test_every_key_is_required(refuse, document):
+def test_every_key_is_required(reject, document):
     found = json.loads(document)
-    optional = {"metadata"} if refuse is refuse_commit else set()
+    optional = {"metadata"} if reject is reject_commit else set()
 
     for key in found.keys() - {"crc"} - optional:
         rest = {name: value for name, value in found.items() if name != key}
-        assert f"missing required field `{key}`" in refuse(seal(rest))
+        assert f"missing required field `{key}`" in reject(seal(rest))
 
 
 def wrong_values(value: object) -> list[object]:
@@ -172,13 +172,13 @@ def wrong_values(value: object) -> list[object]:
 
 
 @both
-def test_wrong_type_or_range_is_rejected_with_its_json_path(refuse, document):
+def test_wrong_type_or_range_is_rejected_with_its_json_path(reject, document):
     found = json.loads(document)
     for key, value in found.items():
         if key == "crc":
             continue
         for wrong in wrong_values(value):
-            message = refuse(seal(found | {key: wrong}))
+            message = reject(seal(found | {key: wrong}))
             assert f"$.{key}" in message, (key, wrong, message)
 
 
@@ -188,7 +188,7 @@ def test_every_operation_field_is_validated(key):
     operation = found["operations"][0]
 
     for wrong in wrong_values(operation[key]):
-        message = refuse_commit(seal(found | {"operations": [operation | {key: wrong}]}))
+        message = reject_commit(seal(found | {"operations": [operation | {key: wrong}]}))
         assert f"$.operations[0].{key}" in message or f"`{key}`" in message, (wrong, message)
 
 
@@ -217,7 +217,7 @@ def test_invalid_field_value_is_rejected(path, value):
         place = place[step]
     place[path[-1]] = value
 
-    assert f"- at `$.{path[0]}" in refuse_commit(seal(found))
+    assert f"- at `$.{path[0]}" in reject_commit(seal(found))
 
 
 @pytest.mark.parametrize(
@@ -226,8 +226,8 @@ def test_invalid_field_value_is_rejected(path, value):
 def test_invalid_timestamp_is_rejected(timestamp):
     found = json.loads(a_commit())
 
-    assert "is not a timestamp" in refuse_commit(seal(found | {"timestamp": timestamp}))
-    assert "is not a timestamp" in refuse_commit(seal(found | {"metadata": found["metadata"] | {"created": timestamp}}))
+    assert "is not a timestamp" in reject_commit(seal(found | {"timestamp": timestamp}))
+    assert "is not a timestamp" in reject_commit(seal(found | {"metadata": found["metadata"] | {"created": timestamp}}))
 
 
 def test_commit_whose_version_differs_from_its_file_name_is_rejected():
@@ -236,8 +236,8 @@ def test_commit_whose_version_differs_from_its_file_name_is_rejected():
 
 
 def test_commit_and_checkpoint_cannot_be_decoded_as_each_other():
-    assert "missing required field" in refuse_commit(a_checkpoint())
-    assert "missing required field" in refuse_checkpoint(a_commit())
+    assert "missing required field" in reject_commit(a_checkpoint())
+    assert "missing required field" in reject_checkpoint(a_commit())
 
 
 def test_commit_without_operations_or_changes_fails_replay():

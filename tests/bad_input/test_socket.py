@@ -123,8 +123,8 @@ def test_thousand_concurrent_connections_all_get_responses(run):
     async def story():
         async with serving() as served:
             peers = await asyncio.gather(*(served.connect() for _ in range(1_000)))
-            answers = await asyncio.gather(*(peer.ask(b"%d" % index) for index, peer in enumerate(peers)))
-            assert answers == [b"%d" % index for index in range(1_000)]
+            responses = await asyncio.gather(*(peer.ask(b"%d" % index) for index, peer in enumerate(peers)))
+            assert responses == [b"%d" % index for index in range(1_000)]
             assert served.server.connection_count == 1_000
 
     run(story())
@@ -136,10 +136,10 @@ def test_connections_over_the_limit_are_closed_and_the_others_are_served(run):
             kept = [await served.connect() for _ in range(20)]
             for peer in kept:
                 await peer.ask(b"in")
-            refused = await asyncio.gather(*(served.connect() for _ in range(50)))
-            for peer in refused:
+            rejected = await asyncio.gather(*(served.connect() for _ in range(50)))
+            for peer in rejected:
                 peer.send(b"let me in")
-            assert await asyncio.gather(*(peer.until_closed() for peer in refused)) == [b""] * 50
+            assert await asyncio.gather(*(peer.until_closed() for peer in rejected)) == [b""] * 50
             assert await asyncio.gather(*(peer.ask(b"still here") for peer in kept)) == [b"still here"] * 20
 
     run(story())

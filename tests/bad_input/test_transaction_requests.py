@@ -301,22 +301,22 @@ APIS = {
 NULLABLE = {"InitProducerId", "Produce"}
 
 
-def codes_of(answer):
+def codes_of(response):
     """Return every error code in a response."""
-    match type(answer).__name__:
+    match type(response).__name__:
         case "ProduceResponse":
-            return {part.error_code for topic in answer.responses for part in topic.partition_responses}
+            return {part.error_code for topic in response.responses for part in topic.partition_responses}
         case "TxnOffsetCommitResponse":
-            return {part.error_code for topic in answer.topics for part in topic.partitions}
+            return {part.error_code for topic in response.topics for part in topic.partitions}
         case "AddPartitionsToTxnResponse":
             results = [
-                answer.results_by_topic_v3_and_below,
-                *[of.topic_results for of in answer.results_by_transaction],
+                response.results_by_topic_v3_and_below,
+                *[of.topic_results for of in response.results_by_transaction],
             ]
             parts = [part for topics in results for topic in topics for part in topic.results_by_partition]
             return {part.partition_error_code for part in parts}
         case _:
-            return {answer.error_code}
+            return {response.error_code}
 
 
 def cases_of(place):
@@ -363,9 +363,9 @@ def untimely(place):
     """Yield a label and a case for each request that the right producer may not send in the scene's state."""
     ends_refused, writes_refused = UNTIMELY[place.state, place.flow.version]
     for told, case in _named(of_end_txn, place):
-        refused = ends_refused.get((case.version == 5, case.request.committed))
-        if refused is not None:
-            yield told, case._replace(expected=refused)
+        rejected = ends_refused.get((case.version == 5, case.request.committed))
+        if rejected is not None:
+            yield told, case._replace(expected=rejected)
     for make, abortable_since in (of_produce, 11), (of_txn_offset_commit, 4):
         for told, case in _named(make, place):
             if writes_refused is CONCURRENT:

@@ -24,8 +24,8 @@ from exactlog.testing.history_format import (
     Unknown,
 )
 from tests.conformance.clients.adapters import CLIENTS
+from tests.conformance.clients.client_interface import Copying
 from tests.conformance.clients.copiers import Copier
-from tests.conformance.clients.face import Copying
 
 WRITTEN, ZOMBIES, PARTITIONS = "written", "zombies", 2
 PAUSE_S = 0.2

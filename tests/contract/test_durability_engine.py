@@ -274,11 +274,11 @@ def test_full_disk_at_any_step_leaves_only_complete_write_groups(make_engine, du
 def test_failed_rollback_acts_like_a_failed_sync(engine, filesystem, rounds):
     clean(engine, filesystem, rounds)
 
-    def refuse(operation):
+    def reject(operation):
         if operation.path.endswith(".log") and operation.name in {"write_at", "truncate"}:
             raise BROKEN
 
-    filesystem.before = refuse
+    filesystem.before = reject
     (outcome,) = engine.commit([rounds.write(rounds.group())])
 
     assert isinstance(outcome, SyncFailed)

@@ -261,7 +261,7 @@ def test_file_cannot_be_used_as_a_directory(filesystem, root):
     write(filesystem, f"{root}/a", b"x")
     write(filesystem, f"{root}/b", b"y")
 
-    for refused in (
+    for rejected in (
         lambda: filesystem.list_names(f"{root}/a"),
         lambda: filesystem.sync_directory(f"{root}/a"),
         lambda: filesystem.open_tree(f"{root}/a"),
@@ -275,7 +275,7 @@ def test_file_cannot_be_used_as_a_directory(filesystem, root):
         lambda: filesystem.make_directories(f"{root}/a/c/d"),
     ):
         with pytest.raises(NotADirectoryError):
-            refused()
+            rejected()
     assert not filesystem.exists(f"{root}/a/c")
     assert sorted(filesystem.list_names(root)) == ["a", "b"]
 
@@ -600,10 +600,10 @@ def test_counting_filesystem_runs_its_hook_before_the_operation():
     filesystem = CountingFilesystem(MemoryFilesystem())
     filesystem.make_directories("/d")
 
-    def refuse(operation):
+    def reject(operation):
         raise OSError(operation.name)
 
-    filesystem.before = refuse
+    filesystem.before = reject
     with pytest.raises(OSError, match="create"):
         filesystem.open("/d/a", create=True)
     filesystem.before = lambda operation: None

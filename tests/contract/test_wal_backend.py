@@ -102,9 +102,9 @@ async def test_deleted_records_cannot_be_read(backend, topic, writer):
 
     assert (await backend.bounds(topic)).start == offsets[3]
     assert await values(backend, topic, end=offsets[-1] + 1) == [b"\x03", b"\x04"]
-    with pytest.raises(OffsetOutOfRangeError) as refused:
+    with pytest.raises(OffsetOutOfRangeError) as rejected:
         await values(backend, topic, 0)
-    assert refused.value.oldest == offsets[3]
+    assert rejected.value.oldest == offsets[3]
 
 
 async def test_deletion_never_moves_the_log_start_back(backend, topic, writer):

@@ -293,13 +293,13 @@ async def test_fenced_owner_cannot_write_clean_or_mark(backend, namespace, wal, 
         await b.write(3, payloads(1))
         await b.mark_deleted(3, 5, durable=True)
 
-        with pytest.raises(RegionFenced, match=f"region {REGION} .*{namespace}") as refused:
+        with pytest.raises(RegionFenced, match=f"region {REGION} .*{namespace}") as rejected:
             await region.write(3, payloads(1))
         with pytest.raises(RegionFenced):
             await region.clean()
         with pytest.raises(RegionFenced):
             await region.mark_deleted(3, 10)
-        assert refused.value.region == REGION
+        assert rejected.value.region == REGION
 
         assert await b.write(3, payloads(1)) == 12
         assert await sequences(b.read(3)) == list(range(6, 13))

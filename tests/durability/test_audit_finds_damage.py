@@ -185,10 +185,10 @@ class Life:
             self.sent += 1
         self.disk.run_round()
 
-    def terms(self, count):
+    def conditions(self, count):
         self.disk.publish(self.partition)
         values = [b"%06d" % number for number in range(self.sent, self.sent + count)]
-        self.disk.commit_on_terms(self.partition, batch_of(*values), txn_id=f"id-{self.sent}")
+        self.disk.commit_conditionally(self.partition, batch_of(*values), txn_id=f"id-{self.sent}")
         self.sent += count
 
     def publish(self, _):

@@ -216,7 +216,7 @@ class Life:
             self.round_of_failed_sync: 0.5,
             self.settle: 2,
             self.end_file: 1,
-            self.on_terms: 2,
+            self.conditionally: 2,
             self.remove_records: 1,
             self.sweep: 2,
             self.make_anew: 0.7,
@@ -292,7 +292,7 @@ class Life:
             if part is not None:
                 self.disk.ended.append(part)
 
-    def on_terms(self):
+    def conditionally(self):
         key = self.chance.choice(KEYS)
         self.values += 1
         self.was_atomic = False  # only one partition is written

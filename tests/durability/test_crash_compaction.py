@@ -123,7 +123,7 @@ def test_power_cut_at_any_operation_leaves_the_old_or_the_new_log(log, expectati
         expectation.check(crashed_at(log, step).after_power_cut(chance))
 
 
-def refusal_of(filesystem):
+def rejection_of(filesystem):
     """Run a compaction and return its error, or None if it succeeded."""
     try:
         compact(filesystem)
@@ -137,10 +137,10 @@ def test_full_disk_leaves_the_old_or_the_new_log(log, expectation):
     for room in range(0, 5_000, 490):
         filesystem = FailingFilesystem(copy_of(log))
         filesystem.capacity_bytes = filesystem.used_bytes + room
-        refusal = refusal_of(filesystem)
-        if refusal is not None:
-            is_at_opening = isinstance(refusal, OSError) and refusal.errno == errno.ENOSPC
-            assert is_at_opening or (refusal.hint and refusal.retryable)
+        rejection = rejection_of(filesystem)
+        if rejection is not None:
+            is_at_opening = isinstance(rejection, OSError) and rejection.errno == errno.ENOSPC
+            assert is_at_opening or (rejection.hint and rejection.retryable)
             needed = room
         filesystem.capacity_bytes = None
         expectation.check(filesystem.after_kill())
@@ -153,7 +153,7 @@ def test_failed_sync_leaves_the_old_or_the_new_log(log, expectation, operation):
     for number in range(100):
         filesystem = FailingFilesystem(copy_of(log))
         filesystem.fail(operation, after=number, times=1)
-        if refusal_of(filesystem) is None:
+        if rejection_of(filesystem) is None:
             break
         expectation.check(filesystem.after_power_cut())
     assert 3 < number < 99

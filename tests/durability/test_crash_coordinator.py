@@ -16,7 +16,7 @@ from exactlog.broker.coordinator.loading import load_shard
 from exactlog.broker.coordinator.shard_runner import ShardRunner
 from exactlog.broker.timers import Timers
 from exactlog.core.config.topic_configs import TopicConfig
-from exactlog.core.group.requests import CommitRequest, ErrorAnswer, NewOffset, TransactionalCommitRequest
+from exactlog.core.group.requests import CommitRequest, ErrorOutcome, NewOffset, TransactionalCommitRequest
 from exactlog.core.group.shard import GroupLimits, GroupShard
 from exactlog.core.model.decisions import ProducerIdentity
 from exactlog.core.model.error_code import ErrorCode
@@ -25,9 +25,9 @@ from exactlog.core.record.control_record_format import TransactionMarker
 from exactlog.storage.settings import FlushMode
 from exactlog.testing.fs.failing_filesystem import FailingFilesystem
 from exactlog.testing.fs.ordered_failures import Crashed
+from tests.support.fake_scheduler import RoundsByHand
 from tests.support.group_runtime import Marker, Waiting
 from tests.support.partitions import DataDirectory
-from tests.support.rounds_by_hand import RoundsByHand
 
 CONFIG = TopicConfig(segment_bytes=900, file_delete_delay_ms=0)
 SETTINGS = {"checkpoint_interval": 3, "versions_keep": 2, "pack_versions": 3}
@@ -120,7 +120,7 @@ class Life:
         self.runner.start(loaded_bytes=size_bytes)
 
     @property
-    def answered(self):
+    def responded(self):
         """The number of changes that were acknowledged."""
         return sum(waiter.is_done for waiter in self.waiting)
 
@@ -143,7 +143,7 @@ class Life:
                 marker = TransactionMarker(is_commit=is_commit, coordinator_epoch=0)
                 identity = ProducerIdentity(producer_id, 0)
                 told = partial(_tell, waiter)
-                if self.runner.write_marker(marker, identity, transaction_version=1, refused=told):
+                if self.runner.write_marker(marker, identity, transaction_version=1, rejected=told):
                     self.runner.when_committed(told)
             case group_id, None:
                 self.runner.decide(
@@ -180,7 +180,7 @@ class Life:
 
 def _tell(waiter, error):
     if error is ErrorCode.NONE:
-        waiter.answer(ErrorAnswer())
+        waiter.respond(ErrorOutcome())
     else:
         waiter.fail(error)
 
@@ -207,14 +207,14 @@ async def finished(content, mode, script, *, crash_at=None):
     return life, True
 
 
-async def check_what_is_left(content, mode, script, *, answered):
+async def check_what_is_left(content, mode, script, *, responded):
     """Check that the next run loads at least the acknowledged changes and reaches the same final state."""
     life = Life(content, mode)
     life.start(is_first=False)
     await life.load()
     found, expected = life.state(), states(script)
-    possible = [count for count, state in enumerate(expected) if state == found and count >= answered]
-    assert possible, f"after {answered} answers: {found}"
+    possible = [count for count, state in enumerate(expected) if state == found and count >= responded]
+    assert possible, f"after {responded} answers: {found}"
     await life.run(script, since=possible[0])
     assert life.state() == expected[-1]
     life.disk.restart()
@@ -232,7 +232,7 @@ async def test_acknowledged_offsets_survive_a_kill_at_any_operation(mode, script
         life, is_done = await finished(None, mode, script, crash_at=step)
         if is_done:
             break
-        await check_what_is_left(life.filesystem.after_kill(), mode, script, answered=life.answered)
+        await check_what_is_left(life.filesystem.after_kill(), mode, script, responded=life.responded)
         step += 1
     assert life.was_rewritten
     assert step > 100
@@ -249,6 +249,6 @@ async def test_acknowledged_offsets_survive_a_power_cut_at_any_operation(chance,
         if is_done:
             break
         content = life.filesystem.after_power_cut(None if chance is None else Random(chance * 1_000 + step))
-        await check_what_is_left(content, mode, script, answered=life.answered)
+        await check_what_is_left(content, mode, script, responded=life.responded)
         step += 1
     assert step > 100

@@ -50,7 +50,7 @@ OTHER_DIRECTORY = "/data/topic=another-part=0"
 FILES, JOURNAL = {"is_journaled": False}, {"is_journaled": True}
 on_each_engine = pytest.mark.parametrize("engine", [FILES, JOURNAL], ids=["files", "journal"])
 
-APPEND, TERMS, EXPECT, REMOVE, SWEEP, OTHER_TOPIC, RESTART, VACUUM, CONFIGURE, SETTLE = (
+APPEND, CONDITIONS, EXPECT, REMOVE, SWEEP, OTHER_TOPIC, RESTART, VACUUM, CONFIGURE, SETTLE = (
     "append",
     "terms",
     "expect",
@@ -65,7 +65,7 @@ APPEND, TERMS, EXPECT, REMOVE, SWEEP, OTHER_TOPIC, RESTART, VACUUM, CONFIGURE, S
 SCRIPT = (
     (APPEND, 1),
     (APPEND, 3),
-    (TERMS, 1),
+    (CONDITIONS, 1),
     (EXPECT, 1),
     (OTHER_TOPIC, 0),
     (SETTLE, 0),
@@ -76,7 +76,7 @@ SCRIPT = (
     (SETTLE, 0),
     (REMOVE, 5),
     (SWEEP, 4),
-    (TERMS, 1),
+    (CONDITIONS, 1),
     (APPEND, 1),
     (REMOVE, -1),
     (APPEND, 2),
@@ -94,7 +94,7 @@ SHORT_SCRIPT = (
     (OTHER_TOPIC, 0),
     (SETTLE, 0),
     (SWEEP, 4),
-    (TERMS, 1),
+    (CONDITIONS, 1),
     (EXPECT, 1),
     (VACUUM, 1),
     (EXPECT, 1),
@@ -111,7 +111,7 @@ def sequences_of(script):
     """Map the offset of each record from an idempotent producer to its producer id and sequence."""
     offset, found, next_sequence = 0, {}, [0] * PRODUCERS
     for step, argument in script:
-        for _ in range(argument if step in (APPEND, TERMS, EXPECT) else 0):
+        for _ in range(argument if step in (APPEND, CONDITIONS, EXPECT) else 0):
             if step == APPEND:
                 producer = offset % PRODUCERS
                 found[offset] = producer, next_sequence[producer]
@@ -216,12 +216,12 @@ class Life:
         assert [ask.offset for ask in asks] == list(numbers)
         client.acknowledged, client.under_way = first + count, 0
 
-    def do_terms(self, count, **terms):
+    def do_terms(self, count, **conditions):
         client = self.client
         client.under_way = count
         first = client.acknowledged
         values = [b"%06d" % number for number in range(first, first + count)]
-        outcome = self.disk.commit_on_terms(self.partition, batch_of(*values), txn_id=f"id-{first}", **terms)
+        outcome = self.disk.commit_conditionally(self.partition, batch_of(*values), txn_id=f"id-{first}", **conditions)
         assert isinstance(outcome, Committed)
         assert (outcome.offset_start, outcome.offset_end) == (first, first + count - 1)
         assert client.versions.setdefault(f"id-{first}", outcome.version) == outcome.version

@@ -237,7 +237,7 @@ def damaged(written, target, damage):
 # --- expected outcomes ----------------------------------------------------------------------------------------------
 
 
-def check_refusal(error, target, changed):
+def check_rejection(error, target, changed):
     """Check that the file is essential, and that the error names the partition, version and path and has a hint."""
     message = str(error)
     assert target not in DISPENSABLE, message
@@ -257,7 +257,7 @@ def check(written, target, damage, caplog):
         try:
             partition = disk.open()
         except DamageError as error:
-            check_refusal(error, target, changed)
+            check_rejection(error, target, changed)
             return
         found = state_of(partition)
         if not is_synced and damage not in SWAPS:

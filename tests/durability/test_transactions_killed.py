@@ -101,9 +101,9 @@ def seen(raw, topic, partition):
 
 def committed_offset(raw, topic):
     asked = OffsetFetchRequestTopic(name=topic.name, partition_indexes=(0,))
-    answer = raw.ask(OffsetFetchRequest(group_id=GROUP, topics=(asked,), require_stable=True), 7)
-    assert answer.error_code == 0
-    (part,) = answer.topics[0].partitions
+    response = raw.ask(OffsetFetchRequest(group_id=GROUP, topics=(asked,), require_stable=True), 7)
+    assert response.error_code == 0
+    (part,) = response.topics[0].partitions
     assert part.error_code == 0
     return part.committed_offset
 

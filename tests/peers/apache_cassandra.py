@@ -10,7 +10,7 @@ from pathlib import Path
 
 from tests.peers.jars import jars_of_pom
 from tests.peers.java_server import JavaServer, free_ports
-from tests.peers.probe import NoAnswerError
+from tests.peers.probe import NoResponseError
 from tests.peers.toolchain import require_tools
 
 CASSANDRA_VERSION = "5.0.8"
@@ -144,7 +144,7 @@ class ApacheCassandra(JavaServer):
         """Restart the node with the same folder and port, after `kill`.
 
         Raises:
-            NoAnswerError: the node did not start.
+            NoResponseError: the node did not start.
         """
         self.run(self._java)
         self._wait()
@@ -177,16 +177,16 @@ class ApacheCassandra(JavaServer):
         """Wait until the node accepts CQL connections.
 
         Raises:
-            NoAnswerError: the node exited or the wait timed out.
+            NoResponseError: the node exited or the wait timed out.
         """
         deadline = time.monotonic() + START_SECONDS
         while time.monotonic() < deadline:
             if self.has_ended:
-                raise NoAnswerError(f"process {self.pid} is gone")
+                raise NoResponseError(f"process {self.pid} is gone")
             try:
                 socket.create_connection(("127.0.0.1", self.port), timeout=1).close()
             except OSError:
                 time.sleep(0.1)
             else:
                 return
-        raise NoAnswerError(f"port {self.port} did not open in {START_SECONDS} s")
+        raise NoResponseError(f"port {self.port} did not open in {START_SECONDS} s")

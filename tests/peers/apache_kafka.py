@@ -104,7 +104,7 @@ class ApacheKafka(JavaServer):
         """Send SIGKILL, then restart with the same folder and port.
 
         Raises:
-            NoAnswerError: the broker did not restart.
+            NoResponseError: the broker did not restart.
         """
         self.kill()
         self._run()

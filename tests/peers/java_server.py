@@ -10,7 +10,7 @@ from pathlib import Path
 from types import TracebackType
 from typing import ClassVar, Self
 
-from tests.peers.probe import NoAnswerError
+from tests.peers.probe import NoResponseError
 
 START_ATTEMPTS_MAX = 3  # another process may take a free port before the server binds it
 LINES_TOLD = 20
@@ -46,7 +46,7 @@ class JavaServer:
         """Start the server in an empty folder with `run`, and wait until it responds.
 
         Raises:
-            NoAnswerError: the server did not start.
+            NoResponseError: the server did not start.
         """
         raise NotImplementedError
 
@@ -56,7 +56,7 @@ class JavaServer:
             self._folder = Path(tempfile.mkdtemp(prefix=f"{self.name.lower().replace(' ', '-')}-"))
             try:
                 self.start(jars, self._folder)
-            except NoAnswerError as error:
+            except NoResponseError as error:
                 story = self._log_tail()
                 self._remove()
                 if attempts_left == 0 or self.port_taken not in story:

@@ -9,7 +9,7 @@ from typing import NamedTuple
 
 API_VERSIONS = 18
 METADATA = 3
-ANSWERS = (0, 35)  # NONE and UNSUPPORTED_VERSION both show that the broker responds
+RESPONSES = (0, 35)  # NONE and UNSUPPORTED_VERSION both show that the broker responds
 POLL_SECONDS = 0.01
 
 
@@ -20,7 +20,7 @@ class StartTimes(NamedTuple):
     metadata_ms: int
 
 
-class NoAnswerError(Exception):
+class NoResponseError(Exception):
     """The broker exited or did not respond in time."""
 
 
@@ -28,25 +28,25 @@ def wait_for_metadata(port: int, *, pid: int, timeout_seconds: float = 120) -> S
     """Wait until the broker in process `pid` lists a broker in its Metadata response on 127.0.0.1.
 
     Raises:
-        NoAnswerError: the wait timed out, or the process exited.
+        NoResponseError: the wait timed out, or the process exited.
     """
     born = birth_time(pid)
     deadline = time.monotonic() + timeout_seconds
     api_versions_at = None
     while time.monotonic() < deadline:
         if not _is_running(pid):
-            raise NoAnswerError(f"process {pid} is gone")
+            raise NoResponseError(f"process {pid} is gone")
         try:
-            if api_versions_at is None and _error_code(_call(port, API_VERSIONS)) in ANSWERS:
+            if api_versions_at is None and _error_code(_call(port, API_VERSIONS)) in RESPONSES:
                 api_versions_at = time.time()
             brokers = struct.unpack_from(">i", _call(port, METADATA, struct.pack(">i", 0)), 4)[0]
             if brokers > 0:
-                answered_at = api_versions_at or time.time()
-                return StartTimes(round((answered_at - born) * 1000), round((time.time() - born) * 1000))
+                responded_at = api_versions_at or time.time()
+                return StartTimes(round((responded_at - born) * 1000), round((time.time() - born) * 1000))
         except (OSError, struct.error):
             pass  # not listening yet, or the connection closed early, so retry
         time.sleep(POLL_SECONDS)
-    raise NoAnswerError(f"no Metadata answer from port {port} in {timeout_seconds:g} s")
+    raise NoResponseError(f"no Metadata answer from port {port} in {timeout_seconds:g} s")
 
 
 def birth_time(pid: int) -> float:
@@ -93,5 +93,5 @@ def _receive(connection: socket.socket, size: int) -> bytes:
     return bytes(received)
 
 
-def _error_code(answer: bytes) -> int:
-    return int(struct.unpack_from(">h", answer, 4)[0])
+def _error_code(response: bytes) -> int:
+    return int(struct.unpack_from(">h", response, 4)[0])

@@ -44,7 +44,7 @@ from exactlog.testing.journal_store_contract.action_script import (  # noqa: E40
     rows_of,
     seq_nrs,
 )
-from tests.conformance.eventsourcing.places import Embedded  # noqa: E402
+from tests.conformance.eventsourcing.backend_mixins import Embedded  # noqa: E402
 from tests.conformance.eventsourcing.test_recorders import (  # noqa: E402
     AnApplication,
     OfAFollower,
@@ -349,10 +349,10 @@ async def test_newer_schema_is_rejected_and_unchanged(apache_cassandra, key):
             f"UPDATE {place.keyspace}.setting SET value = '987654321' WHERE key = '{key}'"
         )
 
-        with pytest.raises(NewerSchemaError) as refused:
+        with pytest.raises(NewerSchemaError) as rejected:
             await CassandraJournalStore(place).__aenter__()
 
-        assert refused.value.version == 987_654_321
+        assert rejected.value.version == 987_654_321
         assert (await versions(store))[key] == "987654321"
 
 

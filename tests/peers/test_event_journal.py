@@ -14,8 +14,8 @@ from exactlog.core.model.ids import TopicPartition
 from exactlog.journal import NO_STREAM, Conflict, Envelope, ForkedJournalError, Journals, JournalSettings
 from exactlog.journal.stores.store_url import journal_store
 from exactlog.testing.journal_store_contract.action_script import ActionScript, apply, seq_nrs
+from tests.conformance.event_journal.replication_stages import WORLDS
 from tests.conformance.event_journal.test_journal_spec import check
-from tests.conformance.event_journal.worlds import WORLDS
 from tests.unit.journal.replicating import pointer_at, replicating
 
 pytestmark = [pytest.mark.peer, pytest.mark.slow, pytest.mark.xdist_group("kafka")]
@@ -88,30 +88,30 @@ async def test_deletes_and_purges_take_effect_immediately(log_url, store, topic,
     async with Journals.open(log_url, store=store, settings=CACHED) as journals:
         journal = journals[topic, "order-7"]
 
-        async def answers(events, pointer):
+        async def responses(events, pointer):
             assert (await numbers(journal), await journal.pointer()) == (events, pointer)
             if is_replicated:
                 await replicate_all(log_url, store, topic, journal)
                 assert (await numbers(journal), await journal.pointer()) == (events, pointer)
 
         await journal.append([str(n) for n in range(1, 8)])
-        await answers([1, 2, 3, 4, 5, 6, 7], 7)
+        await responses([1, 2, 3, 4, 5, 6, 7], 7)
         assert await journal.snapshot({"sum": 6}, seq_nr=3) == 3
         await journal.delete(3)
-        await answers([4, 5, 6, 7], 7)
+        await responses([4, 5, 6, 7], 7)
         assert (await journal.latest_snapshot()).state == {"sum": 6}
         await journal.delete(2**63 - 1)
-        await answers([], 7)
+        await responses([], 7)
         assert (await journal.append(["8"])).seq_nr == 8
-        await answers([8], 8)
+        await responses([8], 8)
         await journal.purge()
-        await answers([], None)
+        await responses([], None)
         assert await journal.latest_snapshot() is None
         assert (await journal.append(["anew"], NO_STREAM)).seq_nr == 1
-        await answers([1], 1)
+        await responses([1], 1)
         with pytest.raises(Conflict):
             await journal.purge(expect=5)
-        await answers([1], 1)
+        await responses([1], 1)
 
 
 async def test_two_writers_with_same_expectation_have_one_winner(log_url, store, topic):
@@ -132,10 +132,12 @@ async def test_two_writers_with_same_expectation_have_one_winner(log_url, store,
         for last in range(rounds):
             told = await asyncio.gather(write(one, "one", last), write(other, "other", last))
             won = [
-                name for name, answer in zip(("one", "other"), told, strict=True) if not isinstance(answer, Conflict)
+                name
+                for name, response in zip(("one", "other"), told, strict=True)
+                if not isinstance(response, Conflict)
             ]
             assert len(won) == 1
-            assert [answer.actual for answer in told if isinstance(answer, Conflict)] == [last + 1]
+            assert [response.actual for response in told if isinstance(response, Conflict)] == [last + 1]
             winners.append(f"{won[0]}-{last}")
         place = await one[topic, "order-7"].mark("x")
         await pointer_at(store, topic, place.offset, partition=place.partition)
@@ -197,7 +199,7 @@ async def test_fork_is_reported_to_writer_and_by_replicator(log_url, store, topi
         with pytest.raises(ForkedJournalError, match="event 2"):
             await other[topic, "order-7"].append([Envelope("forked", seq_nr=2)])
         told = await asyncio.gather(*(each[topic, "order-7"].append(["x"]) for each in (one, other) for _ in range(5)))
-        assert sorted(answer.seq_nr for answer in told) == list(range(3, 13))
+        assert sorted(response.seq_nr for response in told) == list(range(3, 13))
         place = await one[topic, "order-7"].mark("x")
         async with replicating(log_url, store, topic) as replicator:
             await pointer_at(store, topic, place.offset, partition=place.partition)

@@ -376,7 +376,7 @@ def test_deleted_records_are_absent_and_their_versions_fail(spark, tmp_path):
 
         assert [row["offset"] for row in rows_of(read(spark, tmp_path))] == list(range(25, 40))
         assert rows_of(read(spark, tmp_path)) == naive_rows(tmp_path)
-        told = refusal(spark, tmp_path, versionAsOf=10)
+        told = rejection(spark, tmp_path, versionAsOf=10)
         assert told.code == "offset-out-of-range"
         assert re.match(r"topic orders, partition 0, offset 0 .*version 10\b", str(told))
         directory = directory_of(tmp_path, ORDERS)
@@ -387,7 +387,7 @@ def test_deleted_records_are_absent_and_their_versions_fail(spark, tmp_path):
 # --- errors -----------------------------------------------------------------------------------------------------------
 
 
-def refusal(spark, path, **options):
+def rejection(spark, path, **options):
     """Run a read that must fail, and return its explained error. An invalid option already fails `load()`."""
     with pytest.raises(PySparkException) as caught:
         read(spark, path, **options).collect()
@@ -410,7 +410,7 @@ def refusal(spark, path, **options):
 def test_invalid_read_fails_with_a_one_line_error(spark, tmp_path, options, code, pattern):
     make_log(tmp_path)
 
-    told = refusal(spark, tmp_path, **options)
+    told = rejection(spark, tmp_path, **options)
 
     assert told.code == code
     assert re.match(pattern.format(root=re.escape(str(tmp_path))), str(told))
@@ -421,11 +421,11 @@ def test_invalid_read_fails_with_a_one_line_error(spark, tmp_path, options, code
 def test_worker_error_keeps_its_hint(spark, tmp_path):
     make_log(tmp_path)
 
-    assert "versionAsOf?" in refusal(spark, tmp_path, versionAsOff=1).hint
+    assert "versionAsOf?" in rejection(spark, tmp_path, versionAsOff=1).hint
 
 
 def test_path_without_a_log_is_rejected(spark, tmp_path):
-    error = refusal(spark, tmp_path)
+    error = rejection(spark, tmp_path)
 
     assert error.code == "not-found"
     assert str(tmp_path) in str(error)
@@ -442,7 +442,7 @@ def test_path_without_a_log_is_rejected(spark, tmp_path):
 def test_invalid_schema_is_rejected(spark, tmp_path, schema, pattern):
     make_log(tmp_path)
 
-    told = refusal(spark, tmp_path, schema=schema)
+    told = rejection(spark, tmp_path, schema=schema)
 
     assert told.code == "invalid-schema"
     assert re.search(pattern, str(told))
@@ -456,7 +456,7 @@ def test_corruption_error_names_topic_partition_offset_and_version(spark, tmp_pa
     content[-1] ^= 1
     segment.write_bytes(content)
 
-    told = refusal(spark, tmp_path, schema=schema)
+    told = rejection(spark, tmp_path, schema=schema)
 
     assert told.code == "damage"
     assert re.match(r"topic orders, partition 0, offset 2 .*version 3\b", str(told))
@@ -468,7 +468,7 @@ def test_expired_version_is_rejected(spark, tmp_path):
     make_log(tmp_path, count=20)
     vacuum(OsFilesystem(), str(directory_of(tmp_path, ORDERS)), versions_keep=2)
 
-    told = refusal(spark, tmp_path, versionAsOf=3)
+    told = rejection(spark, tmp_path, versionAsOf=3)
 
     assert told.code == "version-expired"
     assert str(told).startswith("topic orders, partition 0, version 3:")

@@ -103,8 +103,8 @@ def test_compacted_topic_and_its_older_versions_are_readable(spark, directory):
 
 
 def test_stopped_compaction_ends_between_waves_and_resumes(spark, directory):
-    answers = iter([False, True])
-    report = compact_log(spark, path=directory, is_stopping=lambda: next(answers))
+    responses = iter([False, True])
+    report = compact_log(spark, path=directory, is_stopping=lambda: next(responses))
     assert report.is_stopped
     assert (report.partitions, report.partitions_left) == (2, 1)
     rest = compact_log(spark, path=directory)

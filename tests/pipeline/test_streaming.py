@@ -318,7 +318,7 @@ def test_many_small_segments_are_read_by_one_task(spark, tmp_path):
 # --- errors -----------------------------------------------------------------------------------------------------------
 
 
-def refusal_of(stream, *arguments, **options):
+def rejection_of(stream, *arguments, **options):
     """Run a stream that must fail, and return its explained one-line error."""
     with pytest.raises(PySparkException) as raised:
         stream(*arguments, **options)
@@ -334,7 +334,7 @@ def test_deleted_unread_records_fail_the_query(stream, log, topic, source):
     stream(source, topic)
     log.plain(topic, b"2", b"3")
     asked(log.broker, lambda client: client.delete_records({TopicPartition(topic, 0): 3}))
-    error = refusal_of(stream, source, topic)
+    error = rejection_of(stream, source, topic)
     assert error.code == "offset-out-of-range"
     assert f"offset 2{' of version 1' if source == 'path' else ''} in topic {topic}, partition 0" in str(error)
     assert "new checkpoint" in error.hint
@@ -347,7 +347,7 @@ def test_recreated_topic_fails_the_query(stream, log, topic, source):
     asked(log.broker, lambda client: client.delete_topic(topic))
     log.create_topic(topic, partitions=2)
     log.plain(topic, b"another")
-    error = refusal_of(stream, source, topic)
+    error = rejection_of(stream, source, topic)
     assert error.code == "other-log"
     assert re.search(f"topic {topic} .*recreated", str(error))
     assert "new checkpoint" in error.hint
@@ -356,7 +356,7 @@ def test_recreated_topic_fails_the_query(stream, log, topic, source):
 def test_directory_checkpoint_is_rejected_for_a_broker(stream, log, topic):
     log.plain(topic, b"0")
     stream("path", topic)
-    error = refusal_of(stream, "bootstrap", topic)
+    error = rejection_of(stream, "bootstrap", topic)
     assert error.code == "other-log"
     assert "directory" in str(error)
 
@@ -372,7 +372,7 @@ def test_directory_checkpoint_is_rejected_for_a_broker(stream, log, topic):
 def test_invalid_options_fail_the_query(stream, log, topic, options, refused):
     log.plain(topic, b"0")
     code, words = refused
-    error = refusal_of(stream, "path", **({"topics": topic} | options))
+    error = rejection_of(stream, "path", **({"topics": topic} | options))
     assert error.code == code
     assert words in str(error)
 
@@ -388,5 +388,5 @@ def test_corrupt_segment_fails_the_query_and_names_the_offset(stream, tmp_path):
     content = bytearray(segment.read_bytes())
     content[-3] ^= 1
     segment.write_bytes(content)
-    error = refusal_of(stream, "path", "orders", path=str(root))
+    error = rejection_of(stream, "path", "orders", path=str(root))
     assert re.search(r"topic orders, partition 0, offset 1 .*version 2\b", str(error))

@@ -38,13 +38,13 @@ class Consumer:
         self.is_unsure = True
         return group.send(self.member_id, self.epoch, owned=self.owned, **fields)
 
-    def receive(self, answer):
-        if answer.error_code is not ErrorCode.NONE:
+    def receive(self, response):
+        if response.error_code is not ErrorCode.NONE:
             self.epoch, self.owned, self.told = 0, {}, {}
             return
-        self.epoch, self.is_unsure = answer.member_epoch, False
-        if answer.assignment is not None:
-            self.told = answer.assignment
+        self.epoch, self.is_unsure = response.member_epoch, False
+        if response.assignment is not None:
+            self.told = response.assignment
             if flat(self.owned) <= flat(self.told):
                 self.revoke()
 

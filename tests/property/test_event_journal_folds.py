@@ -49,10 +49,10 @@ def cut(draw, history):
 
 def apply_to(store, records, *, segment_size=3, optimize=True, steps_max=None):
     """Apply one poll as a replicator does. Return False if it crashed after `steps_max` steps."""
-    terms = PlanContext(topic_partition=TOPIC_PARTITION, now_ms=1, segment_size=segment_size)
+    conditions = PlanContext(topic_partition=TOPIC_PARTITION, now_ms=1, segment_size=segment_size)
     groups = [records] if optimize else [[record] for record in records]
     for group in groups:
-        plan = plan_batches(store.head, optimize_actions(group), terms)
+        plan = plan_batches(store.head, optimize_actions(group), conditions)
         for step in plan.steps:
             if steps_max == 0:
                 return False

@@ -73,8 +73,8 @@ class Replicator:
             self.pointer = offsets[0].offset - 1
             for key in KEYS:
                 of_key = [record for record in offsets if record.key == key]
-                terms = PlanContext(topic_partition=TOPIC_PARTITION, now_ms=1, segment_size=2)
-                for step in plan_batches(self.stores[key].head, optimize_actions(of_key), terms).steps:
+                conditions = PlanContext(topic_partition=TOPIC_PARTITION, now_ms=1, segment_size=2)
+                for step in plan_batches(self.stores[key].head, optimize_actions(of_key), conditions).steps:
                     self.stores[key].do(step)
                     yield
         if poll:
@@ -141,8 +141,8 @@ class EventJournalReads(RuleBasedStateMachine):
         head = self.replicator.stores[key].head
         if late:
             self.writer_appends_next_events(key, count=1, gap=0, is_careful=False)
-        on_terms = Expectation(exists=True, seq_nr=head.seq_nr, record_id=head.record_id)
-        self.write(purge(len(self.log), expect=on_terms, key=key))
+        conditionally = Expectation(exists=True, seq_nr=head.seq_nr, record_id=head.record_id)
+        self.write(purge(len(self.log), expect=conditionally, key=key))
         if late:
             assert self.journals[key].exists
 

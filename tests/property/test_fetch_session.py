@@ -78,12 +78,12 @@ class OneReader(RuleBasedStateMachine):
         assert {key: part.requested for key, part in session.partitions.items()} == self.offsets
         self.epoch = session.epoch
         full = self.read(session.partitions, limit)
-        answer = {
+        response = {
             key: (told, has_records)
             for key, (told, has_records) in full.items()
             if session.should_include(key, told, has_records=has_records, force=told == FAILED)
         }
-        self.take(full, answer)
+        self.take(full, response)
 
     @rule()
     def send_the_last_request_again(self):
@@ -106,12 +106,12 @@ class OneReader(RuleBasedStateMachine):
         offset = max(self.offsets[key], self.log[key].log_start_offset)
         return key not in self.failing and offset < self.log[key].high_watermark
 
-    def take(self, full, answer):
-        self.known |= {key: told for key, (told, _) in answer.items()}
+    def take(self, full, response):
+        self.known |= {key: told for key, (told, _) in response.items()}
         assert self.known == {key: told for key, (told, _) in full.items()}
-        served = {key for key, (_, has_records) in answer.items() if has_records}
+        served = {key for key, (_, has_records) in response.items() if has_records}
         assert served == {key for key, (_, has_records) in full.items() if has_records}
-        assert {key for key in full if key in self.failing} <= set(answer)
+        assert {key for key in full if key in self.failing} <= set(response)
         for key in full:
             waits = bool(served) and key not in served and self.has_records(key)
             self.turns_waited[key] = self.turns_waited.get(key, 0) + 1 if waits else 0

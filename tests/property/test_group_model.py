@@ -42,17 +42,17 @@ class Waiter:
         self.told = 0
         self.is_gone = False
 
-    def answer(self, outcome):
+    def respond(self, outcome):
         self.told += 1
         assert self.told == 1, "answered twice"
         if not self.is_gone:
             self._then(outcome)
 
     def fail(self, error_code):
-        self.answer(Refusal(error_code))
+        self.respond(Rejection(error_code))
 
 
-class Refusal:
+class Rejection:
     def __init__(self, error_code):
         self.error_code = error_code
 
@@ -77,7 +77,7 @@ class Runtime:
         self.shard = shard
         self.timers = {}
         self.undecided = []
-        self.answers = []
+        self.responses = []
 
     def waiter(self, then):
         self.waiters.append(Waiter(then))
@@ -92,14 +92,14 @@ class Runtime:
                 self.timers[change.key] = self.now_ms + change.delay_ms
             else:
                 self.timers.pop(change.key, None)
-        self.answers += decision.answers
+        self.responses += decision.responses
         if not self.undecided:
             self._give()
 
     def _give(self):
-        answers, self.answers = self.answers, []
-        for answer in answers:
-            answer.waiter.answer(answer.outcome)
+        responses, self.responses = self.responses, []
+        for response in responses:
+            response.waiter.respond(response.outcome)
 
     def commit(self):
         """Complete the group commit."""
@@ -111,9 +111,9 @@ class Runtime:
 
     def fail(self):
         """Fail the group commit, as a disk error does."""
-        answers, self.answers, self.undecided = self.answers, [], []
-        for answer in answers:
-            answer.waiter.fail(ErrorCode.NOT_COORDINATOR)
+        responses, self.responses, self.undecided = self.responses, [], []
+        for response in responses:
+            response.waiter.fail(ErrorCode.NOT_COORDINATOR)
         self.run(self.shard.reset(now_ms=self.now_ms))
 
     def crash(self):
@@ -205,13 +205,13 @@ class Consumer:
         )
         self.ask("join", request, self._joined)
 
-    def _joined(self, answer):
-        match answer.error_code:
+    def _joined(self, response):
+        match response.error_code:
             case ErrorCode.NONE:
-                self.member_id, self.generation_id = answer.member_id, answer.generation_id
-                self.joined = answer
+                self.member_id, self.generation_id = response.member_id, response.generation_id
+                self.joined = response
             case ErrorCode.MEMBER_ID_REQUIRED:
-                self.member_id = answer.member_id
+                self.member_id = response.member_id
             case ErrorCode.UNKNOWN_MEMBER_ID:
                 self.member_id = ""
             case ErrorCode.FENCED_INSTANCE_ID:
@@ -241,10 +241,10 @@ class Consumer:
         )
         self.ask("sync", request, self._synced)
 
-    def _synced(self, answer):
-        match answer.error_code:
+    def _synced(self, response):
+        match response.error_code:
             case ErrorCode.NONE:
-                self.owned = frozenset(json.loads(answer.assignment or b"[]"))
+                self.owned = frozenset(json.loads(response.assignment or b"[]"))
             case ErrorCode.UNKNOWN_MEMBER_ID:
                 self.member_id = ""
             case ErrorCode.FENCED_INSTANCE_ID:
@@ -263,8 +263,8 @@ class Consumer:
         )
         self.ask("heartbeat", request, self._look_at)
 
-    def _look_at(self, answer):
-        match answer.error_code:
+    def _look_at(self, response):
+        match response.error_code:
             case ErrorCode.NONE | ErrorCode.NOT_COORDINATOR:
                 pass
             case ErrorCode.REBALANCE_IN_PROGRESS | ErrorCode.ILLEGAL_GENERATION:
@@ -339,11 +339,11 @@ class Groups(RuleBasedStateMachine):
         )
         self.unsure.setdefault(key, set()).add(offset)
 
-        def take(answer):
-            if getattr(answer, "errors", None) == (ErrorCode.NONE,):
+        def take(response):
+            if getattr(response, "errors", None) == (ErrorCode.NONE,):
                 self.acknowledged[key] = offset
                 self.unsure[key] = {later for later in self.unsure[key] if later > offset}
-            elif hasattr(answer, "errors"):
+            elif hasattr(response, "errors"):
                 self.unsure[key].discard(offset)  # rejected, so it was never written
 
         shard, waiter = self.runtime.shard, self.runtime.waiter(take)

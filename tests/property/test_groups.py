@@ -53,7 +53,7 @@ class ModelClient:
         self.waiting = None
         error_code = waiting.error_code
         if error_code is ErrorCode.NONE:
-            self.on_answer(waiting.outcome)
+            self.on_response(waiting.outcome)
         elif error_code is ErrorCode.MEMBER_ID_REQUIRED:
             self.member_id = waiting.outcome.member_id
         elif error_code is ErrorCode.UNKNOWN_MEMBER_ID:
@@ -68,32 +68,32 @@ class ModelClient:
     def join(self):
         names = ("sticky", "range") if self.prefers_sticky else ("range", "sticky")
         protocols = tuple((name, SUBSCRIPTIONS[self.flavour]) for name in names)
-        self.on_answer = self.on_joined
+        self.on_response = self.on_joined
         self.waiting = self.group.join(
             member_id=self.member_id, instance_id=self.instance_id, protocols=protocols, **self.fields
         )
 
-    def on_joined(self, answer):
-        self.member_id, self.generation_id = answer.member_id, answer.generation_id
+    def on_joined(self, response):
+        self.member_id, self.generation_id = response.member_id, response.generation_id
         self.assignments = {}
-        if answer.leader == self.member_id and not answer.skip_assignment:
-            ids = sorted(member_id for member_id, _, _ in answer.members)
+        if response.leader == self.member_id and not response.skip_assignment:
+            ids = sorted(member_id for member_id, _, _ in response.members)
             self.assignments = {
                 member_id: bytes(range(index, PARTITIONS, len(ids))) for index, member_id in enumerate(ids)
             }
         self.share, self.next = None, self.sync
 
     def sync(self):
-        self.on_answer = self.on_synced
+        self.on_response = self.on_synced
         self.waiting = self.group.sync(
             self.member_id, self.generation_id, self.assignments, instance_id=self.instance_id
         )
 
-    def on_synced(self, answer):
-        self.share, self.next = answer.assignment, self.heartbeat
+    def on_synced(self, response):
+        self.share, self.next = response.assignment, self.heartbeat
 
     def heartbeat(self):
-        self.on_answer = lambda _: None
+        self.on_response = lambda _: None
         self.waiting = self.group.ask_heartbeat(self.member_id, self.generation_id, instance_id=self.instance_id)
 
 
@@ -153,7 +153,7 @@ class Story:
         self.clients = []
         self.operations = 0
         self.commits = []
-        self.answered = {}
+        self.responded = {}
         self.deleted = {}
 
     @property
@@ -323,11 +323,11 @@ class Story:
         still_waiting = []
         for partition, number, waiting in self.commits:
             if waiting.outcome is not None and waiting.outcome.errors == (ErrorCode.NONE,):
-                self.answered[partition] = max(number, self.answered.get(partition, 0))
+                self.responded[partition] = max(number, self.responded.get(partition, 0))
             elif not waiting.is_done:
                 still_waiting.append((partition, number, waiting))
         self.commits = still_waiting
-        for (group_id, topic), number in self.answered.items():
+        for (group_id, topic), number in self.responded.items():
             offset = self.group.offset(topic, group_id=group_id)
             if offset is None:
                 assert self.deleted.get((group_id, topic), 0) > number
@@ -361,7 +361,7 @@ class Story:
 
     def every_waiter_is_tracked(self):
         self.group.waitings = [waiting for waiting in self.group.waitings if not waiting.is_done]
-        unsent = {id(answer.waiter) for answer in self.group.unsent}
+        unsent = {id(response.waiter) for response in self.group.unsent}
         parked = set()
         for group in self.group.shard._groups.values():
             parked |= {id(waiter) for waiter in (*group.joins.values(), *group.syncs.values())}

@@ -6,7 +6,7 @@ from hypothesis import given, settings
 from hypothesis import strategies as st
 from msgspec.structs import replace
 
-from exactlog.core.log.producer_state import Decision, Duplicate, Fresh, ProducerStates, Refused
+from exactlog.core.log.producer_state import Decision, Duplicate, Fresh, ProducerStates, Rejected
 from exactlog.core.model.error_code import ErrorCode
 from exactlog.core.record.batch_format import TRANSACTIONAL_BIT, BatchHeader
 from exactlog.core.record.control_record_format import TransactionMarker
@@ -51,7 +51,7 @@ def outcome(decision: Decision):
             return "fresh"
         case Duplicate(batch=batch):
             return batch.offset_start
-        case Refused(error_code=error_code):
+        case Rejected(error_code=error_code):
             return error_code
 
 

@@ -18,7 +18,7 @@ from exactlog.storage.settings import FlushMode
 from exactlog.storage.verify.partition import verify_table
 from exactlog.testing import FailingFilesystem
 from tests.support.partitions import ORDERS, Ask, DataDirectory, batch_of, sequenced, state_of
-from tests.support.stepped_committer import SteppedCommitter
+from tests.support.stepped_scheduler import SteppedScheduler
 
 pytestmark = pytest.mark.same_on_either
 
@@ -29,7 +29,7 @@ WAYS = {
     "none": {"flush_mode": FlushMode.NONE},
 }
 PLACES = (TopicPartition(TRANSACTION_STATE, 0), ORDERS)
-REFUSALS = (("link", "*.json*"), ("write_at", "*.json*"), ("write_at", "*.log"), ("write_at", "*index"))
+REJECTIONS = (("link", "*.json*"), ("write_at", "*.json*"), ("write_at", "*.log"), ("write_at", "*index"))
 STEPS = 150
 SEEDS, SEEDS_LONG = 30, 600
 
@@ -37,12 +37,12 @@ SEEDS, SEEDS_LONG = 30, 600
 class Schedule:
     """One run. Each append has its own producer id, which shows whether a partition has stored it."""
 
-    def __init__(self, disk, seed, *, refuses):
-        self.disk, self.chance, self.refuses = disk, Random(seed), refuses
-        self.rounds = SteppedCommitter(disk)
+    def __init__(self, disk, seed, *, rejects):
+        self.disk, self.chance, self.rejects = disk, Random(seed), rejects
+        self.rounds = SteppedScheduler(disk)
         self.partitions = [disk.make(place) for place in PLACES]
         self.partitions[0].is_leading = self.partitions[0].is_always_tied = True  # As its coordinator would set them.
-        self.asks, self.on_terms, self.ended, self.failures = [], [], [], []
+        self.asks, self.conditionally, self.ended, self.failures = [], [], [], []
 
     def step(self):
         queues = [self.rounds.turns] * 6 + [self.rounds.thread, self.rounds.timers]
@@ -50,7 +50,7 @@ class Schedule:
             self.chance.choice([queue for queue in queues if queue]).popleft()()
             return
         deeds = [self.append, self.abort_transaction, self.move_log_start, self.sweep] * 2
-        deeds += [self.append_conditional, self.wait_for_version, *([self.refuse] if self.refuses else [])]
+        deeds += [self.append_conditional, self.wait_for_version, *([self.reject] if self.rejects else [])]
         self.chance.choice(deeds)(self.chance.choice(self.partitions))
 
     def append(self, partition):
@@ -60,7 +60,7 @@ class Schedule:
         txn_id, expected = f"id-{self.chance.randrange(8)}", self.chance.choice([None, partition.table.version])
         ask = self.disk.append_conditional(partition, batch_of(b"v"), txn_id=txn_id, expected_version=expected)
         self.asks.append(ask)
-        self.on_terms.append((partition.topic_partition, txn_id, ask))
+        self.conditionally.append((partition.topic_partition, txn_id, ask))
 
     def wait_for_version(self, partition):
         self.asks.append(Ask(None))
@@ -82,15 +82,15 @@ class Schedule:
             self.asks += [self.disk.append_marker(each, producer_id, is_commit=False) for each in self.partitions]
             self.ended.append(producer_id)
 
-        self.rounds.committer.before_next_round(gather)
+        self.rounds.scheduler.before_next_round(gather)
 
-    def refuse(self, partition):
-        operation, pattern = self.chance.choice(REFUSALS)
+    def reject(self, partition):
+        operation, pattern = self.chance.choice(REJECTIONS)
         path_pattern, times = f"{partition.directory}/{pattern}", self.chance.randint(1, 3)
         self.failures.append(self.disk.filesystem.fail(operation, path_pattern=path_pattern, times=times))
 
     def check_rounds_are_whole(self, partitions):
-        if self.rounds.committer.guarantee is RoundGuarantee.ATOMIC or not self.refuses:
+        if self.rounds.scheduler.guarantee is RoundGuarantee.ATOMIC or not self.rejects:
             for producer_id in self.ended:
                 assert len({partition.committed.producers.get(producer_id) is None for partition in partitions}) == 1
 
@@ -100,16 +100,16 @@ class Schedule:
             self.check_rounds_are_whole(found.values())
             for partition in self.partitions:
                 assert found[partition.topic_partition].high_watermark >= partition.high_watermark
-            for place, txn_id, ask in self.on_terms:
+            for place, txn_id, ask in self.conditionally:
                 if ask.told is NO_ERROR and isinstance(ask.outcome, Committed):
                     assert found[place].table.txn_ids[txn_id].version == ask.outcome.version
 
     def check_at_rest(self):
         for failure in self.failures:
             failure.lift()
-        self.rounds.committer.sync()
+        self.rounds.scheduler.sync()
         self.rounds.run_all()
-        assert all(ask.told is not None if self.refuses else ask.told is NO_ERROR for ask in self.asks)
+        assert all(ask.told is not None if self.rejects else ask.told is NO_ERROR for ask in self.asks)
         with self.start_on(self.disk.filesystem.after_kill()) as again:
             for partition in self.partitions:
                 assert (partition.failure, partition.has_unpublished) == (None, False)
@@ -123,12 +123,12 @@ class Schedule:
 
 @pytest.mark.parametrize("refuses", [False, True], ids=["sound", "refusing"])
 @pytest.mark.parametrize("way", WAYS)
-def test_any_schedule_commits_atomically_responds_to_every_write_and_recovers(way, refuses, request):
+def test_any_schedule_commits_atomically_responds_to_every_write_and_recovers(way, rejects, request):
     config = TopicConfig(segment_bytes=300, index_interval_bytes=100)
     for seed in range(SEEDS_LONG if request.config.getoption("--long") else SEEDS):
         print("seed", seed)
         with DataDirectory(FailingFilesystem(), config=config, checkpoint_interval=2 + seed % 5, **WAYS[way]) as disk:
-            schedule = Schedule(disk, seed, refuses=refuses)
+            schedule = Schedule(disk, seed, rejects=rejects)
             for _ in range(schedule.chance.randint(1, STEPS)):
                 schedule.step()
                 schedule.check_rounds_are_whole(schedule.partitions)

@@ -70,15 +70,15 @@ class TableMachine(RuleBasedStateMachine):
     def has_trouble(self):
         return self.has_failing_sync or self.files.capacity_bytes is not None
 
-    def try_to(self, do, *, values=(), terms=None, start=None):
+    def try_to(self, do, *, values=(), conditions=None, start=None):
         """Return the result of `do`. If it crashes or stops the partition, recover and return None."""
         try:
             return do()
         except Crashed:
-            self.come_back(list(values), terms or {}, start=start)
+            self.come_back(list(values), conditions or {}, start=start)
         except PartitionStoppedError:
             assert self.has_failing_sync
-            self.come_back(list(values), terms or {}, start=start)
+            self.come_back(list(values), conditions or {}, start=start)
         return None
 
     def now_is(self, outcome_version):
@@ -91,29 +91,29 @@ class TableMachine(RuleBasedStateMachine):
 
     # --- appends -------------------------------------------------------------------------------------------------
 
-    def append(self, values, **terms):
+    def append(self, values, **conditions):
         """Append new values and return the outcome, or None after a crash or on a full disk."""
-        return self.carry_out(values, lambda: self.table.append(values, **terms), terms)
+        return self.carry_out(values, lambda: self.table.append(values, **conditions), conditions)
 
-    def carry_out(self, values, append, terms):
-        outcome = self.try_to(append, values=values, terms=terms)
+    def carry_out(self, values, append, conditions):
+        outcome = self.try_to(append, values=values, conditions=conditions)
         if isinstance(outcome, Committed):
             assert outcome == Committed(self.version + 1, len(self.values), len(self.values) + len(values) - 1)
-            self.take_in(values, outcome, terms)
+            self.take_in(values, outcome, conditions)
         if isinstance(outcome, Unavailable):
             assert self.files.capacity_bytes is not None
             return None
         return outcome
 
-    def take_in(self, values, outcome, terms):
+    def take_in(self, values, outcome, conditions):
         self.values += values
         self.now_is(outcome.version)
-        if terms.get("txn_id") is not None:
-            self.txn_ids[terms["txn_id"]] = values, outcome
-        if terms.get("origin_id") is not None:
-            last = self.origins.get(terms["origin_id"], (0, None, None))[0]
-            sequence = terms.get("origin_seq") or last + 1
-            self.origins[terms["origin_id"]] = sequence, values, outcome
+        if conditions.get("txn_id") is not None:
+            self.txn_ids[conditions["txn_id"]] = values, outcome
+        if conditions.get("origin_id") is not None:
+            last = self.origins.get(conditions["origin_id"], (0, None, None))[0]
+            sequence = conditions.get("origin_seq") or last + 1
+            self.origins[conditions["origin_id"]] = sequence, values, outcome
 
     @rule(counts=st.lists(st.integers(1, 4), min_size=1, max_size=12))
     def append_blindly(self, counts):
@@ -189,8 +189,8 @@ class TableMachine(RuleBasedStateMachine):
         if not is_committed:
             transaction.abort()
             return
-        terms = {"expected_version": self.version + 1} if is_stale else {}
-        outcome = self.carry_out(values, lambda: transaction.commit(**terms), terms)
+        conditions = {"expected_version": self.version + 1} if is_stale else {}
+        outcome = self.carry_out(values, lambda: transaction.commit(**conditions), conditions)
         if outcome is not None:
             assert isinstance(outcome, Conflicted if is_stale else Committed)
 
@@ -274,7 +274,7 @@ class TableMachine(RuleBasedStateMachine):
         self.table.close()
         self.open()
 
-    def come_back(self, values, terms, *, start=None):
+    def come_back(self, values, conditions, *, start=None):
         """Recover, and check that acknowledged writes survived and that the interrupted write was atomic."""
         if hasattr(self, "table"):
             self.table.close()
@@ -286,9 +286,9 @@ class TableMachine(RuleBasedStateMachine):
         assert state.next_offset in (len(self.values), len(self.values) + len(values))
         if values and state.next_offset > len(self.values):
             outcome = Committed(self.version + 1, len(self.values), len(self.values) + len(values) - 1)
-            if terms.get("txn_id") is not None:
-                assert self.table.append(values, txn_id=terms["txn_id"]) == outcome
-            self.take_in(values, outcome, terms)
+            if conditions.get("txn_id") is not None:
+                assert self.table.append(values, txn_id=conditions["txn_id"]) == outcome
+            self.take_in(values, outcome, conditions)
         if start is not None:
             assert state.log_start_offset in (self.log_start, start)
             self.move_log_start(state.log_start_offset, version=state.version)

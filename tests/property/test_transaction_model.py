@@ -134,10 +134,10 @@ class Transactions(RuleBasedStateMachine):
     @rule(
         index=st.integers(0, 2),
         name=st.sampled_from(PARTITIONS),
-        answers_before_commit=st.booleans(),
+        responds_before_commit=st.booleans(),
         wakes=st.booleans(),
     )
-    def write(self, index, name, answers_before_commit, wakes):
+    def write(self, index, name, responds_before_commit, wakes):
         client = self.idle(index)
         if client is None or client.is_failed:
             return
@@ -145,18 +145,18 @@ class Transactions(RuleBasedStateMachine):
             client.number = next(self.numbers)
             self.wanted[client.number], self.written[client.number] = False, set()
         name = client.to_resend.pop() if client.to_resend else name
-        answers_before_commit = (
-            answers_before_commit and client.version >= 2
+        responds_before_commit = (
+            responds_before_commit and client.version >= 2
         )  # in version 1, the client adds the partition and writes only after the response
         if name not in client.partitions:
             added = self.runtime.add(
                 client.identity,
                 name,
                 transactional_id=client.transactional_id,
-                answers_before_commit=answers_before_commit,
+                responds_before_commit=responds_before_commit,
                 transaction_version=client.version,
             )
-            if not answers_before_commit:
+            if not responds_before_commit:
                 self.commit_round()
             if not added.is_done and wakes:
                 self.settle_markers()
@@ -378,9 +378,9 @@ class Transactions(RuleBasedStateMachine):
             self.seen[name] = (entry.producer_id, entry.producer_epoch)
 
 
-def usable(answer):
-    assert answer.producer_epoch <= 32_766, "this epoch is reserved for markers"
-    return answer.producer_id, answer.producer_epoch
+def usable(response):
+    assert response.producer_epoch <= 32_766, "this epoch is reserved for markers"
+    return response.producer_id, response.producer_epoch
 
 
 def entries(table):
@@ -409,12 +409,12 @@ def long_story(seed, *, steps=600):
         return chance.randrange(3)
 
     def write_and_crash():
-        story.write(client(), chance.choice(PARTITIONS), answers_before_commit=True, wakes=True)
+        story.write(client(), chance.choice(PARTITIONS), responds_before_commit=True, wakes=True)
         story.crash({name for name in PARTITIONS if maybe()}, is_log_kept=False, resends=maybe())
 
     happenings = {
         write_and_crash: 5,
-        lambda: story.write(client(), chance.choice(PARTITIONS), answers_before_commit=maybe(), wakes=maybe()): 40,
+        lambda: story.write(client(), chance.choice(PARTITIONS), responds_before_commit=maybe(), wakes=maybe()): 40,
         lambda: story.end(client(), is_commit=chance.random() < 0.8, at_once=chance.random() < 0.6): 20,
         lambda: story.start(chance.choice(IDS), chance.choice([1, 2]), at_once=maybe()): 4,
         lambda: story.hear(client()): 10,

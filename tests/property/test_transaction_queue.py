@@ -24,7 +24,7 @@ class Told:
         self.errors = []
         self._then = then
 
-    def answer(self, outcome):
+    def respond(self, outcome):
         self.errors.append(outcome.error_code)
         if self._then is not None and outcome.error_code is ErrorCode.NONE:
             self._then()

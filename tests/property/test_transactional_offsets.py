@@ -29,9 +29,9 @@ from exactlog.core.model.ids import TopicPartition
 from exactlog.core.record.control_record_format import TransactionMarker
 from exactlog.storage.engines.port import WriteFailed
 from exactlog.storage.settings import FlushMode
+from tests.support.fake_scheduler import RoundsByHand
 from tests.support.group_runtime import Waiting
 from tests.support.partitions import DataDirectory
-from tests.support.rounds_by_hand import RoundsByHand
 
 GROUPS = st.sampled_from(["g", "h"])
 PLACES = st.sampled_from([TopicPartition("cal", 0), TopicPartition("cal", 1)])
@@ -202,7 +202,7 @@ class OffsetsMachine(RuleBasedStateMachine):
         told = []
         self.decided.append(("end", producer, is_commit))
         marker = TransactionMarker(is_commit=is_commit, coordinator_epoch=0)
-        if self.runner.write_marker(marker, ProducerIdentity(producer, 0), transaction_version=1, refused=told.append):
+        if self.runner.write_marker(marker, ProducerIdentity(producer, 0), transaction_version=1, rejected=told.append):
             self.runner.when_committed(told.append)
         assert told in ([], [ErrorCode.NONE])
 
@@ -226,7 +226,7 @@ class OffsetsMachine(RuleBasedStateMachine):
 
     @precondition(lambda self: self.taken)
     @rule()
-    def refuse_round(self):
+    def reject_round(self):
         """Fail the group commit. Operations are rolled back only if they fail, and moving the log start fails none."""
         told = []
         self.runner.when_committed(told.append)

@@ -104,9 +104,9 @@ class Run:
         fenced = self.region
         await self.open()
         await self.settle()
-        with pytest.raises((RegionFenced, CrashedError)) as refused:
+        with pytest.raises((RegionFenced, CrashedError)) as rejected:
             await fenced.write(0, [b"late"])
-        if refused.type is RegionFenced:
+        if rejected.type is RegionFenced:
             with pytest.raises(RegionFenced):
                 await fenced.clean()
 

@@ -238,8 +238,8 @@ def plausible_histories(draw, *, size_max=20):
             case "purge":
                 expect = ANY
                 if journal.exists:
-                    on_terms = Expectation(exists=True, seq_nr=last, record_id=life_at(journal.life))
-                    expect = draw(st.sampled_from([ANY, on_terms]))
+                    conditionally = Expectation(exists=True, seq_nr=last, record_id=life_at(journal.life))
+                    expect = draw(st.sampled_from([ANY, conditionally]))
                 made = purge(offset, expect=expect)
             case "any":
                 made = draw(actions(offset))

@@ -57,7 +57,7 @@ class LogWriter:
         else:
             for _ in range(dice.choice((1, 1, 1, 2, 4))):
                 dice.choice(
-                    (self.plain, self.idempotent, self.transactional, self.transactional, self.end, self.on_terms)
+                    (self.plain, self.idempotent, self.transactional, self.transactional, self.end, self.conditionally)
                 )()
             self.disk.run_round()
 
@@ -85,7 +85,7 @@ class LogWriter:
             self.open.remove(producer_id)
             self.disk.append_marker(self.partition, producer_id, is_commit=self.dice.random() < 0.6)
 
-    def on_terms(self):
+    def conditionally(self):
         """Make a conditional append with its own origin."""
         self.origin_sequence += self.dice.choice((1, 1, 5))
         batch = build_batch(self._records(), compression=self._codec())

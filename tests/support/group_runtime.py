@@ -36,7 +36,7 @@ class Waiting:
         self.outcome = None
         self.failure = None
 
-    def answer(self, outcome):
+    def respond(self, outcome):
         assert not self.is_done, f"{self.label} was answered twice: {outcome}"
         self.outcome = outcome
 
@@ -101,7 +101,7 @@ class GroupRuntime:
                 self.due[change.key] = self.now_ms + change.delay_ms
             else:
                 self.due.pop(change.key, None)
-        self.unsent += decision.answers
+        self.unsent += decision.responses
         if self.commits_at_once:
             self.commit()
         return decision
@@ -126,15 +126,15 @@ class GroupRuntime:
                     self.shard.replay_committed(record)
         self.undecided = []
         unsent, self.unsent = self.unsent, []
-        for answer in unsent:
-            answer.waiter.answer(answer.outcome)
+        for response in unsent:
+            response.waiter.respond(response.outcome)
 
     def fail_round(self):
         """Fail the group commit: discard the pending records and fail their waiters."""
         self.undecided = []
         unsent, self.unsent = self.unsent, []
-        for answer in unsent:
-            answer.waiter.fail(ErrorCode.NOT_COORDINATOR)
+        for response in unsent:
+            response.waiter.fail(ErrorCode.NOT_COORDINATOR)
         self.carry_out(self.shard.reset(now_ms=self.now_ms))
 
     def crash(self):

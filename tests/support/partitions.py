@@ -219,21 +219,21 @@ class DataDirectory:
         partition.when_committed(ask.tell)
         return ask
 
-    def append_conditional(self, partition, batch, *, payload_crc="00000000", **terms):
+    def append_conditional(self, partition, batch, *, payload_crc="00000000", **conditions):
         """Make a conditional append, which gets its response when its version is published."""
         outcome = partition.append_conditional(
             decode_header(batch),
             memoryview(batch),
-            AppendConditions(payload_crc=payload_crc, **terms),
+            AppendConditions(payload_crc=payload_crc, **conditions),
             now_ms=self.clock.now_ms(),
         )
         ask = Ask(outcome)
         partition.when_published(ask.tell)
         return ask
 
-    def commit_on_terms(self, partition, batch, **terms):
+    def commit_conditionally(self, partition, batch, **conditions):
         """Make a conditional append in its own group commit, and return the outcome."""
-        ask = self.append_conditional(partition, batch, **terms)
+        ask = self.append_conditional(partition, batch, **conditions)
         self.run_round()
         assert ask.told is ErrorCode.NONE
         return ask.outcome

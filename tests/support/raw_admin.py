@@ -16,14 +16,14 @@ TOPIC, BROKER, BROKER_LOGGER, CLIENT_METRICS, GROUP = 2, 4, 8, 16, 32
 SET, DELETE, APPEND, SUBTRACT = range(4)
 
 
-class Refusal(NamedTuple):
+class Rejection(NamedTuple):
     """An error code and its message."""
 
     error_code: ErrorCode
     message: str | None
 
 
-DONE = Refusal(ErrorCode.NONE, None)
+DONE = Rejection(ErrorCode.NONE, None)
 
 
 def growth(name, count, *assignments):
@@ -36,7 +36,7 @@ def create_partitions(raw, *growths, version=3, **options):
     """Send CreatePartitions, and return the result for each topic by name."""
     results = raw.ask(CreatePartitionsRequest(topics=growths, timeout_ms=10_000, **options), version).results
     assert len(results) == len({growth.name for growth in growths})
-    return {result.name: Refusal(ErrorCode(result.error_code), result.error_message) for result in results}
+    return {result.name: Rejection(ErrorCode(result.error_code), result.error_message) for result in results}
 
 
 def partition_count(raw, name):
@@ -56,7 +56,7 @@ def alter(raw, *resources, version=2, **options):
         )
         for kind, name, configs in resources
     )
-    return _refusals(raw.ask(alter_configs.AlterConfigsRequest(resources=asked, **options), version), asked)
+    return _rejections(raw.ask(alter_configs.AlterConfigsRequest(resources=asked, **options), version), asked)
 
 
 def alter_incrementally(raw, *resources, version=1, **options):
@@ -73,7 +73,7 @@ def alter_incrementally(raw, *resources, version=1, **options):
         for kind, name, *changes in resources
     )
     request = incremental_alter_configs.IncrementalAlterConfigsRequest(resources=asked, **options)
-    return _refusals(raw.ask(request, version), asked)
+    return _rejections(raw.ask(request, version), asked)
 
 
 def set_on(raw, kind, name, **configs):
@@ -90,7 +90,7 @@ def described(raw, kind, name, *keys, **options):
     return {entry.name: entry for entry in result.configs}
 
 
-def _refusals(response, asked):
-    answered = [(answer.resource_type, answer.resource_name) for answer in response.responses]
-    assert answered == [(resource.resource_type, resource.resource_name) for resource in asked]
-    return [Refusal(ErrorCode(answer.error_code), answer.error_message) for answer in response.responses]
+def _rejections(response, asked):
+    responded = [(reply.resource_type, reply.resource_name) for reply in response.responses]
+    assert responded == [(resource.resource_type, resource.resource_name) for resource in asked]
+    return [Rejection(ErrorCode(reply.error_code), reply.error_message) for reply in response.responses]

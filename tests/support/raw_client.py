@@ -29,7 +29,7 @@ from exactlog.core.record.batch_builder import NewRecord, build_batch
 from exactlog.core.record.batch_format import iter_headers
 from exactlog.core.record.record_format import decode_records
 
-ANSWER_TIMEOUT_S = 20
+RESPONSE_TIMEOUT_S = 20
 BY_NAME = 12
 """The highest version of Produce and Fetch that identifies topics by name."""
 BY_ID = 13
@@ -50,8 +50,8 @@ class RawClient:
     """One connection to a local broker."""
 
     def __init__(self, port):
-        self.patience_s = ANSWER_TIMEOUT_S
-        self._socket = socket.create_connection(("127.0.0.1", port), timeout=ANSWER_TIMEOUT_S)
+        self.patience_s = RESPONSE_TIMEOUT_S
+        self._socket = socket.create_connection(("127.0.0.1", port), timeout=RESPONSE_TIMEOUT_S)
         self._socket.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
         self._correlation_ids = itertools.count(1)
         self._asked = deque()
@@ -72,17 +72,17 @@ class RawClient:
         self.send(request, version)
         return self.receive()
 
-    def send(self, request, version, *, is_answered=True):
+    def send(self, request, version, *, has_responded=True):
         """Send a request. `receive` returns the responses in request order."""
-        self.send_all((request, version), is_answered=is_answered)
+        self.send_all((request, version), has_responded=has_responded)
 
-    def send_all(self, *requests, is_answered=True):
+    def send_all(self, *requests, has_responded=True):
         """Send (request, version) pairs in a single write, before reading any response."""
-        self.send_bytes(b"".join(self._frame(request, version, is_answered) for request, version in requests))
+        self.send_bytes(b"".join(self._frame(request, version, has_responded) for request, version in requests))
 
-    def _frame(self, request, version, is_answered):
+    def _frame(self, request, version, has_responded):
         correlation_id = next(self._correlation_ids)
-        if is_answered:
+        if has_responded:
             self._asked.append((request.api_key, version, correlation_id))
         return frame(encode_request(request, version, correlation_id))
 
@@ -111,7 +111,7 @@ class RawClient:
         """Shut down the sending half of the connection, as a departing client does."""
         self._socket.shutdown(socket.SHUT_WR)
 
-    def has_answer(self):
+    def has_response(self):
         """Return whether unread bytes have arrived."""
         self._socket.setblocking(False)
         try:
@@ -119,9 +119,9 @@ class RawClient:
         except BlockingIOError:
             return False
         finally:
-            self._socket.settimeout(ANSWER_TIMEOUT_S)
+            self._socket.settimeout(RESPONSE_TIMEOUT_S)
 
-    def waits_for_answer(self):
+    def waits_for_response(self):
         """Wait for response bytes without consuming them. Return False if the connection closes instead."""
         return bool(self._receive(1, socket.MSG_PEEK))
 
@@ -140,7 +140,7 @@ class RawClient:
                 with suppress(TimeoutError):
                     return self._socket.recv(size, flags)
         finally:
-            self._socket.settimeout(ANSWER_TIMEOUT_S)
+            self._socket.settimeout(RESPONSE_TIMEOUT_S)
         raise TimeoutError(f"nothing came within {self.patience_s} s")
 
     def _receive_exactly(self, size):
@@ -168,9 +168,11 @@ class RawClient:
         assert created.error_code == 0, created.error_message
         return Topic(name, created.topic_id)
 
-    def produce(self, topic, records, *, partition=0, acks=-1, version=BY_NAME, terms=None):
+    def produce(self, topic, records, *, partition=0, acks=-1, version=BY_NAME, conditions=None):
         """Produce to one partition, and return that partition's response."""
-        response = self.ask(produce_request(topic, records, partition=partition, acks=acks, terms=terms), version)
+        response = self.ask(
+            produce_request(topic, records, partition=partition, acks=acks, conditions=conditions), version
+        )
         (of_topic,) = response.responses
         (of_partition,) = of_topic.partition_responses
         return of_partition
@@ -215,9 +217,9 @@ def encode_request(request, version, correlation_id=1, client_id="raw"):
     return encode_request_header(header) + encode_bytes(request, version)
 
 
-def produce_request(topic, records, *, partition=0, acks=-1, terms=None):
+def produce_request(topic, records, *, partition=0, acks=-1, conditions=None):
     """Build a Produce request for one partition, with both the topic name and the topic id."""
-    part = PartitionProduceData(index=partition, records=records, terms=terms)
+    part = PartitionProduceData(index=partition, records=records, conditions=conditions)
     data = TopicProduceData(name=topic.name, topic_id=topic.topic_id, partition_data=(part,))
     return ProduceRequest(acks=acks, timeout_ms=10_000, topic_data=(data,))
 

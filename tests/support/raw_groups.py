@@ -127,8 +127,8 @@ class Member:
             request = LeaveGroupRequest(group_id=self.group_id, member_id=self.member_id)
             return ErrorCode(self.raw.ask(request, version).error_code)
         identity = MemberIdentity(member_id=self.member_id, group_instance_id=self.instance_id)
-        answer = self.raw.ask(LeaveGroupRequest(group_id=self.group_id, members=(identity,)), version)
-        return ErrorCode(answer.error_code or answer.members[0].error_code)
+        response = self.raw.ask(LeaveGroupRequest(group_id=self.group_id, members=(identity,)), version)
+        return ErrorCode(response.error_code or response.members[0].error_code)
 
     def commit(self, topic, offset, *, partition=0, metadata="", version=9, **fields):
         return commit(
@@ -166,9 +166,9 @@ def assign(*members, assignments=None):
     given = {member.member_id: member.member_id.encode() for member in members} if assignments is None else assignments
     for member in members:
         member.send_sync(given if member.is_leader else None)
-    answers = [member.raw.receive() for member in members]
-    assert [answer.error_code for answer in answers] == [ErrorCode.NONE] * len(members)
-    return [answer.assignment for answer in answers]
+    responses = [member.raw.receive() for member in members]
+    assert [response.error_code for response in responses] == [ErrorCode.NONE] * len(members)
+    return [response.assignment for response in responses]
 
 
 # --- offsets ---------------------------------------------------------------------------------------------------
@@ -184,8 +184,8 @@ def commit(raw, group_id, topic, offset, *, partition=0, metadata="", leader_epo
     )
     named = {"topic_id": topic.topic_id} if version >= 10 else {"name": topic.name}
     asked = OffsetCommitRequestTopic(**named, partitions=(part,))
-    answer = raw.ask(OffsetCommitRequest(group_id=group_id, topics=(asked,), **fields), version)
-    return ErrorCode(answer.topics[0].partitions[0].error_code)
+    response = raw.ask(OffsetCommitRequest(group_id=group_id, topics=(asked,), **fields), version)
+    return ErrorCode(response.topics[0].partitions[0].error_code)
 
 
 def fetch_offset(raw, group_id, topic, *, partition=0, version=9, require_stable=False):
@@ -208,8 +208,8 @@ def fetch_all_offsets(raw, group_id, *, version=9):
         if version >= 8
         else OffsetFetchRequest(group_id=group_id, topics=None)
     )
-    answer = raw.ask(request, version)
-    topics = answer.groups[0].topics if version >= 8 else answer.topics
+    response = raw.ask(request, version)
+    topics = response.groups[0].topics if version >= 8 else response.topics
     return {(topic.name, part.partition_index): part.committed_offset for topic in topics for part in topic.partitions}
 
 
@@ -218,8 +218,8 @@ def delete_offset(raw, group_id, topic, *, partition=0):
     asked = OffsetDeleteRequestTopic(
         name=topic.name, partitions=(OffsetDeleteRequestPartition(partition_index=partition),)
     )
-    answer = raw.ask(OffsetDeleteRequest(group_id=group_id, topics=(asked,)), 0)
-    return ErrorCode(answer.error_code or answer.topics[0].partitions[0].error_code)
+    response = raw.ask(OffsetDeleteRequest(group_id=group_id, topics=(asked,)), 0)
+    return ErrorCode(response.error_code or response.topics[0].partitions[0].error_code)
 
 
 # --- groups ----------------------------------------------------------------------------------------------------
@@ -231,9 +231,9 @@ def describe(raw, group_id, *, version=6):
 
 
 def list_groups(raw, *, version=5, **fields):
-    answer = raw.ask(ListGroupsRequest(**fields), version)
-    assert answer.error_code == ErrorCode.NONE
-    return {group.group_id: group for group in answer.groups}
+    response = raw.ask(ListGroupsRequest(**fields), version)
+    assert response.error_code == ErrorCode.NONE
+    return {group.group_id: group for group in response.groups}
 
 
 def delete_group(raw, group_id, *, version=2):

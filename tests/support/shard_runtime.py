@@ -7,9 +7,9 @@ from msgspec import Struct
 from exactlog.broker.coordinator.loading import load_shard
 from exactlog.broker.coordinator.shard_runner import ShardRunner
 from exactlog.broker.timers import Timers
-from exactlog.core.model.decisions import Answer, CancelTimer, Decision, ProducerIdentity, SetTimer
+from exactlog.core.model.decisions import CancelTimer, Decision, PendingResponse, ProducerIdentity, SetTimer
 from exactlog.core.record.control_record_format import TransactionMarker
-from tests.support.rounds_by_hand import RoundsByHand
+from tests.support.fake_scheduler import RoundsByHand
 
 
 class Put(Struct, frozen=True):
@@ -37,7 +37,7 @@ class Waiter:
     def __init__(self):
         self.told = []
 
-    def answer(self, outcome):
+    def respond(self, outcome):
         self.told.append(outcome.number)
 
     def fail(self, error_code):
@@ -58,10 +58,10 @@ class Numbers:
         self.parked = {}
 
     def put(self, name, number, waiter, **fields):
-        return Decision(records=(Put(name, number),), answers=(Answer(waiter, Outcome(number)),), **fields)
+        return Decision(records=(Put(name, number),), responses=(PendingResponse(waiter, Outcome(number)),), **fields)
 
     def get(self, name, waiter):
-        return Decision(answers=(Answer(waiter, Outcome(self.head.get(name))),))
+        return Decision(responses=(PendingResponse(waiter, Outcome(self.head.get(name))),))
 
     def park(self, name, waiter, delay_ms):
         self.parked[name] = waiter
@@ -115,7 +115,7 @@ class Numbers:
         self.head = dict(self.committed)
         self.pending = {producer_id: dict(numbers) for producer_id, numbers in self.pending_committed.items()}
         parked, self.parked = self.parked, {}
-        return Decision(answers=tuple(Answer(waiter, Outcome(-1)) for waiter in parked.values()))
+        return Decision(responses=tuple(PendingResponse(waiter, Outcome(-1)) for waiter in parked.values()))
 
     def resign(self):
         parked, self.parked = self.parked, {}
@@ -180,6 +180,6 @@ class Shard:
         told = []
         marker = TransactionMarker(is_commit=is_commit, coordinator_epoch=coordinator_epoch)
         identity = ProducerIdentity(producer, epoch)
-        if self.runner.write_marker(marker, identity, transaction_version=version, refused=told.append):
+        if self.runner.write_marker(marker, identity, transaction_version=version, rejected=told.append):
             self.runner.when_committed(told.append)
         return told

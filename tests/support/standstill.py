@@ -21,7 +21,7 @@ def tell_standstill(broker: Broker) -> str:
     parts = broker._node._parts
     lines = [broker._thread.describe()]
     if parts is not None:
-        lines += (f"rounds: {_plain_state(parts.committer)}", f"topics: {_plain_state(parts.topics)}")
+        lines += (f"rounds: {_plain_state(parts.scheduler)}", f"topics: {_plain_state(parts.topics)}")
         lines += (
             f"connection {each.id} of {each.peer}: pauses {each._pauses}, reads {each._is_reading}, "
             f"has a turn {each._has_turn}, unanswered {len(each._replies)}"

@@ -58,8 +58,8 @@ class TransactionRuntime:
                 self.due[change.key] = self.now_ms + change.delay_ms
             else:
                 self.due.pop(change.key, None)
-        for answer in decision.immediate_answers:
-            answer.waiter.answer(answer.outcome)
+        for response in decision.immediate_responses:
+            response.waiter.respond(response.outcome)
         self.unsent.append(decision)
         if self.commits_at_once or not self.undecided:  # with no pending records, there is nothing to wait for
             self.commit()
@@ -78,8 +78,8 @@ class TransactionRuntime:
         self.undecided = []
         unsent, self.unsent = self.unsent, []
         for decision in unsent:
-            for answer in decision.answers:
-                answer.waiter.answer(answer.outcome)
+            for response in decision.responses:
+                response.waiter.respond(response.outcome)
             self.effects += decision.effects
 
     def fail_round(self):
@@ -87,8 +87,8 @@ class TransactionRuntime:
         self.undecided = []
         unsent, self.unsent = self.unsent, []
         for decision in unsent:
-            for answer in decision.answers:
-                answer.waiter.fail(ErrorCode.NOT_COORDINATOR)
+            for response in decision.responses:
+                response.waiter.fail(ErrorCode.NOT_COORDINATOR)
         self.carry_out(self.shard.reset(now_ms=self.now_ms))
 
     def crash(self):

@@ -114,11 +114,11 @@ def no_markers():
     After the block, the broker retries the markers within about a second.
     """
 
-    def refuse():
-        END_AFTER_PREPARE.arm(refuse)
+    def reject():
+        END_AFTER_PREPARE.arm(reject)
         raise OSError("no markers for now")
 
-    END_AFTER_PREPARE.arm(refuse)
+    END_AFTER_PREPARE.arm(reject)
     try:
         yield
     finally:

@@ -59,8 +59,8 @@ from exactlog.core.codec.message_schema import Message
 from exactlog.core.protocol.api_keys import APIS, ApiKey
 from exactlog.core.protocol.messages.api_versions import ApiVersion
 
-Answer = Message | None
-Handler = Callable[[Any, RequestContext], Answer | Coroutine[None, None, Answer]]
+Response = Message | None
+Handler = Callable[[Any, RequestContext], Response | Coroutine[None, None, Response]]
 """Handles one request type.
 
 A handler returns its response, or returns None and responds later through the context. It may also return a coroutine

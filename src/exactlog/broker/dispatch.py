@@ -12,9 +12,9 @@ from time import perf_counter
 
 from msgspec import Struct
 
-from exactlog.broker.api_table import ADVERTISED_VERSIONS, API_TABLE, Answer, Handler
+from exactlog.broker.api_table import ADVERTISED_VERSIONS, API_TABLE, Handler, Response
 from exactlog.broker.apis.api_versions import unsupported_version_response
-from exactlog.broker.faults.response_faults import AnswerFaults, Call
+from exactlog.broker.faults.response_faults import Call, ResponseFaults
 from exactlog.broker.rejection_log import log_rejection
 from exactlog.broker.request_context import RequestContext, ResponseFormat, ResponseSlot, abandon_requests, context_of
 from exactlog.broker.request_limits import MentionLimit, entries_for_all_resources, mention_limit_of
@@ -112,7 +112,10 @@ class Dispatcher:
     """
 
     def __init__(
-        self, broker: BrokerServices, faults: AnswerFaults | None = None, handlers: Mapping[int, Handler] | None = None
+        self,
+        broker: BrokerServices,
+        faults: ResponseFaults | None = None,
+        handlers: Mapping[int, Handler] | None = None,
     ) -> None:
         self._broker = broker
         self._handlers = handlers or {}
@@ -168,22 +171,22 @@ class Dispatcher:
             slot = _TimedSlot(slot, route.latency, perf_counter())
         context = context_of(header, self._broker, connection, slot, route.response_format)
         if not route.has_records and len(frame) > LARGE_REQUEST_BYTES:
-            self._handle_answer(_handle_large(route, request, context, slot, header), context, connection)
+            self._handle_response(_handle_large(route, request, context, slot, header), context, connection)
         else:
-            self._handle_answer(route.handler(request, context), context, connection)
+            self._handle_response(route.handler(request, context), context, connection)
 
-    def _handle_answer(
-        self, answer: Answer | Coroutine[None, None, Answer], context: RequestContext, connection: RequestSource
+    def _handle_response(
+        self, response: Response | Coroutine[None, None, Response], context: RequestContext, connection: RequestSource
     ) -> None:
-        if answer is None or isinstance(answer, Message):
-            if answer is not None:  # otherwise the handler responds later
-                context.answer(answer)
+        if response is None or isinstance(response, Message):
+            if response is not None:  # otherwise the handler responds later
+                context.respond(response)
             if perf_counter() > self._turn_ends:
                 connection.hold()
                 asyncio.get_running_loop().call_soon(connection.release)
         else:
             connection.hold()
-            task = asyncio.get_running_loop().create_task(self._finish(answer, context, connection))
+            task = asyncio.get_running_loop().create_task(self._finish(response, context, connection))
             self._tasks.add(task)
             task.add_done_callback(self._tasks.discard)
 
@@ -215,13 +218,13 @@ class Dispatcher:
         return route
 
     async def _finish(
-        self, handling: Coroutine[None, None, Answer], context: RequestContext, connection: RequestSource
+        self, handling: Coroutine[None, None, Response], context: RequestContext, connection: RequestSource
     ) -> None:
         """Run an asynchronous handler. Later requests on the same connection wait until it finishes."""
         try:
-            answer = await handling
-            if answer is not None:
-                context.answer(answer)
+            response = await handling
+            if response is not None:
+                context.respond(response)
         except Exception:  # the task would hide the error; only this connection is affected
             _logger.exception(
                 "%s: the handler of API %d failed; closing the connection", connection.peer, context.api_key
@@ -248,12 +251,12 @@ async def _handle_large(
 ) -> None:
     """Serve other connections between decoding and handling a request, and while its response is encoded."""
     await asyncio.sleep(0.001)  # unlike sleep(0), this resumes only after the loop has read the sockets
-    answer = route.handler(request, context)
-    if answer is not None and not isinstance(answer, Message):
-        answer = await answer
-    if answer is not None:
+    response = route.handler(request, context)
+    if response is not None and not isinstance(response, Message):
+        response = await response
+    if response is not None:
         form = route.response_format
-        parts = await asyncio.to_thread(form.encode, answer)
+        parts = await asyncio.to_thread(form.encode, response)
         slot.send([form.header.pack(header.correlation_id), *parts])
 
 

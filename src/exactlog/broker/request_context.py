@@ -39,7 +39,7 @@ class ResponseSlot(Protocol):
 class RequestContext(Struct, eq=False):
     """Everything that a handler needs besides the request body.
 
-    A handler either returns its response, or returns None and later calls `answer` or `skip` exactly once.
+    A handler either returns its response, or returns None and later calls `respond` or `skip` exactly once.
 
     Attributes:
         broker: the services that all handlers share.
@@ -97,7 +97,7 @@ class RequestContext(Struct, eq=False):
         """The client's address, without the port."""
         return self._connection.peer.host
 
-    def answer(self, response: Message) -> None:
+    def respond(self, response: Message) -> None:
         """Send the response after those of all earlier requests on the connection."""
         form = self._form
         parts = form.encode(response)

@@ -24,7 +24,7 @@ from exactlog.core.model.authorization import AllowAll, Authorizer
 from exactlog.core.model.clock import Clock
 from exactlog.core.model.metrics import Registry
 from exactlog.core.protocol.messages.api_versions import ApiVersion
-from exactlog.storage.group_commit.committer import CommitScheduler
+from exactlog.storage.group_commit.scheduler import CommitScheduler
 
 _FIRST_SIX_BITS_OF_A_DASH = 0b111110  # in the URL-safe base64 that Kafka's tools use for ids
 

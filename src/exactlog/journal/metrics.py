@@ -65,10 +65,10 @@ class JournalMetrics:
             "exactlog_journal_renumbered_total", "Appends that were retried because another writer was first."
         )
 
-    def cache_answer(self, answer: str) -> None:
+    def cache_lookup(self, result: str) -> None:
         """Count a head cache lookup by result: found, gap, ahead, behind, limited, unreadable or undecided."""
         self.registry.counter(
-            "exactlog_journal_cache_answers_total", "Head cache lookups, by result.", {"answer": answer}
+            "exactlog_journal_cache_answers_total", "Head cache lookups, by result.", {"answer": result}
         ).inc()
 
     def snapshot(self) -> dict[str, float]:

@@ -133,7 +133,7 @@ class CompactionRun:
             journal = ReplayedCommitJournal() if is_dry_run else replay_commit_journal(self._filesystem, root)
             found = {name: self._identify(root, name) for name in names if self._is_known(name)}
             _check_named_topics(found.values(), topics)
-            self.places = [
+            self.partitions = [
                 self._to_compact(root, name, identity, journal, is_dry_run=is_dry_run)
                 for name, identity in found.items()
                 if _is_compacted(identity) and (not topics or identity.topic_partition.topic in topics)
@@ -249,7 +249,7 @@ def compact_topics(
     root, names = partitions_at(to_path(path))
     done, failure = list[CompactedPartition](), None
     with CompactionRun(root, names, topics=topics, is_dry_run=dry_run) as run:
-        for partition in run.places:
+        for partition in run.partitions:
             try:
                 done.append(compact_partition(partition))
             except ExactlogError as error:

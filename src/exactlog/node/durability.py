@@ -25,7 +25,7 @@ from exactlog.storage.fs.atomic_write import SyncFailedError
 from exactlog.storage.fs.filesystem import Filesystem
 from exactlog.storage.fs.open_files import OpenFiles
 from exactlog.storage.group_commit.commit_journal_cleaner import CommitJournalCleaner
-from exactlog.storage.group_commit.committer import CommitScheduler
+from exactlog.storage.group_commit.scheduler import CommitScheduler
 
 _logger = logging.getLogger(__name__)
 

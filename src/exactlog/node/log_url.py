@@ -49,11 +49,11 @@ def parse_log_url(url: str, *, what: str) -> LogLocation:
             )
 
 
-async def start_own_broker(place: InDirectory | InMemory, *, config_source: str) -> "Node":
+async def start_own_broker(location: InDirectory | InMemory, *, config_source: str) -> "Node":
     """Start an embedded broker on this event loop, on a free port. A missing data directory is created.
 
     Args:
-        place: where the broker stores its topics.
+        location: where the broker stores its topics.
         config_source: the source that configuration errors name.
 
     Raises:
@@ -62,7 +62,7 @@ async def start_own_broker(place: InDirectory | InMemory, *, config_source: str)
     from exactlog.node.config import load_config  # noqa: PLC0415  slow to import, and rarely needed
     from exactlog.node.node import Node  # noqa: PLC0415
 
-    storage = ("data.dir", place.directory) if isinstance(place, InDirectory) else ("in.memory", "true")
+    storage = ("data.dir", location.directory) if isinstance(location, InDirectory) else ("in.memory", "true")
     node = Node(load_config(overrides=[storage, ("port", "0")], overrides_from=config_source))
     await node.start()
     return node

@@ -20,7 +20,7 @@ from exactlog.broker.coordinator.groups import GroupCoordinator
 from exactlog.broker.coordinator.transaction_export import TransactionExport
 from exactlog.broker.coordinator.transactions import TransactionCoordinator
 from exactlog.broker.dispatch import Dispatcher
-from exactlog.broker.faults.response_faults import AnswerFaults
+from exactlog.broker.faults.response_faults import ResponseFaults
 from exactlog.broker.maintenance import TopicMaintenance
 from exactlog.broker.producer_ids import ProducerIds
 from exactlog.broker.running_config import RunningConfig
@@ -50,7 +50,7 @@ from exactlog.storage.fs.descriptor_limit import RESERVED_DESCRIPTORS, fit_file_
 from exactlog.storage.fs.directory_lock import DirectoryLock
 from exactlog.storage.fs.filesystem import Filesystem, MemoryFilesystem, OsFilesystem
 from exactlog.storage.fs.open_files import OpenFiles
-from exactlog.storage.group_commit.committer import CommitScheduler
+from exactlog.storage.group_commit.scheduler import CommitScheduler
 from exactlog.storage.partition_store import NodeSettings, PartitionStore
 from exactlog.storage.settings import FlushMode
 
@@ -99,7 +99,7 @@ class Node:
         clock: Clock | None = None,
         filesystem: Filesystem | None = None,
         authorizer: Authorizer | None = None,
-        faults: AnswerFaults | None = None,
+        faults: ResponseFaults | None = None,
     ) -> None:
         self.config = config
         self.authorizer: Authorizer = authorizer or AllowAll()
@@ -320,13 +320,13 @@ class _Parts:
         self._open_files = OpenFiles(node.filesystem, files_max=config.open_files_max)
         self.durability = node.make_durability(self._root, self._open_files)
         self.engine = self.durability.engine
-        self.committer = self._make_committer()
+        self.scheduler = self._make_committer()
         self.topics = self._load_topics(leader_epoch)
         self.running.when_changed(lambda config: self.topics.set_defaults(config.topic_defaults))
         self.groups = GroupCoordinator(
             config=config,
             topics=self.topics,
-            rounds=self.committer,
+            rounds=self.scheduler,
             timers=self.timers,
             clock=node.clock,
             metrics=node.metrics_registry,
@@ -338,7 +338,7 @@ class _Parts:
             leader_epoch=leader_epoch,
             topics=self.topics,
             groups=self.groups,
-            rounds=self.committer,
+            rounds=self.scheduler,
             timers=self.timers,
             clock=node.clock,
             metrics=node.metrics_registry,
@@ -357,7 +357,7 @@ class _Parts:
             self.server.switch_handler(handler, node.metrics_registry)
             self.server.sweep()  # closes the connections of deleted users that the previous node still knew
         self.owns_server = True
-        self.committer.bound_uncommitted(
+        self.scheduler.bound_uncommitted(
             UNCOMMITTED_BYTES_PER_BROKER_MAX, pause=self.server.pause_reading, resume=self.server.resume_reading
         )
         self.upkeep = TopicMaintenance(self.services, on_sync_failed=node.on_sync_failed)
@@ -367,7 +367,7 @@ class _Parts:
     def _schedule_maintenance(self) -> None:
         config = self._node.config
         if self._flush_mode is FlushMode.INTERVAL:
-            self._every(config.flush_interval_ms, self.committer.sync)
+            self._every(config.flush_interval_ms, self.scheduler.sync)
         self._every(_PRODUCER_EXPIRY_CHECK_MS, self._expire_producers)
         self._every(config.retention_check_interval_ms, self.upkeep.start_retention)
         self._every(_SWEEP_MS, self.upkeep.sweep)
@@ -405,7 +405,7 @@ class _Parts:
         """Resume the work that the previous run left unfinished. Call this once the socket is open."""
         self.durability.start(
             self.topics,
-            self.committer,
+            self.scheduler,
             executor=self._executor,
             timers=self.timers,
             clock=self._node.clock,
@@ -445,7 +445,7 @@ class _Parts:
                 allows_current_format=lambda: allows_current_format(self._node.membership),
             ),
             background=self.background,
-            mark_dirty=self.committer.mark_dirty,
+            mark_dirty=self.scheduler.mark_dirty,
             metrics=self._node.metrics_registry,
             journal=self.durability.redone,
         )
@@ -468,7 +468,7 @@ class _Parts:
             topics=self.topics,
             groups=self.groups,
             transactions=self.transactions,
-            rounds=self.committer,
+            rounds=self.scheduler,
             producer_ids=self.producer_ids,
             fetch_budget=FetchBudget(
                 config.fetch_bytes_in_flight_max, bytes_in_flight=lambda: self.server.pending_bytes
@@ -511,7 +511,7 @@ class _Parts:
         await self.server.stop(drain_ms=DRAIN_MS)
         await self.dispatcher.stop()
         self.upkeep.cleaner.stop()  # before the flush, so that it queues no version afterwards
-        await self.committer.flush()
+        await self.scheduler.flush()
         if self.export is not None:
             await self.export.close()
         await self.background.wait()
@@ -529,7 +529,7 @@ class _Parts:
     def _close(self) -> None:
         self.timers.stop()
         self.upkeep.stop()
-        self.committer.stop()
+        self.scheduler.stop()
         self.durability.close()
         self.topics.close()
         self._executor.shutdown(wait=True, cancel_futures=True)

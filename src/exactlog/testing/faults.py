@@ -4,7 +4,7 @@ from collections.abc import Callable, Iterator
 from contextlib import contextmanager
 from typing import Unpack
 
-from exactlog.broker.faults.response_faults import AnswerFaults, Fault, Selection
+from exactlog.broker.faults.response_faults import Fault, ResponseFaults, Selection
 from exactlog.broker.services import BrokerServices
 from exactlog.core.model.error_code import ErrorCode
 from exactlog.core.model.errors import KafkaError
@@ -15,7 +15,7 @@ from exactlog.storage.fault_points import ArmedAction, FaultPoint
 __all__ = ["ArmedAction", "Fault", "FaultPoint", "Faults", "armed", "points"]
 
 
-class Faults(AnswerFaults):
+class Faults(ResponseFaults):
     """Injects faults into one broker. Faults survive `kill` and `restart`, and any thread may add them."""
 
     def __init__(self, do_in_broker: Callable[[Callable[[BrokerServices], None]], None]) -> None:

@@ -61,8 +61,10 @@ class PlaceOffset(msgspec.Struct, frozen=True, array_like=True):
     offset: int
 
     @property
-    def place(self) -> Place:
+    def topic_partition(self) -> Place:
         return Place(self.topic, self.partition)
+
+    place = topic_partition  # the released name
 
     def __str__(self) -> str:
         return f"{self.topic}-{self.partition}@{self.offset}"

@@ -16,7 +16,7 @@ import msgspec
 
 from exactlog.testing.history import Recorder
 from exactlog.testing.history_format import Place
-from exactlog.testing.workloads.calls import Answer, Call, Session, System
+from exactlog.testing.workloads.calls import Call, Response, Session, System
 from exactlog.testing.workloads.roles import Auditor, Copier, PlainWriter, Reader, TransactionalWriter, take_over
 from exactlog.testing.workloads.workers import Pause, Steps
 
@@ -68,7 +68,7 @@ def audit(
     system: System, recorder: Recorder, partitions: Sequence[Place], *, transactional_ids: Sequence[str] = ()
 ) -> None:
     """Finish a history that other clients recorded: end their open transactions, then read the partitions in full."""
-    auditor = Auditor("auditor", recorder, seed=0, places=partitions, groups=[])
+    auditor = Auditor("auditor", recorder, seed=0, topic_partitions=partitions, groups=[])
     _run_alone(system, take_over(transactional_ids, recorder, seed=0, version=system.transaction_version))
     _run_alone(system, auditor.wait_for_stable_ends(tries_max=100))
     _run_alone(system, auditor.read_all((), ()))
@@ -105,9 +105,9 @@ class _Turn:
                 self.session.drop()
             self._advance(self.session.finish())
 
-    def _advance(self, answer: Answer | None) -> None:
+    def _advance(self, response: Response | None) -> None:
         try:
-            step = next(self.steps) if self.call is None else self.steps.send(answer)
+            step = next(self.steps) if self.call is None else self.steps.send(response)
         except StopIteration:
             self.is_done, self.call = True, None
             return
@@ -124,7 +124,7 @@ class _Run:
         self._source = [Place(workload.topic, index) for index in range(count)]
         self._target = [Place(f"{workload.topic}-copy", index) for index in range(count)]
         self._auditor = Auditor(
-            "auditor", recorder, seed=workload.seed, places=[*self._source, *self._target], groups=[GROUP]
+            "auditor", recorder, seed=workload.seed, topic_partitions=[*self._source, *self._target], groups=[GROUP]
         )
         self._transactional_ids: list[str] = []
 
@@ -155,7 +155,9 @@ class _Run:
         workload, recorder = self._workload, self._recorder
         seed, version, patience = workload.seed, self._system.transaction_version, workload.patience
         writers = [
-            TransactionalWriter(f"t{n}", recorder, seed=seed, version=version, places=self._source, patience=patience)
+            TransactionalWriter(
+                f"t{n}", recorder, seed=seed, version=version, topic_partitions=self._source, patience=patience
+            )
             for n in range(workload.transactional_writers)
         ]
         plain = [
@@ -164,7 +166,7 @@ class _Run:
                 recorder,
                 seed=seed,
                 version=version,
-                places=self._source,
+                topic_partitions=self._source,
                 is_idempotent=is_idempotent,
                 patience=patience,
             )
@@ -185,7 +187,9 @@ class _Run:
             for n in range(min(workload.copiers, len(self._source)))
         ]
         readers = [
-            Reader(f"r{n}", recorder, seed=seed, places=[*self._source, *self._target], is_committed=n % 2 == 0)
+            Reader(
+                f"r{n}", recorder, seed=seed, topic_partitions=[*self._source, *self._target], is_committed=n % 2 == 0
+            )
             for n in range(workload.readers)
         ]
         committers: list[TransactionalWriter | Copier] = [*writers, *copiers]

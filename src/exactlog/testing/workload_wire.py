@@ -24,8 +24,8 @@ from exactlog.core.protocol.headers import (
 from exactlog.core.protocol.messages.create_topics import CreatableTopic, CreateTopicsRequest, CreateTopicsResponse
 from exactlog.core.protocol.messages.find_coordinator import FindCoordinatorRequest
 from exactlog.testing.workloads.calls import (
-    Answer,
     Call,
+    Response,
 )
 from exactlog.testing.workloads.requests import Reply, coordinators_of, request_of
 
@@ -92,18 +92,18 @@ class WireSession:
             self._reply = reply
             self._send(request, version)
 
-    def finish(self) -> Answer | None:
+    def finish(self) -> Response | None:
         reply, self._reply = self._reply, None
         if reply is None or self._socket is None:
             return None
         try:
-            answer = reply(self._receive())
+            response = reply(self._receive())
         except (OSError, EOFError):
             self.drop()
             return None
-        if answer.error_code in {ErrorCode.NOT_COORDINATOR, ErrorCode.COORDINATOR_NOT_AVAILABLE}:
+        if response.error_code in {ErrorCode.NOT_COORDINATOR, ErrorCode.COORDINATOR_NOT_AVAILABLE}:
             self._coordinators.clear()
-        return answer
+        return response
 
     def drop(self) -> None:
         if self._socket is not None:

@@ -159,16 +159,16 @@ class Etcd:
 
     def _call(self, operation):
         network, scheduler = self._network, self._network.scheduler
-        node_id, results, answered = scheduler.process.node_id, [], Signal(scheduler)
+        node_id, results, responded = scheduler.process.node_id, [], Signal(scheduler)
 
         def serve():
             scheduler.wait(network.arrival(node_id, ETCD))
             result = operation()
             scheduler.wait(network.arrival(ETCD, node_id))
             results.append(result)
-            answered.notify()
+            responded.notify()
 
         scheduler.spawn(self._process, serve)
-        if not answered.wait_until(lambda: results, ETCD_TIMEOUT_S):
+        if not responded.wait_until(lambda: results, ETCD_TIMEOUT_S):
             raise EtcdUnavailableError("timed out")
         return results[0]

@@ -8,31 +8,31 @@ import aiokafka.admin
 from aiokafka.admin.config_resource import ConfigResource, ConfigResourceType
 from aiokafka.structs import OffsetAndMetadata, TopicPartition
 
-from tests.conformance.clients.face import (
+from tests.conformance.clients.client_interface import (
     BYTES_MAX,
     PATIENCE_S,
     TRANSACTION_TIMEOUT_MS,
     GroupDescription,
     Received,
-    Refused,
+    Rejected,
     nothing,
 )
 from tests.support.transactional_clients import AiokafkaTransactions
 
 
 def check(error_code, message=None):
-    """Raise `Refused` if a response has an error code."""
+    """Raise `Rejected` if a response has an error code."""
     if error_code != 0:
-        raise Refused(error_code, message or "")
+        raise Rejected(error_code, message or "")
 
 
 @contextlib.contextmanager
-def refusals():
-    """Convert aiokafka's broker errors to `Refused`."""
+def rejections():
+    """Convert aiokafka's broker errors to `Rejected`."""
     try:
         yield
     except aiokafka.errors.BrokerResponseError as error:
-        raise Refused(error.errno, str(error)) from error
+        raise Rejected(error.errno, str(error)) from error
 
 
 class Aiokafka:
@@ -101,7 +101,7 @@ class Aiokafka:
             "max_partition_fetch_bytes": BYTES_MAX,
         }
         async with aiokafka.AIOKafkaConsumer(**(settings | more)) as consumer:
-            with refusals():
+            with rejections():
                 return await use(consumer)
 
     # --- transactions -----------------------------------------------------------------------------------------
@@ -237,7 +237,7 @@ class Aiokafka:
             admin = aiokafka.admin.AIOKafkaAdminClient(**self._connection)
             await admin.start()
             try:
-                with refusals():
+                with rejections():
                     return await use(admin)
             finally:
                 await admin.close()

@@ -6,13 +6,13 @@ import time
 import confluent_kafka as confluent
 from confluent_kafka import ConsumerGroupTopicPartitions, admin
 
-from tests.conformance.clients.face import (
+from tests.conformance.clients.client_interface import (
     BYTES_MAX,
     PATIENCE_S,
     TRANSACTION_TIMEOUT_MS,
     GroupDescription,
     Received,
-    Refused,
+    Rejected,
     nothing,
 )
 from tests.support.transactional_clients import ConfluentTransactions
@@ -32,8 +32,8 @@ STATES = {  # Kafka's spelling of each state
 
 
 @contextlib.contextmanager
-def refusals():
-    """Convert librdkafka's broker errors to `Refused`."""
+def rejections():
+    """Convert librdkafka's broker errors to `Rejected`."""
     try:
         yield
     except confluent.KafkaException as error:
@@ -43,18 +43,18 @@ def refusals():
 def outcome(futures):
     """Return the result of an admin call for a single resource."""
     (future,) = futures.values()
-    with refusals():
+    with rejections():
         return future.result(PATIENCE_S)
 
 
 def _raise(error):
     if error.code() == confluent.KafkaError._AUTO_OFFSET_RESET:
-        raise Refused(confluent.KafkaError.OFFSET_OUT_OF_RANGE, error.str())
+        raise Rejected(confluent.KafkaError.OFFSET_OUT_OF_RANGE, error.str())
     if error.code() == confluent.KafkaError._UNSUPPORTED_FEATURE:
-        raise Refused(confluent.KafkaError.UNSUPPORTED_VERSION, error.str())
+        raise Rejected(confluent.KafkaError.UNSUPPORTED_VERSION, error.str())
     if error.code() < 0:
         raise confluent.KafkaException(error)
-    raise Refused(error.code(), error.str())
+    raise Rejected(error.code(), error.str())
 
 
 class ConfluentKafka:
@@ -117,7 +117,7 @@ class ConfluentKafka:
     def list_offset(self, topic, spec, *, partition=0):
         asked = confluent.TopicPartition(topic, partition)
         (listed,) = self._admin.list_offsets({asked: SPECS[spec]}).values()
-        with refusals():
+        with rejections():
             found = listed.result(PATIENCE_S)
         return found.offset, found.timestamp
 
@@ -191,7 +191,10 @@ class ConfluentKafka:
 
     def commit(self, group, topic, offsets, *, asynchronous=False):
         committed = []
-        with self._consumer(group_id=group, on_commit=lambda error, _: committed.append(error)) as consumer, refusals():
+        with (
+            self._consumer(group_id=group, on_commit=lambda error, _: committed.append(error)) as consumer,
+            rejections(),
+        ):
             asked = [
                 confluent.TopicPartition(topic, partition, offset, metadata)
                 for partition, (offset, metadata) in offsets.items()

@@ -12,7 +12,7 @@ import pytest
 
 from exactlog.client.adapters import connect
 from tests.conformance.clients.adapters import CLIENTS, FEATURES
-from tests.conformance.clients.face import Membership
+from tests.conformance.clients.client_interface import Membership
 from tests.conformance.clients.kafka_python_adapter import kafka
 from tests.conformance.clients.members import Members
 from tests.peers.gate import skip_without_peer

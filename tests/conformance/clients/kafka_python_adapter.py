@@ -10,34 +10,34 @@ with warnings.catch_warnings():
     import kafka
     import kafka.admin
 
-from tests.conformance.clients.face import (
+from tests.conformance.clients.client_interface import (
     BYTES_MAX,
     PATIENCE_S,
     TRANSACTION_TIMEOUT_MS,
     GroupDescription,
     Received,
-    Refused,
+    Rejected,
     nothing,
 )
 from tests.support.transactional_clients import KafkaPythonTransactions
 
 
 @contextlib.contextmanager
-def refusals():
-    """Convert kafka-python's broker errors to `Refused`."""
+def rejections():
+    """Convert kafka-python's broker errors to `Rejected`."""
     try:
         yield
     except kafka.errors.BrokerResponseError as error:
-        raise Refused(error.errno, str(error)) from error
+        raise Rejected(error.errno, str(error)) from error
 
 
-def check(answers):
+def check(responses):
     """Raise the first error among per-item results. An error is given as a class, a class name or a message."""
-    for answer in answers.values():
-        error = answer
-        if isinstance(answer, str):
-            numbered = re.match(r"\[Error (\d+)\]", answer)
-            error = kafka.errors.for_code(int(numbered[1])) if numbered else getattr(kafka.errors, answer, None)
+    for response in responses.values():
+        error = response
+        if isinstance(response, str):
+            numbered = re.match(r"\[Error (\d+)\]", response)
+            error = kafka.errors.for_code(int(numbered[1])) if numbered else getattr(kafka.errors, response, None)
         if error not in {None, kafka.errors.NoError}:
             raise error
 
@@ -75,7 +75,7 @@ class KafkaPython:
             return [future.get(PATIENCE_S).offset for future in sent]
 
     def consume(self, topic, start, count, *, partition=0, isolation="read_uncommitted"):
-        with self._consumer(isolation_level=isolation) as consumer, refusals():
+        with self._consumer(isolation_level=isolation) as consumer, rejections():
             assigned = kafka.TopicPartition(topic, partition)
             consumer.assign([assigned])
             consumer.seek(assigned, start)
@@ -177,7 +177,7 @@ class KafkaPython:
 
     @contextlib.contextmanager
     def _admin(self):
-        with contextlib.closing(kafka.KafkaAdminClient(**self._connection)) as admin, refusals():
+        with contextlib.closing(kafka.KafkaAdminClient(**self._connection)) as admin, rejections():
             yield admin
 
     # --- groups -----------------------------------------------------------------------------------------------
@@ -187,7 +187,7 @@ class KafkaPython:
             kafka.TopicPartition(topic, partition): kafka.OffsetAndMetadata(offset, metadata, -1)
             for partition, (offset, metadata) in offsets.items()
         }
-        with self._consumer(group_id=group) as consumer, refusals():
+        with self._consumer(group_id=group) as consumer, rejections():
             consumer.assign(list(asked))
             if not asynchronous:
                 consumer.commit(asked)

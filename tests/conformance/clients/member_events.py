@@ -5,7 +5,7 @@ import json
 import sys
 import threading
 
-from tests.conformance.clients.face import Membership
+from tests.conformance.clients.client_interface import Membership
 
 
 def say(what, told):

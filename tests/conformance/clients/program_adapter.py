@@ -5,7 +5,13 @@ import json
 import subprocess
 import uuid
 
-from tests.conformance.clients.face import TRANSACTION_TIMEOUT_MS, GroupDescription, Received, Refused, nothing
+from tests.conformance.clients.client_interface import (
+    TRANSACTION_TIMEOUT_MS,
+    GroupDescription,
+    Received,
+    Rejected,
+    nothing,
+)
 
 
 class ClientProgram:
@@ -31,11 +37,11 @@ class ClientProgram:
     def _answer(self):
         line = self._process.stdout.readline()
         assert line, "the program has ended"
-        answer = json.loads(line)
-        if answer.get("refused"):
-            raise Refused(answer["refused"], answer["message"])
-        assert "broken" not in answer, answer["message"]
-        return answer.get("result")
+        response = json.loads(line)
+        if response.get("refused"):
+            raise Rejected(response["refused"], response["message"])
+        assert "broken" not in response, response["message"]
+        return response.get("result")
 
     # --- records ----------------------------------------------------------------------------------------------
 

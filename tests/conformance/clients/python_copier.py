@@ -17,7 +17,7 @@ with warnings.catch_warnings():
     import kafka
     from kafka.structs import OffsetAndMetadata
 
-from tests.conformance.clients.face import PATIENCE_S, Copying
+from tests.conformance.clients.client_interface import PATIENCE_S, Copying
 from tests.conformance.clients.member_events import say
 
 HEARTBEAT_MS = 500

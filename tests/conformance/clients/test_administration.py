@@ -2,7 +2,7 @@
 
 import pytest
 
-from tests.conformance.clients.face import Received, Sent, refused
+from tests.conformance.clients.client_interface import Received, Sent, refused
 
 
 @pytest.mark.needs("create_topic")

@@ -12,8 +12,8 @@ from confluent_kafka import Producer
 from demo.served_broker import ServedBroker
 from exactlog.client.adapters import connect
 from tests.conformance.clients.adapters import CLIENTS
+from tests.conformance.clients.client_interface import Copying
 from tests.conformance.clients.copiers import Copier
-from tests.conformance.clients.face import Copying
 from tests.peers.gate import skip_without_peer
 from tests.support.transactional_clients import consume, consume_decided
 

@@ -2,7 +2,7 @@
 
 import pytest
 
-from tests.conformance.clients.face import Sent, refused
+from tests.conformance.clients.client_interface import Sent, refused
 
 
 @pytest.fixture

@@ -5,7 +5,7 @@ import time
 
 import pytest
 
-from tests.conformance.clients.face import PATIENCE_S, SESSION_TIMEOUT_MS, Sent
+from tests.conformance.clients.client_interface import PATIENCE_S, SESSION_TIMEOUT_MS, Sent
 from tests.conformance.clients.kafka_python_adapter import kafka
 
 PARTITIONS = 4

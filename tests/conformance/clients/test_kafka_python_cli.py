@@ -7,7 +7,7 @@ import sys
 
 import pytest
 
-from tests.conformance.clients.face import TRANSACTION_TIMEOUT_MS, Sent
+from tests.conformance.clients.client_interface import TRANSACTION_TIMEOUT_MS, Sent
 from tests.support.transactional_clients import consume, consume_decided
 
 ANY_AGE_MS = -(10**12)
@@ -44,7 +44,7 @@ def admin(command):
 
 
 @pytest.fixture
-def refusal(command):
+def rejection(command):
     """Return a function that runs a failing admin command and returns the Kafka error code."""
 
     def run(line):
@@ -55,9 +55,9 @@ def refusal(command):
     return run
 
 
-def test_topic_commands_create_extend_describe_and_delete(admin, refusal, new_name):
+def test_topic_commands_create_extend_describe_and_delete(admin, rejection, new_name):
     admin(f"topics create -t {new_name} --num-partitions 2")
-    assert refusal(f"topics create -t {new_name}") == 36
+    assert rejection(f"topics create -t {new_name}") == 36
     assert new_name in admin("topics list")
 
     admin(f"partitions create -p {new_name}:3")
@@ -181,11 +181,11 @@ def test_hanging_transaction_is_found_and_aborted(admin, control, new_name, boot
     producer.close()
 
 
-def test_unknown_transactional_id_is_an_error(refusal, new_name):
-    assert refusal(f"transactions describe --transactional-id {new_name}") == 105
+def test_unknown_transactional_id_is_an_error(rejection, new_name):
+    assert rejection(f"transactions describe --transactional-id {new_name}") == 105
 
 
 @pytest.mark.only_exactlog  # kafka-python does not know every API that Apache Kafka serves
-def test_served_api_is_listed_and_acls_are_reported_as_disabled(admin, refusal):
+def test_served_api_is_listed_and_acls_are_reported_as_disabled(admin, rejection):
     assert admin("cluster api-versions -k Metadata")
-    assert refusal("acls describe") == 54
+    assert rejection("acls describe") == 54

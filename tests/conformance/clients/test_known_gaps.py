@@ -6,8 +6,8 @@ import pytest
 from confluent_kafka import admin
 
 from exactlog.broker.api_table import API_TABLE
+from tests.conformance.clients.client_interface import refused
 from tests.conformance.clients.confluent_adapter import outcome
-from tests.conformance.clients.face import refused
 from tests.peers import PROJECT
 
 pytestmark = pytest.mark.only_exactlog

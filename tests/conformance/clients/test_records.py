@@ -4,7 +4,7 @@ import pytest
 
 from exactlog.core.model.ids import ZERO_UUID
 from exactlog.core.record.batch_builder import NewRecord, build_batch
-from tests.conformance.clients.face import Received, Sent, refused
+from tests.conformance.clients.client_interface import Received, Sent, refused
 from tests.support.raw_client import RawClient, Topic
 
 FIRST_MS = 1_700_000_000_000

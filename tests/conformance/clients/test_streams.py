@@ -7,7 +7,7 @@ import subprocess
 
 import pytest
 
-from tests.conformance.clients.face import SESSION_TIMEOUT_MS, Sent
+from tests.conformance.clients.client_interface import SESSION_TIMEOUT_MS, Sent
 from tests.peers.gate import skip_without_peer
 from tests.peers.java_programs import java_word_count
 from tests.support.transactional_clients import consume_decided, wait_for_stable_ends

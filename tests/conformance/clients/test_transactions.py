@@ -7,8 +7,8 @@ import pytest
 
 from exactlog.testing import Broker
 from tests.conformance.clients.adapters import CLIENTS
+from tests.conformance.clients.client_interface import SESSION_TIMEOUT_MS, Copying, Sent
 from tests.conformance.clients.copiers import Copier
-from tests.conformance.clients.face import SESSION_TIMEOUT_MS, Copying, Sent
 from tests.peers.gate import skip_without_peer
 from tests.support.transactional_clients import committed_offset, consume, consume_decided, wait_for_stable_ends
 

@@ -6,7 +6,7 @@ import pytest
 
 from exactlog.core.model.ids import ZERO_UUID
 from exactlog.testing import Broker
-from tests.conformance.clients.face import Sent
+from tests.conformance.clients.client_interface import Sent
 from tests.support.raw_client import RawClient, Topic, batch_of
 from tests.support.watching import RequestCount
 

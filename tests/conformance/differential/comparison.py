@@ -60,12 +60,12 @@ class Comparison:
         """
         self._scenarios += 1
         prefix = f"d{self._run}-{self._scenarios}-"
-        our_answers = self._run_on(self.ours, scenario, version, prefix)
-        their_answers = self._run_on(self.theirs, scenario, version, prefix)
+        our_responses = self._run_on(self.ours, scenario, version, prefix)
+        their_responses = self._run_on(self.theirs, scenario, version, prefix)
         name = APIS[scenario.api_key].name
         return [
             Difference(name, version, part or scenario.name, path, theirs, ours)
-            for part, path, theirs, ours in _unequal(their_answers, our_answers)
+            for part, path, theirs, ours in _unequal(their_responses, our_responses)
         ]
 
     def _run_on(self, broker, scenario, version, prefix):
@@ -85,11 +85,11 @@ class Comparison:
             raise
         finally:
             peer.close()
-        return peer.answers
+        return peer.responses
 
 
 def _unequal(theirs, ours):
-    their_forms, our_forms = ({(part, label): form for part, label, form in answers} for answers in (theirs, ours))
+    their_forms, our_forms = ({(part, label): form for part, label, form in responses} for responses in (theirs, ours))
     for part, label in {**their_forms, **our_forms}:
         forms = (found.get((part, label), MISSING) for found in (their_forms, our_forms))
         for path, *values in _unequal_fields(*forms, path=label):

@@ -13,8 +13,8 @@ def overtake_markers(peer, transaction):
     The coordinator concludes that it has been superseded, and stops trying.
     """
     newer = transaction.identity.at(transaction.identity.producer_epoch + AHEAD)
-    answer = peer.quietly(markers_request(transaction.marker(ABORT, 0, identity=newer)), 1)
-    assert answer.markers[0].topics[0].partitions[0].error_code == 0, answer
+    response = peer.quietly(markers_request(transaction.marker(ABORT, 0, identity=newer)), 1)
+    assert response.markers[0].topics[0].partitions[0].error_code == 0, response
     return lambda: None
 
 
@@ -22,9 +22,9 @@ def stop_markers(_peer, _transaction):
     """For in-process exactlog, make every attempt to write the markers fail."""
     point = next(point for point in faults.points() if point.name == "txn.end.after_prepare")
 
-    def refuse():
-        point.arm(refuse)
+    def reject():
+        point.arm(reject)
         raise OSError("markers are held")
 
-    point.arm(refuse)
+    point.arm(reject)
     return point.disarm

@@ -48,7 +48,7 @@ MEMBER_ID_REQUIRED = 79
 REBALANCE_IN_PROGRESS = 27
 LEADER_WAIT_SECONDS = 30
 POLL_SECONDS = 0.005  # polling without a pause would starve the broker of CPU time
-ANSWER_SECONDS = 5
+RESPONSE_SECONDS = 5
 """A slower response counts as missing. No scenario makes a broker wait this long."""
 
 
@@ -108,12 +108,12 @@ class Peer:
     """One broker during one scenario: its resource names, its connection and its normalised responses.
 
     Attributes:
-        answers: the scenario part, a label and the normal form for each compared request, in order.
+        responses: the scenario part, a label and the normal form for each compared request, in order.
     """
 
     def __init__(self, broker, *, prefix, api_key, version, common_versions):
         self.broker = broker
-        self.answers = []
+        self.responses = []
         self._prefix = prefix
         self.part = ""
         self._parts = 0
@@ -143,23 +143,23 @@ class Peer:
     def ask(self, request, version=None):
         """Send a request, and record and return its response. Return None on a disconnect or a timeout."""
         if isinstance(request, ProduceRequest) and request.acks == 0:
-            return self.ask_without_answer(request, version)
+            return self.send_without_response(request, version)
         version = self.version_of(request, version)
         try:
-            answer = self._connected().ask(fitting(request, version), version)
-            form = self._normaliser.tree(answer, of=request)
+            response = self._connected().ask(fitting(request, version), version)
+            form = self._normaliser.tree(response, of=request)
         except (ConnectionClosed, TimeoutError, BrokenPipeError, ConnectionResetError) as ending:
-            answer, form = None, NOT_ANSWERED if isinstance(ending, TimeoutError) else CLOSED
+            response, form = None, NOT_ANSWERED if isinstance(ending, TimeoutError) else CLOSED
             self._reconnect()
         self.take_down(APIS[request.api_key].name, form)
-        return answer
+        return response
 
-    def ask_without_answer(self, request, version=None):
+    def send_without_response(self, request, version=None):
         """Send a request that has no response, and record whether the connection stays open."""
         version = self.version_of(request, version)
         client = self._connected()
         try:
-            client.send(fitting(request, version), version, is_answered=False)
+            client.send(fitting(request, version), version, has_responded=False)
             client.ask(ApiVersionsRequest(), 0)
             form = "goes on"
         except (ConnectionClosed, BrokenPipeError, ConnectionResetError):
@@ -191,8 +191,8 @@ class Peer:
 
     def take_down(self, label, form):
         """Record a value for comparison."""
-        number = 1 + sum(part == self.part for part, _, _ in self.answers)
-        self.answers.append((self.part, f"{number}.{label}", form))
+        number = 1 + sum(part == self.part for part, _, _ in self.responses)
+        self.responses.append((self.part, f"{number}.{label}", form))
 
     # --- setup, which is not compared -------------------------------------------------------------------------------
 
@@ -288,10 +288,10 @@ class Peer:
     def producer(self):
         """Allocate a producer id."""
         request = InitProducerIdRequest(transactional_id=None, transaction_timeout_ms=60_000)
-        answer = self.quietly(request, 4)
-        assert answer.error_code == NO_ERROR, answer
-        self.name_producer(answer.producer_id)
-        return answer.producer_id
+        response = self.quietly(request, 4)
+        assert response.error_code == NO_ERROR, response
+        self.name_producer(response.producer_id)
+        return response.producer_id
 
     def name_producer(self, producer_id):
         """Number a producer id as if it had appeared in a response."""
@@ -382,7 +382,7 @@ class Peer:
     def _connected(self):
         if self._client is None:
             self._client = RawClient(self.broker.port)
-            self._client.patience_s = ANSWER_SECONDS
+            self._client.patience_s = RESPONSE_SECONDS
         return self._client
 
     def _reconnect(self):
@@ -411,9 +411,9 @@ def create_topics(client, topics):
         CreatableTopic(name=t.name, num_partitions=t.num_partitions, replication_factor=1, configs=t.configs)
         for t in topics
     )
-    answer = client.ask(CreateTopicsRequest(topics=topics, timeout_ms=10_000), 7)
-    assert all(topic.error_code == NO_ERROR for topic in answer.topics), answer
-    return [Topic(topic.name, topic.topic_id) for topic in answer.topics]
+    response = client.ask(CreateTopicsRequest(topics=topics, timeout_ms=10_000), 7)
+    assert all(topic.error_code == NO_ERROR for topic in response.topics), response
+    return [Topic(topic.name, topic.topic_id) for topic in response.topics]
 
 
 def wait_for_leaders(client, names):
@@ -444,8 +444,8 @@ def _can_be_read(client, topics):
         )
         for topic in topics
     )
-    answer = client.ask(ListOffsetsRequest(replica_id=-1, topics=asked), 5)
-    return all(partition.error_code == NO_ERROR for topic in answer.topics for partition in topic.partitions)
+    response = client.ask(ListOffsetsRequest(replica_id=-1, topics=asked), 5)
+    return all(partition.error_code == NO_ERROR for topic in response.topics for partition in topic.partitions)
 
 
 def wait_for_coordinator(client, key_type):
@@ -485,8 +485,8 @@ def wait_for_marker(client, topic):
         producer_epoch=producer.producer_epoch,
         committed=True,
     )
-    answer = client.ask(end, 5)
-    assert answer.error_code == NO_ERROR, answer
+    response = client.ask(end, 5)
+    assert response.error_code == NO_ERROR, response
     asked = DescribeProducersTopic(name=topic.name, partition_indexes=(0,))
     while time.monotonic() < deadline:
         (partition,) = client.ask(DescribeProducersRequest(topics=(asked,)), 0).topics[0].partitions

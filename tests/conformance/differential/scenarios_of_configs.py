@@ -67,8 +67,8 @@ CONFIGS = (
 def _described(peer, topic, *, synonyms=True):
     """Record all of a topic's configuration overrides."""
     resource = DescribeConfigsResource(resource_type=TOPIC, resource_name=topic.name, configuration_keys=None)
-    answer = peer.quietly(DescribeConfigsRequest(resources=(resource,)), 4)
-    own = {config.name: config.value for config in answer.results[0].configs if config.config_source == 1}
+    response = peer.quietly(DescribeConfigsRequest(resources=(resource,)), 4)
+    own = {config.name: config.value for config in response.results[0].configs if config.config_source == 1}
     peer.take_down("settings", own)
 
 

@@ -164,16 +164,16 @@ def a_topic_that_grows_and_is_deleted(peer):
 def _next_assignment(group, epoch):
     """Poll until member a gets an assignment, because Kafka's coordinator learns of topics in the background."""
     request = ConsumerGroupHeartbeatRequest(group_id=group.name, member_id="a", member_epoch=epoch)
-    answers = []
+    responses = []
 
     def has_assignment():
-        previous = answers[-1].member_epoch if answers else epoch
-        answers.append(group.peer.quietly(replace(request, member_epoch=previous)))
-        return answers[-1].assignment is not None
+        previous = responses[-1].member_epoch if responses else epoch
+        responses.append(group.peer.quietly(replace(request, member_epoch=previous)))
+        return responses[-1].assignment is not None
 
     group.peer.until(has_assignment)
-    group.peer.take_down("partitions", str([topic.partitions for topic in answers[-1].assignment.topic_partitions]))
-    return answers[-1].member_epoch
+    group.peer.take_down("partitions", str([topic.partitions for topic in responses[-1].assignment.topic_partitions]))
+    return responses[-1].member_epoch
 
 
 @scenario(HEARTBEAT, "1+")

@@ -184,8 +184,8 @@ def offsets_of_a_deleted_topic(peer):
 
 def _is_uncommitted(peer, group, topic):
     of_topic = OffsetFetchRequestTopic(name=topic.name, partition_indexes=(0,))
-    answer = peer.quietly(OffsetFetchRequest(group_id=group, topics=(of_topic,)), 5)
-    return answer.topics[0].partitions[0].committed_offset == -1
+    response = peer.quietly(OffsetFetchRequest(group_id=group, topics=(of_topic,)), 5)
+    return response.topics[0].partitions[0].committed_offset == -1
 
 
 @scenario(ApiKey.OFFSET_DELETE)

@@ -137,8 +137,8 @@ def _in_session(topics, *, session_id=0, epoch=0, offsets=None, forgotten=()):
     )
 
 
-def _session_of(answer):
-    return answer.session_id if answer is not None else 0
+def _session_of(response):
+    return response.session_id if response is not None else 0
 
 
 @scenario(ApiKey.FETCH, "7+")

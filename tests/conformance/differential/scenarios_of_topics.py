@@ -109,9 +109,9 @@ def page_by_page(peer):
     names = [peer.topic(suffix, partitions=partitions).name for suffix, partitions in (("c", 1), ("a", 3), ("b", 2))]
     cursor = None
     for _ in range(5):
-        answer = peer.ask(_partitions_of(*names, limit=2, cursor=cursor))
-        peer.take_down("order", [topic.name[-1] for topic in answer.topics])
-        cursor = answer.next_cursor
+        response = peer.ask(_partitions_of(*names, limit=2, cursor=cursor))
+        peer.take_down("order", [topic.name[-1] for topic in response.topics])
+        cursor = response.next_cursor
         if cursor is None:
             break
 

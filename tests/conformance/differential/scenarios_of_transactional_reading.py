@@ -127,8 +127,8 @@ def a_committed_session(peer):
 
     part = FetchPartition(partition=0, partition_max_bytes=10_000)
     topics = (FetchTopic(topic=transaction.topic.name, topic_id=transaction.topic.topic_id, partitions=(part,)),)
-    answer = peer.ask(request(0, 0, topics))
-    session_id = answer.session_id if answer is not None else 0
+    response = peer.ask(request(0, 0, topics))
+    session_id = response.session_id if response is not None else 0
     peer.ask(request(session_id, 1))
     transaction.write(b"b")
     peer.ask(request(session_id, 2))

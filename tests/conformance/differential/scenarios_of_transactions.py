@@ -245,8 +245,8 @@ def _commit_offsets(peer, make):
     peer.ask(transaction.describe_request())
     if transaction.described().transaction_state in {"Empty", "Ongoing", "CompleteCommit", "CompleteAbort"}:
         peer.about(f"{peer.state}, its producer with the group")
-        answer = peer.quietly(transaction.add_offsets_request(group), 3)
-        assert answer.error_code == 0, answer
+        response = peer.quietly(transaction.add_offsets_request(group), 3)
+        assert response.error_code == 0, response
     peer.ask(transaction.offsets_request(group, (0, 3), (1, 4), (9, 5), (-1, 5)))
     peer.ask(transaction.offsets_request(group, (0, -7), (2, 3), metadata=None))
     peer.ask(transaction.offsets_request(group, (0, 3), metadata="m" * 4_097))

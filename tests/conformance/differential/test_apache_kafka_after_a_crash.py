@@ -71,25 +71,25 @@ def _after_a_crash(peer):
         peer.take_down("OffsetForLeaderEpoch", peer.quietly(request).topics[0].partitions[0].error_code)
     peer.about("after a crash, the transactions")
     read(ongoing)
-    answer = peer.quietly(again, 12).responses[0].partition_responses[0]
-    peer.take_down("again", (answer.error_code, answer.base_offset))
+    response = peer.quietly(again, 12).responses[0].partition_responses[0]
+    peer.take_down("again", (response.error_code, response.base_offset))
     read_offsets(waiting, group)
     ongoing.write(b"e").end(COMMIT)
     old.end(ABORT, version=4)
     waiting.end(COMMIT)
     ended.write(b"f").end(COMMIT)
     read_offsets(waiting, group)
-    answer = peer.quietly(fetch_request(topic, 0, isolation_level=COMMITTED), 12).responses[0].partitions[0]
+    response = peer.quietly(fetch_request(topic, 0, isolation_level=COMMITTED), 12).responses[0].partitions[0]
     aborted = sorted(
-        (found.first_offset, found.producer_id == old.identity.producer_id) for found in answer.aborted_transactions
+        (found.first_offset, found.producer_id == old.identity.producer_id) for found in response.aborted_transactions
     )
-    peer.take_down("aborted", (aborted, offsets_and_values(answer.records)[:3], answer.last_stable_offset))
+    peer.take_down("aborted", (aborted, offsets_and_values(response.records)[:3], response.last_stable_offset))
 
 
-def _without_coordinator_epochs(answer):
+def _without_coordinator_epochs(response):
     """Return the producer state without the coordinator epoch, which may change on each restart."""
     return [
         (producer.producer_epoch, producer.last_sequence, producer.current_txn_start_offset)
-        for part in answer.topics[0].partitions
+        for part in response.topics[0].partitions
         for producer in sorted(part.active_producers, key=lambda producer: producer.producer_id)
     ]

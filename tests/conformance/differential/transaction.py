@@ -66,50 +66,50 @@ class Transaction:
 
     def init(self, *, keeps=False):
         """Initialise the producer, retrying on CONCURRENT_TRANSACTIONS."""
-        while (answer := self.peer.quietly(self.init_request(keeps=keeps), 5)).error_code == CONCURRENT_TRANSACTIONS:
+        while (response := self.peer.quietly(self.init_request(keeps=keeps), 5)).error_code == CONCURRENT_TRANSACTIONS:
             pass
-        assert answer.error_code == NO_ERROR, answer
-        return self.become(answer)
+        assert response.error_code == NO_ERROR, response
+        return self.become(response)
 
     def take_over_once(self):
         """Send one InitProducerId as another producer, and wait until it has aborted the open transaction."""
-        answer = self.peer.quietly(self.init_request(), 5)
-        assert answer.error_code == CONCURRENT_TRANSACTIONS, answer
+        response = self.peer.quietly(self.init_request(), 5)
+        assert response.error_code == CONCURRENT_TRANSACTIONS, response
         return self.wait_for("CompleteAbort")
 
     def add(self, *partitions):
         """Add partitions explicitly, as in transaction version 1."""
-        answer = self.peer.quietly(self.add_request(*partitions, version=3), 3)
-        results = [part for topic in answer.results_by_topic_v3_and_below for part in topic.results_by_partition]
-        assert all(part.partition_error_code == NO_ERROR for part in results), answer
+        response = self.peer.quietly(self.add_request(*partitions, version=3), 3)
+        results = [part for topic in response.results_by_topic_v3_and_below for part in topic.results_by_partition]
+        assert all(part.partition_error_code == NO_ERROR for part in results), response
         return self
 
     def add_offsets(self, group):
         """Add a group to the transaction."""
-        answer = self.peer.quietly(self.add_offsets_request(group), 3)
-        assert answer.error_code == NO_ERROR, answer
+        response = self.peer.quietly(self.add_offsets_request(group), 3)
+        assert response.error_code == NO_ERROR, response
         return self
 
     def write(self, *values, partition=0, version=ADD_BY_ITSELF):
         """Write one batch."""
-        answer = self.peer.quietly(self.produce_request(*values, partition=partition), version)
-        assert answer.responses[0].partition_responses[0].error_code == NO_ERROR, answer
+        response = self.peer.quietly(self.produce_request(*values, partition=partition), version)
+        assert response.responses[0].partition_responses[0].error_code == NO_ERROR, response
         self._sequences[partition] = self._sequences.get(partition, 0) + len(values)
         return self
 
     def commit_offset(self, group, offset, *, partition=0, version=5):
         """Commit an offset in the transaction."""
         request = self.offsets_request(group, (partition, offset))
-        answer = self.peer.quietly(request, version)
-        assert answer.topics[0].partitions[0].error_code == NO_ERROR, answer
+        response = self.peer.quietly(request, version)
+        assert response.topics[0].partitions[0].error_code == NO_ERROR, response
         return self
 
     def end(self, outcome=COMMIT, *, version=5, is_waited_for=True):
         """Commit or abort, and by default wait until the markers are written."""
-        answer = self.peer.quietly(self.end_request(outcome), version)
-        assert answer.error_code == NO_ERROR, answer
+        response = self.peer.quietly(self.end_request(outcome), version)
+        assert response.error_code == NO_ERROR, response
         if version >= 5:
-            self.become(answer)
+            self.become(response)
         return self.settle() if is_waited_for else self
 
     def settle(self):

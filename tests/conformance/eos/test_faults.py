@@ -6,7 +6,7 @@ import pytest
 
 from exactlog.eos import FatalError, OutcomeUnknownError, RebalancedError, transaction
 from exactlog.testing import Broker
-from tests.conformance.eos.faces import ALL, FACES, PATIENCE_S, Judge
+from tests.conformance.eos.client_adapters import ALL, FACES, PATIENCE_S, Judge
 
 pytestmark = pytest.mark.xdist_group("kafka")
 

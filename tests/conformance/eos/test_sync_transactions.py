@@ -7,7 +7,7 @@ from confluent_kafka import Consumer, Producer, TopicPartition
 
 from exactlog.core.model.error_code import ErrorCode
 from exactlog.eos import AbortableError, FencedError, transaction_sync
-from tests.conformance.eos.faces import ALL, PATIENCE_S, QUIET, ConfluentFace, Shop
+from tests.conformance.eos.client_adapters import ALL, PATIENCE_S, QUIET, ConfluentFace, Shop
 
 pytestmark = pytest.mark.xdist_group("kafka")
 

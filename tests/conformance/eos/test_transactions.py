@@ -6,7 +6,7 @@ import pytest
 
 from exactlog.core.model.error_code import ErrorCode
 from exactlog.eos import AbortableError, FatalError, FencedError, RebalancedError, transaction
-from tests.conformance.eos.faces import ALL, PATIENCE_S
+from tests.conformance.eos.client_adapters import ALL, PATIENCE_S
 
 pytestmark = pytest.mark.xdist_group("kafka")
 

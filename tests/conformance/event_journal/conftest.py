@@ -5,8 +5,8 @@ from itertools import count
 import pytest
 
 from exactlog.testing import Broker
+from tests.conformance.event_journal.replication_stages import FOR_EVER
 from tests.conformance.event_journal.scripts import Log
-from tests.conformance.event_journal.worlds import FOR_EVER
 from tests.support.broker_fixtures import NO_RETENTION
 
 _numbers = count()

@@ -121,7 +121,7 @@ def action_of(token, at):
             return KEY_ID, Mark(id=f"mark-{at}")
 
 
-async def answer(journal, *, has_places=False):
+async def respond(journal, *, has_places=False):
     """Return the journal's events and pointer in the result notation."""
     records = [record async for record in journal.read()]
     assert all(record.event.partition("@")[0] == str(record.seq_nr) for record in records)
@@ -139,7 +139,7 @@ async def check_in_all_ways(log, script, expected, *, has_places=False):
     for way in WAYS:
         store = await log.store_after(way)
         async with log.journals(store, way.settings) as journals:
-            found = await answer(journals[log.topic, KEY_ID], has_places=has_places)
+            found = await respond(journals[log.topic, KEY_ID], has_places=has_places)
         assert found == expected, way.name
         if way.share == 1:
             rows = sum(map(len, store._rows.get(JournalKey(log.topic, KEY_ID), {}).values()))

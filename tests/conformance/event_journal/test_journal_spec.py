@@ -10,7 +10,7 @@ import pytest
 
 from exactlog.core.journal.keys import SEQ_NR_MAX
 from exactlog.journal import JournalInputError
-from tests.conformance.event_journal.worlds import KEY_ID, REPLICATIONS, SPLITS, WORLDS, World, world_with
+from tests.conformance.event_journal.replication_stages import KEY_ID, REPLICATIONS, SPLITS, WORLDS, World, world_with
 
 SAMPLE = random.Random(3).sample(WORLDS, 30)
 

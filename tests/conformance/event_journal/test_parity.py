@@ -25,6 +25,7 @@ from exactlog.core.journal.rows import WriteRows
 from exactlog.journal import ForkedJournalError
 from exactlog.journal.replication.replicator import ReplicatorSettings
 from exactlog.journal.stores.memory_store import MemoryJournalStore
+from tests.conformance.event_journal.replication_stages import actions_in
 from tests.conformance.event_journal.scripts import (
     CACHED,
     KEY_ID,
@@ -32,10 +33,9 @@ from tests.conformance.event_journal.scripts import (
     TIMESTAMP_MS,
     WAYS,
     Way,
-    answer,
     check_in_all_ways,
+    respond,
 )
-from tests.conformance.event_journal.worlds import actions_in
 from tests.unit.core.journal.test_batch_optimizer import CASES as BATCHES
 from tests.unit.journal.replicating import pointer_at, replicating, until
 
@@ -62,7 +62,7 @@ m             -> - | none
 a1 o1-2 o3 a2 -> 1 2 | 2
 """
 
-BATCH_ANSWERS = """
+BATCH_RESPONSES = """
 - | none
 - | none
 1 | 1
@@ -114,7 +114,7 @@ def batch_scripts():
     """Turn the batch optimizer's cases into scripts with their expected results."""
     polls = [line.partition("->")[0] for line in BATCHES.strip().splitlines()]
     scripts = [" ".join(re.sub(r"@\d+", "", poll).split()) for poll in polls]
-    return [f"{script} -> {told}" for script, told in zip(scripts, BATCH_ANSWERS.strip().splitlines(), strict=True)]
+    return [f"{script} -> {told}" for script, told in zip(scripts, BATCH_RESPONSES.strip().splitlines(), strict=True)]
 
 
 def told(first, last, pointer):
@@ -220,10 +220,10 @@ async def test_duplicate_seq_nr_is_error_only_within_one_incarnation(log, has_ot
     async with log.journals(store, way.settings) as journals:
         journal = journals[log.topic, KEY_ID]
         if has_other_life:
-            assert await answer(journal, has_places=True) == "1@0 2@0 3@0 | 3"
+            assert await respond(journal, has_places=True) == "1@0 2@0 3@0 | 3"
         else:
             with pytest.raises(ForkedJournalError, match="event 2"):
-                await answer(journal)
+                await respond(journal)
 
 
 async def test_ids_are_case_sensitive(log):

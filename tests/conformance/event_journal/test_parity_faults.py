@@ -17,7 +17,7 @@ from exactlog.core.record.batch_builder import NewRecord
 from exactlog.journal import Journals
 from exactlog.journal.metrics import Spared
 from exactlog.journal.stores.memory_store import MemoryJournalStore
-from tests.conformance.event_journal.scripts import CACHED, KEY_ID, OTHER_ID, answer, check_in_all_ways
+from tests.conformance.event_journal.scripts import CACHED, KEY_ID, OTHER_ID, check_in_all_ways, respond
 from tests.unit.journal.replicating import pointer_at, replicating, until
 
 SCRIPTS = {
@@ -46,32 +46,32 @@ async def test_malformed_record_fails_only_its_journal_and_cache_keeps_working(l
     await log.write("a1 o1")
     async with log.journals(MemoryJournalStore(), CACHED) as journals, connect(log.log_url) as client:
         bad, other = journals[log.topic, KEY_ID], journals[log.topic, OTHER_ID]
-        assert await answer(bad) == "1 | 1"
+        assert await respond(bad) == "1 | 1"
         poison = NewRecord(b"x", key=KEY_ID.encode(), headers=[(ACTION_HEADER, b"no json")])
         (produced,) = await client.produce(log.topic, [poison])
         for n in range(2, 5):
             await other.append([f"{n}@"])
             spared, scans = journals.metrics.spared[Spared.SCAN].value, journals.metrics.scans.value
-            assert await answer(other) == " ".join(map(str, range(1, n + 1))) + f" | {n}"
+            assert await respond(other) == " ".join(map(str, range(1, n + 1))) + f" | {n}"
             assert journals.metrics.spared[Spared.SCAN].value == spared + 2  # one read and one pointer call
             assert journals.metrics.scans.value == scans
             with pytest.raises(DecodeError, match=f"offset {produced.offset}"):
-                await answer(bad)
+                await respond(bad)
 
 
 # --- the replicator ---------------------------------------------------------------------------------------------------
 
 
 class CountingStore(MemoryJournalStore):
-    """Counts writes, and rejects those of the journal `refused` while `is_refusing` is set."""
+    """Counts writes, and rejects those of the journal `refused` while `is_rejecting` is set."""
 
     def __init__(self, refused=None):
         super().__init__()
-        self.refused, self.is_refusing, self.carried_out = refused, True, 0
+        self.refused, self.is_rejecting, self.carried_out = refused, True, 0
 
     async def carry_out(self, key, steps):
         self.carried_out += 1
-        if key.id == self.refused and self.is_refusing:
+        if key.id == self.refused and self.is_rejecting:
             raise Retriable(f"the store is away for {key}")
         await super().carry_out(key, steps)
 
@@ -107,7 +107,7 @@ async def test_journal_rejected_by_store_blocks_no_other_journal(broker, log_url
                 return {key_id async for key_id in store.ids(topic)} == set(keys[1:])
 
             await until(are_the_others_there)
-            store.is_refusing = False
+            store.is_rejecting = False
             for place in places:
                 await pointer_at(store, topic, place.offset, partition=place.partition)
     assert await store.head(JournalKey(topic, "e0")) is not None
@@ -129,10 +129,10 @@ async def test_unreplicated_append_prevents_expiry_purge(log):
         await journal.append(["2@"])
 
         assert await journals.purge_expired([log.topic], today=await due_on(store, log)) == 1
-        assert await answer(journal) == "1 2 | 2"
+        assert await respond(journal) == "1 2 | 2"
         async with replicating(log.log_url, store, log.topic):
             await pointer_at(store, log.topic, (await journal.mark("x")).offset)
-        assert await answer(journal) == "1 2 | 2"
+        assert await respond(journal) == "1 2 | 2"
         assert await journals.purge_expired([log.topic], today=date.max) == 0  # the second append removed the expiry
 
 
@@ -145,7 +145,7 @@ async def test_expiry_job_catches_up_after_missed_days(log):
             day = await due_on(store, log)
             assert await journals.purge_expired([log.topic], today=day - timedelta(days=1)) == 0
             assert await journals.purge_expired([log.topic], today=day + timedelta(days=3)) == 1
-            assert await answer(journal) == "- | none"
+            assert await respond(journal) == "- | none"
             await pointer_at(store, log.topic, (await journal.mark("x")).offset)
             assert await store.head(JournalKey(log.topic, KEY_ID)) is None
             assert (await journal.append(["1@"])).seq_nr == 1

@@ -8,7 +8,7 @@ from exactlog.journal import Envelope, JournalInputError, Journals
 from exactlog.journal.stores.memory_store import MemoryJournalStore
 from exactlog.node.clock import SystemClock
 from exactlog.testing import MovableClock
-from tests.conformance.event_journal.worlds import Topic
+from tests.conformance.event_journal.replication_stages import Topic
 
 SIZE = 5
 MEGABYTES = 10

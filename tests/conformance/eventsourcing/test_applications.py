@@ -8,7 +8,7 @@ from eventsourcing.tests import application, projection
 from eventsourcing.utils import get_topic
 
 from exactlog.journal.eventsourcing import Factory, JournalProcessRecorder, JournalTrackingRecorder
-from tests.conformance.eventsourcing.places import Embedded, OnABroker
+from tests.conformance.eventsourcing.backend_mixins import Embedded, OnABroker
 
 
 class EventCounters(JournalTrackingRecorder, projection.EventCountersView):

@@ -10,8 +10,8 @@ from eventsourcing.persistence import InfrastructureFactory
 
 from exactlog.journal.eventsourcing.open_logs import close_open_logs
 from exactlog.testing import Broker
+from tests.conformance.eventsourcing.backend_mixins import MODULE
 from tests.conformance.eventsourcing.dying_follower import AGGREGATES
-from tests.conformance.eventsourcing.places import MODULE
 
 # With three partitions, a transaction needs up to three produce requests, each of which is durable on its own.
 PARTITIONS = 3

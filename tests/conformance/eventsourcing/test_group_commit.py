@@ -10,7 +10,7 @@ from uuid import uuid4
 import pytest
 from eventsourcing.persistence import IntegrityError, OperationalError, StoredEvent
 
-from tests.conformance.eventsourcing.places import Embedded, OnABroker
+from tests.conformance.eventsourcing.backend_mixins import Embedded, OnABroker
 
 
 def event(name, version):

@@ -10,7 +10,7 @@ from exactlog.journal.eventsourcing import (
     JournalProcessRecorder,
     JournalTrackingRecorder,
 )
-from tests.conformance.eventsourcing.places import Embedded, OnABroker
+from tests.conformance.eventsourcing.backend_mixins import Embedded, OnABroker
 
 
 class OfAggregates:

@@ -46,7 +46,7 @@ from exactlog.journal.eventsourcing.notification_format import decode_notificati
 from exactlog.journal.eventsourcing.open_logs import close_open_logs
 from exactlog.journal.eventsourcing.persistence_errors import persistence_errors
 from exactlog.testing import Broker
-from tests.conformance.eventsourcing.places import MODULE
+from tests.conformance.eventsourcing.backend_mixins import MODULE
 
 
 def event(originator_id, version, topic="happened", state=b"{}"):
@@ -392,7 +392,7 @@ def test_malformed_log_url_is_rejected():
 
 
 @pytest.mark.parametrize(
-    ("refusal", "told"),
+    ("rejection", "told"),
     [
         (Conflict(JournalKey("t", "a"), expected=NO_STREAM, actual=1), IntegrityError),
         (ForkedJournalError("two"), IntegrityError),
@@ -408,12 +408,12 @@ def test_malformed_log_url_is_rejected():
     ],
     ids=lambda one: type(one).__name__ if isinstance(one, Exception) else one.__name__,
 )
-def test_errors_are_translated_to_library_errors(refusal, told):
+def test_errors_are_translated_to_library_errors(rejection, told):
     with pytest.raises(told) as raised, persistence_errors():
-        raise refusal
+        raise rejection
 
     assert type(raised.value) is told
-    assert raised.value.__cause__ is refusal
+    assert raised.value.__cause__ is rejection
 
 
 async def described(url, topic):

@@ -16,7 +16,7 @@ from eventsourcing.system import (
 
 from exactlog.journal import Journals
 from exactlog.journal.eventsourcing.open_logs import close_open_logs
-from tests.conformance.eventsourcing.places import MODULE
+from tests.conformance.eventsourcing.backend_mixins import MODULE
 
 
 class Order(Aggregate):

@@ -33,7 +33,7 @@ def on_markers(patch, change):
         def append_to(self, target, marker, identity, *, transaction_version, refused):
             def go_on(changed_marker=marker):
                 return real(
-                    self, target, changed_marker, identity, transaction_version=transaction_version, refused=refused
+                    self, target, changed_marker, identity, transaction_version=transaction_version, rejected=refused
                 )
 
             topic_partition = target.topic_partition if isinstance(target, PartitionLog) else NOT_OURS

@@ -88,15 +88,15 @@ def test_delete_topics_needs_delete_on_the_topic_or_the_cluster(raw, topic, forb
 def test_config_apis_need_describe_configs_or_alter_configs(raw, topic, forbid, kind):
     name = topic.name if kind == TOPIC else "1"
     resource = (ResourceType.TOPIC, name) if kind == TOPIC else CLUSTER
-    refused = ErrorCode.TOPIC_AUTHORIZATION_FAILED if kind == TOPIC else ErrorCode.CLUSTER_AUTHORIZATION_FAILED
+    rejected = ErrorCode.TOPIC_AUTHORIZATION_FAILED if kind == TOPIC else ErrorCode.CLUSTER_AUTHORIZATION_FAILED
     forbid(Operation.DESCRIBE_CONFIGS, *resource)
     forbid(Operation.ALTER_CONFIGS, *resource)
 
-    assert described(raw, kind, name).error_code == refused
-    assert [refusal.error_code for refusal in alter(raw, (kind, name, {"retention.ms": "1"}))] == [refused]
-    assert [refusal.error_code for refusal in alter_incrementally(raw, (kind, name, ("retention.ms", SET, "1")))] == [
-        refused
-    ]
+    assert described(raw, kind, name).error_code == rejected
+    assert [rejection.error_code for rejection in alter(raw, (kind, name, {"retention.ms": "1"}))] == [rejected]
+    assert [
+        rejection.error_code for rejection in alter_incrementally(raw, (kind, name, ("retention.ms", SET, "1")))
+    ] == [rejected]
 
 
 def test_list_config_resources_needs_describe_configs_on_the_cluster(raw, forbid):

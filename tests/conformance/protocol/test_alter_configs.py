@@ -13,7 +13,7 @@ from tests.support.raw_admin import (
     DONE,
     GROUP,
     TOPIC,
-    Refusal,
+    Rejection,
     alter,
     described,
     set_on,
@@ -67,7 +67,7 @@ def test_change_takes_effect_immediately(raw, topic):
 
 
 @pytest.mark.parametrize(
-    ("configs", "refusal"),
+    ("configs", "rejection"),
     [
         (
             {"retention.ms": "soon"},
@@ -99,10 +99,10 @@ def test_change_takes_effect_immediately(raw, topic):
     ],
 )
 @pytest.mark.parametrize("validate_only", [True, False])
-def test_invalid_config_is_rejected_with_kafkas_message_and_changes_nothing(raw, configs, refusal, validate_only):
+def test_invalid_config_is_rejected_with_kafkas_message_and_changes_nothing(raw, configs, rejection, validate_only):
     topic = raw.create_topic(retention_ms=1234)
 
-    assert alter(raw, (TOPIC, topic.name, configs), validate_only=validate_only) == [refusal]
+    assert alter(raw, (TOPIC, topic.name, configs), validate_only=validate_only) == [rejection]
 
     assert set_by_client(raw, TOPIC, topic.name) == {"retention.ms": "1234"}
 
@@ -122,7 +122,7 @@ def test_each_resource_gets_its_own_result(raw, topic):
     twice = raw.create_topic()
     valid = {"retention.ms": "7"}
 
-    refusals = alter(
+    rejections = alter(
         raw,
         (TOPIC, twice.name, valid),
         (TOPIC, "no-such-topic", valid),
@@ -138,23 +138,23 @@ def test_each_resource_gets_its_own_result(raw, topic):
         (TOPIC, twice.name, valid),
     )
 
-    once = Refusal(ErrorCode.INVALID_REQUEST, "Each resource must appear at most once.")
-    assert refusals == [
+    once = Rejection(ErrorCode.INVALID_REQUEST, "Each resource must appear at most once.")
+    assert rejections == [
         once,
         (ErrorCode.UNKNOWN_TOPIC_OR_PARTITION, "The topic 'no-such-topic' does not exist."),
-        refusals[2],
+        rejections[2],
         (ErrorCode.INVALID_REQUEST, "Default topic resources are not allowed."),
         (ErrorCode.INVALID_REQUEST, "Unexpected broker id, expected 1, but received 2"),
         (ErrorCode.INVALID_REQUEST, "Node id must be an integer, but it is: one"),
-        *refusals[6:9],
+        *rejections[6:9],
         (ErrorCode.INVALID_REQUEST, "Unknown resource type 99"),
         DONE,
         once,
     ]
-    assert refusals[2].error_code == ErrorCode.INVALID_TOPIC_EXCEPTION
-    for refusal, resource_type in zip(refusals[6:9], ("BROKER_LOGGER", "CLIENT_METRICS", "GROUP"), strict=True):
-        assert refusal.error_code == ErrorCode.INVALID_REQUEST
-        assert resource_type in refusal.message
+    assert rejections[2].error_code == ErrorCode.INVALID_TOPIC_EXCEPTION
+    for rejection, resource_type in zip(rejections[6:9], ("BROKER_LOGGER", "CLIENT_METRICS", "GROUP"), strict=True):
+        assert rejection.error_code == ErrorCode.INVALID_REQUEST
+        assert resource_type in rejection.message
     assert set_by_client(raw, TOPIC, topic.name) == valid
     assert set_by_client(raw, TOPIC, twice.name) == {}
 

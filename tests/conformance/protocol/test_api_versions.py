@@ -42,11 +42,11 @@ def test_unknown_version_gets_a_version_0_error_and_keeps_the_connection(raw, ve
     flexible_header_and_anything = struct.pack(">hhih", ApiKey.API_VERSIONS, version, 99, -1) + b"\x00\x01\x02\x03"
 
     raw.send_bytes(frame(flexible_header_and_anything))
-    answer = raw.receive_frame()
+    reply = raw.receive_frame()
 
-    assert struct.unpack_from(">i", answer) == (99,)
-    response, end = decoder(ApiVersionsResponse, 0)(answer, 4)
-    assert end == len(answer)
+    assert struct.unpack_from(">i", reply) == (99,)
+    response, end = decoder(ApiVersionsResponse, 0)(reply, 4)
+    assert end == len(reply)
     assert response.error_code == ErrorCode.UNSUPPORTED_VERSION
     assert ranges_of(response)[ApiKey.API_VERSIONS] == (0, 5)
     assert raw.ask(ApiVersionsRequest(**NAMED), 3).error_code == 0

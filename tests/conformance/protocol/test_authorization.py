@@ -37,7 +37,7 @@ TOPIC, GROUP, CLUSTER, TRANSACTIONAL_ID = (
 NOT_ASKED = -(2**31)
 EVERY_TOPIC_OPERATION = 3_576  # the values that Kafka 4.4 returns without an authorizer
 EVERY_CLUSTER_OPERATION = 8_096
-REFUSED = ErrorCode.TOPIC_AUTHORIZATION_FAILED
+REJECTED = ErrorCode.TOPIC_AUTHORIZATION_FAILED
 BATCH = batch_of(b"v")
 
 
@@ -86,7 +86,7 @@ def test_authorizer_receives_the_requester_operation_and_resource(raw, topic, au
 def test_produce_needs_write_on_each_topic(raw, topic, other, deny, version):
     deny(Operation.WRITE, TOPIC, topic.name)
 
-    assert raw.produce(topic, BATCH, version=version).error_code == REFUSED
+    assert raw.produce(topic, BATCH, version=version).error_code == REJECTED
     assert raw.produce(other, BATCH, version=version).error_code == ErrorCode.NONE
     assert base_offsets(raw.fetch(topic, 0).records) == []
 
@@ -94,14 +94,14 @@ def test_produce_needs_write_on_each_topic(raw, topic, other, deny, version):
 def test_produce_does_not_reveal_whether_a_topic_exists(raw, deny):
     deny(Operation.WRITE, TOPIC)
 
-    assert raw.produce(unknown(), BATCH, version=BY_NAME).error_code == REFUSED
+    assert raw.produce(unknown(), BATCH, version=BY_NAME).error_code == REJECTED
     assert raw.produce(unknown(), BATCH, version=BY_ID).error_code == ErrorCode.UNKNOWN_TOPIC_ID
 
 
 def test_unauthorized_produce_with_acks_0_closes_the_connection(raw, topic, deny):
     deny(Operation.WRITE, TOPIC, topic.name)
 
-    raw.send(produce_request(topic, BATCH, acks=0), BY_NAME, is_answered=False)
+    raw.send(produce_request(topic, BATCH, acks=0), BY_NAME, has_responded=False)
 
     assert raw.is_closed()
 
@@ -111,18 +111,18 @@ def produce_both(raw, topic, other, batch, **fields):
         TopicProduceData(name=each.name, partition_data=(PartitionProduceData(index=0, records=records),))
         for each, records in ((topic, batch), (other, BATCH))
     ]
-    answer = raw.ask(ProduceRequest(acks=-1, timeout_ms=1_000, topic_data=tuple(parts), **fields), BY_NAME)
-    return [part.error_code for of_topic in answer.responses for part in of_topic.partition_responses]
+    response = raw.ask(ProduceRequest(acks=-1, timeout_ms=1_000, topic_data=tuple(parts), **fields), BY_NAME)
+    return [part.error_code for of_topic in response.responses for part in of_topic.partition_responses]
 
 
 def test_transactional_batch_needs_write_on_the_transactional_id(raw, topic, other, deny):
     transactional = sequenced(7, 0, b"v", is_transactional=True)
-    refused = ErrorCode.TRANSACTIONAL_ID_AUTHORIZATION_FAILED
+    rejected = ErrorCode.TRANSACTIONAL_ID_AUTHORIZATION_FAILED
     deny(Operation.WRITE, TRANSACTIONAL_ID, "theirs")
 
-    assert produce_both(raw, topic, other, transactional) == [refused, refused]
-    assert produce_both(raw, topic, other, transactional, transactional_id="theirs") == [refused, refused]
-    assert refused not in produce_both(raw, topic, other, transactional, transactional_id="mine")
+    assert produce_both(raw, topic, other, transactional) == [rejected, rejected]
+    assert produce_both(raw, topic, other, transactional, transactional_id="theirs") == [rejected, rejected]
+    assert rejected not in produce_both(raw, topic, other, transactional, transactional_id="mine")
     assert produce_both(raw, topic, other, BATCH, transactional_id="theirs") == [0, 0]
 
 
@@ -136,16 +136,16 @@ def test_fetch_needs_read_on_each_topic(raw, topic, other, deny, version):
     part = FetchPartition(partition=0, partition_max_bytes=1_000)
     topics = tuple(FetchTopic(topic=each.name, topic_id=each.topic_id, partitions=(part,)) for each in (topic, other))
 
-    answer = raw.ask(FetchRequest(max_wait_ms=20, min_bytes=1, topics=topics), version)
+    response = raw.ask(FetchRequest(max_wait_ms=20, min_bytes=1, topics=topics), version)
 
-    found = [(data.error_code, bytes(data.records)) for of_topic in answer.responses for data in of_topic.partitions]
-    assert found == [(ErrorCode.NONE, b""), (REFUSED, b"")]
+    found = [(data.error_code, bytes(data.records)) for of_topic in response.responses for data in of_topic.partitions]
+    assert found == [(ErrorCode.NONE, b""), (REJECTED, b"")]
 
 
 def test_fetch_hides_unknown_topic_names_but_not_unknown_ids(raw, deny):
     deny(Operation.READ, TOPIC)
 
-    assert raw.fetch(unknown(), 0, version=BY_NAME).error_code == REFUSED
+    assert raw.fetch(unknown(), 0, version=BY_NAME).error_code == REJECTED
     assert raw.fetch(unknown(), 0, version=BY_ID).error_code == ErrorCode.UNKNOWN_TOPIC_ID
 
 
@@ -155,18 +155,18 @@ def test_every_fetch_of_a_session_is_authorized(raw, topic, deny):
     session_id = raw.ask(FetchRequest(session_epoch=0, topics=topics), BY_ID).session_id
 
     deny(Operation.READ, TOPIC, topic.name)
-    answer = raw.ask(FetchRequest(session_id=session_id, session_epoch=1), BY_ID)
+    response = raw.ask(FetchRequest(session_id=session_id, session_epoch=1), BY_ID)
 
-    assert answer.responses[0].partitions[0].error_code == REFUSED
+    assert response.responses[0].partitions[0].error_code == REJECTED
 
 
 def test_replica_fetch_needs_cluster_action(raw, topic, deny):
     deny(Operation.CLUSTER_ACTION, CLUSTER, CLUSTER_NAME)
     topics = (FetchTopic(topic_id=topic.topic_id, partitions=(FetchPartition(),)),)
 
-    answer = raw.ask(FetchRequest(topics=topics, replica_state=ReplicaState(replica_id=3)), 15)
+    response = raw.ask(FetchRequest(topics=topics, replica_state=ReplicaState(replica_id=3)), 15)
 
-    assert answer.responses[0].partitions[0].error_code == REFUSED
+    assert response.responses[0].partitions[0].error_code == REJECTED
 
 
 def test_list_offsets_needs_describe_on_each_topic(raw, topic, other, deny):
@@ -176,7 +176,7 @@ def test_list_offsets_needs_describe_on_each_topic(raw, topic, other, deny):
 
     errors = [raw.list_offset(each, -1).error_code for each in (topic, hidden, other)]
 
-    assert errors == [REFUSED, REFUSED, ErrorCode.NONE]
+    assert errors == [REJECTED, REJECTED, ErrorCode.NONE]
 
 
 def end_of_epoch(raw, topic):
@@ -190,7 +190,7 @@ def test_offset_for_leader_epoch_needs_describe_or_cluster_action(raw, topic, de
     by_cluster = end_of_epoch(raw, topic)
     deny(Operation.CLUSTER_ACTION, CLUSTER, CLUSTER_NAME)
 
-    assert (by_cluster, end_of_epoch(raw, topic)) == (ErrorCode.NONE, REFUSED)
+    assert (by_cluster, end_of_epoch(raw, topic)) == (ErrorCode.NONE, REJECTED)
 
 
 # --- Metadata and descriptions ------------------------------------------------------------------------------------
@@ -210,8 +210,8 @@ def test_metadata_rejects_a_hidden_topic_and_omits_it_from_the_full_list(raw, to
     of_all = [found.name for found in metadata(raw).topics]
 
     assert [(found.error_code, found.topic_id, found.partitions == ()) for found in named] == [
-        (REFUSED, ZERO_UUID, True),
-        (REFUSED, ZERO_UUID, True),
+        (REJECTED, ZERO_UUID, True),
+        (REJECTED, ZERO_UUID, True),
         (ErrorCode.NONE, other.topic_id, False),
     ]
     assert other.name in of_all
@@ -224,20 +224,20 @@ def test_metadata_by_id_does_not_reveal_the_name_of_a_hidden_topic(raw, topic, d
     asked = (MetadataRequestTopic(name=None, topic_id=topic.topic_id),)
     (found,) = raw.ask(MetadataRequest(topics=asked), 12).topics
 
-    assert (found.error_code, found.name, found.topic_id) == (REFUSED, None, topic.topic_id)
+    assert (found.error_code, found.name, found.topic_id) == (REJECTED, None, topic.topic_id)
 
 
 def test_metadata_auto_creation_needs_create_on_the_cluster_or_the_topic(raw, deny):
     deny(Operation.CREATE, CLUSTER, CLUSTER_NAME)
     by_name = unknown()
     (created,) = metadata(raw, by_name).topics
-    refused = unknown()
-    deny(Operation.CREATE, TOPIC, refused.name)
-    (told,) = metadata(raw, refused).topics
+    rejected = unknown()
+    deny(Operation.CREATE, TOPIC, rejected.name)
+    (told,) = metadata(raw, rejected).topics
 
     assert (created.error_code, len(created.partitions)) == (ErrorCode.NONE, 1)
-    assert (told.error_code, told.topic_id) == (REFUSED, ZERO_UUID)
-    assert metadata(raw, refused, allow_auto_topic_creation=False).topics[0].error_code == (
+    assert (told.error_code, told.topic_id) == (REJECTED, ZERO_UUID)
+    assert metadata(raw, rejected, allow_auto_topic_creation=False).topics[0].error_code == (
         ErrorCode.UNKNOWN_TOPIC_OR_PARTITION
     )
 
@@ -265,9 +265,9 @@ def test_metadata_returns_authorized_operations_on_request(raw, topic, deny, ver
 
 def test_describe_cluster_never_rejects_and_returns_authorized_operations(raw, deny):
     def told(**fields):
-        answer = raw.ask(DescribeClusterRequest(**fields), 2)
-        assert answer.error_code == 0
-        return answer.cluster_authorized_operations
+        response = raw.ask(DescribeClusterRequest(**fields), 2)
+        assert response.error_code == 0
+        return response.cluster_authorized_operations
 
     asked = {"include_cluster_authorized_operations": True}
     first = told(**asked)
@@ -283,12 +283,12 @@ def test_describe_topic_partitions_rejects_a_hidden_topic_and_does_not_list_it(r
 
     def told(*topics):
         asked = tuple(DescribeTopicPartitionsTopic(name=each.name) for each in topics)
-        answer = raw.ask(DescribeTopicPartitionsRequest(topics=asked), 0)
-        return {found.name: (found.error_code, found.topic_id) for found in answer.topics}
+        response = raw.ask(DescribeTopicPartitionsRequest(topics=asked), 0)
+        return {found.name: (found.error_code, found.topic_id) for found in response.topics}
 
     assert told(topic, hidden, other) == {
-        topic.name: (REFUSED, ZERO_UUID),
-        hidden.name: (REFUSED, ZERO_UUID),
+        topic.name: (REJECTED, ZERO_UUID),
+        hidden.name: (REJECTED, ZERO_UUID),
         other.name: (ErrorCode.NONE, other.topic_id),
     }
     assert not {topic.name, hidden.name} & set(told())
@@ -300,18 +300,18 @@ def test_describe_producers_needs_read_on_each_topic(raw, topic, other, deny):
         deny(Operation.READ, TOPIC, each.name)
     asked = tuple(DescribeProducersTopic(name=each.name, partition_indexes=(0,)) for each in (topic, hidden, other))
 
-    answer = raw.ask(DescribeProducersRequest(topics=asked), 0)
+    response = raw.ask(DescribeProducersRequest(topics=asked), 0)
 
-    assert [found.partitions[0].error_code for found in answer.topics] == [REFUSED, REFUSED, ErrorCode.NONE]
+    assert [found.partitions[0].error_code for found in response.topics] == [REJECTED, REJECTED, ErrorCode.NONE]
 
 
 def test_describe_log_dirs_needs_describe_on_the_cluster(raw, topic, deny):
     deny(Operation.DESCRIBE, CLUSTER, CLUSTER_NAME)
 
-    answers = [raw.ask(DescribeLogDirsRequest(topics=None), version) for version in (2, 3)]
+    responses = [raw.ask(DescribeLogDirsRequest(topics=None), version) for version in (2, 3)]
 
-    assert [answer.results for answer in answers] == [(), ()]
-    assert [answer.error_code for answer in answers] == [0, ErrorCode.CLUSTER_AUTHORIZATION_FAILED]
+    assert [response.results for response in responses] == [(), ()]
+    assert [response.error_code for response in responses] == [0, ErrorCode.CLUSTER_AUTHORIZATION_FAILED]
 
 
 # --- deleting -----------------------------------------------------------------------------------------------------
@@ -323,15 +323,15 @@ def delete(raw, **state):
 
 
 def test_delete_topics_needs_delete_on_the_cluster_or_the_topic(raw, deny):
-    by_cluster, by_topic, refused = (raw.create_topic() for _ in range(3))
+    by_cluster, by_topic, rejected = (raw.create_topic() for _ in range(3))
     deny(Operation.DELETE, TOPIC, by_cluster.name)
     found = [delete(raw, name=by_cluster.name)]
     deny(Operation.DELETE, CLUSTER, CLUSTER_NAME)
-    deny(Operation.DELETE, TOPIC, refused.name)
-    found += [delete(raw, name=by_topic.name), delete(raw, name=refused.name)]
+    deny(Operation.DELETE, TOPIC, rejected.name)
+    found += [delete(raw, name=by_topic.name), delete(raw, name=rejected.name)]
 
-    assert found == [(ErrorCode.NONE, by_cluster.name), (ErrorCode.NONE, by_topic.name), (REFUSED, refused.name)]
-    assert raw.fetch(refused, 0).error_code == ErrorCode.NONE
+    assert found == [(ErrorCode.NONE, by_cluster.name), (ErrorCode.NONE, by_topic.name), (REJECTED, rejected.name)]
+    assert raw.fetch(rejected, 0).error_code == ErrorCode.NONE
 
 
 def test_delete_topics_reveals_nothing_without_describe(raw, topic, deny):
@@ -341,9 +341,9 @@ def test_delete_topics_reveals_nothing_without_describe(raw, topic, deny):
     known = [delete(raw, name=hidden.name), delete(raw, topic_id=topic.topic_id)]
     deny(Operation.DESCRIBE, TOPIC)
 
-    assert known == [(ErrorCode.UNKNOWN_TOPIC_OR_PARTITION, hidden.name), (REFUSED, topic.name)]
-    assert delete(raw, name=hidden.name) == (REFUSED, hidden.name)
-    assert delete(raw, topic_id=topic.topic_id) == (REFUSED, None)
+    assert known == [(ErrorCode.UNKNOWN_TOPIC_OR_PARTITION, hidden.name), (REJECTED, topic.name)]
+    assert delete(raw, name=hidden.name) == (REJECTED, hidden.name)
+    assert delete(raw, topic_id=topic.topic_id) == (REJECTED, None)
     assert delete(raw, topic_id=hidden.topic_id) == (ErrorCode.UNKNOWN_TOPIC_ID, None)
 
 
@@ -355,7 +355,7 @@ def test_delete_records_needs_delete_on_the_topic(raw, topic, other, deny):
 
     found = [raw.delete_records(each, 0) for each in (topic, hidden, other)]
 
-    assert [each.error_code for each in found] == [REFUSED, REFUSED, ErrorCode.NONE]
+    assert [each.error_code for each in found] == [REJECTED, REJECTED, ErrorCode.NONE]
     assert [each.low_watermark for each in found] == [-1, -1, 0]
 
 
@@ -380,18 +380,18 @@ def test_find_coordinator_needs_describe_on_the_group_or_transactional_id(raw, d
 
 def producer_id_error(raw, transactional_id=None):
     request = InitProducerIdRequest(transactional_id=transactional_id, transaction_timeout_ms=1_000)
-    answer = raw.ask(request, 4)
-    assert (answer.producer_id == -1) == (answer.error_code != 0)
-    return answer.error_code
+    response = raw.ask(request, 4)
+    assert (response.producer_id == -1) == (response.error_code != 0)
+    return response.error_code
 
 
 def test_init_producer_id_needs_idempotent_write_or_a_writable_topic(raw, topic, deny):
     deny(Operation.WRITE, TOPIC)
     by_cluster = producer_id_error(raw)
     deny(Operation.IDEMPOTENT_WRITE, CLUSTER, CLUSTER_NAME)
-    refused = producer_id_error(raw)
+    rejected = producer_id_error(raw)
 
-    assert (by_cluster, refused) == (ErrorCode.NONE, ErrorCode.CLUSTER_AUTHORIZATION_FAILED)
+    assert (by_cluster, rejected) == (ErrorCode.NONE, ErrorCode.CLUSTER_AUTHORIZATION_FAILED)
 
 
 def test_init_producer_id_succeeds_with_write_on_any_topic(raw, topic, deny):
@@ -403,6 +403,6 @@ def test_init_producer_id_succeeds_with_write_on_any_topic(raw, topic, deny):
 def test_init_producer_id_needs_write_on_the_transactional_id(raw, deny):
     deny(Operation.WRITE, TRANSACTIONAL_ID, "theirs")
 
-    refused = ErrorCode.TRANSACTIONAL_ID_AUTHORIZATION_FAILED
-    assert producer_id_error(raw, "theirs") == refused
-    assert producer_id_error(raw, "mine") != refused
+    rejected = ErrorCode.TRANSACTIONAL_ID_AUTHORIZATION_FAILED
+    assert producer_id_error(raw, "theirs") == rejected
+    assert producer_id_error(raw, "mine") != rejected

@@ -26,11 +26,11 @@ def test_full_disk_rejects_a_batch_and_accepts_the_retry_later(faulty):
     client.produce(topic, sequenced(1, 0, b"before"))
 
     faulty.files.capacity_bytes = faulty.files.used_bytes
-    refused = client.produce(topic, sequenced(1, 1, b"v"))
+    rejected = client.produce(topic, sequenced(1, 1, b"v"))
     fetched = client.fetch(topic, 0)
     faulty.files.capacity_bytes = None
 
-    assert refused.error_code == ErrorCode.KAFKA_STORAGE_ERROR
+    assert rejected.error_code == ErrorCode.KAFKA_STORAGE_ERROR
     assert offsets_and_values(fetched.records) == [(0, b"before")]
     assert client.produce(topic, sequenced(1, 1, b"v")).base_offset == 1
     assert offsets_and_values(client.fetch(topic, 0).records) == [(0, b"before"), (1, b"v")]
@@ -41,10 +41,10 @@ def test_full_disk_rejects_a_new_topic_and_leaves_its_name_free(faulty):
     request = CreateTopicsRequest(topics=(CreatableTopic(name="t", num_partitions=1, replication_factor=1),))
 
     faulty.files.capacity_bytes = faulty.files.used_bytes
-    (refused,) = client.ask(request, 7).topics
+    (rejected,) = client.ask(request, 7).topics
     faulty.files.capacity_bytes = None
 
-    assert refused.error_code == ErrorCode.KAFKA_STORAGE_ERROR
+    assert rejected.error_code == ErrorCode.KAFKA_STORAGE_ERROR
     assert client.ask(request, 7).topics[0].error_code == ErrorCode.NONE
 
 

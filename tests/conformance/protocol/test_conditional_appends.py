@@ -7,7 +7,7 @@ import pytest
 
 from exactlog.core.deltalog.log_path import DELTA_LOG_DIRECTORY, print_commit_name
 from exactlog.core.model.error_code import ErrorCode
-from exactlog.core.protocol.messages.produce import ProduceTerms
+from exactlog.core.protocol.messages.produce import ProduceConditions
 from exactlog.testing import Broker
 from tests.support.faulty_broker import FaultyBroker
 from tests.support.raw_client import (
@@ -29,26 +29,28 @@ CREATION = 0
 """The delta version of a new, empty partition."""
 
 
-def terms_of(*values, expected_version=-1, txn_id=None):
+def conditions_of(*values, expected_version=-1, txn_id=None):
     """Build the conditions for appending `values`. The client chooses the checksum, and the broker only compares it."""
-    return ProduceTerms(expected_version=expected_version, txn_id=txn_id, payload_crc=zlib.crc32(repr(values).encode()))
+    return ProduceConditions(
+        expected_version=expected_version, txn_id=txn_id, payload_crc=zlib.crc32(repr(values).encode())
+    )
 
 
-def append(client, topic, *values, **terms):
+def append(client, topic, *values, **conditions):
     """Append conditionally. Return the error code, the offset and the delta version."""
-    return told(client.produce(topic, batch_of(*values), terms=terms_of(*values, **terms)))
+    return told(client.produce(topic, batch_of(*values), conditions=conditions_of(*values, **conditions)))
 
 
-def told(answer):
-    return ErrorCode(answer.error_code), answer.base_offset, answer.delta_version
+def told(response):
+    return ErrorCode(response.error_code), response.base_offset, response.delta_version
 
 
 def receive(client):
     return told(client.receive().responses[0].partition_responses[0])
 
 
-def request_of(topic, *values, **terms):
-    return produce_request(topic, batch_of(*values), terms=terms_of(*values, **terms)), BY_NAME
+def request_of(topic, *values, **conditions):
+    return produce_request(topic, batch_of(*values), conditions=conditions_of(*values, **conditions)), BY_NAME
 
 
 def values_of(client, topic):
@@ -57,25 +59,26 @@ def values_of(client, topic):
 
 @pytest.mark.parametrize("version", range(9, 14))
 def test_append_that_expects_the_newest_version_creates_the_next(raw, topic, version):
-    answers = [
-        raw.produce(topic, batch_of(value), terms=terms_of(value, expected_version=expected), version=version)
+    responses = [
+        raw.produce(topic, batch_of(value), conditions=conditions_of(value, expected_version=expected), version=version)
         for expected, value in enumerate([b"a", b"b", b"c"])
     ]
 
-    assert [told(answer) for answer in answers] == [(ErrorCode.NONE, n, n + 1) for n in range(3)]
-    assert [answer.log_start_offset for answer in answers] == [0, 0, 0]
+    assert [told(response) for response in responses] == [(ErrorCode.NONE, n, n + 1) for n in range(3)]
+    assert [response.log_start_offset for response in responses] == [0, 0, 0]
     assert values_of(raw, topic) == [b"a", b"b", b"c"]
 
 
 def test_wrong_expected_version_is_a_conflict_that_names_both_versions(raw, topic):
     append(raw, topic, b"a", expected_version=CREATION)
 
-    answers = [
-        raw.produce(topic, batch_of(b"b"), terms=terms_of(b"b", expected_version=expected)) for expected in (0, 2, 99)
+    responses = [
+        raw.produce(topic, batch_of(b"b"), conditions=conditions_of(b"b", expected_version=expected))
+        for expected in (0, 2, 99)
     ]
 
-    assert [told(answer) for answer in answers] == [(ErrorCode.INVALID_UPDATE_VERSION, -1, 1)] * 3
-    assert re.findall(r"\d+", answers[2].error_message) == ["99", "1"]
+    assert [told(response) for response in responses] == [(ErrorCode.INVALID_UPDATE_VERSION, -1, 1)] * 3
+    assert re.findall(r"\d+", responses[2].error_message) == ["99", "1"]
     assert values_of(raw, topic) == [b"a"]
     assert append(raw, topic, b"b", expected_version=1) == (ErrorCode.NONE, 1, 2)
 
@@ -104,10 +107,10 @@ def test_expected_version_conflicts_with_a_pipelined_unconditional_append(raw, t
 def test_unconditional_append_gets_no_version_tag(raw, topic):
     raw.send(produce_request(topic, batch_of(b"a")), BY_NAME)
 
-    answer = raw.receive_frame()
+    response = raw.receive_frame()
 
-    assert b"\x90\x4e" not in answer  # the tag number as a varint
-    assert answer[-7:] == bytes(7)  # no partition tags, topic tags, throttle time or response tags
+    assert b"\x90\x4e" not in response  # the tag number as a varint
+    assert response[-7:] == bytes(7)  # no partition tags, topic tags, throttle time or response tags
 
 
 def test_empty_conditions_still_return_the_version(raw, topic):
@@ -127,10 +130,10 @@ def test_repeated_txn_id_with_another_payload_is_rejected_with_the_first_version
     append(raw, topic, b"a", txn_id="t")
     append(raw, topic, b"b")
 
-    answer = raw.produce(topic, batch_of(b"other"), terms=terms_of(b"other", txn_id="t"))
+    response = raw.produce(topic, batch_of(b"other"), conditions=conditions_of(b"other", txn_id="t"))
 
-    assert told(answer) == (ErrorCode.INVALID_REQUEST, -1, 1)
-    assert "'t'" in answer.error_message
+    assert told(response) == (ErrorCode.INVALID_REQUEST, -1, 1)
+    assert "'t'" in response.error_message
     assert values_of(raw, topic) == [b"a", b"b"]
 
 
@@ -144,25 +147,26 @@ def test_pipelined_duplicates_of_a_txn_id_are_appended_once(raw, topic):
 def test_txn_id_is_scoped_to_its_partition(raw):
     topic = raw.create_topic(partitions=2)
 
-    answers = [
-        raw.produce(topic, batch_of(b"a"), partition=index, terms=terms_of(b"a", txn_id="t")) for index in (0, 1)
+    responses = [
+        raw.produce(topic, batch_of(b"a"), partition=index, conditions=conditions_of(b"a", txn_id="t"))
+        for index in (0, 1)
     ]
 
-    assert [told(answer) for answer in answers] == [(ErrorCode.NONE, 0, 1)] * 2
+    assert [told(response) for response in responses] == [(ErrorCode.NONE, 0, 1)] * 2
 
 
 @pytest.mark.parametrize("txn_id", ["", "x" * 257])
 def test_empty_or_overlong_txn_id_is_rejected(raw, topic, txn_id):
-    answer = raw.produce(topic, batch_of(b"a"), terms=terms_of(b"a", txn_id=txn_id))
+    response = raw.produce(topic, batch_of(b"a"), conditions=conditions_of(b"a", txn_id=txn_id))
 
-    assert told(answer) == (ErrorCode.INVALID_REQUEST, -1, -1)
-    assert "256" in answer.error_message
+    assert told(response) == (ErrorCode.INVALID_REQUEST, -1, -1)
+    assert "256" in response.error_message
 
 
 def test_idempotent_batch_with_conditions_is_rejected(raw, topic):
-    answer = raw.produce(topic, sequenced(1, 0, b"a"), terms=terms_of(b"a", txn_id="t"))
+    response = raw.produce(topic, sequenced(1, 0, b"a"), conditions=conditions_of(b"a", txn_id="t"))
 
-    assert told(answer) == (ErrorCode.INVALID_REQUEST, -1, -1)
+    assert told(response) == (ErrorCode.INVALID_REQUEST, -1, -1)
     assert raw.fetch(topic, 0).high_watermark == 0
 
 
@@ -170,20 +174,22 @@ def test_corrupt_batch_does_not_use_up_its_txn_id(raw, topic):
     corrupt = batch_of(b"a")
     corrupt[-1] ^= 1
 
-    assert raw.produce(topic, corrupt, terms=terms_of(b"a", txn_id="t")).error_code == ErrorCode.CORRUPT_MESSAGE
+    assert (
+        raw.produce(topic, corrupt, conditions=conditions_of(b"a", txn_id="t")).error_code == ErrorCode.CORRUPT_MESSAGE
+    )
     assert append(raw, topic, b"other", txn_id="t") == (ErrorCode.NONE, 0, 1)
 
 
 def test_acks_1_gets_the_same_response(raw, topic):
-    answer = raw.produce(topic, batch_of(b"a"), acks=1, terms=terms_of(b"a", expected_version=CREATION))
+    response = raw.produce(topic, batch_of(b"a"), acks=1, conditions=conditions_of(b"a", expected_version=CREATION))
 
-    assert told(answer) == (ErrorCode.NONE, 0, 1)
+    assert told(response) == (ErrorCode.NONE, 0, 1)
 
 
 def test_acks_0_with_conditions_closes_the_connection(connect, raw, topic):
     lost = connect()
-    request = produce_request(topic, batch_of(b"a"), acks=0, terms=terms_of(b"a", expected_version=CREATION))
-    lost.send(request, BY_NAME, is_answered=False)
+    request = produce_request(topic, batch_of(b"a"), acks=0, conditions=conditions_of(b"a", expected_version=CREATION))
+    lost.send(request, BY_NAME, has_responded=False)
 
     assert lost.is_closed()
     assert raw.fetch(topic, 0).high_watermark == 0
@@ -195,7 +201,7 @@ def test_acks_0_with_conditions_closes_the_connection(connect, raw, topic):
     ids=["empty", "cut short", "neither there nor null", "a length that lies", "too long"],
 )
 def test_malformed_conditions_close_the_connection(connect, raw, topic, damaged):
-    whole = encode_request(produce_request(topic, batch_of(b"a"), terms=ProduceTerms()), BY_ID)
+    whole = encode_request(produce_request(topic, batch_of(b"a"), conditions=ProduceConditions()), BY_ID)
     value = b"\x01" + b"\xff" * 8 + b"\x00" + bytes(4) + b"\x00"
     tagged = b"\x90\x4e" + bytes([len(value)]) + value
     assert whole.count(tagged) == 1
@@ -249,7 +255,7 @@ def test_version_and_conflict_responses_wait_for_the_sync(faulty):
         loser.send(*request_of(topic, b"b", expected_version=CREATION))
         again.send(*request_of(topic, b"a", txn_id="t", expected_version=CREATION))
         count.wait_for(3)
-        assert not any(client.has_answer() for client in (winner, loser, again))
+        assert not any(client.has_response() for client in (winner, loser, again))
 
     assert receive(winner) == receive(again) == (ErrorCode.NONE, 0, 1)
     assert receive(loser) == (ErrorCode.INVALID_UPDATE_VERSION, -1, 1)
@@ -260,9 +266,9 @@ def test_full_disk_rejects_the_append_and_leaves_its_version_and_txn_id_free(fau
     topic = client.create_topic()
 
     faulty.files.capacity_bytes = faulty.files.used_bytes
-    refused = append(client, topic, b"a", expected_version=CREATION, txn_id="t")
+    rejected = append(client, topic, b"a", expected_version=CREATION, txn_id="t")
     faulty.files.capacity_bytes = None
 
-    assert refused == (ErrorCode.KAFKA_STORAGE_ERROR, -1, -1)
+    assert rejected == (ErrorCode.KAFKA_STORAGE_ERROR, -1, -1)
     assert append(client, topic, b"other", expected_version=CREATION, txn_id="t") == (ErrorCode.NONE, 0, 1)
     assert values_of(client, topic) == [b"other"]

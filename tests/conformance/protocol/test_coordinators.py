@@ -15,9 +15,10 @@ def find(raw, *keys, key_type, version):
     if version >= 4:
         response = raw.ask(FindCoordinatorRequest(key_type=key_type, coordinator_keys=keys), version)
         return [(found.key, ErrorCode(found.error_code), found.node_id, found.port) for found in response.coordinators]
-    answers = [raw.ask(FindCoordinatorRequest(key=key, key_type=key_type), version) for key in keys]
+    responses = [raw.ask(FindCoordinatorRequest(key=key, key_type=key_type), version) for key in keys]
     return [
-        (key, ErrorCode(found.error_code), found.node_id, found.port) for key, found in zip(keys, answers, strict=True)
+        (key, ErrorCode(found.error_code), found.node_id, found.port)
+        for key, found in zip(keys, responses, strict=True)
     ]
 
 
@@ -82,9 +83,9 @@ def test_idempotent_producer_that_sends_its_id_gets_a_new_one(raw, version, epoc
 @pytest.mark.parametrize(("producer_id", "epoch"), [(5, -1), (-1, 0), (-1, 7)])
 @pytest.mark.parametrize("transactional_id", [None, "t"])
 def test_id_without_an_epoch_or_epoch_without_an_id_is_rejected(raw, version, producer_id, epoch, transactional_id):
-    refused = init(raw, transactional_id, version=version, producer_id=producer_id, producer_epoch=epoch)
+    rejected = init(raw, transactional_id, version=version, producer_id=producer_id, producer_epoch=epoch)
 
-    assert refused == (ErrorCode.INVALID_REQUEST, -1, -1)
+    assert rejected == (ErrorCode.INVALID_REQUEST, -1, -1)
 
 
 @pytest.mark.parametrize("version", range(6))
@@ -95,6 +96,6 @@ def test_empty_transactional_id_is_rejected(raw, version):
 def test_new_producer_id_can_be_used_immediately(raw, topic):
     _, producer_id, epoch = init(raw)
 
-    answers = [raw.produce(topic, sequenced(producer_id, sequence, b"v", epoch=epoch)) for sequence in range(3)]
+    responses = [raw.produce(topic, sequenced(producer_id, sequence, b"v", epoch=epoch)) for sequence in range(3)]
 
-    assert [answer.base_offset for answer in answers] == [0, 1, 2]
+    assert [response.base_offset for response in responses] == [0, 1, 2]

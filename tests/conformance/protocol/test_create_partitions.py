@@ -44,7 +44,7 @@ def test_validate_only_changes_nothing(raw, topic):
 
 @pytest.mark.parametrize("validate_only", [True, False])
 @pytest.mark.parametrize(
-    ("count", "assignments", "refusal"),
+    ("count", "assignments", "rejection"),
     [
         (2, (), (ErrorCode.INVALID_PARTITIONS, "Topic already has 2 partition(s).")),
         (
@@ -95,13 +95,13 @@ def test_validate_only_changes_nothing(raw, topic):
     ],
 )
 def test_invalid_request_is_rejected_with_kafkas_message_and_changes_nothing(
-    raw, count, assignments, refusal, validate_only
+    raw, count, assignments, rejection, validate_only
 ):
     topic = raw.create_topic(partitions=2)
 
     results = create_partitions(raw, growth(topic.name, count, *assignments), validate_only=validate_only)
 
-    error_code, message = refusal
+    error_code, message = rejection
     assert results == {topic.name: (error_code, message.format(topic.name))}
     assert partition_count(raw, topic.name) == 2
 

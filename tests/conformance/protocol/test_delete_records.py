@@ -24,8 +24,8 @@ EARLIEST = -2
 HIGH_WATERMARK = -1
 
 
-def told(answer):
-    return ErrorCode(answer.error_code), answer.low_watermark
+def told(response):
+    return ErrorCode(response.error_code), response.low_watermark
 
 
 def deletion(*offsets):
@@ -58,9 +58,9 @@ def filled(raw, *, count=3, **config):
 def test_log_start_moves_to_the_requested_offset(raw, version):
     topic = filled(raw)
 
-    answer = raw.delete_records(topic, 2, version=version)
+    response = raw.delete_records(topic, 2, version=version)
 
-    assert told(answer) == (ErrorCode.NONE, 2)
+    assert told(response) == (ErrorCode.NONE, 2)
     assert raw.list_offset(topic, EARLIEST).offset == 2
     fetched = raw.fetch(topic, 2)
     assert (fetched.log_start_offset, fetched.high_watermark) == (2, 3)
@@ -123,20 +123,20 @@ def test_request_without_topics_gets_an_empty_response(raw):
 def story(raw):
     """Return a broker's responses for every kind of offset and topic, in request order."""
     topic = filled(raw)
-    answers = [
+    responses = [
         (*told(raw.delete_records(topic, offset)), raw.list_offset(topic, EARLIEST).offset)
         for offset in (1, 0, 1, 4, -2, 2, HIGH_WATERMARK, 3, 2, 4)
     ]
-    answers.append(told(raw.delete_records(topic, 0, partition=1)))
-    answers += [told(raw.delete_records(Topic(name, None), 0)) for name in ("no-such-topic", "", "in valid")]
+    responses.append(told(raw.delete_records(topic, 0, partition=1)))
+    responses += [told(raw.delete_records(Topic(name, None), 0)) for name in ("no-such-topic", "", "in valid")]
     twice = filled(raw)
     for offsets in ((1, 2, 9), (9, 2)):
         named = raw.ask(deletion(*((twice.name, 0, offset) for offset in offsets)), 2)
-        answers.append([told(of_partition) for of_topic in named.topics for of_partition in of_topic.partitions])
+        responses.append([told(of_partition) for of_topic in named.topics for of_partition in of_topic.partitions])
     for policy in ("compact", "compact,delete", "delete"):
         kept = filled(raw, cleanup_policy=policy)
-        answers += [told(raw.delete_records(kept, offset)) for offset in (1, 99, HIGH_WATERMARK)]
-    return answers
+        responses += [told(raw.delete_records(kept, offset)) for offset in (1, 99, HIGH_WATERMARK)]
+    return responses
 
 
 @pytest.mark.xdist_group("kafka")
@@ -185,7 +185,7 @@ def test_response_and_new_log_start_wait_for_the_sync(faulty):
         client.send(deletion((topic.name, 0, 2)), 2)
         faulty.files.wait_for_sync()
         count.wait_for(1)
-        assert not client.has_answer()
+        assert not client.has_response()
         assert reader.fetch(topic, 0).error_code == ErrorCode.NONE
 
     assert all_told(client.receive()) == [(topic.name, 0, ErrorCode.NONE, 2)]
@@ -202,7 +202,7 @@ def test_offset_that_is_not_yet_durable_is_out_of_range(faulty):
         faulty.files.wait_for_sync()
         client.send(deletion((topic.name, 0, 4)), 2)
         count.wait_for(1)
-        assert not client.has_answer()
+        assert not client.has_response()
 
     assert all_told(client.receive()) == [(topic.name, 0, ErrorCode.OFFSET_OUT_OF_RANGE, -1)]
 
@@ -212,10 +212,10 @@ def test_full_disk_rejects_the_request_and_keeps_the_log_start(faulty):
     topic = filled(client)
 
     faulty.files.capacity_bytes = faulty.files.used_bytes
-    refused = client.delete_records(topic, 2)
+    rejected = client.delete_records(topic, 2)
     faulty.files.capacity_bytes = None
 
-    assert told(refused) == (ErrorCode.KAFKA_STORAGE_ERROR, -1)
+    assert told(rejected) == (ErrorCode.KAFKA_STORAGE_ERROR, -1)
     assert client.fetch(topic, 0).error_code == ErrorCode.NONE
     assert told(client.delete_records(topic, 1)) == (ErrorCode.NONE, 1)
 
@@ -233,9 +233,9 @@ def test_partition_that_cannot_be_opened_fails_and_others_are_served(faulty, mon
 
     monkeypatch.setattr(store, "open", open_or_fail)
 
-    answers = client.ask(deletion((topic.name, 0, 0), (topic.name, 1, 0)), 2)
+    responses = client.ask(deletion((topic.name, 0, 0), (topic.name, 1, 0)), 2)
 
-    assert all_told(answers) == [
+    assert all_told(responses) == [
         (topic.name, 0, ErrorCode.KAFKA_STORAGE_ERROR, -1),
         (topic.name, 1, ErrorCode.NONE, 0),
     ]

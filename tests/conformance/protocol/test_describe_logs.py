@@ -20,9 +20,9 @@ def log_dirs(raw, asked, version=4):
         if asked is None
         else tuple(DescribableLogDirTopic(topic=name, partitions=partitions) for name, partitions in asked)
     )
-    answer = raw.ask(DescribeLogDirsRequest(topics=topics), version)
-    assert answer.error_code == 0
-    (directory,) = answer.results
+    response = raw.ask(DescribeLogDirsRequest(topics=topics), version)
+    assert response.error_code == 0
+    (directory,) = response.results
     sizes = {
         (topic.name, part.partition_index): (part.partition_size, part.offset_lag, part.is_future_key)
         for topic in directory.topics

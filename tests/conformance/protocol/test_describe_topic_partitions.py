@@ -37,10 +37,10 @@ def ask(raw, names, *, limit=2_000, cursor=NOWHERE):
 
 def page(raw, names, **fields):
     """Return one page as ([(last letter of the topic, partitions)], cursor)."""
-    answer = ask(raw, names, **fields)
-    cursor = answer.next_cursor
+    response = ask(raw, names, **fields)
+    cursor = response.next_cursor
     return (
-        [(topic.name[-1], [part.partition_index for part in topic.partitions]) for topic in answer.topics],
+        [(topic.name[-1], [part.partition_index for part in topic.partitions]) for topic in response.topics],
         cursor and (cursor.topic_name[-1], cursor.partition_index),
     )
 
@@ -50,12 +50,12 @@ def names_of(topics):
 
 
 def test_topics_are_sorted_by_name(raw, topics):
-    answer = ask(raw, names_of(topics))
+    response = ask(raw, names_of(topics))
 
-    assert [topic.name[-1] for topic in answer.topics] == ["a", "b", "c"]
+    assert [topic.name[-1] for topic in response.topics] == ["a", "b", "c"]
     b, a, c = topics
-    assert [topic.topic_id for topic in answer.topics] == [a.topic_id, b.topic_id, c.topic_id]
-    for topic in answer.topics:
+    assert [topic.topic_id for topic in response.topics] == [a.topic_id, b.topic_id, c.topic_id]
+    for topic in response.topics:
         assert (topic.error_code, topic.is_internal, topic.topic_authorized_operations) == (
             0,
             False,
@@ -64,7 +64,7 @@ def test_topics_are_sorted_by_name(raw, topics):
         for part in topic.partitions:
             assert (part.error_code, part.leader_id, part.replica_nodes, part.isr_nodes) == (0, 1, (1,), (1,))
             assert (part.eligible_leader_replicas, part.last_known_elr, part.offline_replicas) == ((), (), ())
-    assert answer.next_cursor is None
+    assert response.next_cursor is None
 
 
 @pytest.mark.parametrize(
@@ -88,13 +88,13 @@ def test_following_the_cursors_returns_each_partition_once(raw, topics, limit):
     seen, cursor, names = [], NOWHERE, [*names_of(topics), "zzz-unknown"]
 
     for _ in range(10):
-        answer = ask(raw, names, limit=limit, cursor=cursor)
-        seen += [(topic.name[-1], part.partition_index) for topic in answer.topics for part in topic.partitions]
-        if answer.next_cursor is None:
+        response = ask(raw, names, limit=limit, cursor=cursor)
+        seen += [(topic.name[-1], part.partition_index) for topic in response.topics for part in topic.partitions]
+        if response.next_cursor is None:
             break
-        cursor = (answer.next_cursor.topic_name, answer.next_cursor.partition_index)
+        cursor = (response.next_cursor.topic_name, response.next_cursor.partition_index)
 
-    assert answer.next_cursor is None
+    assert response.next_cursor is None
     assert seen == [("a", 0), ("a", 1), ("a", 2), ("b", 0), ("b", 1), ("c", 0)]
 
 
@@ -108,9 +108,9 @@ def test_empty_topic_list_means_all_topics(raw, topics):
 def test_cursor_at_a_missing_topic_continues_with_the_next_topic(raw, topics):
     prefix = topics[0].name[:-1]
 
-    answer = ask(raw, [], limit=1, cursor=(f"{prefix}aa", 7))
+    response = ask(raw, [], limit=1, cursor=(f"{prefix}aa", 7))
 
-    assert [(topic.name, topic.partitions[0].partition_index) for topic in answer.topics] == [(f"{prefix}b", 0)]
+    assert [(topic.name, topic.partitions[0].partition_index) for topic in response.topics] == [(f"{prefix}b", 0)]
 
 
 def test_cursor_past_the_last_partition_continues_with_the_next_topic(raw, topics):
@@ -120,9 +120,9 @@ def test_cursor_past_the_last_partition_continues_with_the_next_topic(raw, topic
 def test_unknown_and_invalid_topics_get_errors_in_sorted_position(raw, topics):
     _, a, c = topics
 
-    answer = ask(raw, [c.name, f"{a.name}-unknown", "in/valid", a.name])
+    response = ask(raw, [c.name, f"{a.name}-unknown", "in/valid", a.name])
 
-    told = {topic.name: ErrorCode(topic.error_code) for topic in answer.topics}
+    told = {topic.name: ErrorCode(topic.error_code) for topic in response.topics}
     assert list(told) == sorted(told)
     assert told == {
         a.name: ErrorCode.NONE,
@@ -130,7 +130,7 @@ def test_unknown_and_invalid_topics_get_errors_in_sorted_position(raw, topics):
         c.name: ErrorCode.NONE,
         "in/valid": ErrorCode.INVALID_TOPIC_EXCEPTION,
     }
-    assert all(topic.topic_id == ZERO_UUID for topic in answer.topics if topic.error_code)
+    assert all(topic.topic_id == ZERO_UUID for topic in response.topics if topic.error_code)
 
 
 def test_duplicate_topic_is_described_once(raw, topics):
@@ -142,10 +142,10 @@ def test_invalid_cursor_is_rejected(raw, topics, cursor, names):
     name, partition = cursor
     asked = names_of(topics)[:names]
 
-    answer = ask(raw, asked, cursor=(name or asked[0], partition))
+    response = ask(raw, asked, cursor=(name or asked[0], partition))
 
-    assert [(topic.name, topic.error_code) for topic in answer.topics] == [
+    assert [(topic.name, topic.error_code) for topic in response.topics] == [
         (name, ErrorCode.INVALID_REQUEST) for name in asked
     ]
-    assert {topic.topic_authorized_operations for topic in answer.topics} <= {NOT_ASKED}
-    assert answer.next_cursor is None
+    assert {topic.topic_authorized_operations for topic in response.topics} <= {NOT_ASKED}
+    assert response.next_cursor is None

@@ -223,7 +223,7 @@ def wait(broker, connect, topic):
         reader, count = connect(), RequestCount(broker, "Fetch")
         reader.send(fetch_request(topic, offset, max_wait_ms=LONG_MS, **fields), BY_ID)
         count.wait_for(1)
-        assert not reader.has_answer()
+        assert not reader.has_response()
         return reader
 
     return send
@@ -233,7 +233,7 @@ def wait(broker, connect, topic):
 def still_waits(broker):
     def look(reader):
         broker.metrics()  # runs the event loop once, so a ready response would be sent
-        return not reader.has_answer()
+        return not reader.has_response()
 
     return look
 

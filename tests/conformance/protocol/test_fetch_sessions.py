@@ -124,7 +124,7 @@ def test_incremental_fetch_waits_on_the_partitions_of_its_session(reader, broker
     reader.fetch((topic, 0, 0), (topic, 1, 0))
     reader.send(max_wait_ms=LONG_MS)
     count.wait_for(2)
-    assert not reader.raw.has_answer()
+    assert not reader.raw.has_response()
 
     connect().produce(topic, BATCH, partition=1)
 
@@ -166,8 +166,8 @@ def test_partitions_take_turns_under_a_byte_limit(reader, raw, topic):
     served = []
 
     for _ in range(5):
-        _, answer = reader.fetch(max_bytes=1)
-        served += [partition for (_, partition), (_, batches) in answer.items() if batches]
+        _, response = reader.fetch(max_bytes=1)
+        served += [partition for (_, partition), (_, batches) in response.items() if batches]
 
     assert served == [1, 2, 0, 1, 2]
 
@@ -256,9 +256,9 @@ def test_fetch_before_version_7_uses_no_session(raw, topic, version):
     part = FetchPartition(partition=0, partition_max_bytes=1_000)
     request = FetchRequest(min_bytes=1, topics=(FetchTopic(topic=topic.name, partitions=(part,)),))
 
-    answers = [raw.ask(request, version) for _ in range(2)]
+    responses = [raw.ask(request, version) for _ in range(2)]
 
-    assert [base_offsets(answer.responses[0].partitions[0].records) for answer in answers] == [[0], [0]]
+    assert [base_offsets(response.responses[0].partitions[0].records) for response in responses] == [[0], [0]]
 
 
 def test_full_session_cache_serves_without_a_session_until_a_slot_expires():

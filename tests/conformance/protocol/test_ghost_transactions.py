@@ -102,8 +102,8 @@ def test_zombie_is_fenced_and_its_records_are_never_visible(serve, flow, level, 
 
     story.over(ghost)
     for partition in range(2):
-        refused = ghost.produce((topic, partition, b"ghost again"), version=flow.produce_version)
-        assert [int(code) for code in refused] == [47]
+        rejected = ghost.produce((topic, partition, b"ghost again"), version=flow.produce_version)
+        assert [int(code) for code in rejected] == [47]
     assert [int(flow.end(ghost, outcome)) for outcome in (COMMIT, ABORT)] == [90, 90]
     assert [visible(story.raw, topic, index) for index in range(2)] == [[b"real"], []]
     assert values(read_on(story.raw, topic, isolation=UNCOMMITTED)) == [b"ghost", b"real"]
@@ -176,9 +176,9 @@ def test_zombie_of_a_real_client_is_fenced(serve, name, is_killed):
             real.send("topic", 0, b"real")
             real.commit()
 
-        with pytest.raises(Exception) as refusal:
+        with pytest.raises(Exception) as rejection:
             go_on(ghost)
-        assert re.search(IS_FENCED, "; ".join(all_said(refusal.value)))
+        assert re.search(IS_FENCED, "; ".join(all_said(rejection.value)))
 
     with RawClient(served.port) as raw:
         settle(raw, T)

@@ -78,11 +78,11 @@ def test_member_is_unknown_after_leaving(member, version):
 def test_first_join_returns_member_id_required_with_a_new_id(member, version):
     first = member()
     first.send_join(version=version)
-    refused = first.receive_join()
+    rejected = first.receive_join()
 
-    assert refused.error_code == ErrorCode.MEMBER_ID_REQUIRED
-    assert refused.member_id.startswith("raw-"), "the member id starts with the client id"
-    assert refused.generation_id == -1
+    assert rejected.error_code == ErrorCode.MEMBER_ID_REQUIRED
+    assert rejected.member_id.startswith("raw-"), "the member id starts with the client id"
+    assert rejected.generation_id == -1
 
 
 @pytest.mark.parametrize(
@@ -139,7 +139,7 @@ def test_follower_sync_waits_for_the_leader(member):
     first.receive_join()
     second.receive_join()
     second.send_sync()
-    assert not second.raw.has_answer()
+    assert not second.raw.has_response()
 
     assert first.sync({second.member_id: b"later"}).assignment == b""
     assert second.raw.receive().assignment == b"later"
@@ -202,8 +202,8 @@ def test_static_member_is_removed_by_its_instance_id(member):
     first, second = member(instance_id="one"), member(instance_id="two")
     form_group(first, second)
     gone = (MemberIdentity(member_id="", group_instance_id="two"), MemberIdentity(member_id="", group_instance_id="x"))
-    answer = first.raw.ask(LeaveGroupRequest(group_id=first.group_id, members=gone), 5)
-    assert [(each.group_instance_id, each.error_code) for each in answer.members] == [
+    response = first.raw.ask(LeaveGroupRequest(group_id=first.group_id, members=gone), 5)
+    assert [(each.group_instance_id, each.error_code) for each in response.members] == [
         ("two", ErrorCode.NONE),
         ("x", ErrorCode.UNKNOWN_MEMBER_ID),
     ]
@@ -292,7 +292,7 @@ def test_rebalance_waits_no_longer_than_its_timeout(broker, member):
     first, second = member(), member()
     form_group(first)
     second.ask_to_join()
-    assert not second.raw.has_answer(), "the first member still has time to rejoin"
+    assert not second.raw.has_response(), "the first member still has time to rejoin"
     broker.clock.advance_ms(REBALANCE_TIMEOUT_MS + 1)
     joined = second.receive_join()
     assert joined.error_code == ErrorCode.NONE

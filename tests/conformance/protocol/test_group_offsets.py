@@ -77,8 +77,8 @@ def test_several_groups_are_fetched_in_one_request(raw, topic, group_id):
     asked = (OffsetFetchRequestTopics(name=topic.name, partition_indexes=(0,)),)
     names = (group_id, f"{group_id}-b", f"{group_id}-c")
     groups = tuple(OffsetFetchRequestGroup(group_id=name, topics=asked) for name in names)
-    answer = raw.ask(OffsetFetchRequest(groups=groups), 9)
-    assert [(group.group_id, group.topics[0].partitions[0].committed_offset) for group in answer.groups] == [
+    response = raw.ask(OffsetFetchRequest(groups=groups), 9)
+    assert [(group.group_id, group.topics[0].partitions[0].committed_offset) for group in response.groups] == [
         (group_id, 1),
         (f"{group_id}-b", 2),
         (f"{group_id}-c", -1),
@@ -89,11 +89,11 @@ def test_several_groups_are_fetched_in_one_request(raw, topic, group_id):
 def test_commit_to_an_unknown_topic_or_partition_is_rejected(raw, topic, group_id, version):
     """franz-go 05542e81: offsets for unknown partitions were accepted."""
     unknown = Topic("never-made", uuid.uuid4())
-    refusal = ErrorCode.UNKNOWN_TOPIC_ID if version >= 10 else ErrorCode.UNKNOWN_TOPIC_OR_PARTITION
-    assert commit(raw, group_id, unknown, 1, version=version) is refusal
+    rejection = ErrorCode.UNKNOWN_TOPIC_ID if version >= 10 else ErrorCode.UNKNOWN_TOPIC_OR_PARTITION
+    assert commit(raw, group_id, unknown, 1, version=version) is rejection
     for partition in (1, -1, 2**31 - 1):
-        refused = commit(raw, group_id, topic, 1, partition=partition, version=version)
-        assert refused is ErrorCode.UNKNOWN_TOPIC_OR_PARTITION
+        rejected = commit(raw, group_id, topic, 1, partition=partition, version=version)
+        assert rejected is ErrorCode.UNKNOWN_TOPIC_OR_PARTITION
     assert group_id not in list_groups(raw)
 
 
@@ -130,8 +130,8 @@ def test_non_member_cannot_commit_while_the_group_has_members(connect, raw, topi
 
 @pytest.mark.parametrize(("version", "error"), [(8, ErrorCode.ILLEGAL_GENERATION), (9, ErrorCode.GROUP_ID_NOT_FOUND)])
 def test_member_commit_to_an_unknown_group_is_rejected(raw, topic, group_id, version, error):
-    refused = commit(raw, group_id, topic, 5, version=version, generation_id_or_member_epoch=1, member_id="me")
-    assert refused is error
+    rejected = commit(raw, group_id, topic, 5, version=version, generation_id_or_member_epoch=1, member_id="me")
+    assert rejected is error
 
 
 def test_commit_between_join_and_sync_returns_rebalance_in_progress(connect, topic, group_id):

@@ -18,8 +18,8 @@ def producer_id():
     return next(_producer_ids)
 
 
-def outcome(answer):
-    return ErrorCode(answer.error_code), answer.base_offset
+def outcome(response):
+    return ErrorCode(response.error_code), response.base_offset
 
 
 OUT_OF_ORDER = (ErrorCode.OUT_OF_ORDER_SEQUENCE_NUMBER, -1)
@@ -54,7 +54,7 @@ def test_five_batches_retried_after_lost_responses_are_stored_once(connect, raw,
     batches = five_batches(topic, producer_id)
     lost = connect()
     lost.send_all(*batches)
-    assert lost.waits_for_answer()
+    assert lost.waits_for_response()
     lost.close()
 
     again = connect()
@@ -135,9 +135,9 @@ def test_log_that_never_had_records_accepts_a_new_producer_only_at_sequence_0(ra
     """franz-go PRs #1398 to #1417 discuss which first sequence an unknown producer may use."""
     assert outcome(raw.produce(topic, sequenced(producer_id, 17, b"late"))) == OUT_OF_ORDER
 
-    answers = [raw.produce(topic, sequenced(producer_id, sequence, *[b"v"] * 17)) for sequence in (0, 17)]
+    responses = [raw.produce(topic, sequenced(producer_id, sequence, *[b"v"] * 17)) for sequence in (0, 17)]
 
-    assert [outcome(answer) for answer in answers] == [appended(0), appended(17)]
+    assert [outcome(response) for response in responses] == [appended(0), appended(17)]
 
 
 @pytest.mark.parametrize("sequence", [0, 7, SEQUENCE_MAX])
@@ -181,14 +181,14 @@ def test_sequences_are_independent_per_producer_and_partition(raw, producer_id):
     topic = raw.create_topic(partitions=2)
     other_producer = next(_producer_ids)
 
-    answers = [
+    responses = [
         raw.produce(topic, sequenced(who, sequence, b"v"), partition=partition)
         for sequence in (0, 1)
         for who in (producer_id, other_producer)
         for partition in (0, 1)
     ]
 
-    assert [outcome(answer) for answer in answers] == [appended(offset) for offset in (0, 0, 1, 1, 2, 2, 3, 3)]
+    assert [outcome(response) for response in responses] == [appended(offset) for offset in (0, 0, 1, 1, 2, 2, 3, 3)]
 
 
 def test_non_idempotent_batches_do_not_affect_sequences(raw, topic, producer_id):

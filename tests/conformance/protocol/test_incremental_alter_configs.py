@@ -79,12 +79,12 @@ def test_append_to_an_unset_list_starts_from_its_default(raw, topic):
 def test_rejected_change_does_not_affect_the_next_request(raw, topic):
     broken = alter_incrementally(raw, (TOPIC, topic.name, (POLICY, APPEND, "burn")))
 
-    assert [refusal.error_code for refusal in broken] == [ErrorCode.INVALID_CONFIG]
+    assert [rejection.error_code for rejection in broken] == [ErrorCode.INVALID_CONFIG]
     assert alter_incrementally(raw, (TOPIC, topic.name, (POLICY, APPEND, "compact"))) == [DONE]
 
 
 @pytest.mark.parametrize(
-    ("change", "refusal"),
+    ("change", "rejection"),
     [
         (
             ("retention.ms", APPEND, "1"),
@@ -109,10 +109,12 @@ def test_rejected_change_does_not_affect_the_next_request(raw, topic):
     ],
 )
 @pytest.mark.parametrize("validate_only", [True, False])
-def test_invalid_change_is_rejected_with_kafkas_message_and_changes_nothing(raw, topic, change, refusal, validate_only):
+def test_invalid_change_is_rejected_with_kafkas_message_and_changes_nothing(
+    raw, topic, change, rejection, validate_only
+):
     changes = [("segment.bytes", SET, "2000"), change]
 
-    assert alter_incrementally(raw, (TOPIC, topic.name, *changes), validate_only=validate_only) == [refusal]
+    assert alter_incrementally(raw, (TOPIC, topic.name, *changes), validate_only=validate_only) == [rejection]
 
     assert described(raw, TOPIC, topic.name)["segment.bytes"].config_source == DEFAULT
 
@@ -121,7 +123,7 @@ def test_each_resource_gets_its_own_result(raw, topic):
     twice = raw.create_topic()
     change = ("retention.ms", SET, "7")
 
-    refusals = alter_incrementally(
+    rejections = alter_incrementally(
         raw,
         (TOPIC, twice.name, change),
         (TOPIC, "no-such-topic", change),
@@ -130,7 +132,7 @@ def test_each_resource_gets_its_own_result(raw, topic):
         (TOPIC, twice.name, change),
     )
 
-    assert [refusal.error_code for refusal in refusals] == [
+    assert [rejection.error_code for rejection in rejections] == [
         ErrorCode.INVALID_REQUEST,
         ErrorCode.UNKNOWN_TOPIC_OR_PARTITION,
         ErrorCode.INVALID_REQUEST,
@@ -275,7 +277,7 @@ def test_described_value_has_its_source_and_the_values_that_it_overrides(raw, to
 
 
 @pytest.mark.parametrize(
-    ("changes", "refusal"),
+    ("changes", "rejection"),
     [
         (
             [("node.id", SET, "2"), ("retention.ms", SET, "1"), ("num.partitions", SET, "2")],
@@ -306,8 +308,8 @@ def test_described_value_has_its_source_and_the_values_that_it_overrides(raw, to
 )
 @pytest.mark.parametrize("name", ["", "1"])
 @pytest.mark.parametrize("validate_only", [True, False])
-def test_invalid_broker_change_is_rejected_and_changes_nothing(raw, changes, refusal, name, validate_only):
-    assert alter_incrementally(raw, (BROKER, name, *changes), validate_only=validate_only) == [refusal]
+def test_invalid_broker_change_is_rejected_and_changes_nothing(raw, changes, rejection, name, validate_only):
+    assert alter_incrementally(raw, (BROKER, name, *changes), validate_only=validate_only) == [rejection]
 
     assert described(raw, BROKER, "1")["retention.ms"].config_source == DEFAULT
 
@@ -316,8 +318,8 @@ def test_rejected_resources_leave_no_cyclic_garbage(raw):
     resources = [(TOPIC, f"no-such-topic-{number}", ("retention.ms", SET, "1")) for number in range(50)]
     gc.disable()
     try:
-        refusals = alter_incrementally(raw, *resources)
-        assert {refusal.error_code for refusal in refusals} == {ErrorCode.UNKNOWN_TOPIC_OR_PARTITION}
+        rejections = alter_incrementally(raw, *resources)
+        assert {rejection.error_code for rejection in rejections} == {ErrorCode.UNKNOWN_TOPIC_OR_PARTITION}
         alter_incrementally(raw, (TOPIC, "another", ("retention.ms", SET, "1")))  # the first request has ended now
         assert not [each for each in gc.get_objects() if type(each) is KafkaError and "no-such-topic-" in str(each)]
     finally:

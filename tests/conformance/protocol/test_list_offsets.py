@@ -35,17 +35,17 @@ def timed(raw, topic):
     return topic
 
 
-def found(answer):
-    assert answer.error_code == 0, ErrorCode(answer.error_code)
-    return answer.offset, answer.timestamp
+def found(response):
+    assert response.error_code == 0, ErrorCode(response.error_code)
+    return response.offset, response.timestamp
 
 
-def offset_in(version, answer):
+def offset_in(version, response):
     """Return the offset in a response of any version, or -1 if it has none."""
-    assert answer.error_code == 0, ErrorCode(answer.error_code)
+    assert response.error_code == 0, ErrorCode(response.error_code)
     if version == 0:
-        return answer.old_style_offsets[0] if answer.old_style_offsets else -1
-    return answer.offset
+        return response.old_style_offsets[0] if response.old_style_offsets else -1
+    return response.offset
 
 
 @pytest.mark.parametrize(
@@ -157,9 +157,9 @@ def test_unknown_partitions_get_their_own_errors(raw, timed):
 
     unknown = ErrorCode.UNKNOWN_TOPIC_OR_PARTITION
     assert [
-        (of_topic.name, answer.partition_index, answer.error_code, answer.offset)
+        (of_topic.name, reply.partition_index, reply.error_code, reply.offset)
         for of_topic in response.topics
-        for answer in of_topic.partitions
+        for reply in of_topic.partitions
     ] == [
         (timed.name, 1, unknown, -1),
         (timed.name, 0, 0, 5),
@@ -177,10 +177,10 @@ def test_newer_leader_epoch_returns_unknown_leader_epoch(raw, timed):
 
 
 def test_list_offsets_does_not_create_an_unknown_topic(raw, topic):
-    answer = raw.list_offset(Topic("nobody-made-it", topic.topic_id), LATEST)
+    response = raw.list_offset(Topic("nobody-made-it", topic.topic_id), LATEST)
 
-    assert answer.error_code == ErrorCode.UNKNOWN_TOPIC_OR_PARTITION
-    assert raw.produce(Topic("nobody-made-it", topic.topic_id), batch_of(b"v")).error_code == answer.error_code
+    assert response.error_code == ErrorCode.UNKNOWN_TOPIC_OR_PARTITION
+    assert raw.produce(Topic("nobody-made-it", topic.topic_id), batch_of(b"v")).error_code == response.error_code
 
 
 def test_duplicate_partition_gets_one_invalid_request_error(raw, timed):
@@ -191,9 +191,9 @@ def test_duplicate_partition_gets_one_invalid_request_error(raw, timed):
         ListOffsetsTopic(name=other.name, partitions=parts[:1]),
     )
 
-    answer = raw.ask(ListOffsetsRequest(replica_id=-1, topics=topics), 7)
+    response = raw.ask(ListOffsetsRequest(replica_id=-1, topics=topics), 7)
 
-    assert [[part.error_code for part in of_topic.partitions] for of_topic in answer.topics] == [
+    assert [[part.error_code for part in of_topic.partitions] for of_topic in response.topics] == [
         [ErrorCode.INVALID_REQUEST],
         [ErrorCode.NONE],
     ]

@@ -33,7 +33,7 @@ def test_fetch_at_the_log_end_is_woken_by_the_next_append(connect, raw, topic, w
     reader = connect()
     reader.send(fetch_request(topic, 0, max_wait_ms=LONG_MS), version)
     wait_for_fetch()
-    assert not reader.has_answer()
+    assert not reader.has_response()
 
     raw.produce(topic, BATCH)
 
@@ -48,7 +48,7 @@ def test_fetch_waits_for_min_bytes(broker, connect, raw, topic, wait_for_fetch):
 
     raw.produce(topic, BATCH)
     broker.metrics()  # runs the event loop once, so a ready response would be sent
-    assert not reader.has_answer()
+    assert not reader.has_response()
     raw.produce(topic, BATCH)
 
     assert base_offsets(the_partition(reader.receive()).records) == [0, 1, 2]
@@ -101,7 +101,7 @@ def test_append_to_another_partition_does_not_wake_a_fetch(broker, connect, raw,
     raw.produce(other, BATCH)
     broker.metrics()
 
-    assert not reader.has_answer()
+    assert not reader.has_response()
     raw.produce(topic, BATCH)
     assert base_offsets(the_partition(reader.receive()).records) == [0]
 
@@ -110,7 +110,7 @@ def test_request_after_a_waiting_fetch_gets_its_response_in_order(connect, raw, 
     reader = connect()
     reader.send_all((fetch_request(topic, 0, max_wait_ms=LONG_MS), BY_NAME), (ApiVersionsRequest(), 0))
     wait_for_fetch()
-    assert not reader.has_answer()
+    assert not reader.has_response()
 
     raw.produce(topic, BATCH)
 
@@ -159,14 +159,14 @@ def test_fetch_with_an_unknown_topic_still_waits_for_the_known_ones(connect, raw
     known = FetchTopic(topic=topic.name, topic_id=topic.topic_id, partitions=(part,))
     reader.send(FetchRequest(max_wait_ms=LONG_MS, min_bytes=1, topics=(unknown, known)), version)
     wait_for_fetch()
-    assert not reader.has_answer()
+    assert not reader.has_response()
 
     raw.produce(topic, BATCH)
 
-    answers = [data for of_topic in reader.receive().responses for data in of_topic.partitions]
-    assert [len(base_offsets(data.records)) for data in answers] == [1, 0]
-    assert answers[0].error_code == ErrorCode.NONE
-    assert answers[1].error_code in (ErrorCode.UNKNOWN_TOPIC_ID, ErrorCode.UNKNOWN_TOPIC_OR_PARTITION)
+    responses = [data for of_topic in reader.receive().responses for data in of_topic.partitions]
+    assert [len(base_offsets(data.records)) for data in responses] == [1, 0]
+    assert responses[0].error_code == ErrorCode.NONE
+    assert responses[1].error_code in (ErrorCode.UNKNOWN_TOPIC_ID, ErrorCode.UNKNOWN_TOPIC_OR_PARTITION)
 
 
 def test_error_in_one_partition_is_returned_immediately(raw, topic):

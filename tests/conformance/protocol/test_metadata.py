@@ -133,12 +133,12 @@ def test_duplicate_topic_is_described_once(raw, topic):
 def test_topics_are_found_by_id(raw, topic, version):
     unknown = uuid.uuid4()
 
-    known_answer, unknown_answer = raw.ask(by_id(topic.topic_id, unknown), version).topics
+    known_response, unknown_response = raw.ask(by_id(topic.topic_id, unknown), version).topics
 
-    assert (known_answer.error_code, known_answer.name, known_answer.topic_id) == (0, topic.name, topic.topic_id)
-    assert len(known_answer.partitions) == 1
-    assert (unknown_answer.error_code, unknown_answer.name) == (ErrorCode.UNKNOWN_TOPIC_ID, None)
-    assert unknown_answer.topic_id == unknown
+    assert (known_response.error_code, known_response.name, known_response.topic_id) == (0, topic.name, topic.topic_id)
+    assert len(known_response.partitions) == 1
+    assert (unknown_response.error_code, unknown_response.name) == (ErrorCode.UNKNOWN_TOPIC_ID, None)
+    assert unknown_response.topic_id == unknown
 
 
 @pytest.mark.parametrize("version", [10, 11])
@@ -159,9 +159,9 @@ def test_names_are_ignored_in_a_request_that_has_ids(raw, topic):
     name = new_name()
     asked = (MetadataRequestTopic(name=name), MetadataRequestTopic(name=None, topic_id=topic.topic_id))
 
-    answers = [raw.ask(MetadataRequest(topics=asked), 12).topics for _ in range(2)]
+    responses = [raw.ask(MetadataRequest(topics=asked), 12).topics for _ in range(2)]
 
-    assert [[described.name for described in topics] for topics in answers] == [[topic.name]] * 2
+    assert [[described.name for described in topics] for topics in responses] == [[topic.name]] * 2
 
 
 @pytest.mark.parametrize("version", range(3))

@@ -32,16 +32,16 @@ def metadata_of(topic):
 
 @pytest.mark.parametrize("acks", [1, -1])
 def test_acknowledged_batch_can_be_read(raw, topic, acks):
-    answers = [raw.produce(topic, batch_of(b"a", b"b"), acks=acks), raw.produce(topic, batch_of(b"c"), acks=acks)]
+    responses = [raw.produce(topic, batch_of(b"a", b"b"), acks=acks), raw.produce(topic, batch_of(b"c"), acks=acks)]
 
-    assert [(answer.error_code, answer.base_offset) for answer in answers] == [(0, 0), (0, 2)]
+    assert [(response.error_code, response.base_offset) for response in responses] == [(0, 0), (0, 2)]
     fetched = raw.fetch(topic, 0)
     assert offsets_and_values(fetched.records) == [(0, b"a"), (1, b"b"), (2, b"c")]
     assert (fetched.high_watermark, fetched.last_stable_offset, fetched.log_start_offset) == (3, 3, 0)
 
 
 def test_acks_0_gets_no_response_and_the_next_request_does(raw, topic):
-    raw.send(produce_request(topic, batch_of(b"unacknowledged"), acks=0), BY_NAME, is_answered=False)
+    raw.send(produce_request(topic, batch_of(b"unacknowledged"), acks=0), BY_NAME, has_responded=False)
 
     (described,) = raw.ask(metadata_of(topic), 12).topics
 
@@ -54,17 +54,17 @@ def test_acks_0_does_not_shift_the_responses_of_other_requests(raw, topic):
     loud = produce_request(topic, batch_of(b"loud"))
 
     for _ in range(3):
-        raw.send(silent, BY_NAME, is_answered=False)
+        raw.send(silent, BY_NAME, has_responded=False)
         raw.send(loud, BY_NAME)
 
-    answers = [raw.receive().responses[0].partition_responses[0].base_offset for _ in range(3)]
-    assert answers == [1, 3, 5]
+    responses = [raw.receive().responses[0].partition_responses[0].base_offset for _ in range(3)]
+    assert responses == [1, 3, 5]
 
 
 def test_error_with_acks_0_closes_the_connection(connect, topic):
     lost = connect()
     lost.send(
-        produce_request(Topic("no-such-topic", topic.topic_id), batch_of(b"a"), acks=0), BY_NAME, is_answered=False
+        produce_request(Topic("no-such-topic", topic.topic_id), batch_of(b"a"), acks=0), BY_NAME, has_responded=False
     )
 
     assert lost.is_closed()
@@ -72,7 +72,7 @@ def test_error_with_acks_0_closes_the_connection(connect, topic):
 
 def test_sequence_error_with_acks_0_closes_the_connection(connect, raw, topic):
     lost = connect()
-    lost.send(produce_request(topic, sequenced(7001, 5, b"a"), acks=0), BY_NAME, is_answered=False)
+    lost.send(produce_request(topic, sequenced(7001, 5, b"a"), acks=0), BY_NAME, has_responded=False)
 
     assert lost.is_closed()
     assert raw.fetch(topic, 0).high_watermark == 0
@@ -82,7 +82,7 @@ def test_sequence_error_with_acks_0_keeps_the_earlier_batch(connect, raw, topic)
     lost = connect()
     good = produce_request(topic, sequenced(7002, 0, b"a"), acks=0)
     gap = produce_request(topic, sequenced(7002, 2, b"c"), acks=0)
-    lost.send_all((good, BY_NAME), (gap, BY_NAME), is_answered=False)
+    lost.send_all((good, BY_NAME), (gap, BY_NAME), has_responded=False)
 
     assert lost.is_closed()
     assert offsets_and_values(raw.fetch(topic, 0, max_wait_ms=10_000).records) == [(0, b"a")]
@@ -90,9 +90,9 @@ def test_sequence_error_with_acks_0_keeps_the_earlier_batch(connect, raw, topic)
 
 @pytest.mark.parametrize("acks", [2, -2, 32767])
 def test_invalid_acks_are_rejected(raw, topic, acks):
-    answer = raw.produce(topic, batch_of(b"a"), acks=acks)
+    response = raw.produce(topic, batch_of(b"a"), acks=acks)
 
-    assert (answer.error_code, answer.base_offset) == (ErrorCode.INVALID_REQUIRED_ACKS, -1)
+    assert (response.error_code, response.base_offset) == (ErrorCode.INVALID_REQUIRED_ACKS, -1)
     assert raw.fetch(topic, 0).high_watermark == 0
 
 
@@ -121,9 +121,9 @@ def test_error_in_one_partition_does_not_affect_the_others(raw):
     response = raw.ask(ProduceRequest(acks=-1, timeout_ms=1_000, topic_data=data), BY_NAME)
 
     assert [
-        (of_topic.name, answer.index, answer.error_code, answer.base_offset)
+        (of_topic.name, reply.index, reply.error_code, reply.base_offset)
         for of_topic in response.responses
-        for answer in of_topic.partition_responses
+        for reply in of_topic.partition_responses
     ] == [
         (topic.name, 2, 0, 0),
         (topic.name, 1, ErrorCode.CORRUPT_MESSAGE, -1),
@@ -146,9 +146,9 @@ def test_produce_by_topic_id_finds_the_topic(raw, topic):
 
 
 def test_unknown_topic_id_is_rejected(raw, topic):
-    answer = raw.produce(topic._replace(topic_id=uuid.uuid4()), batch_of(b"a"), version=BY_ID)
+    response = raw.produce(topic._replace(topic_id=uuid.uuid4()), batch_of(b"a"), version=BY_ID)
 
-    assert answer.error_code == ErrorCode.UNKNOWN_TOPIC_ID
+    assert response.error_code == ErrorCode.UNKNOWN_TOPIC_ID
 
 
 def test_batch_of_max_message_bytes_is_accepted_and_a_larger_one_is_not(raw):
@@ -179,13 +179,13 @@ def test_log_append_time_is_returned_to_the_producer_and_to_readers(raw):
     topic = raw.create_topic(message_timestamp_type="LogAppendTime")
     records = [NewRecord(b"a", timestamp_ms=5), NewRecord(b"b", timestamp_ms=DAY_MS * 100_000)]
 
-    answer = raw.produce(topic, build_batch(records, compression=Compression.GZIP))
+    response = raw.produce(topic, build_batch(records, compression=Compression.GZIP))
 
-    assert answer.error_code == 0
-    assert answer.log_append_time_ms > 1_700_000_000_000
+    assert response.error_code == 0
+    assert response.log_append_time_ms > 1_700_000_000_000
     stored = raw.fetch(topic, 0).records
     assert decode_header(stored).is_log_append_time
-    assert {record.timestamp_ms for record in decode_records(stored)} == {answer.log_append_time_ms}
+    assert {record.timestamp_ms for record in decode_records(stored)} == {response.log_append_time_ms}
 
 
 def test_create_time_topic_returns_no_append_time(raw, topic):
@@ -196,20 +196,20 @@ def test_create_time_topic_returns_no_append_time(raw, topic):
 def test_timestamp_too_far_in_the_future_is_rejected(broker, raw, topic, ahead_ms):
     now_ms = broker.clock.now_ms()
 
-    answer = raw.produce(topic, build_batch([NewRecord(b"a", timestamp_ms=now_ms + ahead_ms)]))
+    response = raw.produce(topic, build_batch([NewRecord(b"a", timestamp_ms=now_ms + ahead_ms)]))
 
-    assert answer.error_code == ErrorCode.INVALID_TIMESTAMP
+    assert response.error_code == ErrorCode.INVALID_TIMESTAMP
 
 
 def test_timestamp_older_than_the_topic_allows_is_rejected(broker, raw):
     topic = raw.create_topic(message_timestamp_before_max_ms=60_000)
     now_ms = broker.clock.now_ms()
 
-    answers = [
+    responses = [
         raw.produce(topic, build_batch([NewRecord(b"a", timestamp_ms=now_ms - age_ms)])) for age_ms in (0, 120_000)
     ]
 
-    assert [answer.error_code for answer in answers] == [0, ErrorCode.INVALID_TIMESTAMP]
+    assert [response.error_code for response in responses] == [0, ErrorCode.INVALID_TIMESTAMP]
 
 
 def test_compacted_topic_reports_the_index_of_a_record_without_a_key(raw):
@@ -217,10 +217,10 @@ def test_compacted_topic_reports_the_index_of_a_record_without_a_key(raw):
     topic = raw.create_topic(cleanup_policy="compact")
     records = [NewRecord(b"a", key=b"k"), NewRecord(b"b"), NewRecord(b"c", key=b"k")]
 
-    answer = raw.produce(topic, build_batch(records, compression=Compression.ZSTD))
+    response = raw.produce(topic, build_batch(records, compression=Compression.ZSTD))
 
-    assert answer.error_code == ErrorCode.INVALID_RECORD
-    (fault,) = answer.record_errors
+    assert response.error_code == ErrorCode.INVALID_RECORD
+    (fault,) = response.record_errors
     assert fault.batch_index == 1
     assert "key" in fault.batch_index_error_message
     assert raw.produce(topic, build_batch([NewRecord(b"a", key=b"k")])).base_offset == 0
@@ -229,18 +229,18 @@ def test_compacted_topic_reports_the_index_of_a_record_without_a_key(raw):
 def test_zstd_is_rejected_before_version_7(raw, topic):
     batch = batch_of(b"z" * 100, compression=Compression.ZSTD)
 
-    answers = [raw.produce(topic, batch, version=version) for version in (3, 6, 7)]
+    responses = [raw.produce(topic, batch, version=version) for version in (3, 6, 7)]
 
     unsupported = ErrorCode.UNSUPPORTED_COMPRESSION_TYPE
-    assert [answer.error_code for answer in answers] == [unsupported, unsupported, 0]
+    assert [response.error_code for response in responses] == [unsupported, unsupported, 0]
 
 
 def test_min_insync_replicas_is_capped_at_the_single_replica(raw):
     topic = raw.create_topic(min_insync_replicas=2)
 
-    answers = [raw.produce(topic, batch_of(b"a"), acks=acks) for acks in (-1, 1)]
+    responses = [raw.produce(topic, batch_of(b"a"), acks=acks) for acks in (-1, 1)]
 
-    assert [answer.error_code for answer in answers] == [0, 0]
+    assert [response.error_code for response in responses] == [0, 0]
 
 
 def test_request_without_partitions_gets_an_empty_response(raw):
@@ -293,8 +293,8 @@ def test_transactional_batch_without_a_transactional_id_fails_the_whole_request(
         for each, records in batches
     )
 
-    answer = raw.ask(ProduceRequest(acks=-1, topic_data=data), BY_NAME)
+    response = raw.ask(ProduceRequest(acks=-1, topic_data=data), BY_NAME)
 
-    errors = [part.error_code for of_topic in answer.responses for part in of_topic.partition_responses]
+    errors = [part.error_code for of_topic in response.responses for part in of_topic.partition_responses]
     assert errors == [ErrorCode.TRANSACTIONAL_ID_AUTHORIZATION_FAILED] * 2
     assert base_offsets(raw.fetch(other, 0).records) == []

@@ -46,9 +46,9 @@ def fetch_in_session(raw, topic, *, session_id, session_epoch, leader_epoch=-1, 
     part = FetchPartition(partition=0, partition_max_bytes=1_000_000, current_leader_epoch=leader_epoch)
     topics = () if topic is None else (FetchTopic(topic_id=topic.topic_id, partitions=(part,)),)
     request = FetchRequest(min_bytes=1, session_id=session_id, session_epoch=session_epoch, topics=topics, **fields)
-    answer = raw.ask(request, BY_ID)
-    errors = [ErrorCode(data.error_code) for of_topic in answer.responses for data in of_topic.partitions]
-    return answer.session_id, errors
+    response = raw.ask(request, BY_ID)
+    errors = [ErrorCode(data.error_code) for of_topic in response.responses for data in of_topic.partitions]
+    return response.session_id, errors
 
 
 def test_session_does_not_mistake_a_recreated_topic_for_the_old_one(raw, topic):
@@ -80,7 +80,7 @@ def test_session_reads_a_recreated_topic_by_its_new_id(raw, topic):
 
 def test_request_after_an_acks_0_produce_gets_a_response(raw, topic):
     """franz-go d990b5f8: acks=0 blocked the connection."""
-    raw.send(produce_request(topic, TEN, acks=0), BY_NAME, is_answered=False)
+    raw.send(produce_request(topic, TEN, acks=0), BY_NAME, has_responded=False)
 
     assert raw.ask(MetadataRequest(topics=()), 12).brokers
     assert len(offsets_and_values(raw.fetch(topic, 0, max_wait_ms=10_000).records)) == 10  # waits for the commit
@@ -88,7 +88,7 @@ def test_request_after_an_acks_0_produce_gets_a_response(raw, topic):
 
 def test_error_with_acks_0_closes_the_connection(raw, connect, topic):
     """franz-go d990b5f8: with acks=0, closing the connection is the only way to report an error."""
-    raw.send(produce_request(topic._replace(name="no-such-topic"), TEN, acks=0), BY_NAME, is_answered=False)
+    raw.send(produce_request(topic._replace(name="no-such-topic"), TEN, acks=0), BY_NAME, has_responded=False)
 
     assert raw.is_closed()
     assert offsets_and_values(connect().fetch(topic, 0).records) == []
@@ -112,9 +112,9 @@ def test_max_bytes_is_not_reset_for_each_partition(raw):
     part = FetchPartition(partition=0, partition_max_bytes=1_000_000)
     asked = tuple(FetchTopic(topic=topic.name, partitions=(part,)) for topic in topics)
 
-    answer = raw.ask(FetchRequest(min_bytes=1, max_bytes=2 * len(TEN) + 1, topics=asked), BY_NAME)
+    response = raw.ask(FetchRequest(min_bytes=1, max_bytes=2 * len(TEN) + 1, topics=asked), BY_NAME)
 
-    found = [len(base_offsets(data.records)) for of_topic in answer.responses for data in of_topic.partitions]
+    found = [len(base_offsets(data.records)) for of_topic in response.responses for data in of_topic.partitions]
     assert found == [1, 1, 0]
 
 
@@ -163,9 +163,9 @@ def test_empty_response_keeps_the_session(raw, topic):
     """KAFKA-6946: an empty response had session id 0, which dropped the session."""
     session_id, _ = fetch_in_session(raw, topic, session_id=0, session_epoch=0)
 
-    answers = [fetch_in_session(raw, None, session_id=session_id, session_epoch=epoch) for epoch in (1, 2, 3)]
+    responses = [fetch_in_session(raw, None, session_id=session_id, session_epoch=epoch) for epoch in (1, 2, 3)]
 
-    assert answers == [(session_id, [])] * 3
+    assert responses == [(session_id, [])] * 3
 
 
 def test_leader_epoch_is_validated_on_every_fetch_of_a_session(raw, topic):
@@ -185,6 +185,6 @@ def test_read_uncommitted_gets_no_aborted_list(raw, topic):
     """franz-go PR #758: a list of aborted transactions made read_uncommitted consumers drop data."""
     raw.produce(topic, TEN)
 
-    answers = [raw.ask(fetch_request(topic, 0), version) for version in (4, BY_NAME, 18)]
+    responses = [raw.ask(fetch_request(topic, 0), version) for version in (4, BY_NAME, 18)]
 
-    assert [answer.responses[0].partitions[0].aborted_transactions for answer in answers] == [None] * 3
+    assert [response.responses[0].partitions[0].aborted_transactions for response in responses] == [None] * 3

@@ -134,7 +134,7 @@ def test_readers_blocked_by_an_open_transaction_wake_only_when_it_ends(broker, c
     for number in range(50):
         writer.plain(b"%d" % number)
     broker.metrics()
-    assert not any(reader.has_answer() for reader in readers)
+    assert not any(reader.has_response() for reader in readers)
     writer.abort(1)
 
     for reader in readers:

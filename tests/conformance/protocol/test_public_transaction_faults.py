@@ -52,15 +52,15 @@ def held_markers(faulty):
     """Block the writing of markers, and yield a function that unblocks it."""
     point = next(point for point in fault_points.points() if point.name == MARKERS)
 
-    def refuse():
-        point.arm(refuse)
+    def reject():
+        point.arm(reject)
         raise OSError(errno.EIO, "markers are held")
 
     def let_go():
         point.disarm()
         faulty.broker.clock.advance_ms(1_000)
 
-    point.arm(refuse)
+    point.arm(reject)
     yield let_go
     point.disarm()
 
@@ -145,9 +145,9 @@ def test_writes_after_a_lost_end_txn_response_do_not_join_the_old_transaction(ra
     until(raw, "CompleteCommit")
 
     producer.produce((topic, 0, b"first"))  # a retry would have this sequence
-    refused = producer.produce((topic, 0, b"second"))
+    rejected = producer.produce((topic, 0, b"second"))
 
-    assert refused == [ErrorCode.INVALID_PRODUCER_EPOCH]
+    assert rejected == [ErrorCode.INVALID_PRODUCER_EPOCH]
     assert values(read_on(raw, topic)) == [b"first"]
 
 
@@ -256,7 +256,7 @@ def test_write_that_times_out_waiting_for_markers_gets_a_retriable_error(faulty,
     raw.send(producer.request((topic, 1, b"second")), version)
     asked = faulty.connect()
     until(asked, "PrepareCommit")
-    while not raw.has_answer():
+    while not raw.has_response():
         faulty.broker.clock.advance_ms(50)
 
     (part,) = raw.receive().responses[0].partition_responses
@@ -423,7 +423,7 @@ def test_init_producer_id_handles_every_combination_of_id_and_epoch(raw, transac
     given_id = {"none": -1, "known": known.producer_id, "unknown": 2**40}[producer_id]
     given_epoch = {"old": known.epoch - 1, "now": known.epoch}.get(epoch, epoch)
 
-    answer = raw.ask(
+    response = raw.ask(
         InitProducerIdRequest(
             transactional_id=transactional_id,
             transaction_timeout_ms=60_000,
@@ -439,7 +439,7 @@ def test_init_producer_id_handles_every_combination_of_id_and_epoch(raw, transac
         expected = ErrorCode.PRODUCER_FENCED
     else:
         expected = NONE
-    assert ErrorCode(answer.error_code) is expected
+    assert ErrorCode(response.error_code) is expected
     assert raw.ask(known.end_request(COMMIT), 5).error_code in {ErrorCode.INVALID_TXN_STATE, ErrorCode.PRODUCER_FENCED}
 
 
@@ -563,8 +563,8 @@ def test_batch_with_an_unknown_outcome_never_gets_unknown_server_error(faulty, r
 def test_advertised_transaction_version_is_the_one_in_effect(level):
     """franz-go #1017: a client inferred the version from API version ranges, which contradicted the feature level."""
     with Broker(config={"in.memory": True, "transaction.version": level}) as broker, RawClient(broker.port) as raw:
-        answer = raw.ask(ApiVersionsRequest(client_software_name="raw", client_software_version="1"), 4)
-        told = {feature.name: feature.max_version_level for feature in answer.finalized_features}
+        response = raw.ask(ApiVersionsRequest(client_software_name="raw", client_software_version="1"), 4)
+        told = {feature.name: feature.max_version_level for feature in response.finalized_features}
         assert told["transaction.version"] == level
 
         producer = begun(raw)

@@ -58,7 +58,7 @@ def test_records_and_the_last_five_batches_of_a_producer_survive_a_restart(resta
 
     resent = [client.produce(topic, batch) for batch in batches]
     out_of_order = (ErrorCode.OUT_OF_ORDER_SEQUENCE_NUMBER, -1)
-    assert [(answer.error_code, answer.base_offset) for answer in resent] == [out_of_order] * 2 + [
+    assert [(response.error_code, response.base_offset) for response in resent] == [out_of_order] * 2 + [
         (ErrorCode.NONE, 2 * index) for index in range(2, 7)
     ]
     assert client.produce(topic, sequenced(9, 14, b"next")).base_offset == 14
@@ -74,8 +74,8 @@ def test_batch_retried_after_a_crash_is_stored_once(restartable):
     client = restartable.end("kill")
     client.send(*request)
 
-    answer = client.receive().responses[0].partition_responses[0]
-    assert (answer.error_code, answer.base_offset) == (0, 0)
+    response = client.receive().responses[0].partition_responses[0]
+    assert (response.error_code, response.base_offset) == (0, 0)
     assert offsets_and_values(client.fetch(topic, 0).records) == [(0, b"v")]
 
 

@@ -121,8 +121,8 @@ def test_removed_segment_files_are_deleted_after_their_delay(broker, client):
 
 def delete(client, topic):
     request = DeleteTopicsRequest(topics=(DeleteTopicState(name=topic.name),))
-    (answer,) = client.ask(request, 6).responses
-    assert answer.error_code == ErrorCode.NONE
+    (response,) = client.ask(request, 6).responses
+    assert response.error_code == ErrorCode.NONE
 
 
 def test_recreated_topic_starts_empty_and_old_files_are_deleted_later(broker, client):
@@ -134,8 +134,8 @@ def test_recreated_topic_starts_empty_and_old_files_are_deleted_later(broker, cl
     deleted = Path(broker.data_dir) / ".deleted"
     assert len(list(deleted.iterdir())) == 1
 
-    refused = client.produce(new, sequenced(7, 1, b"of the old topic's producer"))
-    assert refused.error_code == ErrorCode.OUT_OF_ORDER_SEQUENCE_NUMBER, (
+    rejected = client.produce(new, sequenced(7, 1, b"of the old topic's producer"))
+    assert rejected.error_code == ErrorCode.OUT_OF_ORDER_SEQUENCE_NUMBER, (
         "the producer state was deleted with the old topic"
     )
     assert client.produce(new, sequenced(7, 0, b"new")).base_offset == 0

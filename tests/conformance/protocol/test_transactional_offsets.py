@@ -24,9 +24,9 @@ def list_offset(raw, topic):
     """Return a function that looks up a timestamp and returns (offset, timestamp)."""
 
     def ask(time, isolation=UNCOMMITTED):
-        answer = raw.list_offset(topic, time, isolation_level=isolation)
-        assert answer.error_code == 0
-        return answer.offset, answer.timestamp
+        response = raw.list_offset(topic, time, isolation_level=isolation)
+        assert response.error_code == 0
+        return response.offset, response.timestamp
 
     return ask
 

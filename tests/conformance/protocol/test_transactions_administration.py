@@ -35,9 +35,9 @@ def own():
         yield running
 
 
-def listed(answer):
-    assert answer.error_code == 0
-    return sorted((found.transactional_id, found.transaction_state) for found in answer.transaction_states)
+def listed(response):
+    assert response.error_code == 0
+    return sorted((found.transactional_id, found.transaction_state) for found in response.transaction_states)
 
 
 def test_transaction_is_described_with_its_partitions(raw):
@@ -100,9 +100,9 @@ def test_transactions_are_listed_by_state_producer_age_and_pattern(own):
 
 @pytest.mark.parametrize("pattern", ["(", "a{2,1}", "*", "(?=a)", r"\1", "x" * 10_000])
 def test_invalid_pattern_is_rejected(raw, pattern):
-    answer = list_transactions(raw, transactional_id_pattern=pattern)
+    response = list_transactions(raw, transactional_id_pattern=pattern)
 
-    assert ErrorCode(answer.error_code) is ErrorCode.INVALID_REGULAR_EXPRESSION
+    assert ErrorCode(response.error_code) is ErrorCode.INVALID_REGULAR_EXPRESSION
 
 
 # --- markers that bypass the coordinator ----------------------------------------------------------------------------
@@ -188,11 +188,11 @@ def test_response_has_one_result_for_each_producer(raw):
         topics = (WritableTxnMarkerTopic(name=topic.name, partition_indexes=partitions),)
         return WritableTxnMarker(producer_id=producer_id, producer_epoch=0, topics=topics)
 
-    answer = raw.ask(WriteTxnMarkersRequest(markers=(marker(7, 0), marker(8), marker(9, 1), marker(7, 1, 5))), 1)
+    response = raw.ask(WriteTxnMarkersRequest(markers=(marker(7, 0), marker(8), marker(9, 1), marker(7, 1, 5))), 1)
 
     found = [
         (result.producer_id, [(part.partition_index, part.error_code) for part in result.topics[0].partitions])
-        for result in answer.markers
+        for result in response.markers
     ]
     assert found == [(7, [(0, 0), (1, 0), (5, ErrorCode.UNKNOWN_TOPIC_OR_PARTITION)]), (9, [(1, 0)])]
 

@@ -63,7 +63,7 @@ def until(raw, state):
         pass
 
 
-def refusing(faulty, pattern, *, times=1, after=0):
+def rejecting(faulty, pattern, *, times=1, after=0):
     return faulty.files.fail(*WRITES, path_pattern=pattern, error=errno.ENOSPC, times=times, after=after)
 
 
@@ -73,7 +73,7 @@ def test_failed_marker_write_is_retried_until_it_succeeds(faulty, raw, topic, pr
     producer.produce((topic, 0, b"value"), (topic, 1, b"value"))
     seen = [b"first", b"value"] if outcome is COMMIT else [b"first"]
 
-    with refusing(faulty, "*topic=topic-part=1/*.log", times=None):
+    with rejecting(faulty, "*topic=topic-part=1/*.log", times=None):
         assert producer.end(outcome) is NONE
         while values(read_on(raw, topic)) != seen or raw.list_offset(topic, -1, isolation_level=COMMITTED).offset < 4:
             pass
@@ -91,7 +91,7 @@ def test_failed_marker_write_is_retried_until_it_succeeds(faulty, raw, topic, pr
 def test_end_txn_fails_if_its_marker_write_fails_and_can_be_retried(faulty, raw, topic, producer, outcome):
     producer.produce((topic, 0, b"value"), (topic, 1, b"value"))
 
-    with refusing(faulty, "*topic=topic-part=1/*.log", times=None):
+    with rejecting(faulty, "*topic=topic-part=1/*.log", times=None):
         for _ in range(3):
             assert producer.end(outcome) is ErrorCode.NOT_COORDINATOR
         for partition in range(2):
@@ -107,7 +107,7 @@ def test_end_txn_fails_if_its_marker_write_fails_and_can_be_retried(faulty, raw,
 
 @ON_A_JOURNAL
 def test_produce_stores_nothing_if_the_state_write_fails_and_can_be_retried(faulty, raw, topic, producer):
-    with refusing(faulty, f"{STATE}.log"):
+    with rejecting(faulty, f"{STATE}.log"):
         assert producer.produce((topic, 0, b"value")) == [ErrorCode.NOT_ENOUGH_REPLICAS]
     assert raw.list_offset(topic, -1).offset == 2
 
@@ -120,7 +120,7 @@ def test_produce_stores_nothing_if_the_state_write_fails_and_can_be_retried(faul
 
 @ON_FILES
 def test_data_is_aborted_and_its_producer_fenced_if_the_state_write_fails(faulty, raw, topic, producer):
-    with refusing(faulty, f"{STATE}.log"):
+    with rejecting(faulty, f"{STATE}.log"):
         assert producer.produce((topic, 0, b"lost")) == [ErrorCode.NOT_ENOUGH_REPLICAS]
 
     while raw.list_offset(topic, -1, isolation_level=COMMITTED).offset < 4:
@@ -141,7 +141,7 @@ def test_data_is_aborted_and_its_producer_fenced_if_the_state_write_fails(faulty
 def test_data_is_aborted_in_every_partition_if_the_state_write_fails(faulty, raw, producer):
     wide = raw.create_topic("wide", partitions=4)
 
-    with refusing(faulty, f"{STATE}.log"):
+    with rejecting(faulty, f"{STATE}.log"):
         written = producer.produce(*[(wide, index, b"lost") for index in range(4)])
 
     assert written == [ErrorCode.NOT_ENOUGH_REPLICAS] * 4
@@ -154,7 +154,7 @@ def test_data_is_aborted_in_every_partition_if_the_state_write_fails(faulty, raw
 def test_retry_is_not_acknowledged_as_a_duplicate_while_the_abort_fails(faulty, raw, topic, producer):
     assert producer.produce((topic, 0, b"value")) == [NONE]
 
-    with refusing(faulty, f"{STATE}.log", times=3):
+    with rejecting(faulty, f"{STATE}.log", times=3):
         assert producer.produce((topic, 1, b"lost")) == [ErrorCode.NOT_ENOUGH_REPLICAS]
         while True:
             producer.skip_to(topic, 1, sequence=0)
@@ -172,7 +172,7 @@ def test_retry_is_not_acknowledged_as_a_duplicate_while_the_abort_fails(faulty, 
 def test_end_txn_fails_if_the_prepare_write_fails_and_can_be_retried(faulty, raw, topic, producer):
     producer.produce((topic, 0, b"value"))
 
-    with refusing(faulty, f"{STATE}.log"):
+    with rejecting(faulty, f"{STATE}.log"):
         assert producer.end(COMMIT) is ErrorCode.NOT_COORDINATOR
 
     assert values(read_on(raw, topic)) == [b"first"]
@@ -184,7 +184,7 @@ def test_end_txn_fails_if_the_prepare_write_fails_and_can_be_retried(faulty, raw
 def test_markers_are_not_retried_if_the_prepare_write_failed(faulty, raw, topic, producer):
     producer.produce((topic, 0, b"value"), (topic, 1, b"value"))
 
-    with refusing(faulty, f"{STATE}.log"):
+    with rejecting(faulty, f"{STATE}.log"):
         assert producer.end(COMMIT) is ErrorCode.NOT_COORDINATOR
     for _ in range(3):
         faulty.broker.clock.advance_ms(1_000)
@@ -201,7 +201,7 @@ def test_markers_of_a_failed_commit_are_not_written_for_a_later_abort(faulty, ra
     assert producer.add((topic, 0), (topic, 1)) is not None
     producer.produce((topic, 0, b"value"), (topic, 1, b"value"), version=WITHOUT_IMPLICIT_ADD)
 
-    with refusing(faulty, f"{STATE}.log"):
+    with rejecting(faulty, f"{STATE}.log"):
         assert producer.end(COMMIT, version=3) is ErrorCode.NOT_COORDINATOR
     assert producer.end(ABORT, version=3) is NONE
     until(raw, "CompleteAbort")
@@ -215,7 +215,7 @@ def test_markers_of_a_failed_commit_are_not_written_for_a_later_abort(faulty, ra
 def test_failed_write_of_the_completion_is_retried(faulty, raw, topic, producer):
     producer.produce((topic, 0, b"value"))
 
-    with refusing(faulty, f"{STATE}.log", after=1):
+    with rejecting(faulty, f"{STATE}.log", after=1):
         assert producer.end(COMMIT) is NONE
         until(raw, "CompleteCommit")
 

@@ -260,9 +260,9 @@ def test_end_txn_version_5_can_abort_but_not_commit_an_empty_transaction(produce
 def test_rejected_end_txn_returns_no_producer_id_or_epoch(raw, topic, version):
     nobody = TransactionalProducer(raw, topic.name).become(1, 0)
 
-    answer = raw.ask(nobody.end_request(COMMIT), version)
+    response = raw.ask(nobody.end_request(COMMIT), version)
 
-    assert (answer.error_code, answer.producer_id, answer.producer_epoch) == (
+    assert (response.error_code, response.producer_id, response.producer_epoch) == (
         ErrorCode.INVALID_PRODUCER_ID_MAPPING,
         -1,
         -1,

@@ -44,7 +44,7 @@ class Parked:
             for number in range(count)
         ]
         self.pauses_before = self.pauses
-        sending = Thread(target=lambda: self.raw.send_all(*requests, is_answered=acks != 0))
+        sending = Thread(target=lambda: self.raw.send_all(*requests, has_responded=acks != 0))
         sending.start()
         return sending
 
@@ -65,7 +65,7 @@ class Parked:
     def let_go(self, error=NONE):
         """Admit the held writes, or reject them with `error`. Later writes are handled normally."""
 
-        async def answer():
+        async def respond():
             kept, self.kept = self.kept, []
             self.coordinator.add_for_write = self.add_for_write
             for writer, partitions, then in kept:
@@ -74,7 +74,7 @@ class Parked:
                 else:
                     then(error, lambda callback: callback(ErrorCode.NOT_COORDINATOR))
 
-        self.broker._thread.call(answer)
+        self.broker._thread.call(respond)
 
     def written(self):
         """Commit the transaction and return the record numbers in the topic."""
@@ -115,7 +115,7 @@ def test_connection_pauses_at_the_limit_and_resumes_once_its_writes_proceed(park
 def test_response_waits_for_earlier_deferred_writes_with_acks_0(parked):
     parked.send(3, size=SMALL, acks=0).join()
     parked.raw.send(parked.producer.request((parked.topic, 0, b"0003")), 12)
-    assert not parked.raw.has_answer()
+    assert not parked.raw.has_response()
 
     parked.let_go()
 

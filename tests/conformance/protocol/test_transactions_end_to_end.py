@@ -197,10 +197,10 @@ def test_records_of_a_transaction_are_all_visible_or_all_hidden(raw, flow):
 def test_duplicate_writes_in_a_transaction_are_suppressed(raw, topic, producer):
     requests = [producer.request((topic, 0, b"%d" % number)) for number in range(5)]
 
-    answers = [produced(raw.ask(request, 12)) for request in requests * 2]
+    responses = [produced(raw.ask(request, 12)) for request in requests * 2]
     TV2.finish(producer)
 
-    assert answers == [[NONE]] * 10
+    assert responses == [[NONE]] * 10
     assert visible(raw, topic) == [b"0", b"1", b"2", b"3", b"4"]
 
 

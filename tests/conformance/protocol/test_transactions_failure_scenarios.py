@@ -100,7 +100,7 @@ def test_commit_holds_if_the_producer_crashes_before_reading_the_response(raw, t
     crashed = open_producer(crashed_raw, topic.name)
     flow.write(crashed, (topic, 0, b"whole"))
     crashed_raw.send(crashed.end_request(COMMIT), flow.end_version)
-    assert crashed_raw.waits_for_answer()
+    assert crashed_raw.waits_for_response()
     crashed_raw.close()
 
     open_producer(raw, topic.name)
@@ -188,8 +188,8 @@ def test_producer_ids_are_unique_across_kills(own, crashes):
     raw = crashes.connect()
     given = []
     for number in range(4):
-        answers = [raw.ask(InitProducerIdRequest(transactional_id=None), 5) for _ in range(20)]
-        given += [answer.producer_id for answer in answers]
+        responses = [raw.ask(InitProducerIdRequest(transactional_id=None), 5) for _ in range(20)]
+        given += [response.producer_id for response in responses]
         given.append(open_producer(raw, f"mine-{number}").producer_id)
         raw = crashes.crash()
 
@@ -299,7 +299,7 @@ def test_transaction_survives_a_cut_shorter_than_its_timeout(network):
         proxy.cut()
         cut_off.send(producer.request((topic, 0, b"meanwhile")), 12)
         broker.clock.advance_ms(30_000)
-        assert not cut_off.has_answer()
+        assert not cut_off.has_response()
         proxy.heal()
 
         assert produced(cut_off.receive()) == [NONE]

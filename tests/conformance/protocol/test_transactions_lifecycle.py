@@ -44,9 +44,9 @@ def committed_offset(raw, group, topic, partition=0):
 
 def without_id(raw, **fields):
     """Return the id and epoch of a new idempotent, non-transactional producer."""
-    answer = raw.ask(InitProducerIdRequest(transactional_id=None, **fields), 5)
-    assert answer.error_code == 0
-    return answer.producer_id, answer.producer_epoch
+    response = raw.ask(InitProducerIdRequest(transactional_id=None, **fields), 5)
+    assert response.error_code == 0
+    return response.producer_id, response.producer_epoch
 
 
 # --- core concepts --------------------------------------------------------------------------------------------------
@@ -92,10 +92,10 @@ def test_retried_transactional_batch_is_stored_once(raw, topic, producer, flow):
     producer.add((topic, 0))
     request = producer.request((topic, 0, b"once"))
 
-    answers = [produced(raw.ask(request, flow.produce_version)) for _ in range(3)]
+    responses = [produced(raw.ask(request, flow.produce_version)) for _ in range(3)]
     flow.finish(producer)
 
-    assert (answers, visible(raw, topic)) == ([[NONE]] * 3, [b"once"])
+    assert (responses, visible(raw, topic)) == ([[NONE]] * 3, [b"once"])
 
 
 def test_producer_ids_are_unique_64_bit_integers(raw, topic):
@@ -119,10 +119,10 @@ def test_exhausted_16_bit_epoch_switches_to_a_new_producer_id(raw, topic):
     epochs = [producer.epoch]
     while producer.producer_id == old:
         raw.send_all(*[(_take_over(topic.name), 5)] * 500)
-        answers = [raw.receive() for _ in range(500)]
-        assert {answer.error_code for answer in answers} == {0}
-        epochs += [answer.producer_epoch for answer in answers if answer.producer_id == old]
-        producer.become(answers[-1].producer_id, answers[-1].producer_epoch)
+        responses = [raw.receive() for _ in range(500)]
+        assert {response.error_code for response in responses} == {0}
+        epochs += [response.producer_epoch for response in responses if response.producer_id == old]
+        producer.become(responses[-1].producer_id, responses[-1].producer_epoch)
 
     assert epochs == list(range(32_767))  # 32767 is reserved for markers
 
@@ -204,10 +204,10 @@ def test_new_producer_gets_epoch_0_with_or_without_a_transactional_id(raw, topic
     producer = open_producer(raw, topic.name, version=version)
     assert (producer.epoch, state_of(raw, topic.name)) == (0, "Empty")
 
-    answer = raw.ask(InitProducerIdRequest(transactional_id=None), version)
+    response = raw.ask(InitProducerIdRequest(transactional_id=None), version)
 
-    assert (answer.error_code, answer.producer_epoch) == (0, 0)
-    assert answer.producer_id != producer.producer_id
+    assert (response.error_code, response.producer_epoch) == (0, 0)
+    assert response.producer_id != producer.producer_id
 
 
 def test_producer_id_is_reused_only_for_the_same_transactional_id(raw, topic):
@@ -235,13 +235,13 @@ def test_concurrent_requests_get_unique_producer_ids_and_epochs(connect, topic):
     requests = [(InitProducerIdRequest(transactional_id=None), 5), (_take_over(topic.name), 5)]
     for client in clients:
         client.send_all(*requests * 50)
-    answers = [client.receive() for client in clients for _ in range(100)]
+    responses = [client.receive() for client in clients for _ in range(100)]
 
-    assert {answer.error_code for answer in answers} == {0}
-    assert len({(answer.producer_id, answer.producer_epoch) for answer in answers}) == 1_000
-    of_one_id = {answer.producer_id for answer in answers if answer.producer_epoch}
+    assert {response.error_code for response in responses} == {0}
+    assert len({(response.producer_id, response.producer_epoch) for response in responses}) == 1_000
+    of_one_id = {response.producer_id for response in responses if response.producer_epoch}
     assert len(of_one_id) == 1
-    assert len({answer.producer_id for answer in answers}) == 501
+    assert len({response.producer_id for response in responses}) == 501
 
 
 # --- AddPartitionsToTxn ---------------------------------------------------------------------------------------------

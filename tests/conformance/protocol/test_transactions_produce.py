@@ -87,9 +87,9 @@ def test_request_with_batches_of_two_producers_is_rejected_as_a_whole(raw, topic
     changed = (data[0], type(data[1])(index=0, records=other))
     topic_data = (type(two.topic_data[0])(name=topic.name, topic_id=topic.topic_id, partition_data=changed),)
 
-    refused = raw.ask(ProduceRequest(transactional_id=topic.name, acks=-1, topic_data=topic_data), version)
+    rejected = raw.ask(ProduceRequest(transactional_id=topic.name, acks=-1, topic_data=topic_data), version)
 
-    assert produced(refused) == [ErrorCode.INVALID_PRODUCER_ID_MAPPING] * 2
+    assert produced(rejected) == [ErrorCode.INVALID_PRODUCER_ID_MAPPING] * 2
     assert raw.fetch(topic, 0).high_watermark == 0
 
 
@@ -108,9 +108,9 @@ def test_non_transactional_batch_in_the_same_request_is_stable_immediately(raw, 
         partition_data=(type(second.partition_data[0])(index=1, records=plain),),
     )
 
-    answer = raw.ask(ProduceRequest(transactional_id=topic.name, acks=-1, topic_data=(first, changed)), version)
+    response = raw.ask(ProduceRequest(transactional_id=topic.name, acks=-1, topic_data=(first, changed)), version)
 
-    assert produced(answer) == [ErrorCode.NONE] * 2
+    assert produced(response) == [ErrorCode.NONE] * 2
     assert raw.list_offset(topic, -1, partition=1, isolation_level=COMMITTED).offset == 1
 
 
@@ -126,7 +126,7 @@ def test_each_partition_gets_its_own_result(raw):
 
 
 def test_write_with_acks_0_is_part_of_the_transaction(raw, topic, producer):
-    raw.send(producer.request((topic, 0, b"quiet"), acks=0), 12, is_answered=False)
+    raw.send(producer.request((topic, 0, b"quiet"), acks=0), 12, has_responded=False)
     assert producer.produce((topic, 0, b"loud")) == [ErrorCode.NONE]
     assert producer.end(COMMIT) is ErrorCode.NONE
     producer.produce((topic, 0, b"next"))
@@ -137,7 +137,7 @@ def test_write_with_acks_0_is_part_of_the_transaction(raw, topic, producer):
 def test_rejected_write_with_acks_0_closes_the_connection(connect, topic, producer):
     quiet = connect()
     producer.become(producer.producer_id, producer.epoch + 1)
-    quiet.send(producer.request((topic, 0, b"quiet"), acks=0), 12, is_answered=False)
+    quiet.send(producer.request((topic, 0, b"quiet"), acks=0), 12, has_responded=False)
 
     assert quiet.is_closed()
 
@@ -151,11 +151,11 @@ def test_batches_pipelined_after_end_txn_keep_their_order(raw, topic, producer):
     raw.send_all((end, 5), *[(request, 12) for request in requests])
 
     assert raw.receive().error_code == 0
-    answers = [produced(raw.receive()) for _ in requests]
+    responses = [produced(raw.receive()) for _ in requests]
     # On a slow disk a batch may time out. No later batch may overtake it, and the rejected ones are retried.
-    refused = [request for request, answer in zip(requests, answers, strict=True) if answer != [ErrorCode.NONE]]
-    assert refused == requests[5 - len(refused) :]
-    assert [sent_until_taken(raw, request) for request in refused] == [[ErrorCode.NONE]] * len(refused)
+    rejected = [request for request, response in zip(requests, responses, strict=True) if response != [ErrorCode.NONE]]
+    assert rejected == requests[5 - len(rejected) :]
+    assert [sent_until_taken(raw, request) for request in rejected] == [[ErrorCode.NONE]] * len(rejected)
     assert next_one.end(COMMIT) is ErrorCode.NONE
     next_one.produce((topic, 0, b"after"))
     assert read_committed(raw, topic) == [b"before", b"0", b"1", b"2", b"3", b"4"]
@@ -164,9 +164,9 @@ def test_batches_pipelined_after_end_txn_keep_their_order(raw, topic, producer):
 def test_retried_batch_gets_its_original_offset(raw, topic, producer):
     request = producer.request((topic, 0, b"once"))
 
-    answers = [raw.ask(request, 12).responses[0].partition_responses[0] for _ in range(2)]
+    responses = [raw.ask(request, 12).responses[0].partition_responses[0] for _ in range(2)]
 
-    assert [(answer.error_code, answer.base_offset) for answer in answers] == [(0, 0)] * 2
+    assert [(response.error_code, response.base_offset) for response in responses] == [(0, 0)] * 2
     assert raw.fetch(topic, 0).high_watermark == 1
 
 

@@ -13,12 +13,12 @@ from msgspec.structs import replace
 
 from exactlog.broker.coordinator import shards
 from exactlog.broker.coordinator.transaction_orphans import Orphans
-from exactlog.core.model.decisions import Answer, Decision
+from exactlog.core.model.decisions import Decision, PendingResponse
 from exactlog.core.model.error_code import ErrorCode
 from exactlog.core.model.errors import KafkaError
 from exactlog.core.model.topic_name import CONSUMER_OFFSETS, TRANSACTION_STATE
 from exactlog.core.protocol.messages.offset_fetch import OffsetFetchRequest, OffsetFetchRequestTopic
-from exactlog.core.transaction.requests import ErrorAnswer
+from exactlog.core.transaction.requests import ErrorOutcome
 from exactlog.core.transaction.shard import TransactionShard
 from exactlog.testing import Broker
 from tests.support.forgotten_commits import forget
@@ -157,9 +157,9 @@ def test_pending_offsets_of_an_orphan_are_dropped(broker, ask, restart_on_either
 
     with RawClient(broker.port) as raw:
         asked = OffsetFetchRequestTopic(name=topic.name, partition_indexes=(0,))
-        answer = raw.ask(OffsetFetchRequest(group_id="group", topics=(asked,), require_stable=True), 7)
-        assert (answer.error_code, answer.topics[0].partitions[0].error_code) == (0, 0)
-        assert answer.topics[0].partitions[0].committed_offset == -1
+        response = raw.ask(OffsetFetchRequest(group_id="group", topics=(asked,), require_stable=True), 7)
+        assert (response.error_code, response.topics[0].partitions[0].error_code) == (0, 0)
+        assert response.topics[0].partitions[0].committed_offset == -1
         over(raw, producer)
         assert producer.commit_offsets("group", topic, 7) is ErrorCode.INVALID_PRODUCER_EPOCH
 
@@ -218,12 +218,12 @@ def test_partition_is_not_served_until_its_orphans_are_aborted(broker, ask, rest
     forget(broker, TRANSACTION_STATE, versions=1)
     abort_orphan, times = TransactionShard.abort_orphan, count(1)
 
-    def refuse_twice(shard, producer_id, epoch, partition, waiter, *, now_ms):
+    def reject_twice(shard, producer_id, epoch, partition, waiter, *, now_ms):
         if next(times) <= 2:
-            return Decision(answers=(Answer(waiter, ErrorAnswer(ErrorCode.NOT_COORDINATOR)),))
+            return Decision(responses=(PendingResponse(waiter, ErrorOutcome(ErrorCode.NOT_COORDINATOR)),))
         return abort_orphan(shard, producer_id, epoch, partition, waiter, now_ms=now_ms)
 
-    monkeypatch.setattr(TransactionShard, "abort_orphan", refuse_twice)
+    monkeypatch.setattr(TransactionShard, "abort_orphan", reject_twice)
     restart_on_either()
 
     with RawClient(broker.port) as raw:
@@ -305,10 +305,10 @@ def test_fence_fault_aborts_the_transaction_and_fences_its_producer(broker, ask)
 
 
 def test_fence_fault_rejects_an_unknown_transactional_id(broker):
-    with pytest.raises(KafkaError) as refused:
+    with pytest.raises(KafkaError) as rejected:
         broker.faults.fence("nobody")
 
-    assert refused.value.error_code is ErrorCode.TRANSACTIONAL_ID_NOT_FOUND
+    assert rejected.value.error_code is ErrorCode.TRANSACTIONAL_ID_NOT_FOUND
 
 
 def exported(broker):

@@ -196,7 +196,7 @@ REQUESTS = {
     26: ("EndTxn", ["transactional_id", "producer_id", "producer_epoch", "committed"]),
     28: ("TxnOffsetCommit", ["transactional_id", "group_id", "producer_id", "producer_epoch", "topics"]),
 }
-ANSWERS = {
+RESPONSES = {
     22: ["throttle_time_ms", "error_code", "producer_id", "producer_epoch"],
     25: ["throttle_time_ms", "error_code"],
     26: ["throttle_time_ms", "error_code"],
@@ -211,7 +211,7 @@ def test_requests_and_responses_have_kafkas_fields(key):
 
     assert found.request.__name__ == f"{name}Request"
     assert set(fields) <= set(found.request.__struct_fields__)
-    assert set(ANSWERS[key]) <= set(found.response.__struct_fields__)
+    assert set(RESPONSES[key]) <= set(found.response.__struct_fields__)
 
 
 def test_add_partitions_to_txn_accepts_several_topics_and_partitions(raw, producer):
@@ -251,10 +251,10 @@ def test_duplicate_returns_its_original_offset_instead_of_46(raw, topic, produce
     """The protocol defines DUPLICATE_SEQUENCE_NUMBER (46), but Kafka responds with success."""
     request = producer.request((topic, 0, b"once"))
 
-    answers = [raw.ask(request, 12) for _ in range(2)]
+    responses = [raw.ask(request, 12) for _ in range(2)]
 
-    assert [produced(answer) for answer in answers] == [[NONE]] * 2
-    assert [answer.responses[0].partition_responses[0].base_offset for answer in answers] == [0, 0]
+    assert [produced(response) for response in responses] == [[NONE]] * 2
+    assert [response.responses[0].partition_responses[0].base_offset for response in responses] == [0, 0]
     assert (int(ErrorCode.DUPLICATE_SEQUENCE_NUMBER), ends(raw, topic)) == (46, (0, 1))
 
 
@@ -310,9 +310,9 @@ def test_marker_of_an_old_coordinator_returns_52_and_changes_nothing(raw, topic,
     assert write_marker(raw, topic, producer_id, epoch + 1, ABORT, coordinator_epoch=1_000) is NONE
     before = ends(raw, topic)
 
-    refused = write_marker(raw, topic, producer_id, epoch + 2, COMMIT, coordinator_epoch=999)
+    rejected = write_marker(raw, topic, producer_id, epoch + 2, COMMIT, coordinator_epoch=999)
 
-    assert (int(refused), ends(raw, topic)) == (52, before)
+    assert (int(rejected), ends(raw, topic)) == (52, before)
 
 
 # --- concurrency and validation -------------------------------------------------------------------------------------

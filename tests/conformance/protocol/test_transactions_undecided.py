@@ -93,8 +93,8 @@ def engine(request):
 def stable_offset(raw, group_id, topic):
     """Return the error and the offset that a group member gets."""
     asked = OffsetFetchRequestTopic(name=topic.name, partition_indexes=(0,))
-    answer = raw.ask(OffsetFetchRequest(group_id=group_id, topics=(asked,), require_stable=True), 7)
-    (partition,) = answer.topics[0].partitions
+    response = raw.ask(OffsetFetchRequest(group_id=group_id, topics=(asked,), require_stable=True), 7)
+    (partition,) = response.topics[0].partitions
     return partition.error_code, partition.committed_offset
 
 

@@ -197,15 +197,15 @@ def test_group_that_is_not_part_of_the_transaction_is_rejected(raw, topic, produ
 @pytest.mark.parametrize("version", VERSIONS)
 def test_fenced_producer_is_rejected(raw, topic, group_id, producer, version):
     assert TransactionalProducer(raw, producer.transactional_id).init() is NONE
-    refused = commit_offsets(raw, producer, group_id, topic, (0, 42), version=version)
-    assert refused == [ErrorCode.INVALID_PRODUCER_EPOCH]
+    rejected = commit_offsets(raw, producer, group_id, topic, (0, 42), version=version)
+    assert rejected == [ErrorCode.INVALID_PRODUCER_EPOCH]
 
 
 @pytest.mark.parametrize("version", VERSIONS)
 def test_wrong_producer_id_is_rejected(raw, topic, group_id, producer, version):
     producer.become(producer.producer_id + 1_000_000, 0)
-    refused = commit_offsets(raw, producer, group_id, topic, (0, 42), version=version)
-    assert refused == [ErrorCode.INVALID_PRODUCER_ID_MAPPING]
+    rejected = commit_offsets(raw, producer, group_id, topic, (0, 42), version=version)
+    assert rejected == [ErrorCode.INVALID_PRODUCER_ID_MAPPING]
 
 
 def test_fenced_producer_cannot_restore_its_dropped_offsets(raw, topic, group_id, producer):

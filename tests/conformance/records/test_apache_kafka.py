@@ -9,7 +9,7 @@ import pytest
 from msgspec.structs import replace
 
 from exactlog.core.codec.compression import Compression
-from exactlog.core.log.producer_state import Decision, Duplicate, Fresh, ProducerEntry, ProducerStates, Refused
+from exactlog.core.log.producer_state import Decision, Duplicate, Fresh, ProducerEntry, ProducerStates, Rejected
 from exactlog.core.record.batch_builder import NewRecord, build_batch
 from exactlog.core.record.batch_format import crc_is_valid, decode_header
 from exactlog.core.record.batch_validation import validate_produced
@@ -192,7 +192,7 @@ def as_kafka_says_it(decision: Decision):
             return "fresh"
         case Duplicate(batch=batch):
             return batch.offset_start
-        case Refused(error_code=error_code):
+        case Rejected(error_code=error_code):
             return error_code.name
 
 
@@ -250,14 +250,14 @@ def decide_and_replay(sent):
 def test_producer_validation_and_state_match_kafkas(ask_kafka):
     scripts = [script(random.Random(seed)) for seed in range(300)]
 
-    answers = ask_kafka("append", scripts)
+    responses = ask_kafka("append", scripts)
 
     seen = set()
-    for seed, (sent, answer) in enumerate(zip(scripts, answers, strict=True)):
+    for seed, (sent, response) in enumerate(zip(scripts, responses, strict=True)):
         decisions, aborted, producers = decide_and_replay(sent)
-        assert decisions == answer["decisions"], f"seed {seed}"
-        assert aborted == [row for *row, is_aborted in answer["transactions"] if is_aborted], f"seed {seed}"
-        assert producers == answer["producers"], f"seed {seed}"
+        assert decisions == response["decisions"], f"seed {seed}"
+        assert aborted == [row for *row, is_aborted in response["transactions"] if is_aborted], f"seed {seed}"
+        assert producers == response["producers"], f"seed {seed}"
         seen.update("duplicate" if isinstance(decision, int) else decision for decision in decisions)
     assert seen >= {
         "fresh", "duplicate", "OUT_OF_ORDER_SEQUENCE_NUMBER", "INVALID_PRODUCER_EPOCH", "INVALID_TXN_STATE",

@@ -433,8 +433,8 @@ async def make_hanging(bootstrap, name):
                         await client._cluster.leader_of(TopicPartition(name, 0))
                     )
                     assert ApiKey.PRODUCE in connection.versions.served
-                    answer = await connection.request(request, ProduceResponse, version=10)
-                    if answer.responses[0].partition_responses[0].error_code == 0:
+                    response = await connection.request(request, ProduceResponse, version=10)
+                    if response.responses[0].partition_responses[0].error_code == 0:
                         return identity
                     await asyncio.sleep(0.05)  # the setting has not taken effect yet
         finally:

@@ -29,8 +29,8 @@ def test_growth_in_memory_descriptors_and_latency_is_reported() -> None:
         ("write", "4.0", "9.0"),
         ("commit", "10.0", "21.0"),
     ]
-    for problem, terms in zip(problems, expected, strict=True):
-        assert re.search(".*".join(map(re.escape, terms)), problem), problem
+    for problem, conditions in zip(problems, expected, strict=True):
+        assert re.search(".*".join(map(re.escape, conditions)), problem), problem
 
 
 def test_small_memory_growth_is_ignored() -> None:

@@ -30,7 +30,7 @@ class Counted:
     def __init__(self, node):
         self.parts = node._parts
         self.sizes = []
-        engine = self.parts.committer._engine
+        engine = self.parts.scheduler._engine
         commit = engine.commit
 
         def count_and_commit(writes):

@@ -74,9 +74,9 @@ async def test_invalid_value_is_rejected_and_changes_nothing(running):
     before = running.layers
 
     for work in (running.check, running.alter):
-        with pytest.raises(KafkaError, match="Not a number of type LONG") as refused:
+        with pytest.raises(KafkaError, match="Not a number of type LONG") as rejected:
             await (work(BrokerScope.NODE, setting(retention_ms="soon")) or asyncio.sleep(0))
-        assert refused.value.error_code == ErrorCode.INVALID_REQUEST
+        assert rejected.value.error_code == ErrorCode.INVALID_REQUEST
     assert running.layers is before
 
 
@@ -87,14 +87,14 @@ async def test_check_does_not_apply_the_change(running):
 
 
 async def test_change_is_not_applied_if_the_catalog_write_fails(running, catalog, monkeypatch):
-    def refuse(*args):
+    def reject(*args):
         raise CatalogError("database or disk is full")
 
-    monkeypatch.setattr(catalog, "set_broker_config", refuse)
-    with pytest.raises(KafkaError) as refused:
+    monkeypatch.setattr(catalog, "set_broker_config", reject)
+    with pytest.raises(KafkaError) as rejected:
         await running.alter(BrokerScope.NODE, setting(retention_ms="2"))
 
-    assert refused.value.error_code == ErrorCode.KAFKA_STORAGE_ERROR
+    assert rejected.value.error_code == ErrorCode.KAFKA_STORAGE_ERROR
     assert running.current.retention_ms == 1
 
 

@@ -66,8 +66,8 @@ async def test_grow_rejects_a_count_that_is_not_higher(registry):
 
     outcomes = await asyncio.gather(*(registry.grow(topic, count) for count in (3, 3, 2, 4)), return_exceptions=True)
 
-    refused = [outcome.error_code for outcome in outcomes if isinstance(outcome, KafkaError)]
-    assert refused == [ErrorCode.INVALID_PARTITIONS] * 2
+    rejected = [outcome.error_code for outcome in outcomes if isinstance(outcome, KafkaError)]
+    assert rejected == [ErrorCode.INVALID_PARTITIONS] * 2
     assert registry.by_name("t").partition_count == 4
 
 
@@ -75,9 +75,9 @@ async def test_deleted_topic_cannot_grow(registry):
     topic = await create(registry)
     await registry.delete(topic)
 
-    with pytest.raises(KafkaError) as refused:
+    with pytest.raises(KafkaError) as rejected:
         await registry.grow(topic, 2)
-    assert refused.value.error_code == ErrorCode.UNKNOWN_TOPIC_OR_PARTITION
+    assert rejected.value.error_code == ErrorCode.UNKNOWN_TOPIC_OR_PARTITION
 
 
 async def test_delete_with_a_stale_topic_removes_the_added_partitions(node, registry):
@@ -100,10 +100,10 @@ async def test_disk_error_during_grow_leaves_the_topic_unchanged(node, registry,
 
     with monkeypatch.context() as patched:
         patched.setattr(registry._store, "create", fill_up)
-        with pytest.raises(KafkaError) as refused:
+        with pytest.raises(KafkaError) as rejected:
             await registry.grow(topic, 4)
 
-    assert refused.value.error_code == ErrorCode.KAFKA_STORAGE_ERROR
+    assert rejected.value.error_code == ErrorCode.KAFKA_STORAGE_ERROR
     assert registry.by_name("t").partition_count == 1
     assert isinstance(registry.partition("t", 1), UnknownTopicOrPartition)
     assert directories_of(node) == ["topic=t-part=0"]
@@ -117,17 +117,17 @@ async def test_disk_error_during_grow_leaves_the_topic_unchanged(node, registry,
 async def test_catalog_error_during_grow_leaves_the_topic_unchanged(node, registry, monkeypatch, method):
     topic = await create(registry)
 
-    def refuse(*args):
+    def reject(*args):
         raise CatalogError("database or disk is full")
 
     with monkeypatch.context() as patched:
-        patched.setattr(registry._catalog, method, refuse)
+        patched.setattr(registry._catalog, method, reject)
         if method == "drop_plan":
-            patched.setattr(registry._catalog, "apply_partition_plan", refuse)
-        with pytest.raises(KafkaError) as refused:
+            patched.setattr(registry._catalog, "apply_partition_plan", reject)
+        with pytest.raises(KafkaError) as rejected:
             await registry.grow(topic, 3)
 
-    assert refused.value.error_code == ErrorCode.KAFKA_STORAGE_ERROR
+    assert rejected.value.error_code == ErrorCode.KAFKA_STORAGE_ERROR
     assert registry.by_name("t").partition_count == 1
     restarted = restart(node, registry)
     assert (restarted.by_name("t").partition_count, restarted._catalog.partition_plans()) == (1, {})
@@ -190,14 +190,14 @@ async def test_concurrent_config_changes_build_on_each_other(registry):
 async def test_catalog_error_during_alter_config_changes_nothing(registry, monkeypatch):
     topic = await create(registry)
 
-    def refuse(*args):
+    def reject(*args):
         raise CatalogError("database or disk is full")
 
-    monkeypatch.setattr(registry._catalog, "set_topic_config", refuse)
-    with pytest.raises(KafkaError) as refused:
+    monkeypatch.setattr(registry._catalog, "set_topic_config", reject)
+    with pytest.raises(KafkaError) as rejected:
         await registry.alter_config(topic, configure(SHORT))
 
-    assert refused.value.error_code == ErrorCode.KAFKA_STORAGE_ERROR
+    assert rejected.value.error_code == ErrorCode.KAFKA_STORAGE_ERROR
     assert registry.by_name("t") is topic
 
 

@@ -134,10 +134,10 @@ def test_missing_data_directory_is_checked_at_its_nearest_existing_parent(tmp_pa
 
 
 def test_unwritable_data_directory_fails(monkeypatch, tmp_path):
-    def refuse(directory):
+    def reject(directory):
         raise PermissionError(13, "Permission denied")
 
-    monkeypatch.setattr(machine_checks, "measure_sync", refuse)
+    monkeypatch.setattr(machine_checks, "measure_sync", reject)
 
     (finding,) = check_disk(tmp_path)
 

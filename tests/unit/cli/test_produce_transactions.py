@@ -166,8 +166,8 @@ def test_invalid_line_prevents_the_commit(produce):
 
 
 def test_other_errors_keep_their_codes(produce):
-    refusal = KafkaError(ErrorCode.TRANSACTIONAL_ID_AUTHORIZATION_FAILED)
-    assert produce(NotingClient(refusal)).code == 5
+    rejection = KafkaError(ErrorCode.TRANSACTIONAL_ID_AUTHORIZATION_FAILED)
+    assert produce(NotingClient(rejection)).code == 5
 
 
 @pytest.mark.parametrize(

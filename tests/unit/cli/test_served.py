@@ -189,7 +189,7 @@ def test_environment_configures_the_broker_and_an_unknown_variable_is_named(star
     assert ready["flush_mode"] == "none"
 
     monkeypatch.setenv("EXACTLOG_FLUSHMODE", "none")
-    refused = run("serve", "--in-memory", "--port", "0")
-    assert refused.returncode == 2
-    assert "EXACTLOG_FLUSHMODE" in json.loads(refused.stderr)["error"]["message"]
+    rejected = run("serve", "--in-memory", "--port", "0")
+    assert rejected.returncode == 2
+    assert "EXACTLOG_FLUSHMODE" in json.loads(rejected.stderr)["error"]["message"]
     assert not list(tmp_path.iterdir())

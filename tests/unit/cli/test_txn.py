@@ -295,9 +295,9 @@ def test_unavailable_coordinator_gives_rows_without_an_abort_command(told):
 def test_abort_with_an_unavailable_coordinator_requires_force(told):
     client = UnaskedClient(active={A: producing(4)})
 
-    refused = told(client, "abort", "orders:0", "--start-offset", 4)
+    rejected = told(client, "abort", "orders:0", "--start-offset", 4)
 
-    assert (refused.code, "commit" in refused.error["message"]) == (6, True)
+    assert (rejected.code, "commit" in rejected.error["message"]) == (6, True)
     assert client.done == []
     assert told(client, "abort", "orders:0", "--start-offset", 4, "--force").code == 0
     assert client.done[-1][0] == "marker"
@@ -349,10 +349,10 @@ def test_hanging_transaction_is_aborted_by_its_start_offset(told, known, sent):
 def test_abort_of_a_coordinated_transaction_in_one_partition_requires_force(told):
     client = ToldClient(transaction(), active={A: producing(4)})
 
-    refused = told(client, "abort", "orders:0", "--start-offset", 4)
+    rejected = told(client, "abort", "orders:0", "--start-offset", 4)
 
-    assert (refused.code, refused.error["kafka_error"]) == (4, ErrorCode.INVALID_TXN_STATE)
-    assert "exactlog txn abort pay --yes" in refused.error["hint"]
+    assert (rejected.code, rejected.error["kafka_error"]) == (4, ErrorCode.INVALID_TXN_STATE)
+    assert "exactlog txn abort pay --yes" in rejected.error["hint"]
     assert [action for action in client.done if action[0] == "marker"] == []
     assert told(client, "abort", "orders:0", "--start-offset", 4, "--force").code == 0
     assert client.done[-1][0] == "marker"
@@ -485,9 +485,9 @@ def test_watch_without_a_terminal_prints_one_line_per_change(told, monkeypatch):
 
 
 def test_broker_error_sets_the_exit_code(told):
-    class Refusing(ToldClient):
+    class Rejecting(ToldClient):
         async def list_transactions(self, **filters):
             raise KafkaError(ErrorCode.CLUSTER_AUTHORIZATION_FAILED)
 
-    assert told(Refusing(), "list").code == 5
-    assert told(Refusing(), "watch").code == 5
+    assert told(Rejecting(), "list").code == 5
+    assert told(Rejecting(), "watch").code == 5

@@ -42,10 +42,10 @@ def test_kafka_url_is_parsed_into_addresses(url, addresses):
     ],
 )
 def test_other_url_is_rejected_with_a_hint(url, message):
-    with pytest.raises(ClientUrlError, match=message) as refused:
+    with pytest.raises(ClientUrlError, match=message) as rejected:
         connect(url)
-    assert "kafka://HOST:PORT" in refused.value.hint
-    assert refused.value.code == "invalid-url"
+    assert "kafka://HOST:PORT" in rejected.value.hint
+    assert rejected.value.code == "invalid-url"
 
 
 def test_address_prints_as_host_and_port():

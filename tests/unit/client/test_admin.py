@@ -189,7 +189,7 @@ async def test_create_partitions_makes_them_usable():
     cluster = ToyCluster(broker_count=2)
     cluster.controller_id = 2
     cluster.add_topic("orders")
-    cluster.scripts[ApiKey.METADATA].extend([cluster.answer_metadata] * 2)
+    cluster.scripts[ApiKey.METADATA].extend([cluster.handle_metadata] * 2)
     async with running(cluster) as client:
         assert (await client.create_partitions("orders", 3)).partition_count == 3
         assert (await client.list_offsets({TopicPartition("orders", 2): LATEST}))[
@@ -204,10 +204,10 @@ async def test_create_partitions_makes_them_usable():
 
 async def test_create_partitions_waits_for_metadata():
     def as_before(broker, request, version):
-        answer = cluster.answer_metadata(broker, request, version)
-        (topic,) = answer.topics
+        response = cluster.handle_metadata(broker, request, version)
+        (topic,) = response.topics
         return msgspec.structs.replace(
-            answer, topics=(msgspec.structs.replace(topic, partitions=topic.partitions[-1:]),)
+            response, topics=(msgspec.structs.replace(topic, partitions=topic.partitions[-1:]),)
         )
 
     cluster = ToyCluster()
@@ -258,7 +258,7 @@ async def test_create_topic_makes_it_usable():
     cluster = ToyCluster()
     cluster.scripts[ApiKey.METADATA].extend(
         [
-            cluster.answer_metadata,  # finds the controller
+            cluster.handle_metadata,  # finds the controller
             lambda broker, request, version: MetadataResponse(
                 topics=(cluster._topic_metadata("not yet", version),), controller_id=1
             ),

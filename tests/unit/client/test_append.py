@@ -16,7 +16,7 @@ from exactlog.core.model.errors import (
     UnsupportedError,
 )
 from exactlog.core.protocol.api_keys import ApiKey
-from exactlog.core.protocol.messages.produce import ProduceRequest, ProduceTerms
+from exactlog.core.protocol.messages.produce import ProduceConditions, ProduceRequest
 from exactlog.core.record.batch_builder import NewRecord
 from exactlog.core.record.batch_format import decode_header
 from exactlog.core.record.payload_crc import payload_crc
@@ -45,16 +45,16 @@ def hang_up(*_):
 
 def carry_out_and_hang_up(broker, request, version):
     """Apply the request, then close the connection without responding."""
-    broker.cluster.answer_produce(broker, request, version)
+    broker.cluster.handle_produce(broker, request, version)
     raise HangUpError
 
 
-def refuse(error_code: ErrorCode, **fields):
+def reject(error_code: ErrorCode, **fields):
     return lambda broker, request, version: produced(request, error_code=error_code, **fields)
 
 
-def script(cluster: ToyCluster, *answers) -> ToyCluster:
-    cluster.scripts[ApiKey.PRODUCE].extend(answers)
+def script(cluster: ToyCluster, *responses) -> ToyCluster:
+    cluster.scripts[ApiKey.PRODUCE].extend(responses)
     return cluster
 
 
@@ -79,9 +79,9 @@ async def test_conditions_include_the_checksum_of_the_original_records():
         await client.append("orders", 0, RECORDS)
         await client.append("orders", 0, RECORDS, expected_version=1, txn_id="t")
     crc = int(payload_crc(RECORDS), 16)
-    assert [part.terms for part in sent_parts(cluster)] == [
-        ProduceTerms(payload_crc=crc),
-        ProduceTerms(expected_version=1, txn_id="t", payload_crc=crc),
+    assert [part.conditions for part in sent_parts(cluster)] == [
+        ProduceConditions(payload_crc=crc),
+        ProduceConditions(expected_version=1, txn_id="t", payload_crc=crc),
     ]
 
 
@@ -89,7 +89,7 @@ async def test_plain_produce_sends_no_conditions():
     cluster = cluster_with(1)
     async with running(cluster) as client:
         await client.produce("orders", RECORDS)
-    assert [part.terms for part in sent_parts(cluster)] == [None]
+    assert [part.conditions for part in sent_parts(cluster)] == [None]
 
 
 async def test_version_mismatch_is_a_conflict_with_both_versions():
@@ -218,7 +218,7 @@ async def test_unknown_outcome_with_txn_id_is_retryable():
 
 @pytest.mark.parametrize("code", [ErrorCode.REQUEST_TIMED_OUT, ErrorCode.NOT_ENOUGH_REPLICAS_AFTER_APPEND])
 async def test_error_after_append_is_an_unknown_outcome(code):
-    cluster = script(cluster_with(1), refuse(code), refuse(code))
+    cluster = script(cluster_with(1), reject(code), reject(code))
     async with running(cluster) as client:
         with pytest.raises(OutcomeUnknownError, match=f"orders-0.*{code.name}"):
             await client.append("orders", 0, RECORDS, expected_version=0)
@@ -237,14 +237,14 @@ async def test_response_without_version_is_an_unknown_outcome():
 
 
 async def test_transient_rejection_is_retried_without_txn_id():
-    cluster = script(cluster_with(1), refuse(ErrorCode.KAFKA_STORAGE_ERROR), refuse(ErrorCode.LEADER_NOT_AVAILABLE))
+    cluster = script(cluster_with(1), reject(ErrorCode.KAFKA_STORAGE_ERROR), reject(ErrorCode.LEADER_NOT_AVAILABLE))
     async with running(cluster) as client:
         assert await client.append("orders", 0, RECORDS, expected_version=0) == Committed(1, 0, 1)
 
 
 async def test_persistent_storage_error_returns_unavailable():
-    refusal = refuse(ErrorCode.KAFKA_STORAGE_ERROR, error_message="no space left")
-    cluster = script(cluster_with(1), refusal)
+    rejection = reject(ErrorCode.KAFKA_STORAGE_ERROR, error_message="no space left")
+    cluster = script(cluster_with(1), rejection)
     async with running(cluster, ONE_ATTEMPT) as client:
         with impatient(ONE_ATTEMPT, deadline_ms=300):
             ending = await client.append("orders", 0, RECORDS, expected_version=0)
@@ -253,15 +253,15 @@ async def test_persistent_storage_error_returns_unavailable():
 
 
 async def test_lost_response_after_storage_error_is_unknown():
-    cluster = script(cluster_with(1), refuse(ErrorCode.KAFKA_STORAGE_ERROR), carry_out_and_hang_up)
+    cluster = script(cluster_with(1), reject(ErrorCode.KAFKA_STORAGE_ERROR), carry_out_and_hang_up)
     async with running(cluster) as client:
         with pytest.raises(OutcomeUnknownError):
             await client.append("orders", 0, RECORDS, expected_version=0)
 
 
 async def test_invalid_conditions_are_rejected_with_the_broker_message():
-    refusal = refuse(ErrorCode.INVALID_REQUEST, error_message="a txn_id has 1 to 256 characters")
-    cluster = script(cluster_with(1), refusal)
+    rejection = reject(ErrorCode.INVALID_REQUEST, error_message="a txn_id has 1 to 256 characters")
+    cluster = script(cluster_with(1), rejection)
     async with running(cluster) as client:
         with pytest.raises(KafkaError, match=r"orders-0.*INVALID_REQUEST.*a txn_id has 1 to 256") as error:
             await client.append("orders", 0, RECORDS, txn_id="")
@@ -269,7 +269,7 @@ async def test_invalid_conditions_are_rejected_with_the_broker_message():
 
 
 async def test_oversized_batch_is_not_split():
-    cluster = script(cluster_with(1), refuse(ErrorCode.MESSAGE_TOO_LARGE))
+    cluster = script(cluster_with(1), reject(ErrorCode.MESSAGE_TOO_LARGE))
     async with running(cluster) as client:
         with pytest.raises(KafkaError, match="MESSAGE_TOO_LARGE"):
             await client.append("orders", 0, RECORDS)

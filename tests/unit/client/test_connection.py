@@ -18,7 +18,7 @@ from exactlog.core.protocol.messages.api_versions import ApiVersionsRequest
 from exactlog.core.protocol.messages.metadata import MetadataRequest, MetadataRequestTopic, MetadataResponse
 from tests.support.patience import impatient
 from tests.unit.client.toy_broker import HangUpError, ToyCluster, running
-from tests.unit.network.harness import answer_later, serving
+from tests.unit.network.harness import respond_later, serving
 
 SETTINGS = ClientSettings(request_timeout_ms=10_000)
 HASTY = ClientSettings(request_timeout_ms=20)
@@ -108,8 +108,8 @@ async def test_pipelined_responses_match_their_requests():
     for name in ("first", "second"):
         cluster.scripts[ApiKey.METADATA].append(lambda *_, name=name: MetadataResponse(cluster_id=name))
     async with connected(cluster) as connection:
-        answers = await asyncio.gather(ask_metadata(connection), ask_metadata(connection))
-    assert [answer.cluster_id for answer in answers] == ["first", "second"]
+        responses = await asyncio.gather(ask_metadata(connection), ask_metadata(connection))
+    assert [response.cluster_id for response in responses] == ["first", "second"]
 
 
 async def test_request_timeout_closes_the_connection():
@@ -181,7 +181,7 @@ async def test_invalid_frame_fails_immediately(raw, message):
 
 
 async def test_silent_broker_times_out_the_handshake():
-    async with serving(answer_later) as served:
+    async with serving(respond_later) as served:
         with pytest.raises(UnavailableError, match=r"ApiVersions.*20 ms"):
             await WireConnection.open(Address(*served.address), HASTY)
 
@@ -190,10 +190,10 @@ async def test_refused_connection_has_a_hint():
     async with serving() as served:
         address = Address(*served.address)
         await served.server.stop(drain_ms=0)
-        with pytest.raises(UnavailableError, match=rf"{address}: .*refused") as refused:
+        with pytest.raises(UnavailableError, match=rf"{address}: .*refused") as rejected:
             await WireConnection.open(address, SETTINGS)
-    assert "exactlog serve" in refused.value.hint
-    assert refused.value.retryable
+    assert "exactlog serve" in rejected.value.hint
+    assert rejected.value.retryable
 
 
 # --- closing with unsent data ---------------------------------------------------------------------------------

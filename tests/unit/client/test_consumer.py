@@ -190,11 +190,11 @@ async def test_offset_past_the_end_is_an_error():
 
 async def test_permanent_error_in_one_partition_ends_the_read():
     def forbid_one(broker, request, version):
-        response = cluster.answer_fetch(broker, request, version)
+        response = cluster.handle_fetch(broker, request, version)
         (topic,) = response.responses
         well, _ = topic.partitions
-        refused = PartitionData(partition_index=1, error_code=ErrorCode.TOPIC_AUTHORIZATION_FAILED)
-        return FetchResponse(responses=(FetchableTopicResponse(topic_id=topic.topic_id, partitions=(well, refused)),))
+        rejected = PartitionData(partition_index=1, error_code=ErrorCode.TOPIC_AUTHORIZATION_FAILED)
+        return FetchResponse(responses=(FetchableTopicResponse(topic_id=topic.topic_id, partitions=(well, rejected)),))
 
     cluster = cluster_with(1, 1)
     cluster.scripts[ApiKey.FETCH].append(forbid_one)

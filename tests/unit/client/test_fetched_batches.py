@@ -101,7 +101,7 @@ def write(steps) -> WrittenLog:
 
 def seen(log: WrittenLog, offset: int, end: int, isolation: IsolationLevel, **options) -> list[int]:
     batches, aborted = log.fetch(offset, end=end)
-    found = visible_batches(batches, aborted, place=PLACE, from_offset=offset, isolation=isolation, **options)
+    found = visible_batches(batches, aborted, topic_partition=PLACE, from_offset=offset, isolation=isolation, **options)
     return [record.offset for _, records in found for record in records]
 
 
@@ -139,7 +139,7 @@ def test_truncated_last_batch_is_left_for_the_next_fetch(steps, cut):
     size = cut % (len(log.batches) + 1)
     whole = max(bound for bound in bounds if bound <= size)
     found = visible_batches(
-        log.batches[:size], (), place=PLACE, from_offset=0, isolation=IsolationLevel.READ_UNCOMMITTED
+        log.batches[:size], (), topic_partition=PLACE, from_offset=0, isolation=IsolationLevel.READ_UNCOMMITTED
     )
     if size and not whole:
         with pytest.raises(DecodeError, match=r"orders-0.*offset 0\b"):
@@ -151,7 +151,9 @@ def test_truncated_last_batch_is_left_for_the_next_fetch(steps, cut):
 def test_corrupt_batch_error_names_the_partition():
     log = write([("plain", 1), ("plain", 2)])
     log.batches[-1] ^= 1
-    found = visible_batches(log.batches, (), place=PLACE, from_offset=0, isolation=IsolationLevel.READ_UNCOMMITTED)
+    found = visible_batches(
+        log.batches, (), topic_partition=PLACE, from_offset=0, isolation=IsolationLevel.READ_UNCOMMITTED
+    )
     header, _ = next(found)
     assert header.base_offset == 0
     with pytest.raises(DecodeError, match=r"orders-0.*offset 1\b.*checksum"):

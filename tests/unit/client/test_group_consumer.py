@@ -194,13 +194,13 @@ async def test_done_marks_the_last_record_as_processed():
 
 
 async def test_member_leaves_when_before_commit_fails():
-    def refuse():
+    def reject():
         raise BrokenPipeError
 
     cluster = cluster_with()
     async with running(cluster) as client:
         with pytest.raises(BrokenPipeError):
-            await read(client, before_commit=refuse)
+            await read(client, before_commit=reject)
     assert cluster.group.committed == {}
     assert len(of_kind(cluster, LeaveGroupRequest)) == 1
 

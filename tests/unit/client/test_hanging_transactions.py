@@ -65,25 +65,25 @@ async def test_producer_without_an_open_transaction_is_not_hanging():
 
 async def test_transaction_that_ends_during_the_check_is_not_hanging():
     cluster = cluster_with((A, open_at(2, producer_id=7)))
-    usual = cluster.answer_list_transactions
+    usual = cluster.handle_list_transactions
 
-    def end_and_answer(*question):
+    def end_and_respond(*question):
         cluster.active[A] = [ActiveProducer(producer_id=7)]
         return usual(*question)
 
-    cluster.scripts[ApiKey.LIST_TRANSACTIONS].append(end_and_answer)
+    cluster.scripts[ApiKey.LIST_TRANSACTIONS].append(end_and_respond)
     assert await starts_of_hanging(cluster) == []
 
 
 async def test_transaction_that_begins_during_the_check_is_not_hanging():
     cluster = cluster_with((A, open_at(2, producer_id=7)))
-    usual = cluster.answer_list_transactions
+    usual = cluster.handle_list_transactions
 
-    def go_on_and_answer(*question):
+    def continue_and_respond(*question):
         cluster.active[A] = [open_at(9, producer_id=7)]
         return usual(*question)
 
-    cluster.scripts[ApiKey.LIST_TRANSACTIONS].append(go_on_and_answer)
+    cluster.scripts[ApiKey.LIST_TRANSACTIONS].append(continue_and_respond)
     assert await starts_of_hanging(cluster) == []
 
 
@@ -96,11 +96,12 @@ async def test_open_transaction_includes_its_coordinator_state():
 
 
 @pytest.mark.parametrize(
-    "refusal", [ErrorCode.COORDINATOR_NOT_AVAILABLE, ErrorCode.COORDINATOR_LOAD_IN_PROGRESS, ErrorCode.NOT_COORDINATOR]
+    "rejection",
+    [ErrorCode.COORDINATOR_NOT_AVAILABLE, ErrorCode.COORDINATOR_LOAD_IN_PROGRESS, ErrorCode.NOT_COORDINATOR],
 )
-async def test_transaction_is_reported_as_undecided_while_coordinators_are_unavailable(refusal):
+async def test_transaction_is_reported_as_undecided_while_coordinators_are_unavailable(rejection):
     cluster = cluster_with((A, open_at(2, producer_id=7)))
-    cluster.answer_list_transactions = lambda *_: ListTransactionsResponse(error_code=refusal)
+    cluster.handle_list_transactions = lambda *_: ListTransactionsResponse(error_code=rejection)
 
     async with running(cluster, ClientSettings(deadline_ms=200, backoff_ms=1)) as client:
         (found,) = await find_hanging(client, [A, B])
@@ -110,8 +111,8 @@ async def test_transaction_is_reported_as_undecided_while_coordinators_are_unava
 
 async def test_permanent_coordinator_error_is_raised():
     cluster = cluster_with((A, open_at(2, producer_id=7)))
-    refused = ListTransactionsResponse(error_code=ErrorCode.UNKNOWN_SERVER_ERROR)
-    cluster.answer_list_transactions = lambda *_: refused
+    rejected = ListTransactionsResponse(error_code=ErrorCode.UNKNOWN_SERVER_ERROR)
+    cluster.handle_list_transactions = lambda *_: rejected
 
     async with running(cluster, ClientSettings(deadline_ms=200, backoff_ms=1)) as client:
         with pytest.raises(ExactlogError):

@@ -20,10 +20,10 @@ class FailingCluster(GroupCluster):
         self.add_topic(CONSUMER_OFFSETS, leaders=leaders)
         self.errors = list(errors)
 
-    def answer_list_groups(self, broker, request, version):
+    def handle_list_groups(self, broker, request, version):
         if broker.id == 3 and self.errors:
             return ListGroupsResponse(error_code=self.errors.pop(0))
-        return super().answer_list_groups(broker, request, version)
+        return super().handle_list_groups(broker, request, version)
 
 
 async def names(client):
@@ -57,7 +57,7 @@ async def test_listing_waits_for_a_broker_that_may_run_a_coordinator(leaders):
 
 async def test_broker_that_took_over_after_its_response_is_asked_again():
     cluster = FailingCluster((1,), [ErrorCode.COORDINATOR_NOT_AVAILABLE])
-    responded, listed = set(), cluster.answer_list_groups
+    responded, listed = set(), cluster.handle_list_groups
 
     def empty_at_first(broker, request, version):
         if broker.id == 3 or broker.id in responded:
@@ -65,7 +65,7 @@ async def test_broker_that_took_over_after_its_response_is_asked_again():
         responded.add(broker.id)
         return ListGroupsResponse()
 
-    cluster.answer_list_groups = empty_at_first
+    cluster.handle_list_groups = empty_at_first
     async with running(cluster) as client:
         assert await names(client) == ["g1"]
 

@@ -25,7 +25,7 @@ def hang_up(*_):
     raise HangUpError
 
 
-def refuse(error_code: ErrorCode, message: str | None = None):
+def reject(error_code: ErrorCode, message: str | None = None):
     return lambda broker, request, version: produced(request, error_code=error_code, error_message=message)
 
 
@@ -130,7 +130,7 @@ async def test_oversized_batch_is_split():
         batch = request.topic_data[0].partition_data[0].records
         if decode_header(batch).record_count > 2:
             return produced(request, error_code=ErrorCode.MESSAGE_TOO_LARGE)
-        return cluster.answer_produce(broker, request, version)
+        return cluster.handle_produce(broker, request, version)
 
     cluster = cluster_with(1)
     cluster.scripts[ApiKey.PRODUCE].extend([too_large] * 20)
@@ -143,7 +143,7 @@ async def test_oversized_batch_is_split():
 
 async def test_oversized_record_is_rejected_with_the_broker_message():
     cluster = cluster_with(1)
-    cluster.scripts[ApiKey.PRODUCE].append(refuse(ErrorCode.MESSAGE_TOO_LARGE, "at most 10 bytes"))
+    cluster.scripts[ApiKey.PRODUCE].append(reject(ErrorCode.MESSAGE_TOO_LARGE, "at most 10 bytes"))
     async with running(cluster) as client:
         with pytest.raises(KafkaError, match=r"orders-0.*MESSAGE_TOO_LARGE.*at most 10 bytes"):
             await client.produce("orders", [NewRecord(b"a")])
@@ -154,7 +154,7 @@ async def test_oversized_record_is_rejected_with_the_broker_message():
 
 async def test_retry_after_lost_response_keeps_the_sequence():
     def append_and_hang_up(broker, request, version):
-        cluster.answer_produce(broker, request, version)
+        cluster.handle_produce(broker, request, version)
         raise HangUpError
 
     cluster = cluster_with(1)
@@ -172,7 +172,7 @@ async def test_retry_after_lost_response_keeps_the_sequence():
 
 async def test_duplicate_without_offset_counts_as_appended():
     cluster = cluster_with(1)
-    cluster.scripts[ApiKey.PRODUCE].append(refuse(ErrorCode.DUPLICATE_SEQUENCE_NUMBER))
+    cluster.scripts[ApiKey.PRODUCE].append(reject(ErrorCode.DUPLICATE_SEQUENCE_NUMBER))
     async with running(cluster) as client:
         assert await client.produce("orders", [NewRecord(b"a")]) == (ProducedRecord(0, None),)
 
@@ -180,7 +180,7 @@ async def test_duplicate_without_offset_counts_as_appended():
 @pytest.mark.parametrize("code", [ErrorCode.OUT_OF_ORDER_SEQUENCE_NUMBER, ErrorCode.UNKNOWN_PRODUCER_ID])
 async def test_sequence_error_replaces_the_producer_id(code):
     cluster = cluster_with(1)
-    cluster.scripts[ApiKey.PRODUCE].append(refuse(code))
+    cluster.scripts[ApiKey.PRODUCE].append(reject(code))
     async with running(cluster) as client:
         with pytest.raises(KafkaError, match=code.name):
             await client.produce("orders", [NewRecord(b"a")])
@@ -192,7 +192,7 @@ async def test_sequence_error_replaces_the_producer_id(code):
 
 async def test_rejection_uses_no_sequence():
     cluster = cluster_with(1)
-    cluster.scripts[ApiKey.PRODUCE].append(refuse(ErrorCode.INVALID_RECORD))
+    cluster.scripts[ApiKey.PRODUCE].append(reject(ErrorCode.INVALID_RECORD))
     async with running(cluster) as client:
         with pytest.raises(KafkaError, match="INVALID_RECORD"):
             await client.produce("orders", [NewRecord(b"a")])
@@ -299,7 +299,7 @@ async def test_unknown_leader_is_an_error():
 async def test_transient_rejection_is_retried():
     cluster = cluster_with(1)
     cluster.scripts[ApiKey.PRODUCE].extend(
-        [refuse(ErrorCode.NOT_ENOUGH_REPLICAS), refuse(ErrorCode.KAFKA_STORAGE_ERROR)]
+        [reject(ErrorCode.NOT_ENOUGH_REPLICAS), reject(ErrorCode.KAFKA_STORAGE_ERROR)]
     )
     async with running(cluster) as client:
         assert await client.produce("orders", [NewRecord(b"a")]) == (ProducedRecord(0, 0),)
@@ -327,15 +327,15 @@ async def test_partial_failure_reports_the_appended_count():
     cluster = cluster_with(1, 1)
     async with running(cluster, SETTINGS) as client:
         await client.produce("orders", [NewRecord(b"a", key=b"1")])
-        refused = partition_of_key(b"x", partition_count=2)
-        good_key = next(b"%d" % key for key in range(9) if partition_of_key(b"%d" % key, partition_count=2) != refused)
+        rejected = partition_of_key(b"x", partition_count=2)
+        good_key = next(b"%d" % key for key in range(9) if partition_of_key(b"%d" % key, partition_count=2) != rejected)
 
-        def refuse_one(broker, request, version):
-            if request.topic_data[0].partition_data[0].index == refused:
+        def reject_one(broker, request, version):
+            if request.topic_data[0].partition_data[0].index == rejected:
                 return produced(request, error_code=ErrorCode.POLICY_VIOLATION)
-            return cluster.answer_produce(broker, request, version)
+            return cluster.handle_produce(broker, request, version)
 
-        cluster.scripts[ApiKey.PRODUCE].extend([refuse_one] * 2)
+        cluster.scripts[ApiKey.PRODUCE].extend([reject_one] * 2)
         records = [NewRecord(b"a", key=good_key), NewRecord(b"b", key=b"x"), NewRecord(b"c", key=good_key)]
         with pytest.raises(KafkaError, match="POLICY_VIOLATION") as error:
             await client.produce("orders", records)

@@ -70,9 +70,9 @@ async def test_topic_can_be_created_described_and_deleted(bootstrap, topic):
         assert [partition.partition for partition in described.partitions] == [0, 1, 2]
         assert described.topic_id == created.topic_id is not None
         assert {c.name: c.value for c in described.configs if not c.is_default} == {"retention.ms": "123456"}
-        with pytest.raises(KafkaError) as refused:
+        with pytest.raises(KafkaError) as rejected:
             await client.create_topic(topic)
-        assert refused.value.kafka_error is ErrorCode.TOPIC_ALREADY_EXISTS
+        assert rejected.value.kafka_error is ErrorCode.TOPIC_ALREADY_EXISTS
         await client.delete_topic(topic)
         with pytest.raises(NotFoundError):
             await client.delete_topic(topic)
@@ -100,9 +100,9 @@ async def test_list_offsets_finds_earliest_latest_and_timestamps(bootstrap, topi
         await client.produce(topic, [NewRecord(b"a", timestamp_ms=1_000_000_000_000 + step) for step in (10, 20, 30)])
         for timestamp, offset in [(EARLIEST, 0), (LATEST, 3), (1_000_000_000_015, 1), (1_000_000_000_031, None)]:
             assert (await client.list_offsets({place: timestamp}))[place].offset == offset
-        with pytest.raises((OffsetOutOfRangeError, KafkaError)) as refused:
+        with pytest.raises((OffsetOutOfRangeError, KafkaError)) as rejected:
             await anext(client.consume({place: 99}))
-        assert refused.value.kafka_error is ErrorCode.OFFSET_OUT_OF_RANGE
+        assert rejected.value.kafka_error is ErrorCode.OFFSET_OUT_OF_RANGE
 
 
 async def test_delete_records_moves_the_log_start(bootstrap, topic):
@@ -113,9 +113,9 @@ async def test_delete_records_moves_the_log_start(bootstrap, topic):
             await client.produce(topic, [NewRecord(b"%d" % index) for index in range(3)], partition=place.partition)
         assert await client.delete_records({places[0]: 2, places[1]: HIGH_WATERMARK}) == {places[0]: 2, places[1]: 3}
         assert await client.delete_records({places[0]: 1}) == {places[0]: 2}
-        with pytest.raises(KafkaError) as refused:
+        with pytest.raises(KafkaError) as rejected:
             await client.delete_records({places[0]: 4})
-        assert refused.value.kafka_error is ErrorCode.OFFSET_OUT_OF_RANGE
+        assert rejected.value.kafka_error is ErrorCode.OFFSET_OUT_OF_RANGE
         assert await read_all(client, topic, 2) == [(0, 2, b"2")]
 
 
@@ -139,34 +139,34 @@ async def test_conditional_append_works_on_exactlog_and_is_unsupported_on_kafka(
 
 
 @pytest.fixture
-def lose_answer(monkeypatch):
+def lose_response(monkeypatch):
     """Return a function that makes the broker apply the next Produce, then disconnect instead of responding."""
-    answer = RequestContext.answer
+    reply = RequestContext.respond
     losses = []
 
-    def answer_or_lose(context, response):
+    def respond_or_lose(context, response):
         if losses and isinstance(response, ProduceResponse):
             losses.pop()
             context.close("test-loses-answer")
         else:
-            answer(context, response)
+            reply(context, response)
 
-    monkeypatch.setattr(RequestContext, "answer", answer_or_lose)
+    monkeypatch.setattr(RequestContext, "respond", respond_or_lose)
     return lambda: losses.append("one")
 
 
-async def test_append_with_txn_id_returns_its_first_result_after_a_lost_response(our_broker, topic, lose_answer):
+async def test_append_with_txn_id_returns_its_first_result_after_a_lost_response(our_broker, topic, lose_response):
     async with connect(f"kafka://{our_broker}", SETTINGS) as client:
         await client.create_topic(topic, partition_count=1)
-        lose_answer()
+        lose_response()
         assert await client.append(topic, 0, [NewRecord(b"a")], expected_version=0, txn_id="t") == Committed(1, 0, 0)
         assert await read_all(client, topic, 1) == [(0, 0, b"a")]
 
 
-async def test_append_without_txn_id_is_unknown_after_a_lost_response(our_broker, topic, lose_answer):
+async def test_append_without_txn_id_is_unknown_after_a_lost_response(our_broker, topic, lose_response):
     async with connect(f"kafka://{our_broker}", SETTINGS) as client:
         await client.create_topic(topic, partition_count=1)
-        lose_answer()
+        lose_response()
         with pytest.raises(OutcomeUnknownError) as error:
             await client.append(topic, 0, [NewRecord(b"a")], expected_version=0)
         assert not error.value.retryable

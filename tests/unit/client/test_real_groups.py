@@ -137,12 +137,12 @@ async def test_offsets_and_group_can_be_changed_only_without_members(bootstrap, 
         async with other.join_group(topic, topic) as member:
             assert (await anext(member.records())).record.value == b"b"
             for operation in (client.commit_offsets(topic, {place: 0}), client.delete_group(topic)):
-                with pytest.raises(KafkaError) as refused:
+                with pytest.raises(KafkaError) as rejected:
                     await operation
-                assert refused.value.kafka_error is ErrorCode.NON_EMPTY_GROUP
-            with pytest.raises(KafkaError) as refused:
+                assert rejected.value.kafka_error is ErrorCode.NON_EMPTY_GROUP
+            with pytest.raises(KafkaError) as rejected:
                 await client.delete_offsets(topic, [place])
-            assert refused.value.kafka_error is ErrorCode.GROUP_SUBSCRIBED_TO_TOPIC
+            assert rejected.value.kafka_error is ErrorCode.GROUP_SUBSCRIBED_TO_TOPIC
         assert topic in [group.group_id for group in await client.list_groups()]
         await client.delete_offsets(topic, [place])
         assert await client.list_committed_offsets(topic) == {}

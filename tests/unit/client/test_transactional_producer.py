@@ -52,11 +52,11 @@ def hang_up(*_):
 def carry_out_and_hang_up(key: ApiKey):
     """Build a script that applies the request, then closes the connection without responding."""
 
-    def answer(broker, request, version):
+    def respond(broker, request, version):
         getattr(broker.cluster, f"answer_{key.name.lower()}")(broker, request, version)
         raise HangUpError
 
-    return answer
+    return respond
 
 
 def signatures(cluster: TransactionCluster) -> list[tuple[int, int, int]]:

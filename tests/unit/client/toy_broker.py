@@ -63,8 +63,8 @@ from exactlog.core.protocol.messages.metadata import (
 )
 from exactlog.core.protocol.messages.produce import (
     PartitionProduceResponse,
+    ProduceConditions,
     ProduceResponse,
-    ProduceTerms,
     TopicProduceResponse,
 )
 from exactlog.core.record.batch_format import assign_offset, decode_header, iter_headers
@@ -106,19 +106,19 @@ class ToyLog:
         self.log_end = base_offset + new.last_offset_delta + 1
         return base_offset
 
-    def append_conditional(self, request, batch: bytes, terms: ProduceTerms) -> ProduceResponse:
+    def append_conditional(self, request, batch: bytes, conditions: ProduceConditions) -> ProduceResponse:
         """Append if the conditions hold. A repeated txn_id returns the first result."""
-        crc, version, base_offset = self.txn_ids.get(terms.txn_id, (terms.payload_crc, None, 0))
-        if crc != terms.payload_crc:
+        crc, version, base_offset = self.txn_ids.get(conditions.txn_id, (conditions.payload_crc, None, 0))
+        if crc != conditions.payload_crc:
             error = "that id came before"
             return produced(request, error_code=ErrorCode.INVALID_REQUEST, error_message=error, delta_version=version)
         if version is None:
-            if terms.expected_version not in {-1, self.version}:
+            if conditions.expected_version not in {-1, self.version}:
                 return produced(request, error_code=ErrorCode.INVALID_UPDATE_VERSION, delta_version=self.version)
             base_offset, version = self.append(batch), self.version + 1
             self.version = version
-        if terms.txn_id is not None:
-            self.txn_ids[terms.txn_id] = (crc, version, base_offset)
+        if conditions.txn_id is not None:
+            self.txn_ids[conditions.txn_id] = (crc, version, base_offset)
         return produced(request, base_offset=base_offset, delta_version=version)
 
     def read(self, offset: int) -> bytes:
@@ -164,15 +164,17 @@ class ToyBroker:
         served = self.cluster.versions.get(key)
         if served is None or version not in served:
             assert key is ApiKey.API_VERSIONS, f"{key.name} version {version} is not served"
-            refusal = ApiVersionsResponse(error_code=ErrorCode.UNSUPPORTED_VERSION, api_keys=self.cluster.advertised())
-            reply.send([encode_response_header(header.correlation_id, header_version=0), *encode(refusal, 0)])
+            rejection = ApiVersionsResponse(
+                error_code=ErrorCode.UNSUPPORTED_VERSION, api_keys=self.cluster.advertised()
+            )
+            reply.send([encode_response_header(header.correlation_id, header_version=0), *encode(rejection, 0)])
             return
         request = decode(APIS[key].request, version, frame, position)
         self.requests.append((version, request))
         scripts = self.cluster.scripts[key]
-        answer = scripts.popleft() if scripts else getattr(self.cluster, f"answer_{key.name.lower()}")
+        handler = scripts.popleft() if scripts else getattr(self.cluster, f"handle_{key.name.lower()}")
         try:
-            response = answer(self, request, version)
+            response = handler(self, request, version)
         except HangUpError:
             connection.abort()
             return
@@ -191,7 +193,7 @@ class ToyCluster:
     """Brokers 1 to n with shared state. Each script in `scripts[key]` replaces one default response."""
 
     def __init__(self, *, broker_count: int = 1, versions: Mapping[ApiKey, Versions] | None = None) -> None:
-        everything = {key: api.versions for key, api in APIS.items() if hasattr(self, f"answer_{key.name.lower()}")}
+        everything = {key: api.versions for key, api in APIS.items() if hasattr(self, f"handle_{key.name.lower()}")}
         self.versions: dict[ApiKey, Versions] = everything | dict(versions or {})
         self.brokers = [ToyBroker(self, broker_id) for broker_id in range(1, broker_count + 1)]
         self.topics: dict[str, ToyTopic] = {}
@@ -226,14 +228,14 @@ class ToyCluster:
 
     # --- default responses -----------------------------------------------------------------------------------
 
-    def answer_api_versions(self, broker, request, version):
+    def handle_api_versions(self, broker, request, version):
         features = tuple(
             SupportedFeatureKey(name=name, min_version=levels.lowest, max_version=levels.highest)
             for name, levels in self.features.items()
         )
         return ApiVersionsResponse(api_keys=self.advertised(), supported_features=features)
 
-    def answer_metadata(self, broker, request, version):
+    def handle_metadata(self, broker, request, version):
         asked = None if request.topics is None else [topic.name for topic in request.topics]
         if asked is None or (version == 0 and not asked):
             asked = list(self.topics)
@@ -270,7 +272,7 @@ class ToyCluster:
             ),
         )
 
-    def answer_create_topics(self, broker, request, version):
+    def handle_create_topics(self, broker, request, version):
         (asked,) = request.topics
         if asked.name in self.topics:
             result = CreatableTopicResult(
@@ -281,12 +283,12 @@ class ToyCluster:
         topic.configs = {config.name: config.value for config in asked.configs}
         return CreateTopicsResponse(topics=(CreatableTopicResult(name=asked.name),))
 
-    def answer_delete_topics(self, broker, request, version):
+    def handle_delete_topics(self, broker, request, version):
         (name,) = [topic.name for topic in request.topics] or request.topic_names
         error_code = 0 if self.topics.pop(name, None) else ErrorCode.UNKNOWN_TOPIC_OR_PARTITION
         return DeleteTopicsResponse(responses=(DeletableTopicResult(name=name, error_code=error_code),))
 
-    def answer_describe_configs(self, broker, request, version):
+    def handle_describe_configs(self, broker, request, version):
         (asked,) = request.resources
         assert (asked.resource_type, asked.configuration_keys) == (2, None)
         own = self.topics[asked.resource_name].configs
@@ -308,7 +310,7 @@ class ToyCluster:
             )
         )
 
-    def answer_incremental_alter_configs(self, broker, request, version):
+    def handle_incremental_alter_configs(self, broker, request, version):
         (asked,) = request.resources
         topic = self.topics.get(asked.resource_name)
         for config in asked.configs if topic else ():
@@ -319,7 +321,7 @@ class ToyCluster:
         response = AlterConfigsResourceResponse(error_code=error_code, resource_name=asked.resource_name)
         return IncrementalAlterConfigsResponse(responses=(response,))
 
-    def answer_create_partitions(self, broker, request, version):
+    def handle_create_partitions(self, broker, request, version):
         (asked,) = request.topics
         topic = self.topics.get(asked.name)
         error_code = 0 if topic else ErrorCode.UNKNOWN_TOPIC_OR_PARTITION
@@ -329,7 +331,7 @@ class ToyCluster:
             topic.logs += [ToyLog(1) for _ in range(asked.count - len(topic.logs))]
         return CreatePartitionsResponse(results=(CreatePartitionsTopicResult(name=asked.name, error_code=error_code),))
 
-    def answer_describe_log_dirs(self, broker, request, version):
+    def handle_describe_log_dirs(self, broker, request, version):
         assert request.topics is None
         topics = tuple(
             DescribeLogDirsTopic(
@@ -344,7 +346,7 @@ class ToyCluster:
         result = DescribeLogDirsResult(log_dir=f"/{broker.id}", topics=topics, total_bytes=100, usable_bytes=50)
         return DescribeLogDirsResponse(results=(result,))
 
-    def answer_list_offsets(self, broker, request, version):
+    def handle_list_offsets(self, broker, request, version):
         return ListOffsetsResponse(
             topics=tuple(
                 ListOffsetsTopicResponse(
@@ -367,7 +369,7 @@ class ToyCluster:
         offset = {-1: stable if isolation_level else log.log_end, -2: log.log_start}.get(asked.timestamp, -1)
         return ListOffsetsPartitionResponse(partition_index=asked.partition_index, offset=offset)
 
-    def answer_delete_records(self, broker, request, version):
+    def handle_delete_records(self, broker, request, version):
         return DeleteRecordsResponse(
             topics=tuple(
                 DeleteRecordsTopicResult(
@@ -393,22 +395,22 @@ class ToyCluster:
             error_code=error_code,
         )
 
-    def answer_init_producer_id(self, broker, request, version):
+    def handle_init_producer_id(self, broker, request, version):
         self.next_producer_id += 1
         return InitProducerIdResponse(producer_id=self.next_producer_id, producer_epoch=0)
 
-    def answer_produce(self, broker, request, version):
+    def handle_produce(self, broker, request, version):
         (topic,) = request.topic_data
         (data,) = topic.partition_data
         log = self.topics[self.name_of(topic.name, topic.topic_id)].logs[data.index]
         if log.leader_id != broker.id:
             return produced(request, error_code=ErrorCode.NOT_LEADER_OR_FOLLOWER)
-        if data.terms is not None:
-            return log.append_conditional(request, data.records, data.terms)
+        if data.conditions is not None:
+            return log.append_conditional(request, data.records, data.conditions)
         base_offset = log.append(data.records)
         return produced(request, base_offset=base_offset) if request.acks else None
 
-    def answer_fetch(self, broker, request, version):
+    def handle_fetch(self, broker, request, version):
         return FetchResponse(
             responses=tuple(
                 FetchableTopicResponse(

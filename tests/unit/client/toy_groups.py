@@ -79,7 +79,7 @@ class GroupCluster(ToyCluster):
         codes = self.group.errors.get(key)
         return codes.popleft() if codes else 0
 
-    def answer_find_coordinator(self, broker, request, version):
+    def handle_find_coordinator(self, broker, request, version):
         codes = self.group.errors.get(ApiKey.FIND_COORDINATOR)
         error_code = codes.popleft() if codes else 0
         port = next(member.port for member in self.brokers if member.id == self.coordinator_id)
@@ -91,7 +91,7 @@ class GroupCluster(ToyCluster):
         found = Coordinator(key=key, error_code=error_code, node_id=self.coordinator_id, host="127.0.0.1", port=port)
         return FindCoordinatorResponse(coordinators=(found,))
 
-    def answer_join_group(self, broker, request, version):
+    def handle_join_group(self, broker, request, version):
         if error_code := self._error(broker, ApiKey.JOIN_GROUP):
             return JoinGroupResponse(error_code=error_code)
         group, member_id = self.group, request.member_id
@@ -113,20 +113,20 @@ class GroupCluster(ToyCluster):
             members=(us, *group.others) if leader == member_id else (),
         )
 
-    def answer_sync_group(self, broker, request, version):
+    def handle_sync_group(self, broker, request, version):
         if error_code := self._error(broker, ApiKey.SYNC_GROUP):
             return SyncGroupResponse(error_code=error_code)
         given = {assignment.member_id: assignment.assignment for assignment in request.assignments}
         mine = given.get(request.member_id, b"") if self.group.assignment is None else self.group.assignment
         return SyncGroupResponse(assignment=mine)
 
-    def answer_heartbeat(self, broker, request, version):
+    def handle_heartbeat(self, broker, request, version):
         return HeartbeatResponse(error_code=self._error(broker, ApiKey.HEARTBEAT))
 
-    def answer_leave_group(self, broker, request, version):
+    def handle_leave_group(self, broker, request, version):
         return LeaveGroupResponse(error_code=self._error(broker, ApiKey.LEAVE_GROUP))
 
-    def answer_offset_commit(self, broker, request, version):
+    def handle_offset_commit(self, broker, request, version):
         error_code = self._error(broker, ApiKey.OFFSET_COMMIT)
         for topic in request.topics:
             for partition in topic.partitions:
@@ -146,7 +146,7 @@ class GroupCluster(ToyCluster):
             )
         )
 
-    def answer_offset_fetch(self, broker, request, version):
+    def handle_offset_fetch(self, broker, request, version):
         error_code = self._error(broker, ApiKey.OFFSET_FETCH)
         (asked,) = request.groups if version >= 8 else (request,)
         places = (
@@ -169,33 +169,33 @@ class GroupCluster(ToyCluster):
             for place in places
         )
         if version >= 8:
-            answered = OffsetFetchResponseGroup(group_id=asked.group_id, topics=topics, error_code=error_code)
-            return OffsetFetchResponse(groups=(answered,))
+            responded = OffsetFetchResponseGroup(group_id=asked.group_id, topics=topics, error_code=error_code)
+            return OffsetFetchResponse(groups=(responded,))
         return OffsetFetchResponse(topics=topics, error_code=error_code)
 
-    def answer_offset_delete(self, broker, request, version):
+    def handle_offset_delete(self, broker, request, version):
         error_code = self._error(broker, ApiKey.OFFSET_DELETE)
         partition_errors = self.group.errors.get(ApiKey.OFFSET_COMMIT, deque())
         topics = []
         for topic in request.topics:
-            answered = []
+            responded = []
             for asked in topic.partitions:
-                refused = partition_errors.popleft() if partition_errors else 0
-                if not error_code and not refused:
+                rejected = partition_errors.popleft() if partition_errors else 0
+                if not error_code and not rejected:
                     del self.group.committed[TopicPartition(topic.name, asked.partition_index)]
-                answered.append(
-                    OffsetDeleteResponsePartition(partition_index=asked.partition_index, error_code=refused)
+                responded.append(
+                    OffsetDeleteResponsePartition(partition_index=asked.partition_index, error_code=rejected)
                 )
-            topics.append(OffsetDeleteResponseTopic(name=topic.name, partitions=tuple(answered)))
+            topics.append(OffsetDeleteResponseTopic(name=topic.name, partitions=tuple(responded)))
         return OffsetDeleteResponse(error_code=error_code, topics=tuple(topics))
 
-    def answer_list_groups(self, broker, request, version):
+    def handle_list_groups(self, broker, request, version):
         listed = ListedGroup(
             group_id=f"g{broker.id}", protocol_type="consumer", group_state="Stable", group_type="classic"
         )
         return ListGroupsResponse(groups=(listed,))
 
-    def answer_describe_groups(self, broker, request, version):
+    def handle_describe_groups(self, broker, request, version):
         error_code = self._error(broker, ApiKey.DESCRIBE_GROUPS)
         (group_id,) = request.groups
         described = DescribedGroup(
@@ -208,7 +208,7 @@ class GroupCluster(ToyCluster):
         )
         return DescribeGroupsResponse(groups=(described,))
 
-    def answer_delete_groups(self, broker, request, version):
+    def handle_delete_groups(self, broker, request, version):
         error_code = self._error(broker, ApiKey.DELETE_GROUPS)
         (group_id,) = request.groups_names
         return DeleteGroupsResponse(results=(DeletableGroupResult(group_id=group_id, error_code=error_code),))

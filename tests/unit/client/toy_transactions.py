@@ -77,14 +77,14 @@ class TransactionCluster(GroupCluster):
         """Queue error codes for the next responses of this API."""
         self.group.errors.setdefault(key, deque()).extend(codes)
 
-    def answer_api_versions(self, broker, request, version):
-        response = super().answer_api_versions(broker, request, version)
+    def handle_api_versions(self, broker, request, version):
+        response = super().handle_api_versions(broker, request, version)
         level = FinalizedFeatureKey(name="transaction.version", max_version_level=self.level, min_version_level=0)
         return type(response)(
             api_keys=response.api_keys, supported_features=response.supported_features, finalized_features=(level,)
         )
 
-    def _refusal(self, broker, key, transactional_id, producer_id, producer_epoch) -> int:
+    def _rejection(self, broker, key, transactional_id, producer_id, producer_epoch) -> int:
         if error_code := self._error(broker, key):
             return error_code
         found = self.transactions.get(transactional_id)
@@ -92,9 +92,9 @@ class TransactionCluster(GroupCluster):
             return ErrorCode.INVALID_PRODUCER_ID_MAPPING
         return 0 if found.producer_epoch == producer_epoch else ErrorCode.PRODUCER_FENCED
 
-    def answer_init_producer_id(self, broker, request, version):
+    def handle_init_producer_id(self, broker, request, version):
         if request.transactional_id is None:
-            return super().answer_init_producer_id(broker, request, version)
+            return super().handle_init_producer_id(broker, request, version)
         if error_code := self._error(broker, ApiKey.INIT_PRODUCER_ID):
             return InitProducerIdResponse(error_code=error_code)
         found = self.transactions.get(request.transactional_id)
@@ -110,9 +110,9 @@ class TransactionCluster(GroupCluster):
         found.state = "Empty"
         return InitProducerIdResponse(producer_id=found.producer_id, producer_epoch=found.producer_epoch)
 
-    def answer_add_partitions_to_txn(self, broker, request, version):
+    def handle_add_partitions_to_txn(self, broker, request, version):
         transactional_id = request.v3_and_below_transactional_id
-        error_code = self._refusal(
+        error_code = self._rejection(
             broker,
             ApiKey.ADD_PARTITIONS_TO_TXN,
             transactional_id,
@@ -141,9 +141,9 @@ class TransactionCluster(GroupCluster):
         self.transactions[transactional_id].state = "Ongoing"
         self.transactions[transactional_id].places.update(places)
 
-    def answer_produce(self, broker, request, version):
+    def handle_produce(self, broker, request, version):
         if request.transactional_id is None:
-            return super().answer_produce(broker, request, version)
+            return super().handle_produce(broker, request, version)
         (topic,) = request.topic_data
         (data,) = topic.partition_data
         header = decode_header(data.records)
@@ -160,10 +160,10 @@ class TransactionCluster(GroupCluster):
             error_code = ErrorCode.INVALID_TXN_STATE
         if error_code:
             return produced(request, error_code=error_code)
-        return super().answer_produce(broker, request, version)
+        return super().handle_produce(broker, request, version)
 
-    def answer_add_offsets_to_txn(self, broker, request, version):
-        error_code = self._refusal(
+    def handle_add_offsets_to_txn(self, broker, request, version):
+        error_code = self._rejection(
             broker,
             ApiKey.ADD_OFFSETS_TO_TXN,
             request.transactional_id,
@@ -174,10 +174,10 @@ class TransactionCluster(GroupCluster):
             self._begin(request.transactional_id, TopicPartition("__consumer_offsets", 0))
         return AddOffsetsToTxnResponse(error_code=error_code)
 
-    def answer_txn_offset_commit(self, broker, request, version):
+    def handle_txn_offset_commit(self, broker, request, version):
         offsets_place = TopicPartition("__consumer_offsets", 0)
         found = self.transactions[request.transactional_id]
-        error_code = self._refusal(
+        error_code = self._rejection(
             broker,
             ApiKey.TXN_OFFSET_COMMIT,
             request.transactional_id,
@@ -193,13 +193,13 @@ class TransactionCluster(GroupCluster):
             for partition in topic.partitions:
                 if not error_code:
                     found.offsets[TopicPartition(topic.name, partition.partition_index)] = partition.committed_offset
-                answer = TxnOffsetCommitResponsePartition(
+                response = TxnOffsetCommitResponsePartition(
                     partition_index=partition.partition_index, error_code=error_code
                 )
-                topics.append(TxnOffsetCommitResponseTopic(name=topic.name, partitions=(answer,)))
+                topics.append(TxnOffsetCommitResponseTopic(name=topic.name, partitions=(response,)))
         return TxnOffsetCommitResponse(topics=tuple(topics))
 
-    def answer_end_txn(self, broker, request, version):
+    def handle_end_txn(self, broker, request, version):
         found = self.transactions.get(request.transactional_id)
         wanted = "CompleteCommit" if request.committed else "CompleteAbort"
         if error_code := self._error(broker, ApiKey.END_TXN):
@@ -227,7 +227,7 @@ class TransactionCluster(GroupCluster):
 
     # --- KIP-664 ---------------------------------------------------------------------------------------------
 
-    def answer_list_transactions(self, broker, request, version):
+    def handle_list_transactions(self, broker, request, version):
         if broker.id != self.coordinator_id:
             return ListTransactionsResponse()
         listed = tuple(
@@ -245,7 +245,7 @@ class TransactionCluster(GroupCluster):
             unknown_state_filters=unknown,
         )
 
-    def answer_describe_transactions(self, broker, request, version):
+    def handle_describe_transactions(self, broker, request, version):
         return DescribeTransactionsResponse(
             transaction_states=tuple(
                 self._described(broker, transactional_id) for transactional_id in request.transactional_ids
@@ -273,7 +273,7 @@ class TransactionCluster(GroupCluster):
             ),
         )
 
-    def answer_describe_producers(self, broker, request, version):
+    def handle_describe_producers(self, broker, request, version):
         return DescribeProducersResponse(
             topics=tuple(
                 DescribeProducersTopicResponse(
@@ -293,7 +293,7 @@ class TransactionCluster(GroupCluster):
             partition_index=index, active_producers=tuple(self.active[TopicPartition(name, index)])
         )
 
-    def answer_write_txn_markers(self, broker, request, version):
+    def handle_write_txn_markers(self, broker, request, version):
         (marker,) = request.markers
         (topic,) = marker.topics
         (index,) = topic.partition_indexes
@@ -304,9 +304,9 @@ class TransactionCluster(GroupCluster):
         elif codes := self.group.errors.get(ApiKey.WRITE_TXN_MARKERS):
             error_code = codes.popleft()
         result = WritableTxnMarkerPartitionResult(partition_index=index, error_code=error_code)
-        answered = WritableTxnMarkerTopicResult(name=topic.name, partitions=(result,))
+        responded = WritableTxnMarkerTopicResult(name=topic.name, partitions=(result,))
         return WriteTxnMarkersResponse(
-            markers=(WritableTxnMarkerResult(producer_id=marker.producer_id, topics=(answered,)),)
+            markers=(WritableTxnMarkerResult(producer_id=marker.producer_id, topics=(responded,)),)
         )
 
 

@@ -62,18 +62,18 @@ async def test_numbers_may_leave_gaps(journal):
 async def test_no_stream_requires_a_new_journal(journal):
     await journal.append(["a"], NO_STREAM)
 
-    with pytest.raises(Conflict) as refused:
+    with pytest.raises(Conflict) as rejected:
         await journal.append(["b"], NO_STREAM)
 
-    assert (refused.value.expected, refused.value.actual) == (NO_STREAM, 1)
-    assert [record.event for record in refused.value.events] == ["a"]
+    assert (rejected.value.expected, rejected.value.actual) == (NO_STREAM, 1)
+    assert [record.event for record in rejected.value.events] == ["a"]
     assert await events(journal) == ["a"]
 
 
 async def test_exists_requires_existing_journal(journal):
-    with pytest.raises(Conflict) as refused:
+    with pytest.raises(Conflict) as rejected:
         await journal.append(["a"], EXISTS)
-    assert refused.value.actual is None
+    assert rejected.value.actual is None
 
     await journal.append(["a"])
     assert (await journal.append(["b"], EXISTS)).seq_nr == 2
@@ -82,11 +82,11 @@ async def test_exists_requires_existing_journal(journal):
 async def test_expected_seq_nr_must_match_last_event(journal):
     await journal.append(["a", "b", "c"])
 
-    with pytest.raises(Conflict) as refused:
+    with pytest.raises(Conflict) as rejected:
         await journal.append(["d"], 1)
 
-    assert (refused.value.expected.seq_nr, refused.value.actual) == (1, 3)
-    assert [record.event for record in refused.value.events] == ["b", "c"]
+    assert (rejected.value.expected.seq_nr, rejected.value.actual) == (1, 3)
+    assert [record.event for record in rejected.value.events] == ["b", "c"]
     assert (await journal.append(["d"], 3)).seq_nr == 4
 
 
@@ -100,10 +100,10 @@ async def test_many_writers_with_same_expectation_have_one_winner(log_url, store
 
     told = await asyncio.gather(*(write(f"writer-{n}") for n in range(6)))
 
-    assert sum(not isinstance(answer, Conflict) for answer in told) == 1
+    assert sum(not isinstance(response, Conflict) for response in told) == 1
     async with Journals.open(log_url, store=store) as journals:
         (winner,) = await events(journals[topic, "e"])
-    losers = [answer for answer in told if isinstance(answer, Conflict)]
+    losers = [response for response in told if isinstance(response, Conflict)]
     assert {tuple(record.event for record in loser.events) for loser in losers} == {(winner,)}
 
 
@@ -118,7 +118,7 @@ async def test_concurrent_unconditional_appends_lose_nothing(log_url, store, top
         found = await events(one[topic, "e"])
 
     assert sorted(found) == sorted(f"{name}-{n}" for n in range(5) for name in ("one", "other"))
-    assert sorted(answer.seq_nr for answer in told) == list(range(1, 11))
+    assert sorted(response.seq_nr for response in told) == list(range(1, 11))
 
 
 async def test_retry_with_same_ids_returns_original_result(journal):

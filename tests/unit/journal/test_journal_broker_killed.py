@@ -15,7 +15,7 @@ ROUNDS = 3
 EACH = 20
 
 
-async def write(journals, topic, key_id, first, answered):
+async def write(journals, topic, key_id, first, responded):
     """Append events one at a time with an expectation and an id, retrying each until it is acknowledged."""
     journal = journals[topic, key_id]
     for n in range(first, first + EACH):
@@ -27,13 +27,13 @@ async def write(journals, topic, key_id, first, answered):
             except ExactlogError:
                 await asyncio.sleep(0.05)
             else:
-                answered.append((key_id, told.seq_nr))
+                responded.append((key_id, told.seq_nr))
                 break
 
 
 @pytest.mark.slow
 async def test_acknowledged_events_survive_broker_kills_exactly_once(tmp_path):
-    store, topic, answered = MemoryJournalStore(), "killed", []
+    store, topic, responded = MemoryJournalStore(), "killed", []
     keys = ["a", "b", "c"]
     async with AsyncBroker(tmp_path, config={"flush.mode": "commit"}) as broker:
         await broker.create_topic(topic, partitions=2)
@@ -43,9 +43,9 @@ async def test_acknowledged_events_survive_broker_kills_exactly_once(tmp_path):
             async with replicating(url, store, topic):
                 for number in range(ROUNDS):
                     writing = asyncio.gather(
-                        *(write(journals, topic, key_id, number * EACH + 1, answered) for key_id in keys)
+                        *(write(journals, topic, key_id, number * EACH + 1, responded) for key_id in keys)
                     )
-                    while len(answered) < number * EACH * len(keys) + 5:  # noqa: ASYNC110  no event to wait on
+                    while len(responded) < number * EACH * len(keys) + 5:  # noqa: ASYNC110  no event to wait on
                         await asyncio.sleep(0.001)
                     await broker.kill()
                     await broker.restart()
@@ -60,4 +60,4 @@ async def test_acknowledged_events_survive_broker_kills_exactly_once(tmp_path):
                 journal = journals[topic, key_id]
                 assert [record.event async for record in journal.read()] == everything
                 assert [record.event async for record in journal.read_replicated()] == everything
-    assert sorted(answered) == [(key_id, n) for key_id in keys for n in everything]
+    assert sorted(responded) == [(key_id, n) for key_id in keys for n in everything]

@@ -157,9 +157,9 @@ class World:
             with pytest.raises(Conflict):
                 await journal.append(["x"], 5)
             return
-        with pytest.raises(Conflict) as refused:
+        with pytest.raises(Conflict) as rejected:
             await journal.append(["x"], NO_STREAM)
-        assert refused.value.actual == naive.last
+        assert rejected.value.actual == naive.last
         with pytest.raises(Conflict):
             await journal.append(["x"], naive.last + 1)
         with pytest.raises(ForkedJournalError):

@@ -50,13 +50,13 @@ async def test_one_conflict_aborts_all_appends(journals, topic):
     first, second = journals[topic, "a"], journals[topic, "b"]
     await second.append(["there"])
 
-    with pytest.raises(Conflict) as refused:  # noqa: PT012  the block is under test
+    with pytest.raises(Conflict) as rejected:  # noqa: PT012  the block is under test
         async with journals.transaction() as transaction:
             transaction.append(first, ["x"])
             transaction.append(second, ["y"], NO_STREAM)
 
-    assert (refused.value.key, refused.value.actual) == (second.key, 1)
-    assert [record.event for record in refused.value.events] == ["there"]
+    assert (rejected.value.key, rejected.value.actual) == (second.key, 1)
+    assert [record.event for record in rejected.value.events] == ["there"]
     assert await events(first) == []
     assert await events(second) == ["there"]
 

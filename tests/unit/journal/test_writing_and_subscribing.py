@@ -40,12 +40,12 @@ async def test_for_writing_appends_only_if_journal_is_unchanged(journals, topic)
         assert account.appended is not None
 
     assert [record.event.amount async for record in journal.read()] == [1, 2, 4]
-    with pytest.raises(Conflict) as refused:  # noqa: PT012  the block is under test
+    with pytest.raises(Conflict) as rejected:  # noqa: PT012  the block is under test
         async with journal.for_writing(Account, evolve) as account:
             await journal.append([Added(10)])
             account.append(Added(account.state.balance))
-    assert (refused.value.expected.seq_nr, refused.value.actual) == (3, 4)
-    assert [record.event.amount for record in refused.value.events] == [10]
+    assert (rejected.value.expected.seq_nr, rejected.value.actual) == (3, 4)
+    assert [record.event.amount for record in rejected.value.events] == [10]
 
 
 async def test_load_starts_from_snapshot(journals, topic):

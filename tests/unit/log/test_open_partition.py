@@ -453,7 +453,7 @@ def test_compression_does_not_affect_reads_or_deduplication(path, compression):
 
 
 @pytest.mark.parametrize(
-    "terms",
+    "conditions",
     [
         {"origin_seq": 1},
         {"expected_origin_seq": 1},
@@ -469,12 +469,12 @@ def test_compression_does_not_affect_reads_or_deduplication(path, compression):
         {"expected_version": True},
         {"origin_id": 9, "origin_seq": 0},
     ],
-    ids=lambda terms: repr(terms)[:40],
+    ids=lambda conditions: repr(conditions)[:40],
 )
-def test_invalid_append_conditions_are_rejected(path, terms):
+def test_invalid_append_conditions_are_rejected(path, conditions):
     with open_partition(path) as table:
         with pytest.raises(InvalidArgumentError):
-            table.append([b"a"], **terms)
+            table.append([b"a"], **conditions)
         assert table.current_version() == 0
 
 
@@ -553,9 +553,9 @@ def test_full_disk_returns_unavailable_until_space_is_freed():
     with open_partition(IN_MEMORY, filesystem=files) as table:
         table.append([b"a"])
         files.capacity_bytes = files.used_bytes
-        refused = table.append([b"b"], txn_id="t")
-        assert isinstance(refused, Unavailable)
-        assert os.strerror(errno.ENOSPC) in refused.reason
+        rejected = table.append([b"b"], txn_id="t")
+        assert isinstance(rejected, Unavailable)
+        assert os.strerror(errno.ENOSPC) in rejected.reason
         assert values(table) == [b"a"]
         assert isinstance(table.delete_records_before(1), Unavailable)
         assert isinstance(table.append_transactional([b"c"]).commit(), Unavailable)

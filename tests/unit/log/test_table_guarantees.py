@@ -19,7 +19,7 @@ from exactlog.log.errors import (
     TransactionEndedError,
 )
 from exactlog.storage.fs.filesystem import OsFilesystem
-from tests.support.by_hand import put_version_in_place
+from tests.support.external_writer import put_version_in_place
 from tests.support.partitions import DELTA_LOG, DIRECTORY, DataDirectory, batch_of, batches_of
 
 
@@ -330,9 +330,9 @@ def test_commit_without_its_bytes_raises_and_is_not_read_as_empty(orders, path):
     segment.write_bytes(segment.read_bytes()[:whole])
     before = documents(path)
 
-    with pytest.raises(DamageError, match=r"version 2\b") as refused:
+    with pytest.raises(DamageError, match=r"version 2\b") as rejected:
         open_partition(path)
-    assert refused.value.hint
+    assert rejected.value.hint
     assert (documents(path), segment.stat().st_size) == (before, whole), "nothing is changed"
     with open_partition(path, read_only=True) as reader, pytest.raises(DamageError):
         values(reader)

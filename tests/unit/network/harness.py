@@ -68,7 +68,7 @@ class ToyHandler:
                 watcher.set_result(None)
 
 
-def answer_later(connection: Connection, frame: bytearray, reply: Reply) -> None:
+def respond_later(connection: Connection, frame: bytearray, reply: Reply) -> None:
     """Send nothing. The test responds through `ToyHandler.replies`."""
 
 

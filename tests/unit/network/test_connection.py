@@ -11,7 +11,7 @@ from exactlog.core.model.metrics import Registry
 from exactlog.network import Connection, NetworkLimits, Reply
 from exactlog.network.frames import PartialFrames
 from exactlog.network.network_metrics import NetworkMetrics
-from tests.unit.network.harness import ToyHandler, answer_later, echo, framed
+from tests.unit.network.harness import ToyHandler, echo, framed, respond_later
 
 
 class PlayedTransport:
@@ -109,13 +109,13 @@ class PlayedOwner:
         while self.paused:
             self.paused.pop().resume_server_wide()
 
-    def answers(self) -> list[bytes]:
-        stream, answers = b"".join(self.transport.writes), []
+    def responses(self) -> list[bytes]:
+        stream, responses = b"".join(self.transport.writes), []
         while stream:
             (size,) = struct.unpack_from(">i", stream)
-            answers.append(stream[4 : 4 + size])
+            responses.append(stream[4 : 4 + size])
             stream = stream[4 + size :]
-        return answers
+        return responses
 
 
 def test_responses_to_one_read_are_sent_in_one_write():
@@ -126,7 +126,7 @@ def test_responses_to_one_read_are_sent_in_one_write():
 
 
 def test_responses_ready_in_one_loop_iteration_are_sent_in_one_write():
-    owner = PlayedOwner(handler := ToyHandler(answer_later))
+    owner = PlayedOwner(handler := ToyHandler(respond_later))
     owner.receive(framed(b"a", b"b", b"c"))
     handler.replies[0].send([b"A"])
     handler.replies[1].send([b"B"])
@@ -136,7 +136,7 @@ def test_responses_ready_in_one_loop_iteration_are_sent_in_one_write():
 
 
 def test_response_waits_for_earlier_responses():
-    owner = PlayedOwner(handler := ToyHandler(answer_later))
+    owner = PlayedOwner(handler := ToyHandler(respond_later))
     owner.receive(framed(b"a", b"b", b"c"))
     handler.replies[2].send([b"C"])
     handler.replies[1].send([b"B"])
@@ -147,12 +147,12 @@ def test_response_waits_for_earlier_responses():
 
 
 def test_response_parts_are_sent_in_order_after_the_size_prefix():
-    owner = PlayedOwner(handler := ToyHandler(answer_later))
+    owner = PlayedOwner(handler := ToyHandler(respond_later))
     owner.receive(framed(b"a"))
     large = bytes(range(256)) * 256
     handler.replies[0].send([b"head", memoryview(large), bytearray(b"tail")])
     owner.run_turns()
-    assert owner.answers() == [b"head" + large + b"tail"]
+    assert owner.responses() == [b"head" + large + b"tail"]
 
 
 def test_large_response_is_sent_before_the_read_ends():
@@ -165,7 +165,7 @@ def test_large_response_is_sent_before_the_read_ends():
     owner = PlayedOwner(ToyHandler(on_frame))
     owner.receive(framed(b"a", b"b", b"c"))
     assert writes_seen == [0, 0, 1]
-    assert len(owner.answers()) == 3
+    assert len(owner.responses()) == 3
 
 
 def test_second_response_to_a_frame_raises():
@@ -175,7 +175,7 @@ def test_second_response_to_a_frame_raises():
         handler.replies[0].send([b"again"])
     with pytest.raises(InvariantError):
         handler.replies[0].skip()
-    assert owner.answers() == [b"a"]
+    assert owner.responses() == [b"a"]
 
 
 def test_response_of_2_gib_is_rejected():
@@ -183,21 +183,21 @@ def test_response_of_2_gib_is_rejected():
         def __len__(self):
             return 2**31
 
-    owner = PlayedOwner(handler := ToyHandler(answer_later))
+    owner = PlayedOwner(handler := ToyHandler(respond_later))
     owner.receive(framed(b"a"))
     with pytest.raises(InvariantError, match="31-bit"):
         handler.replies[0].send([Huge()])
 
 
 def test_responses_after_close_are_ignored():
-    owner = PlayedOwner(handler := ToyHandler(answer_later))
+    owner = PlayedOwner(handler := ToyHandler(respond_later))
     owner.receive(framed(b"a", b"b"))
     handler.replies[0].send([b"A"])
     owner.connection.close("done-with-you")
     handler.replies[1].send([b"B"])
     owner.run_turns()
     owner.connection.connection_lost(None)
-    assert owner.answers() == [b"A"]
+    assert owner.responses() == [b"A"]
     assert owner.transport.closed_by == "close"
     assert owner.forgotten_for == "done-with-you"
     assert handler.closed == [owner.connection]
@@ -215,7 +215,7 @@ def test_only_responses_blocked_by_an_earlier_one_pause_reading():
     assert not owner.transport.is_reading
     handler.replies[2].send([])
     owner.run_turns()
-    assert owner.answers()[2:] == [b"", b"ghi" * 50, b"jkl" * 50]
+    assert owner.responses()[2:] == [b"", b"ghi" * 50, b"jkl" * 50]
     assert owner.transport.is_reading
 
 
@@ -275,7 +275,7 @@ class Story:
     def parked_bytes(self) -> int:
         return self.PARKED_BYTES * sum(self.actions[frame] == "park" for _, frame in self.waiting)
 
-    def expected_answers(self) -> list[bytes]:
+    def expected_responses(self) -> list[bytes]:
         endings = {frame: self.LARGE if action == "now_large" else b"" for frame, action in self.actions.items()}
         return [frame + endings[frame] for frame in self.sent if self.actions[frame] != "skip"]
 
@@ -285,7 +285,7 @@ class Story:
     def events(self) -> list:
         possible = {
             self.receive: self.unsent and self.owner.transport.is_reading,
-            self.answer: self.waiting,
+            self.respond: self.waiting,
             self.owner.run_turns: self.owner.turns,
             self.owner.resume_server_wide: self.owner.is_reading_paused,
         }
@@ -295,7 +295,7 @@ class Story:
         count = self.draw(st.integers(1, len(self.unsent)))
         self.unsent = self.owner.receive(self.unsent[:count]) + self.unsent[count:]
 
-    def answer(self) -> None:
+    def respond(self) -> None:
         reply, frame = self.waiting.pop(self.draw(st.integers(0, len(self.waiting) - 1)))
         reply.send([frame])
         if self.actions[frame] == "hold":
@@ -312,6 +312,6 @@ def test_every_frame_is_delivered_once_and_responded_to_in_order(data):
         assert events, "the connection has stalled"
         data.draw(st.sampled_from(events))()
     assert story.handler.frames == story.sent
-    assert story.owner.answers() == story.expected_answers()
+    assert story.owner.responses() == story.expected_responses()
     assert story.owner.connection.pending_bytes == 0
     assert story.owner.transport.is_reading

@@ -100,9 +100,9 @@ def test_frame_at_the_size_limit_is_accepted():
 
 @pytest.mark.parametrize("size", [0, -1, -(2**31), 6, 2**31 - 1])
 def test_out_of_range_frame_size_is_rejected(size):
-    with pytest.raises(FrameSizeError, match=f" {size} bytes.* 1 to 5") as refused:
+    with pytest.raises(FrameSizeError, match=f" {size} bytes.* 1 to 5") as rejected:
         feed(receiver(frame_bytes_max=5), size.to_bytes(4, "big", signed=True))
-    assert refused.value.foreign_protocol is None
+    assert rejected.value.foreign_protocol is None
 
 
 @pytest.mark.parametrize(

@@ -13,7 +13,7 @@ from hypothesis import strategies as st
 
 from exactlog.core.model.errors import InvariantError
 from exactlog.network import ListenError
-from tests.unit.network.harness import answer_later, framed, serving
+from tests.unit.network.harness import framed, respond_later, serving
 
 MIB = 1024 * 1024
 
@@ -47,7 +47,7 @@ async def test_pipelined_frames_get_responses_in_order(frames):
 
 
 async def test_large_multipart_response_arrives_whole_and_in_order():
-    async with serving(answer_later) as served:
+    async with serving(respond_later) as served:
         peer = await served.connect()
         peer.send(b"fetch")
         await served.handler.until(lambda: served.handler.frames)
@@ -57,7 +57,7 @@ async def test_large_multipart_response_arrives_whole_and_in_order():
 
 
 async def test_responses_follow_request_order_not_completion_order():
-    async with serving(answer_later) as served:
+    async with serving(respond_later) as served:
         peer = await served.connect()
         peer.send(b"a", b"b", b"c")
         await served.handler.until(lambda: len(served.handler.frames) == 3)
@@ -154,10 +154,10 @@ async def test_reading_pauses_at_the_in_flight_limit_until_half_have_responses()
 
 
 async def test_peer_that_does_not_read_is_paused_and_does_not_block_others():
-    answer = bytes(MIB)
+    response = bytes(MIB)
 
     def on_frame(connection, frame, reply):
-        reply.send([frame] if frame == b"settle" else [answer])
+        reply.send([frame] if frame == b"settle" else [response])
 
     async with serving(on_frame, pending_bytes_max=2 * MIB) as served:
         slow, other = await served.connect(receive_buffer_bytes=64 * 1024), await served.connect()
@@ -167,7 +167,7 @@ async def test_peer_that_does_not_read_is_paused_and_does_not_block_others():
         assert 2 <= answered_at_first < 50
         assert 2 * MIB < served.server.pending_bytes == served.metric("pending_bytes")
         for _ in range(50):
-            assert await slow.receive() == answer
+            assert await slow.receive() == response
         await served.settle(other)
         assert served.server.pending_bytes == 0
 
@@ -248,8 +248,8 @@ async def test_connection_over_the_limit_is_closed_and_a_freed_slot_is_reused(ca
         for peer in peers:
             await peer.ask(b"in")
         for _ in range(2):
-            refused = await served.connect()
-            assert await refused.until_closed() == b""
+            rejected = await served.connect()
+            assert await rejected.until_closed() == b""
         assert [await peer.ask(b"still in") for peer in peers] == [b"still in"] * 2
         assert served.metric('connection_close_total{reason="connections-max"}') == 2
         assert caplog.text.count("connections.max") == 1
@@ -298,7 +298,7 @@ async def test_idle_sweep_runs_on_a_timer():
 
 
 async def test_closing_connection_is_dropped_after_the_linger_time():
-    async with serving(answer_later, close_linger_ms=500) as served:
+    async with serving(respond_later, close_linger_ms=500) as served:
         peer = await served.connect(receive_buffer_bytes=64 * 1024)
         peer.send(b"fetch")
         await served.handler.until(lambda: served.handler.replies)
@@ -358,7 +358,7 @@ async def test_handler_error_on_open_or_close_affects_no_other_connection(caplog
 
 
 async def test_closed_or_reset_connection_is_removed():
-    async with serving(answer_later) as served:
+    async with serving(respond_later) as served:
         leaver, vanisher = await served.connect(), await served.connect()
         for peer in (leaver, vanisher):
             peer.send(b"long poll")
@@ -411,7 +411,7 @@ async def test_bytes_frames_and_responses_are_counted():
 
 
 async def test_stop_finishes_requests_in_flight_and_accepts_no_new_ones():
-    async with serving(answer_later) as served:
+    async with serving(respond_later) as served:
         busy, idle = await served.connect(), await served.connect()
         busy.send(b"a", b"b")
         await served.handler.until(lambda: len(served.handler.replies) == 2)
@@ -444,7 +444,7 @@ async def test_stop_handles_connections_that_were_just_reset(caplog):
 
 
 async def test_stop_drops_requests_that_exceed_the_drain_timeout(caplog):
-    async with serving(answer_later) as served:
+    async with serving(respond_later) as served:
         peer = await served.connect()
         peer.send(b"never answered")
         await served.handler.until(lambda: served.handler.replies)
@@ -466,7 +466,7 @@ async def test_stop_does_not_wait_for_a_peer_that_has_all_its_responses(monkeypa
 
 
 async def test_abort_drops_every_socket_without_responding(caplog):
-    async with serving(answer_later) as served:
+    async with serving(respond_later) as served:
         peer, other = await served.connect(), await served.connect()
         peer.send(b"a", b"b")
         other.send(b"c")
@@ -492,9 +492,9 @@ async def test_port_in_use_raises_listen_error_and_is_free_after_stop():
         async with serving() as second:
             with pytest.raises(InvariantError):
                 await second.server.start("127.0.0.1", 0)
-        with pytest.raises(ListenError, match=f"127.0.0.1:{port}: {os.strerror(errno.EADDRINUSE)}") as refused:
+        with pytest.raises(ListenError, match=f"127.0.0.1:{port}: {os.strerror(errno.EADDRINUSE)}") as rejected:
             await served.another_server().start("127.0.0.1", port)
-        assert "another port" in refused.value.hint
+        assert "another port" in rejected.value.hint
         await served.server.stop(drain_ms=0)
         successor = served.another_server()
         assert await successor.start("127.0.0.1", port) == ("127.0.0.1", port)
@@ -508,6 +508,6 @@ async def test_host_name_resolves_to_its_ipv4_address():
         assert host == "127.0.0.1"
         assert port > 0
         await server.stop(drain_ms=0)
-        with pytest.raises(ListenError, match=r"no\.such\.host\.invalid") as refused:
+        with pytest.raises(ListenError, match=r"no\.such\.host\.invalid") as rejected:
             await served.another_server().start("no.such.host.invalid", 0)
-        assert "address of this machine" in refused.value.hint
+        assert "address of this machine" in rejected.value.hint

@@ -2,7 +2,7 @@
 
 import pytest
 
-from exactlog.core.protocol.messages.produce import ProduceTerms
+from exactlog.core.protocol.messages.produce import ProduceConditions
 from exactlog.testing import Broker
 from tests.support.raw_client import RawClient, batch_of
 from tests.support.watching import wait_published, wait_until
@@ -37,7 +37,7 @@ def test_storage_metrics_match_the_operations(broker, engine):
         topic = client.create_topic()
         before = broker.metrics()
         produce_versions(broker, client, topic, 3)
-        client.produce(topic, batch_of(b"v"), terms=ProduceTerms(expected_version=99))
+        client.produce(topic, batch_of(b"v"), conditions=ProduceConditions(expected_version=99))
         after = broker.metrics()
 
     grown = {name: after[name] - before.get(name, 0) for name in after}

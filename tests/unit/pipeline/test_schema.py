@@ -9,7 +9,7 @@ from exactlog.pipeline.schema import COLUMN_NAMES, COLUMNS, InvalidSchemaError, 
 from tests.support.spark_schemas import HEADERS, schema_of
 
 
-def refusal(*fields):
+def rejection(*fields):
     with pytest.raises(InvalidSchemaError) as caught:
         check_schema(StructType(list(fields)))
     assert caught.value.code == "invalid-schema"
@@ -35,7 +35,7 @@ def test_non_nullable_column_may_be_declared_not_null():
 
 
 def test_unknown_column_error_suggests_nearest_and_lists_all():
-    message, hint = refusal(StructField("ofset", LongType()))
+    message, hint = rejection(StructField("ofset", LongType()))
 
     assert "ofset" in message
     assert ", ".join(COLUMN_NAMES) in message
@@ -44,28 +44,28 @@ def test_unknown_column_error_suggests_nearest_and_lists_all():
 
 
 def test_column_names_are_case_sensitive():
-    assert "value?" in refusal(StructField("Value", BinaryType()))[1]
+    assert "value?" in rejection(StructField("Value", BinaryType()))[1]
 
 
 def test_wrong_column_type_is_rejected():
-    message, hint = refusal(StructField("value", StringType()))
+    message, hint = rejection(StructField("value", StringType()))
     assert re.search(r"value .*binary.*string", message)
     assert "cast" in hint
     entries = ArrayType(StructType([StructField("name", StringType())]))
-    assert "array<struct<name:string>>" in refusal(StructField("headers", entries))[0]
+    assert "array<struct<name:string>>" in rejection(StructField("headers", entries))[0]
 
 
 def test_nullable_column_declared_not_null_is_rejected():
-    message, hint = refusal(StructField("key", BinaryType(), nullable=False))
+    message, hint = rejection(StructField("key", BinaryType(), nullable=False))
     assert re.search(r"key .*NOT NULL", message)
     assert "NOT NULL" in hint
     entries = ArrayType(StructType([StructField("name", StringType()), StructField("value", BinaryType(), False)]))
-    assert re.search(r"headers .*NULL", refusal(StructField("headers", entries))[0])
+    assert re.search(r"headers .*NULL", rejection(StructField("headers", entries))[0])
 
 
 def test_empty_schema_and_duplicate_column_are_rejected():
-    assert "no column" in refusal()[0]
-    assert "offset twice" in refusal(StructField("offset", LongType()), StructField("offset", LongType()))[0]
+    assert "no column" in rejection()[0]
+    assert "offset twice" in rejection(StructField("offset", LongType()), StructField("offset", LongType()))[0]
 
 
 def test_arrow_schema_matches_the_one_spark_expects():

@@ -426,11 +426,11 @@ def test_failed_checkpoint_is_retried_at_the_next_opportunity():
     with DataDirectory(filesystem) as disk:
         partition = disk.make()
 
-        def refuse(operation):
+        def reject(operation):
             if operation.name == "write_at" and "checkpoint" in operation.path:
                 raise OSError(28, "No space left on device")
 
-        filesystem.before = refuse
+        filesystem.before = reject
         disk.commit(partition, *batches_of(12))
         filesystem.before = lambda operation: None
         assert checkpoints(disk) == []

@@ -87,11 +87,11 @@ def test_successful_append_returns_its_offset_and_a_failed_one_is_truncated(fill
     assert filled.disk.commit(filled.log, batch_of(b"x", b"y")) == VERSIONS
     size = filled.size()
 
-    def refuse(operation):
+    def reject(operation):
         if operation.name == "link":
             raise OSError(errno.ENOSPC, "No space left on device")
 
-    filled.filesystem.before = refuse
+    filled.filesystem.before = reject
     ask = filled.disk.append(filled.log, batch_of(b"refused"))
     filled.disk.run_round()
     filled.filesystem.before = lambda operation: None

@@ -11,7 +11,6 @@ from exactlog.testing.history_format import Batch, Place, PlaceOffset
 from exactlog.testing.workloads.calls import (
     AddOffsets,
     AddPartitions,
-    Answer,
     CommitOffsets,
     EndFound,
     EndTransaction,
@@ -24,6 +23,7 @@ from exactlog.testing.workloads.calls import (
     OffsetsFetched,
     Produce,
     Produced,
+    Response,
 )
 from tests.unit.testing.model_mutations import MUTATIONS
 from tests.unit.testing.model_session import ModelSession
@@ -129,9 +129,9 @@ class ModelBroker:
             case InitProducer():
                 return self.init(call)
             case AddPartitions(producer=producer, place=place):
-                return Answer(self.add(producer, place))
+                return Response(self.add(producer, place))
             case AddOffsets(producer=producer):
-                return Answer(self.add(producer, OFFSETS))
+                return Response(self.add(producer, OFFSETS))
             case Produce():
                 return self.produce(call)
             case CommitOffsets():
@@ -237,7 +237,7 @@ class ModelBroker:
         if entry.state == "ongoing":
             self.prepare(entry, is_commit=False, is_fence=True)
         if entry.state == "prepared":
-            return Answer(ErrorCode.CONCURRENT_TRANSACTIONS)
+            return Response(ErrorCode.CONCURRENT_TRANSACTIONS)
         entry.epoch += 1
         entry.state = "empty"
         entry.ended_by = -1
@@ -264,25 +264,25 @@ class ModelBroker:
     def end(self, call):
         entry = self.entries.get(call.producer.transactional_id)
         if entry is None or entry.producer_id != call.producer.producer_id:
-            return Answer(ErrorCode.INVALID_PRODUCER_ID_MAPPING)
+            return Response(ErrorCode.INVALID_PRODUCER_ID_MAPPING)
         is_old = self.transaction_version >= 2 and call.producer.producer_epoch == entry.epoch - 1
         is_retry = entry.ended_by == call.producer.producer_epoch and (
             is_old or (self.transaction_version < 2 and entry.epoch == call.producer.producer_epoch)
         )
         if entry.state == "prepared":
-            return Answer(ErrorCode.CONCURRENT_TRANSACTIONS)
+            return Response(ErrorCode.CONCURRENT_TRANSACTIONS)
         if entry.state == "complete" and is_retry:
             if entry.is_commit == call.is_commit:
                 return self.next_identity(entry)
             if entry.is_commit and self.goes_wrong("an abort after a commit succeeds"):
                 return self.next_identity(entry)
-            return Answer(ErrorCode.INVALID_TXN_STATE if entry.is_commit else ErrorCode.PRODUCER_FENCED)
+            return Response(ErrorCode.INVALID_TXN_STATE if entry.is_commit else ErrorCode.PRODUCER_FENCED)
         if entry.epoch != call.producer.producer_epoch and not (
             call.is_commit and self.goes_wrong("a fenced epoch may commit")
         ):
-            return Answer(ErrorCode.PRODUCER_FENCED)
+            return Response(ErrorCode.PRODUCER_FENCED)
         if entry.state != "ongoing":
-            return Answer(ErrorCode.INVALID_TXN_STATE) if call.is_commit else self.next_identity(entry)
+            return Response(ErrorCode.INVALID_TXN_STATE) if call.is_commit else self.next_identity(entry)
         self.prepare(entry, is_commit=call.is_commit)
         return self.next_identity(entry)
 
@@ -294,7 +294,7 @@ class ModelBroker:
     # --- a partition ------------------------------------------------------------------------------------------------
 
     def produce(self, call):
-        log, producer = self.logs[call.place], call.producer
+        log, producer = self.logs[call.topic_partition], call.producer
         key = (call.base_sequence, len(call.values))
         epoch, expected, known = log.producers.get(producer.producer_id, (-1, 0, {}))
         is_idempotent = producer.producer_id >= 0
@@ -317,11 +317,11 @@ class ModelBroker:
         producer = call.producer
         if producer.transactional_id is not None:
             if self.transaction_version >= 2:
-                error = self.add(producer, call.place)
+                error = self.add(producer, call.topic_partition)
             else:
                 error = self.check_producer(producer)
                 entry = self.entries.get(producer.transactional_id)
-                if not error and (entry.state != "ongoing" or call.place not in entry.places):
+                if not error and (entry.state != "ongoing" or call.topic_partition not in entry.places):
                     error = ErrorCode.INVALID_TXN_STATE
             if error:
                 return error
@@ -337,10 +337,10 @@ class ModelBroker:
 
     def append_perhaps_later(self, log, call):
         """Append the batch. The reordering mutation may hold it back until after the partition's next batch."""
-        held = self.held.pop(call.place, None)
+        held = self.held.pop(call.topic_partition, None)
         if held is None:
             if call.producer.producer_id >= 0 and self.goes_wrong("records are reordered"):
-                self.held[call.place] = call
+                self.held[call.topic_partition] = call
                 self.note_producer(log, call, log.end)
                 if call.producer.transactional_id is not None:
                     log.open.setdefault(call.producer.producer_id, log.end)
@@ -400,7 +400,7 @@ class ModelBroker:
         return log.end
 
     def fetch(self, call):
-        log = self.logs[call.place]
+        log = self.logs[call.topic_partition]
         stable, high = self.stable(log), self.high(log)
         end = stable if call.is_committed else high
         wanted = [batch for batch in log.batches if batch.last_offset >= call.offset and batch.base_offset < end]
@@ -437,12 +437,12 @@ class ModelBroker:
 
     def commit_offsets(self, call):
         producer, log = call.producer, self.logs[OFFSETS]
-        keys = {(call.group, offset.place): offset.offset for offset in call.offsets}
+        keys = {(call.group, offset.topic_partition): offset.offset for offset in call.offsets}
         if producer.transactional_id is None:
             position = log.end
             log.batches.append(Batch(base_offset=position, last_offset=position, leader_epoch=self.life))
             self.offsets |= {key: (offset, position) for key, offset in keys.items()}
-            return Answer(NONE)
+            return Response(NONE)
         if self.transaction_version >= 2:
             error = self.add(producer, OFFSETS)
         else:
@@ -450,7 +450,7 @@ class ModelBroker:
             if not error and OFFSETS not in self.entries[producer.transactional_id].places:
                 error = ErrorCode.INVALID_TXN_STATE
         if error:
-            return Answer(error)
+            return Response(error)
         position = log.end
         log.batches.append(
             Batch(
@@ -467,13 +467,13 @@ class ModelBroker:
         self.pending.setdefault(producer.producer_id, {}).update(written)
         if self.goes_wrong("offsets hold before the commit"):
             self.offsets |= written
-        return Answer(NONE)
+        return Response(NONE)
 
     def fetch_offsets(self, call):
         pending = {key for of_producer in self.pending.values() for key in of_producer}
-        if call.is_stable and any((call.group, place) in pending for place in call.places):
-            return Answer(ErrorCode.UNSTABLE_OFFSET_COMMIT)
-        found = {place: self.offsets.get((call.group, place), (-1, -1))[0] for place in call.places}
+        if call.is_stable and any((call.group, place) in pending for place in call.topic_partitions):
+            return Response(ErrorCode.UNSTABLE_OFFSET_COMMIT)
+        found = {place: self.offsets.get((call.group, place), (-1, -1))[0] for place in call.topic_partitions}
         return OffsetsFetched(
             NONE, tuple(PlaceOffset(place.topic, place.partition, offset) for place, offset in found.items())
         )

@@ -9,23 +9,23 @@ class ModelSession:
     def __init__(self, broker):
         self.broker = broker
         self.call = None
-        self.answer = None
+        self.response = None
         self.life = broker.life
         self.is_dropped = False
 
     def start(self, call):
-        self.call, self.answer, self.is_dropped = call, None, False
+        self.call, self.response, self.is_dropped = call, None, False
         self.life = self.broker.life
         if self.broker.chance.random() < 0.5:
-            self.answer = self.broker.carry_out(call)
+            self.response = self.broker.carry_out(call)
             self.call = None
 
     def finish(self):
         if self.is_dropped or self.life != self.broker.life:
             return None
         if self.call is not None:
-            self.answer = self.broker.carry_out(self.call)
-        return self.answer
+            self.response = self.broker.carry_out(self.call)
+        return self.response
 
     def drop(self):
         if self.call is not None and self.life == self.broker.life and self.broker.chance.random() < 0.5:

@@ -29,7 +29,7 @@ def test_long_poll_times_out(broker, raw):
     fetches = RequestCount(broker, "Fetch")
     raw.send(fetch_request(topic, 1, max_wait_ms=HOUR_MS), 12)
     fetches.wait_for(1)
-    assert not raw.has_answer()
+    assert not raw.has_response()
 
     broker.clock.advance_ms(HOUR_MS)
 
@@ -64,7 +64,7 @@ def test_idle_connection_is_closed(broker, raw):
     raw.create_topic()
 
     broker.clock.advance_ms(60_000)
-    assert not raw.has_answer()
+    assert not raw.has_response()
     raw.create_topic()
     broker.clock.advance_ms(HOUR_MS)
 

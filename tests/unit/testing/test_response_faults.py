@@ -150,10 +150,12 @@ def test_consumer_with_a_fetch_session_continues_after_errors(broker, raw, topic
 def test_failed_metadata_response_still_lists_the_broker(broker, raw, topic):
     with broker.faults.fail("Metadata", ErrorCode.LEADER_NOT_AVAILABLE):
         asked = MetadataRequest(topics=(MetadataRequestTopic(name=topic.name),))
-        answer = raw.ask(asked, 12)
+        response = raw.ask(asked, 12)
 
-    assert [found.port for found in answer.brokers] == [broker.port]
-    assert [(found.name, found.error_code) for found in answer.topics] == [(topic.name, ErrorCode.LEADER_NOT_AVAILABLE)]
+    assert [found.port for found in response.brokers] == [broker.port]
+    assert [(found.name, found.error_code) for found in response.topics] == [
+        (topic.name, ErrorCode.LEADER_NOT_AVAILABLE)
+    ]
 
 
 # --- request selection ----------------------------------------------------------------------------------------------
@@ -224,14 +226,14 @@ def test_session_fetch_matches_all_partitions_of_its_session(broker, raw, topic)
         forgotten_topics_data=(ForgottenTopic(topic=topic.name, partitions=(0,)),),
     )
     with broker.faults.fail("Fetch", ErrorCode.NOT_LEADER_OR_FOLLOWER, topic=topic.name, partition=0) as fault:
-        refused = raw.ask(goes_on, 12)
+        rejected = raw.ask(goes_on, 12)
         raw.ask(forgets, 12)
 
     assert first.session_id != 0
     assert fault.hits == 1
-    assert refused.error_code == ErrorCode.NONE
-    assert refused.session_id == 0  # the client then opens a new session
-    assert refused.responses[0].partitions[0].error_code == ErrorCode.NOT_LEADER_OR_FOLLOWER
+    assert rejected.error_code == ErrorCode.NONE
+    assert rejected.session_id == 0  # the client then opens a new session
+    assert rejected.responses[0].partitions[0].error_code == ErrorCode.NOT_LEADER_OR_FOLLOWER
 
 
 def fields_of_fetch(topic):
@@ -310,7 +312,7 @@ def test_dropped_request_is_not_executed(broker, raw, topic):
 def test_fault_on_a_request_without_a_response_closes_the_connection(broker, raw, topic, order, end):
     error = [] if order == "drop_answer" else [ErrorCode.INVALID_RECORD]
     with getattr(broker.faults, order)("Produce", *error), RawClient(broker.port) as unlucky:
-        unlucky.send(produce_request(topic, batch_of(b"v"), acks=0), 9, is_answered=False)
+        unlucky.send(produce_request(topic, batch_of(b"v"), acks=0), 9, has_responded=False)
         assert unlucky.is_closed()
 
     wait_until(lambda: end_of(raw, topic) == end)  # with acks=0, the connection closes before the records are committed
@@ -324,7 +326,7 @@ def test_delayed_response_blocks_only_its_own_connection(broker, raw, topic):
         slow.send_all((ListGroupsRequest(), 4), (ApiVersionsRequest(), 0))
         delay.wait_for_hits()
         assert raw.ask(ListGroupsRequest(), 4).error_code == ErrorCode.NONE
-        assert not slow.has_answer()
+        assert not slow.has_response()
 
         delay.remove()
 
@@ -338,7 +340,7 @@ def test_delayed_response_follows_the_brokers_clock():
         raw.send(ListGroupsRequest(), 4)
         delay.wait_for_hits()
         broker.clock.advance_ms(HOUR_MS - 60_000)
-        assert not raw.has_answer()
+        assert not raw.has_response()
 
         broker.clock.advance_ms(60_000)
 
@@ -369,7 +371,7 @@ def test_delay_combines_with_an_error_and_the_longer_delay_wins(broker, raw):
         two.wait_for_hits()
         two.remove()
         assert raw.ask(ApiVersionsRequest(), 0).error_code == ErrorCode.NONE
-        assert not slow.has_answer()
+        assert not slow.has_response()
 
         one.remove()
 

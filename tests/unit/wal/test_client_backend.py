@@ -110,9 +110,9 @@ async def test_write_without_any_produce_response_is_aborted(faults, wal, namesp
 
 async def test_rejected_write_does_not_affect_the_next(faults, region):
     faults.fail("Produce", ErrorCode.TOPIC_AUTHORIZATION_FAILED, times=1)
-    with pytest.raises(KafkaError) as refused:
+    with pytest.raises(KafkaError) as rejected:
         await region.write(3, [b"refused"])
-    assert refused.value.error_code is ErrorCode.TOPIC_AUTHORIZATION_FAILED
+    assert rejected.value.error_code is ErrorCode.TOPIC_AUTHORIZATION_FAILED
 
     assert await region.write(3, [b"second"]) == 2
 

@@ -100,9 +100,9 @@ def test_scan_prints_entries(run, namespace, region):
 
 
 def test_mark_deleted_requires_confirmation(run, namespace, region):
-    refused = run("wal", "mark-deleted", 7, 3, "--up-to", 3, "-n", namespace)
-    assert refused.code == 2
-    assert "region 7" in refused.err
+    rejected = run("wal", "mark-deleted", 7, 3, "--up-to", 3, "-n", namespace)
+    assert rejected.code == 2
+    assert "region 7" in rejected.err
 
     marked = run("wal", "mark-deleted", 7, 3, "--up-to", 3, "-n", namespace, "--yes")
 
@@ -150,9 +150,9 @@ def test_foreign_record_is_reported_and_can_be_skipped(run, namespace, log, regi
     monkeypatch.setattr(sys, "stdin", io.TextIOWrapper(io.BytesIO(b"foreign\n")))
     assert run("produce", topic).code == 0
 
-    refused = run("wal", "scan", 7, "-n", namespace)
-    assert refused.code == 7
-    offset = int(re.search(r"--skip (\d+)", refused.err)[1])
+    rejected = run("wal", "scan", 7, "-n", namespace)
+    assert rejected.code == 7
+    offset = int(re.search(r"--skip (\d+)", rejected.err)[1])
 
     assert len(run("wal", "scan", 7, "-n", namespace, "--skip", offset).rows) == 2
     assert run("wal", "clean", 7, "-n", namespace, "--skip", offset, "--yes").code == 0

@@ -36,15 +36,15 @@ def damage(monkeypatch):
     fetch = FetchLoop._fetch
 
     async def damaging(self, connection, places, topics):
-        answers = await fetch(self, connection, places, topics)
-        for place, answer in list(answers.items()):
-            content = bytearray(answer.records or b"")
+        responses = await fetch(self, connection, places, topics)
+        for place, response in list(responses.items()):
+            content = bytearray(response.records or b"")
             for position, header in list(iter_headers(bytes(content), may_be_cut=True)):
                 flip = flips.get((place.topic, header.base_offset))
                 if flip is not None:
                     content[position + flip[0]] ^= 1 << flip[1]
-            answers[place] = structs.replace(answer, records=bytes(content))
-        return answers
+            responses[place] = structs.replace(response, records=bytes(content))
+        return responses
 
     monkeypatch.setattr(FetchLoop, "_fetch", damaging)
     return flips
@@ -168,9 +168,9 @@ async def test_corruption_in_an_open_region_is_reported_and_can_be_cleaned_away(
         await region.write(3, [b"a"])
         await region.write(3, [b"b"])
         damage[topics.data, 0] = (BATCH_OVERHEAD + 2, 0)
-        with pytest.raises(UnreadableRecordError, match=r"region 1.*offset 0 to 0") as refused:
+        with pytest.raises(UnreadableRecordError, match=r"region 1.*offset 0 to 0") as rejected:
             await told(region)
-        assert refused.value.offset == 0
+        assert rejected.value.offset == 0
         region._is_closed = False
         with contextlib.suppress(UnreadableRecordError):
             assert [entry.sequence async for entry in region.read(3)] == []

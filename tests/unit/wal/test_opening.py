@@ -51,9 +51,9 @@ async def entries(region):
 
 async def test_missing_region_is_not_found_and_not_created(backend):
     async with opened(backend) as wal:
-        with pytest.raises(RegionNotFoundError, match=r"\bts\b.*region 1") as refused:
+        with pytest.raises(RegionNotFoundError, match=r"\bts\b.*region 1") as rejected:
             await wal.open_region(1)
-        assert refused.value.region == 1
+        assert rejected.value.region == 1
         assert await wal.regions() == []
 
 
@@ -170,9 +170,9 @@ async def test_invalid_record_is_reported_and_can_be_skipped(backend, key, value
 
     async with opened(backend) as wal:
         for _ in range(2):
-            with pytest.raises(UnreadableRecordError, match=f"region 1.*offset {offset}") as refused:
+            with pytest.raises(UnreadableRecordError, match=f"region 1.*offset {offset}") as rejected:
                 await wal.open_region(1)
-            assert refused.value.offset == offset
+            assert rejected.value.offset == offset
 
         region = await wal.open_region(1, skip_offsets=[offset])
         assert await region.write(3, [b"f"]) == 6
@@ -191,9 +191,9 @@ async def test_scan_reports_a_foreign_record_written_while_open(backend):
         offset = backend.put(DATA, None, b"foreign")
         await region.write(3, [b"b"])
 
-        with pytest.raises(UnreadableRecordError) as refused:
+        with pytest.raises(UnreadableRecordError) as rejected:
             await entries(region)
-        assert refused.value.offset == offset
+        assert rejected.value.offset == offset
         assert (await region.stats()).reader_offsets == ()
 
 
@@ -251,10 +251,10 @@ async def test_trim_below_the_snapshot_reports_the_lost_entries(backend):
     await backend.delete_before(DATA, 3)
 
     async with opened(backend) as wal:
-        with pytest.raises(RegionDataLostError, match=r"offset 1 to 2 .*table 3: 2\.\.3") as refused:
+        with pytest.raises(RegionDataLostError, match=r"offset 1 to 2 .*table 3: 2\.\.3") as rejected:
             await wal.open_region(1)
-        assert refused.value.lost == {3: (2, 3)}
-        assert (refused.value.region, refused.value.first_offset, refused.value.log_start) == (1, 1, 3)
+        assert rejected.value.lost == {3: (2, 3)}
+        assert (rejected.value.region, rejected.value.first_offset, rejected.value.log_start) == (1, 1, 3)
 
         region = await wal.open_region(1, accept_loss=True)
         (finding,) = region.findings
@@ -274,9 +274,9 @@ async def test_trim_past_the_snapshot_reports_the_lost_entries(backend):
     await backend.delete_before(DATA, 4)
 
     async with opened(backend) as wal:
-        with pytest.raises(RegionDataLostError) as refused:
+        with pytest.raises(RegionDataLostError) as rejected:
             await wal.open_region(1)
-        assert refused.value.lost == {3: (1, 4)}
+        assert rejected.value.lost == {3: (1, 4)}
 
 
 async def test_recreated_data_topic_is_detected(backend):
@@ -354,9 +354,9 @@ async def test_reader_fails_when_the_owner_deletes_its_entries(backend):
         await owner.mark_deleted(3, 5)
         await owner.clean()
 
-        with pytest.raises(RegionTrimmedError) as refused:
+        with pytest.raises(RegionTrimmedError) as rejected:
             await entries(seen)
-        assert refused.value.retryable
+        assert rejected.value.retryable
 
 
 async def test_close_makes_marks_durable(backend):

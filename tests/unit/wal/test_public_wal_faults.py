@@ -116,9 +116,9 @@ async def test_unflushed_entries_deleted_by_retention_are_reported_exactly(backe
     await backend.delete_before(DATA, 6)
 
     async with opened(backend) as wal:
-        with pytest.raises(RegionDataLostError) as refused:
+        with pytest.raises(RegionDataLostError) as rejected:
             await wal.open_region(1)
-    assert refused.value.lost == {3: (3, 6)}
+    assert rejected.value.lost == {3: (3, 6)}
 
 
 async def test_replay_skips_flushed_entries_that_are_not_deleted_yet(backend):
@@ -192,10 +192,10 @@ async def test_foreign_record_does_not_cause_a_crash_loop(backend):
         await (await wal.open_region(1, create=True)).write(3, [b"x"])
     offset = backend.put(DATA, None, b"foreign")
     async with opened(backend) as wal:
-        with pytest.raises(UnreadableRecordError) as refused:
+        with pytest.raises(UnreadableRecordError) as rejected:
             await wal.open_region(1)
-        region = await wal.open_region(1, skip_offsets=[refused.value.offset])
-        assert refused.value.offset == offset
+        region = await wal.open_region(1, skip_offsets=[rejected.value.offset])
+        assert rejected.value.offset == offset
         assert await region.write(3, [b"x"]) == 2
         assert await sequences(region) == [1, 2]
 

@@ -50,9 +50,9 @@ async def region(backend):
 
 
 async def test_empty_write_is_rejected(region):
-    with pytest.raises(EmptyBatchError, match="region 1, table 3") as refused:
+    with pytest.raises(EmptyBatchError, match="region 1, table 3") as rejected:
         await region.write(3, [])
-    assert (refused.value.region, refused.value.table) == (1, 3)
+    assert (rejected.value.region, rejected.value.table) == (1, 3)
     with pytest.raises(EmptyBatchError):
         await region.write_batch({})
     with pytest.raises(EmptyBatchError):
@@ -108,9 +108,9 @@ async def test_dropped_table_rejects_writes(region):
 async def test_wrong_expected_last_is_rejected(region):
     assert await region.write(3, [b"a"], expected_last=0) == 1
 
-    with pytest.raises(SequenceConflictError, match=r"sequence.*\b1\b.*\b0\b") as refused:
+    with pytest.raises(SequenceConflictError, match=r"sequence.*\b1\b.*\b0\b") as rejected:
         await region.write(3, [b"a"], expected_last=0)
-    assert refused.value.sequence == 1
+    assert rejected.value.sequence == 1
 
 
 @pytest.mark.parametrize("offsets", [[-1], [3, -2]])
@@ -286,9 +286,9 @@ async def test_undecodable_payload_is_reported(backend, region):
     async with Wal.open(backend, namespace="ts", codec=JsonCodec()) as wal:
         seen = await wal.open_region(1, read_only=True)
 
-        with pytest.raises(UnreadableRecordError, match="table 3: the payload of entry 2 at offset 1") as refused:
+        with pytest.raises(UnreadableRecordError, match="table 3: the payload of entry 2 at offset 1") as rejected:
             _ = [entry async for entry in seen.scan()]
-    assert (refused.value.table, refused.value.sequence, refused.value.offset) == (3, 2, 1)
+    assert (rejected.value.table, rejected.value.sequence, rejected.value.offset) == (3, 2, 1)
 
 
 async def test_directory_allows_one_broker(tmp_path):

@@ -18,7 +18,7 @@ from exactlog.core.model.error_code import ErrorCode
 from exactlog.core.model.errors import KafkaError
 from exactlog.core.model.ids import ProducerEpoch, ProducerId, TopicPartition
 from exactlog.core.protocol.messages.add_offsets_to_txn import AddOffsetsToTxnRequest, AddOffsetsToTxnResponse
-from exactlog.core.transaction.requests import AddPartitionsRequest, ErrorAnswer
+from exactlog.core.transaction.requests import AddPartitionsRequest, ErrorOutcome
 from exactlog.core.transaction.shard import TransactionShard
 
 FENCED_SINCE = 2
@@ -56,8 +56,8 @@ def _submit(request: AddOffsetsToTxnRequest, partition: TopicPartition, context:
     def decide(shard: TransactionShard, waiter: Waiter, now_ms: int) -> Decision:
         return shard.add_partitions(add_request, waiter, now_ms=now_ms)
 
-    def respond(answer: ErrorAnswer) -> AddOffsetsToTxnResponse:
-        return error_response(answer.error_code)
+    def respond(outcome: ErrorOutcome) -> AddOffsetsToTxnResponse:
+        return error_response(outcome.error_code)
 
     def error_response(error: ErrorCode) -> AddOffsetsToTxnResponse:
         log_transaction_rejection("AddOffsetsToTxn", request.transactional_id, error, context)

@@ -39,7 +39,7 @@ from exactlog.core.protocol.messages.add_partitions_to_txn import (
     AddPartitionsToTxnTopicResult,
     AddPartitionsToTxnTransaction,
 )
-from exactlog.core.transaction.requests import AddPartitionsRequest, ErrorAnswer
+from exactlog.core.transaction.requests import AddPartitionsRequest, ErrorOutcome
 from exactlog.core.transaction.shard import TransactionShard
 
 FENCED_SINCE = 2
@@ -110,12 +110,12 @@ async def _handle_slowly(
     await _open([key for shard_request in shard_requests for key in shard_request.partitions], context)
 
     def respond(outcomes: Sequence[Struct | ErrorCode]) -> AddPartitionsToTxnResponse:
-        answers = iter([_error_of(*pair, context) for pair in zip(shard_requests, outcomes, strict=True)])
+        responses = iter([_error_of(*pair, context) for pair in zip(shard_requests, outcomes, strict=True)])
         results = [
             AddPartitionsToTxnResult(
                 transactional_id=transaction.transactional_id,
                 topic_results=_topic_results(
-                    transaction.topics, rejected or _errors_by_partition(transaction, answers)
+                    transaction.topics, rejected or _errors_by_partition(transaction, responses)
                 ),
             )
             for transaction, rejected in zip(transactions, precheck_errors, strict=True)
@@ -204,15 +204,15 @@ async def _open(partitions: Iterable[TopicPartition], context: RequestContext) -
         await open_partitions(context.broker.topics, closed)
 
 
-def _errors_by_partition(transaction: AddPartitionsToTxnTransaction, answers: Iterator[ErrorCode]) -> _Errors:
+def _errors_by_partition(transaction: AddPartitionsToTxnTransaction, responses: Iterator[ErrorCode]) -> _Errors:
     names = _names_of(transaction)
     if transaction.verify_only:
-        return {name: next(answers) for name in names}
-    return dict.fromkeys(names, next(answers))
+        return {name: next(responses) for name in names}
+    return dict.fromkeys(names, next(responses))
 
 
 def _error_of(request: AddPartitionsRequest, outcome: Struct | ErrorCode, context: RequestContext) -> ErrorCode:
-    error = outcome.error_code if isinstance(outcome, ErrorAnswer) else ErrorCode.UNKNOWN_SERVER_ERROR
+    error = outcome.error_code if isinstance(outcome, ErrorOutcome) else ErrorCode.UNKNOWN_SERVER_ERROR
     if error is NO_ERROR:
         return error
     if isinstance(outcome, ErrorCode):

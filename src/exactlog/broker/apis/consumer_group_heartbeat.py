@@ -25,7 +25,7 @@ from exactlog.broker.rejection_log import log_rejection
 from exactlog.broker.request_context import RequestContext
 from exactlog.core.group.assignors import Partitions, TopicShape
 from exactlog.core.group.reconciliation import JOIN_EPOCH
-from exactlog.core.group.requests import Client, ConsumerHeartbeat, ConsumerHeartbeatAnswer
+from exactlog.core.group.requests import Client, ConsumerHeartbeat, ConsumerHeartbeatOutcome
 from exactlog.core.model.authorization import Operation, ResourceType
 from exactlog.core.model.error_code import ErrorCode
 from exactlog.core.model.linear_pattern import InvalidPattern, LinearPattern
@@ -96,7 +96,7 @@ def _refresh_matches(
 async def _submit_when_ready(heartbeat: ConsumerHeartbeat, context: RequestContext) -> None:
     runner = await context.broker.groups.load(heartbeat.group_id)
     if isinstance(runner, ErrorCode):
-        context.finish(lambda: context.answer(_reject(runner)))
+        context.finish(lambda: context.respond(_reject(runner)))
         return
     if (matching := _refresh_matches(runner, heartbeat, context)) is not None:
         await asyncio.wait([matching], timeout=_MATCH_WAIT_S)
@@ -104,17 +104,17 @@ async def _submit_when_ready(heartbeat: ConsumerHeartbeat, context: RequestConte
 
 
 def _submit(runner: Runner, heartbeat: ConsumerHeartbeat, context: RequestContext) -> None:
-    def respond(answer: ConsumerHeartbeatAnswer) -> ConsumerGroupHeartbeatResponse:
-        if answer.error_code in _LOGGED and heartbeat.member_epoch == JOIN_EPOCH:
-            reason = f"group {heartbeat.group_id!r}: {answer.error_message}"
-            log_rejection("ConsumerGroupHeartbeat", answer.error_code, reason)
+    def respond(outcome: ConsumerHeartbeatOutcome) -> ConsumerGroupHeartbeatResponse:
+        if outcome.error_code in _LOGGED and heartbeat.member_epoch == JOIN_EPOCH:
+            reason = f"group {heartbeat.group_id!r}: {outcome.error_message}"
+            log_rejection("ConsumerGroupHeartbeat", outcome.error_code, reason)
         return ConsumerGroupHeartbeatResponse(
-            error_code=answer.error_code,
-            error_message=answer.error_message,
-            member_id=answer.member_id,
-            member_epoch=answer.member_epoch,
-            heartbeat_interval_ms=answer.heartbeat_interval_ms,
-            assignment=None if answer.assignment is None else _assignment(answer.assignment),
+            error_code=outcome.error_code,
+            error_message=outcome.error_message,
+            member_id=outcome.member_id,
+            member_epoch=outcome.member_epoch,
+            heartbeat_interval_ms=outcome.heartbeat_interval_ms,
+            assignment=None if outcome.assignment is None else _assignment(outcome.assignment),
         )
 
     waiter, topics = RequestWaiter(context, respond, _reject), _Topics(context)

@@ -14,7 +14,7 @@ from exactlog.broker.handling.coordinator_requests import Later, OutcomeCollecto
 from exactlog.broker.handling.turns import CHEAP_ENTRIES_PER_TURN, in_turns
 from exactlog.broker.request_context import RequestContext
 from exactlog.core.codec.message_schema import Message
-from exactlog.core.group.requests import ErrorAnswer
+from exactlog.core.group.requests import ErrorOutcome
 from exactlog.core.group.shard import GroupShard
 from exactlog.core.model.authorization import Operation, ResourceType
 from exactlog.core.model.decisions import Decision, Waiter
@@ -56,5 +56,5 @@ def _delete(group_id: str, waiter: Waiter, context: RequestContext) -> Later:
 def _error_of(outcome: Struct | ErrorCode) -> ErrorCode:
     if isinstance(outcome, ErrorCode):
         return outcome
-    assert isinstance(outcome, ErrorAnswer)
+    assert isinstance(outcome, ErrorOutcome)
     return outcome.error_code

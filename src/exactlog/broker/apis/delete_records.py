@@ -104,7 +104,7 @@ class _Deletion:
         by_topic: defaultdict[str, list[DeleteRecordsPartitionResult]] = defaultdict(list)
         for topic_partition in self.offsets:
             by_topic[topic_partition.topic].append(self._results[topic_partition])
-        self.context.answer(
+        self.context.respond(
             DeleteRecordsResponse(
                 topics=tuple(
                     DeleteRecordsTopicResult(name=name, partitions=tuple(results)) for name, results in by_topic.items()

@@ -21,7 +21,7 @@ from exactlog.core.model.authorization import Operation, ResourceType
 from exactlog.core.model.error_code import NO_ERROR, ErrorCode
 from exactlog.core.model.ids import ProducerEpoch, ProducerId
 from exactlog.core.protocol.messages.end_txn import EndTxnRequest, EndTxnResponse
-from exactlog.core.transaction.requests import EndAnswer, EndRequest
+from exactlog.core.transaction.requests import EndOutcome, EndRequest
 
 _logger = logging.getLogger(__name__)
 
@@ -46,15 +46,15 @@ def handle(request: EndTxnRequest, context: RequestContext) -> EndTxnResponse | 
         transaction_version=2 if context.api_version >= NEXT_PRODUCER_SINCE else 1,
     )
 
-    def respond(answer: EndAnswer) -> EndTxnResponse:
-        if answer.error_code is not NO_ERROR:
-            return refuse(answer.error_code)
-        return EndTxnResponse(producer_id=answer.producer_id, producer_epoch=answer.producer_epoch)
+    def respond(outcome: EndOutcome) -> EndTxnResponse:
+        if outcome.error_code is not NO_ERROR:
+            return reject(outcome.error_code)
+        return EndTxnResponse(producer_id=outcome.producer_id, producer_epoch=outcome.producer_epoch)
 
-    def refuse(error: ErrorCode) -> EndTxnResponse:
+    def reject(error: ErrorCode) -> EndTxnResponse:
         return EndTxnResponse(error_code=error_for_version(context.api_version, error, fenced_since=FENCED_SINCE))
 
-    waiter = RequestWaiter(context, respond, refuse)
+    waiter = RequestWaiter(context, respond, reject)
     broker = context.broker
     runner = broker.transactions.find(request.transactional_id)
     if runner is None or broker.producer_ids.is_empty:

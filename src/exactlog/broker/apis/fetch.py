@@ -29,7 +29,7 @@ from msgspec.structs import replace
 
 from exactlog.broker.handling.delayed_fetch import DelayedFetch, Watched
 from exactlog.broker.handling.leader_epochs import leader_epoch_error
-from exactlog.broker.refusal import Refusal, refuse
+from exactlog.broker.rejection import Rejection, reject
 from exactlog.broker.rejection_log import log_rejection
 from exactlog.broker.request_context import RequestContext
 from exactlog.broker.state.fetch_sessions import FetchScope, Partition, Read, needs_attention
@@ -100,7 +100,7 @@ def handle(
 
 def _reject_isolation_level(request: FetchRequest, context: RequestContext) -> FetchResponse:
     message = f"Invalid isolation level {request.isolation_level}; use 0 or 1."
-    rejection = refuse(request, Refusal(ErrorCode.INVALID_REQUEST, message, context.api_version))
+    rejection = reject(request, Rejection(ErrorCode.INVALID_REQUEST, message, context.api_version))
     assert isinstance(rejection, FetchResponse)
     return rejection
 
@@ -196,7 +196,7 @@ class _Fetch:
             bytes_wanted=bytes_wanted - found.bytes_read,
             wait_ms=request.max_wait_ms,
             is_committed_only=is_committed_only,
-            then=lambda: self.context.answer(self._response(self._read(self.resolve()))),
+            then=lambda: self.context.respond(self._response(self._read(self.resolve()))),
             context=self.context,
         )
         return None
@@ -312,7 +312,7 @@ class _Fetch:
         )
 
     def _response(self, found: "_ReadResult") -> FetchResponse:
-        response = self.scope.answer(found.partitions)
+        response = self.scope.respond(found.partitions)
         if (
             found.is_urgent
             and not self.is_replica

@@ -8,7 +8,7 @@ REBALANCE_IN_PROGRESS, NOT_COORDINATOR, COORDINATOR_NOT_AVAILABLE, COORDINATOR_L
 
 from exactlog.broker.handling.coordinator_requests import Later, RequestWaiter, submit_to_group
 from exactlog.broker.request_context import RequestContext
-from exactlog.core.group.requests import ErrorAnswer
+from exactlog.core.group.requests import ErrorOutcome
 from exactlog.core.group.requests import HeartbeatRequest as GroupHeartbeat
 from exactlog.core.group.shard import GroupShard
 from exactlog.core.model.authorization import Operation, ResourceType
@@ -33,8 +33,8 @@ def handle(request: HeartbeatRequest, context: RequestContext) -> HeartbeatRespo
     return submit_to_group(request.group_id, context, decide, RequestWaiter(context, _respond, _reject))
 
 
-def _respond(answer: ErrorAnswer) -> HeartbeatResponse:
-    return HeartbeatResponse(error_code=answer.error_code)
+def _respond(outcome: ErrorOutcome) -> HeartbeatResponse:
+    return HeartbeatResponse(error_code=outcome.error_code)
 
 
 def _reject(error_code: ErrorCode) -> HeartbeatResponse:

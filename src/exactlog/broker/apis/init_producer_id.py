@@ -24,7 +24,7 @@ from exactlog.core.model.error_code import ErrorCode
 from exactlog.core.model.ids import NO_PRODUCER_EPOCH, NO_PRODUCER_ID, ProducerEpoch, ProducerId
 from exactlog.core.model.limits import TRANSACTIONAL_ID_LENGTH_MAX, TRANSACTIONAL_IDS_MAX
 from exactlog.core.protocol.messages.init_producer_id import InitProducerIdRequest, InitProducerIdResponse
-from exactlog.core.transaction.requests import InitAnswer, InitRequest
+from exactlog.core.transaction.requests import InitOutcome, InitRequest
 from exactlog.core.transaction.shard import TransactionShard
 
 FENCED_SINCE = 4
@@ -62,10 +62,10 @@ def _submit(transactional_id: str, request: InitProducerIdRequest, context: Requ
     def decide(shard: TransactionShard, waiter: Waiter, now_ms: int) -> Decision:
         return shard.init_producer_id(init_request, waiter, now_ms=now_ms)
 
-    def respond(answer: InitAnswer) -> InitProducerIdResponse:
-        if answer.error_code is not ErrorCode.NONE:
-            return reject(answer.error_code)
-        return InitProducerIdResponse(producer_id=answer.producer_id, producer_epoch=answer.producer_epoch)
+    def respond(outcome: InitOutcome) -> InitProducerIdResponse:
+        if outcome.error_code is not ErrorCode.NONE:
+            return reject(outcome.error_code)
+        return InitProducerIdResponse(producer_id=outcome.producer_id, producer_epoch=outcome.producer_epoch)
 
     def reject(error: ErrorCode) -> InitProducerIdResponse:
         _log_cause(init_request, error, context)

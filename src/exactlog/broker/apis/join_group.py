@@ -11,7 +11,7 @@ NOT_COORDINATOR, COORDINATOR_NOT_AVAILABLE, COORDINATOR_LOAD_IN_PROGRESS.
 from exactlog.broker.handling.coordinator_requests import Later, RequestWaiter, submit_to_group
 from exactlog.broker.rejection_log import log_rejection
 from exactlog.broker.request_context import RequestContext
-from exactlog.core.group.requests import Client, JoinAnswer, JoinRequest
+from exactlog.core.group.requests import Client, JoinOutcome, JoinRequest
 from exactlog.core.group.shard import GroupShard
 from exactlog.core.model.authorization import Operation, ResourceType
 from exactlog.core.model.decisions import Decision, Waiter
@@ -26,7 +26,7 @@ SKIP_ASSIGNMENT_SINCE = 9
 def handle(request: JoinGroupRequest, context: RequestContext) -> JoinGroupResponse | Later:
 
     def reject(error_code: ErrorCode) -> JoinGroupResponse:
-        return _respond(JoinAnswer(error_code=error_code, member_id=request.member_id), context)
+        return _respond(JoinOutcome(error_code=error_code, member_id=request.member_id), context)
 
     if not context.allows(Operation.READ, ResourceType.GROUP, request.group_id):
         return reject(ErrorCode.GROUP_AUTHORIZATION_FAILED)
@@ -35,17 +35,17 @@ def handle(request: JoinGroupRequest, context: RequestContext) -> JoinGroupRespo
     def decide(shard: GroupShard, waiter: Waiter, now_ms: int) -> Decision:
         return shard.join(join, waiter, now_ms=now_ms)
 
-    def respond(answer: JoinAnswer) -> JoinGroupResponse:
-        limit, config = answer.exceeded_limit, context.broker.config
-        if answer.error_code is ErrorCode.INVALID_SESSION_TIMEOUT:
+    def respond(outcome: JoinOutcome) -> JoinGroupResponse:
+        limit, config = outcome.exceeded_limit, context.broker.config
+        if outcome.error_code is ErrorCode.INVALID_SESSION_TIMEOUT:
             limit = (
                 f"the session timeout of {request.session_timeout_ms} ms is not between group.min.session.timeout.ms "
                 f"({config.group_min_session_timeout_ms}) and group.max.session.timeout.ms "
                 f"({config.group_max_session_timeout_ms})"
             )
         if limit is not None:
-            log_rejection("JoinGroup", answer.error_code, f"group {request.group_id!r}: {limit}")
-        return _respond(answer, context)
+            log_rejection("JoinGroup", outcome.error_code, f"group {request.group_id!r}: {limit}")
+        return _respond(outcome, context)
 
     return submit_to_group(request.group_id, context, decide, RequestWaiter(context, respond, reject))
 
@@ -66,20 +66,20 @@ def _join_of(request: JoinGroupRequest, context: RequestContext) -> JoinRequest:
     )
 
 
-def _respond(answer: JoinAnswer, context: RequestContext) -> JoinGroupResponse:
-    protocol_name = answer.protocol_name
+def _respond(outcome: JoinOutcome, context: RequestContext) -> JoinGroupResponse:
+    protocol_name = outcome.protocol_name
     if protocol_name is None and context.api_version < NULL_PROTOCOL_NAME_SINCE:
         protocol_name = ""
     return JoinGroupResponse(
-        error_code=answer.error_code,
-        generation_id=answer.generation_id,
-        protocol_type=answer.protocol_type,
+        error_code=outcome.error_code,
+        generation_id=outcome.generation_id,
+        protocol_type=outcome.protocol_type,
         protocol_name=protocol_name,
-        leader=answer.leader,
-        skip_assignment=answer.skip_assignment and context.api_version >= SKIP_ASSIGNMENT_SINCE,
-        member_id=answer.member_id,
+        leader=outcome.leader,
+        skip_assignment=outcome.skip_assignment and context.api_version >= SKIP_ASSIGNMENT_SINCE,
+        member_id=outcome.member_id,
         members=tuple(
             JoinGroupResponseMember(member_id=member_id, group_instance_id=instance_id, metadata=metadata)
-            for member_id, instance_id, metadata in answer.members
+            for member_id, instance_id, metadata in outcome.members
         ),
     )

@@ -9,7 +9,7 @@ COORDINATOR_NOT_AVAILABLE, COORDINATOR_LOAD_IN_PROGRESS.
 
 from exactlog.broker.handling.coordinator_requests import Later, RequestWaiter, submit_to_group
 from exactlog.broker.request_context import RequestContext
-from exactlog.core.group.requests import LeaveAnswer, LeaveRequest
+from exactlog.core.group.requests import LeaveOutcome, LeaveRequest
 from exactlog.core.group.shard import GroupShard
 from exactlog.core.model.authorization import Operation, ResourceType
 from exactlog.core.model.decisions import Decision, Waiter
@@ -29,15 +29,15 @@ def handle(request: LeaveGroupRequest, context: RequestContext) -> LeaveGroupRes
     def decide(shard: GroupShard, waiter: Waiter, now_ms: int) -> Decision:
         return shard.leave(leaving, waiter, now_ms=now_ms)
 
-    def respond(answer: LeaveAnswer) -> LeaveGroupResponse:
-        if answer.error_code is not ErrorCode.NONE:
-            return _reject(answer.error_code)
+    def respond(outcome: LeaveOutcome) -> LeaveGroupResponse:
+        if outcome.error_code is not ErrorCode.NONE:
+            return _reject(outcome.error_code)
         if not has_many:
-            return _reject(answer.members[0])
+            return _reject(outcome.members[0])
         return LeaveGroupResponse(
             members=tuple(
                 MemberResponse(member_id=member_id, group_instance_id=instance_id, error_code=error_code)
-                for (member_id, instance_id), error_code in zip(members, answer.members, strict=True)
+                for (member_id, instance_id), error_code in zip(members, outcome.members, strict=True)
             )
         )
 

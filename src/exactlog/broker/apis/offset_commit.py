@@ -15,7 +15,7 @@ from exactlog.broker.handling.coordinator_requests import Later, RequestWaiter, 
 from exactlog.broker.handling.limit_rejections import log_oversized_metadata
 from exactlog.broker.handling.offset_lookup import RequestedOffsets
 from exactlog.broker.request_context import RequestContext
-from exactlog.core.group.requests import CommitAnswer, CommitRequest
+from exactlog.core.group.requests import CommitOutcome, CommitRequest
 from exactlog.core.group.shard import GroupShard
 from exactlog.core.model.authorization import Operation, ResourceType
 from exactlog.core.model.decisions import Decision, Waiter
@@ -37,12 +37,12 @@ def handle(request: OffsetCommitRequest, context: RequestContext) -> OffsetCommi
         return _respond(request, [[ErrorCode.GROUP_AUTHORIZATION_FAILED] * len(t.partitions) for t in request.topics])
     requested = RequestedOffsets(request.topics, context, by_id=context.api_version >= TOPIC_IDS_SINCE)
 
-    def respond(answer: CommitAnswer) -> OffsetCommitResponse:
-        log_oversized_metadata("OffsetCommit", request.group_id, answer.errors, context)
-        return _respond(request, requested.merge(answer.errors))
+    def respond(outcome: CommitOutcome) -> OffsetCommitResponse:
+        log_oversized_metadata("OffsetCommit", request.group_id, outcome.errors, context)
+        return _respond(request, requested.merge(outcome.errors))
 
     if not requested.offsets:
-        return respond(CommitAnswer(()))
+        return respond(CommitOutcome(()))
     commit = CommitRequest(
         group_id=request.group_id,
         generation_id=request.generation_id_or_member_epoch,
@@ -56,7 +56,7 @@ def handle(request: OffsetCommitRequest, context: RequestContext) -> OffsetCommi
     def decide(shard: GroupShard, waiter: Waiter, now_ms: int) -> Decision:
         return shard.commit_offsets(commit, waiter, now_ms=now_ms)
 
-    waiter = RequestWaiter(context, respond, lambda error: respond(CommitAnswer((error,) * len(requested.offsets))))
+    waiter = RequestWaiter(context, respond, lambda error: respond(CommitOutcome((error,) * len(requested.offsets))))
     return submit_to_group(request.group_id, context, decide, waiter)
 
 

@@ -9,7 +9,7 @@ COORDINATOR_LOAD_IN_PROGRESS.
 
 from exactlog.broker.handling.coordinator_requests import Later, RequestWaiter, submit_to_group
 from exactlog.broker.request_context import RequestContext
-from exactlog.core.group.requests import DeleteOffsetsAnswer, DeleteOffsetsRequest
+from exactlog.core.group.requests import DeleteOffsetsOutcome, DeleteOffsetsRequest
 from exactlog.core.group.shard import GroupShard
 from exactlog.core.model.authorization import Operation, ResourceType
 from exactlog.core.model.decisions import Decision, Waiter
@@ -38,10 +38,10 @@ def handle(request: OffsetDeleteRequest, context: RequestContext) -> OffsetDelet
     def decide(shard: GroupShard, waiter: Waiter, now_ms: int) -> Decision:
         return shard.delete_offsets(DeleteOffsetsRequest(request.group_id, wanted), waiter, now_ms=now_ms)
 
-    def respond(answer: DeleteOffsetsAnswer) -> OffsetDeleteResponse:
-        if answer.error_code is not ErrorCode.NONE:
-            return OffsetDeleteResponse(error_code=answer.error_code)
-        errors = prechecked | dict(zip(wanted, answer.partitions, strict=True))
+    def respond(outcome: DeleteOffsetsOutcome) -> OffsetDeleteResponse:
+        if outcome.error_code is not ErrorCode.NONE:
+            return OffsetDeleteResponse(error_code=outcome.error_code)
+        errors = prechecked | dict(zip(wanted, outcome.partitions, strict=True))
         return OffsetDeleteResponse(
             topics=tuple(
                 OffsetDeleteResponseTopic(

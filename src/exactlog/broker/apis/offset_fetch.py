@@ -19,7 +19,7 @@ from exactlog.broker.handling.coordinator_requests import FutureWaiter, Later, R
 from exactlog.broker.handling.turns import in_turns
 from exactlog.broker.request_context import RequestContext
 from exactlog.core.codec.message_schema import Message
-from exactlog.core.group.requests import CommittedOffset, ErrorAnswer
+from exactlog.core.group.requests import CommittedOffset, ErrorOutcome
 from exactlog.core.group.shard import GroupShard
 from exactlog.core.model.authorization import Operation, ResourceType
 from exactlog.core.model.decisions import Waiter
@@ -121,10 +121,10 @@ def _read(
     else:
         group_id = group.group_id
 
-        def read(shard: GroupShard) -> _Found | ErrorAnswer:
+        def read(shard: GroupShard) -> _Found | ErrorOutcome:
             error = shard.check_fetcher(group_id, group.member_id, group.member_epoch)
             if error is not ErrorCode.NONE:
-                return ErrorAnswer(error)
+                return ErrorOutcome(error)
             unstable = shard.unstable_partitions(group_id) if only_stable else frozenset()
             return _Found(shard.offsets(group_id), unstable)
 
@@ -142,7 +142,7 @@ def _describe(
     group: OffsetFetchRequestGroup, outcome: Struct | ErrorCode, context: RequestContext
 ) -> OffsetFetchResponseGroup:
     """Build one group's result in the format of the newest version."""
-    if isinstance(outcome, ErrorAnswer):
+    if isinstance(outcome, ErrorOutcome):
         return OffsetFetchResponseGroup(group_id=group.group_id, error_code=outcome.error_code)
     if not isinstance(outcome, _Found):
         assert isinstance(outcome, ErrorCode)

@@ -51,9 +51,9 @@ from exactlog.core.protocol.messages.produce import (
     BatchIndexAndErrorMessage,
     PartitionProduceData,
     PartitionProduceResponse,
+    ProduceConditions,
     ProduceRequest,
     ProduceResponse,
-    ProduceTerms,
     TopicProduceResponse,
 )
 from exactlog.core.record.batch_format import TRANSACTIONAL_BIT, BatchHeader, decode_header
@@ -118,9 +118,9 @@ def handle(request: ProduceRequest, context: RequestContext) -> Coroutine[None, 
     produce = _PendingProduce(request, context, context.broker.clock.now_ms(), RequestBudget())
     producers = transactional_producers(request)
     if producers:
-        refusal = check_transactional_request(request, context, producers)
-        if refusal is not None:
-            produce.refuse(refusal)
+        rejection = check_transactional_request(request, context, producers)
+        if rejection is not None:
+            produce.reject(rejection)
             return None
     batch_count = 0
     for data in request.topic_data:
@@ -225,8 +225,8 @@ class _PendingProduce(Struct, eq=False):
         for data in self.request.topic_data:
             topic = topics.by_id(data.topic_id) if by_id else topics.by_name(data.name)
             if topic is None or not context.allows(_WRITE, _TOPIC, topic.name):
-                refusal = self._refuse_topic(topic, data.name)
-                results += [_refusal(part.index, refusal, refusal.name) for part in data.partition_data]
+                rejection = self._reject_topic(topic, data.name)
+                results += [_rejection(part.index, rejection, rejection.name) for part in data.partition_data]
                 self._has_error = True
                 continue
             for part in data.partition_data:
@@ -246,7 +246,7 @@ class _PendingProduce(Struct, eq=False):
                     closed.append(TopicPartition(topic.name, part.index))
         return writes, closed
 
-    def _refuse_topic(self, topic: Topic | None, name: str) -> ErrorCode:
+    def _reject_topic(self, topic: Topic | None, name: str) -> ErrorCode:
         """Return the error for an unusable topic. An unauthorized client does not learn whether the name exists."""
         if topic is None and self.context.api_version >= TOPIC_IDS_SINCE:
             return ErrorCode.UNKNOWN_TOPIC_ID
@@ -273,26 +273,26 @@ class _PendingProduce(Struct, eq=False):
             reason = self._offline_reason(topic.name, part.index)
             if reason is not None:
                 _log_rejection(TopicPartition(topic.name, part.index), partition, reason)
-            return _refusal(part.index, partition, reason or partition.name)
+            return _rejection(part.index, partition, reason or partition.name)
         try:
             self._check_request(part, topic.name, topic.config)
         except KafkaError as error:
             if error.error_code is ErrorCode.NOT_ENOUGH_REPLICAS:
                 _log_rejection(partition.topic_partition, error.error_code, str(error))
-            return _refusal(part.index, error.error_code, str(error), partition=partition)
+            return _rejection(part.index, error.error_code, str(error), partition=partition)
         verdict = self._validate(part.records or b"", topic.config, result_index)
         if verdict is None:
             return _NO_RESULT
         if not isinstance(verdict, ValidRecords):
             if verdict is _OVERLOADED:
                 _log_rejection(partition.topic_partition, verdict.error_code, verdict.message)
-            return _refusal(
+            return _rejection(
                 part.index, verdict.error_code, verdict.message, partition=partition, faults=verdict.record_errors
             )
         header = verdict.header
         if topic.name == TRANSACTION_STATE and header.is_transactional:
             message = f"A transaction cannot write to '{topic.name}'."
-            return _refusal(part.index, ErrorCode.INVALID_TOPIC_EXCEPTION, message, partition=partition)
+            return _rejection(part.index, ErrorCode.INVALID_TOPIC_EXCEPTION, message, partition=partition)
         if header.base_sequence >= 0 and partition.committed.producers.get(header.producer_id) is None:
             self._note_first(partition.topic_partition, header)
         return _PartitionAppend(self, result_index, part, partition, header, memoryview(verdict.batch))
@@ -331,13 +331,13 @@ class _PendingProduce(Struct, eq=False):
         cluster = self.context.broker.cluster
         if cluster is not None and (shortage := cluster.disk_shortage) is not None:
             raise KafkaError(ErrorCode.KAFKA_STORAGE_ERROR, shortage)
-        if part.terms is not None and acks == 0:
+        if part.conditions is not None and acks == 0:
             raise KafkaError(ErrorCode.INVALID_REQUEST, "A conditional append needs a response, so acks cannot be 0.")
 
-    def refuse(self, error_code: ErrorCode) -> None:
+    def reject(self, error_code: ErrorCode) -> None:
         """Reject every partition with the same error."""
         parts = [part for data in self.request.topic_data for part in data.partition_data]
-        self._results = [_refusal(part.index, error_code, error_code.name) for part in parts]
+        self._results = [_rejection(part.index, error_code, error_code.name) for part in parts]
         self._has_error = True
         self._finish_without_waiting()
 
@@ -346,8 +346,8 @@ class _PendingProduce(Struct, eq=False):
         self._missing = len(writes)
         in_transaction: list[_PartitionAppend] = []
         for write in writes:
-            if write.data.terms is not None:
-                write.append_conditional(_terms_of(write.data.terms), now_ms=self.now_ms)
+            if write.data.conditions is not None:
+                write.append_conditional(_conditions_of(write.data.conditions), now_ms=self.now_ms)
             elif write.header.attributes & TRANSACTIONAL_BIT:
                 in_transaction.append(write)
             else:
@@ -382,7 +382,7 @@ class _PendingProduce(Struct, eq=False):
     def set_result(self, write: "_PartitionAppend", result: PartitionProduceResponse) -> None:
         """Record one partition's result."""
         if write.join_error is not None:
-            result = write.refusal(*write.join_error)
+            result = write.rejection(*write.join_error)
         self._results[write.result_index] = result
         if result.error_code:
             self._has_error = True
@@ -393,7 +393,7 @@ class _PendingProduce(Struct, eq=False):
         write.join_error = error_code, message
         self._has_error = True
         if self._results[write.result_index] is not _NO_RESULT:
-            self._results[write.result_index] = write.refusal(error_code, message)
+            self._results[write.result_index] = write.rejection(error_code, message)
 
     def count_down(self) -> None:
         """Count one awaited callback. The last one sends the response."""
@@ -430,7 +430,7 @@ def _respond(request: ProduceRequest, context: RequestContext, results: Sequence
             of_topic = tuple(results[start:stop])
             topics.append(TopicProduceResponse(name=data.name, topic_id=data.topic_id, partition_responses=of_topic))
             start = stop
-    context.answer(ProduceResponse(responses=tuple(topics)))
+    context.respond(ProduceResponse(responses=tuple(topics)))
 
 
 class _PartitionAppend(Struct, eq=False):
@@ -456,10 +456,10 @@ class _PartitionAppend(Struct, eq=False):
         """The partition and the producer id."""
         return self.partition.topic_partition, self.header.producer_id
 
-    def append_conditional(self, terms: AppendConditions, *, now_ms: int) -> None:
+    def append_conditional(self, conditions: AppendConditions, *, now_ms: int) -> None:
         """Append the batch if its conditions hold, and record the result once its version is published."""
         partition = self.partition
-        outcome = partition.append_conditional(self.header, self.records, terms, now_ms=now_ms)
+        outcome = partition.append_conditional(self.header, self.records, conditions, now_ms=now_ms)
 
         def when_published(error: ErrorCode) -> None:
             if error is NO_ERROR:
@@ -467,9 +467,9 @@ class _PartitionAppend(Struct, eq=False):
             elif isinstance(outcome, Committed) and outcome.offset_end < partition.high_watermark:
                 # Clients take a storage error to mean that nothing was appended, but these records are visible.
                 reason = f"The records are committed, but their version is not published: {partition.storage_error}"
-                self.produce.set_result(self, self.refusal(ErrorCode.REQUEST_TIMED_OUT, reason))
+                self.produce.set_result(self, self.rejection(ErrorCode.REQUEST_TIMED_OUT, reason))
             else:
-                self.produce.set_result(self, self.refusal(error, partition.storage_error or _NOT_COMMITTED))
+                self.produce.set_result(self, self.rejection(error, partition.storage_error or _NOT_COMMITTED))
 
         partition.when_published(when_published)
 
@@ -494,7 +494,7 @@ class _PartitionAppend(Struct, eq=False):
         """Record the result, now that the append is committed or has failed."""
         outcome, partition = self.outcome, self.partition
         if error is not NO_ERROR:
-            result = self.refusal(error, partition.storage_error or _NOT_COMMITTED)
+            result = self.rejection(error, partition.storage_error or _NOT_COMMITTED)
         elif isinstance(outcome, Appended):
             self.produce.context.broker.first_sequences.end(self.sender)
             result = PartitionProduceResponse(
@@ -507,7 +507,7 @@ class _PartitionAppend(Struct, eq=False):
             assert outcome is not None
             if self.produce.may_add:  # Its retry must start at sequence 0 anyway.
                 self.produce.context.broker.first_sequences.end(self.sender)
-            result = self.refusal(outcome.error_code, outcome.message)
+            result = self.rejection(outcome.error_code, outcome.message)
         self.produce.set_result(self, result)
 
     def on_joined(self, error: ErrorCode) -> None:
@@ -517,12 +517,12 @@ class _PartitionAppend(Struct, eq=False):
             produce.set_join_error(self, *self._coordinator_error(error))
         produce.count_down()
 
-    def refuse(self, error: ErrorCode) -> None:
+    def reject(self, error: ErrorCode) -> None:
         """Reject the batch with the coordinator's error."""
         produce = self.produce
         if not error.is_retriable:
             produce.context.broker.first_sequences.end(self.sender)
-        produce.set_result(self, self.refusal(*self._coordinator_error(error)))
+        produce.set_result(self, self.rejection(*self._coordinator_error(error)))
         produce.on_dequeued()
         produce.count_down()  # There is no registration to wait for either.
 
@@ -541,11 +541,11 @@ class _PartitionAppend(Struct, eq=False):
         detail = "" if reason is None else f": {reason}"
         return error_code, f"The transaction coordinator rejected the batch with {error.name}{detail}."
 
-    def refusal(
+    def rejection(
         self, error_code: ErrorCode, message: str, *, delta_version: int = NO_DELTA_VERSION
     ) -> PartitionProduceResponse:
         """Build the partition's error result."""
-        return _refusal(self.data.index, error_code, message, partition=self.partition, delta_version=delta_version)
+        return _rejection(self.data.index, error_code, message, partition=self.partition, delta_version=delta_version)
 
 
 def _rules_of(config: TopicConfig, now_ms: int) -> RecordRules:
@@ -559,11 +559,11 @@ def _rules_of(config: TopicConfig, now_ms: int) -> RecordRules:
     return RecordRules(config.max_message_bytes, "compact" in config.cleanup_policy, earliest, latest, codec, level)
 
 
-def _terms_of(terms: ProduceTerms) -> AppendConditions:
+def _conditions_of(conditions: ProduceConditions) -> AppendConditions:
     return AppendConditions(
-        expected_version=None if terms.expected_version == NO_DELTA_VERSION else terms.expected_version,
-        txn_id=terms.txn_id,
-        payload_crc=f"{terms.payload_crc:08x}",
+        expected_version=None if conditions.expected_version == NO_DELTA_VERSION else conditions.expected_version,
+        txn_id=conditions.txn_id,
+        payload_crc=f"{conditions.payload_crc:08x}",
     )
 
 
@@ -581,11 +581,11 @@ def _conditional_result(
             )
         case Conflicted(expected=expected, actual=actual):
             message = f"The append expects delta version {expected}; the newest one is {actual}."
-            return write.refusal(ErrorCode.INVALID_UPDATE_VERSION, message, delta_version=actual)
+            return write.rejection(ErrorCode.INVALID_UPDATE_VERSION, message, delta_version=actual)
         case PayloadDiffers(message=message, version=version):
-            return write.refusal(ErrorCode.INVALID_REQUEST, message, delta_version=version)
+            return write.rejection(ErrorCode.INVALID_REQUEST, message, delta_version=version)
         case AppendRejected(error_code=error_code, message=message):
-            return write.refusal(error_code, message)
+            return write.rejection(error_code, message)
         case Superseded():
             raise InvariantError("a Produce request has no origin sequence, so it cannot be superseded")
         case unreachable:
@@ -597,7 +597,7 @@ def _log_rejection(topic_partition: TopicPartition, error_code: ErrorCode, reaso
     _rejections.log((topic_partition.topic, error_code), message)
 
 
-def _refusal(
+def _rejection(
     index: int,
     error_code: ErrorCode,
     message: str,

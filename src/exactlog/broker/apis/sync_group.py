@@ -10,7 +10,7 @@ COORDINATOR_LOAD_IN_PROGRESS.
 
 from exactlog.broker.handling.coordinator_requests import Later, RequestWaiter, submit_to_group
 from exactlog.broker.request_context import RequestContext
-from exactlog.core.group.requests import SyncAnswer, SyncRequest
+from exactlog.core.group.requests import SyncOutcome, SyncRequest
 from exactlog.core.group.shard import GroupShard
 from exactlog.core.model.authorization import Operation, ResourceType
 from exactlog.core.model.decisions import Decision, Waiter
@@ -42,12 +42,12 @@ def handle(request: SyncGroupRequest, context: RequestContext) -> SyncGroupRespo
     return submit_to_group(request.group_id, context, decide, RequestWaiter(context, _respond, _reject))
 
 
-def _respond(answer: SyncAnswer) -> SyncGroupResponse:
+def _respond(outcome: SyncOutcome) -> SyncGroupResponse:
     return SyncGroupResponse(
-        error_code=answer.error_code,
-        protocol_type=answer.protocol_type,
-        protocol_name=answer.protocol_name,
-        assignment=answer.assignment,
+        error_code=outcome.error_code,
+        protocol_type=outcome.protocol_type,
+        protocol_name=outcome.protocol_name,
+        assignment=outcome.assignment,
     )
 
 

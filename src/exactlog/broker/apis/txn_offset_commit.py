@@ -26,7 +26,7 @@ from exactlog.broker.handling.limit_rejections import log_oversized_metadata, lo
 from exactlog.broker.handling.offset_lookup import RequestedOffsets
 from exactlog.broker.rejection_log import log_rejection
 from exactlog.broker.request_context import RequestContext
-from exactlog.core.group.requests import CommitAnswer, TransactionalCommitRequest
+from exactlog.core.group.requests import CommitOutcome, TransactionalCommitRequest
 from exactlog.core.model.authorization import Operation, ResourceType
 from exactlog.core.model.decisions import ProducerIdentity
 from exactlog.core.model.error_code import ErrorCode
@@ -117,7 +117,7 @@ async def _write_when_loaded(
     runner = await context.broker.groups.load(request.group_id)
     if isinstance(runner, ErrorCode):
         error = _error_for_version(context.api_version, runner)
-        context.finish(lambda: context.answer(respond((error,) * len(commit.offsets))))
+        context.finish(lambda: context.respond(respond((error,) * len(commit.offsets))))
     else:
         _write(runner, request, commit, context, respond)
 
@@ -165,7 +165,7 @@ class _OffsetsInTransaction:
         """Receive the result of committing the partition's membership in the transaction."""
         self._end_wait(error)
 
-    def refuse(self, error: ErrorCode) -> None:
+    def reject(self, error: ErrorCode) -> None:
         """Fail the request without writing, because the transaction coordinator rejected it."""
         writer = self._writer
         log_transaction_rejection(
@@ -176,9 +176,9 @@ class _OffsetsInTransaction:
 
     # --- callbacks from the group coordinator ---
 
-    def answer(self, outcome: Struct) -> None:
+    def respond(self, outcome: Struct) -> None:
         """Receive the result of each offset."""
-        assert isinstance(outcome, CommitAnswer)
+        assert isinstance(outcome, CommitOutcome)
         self._outcome = outcome.errors
         if ErrorCode.COORDINATOR_NOT_AVAILABLE in outcome.errors:
             reason = (
@@ -197,7 +197,7 @@ class _OffsetsInTransaction:
             self._error = error
         self._missing -= 1
         if not self._missing:
-            self._context.finish(lambda: self._context.answer(self._respond(self._errors())))
+            self._context.finish(lambda: self._context.respond(self._respond(self._errors())))
 
     def _errors(self) -> Sequence[ErrorCode]:
         if self._error is ErrorCode.NONE:

@@ -23,10 +23,10 @@ from exactlog.broker.coordinator.shard_runner import ShardRunner
 from exactlog.broker.coordinator.transaction_fault_points import END_BEFORE_PREPARE
 from exactlog.core.model.decisions import Decision, Waiter
 from exactlog.core.model.error_code import NO_ERROR, ErrorCode
-from exactlog.core.transaction.requests import EndAnswer, EndRequest, ErrorAnswer, WriteMarkers
+from exactlog.core.transaction.requests import EndOutcome, EndRequest, ErrorOutcome, WriteMarkers
 from exactlog.core.transaction.shard import TransactionShard
 from exactlog.storage.engines.port import RoundGuarantee
-from exactlog.storage.group_commit.committer import CommitScheduler
+from exactlog.storage.group_commit.scheduler import CommitScheduler
 from exactlog.storage.partition.waiters import WaitFunction
 
 TransactionRunner = ShardRunner[TransactionShard]
@@ -145,14 +145,14 @@ class PendingEnd(Struct, eq=False):
             lambda shard, now_ms: shard.queue_end(self.request, self, now_ms=now_ms), request_waiter=self
         )
 
-    def answer(self, outcome: Struct) -> None:
+    def respond(self, outcome: Struct) -> None:
         """Leave the queue, because the earlier requests are done or the wait timed out."""
-        error = outcome.error_code if isinstance(outcome, ErrorAnswer) else ErrorCode.UNKNOWN_SERVER_ERROR
+        error = outcome.error_code if isinstance(outcome, ErrorOutcome) else ErrorCode.UNKNOWN_SERVER_ERROR
         if error is NO_ERROR:
             self._is_expected = True
             self._strategy.begin(self)
         else:
-            self._waiter.answer(EndAnswer(error_code=error))
+            self._waiter.respond(EndOutcome(error_code=error))
 
     def fail(self, error_code: ErrorCode) -> None:
         """Fail the request, because the shard has stopped."""

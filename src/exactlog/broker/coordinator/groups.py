@@ -20,7 +20,7 @@ from exactlog.core.model.clock import Clock
 from exactlog.core.model.errors import InvariantError
 from exactlog.core.model.metrics import Registry
 from exactlog.core.model.topic_name import CONSUMER_OFFSETS
-from exactlog.storage.group_commit.committer import CommitScheduler
+from exactlog.storage.group_commit.scheduler import CommitScheduler
 
 _logger = logging.getLogger(__name__)
 

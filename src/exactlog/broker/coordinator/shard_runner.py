@@ -27,15 +27,15 @@ from exactlog.broker.coordinator.pending_records import (
     batches_of,
     encode_records,
 )
-from exactlog.broker.coordinator.waiters import NOTIFY_FAILED, fail_waiters, notify_all, send_answers, waiters_of
+from exactlog.broker.coordinator.waiters import NOTIFY_FAILED, fail_waiters, notify_all, send_responses, waiters_of
 from exactlog.broker.timers import Timers
 from exactlog.core.model.clock import Clock
 from exactlog.core.model.decisions import (
     NOTHING,
-    Answer,
     CancelTimer,
     CoordinatorRecord,
     Decision,
+    PendingResponse,
     ProducerIdentity,
     SetTimer,
     Waiter,
@@ -53,7 +53,7 @@ from exactlog.core.model.limits import COORDINATOR_LOG_BYTES_MAX
 from exactlog.core.record.batch_builder import build_batch
 from exactlog.core.record.batch_format import BATCH_OVERHEAD, decode_header
 from exactlog.core.record.control_record_format import TransactionMarker
-from exactlog.storage.group_commit.committer import CommitScheduler
+from exactlog.storage.group_commit.scheduler import CommitScheduler
 from exactlog.storage.partition.partition_log import Appended, AppendRejected, PartitionLog
 
 _logger = logging.getLogger(__name__)
@@ -171,21 +171,21 @@ class ShardRunner(Generic[AnyMachine]):
                 return
             if decision.timers:
                 self._set_timers(decision.timers)
-            answers, effects = decision.answers, decision.effects
+            responses, effects = decision.responses, decision.effects
             if on_effect_now is not None:
-                if answers:
-                    self.when_committed(partial(self._on_decision_committed, answers, ()))
+                if responses:
+                    self.when_committed(partial(self._on_decision_committed, responses, ()))
                 for effect in effects:
                     self._run_effect(on_effect_now, effect)
-            elif answers or effects:
-                self.when_committed(partial(self._on_decision_committed, answers, effects))
+            elif responses or effects:
+                self.when_committed(partial(self._on_decision_committed, responses, effects))
         except Exception:
             _logger.critical(_STOPPED, self._partition.topic_partition, exc_info=True)
-            unanswered = [] if request_waiter is None else [request_waiter]
-            self._stop_after_error((*unanswered, *waiters_of(decision)))
+            pending = [] if request_waiter is None else [request_waiter]
+            self._stop_after_error((*pending, *waiters_of(decision)))
             return
-        if decision.immediate_answers:
-            send_answers(decision.immediate_answers, request_waiter=request_waiter)
+        if decision.immediate_responses:
+            send_responses(decision.immediate_responses, request_waiter=request_waiter)
 
     def _record(self, decision: Decision, now_ms: TimestampMs) -> bool:
         """Buffer or append the decision's records. On failure, fail its waiters and return False."""
@@ -203,17 +203,19 @@ class ShardRunner(Generic[AnyMachine]):
         if producer is None:
             self._gather(decided)
             return True
-        refusal = self._append_pending(records, producer)
-        if refusal is not NO_ERROR:
-            self._reject(refusal, partial(fail_waiters, waiters_of(decision)))
-        return refusal is NO_ERROR
+        rejection = self._append_pending(records, producer)
+        if rejection is not NO_ERROR:
+            self._reject(rejection, partial(fail_waiters, waiters_of(decision)))
+        return rejection is NO_ERROR
 
-    def _on_decision_committed(self, answers: Sequence[Answer], effects: Sequence[Struct], error: ErrorCode) -> None:
+    def _on_decision_committed(
+        self, responses: Sequence[PendingResponse], effects: Sequence[Struct], error: ErrorCode
+    ) -> None:
         """Send the responses and run the effects of a decision, or fail its waiters if it was not committed."""
         if error is not NO_ERROR:
-            fail_waiters([answer.waiter for answer in answers], error)
+            fail_waiters([response.waiter for response in responses], error)
             return
-        send_answers(answers)
+        send_responses(responses)
         for effect in effects:
             self._run_effect(self._on_effect, effect)
 
@@ -239,7 +241,7 @@ class ShardRunner(Generic[AnyMachine]):
         identity: ProducerIdentity,
         *,
         transaction_version: int,
-        refused: Callable[[ErrorCode], None],
+        rejected: Callable[[ErrorCode], None],
     ) -> bool:
         """End a producer's transaction in this shard, which applies or discards its pending records.
 
@@ -247,26 +249,26 @@ class ShardRunner(Generic[AnyMachine]):
             marker: commit or abort, and the coordinator epoch.
             identity: the producer id, and the epoch that the marker carries.
             transaction_version: 2 if that epoch is above the transaction's own epoch (KIP-890).
-            refused: called once with the error if the marker is not appended.
+            rejected: called once with the error if the marker is not appended.
 
         Returns:
             Whether the marker was appended. Use `when_committed` to wait for its commit.
         """
-        refusal = ErrorCode.NOT_COORDINATOR
+        rejection = ErrorCode.NOT_COORDINATOR
         try:
             if not self._is_resigned:
-                refusal = self._append_marker(marker, identity, transaction_version=transaction_version)
+                rejection = self._append_marker(marker, identity, transaction_version=transaction_version)
         except Exception:
             _logger.critical(_STOPPED, self._partition.topic_partition, exc_info=True)
             self._stop_after_error()
-        if refusal is NO_ERROR:
+        if rejection is NO_ERROR:
             return True
-        self._reject(refusal, refused)
+        self._reject(rejection, rejected)
         return False
 
-    def _reject(self, refusal: ErrorCode, then: Callable[[ErrorCode], None]) -> None:
+    def _reject(self, rejection: ErrorCode, then: Callable[[ErrorCode], None]) -> None:
         """Report a rejection once the state behind it is committed. If that commit fails, report a retriable error."""
-        self.when_committed(lambda error: then(refusal if error is NO_ERROR else error))
+        self.when_committed(lambda error: then(rejection if error is NO_ERROR else error))
 
     def _set_timers(self, changes: Iterable[SetTimer | CancelTimer]) -> None:
         for change in changes:
@@ -319,9 +321,9 @@ class ShardRunner(Generic[AnyMachine]):
         if not count:
             return True
         records = self._buffer.take()
-        refused = self._append(records, then=partial(self._on_records_committed, records, None, count))
-        if refused is not None:
-            self._roll_back(refused.error_code)
+        rejected = self._append(records, then=partial(self._on_records_committed, records, None, count))
+        if rejected is not None:
+            self._roll_back(rejected.error_code)
             return False
         return self._rewrite_if_due()
 
@@ -331,9 +333,9 @@ class ShardRunner(Generic[AnyMachine]):
             return ErrorCode.NOT_COORDINATOR
         producer_id = producer.producer_id
         then = partial(self._on_records_committed, records, producer_id, len(records))
-        refused = self._append(records, producer, then=then)
-        if refused is not None:
-            return self._reason(refused)
+        rejected = self._append(records, producer, then=then)
+        if rejected is not None:
+            return self._reason(rejected)
         for record in records:
             self.machine.replay(record.decided, producer_id=producer_id)
         self._decided += len(records)
@@ -359,11 +361,11 @@ class ShardRunner(Generic[AnyMachine]):
         self._decided += 1
         return NO_ERROR if self._rewrite_if_due() else ErrorCode.NOT_COORDINATOR
 
-    def _reason(self, refused: AppendRejected) -> ErrorCode:
+    def _reason(self, rejected: AppendRejected) -> ErrorCode:
         """Return the error for a rejected append. If the partition is offline, also roll back all pending decisions."""
         if self._partition.failure is None:
-            return refused.error_code
-        self._roll_back(refused.error_code)
+            return rejected.error_code
+        self._roll_back(rejected.error_code)
         return ErrorCode.NOT_COORDINATOR
 
     def _append(
@@ -452,9 +454,9 @@ class ShardRunner(Generic[AnyMachine]):
         live = encode_records(self.machine.live_records(), now_ms=self._clock.now_ms())
         batches = [(_NO_PRODUCER, part) for part in batches_of(live)]
         for producer, records in chain(batches, self._pending_batches()):
-            refused = self._append(records, producer, then=_nothing)
-            if refused is not None:
-                self._roll_back(refused.error_code)
+            rejected = self._append(records, producer, then=_nothing)
+            if rejected is not None:
+                self._roll_back(rejected.error_code)
                 return False
         self._live_bytes = self._log_bytes
 
@@ -487,10 +489,10 @@ class ShardRunner(Generic[AnyMachine]):
 
     # --- stopping -----------------------------------------------------------------------------------------------
 
-    def _stop_after_error(self, unanswered: Iterable[Waiter] = ()) -> None:
+    def _stop_after_error(self, pending: Iterable[Waiter] = ()) -> None:
         """Resign after an unexpected error, and cancel the round if it is being gathered."""
         self._rounds.mark_incomplete()
-        self.resign(unanswered)
+        self.resign(pending)
         self._on_broken()
 
     def append_decided(self) -> None:

@@ -26,7 +26,7 @@ from exactlog.core.model.coordinator_partition import coordinator_partition
 from exactlog.core.model.error_code import ErrorCode
 from exactlog.core.model.errors import DamageError, DecodeError, InvariantError, KafkaError
 from exactlog.core.model.ids import TopicPartition
-from exactlog.storage.group_commit.committer import CommitScheduler
+from exactlog.storage.group_commit.scheduler import CommitScheduler
 from exactlog.storage.partition.partition_log import PartitionLog
 
 _logger = logging.getLogger(__name__)

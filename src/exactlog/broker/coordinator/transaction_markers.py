@@ -101,12 +101,12 @@ class _Job(Struct, eq=False):
 class _Opening:
     """A partition that is being opened and must have transactions ended before clients can use it."""
 
-    __slots__ = ("changed", "partition", "refused")
+    __slots__ = ("changed", "partition", "rejected")
 
     def __init__(self, partition: PartitionLog) -> None:
         self.partition = partition
         self.changed = asyncio.Event()
-        self.refused: set[ProducerId] = set()
+        self.rejected: set[ProducerId] = set()
         """The producers whose markers the partition rejected."""
 
 
@@ -145,7 +145,7 @@ class MarkerWriter:
     ) -> None:
         """Append one marker to an open partition. Call `then` with NONE when it is committed, or with the error."""
         target = self._find(topic_partition)
-        log = self._append_to(target, marker, identity, transaction_version=transaction_version, refused=then)
+        log = self._append_to(target, marker, identity, transaction_version=transaction_version, rejected=then)
         if log is not None:
             log.when_committed(then)
 
@@ -172,14 +172,14 @@ class MarkerWriter:
         identity: ProducerIdentity,
         *,
         transaction_version: int,
-        refused: Callable[[ErrorCode], None],
+        rejected: Callable[[ErrorCode], None],
     ) -> PartitionLog | GroupRunner | None:
-        """Append a marker and return its log. If it is rejected, return None and call `refused` once."""
+        """Append a marker and return its log. If it is rejected, return None and call `rejected` once."""
         if not isinstance(target, PartitionLog):
             if isinstance(target, ErrorCode):
-                refused(target)
+                rejected(target)
                 return None
-            is_taken = target.write_marker(marker, identity, transaction_version=transaction_version, refused=refused)
+            is_taken = target.write_marker(marker, identity, transaction_version=transaction_version, rejected=rejected)
             return target if is_taken else None
         outcome = target.append_marker(
             marker,
@@ -191,10 +191,10 @@ class MarkerWriter:
         if self._opening and (opening := self._opening.get(target.topic_partition)) is not None:
             opening.changed.set()
             if isinstance(outcome, AppendRejected):
-                opening.refused.add(identity.producer_id)
+                opening.rejected.add(identity.producer_id)
         if isinstance(outcome, AppendRejected):
-            refusal = outcome.error_code
-            target.when_committed(lambda error: refused(refusal if error is NO_ERROR else error))
+            rejection = outcome.error_code
+            target.when_committed(lambda error: rejected(rejection if error is NO_ERROR else error))
             return None
         return target
 
@@ -210,7 +210,7 @@ class MarkerWriter:
         """
         opening = self._opening[partition.topic_partition] = _Opening(partition)
         try:
-            while not (is_ended() or producer_id in opening.refused or self._is_stopped):
+            while not (is_ended() or producer_id in opening.rejected or self._is_stopped):
                 await opening.changed.wait()
                 opening.changed.clear()
         finally:
@@ -231,7 +231,7 @@ class MarkerWriter:
         identity, version = ProducerIdentity(effect.producer_id, effect.producer_epoch), effect.transaction_version
         try:
             for target in _with_fault_points(targets):
-                if self._append_to(target, marker, identity, transaction_version=version, refused=_ignore) is None:
+                if self._append_to(target, marker, identity, transaction_version=version, rejected=_ignore) is None:
                     return False
             END_BEFORE_COMPLETE.reach()
         except Exception:  # The round also carries other transactions.
@@ -314,7 +314,7 @@ class MarkerWriter:
         try:
             for partition, target in zip(job.partitions, _with_fault_points(targets), strict=True):
                 on_done = partial(self._on_marker_done, job, attempt, partition)
-                log = self._append_to(target, marker, identity, transaction_version=version, refused=on_done)
+                log = self._append_to(target, marker, identity, transaction_version=version, rejected=on_done)
                 if log is not None:
                     appended.append((log, on_done))
         except Exception:  # Markers appended so far are not tracked. A duplicate marker is harmless.

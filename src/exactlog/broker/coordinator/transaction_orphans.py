@@ -28,7 +28,7 @@ from exactlog.core.model.ids import ProducerEpoch, ProducerId, TopicPartition
 from exactlog.core.model.topic_name import TRANSACTION_STATE
 from exactlog.core.record.control_record_format import TransactionMarker
 from exactlog.core.transaction.entry import EPOCH_MAX, TransactionEntry
-from exactlog.core.transaction.requests import ErrorAnswer
+from exactlog.core.transaction.requests import ErrorOutcome
 from exactlog.core.transaction.shard import TransactionShard
 from exactlog.storage.partition.partition_log import AppendRejected, PartitionLog
 from exactlog.storage.partition.waiters import await_callback
@@ -229,8 +229,8 @@ class _Waiter:
     def __init__(self, on_result: Callable[[ErrorCode], None]) -> None:
         self._on_result = on_result
 
-    def answer(self, outcome: Struct) -> None:
-        self._on_result(outcome.error_code if isinstance(outcome, ErrorAnswer) else ErrorCode.UNKNOWN_SERVER_ERROR)
+    def respond(self, outcome: Struct) -> None:
+        self._on_result(outcome.error_code if isinstance(outcome, ErrorOutcome) else ErrorCode.UNKNOWN_SERVER_ERROR)
 
     def fail(self, error_code: ErrorCode) -> None:
         self._on_result(error_code)

@@ -57,7 +57,7 @@ class Write(Protocol):
     def on_joined(self, error: ErrorCode) -> None:
         """Handle the commit or failure of the partition's registration. Called once, after the append."""
 
-    def refuse(self, error: ErrorCode) -> None:
+    def reject(self, error: ErrorCode) -> None:
         """Reject the write instead of appending it. The error is the one for the newest API versions."""
 
 
@@ -119,11 +119,11 @@ class TransactionWrites:
             queue = self._queues.get(key)
             if queue is not None:
                 if not may_add and self._coordinator.is_ending(writer.transactional_id):
-                    write.refuse(ErrorCode.CONCURRENT_TRANSACTIONS)
+                    write.reject(ErrorCode.CONCURRENT_TRANSACTIONS)
                 else:
                     queue.append(partial(self.write, writer, (write,)))
             elif key in self._blocked:
-                write.refuse(ErrorCode.NOT_COORDINATOR)
+                write.reject(ErrorCode.NOT_COORDINATOR)
             elif partition.has_open_transaction(producer_id, writer.producer_epoch):
                 self._append_to_open_transaction(writer, key, write)
             else:
@@ -135,7 +135,7 @@ class TransactionWrites:
 
     def _append_to_open_transaction(self, writer: Writer, key: _Key, write: Write) -> None:
         if not writer.may_add and self._coordinator.is_ending(writer.transactional_id):
-            write.refuse(ErrorCode.CONCURRENT_TRANSACTIONS)
+            write.reject(ErrorCode.CONCURRENT_TRANSACTIONS)
             return
         write.append()
         joining = self._joining.get(key)
@@ -177,7 +177,7 @@ class TransactionWrites:
             when_committed(partial(self._on_joined, writer, requested, joining))
         else:
             for write in requested.values():
-                _safely(partial(write.refuse, error))
+                _safely(partial(write.reject, error))
         for key in requested:
             for queued in self._queues.pop(key):
                 _safely(queued)

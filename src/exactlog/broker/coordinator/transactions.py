@@ -39,13 +39,13 @@ from exactlog.core.transaction.limits import TransactionLimits
 from exactlog.core.transaction.requests import (
     AddPartitionsRequest,
     EndRequest,
-    ErrorAnswer,
+    ErrorOutcome,
     TransactionDescription,
     WriteMarkers,
 )
 from exactlog.core.transaction.shard import TransactionShard
 from exactlog.core.transaction.timer_keys import TimeoutCheck
-from exactlog.storage.group_commit.committer import CommitScheduler
+from exactlog.storage.group_commit.scheduler import CommitScheduler
 from exactlog.storage.partition.partition_log import PartitionLog
 from exactlog.storage.partition.waiters import WaitCallback, WaitFunction
 
@@ -198,7 +198,7 @@ class TransactionCoordinator(Shards[TransactionShard]):
             producer_epoch=writer.producer_epoch,
             partitions=partitions,
             verify_only=not writer.may_add,
-            answers_before_commit=True,
+            responds_before_commit=True,
             transaction_version=2 if writer.may_add else 1,
         )
         if runner is None:
@@ -369,14 +369,14 @@ class _OneWaiter(Struct, eq=False):
     _then: AddCallback | None
     _when_committed: WaitFunction
 
-    def answer(self, outcome: Struct) -> None:
-        error_code = outcome.error_code if isinstance(outcome, ErrorAnswer) else ErrorCode.UNKNOWN_SERVER_ERROR
+    def respond(self, outcome: Struct) -> None:
+        error_code = outcome.error_code if isinstance(outcome, ErrorOutcome) else ErrorCode.UNKNOWN_SERVER_ERROR
         then, self._then = self._then, None
         if then is not None:
             then(error_code, self._when_committed)
 
     def fail(self, error_code: ErrorCode) -> None:
-        self.answer(ErrorAnswer(error_code))
+        self.respond(ErrorOutcome(error_code))
 
 
 def _limits(config: BrokerConfig) -> TransactionLimits:

@@ -4,7 +4,7 @@ import logging
 from collections.abc import Callable, Iterable
 from typing import Final
 
-from exactlog.core.model.decisions import Answer, Decision, Waiter
+from exactlog.core.model.decisions import Decision, PendingResponse, Waiter
 from exactlog.core.model.error_code import ErrorCode
 
 _logger = logging.getLogger(__name__)
@@ -12,14 +12,14 @@ _logger = logging.getLogger(__name__)
 NOTIFY_FAILED: Final = "a callback that was waiting for a coordinator raised an unexpected error"
 
 
-def send_answers(answers: Iterable[Answer], *, request_waiter: Waiter | None = None) -> None:
+def send_responses(responses: Iterable[PendingResponse], *, request_waiter: Waiter | None = None) -> None:
     """Give each waiter its result. Re-raise an exception from `request_waiter` at the end, and log the others."""
     own_error: Exception | None = None
-    for answer in answers:
+    for response in responses:
         try:
-            answer.waiter.answer(answer.outcome)
+            response.waiter.respond(response.outcome)
         except Exception as error:
-            if answer.waiter is request_waiter:
+            if response.waiter is request_waiter:
                 own_error = error
             else:
                 _logger.exception(NOTIFY_FAILED)
@@ -29,7 +29,7 @@ def send_answers(answers: Iterable[Answer], *, request_waiter: Waiter | None = N
 
 def waiters_of(decision: Decision) -> list[Waiter]:
     """Return every waiter that a decision answers."""
-    return [answer.waiter for answer in (*decision.answers, *decision.immediate_answers)]
+    return [response.waiter for response in (*decision.responses, *decision.immediate_responses)]
 
 
 def fail_waiters(waiters: Iterable[Waiter], error_code: ErrorCode = ErrorCode.NOT_COORDINATOR) -> None:

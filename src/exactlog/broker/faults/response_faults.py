@@ -17,7 +17,7 @@ from msgspec.structs import replace
 from exactlog.broker.api_table import API_TABLE
 from exactlog.broker.faults.intercepted_replies import DelayedResponse, DroppedResponse, ReplacedResponse
 from exactlog.broker.faults.request_names import TopicKey, names_of
-from exactlog.broker.refusal import Refusal, refuse
+from exactlog.broker.rejection import Rejection, reject
 from exactlog.broker.request_context import ResponseFormat, ResponseSlot, context_of
 from exactlog.broker.services import BrokerServices
 from exactlog.core.codec.message_schema import Message
@@ -52,7 +52,7 @@ class Drop(Struct, frozen=True):
     """Close the connection without executing the request."""
 
 
-class DropAnswer(Struct, frozen=True):
+class DropResponse(Struct, frozen=True):
     """Execute the request, then close the connection instead of responding."""
 
 
@@ -62,7 +62,7 @@ class Delay(Struct, frozen=True):
     delay_ms: int
 
 
-Outcome: TypeAlias = Fail | FailAfter | Drop | DropAnswer
+Outcome: TypeAlias = Fail | FailAfter | Drop | DropResponse
 
 
 class Selection(TypedDict, total=False):
@@ -108,7 +108,7 @@ class Fault:
         hits: the number of requests that it has matched.
     """
 
-    def __init__(self, faults: "AnswerFaults", api: ApiKey, action: Outcome | Delay, selection: Selection) -> None:
+    def __init__(self, faults: "ResponseFaults", api: ApiKey, action: Outcome | Delay, selection: Selection) -> None:
         self.api = api
         self.action = action
         self.hits = 0
@@ -165,7 +165,7 @@ class Fault:
             self._hit.notify_all()
 
 
-class AnswerFaults:
+class ResponseFaults:
     """The injected faults of one broker. A request gets the first matching outcome and every matching delay.
 
     Attributes:
@@ -206,7 +206,7 @@ class AnswerFaults:
 
     def drop_answer(self, api: str | ApiKey, **only: Unpack[Selection]) -> Fault:
         """Execute requests of an API, then close the connection without responding. See `fail` for the arguments."""
-        return self._add(api, DropAnswer(), only)
+        return self._add(api, DropResponse(), only)
 
     def delay(self, api: str | ApiKey, delay_ms: int, **only: Unpack[Selection]) -> Fault:
         """Execute requests of an API, but respond no sooner than `delay_ms` after they arrive.
@@ -298,17 +298,17 @@ def _slot_for(call: Call, outcome: Outcome | None) -> ResponseSlot:
     match outcome:
         case None:
             return call.slot
-        case Drop() | DropAnswer():
+        case Drop() | DropResponse():
             return DroppedResponse(call.connection)
         case Fail(error_code) | FailAfter(error_code):
             context = context_of(call.header, call.broker, call.connection, call.slot, call.form)
-            return ReplacedResponse(call.connection, lambda: context.answer(_error_response(call, error_code)))
+            return ReplacedResponse(call.connection, lambda: context.respond(_error_response(call, error_code)))
         case _:
             assert_never(outcome)
 
 
 def _error_response(call: Call, error_code: ErrorCode) -> Message:
-    response = refuse(call.request, Refusal(error_code, _MESSAGE, call.header.api_version))
+    response = reject(call.request, Rejection(error_code, _MESSAGE, call.header.api_version))
     if isinstance(response, MetadataResponse):  # include the broker, so that the client knows where to retry
         address = call.broker.advertised(call.connection.listener)
         this_broker = MetadataResponseBroker(node_id=call.broker.node_id, host=address.host, port=address.port)

@@ -13,7 +13,7 @@ from exactlog.broker.coordinator.shards import Shards
 from exactlog.broker.request_context import RequestContext
 from exactlog.core.codec.message_schema import Message
 from exactlog.core.group.shard import GroupShard
-from exactlog.core.model.decisions import Answer, Decision, Waiter
+from exactlog.core.model.decisions import Decision, PendingResponse, Waiter
 from exactlog.core.model.error_code import ErrorCode
 
 Later: TypeAlias = Coroutine[None, None, None] | None
@@ -30,13 +30,13 @@ class RequestWaiter(Struct, eq=False):
     _respond: Callable[[Any], Message]
     _reject: Callable[[ErrorCode], Message]
 
-    def answer(self, outcome: Struct) -> None:
+    def respond(self, outcome: Struct) -> None:
         """Send the response."""
-        self._context.finish(lambda: self._context.answer(self._respond(outcome)))
+        self._context.finish(lambda: self._context.respond(self._respond(outcome)))
 
     def fail(self, error_code: ErrorCode) -> None:
         """Send an error response."""
-        self._context.finish(lambda: self._context.answer(self._reject(error_code)))
+        self._context.finish(lambda: self._context.respond(self._reject(error_code)))
 
 
 def submit_to_group(group_id: str, context: RequestContext, decide: Decide[GroupShard], waiter: Waiter) -> Later:
@@ -68,7 +68,7 @@ class Slot:
         self._collector = collector
         self._index = index
 
-    def answer(self, outcome: Struct) -> None:
+    def respond(self, outcome: Struct) -> None:
         self._collector.put(self._index, outcome)
 
     def fail(self, error_code: ErrorCode) -> None:
@@ -87,14 +87,14 @@ class OutcomeCollector:
         self._respond = respond
         self.slots = [Slot(self, index) for index in range(count)]
         if not count:
-            context.answer(respond(()))
+            context.respond(respond(()))
 
     def put(self, index: int, outcome: Struct | ErrorCode) -> None:
         """Store one outcome, and respond if it was the last."""
         self._outcomes[index] = outcome
         self._missing -= 1
         if not self._missing:
-            self._context.finish(lambda: self._context.answer(self._respond(self._outcomes)))
+            self._context.finish(lambda: self._context.respond(self._respond(self._outcomes)))
 
 
 class FutureWaiter:
@@ -103,17 +103,17 @@ class FutureWaiter:
     def __init__(self) -> None:
         self.outcome: asyncio.Future[Struct | ErrorCode] = asyncio.get_running_loop().create_future()
 
-    def answer(self, outcome: Struct | ErrorCode) -> None:
+    def respond(self, outcome: Struct | ErrorCode) -> None:
         if not self.outcome.done():  # shutdown may have cancelled the handler
             self.outcome.set_result(outcome)
 
     def fail(self, error_code: ErrorCode) -> None:
-        self.answer(error_code)
+        self.respond(error_code)
 
 
 def read_latest(runner: Runner, read: Callable[[GroupShard], Struct], waiter: Waiter) -> None:
     """Read the shard's latest state now, and respond once that state is committed."""
-    runner.decide(lambda shard, _: Decision(answers=(Answer(waiter, read(shard)),)), request_waiter=waiter)
+    runner.decide(lambda shard, _: Decision(responses=(PendingResponse(waiter, read(shard)),)), request_waiter=waiter)
 
 
 def read_when_committed(runner: ShardRunner[AnyMachine], read: Callable[[AnyMachine], Struct], waiter: Waiter) -> None:
@@ -121,7 +121,7 @@ def read_when_committed(runner: ShardRunner[AnyMachine], read: Callable[[AnyMach
 
     def on_committed(error: ErrorCode) -> None:
         if error is ErrorCode.NONE:
-            waiter.answer(read(runner.machine))
+            waiter.respond(read(runner.machine))
         else:
             waiter.fail(error)
 

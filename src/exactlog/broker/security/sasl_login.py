@@ -92,7 +92,7 @@ class SaslLogin:
         self, connection: Connection, message: bytes, header: RequestHeader | None, reply: Reply
     ) -> None:
         try:
-            answer, is_proven = await self._evaluate(message)
+            response, is_proven = await self._evaluate(message)
         except SaslError as error:
             users = self._access.state.users
             reason = str(error) if users else "the broker has no users; see `exactlog user add --help`"
@@ -107,9 +107,9 @@ class SaslLogin:
             connection.close("authentication-failed")
             return
         if header is None:
-            reply.send([answer])
+            reply.send([response])
         else:
-            _respond(reply, header, SaslAuthenticateResponse(error_message=None, auth_bytes=answer))
+            _respond(reply, header, SaslAuthenticateResponse(error_message=None, auth_bytes=response))
         if is_proven:
             connection.authenticate(f"User:{self._user}", is_revoked=self._access.watch_deletion(self._user))
         connection.release()

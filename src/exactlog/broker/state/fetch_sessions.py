@@ -139,7 +139,7 @@ class FetchScope:
     def __init__(self, partitions: Partitions) -> None:
         self.partitions = partitions
 
-    def answer(self, found: Sequence[Read]) -> FetchResponse:
+    def respond(self, found: Sequence[Read]) -> FetchResponse:
         """Build the response from the read results."""
         return _response(found, session_id=NO_SESSION_ID)
 
@@ -154,7 +154,7 @@ class NewSessionScope(FetchScope):
         self._sessions = sessions
         self._takes_ids = takes_ids
 
-    def answer(self, found: Sequence[Read]) -> FetchResponse:
+    def respond(self, found: Sequence[Read]) -> FetchResponse:
         for key, data in found:
             self.partitions[key].last_sent = _sent_offsets(data)
         return _response(found, session_id=self._sessions.open(self.partitions, takes_ids=self._takes_ids))
@@ -170,7 +170,7 @@ class SessionScope(FetchScope):
         self._session = session
         self._epoch = session.epoch
 
-    def answer(self, found: Sequence[Read]) -> FetchResponse:
+    def respond(self, found: Sequence[Read]) -> FetchResponse:
         session = self._session
         if session.epoch != self._epoch:  # the client sent a newer request while this one was waiting
             return FetchResponse(error_code=ErrorCode.INVALID_FETCH_SESSION_EPOCH, session_id=session.session_id)

@@ -16,7 +16,7 @@ class LongWork:
     """Runs `Steps` on the event loop, serving other requests at each pause."""
 
     def __init__(self) -> None:
-        self._places = asyncio.Semaphore(JOBS_MAX)
+        self._slots = asyncio.Semaphore(JOBS_MAX)
         self._held_bytes = 0
 
     async def run_if_room(self, steps: Steps[T], *, held_bytes: int) -> T | None:
@@ -30,7 +30,7 @@ class LongWork:
             self._held_bytes -= held_bytes
 
     async def run(self, steps: Steps[T]) -> T:
-        async with self._places:
+        async with self._slots:
             await asyncio.sleep(0)  # a request may consist of many jobs that never pause
             try:
                 step = next(steps)

@@ -71,7 +71,7 @@ async def starts_of_last(
         lowers = {where: Offset(max(oldest[where], at - step)) for where, at in uppers.items()}
         found: defaultdict[TopicPartition, deque[Offset]] = defaultdict(lambda: deque(maxlen=count))
         async for one in client.consume(lowers, ends=uppers, isolation=isolation, include_control=has_control):
-            found[one.place].append(one.record.offset)
+            found[one.topic_partition].append(one.record.offset)
         for where, lower in lowers.items():
             taken = min(missing[where], len(found[where]))
             missing[where] -= taken

@@ -147,7 +147,7 @@ class RecordPrinter(Struct, frozen=True):
         """Print records until the stream ends or `count_max` is reached."""
         count = 0
         async for found in records:
-            self.write(record_row(found.place, found.record, batch=found.batch))
+            self.write(record_row(found.topic_partition, found.record, batch=found.batch))
             if self.read_range.is_followed:
                 flush_output()
             count += 1

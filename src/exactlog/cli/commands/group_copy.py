@@ -43,7 +43,9 @@ def copy_offsets(
         async with open_client(target_settings(settings, to, to_config, to_assignments), option="--to") as target:
             translated = await translate_group(source, target, group_id, topics)
             if translated and not dry_run:
-                await target.commit_offsets(group_id, {place: each.target for place, each in translated.items()})
+                await target.commit_offsets(
+                    group_id, {partition: each.target for partition, each in translated.items()}
+                )
         return [
             dict(
                 zip(_COLUMNS, (at.topic, at.partition, each.source, each.target, each.unread, not dry_run), strict=True)

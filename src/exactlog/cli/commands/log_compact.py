@@ -48,9 +48,9 @@ def compact(settings: Settings, /, *, path: Path, topics: tuple[str, ...], dry_r
     rows, failures = [], []
     with (
         CompactionRun(root, names, topics=topics, is_dry_run=dry_run) as run,
-        Progress.of(settings, "partitions", total=len(run.places)) as progress,
+        Progress.of(settings, "partitions", total=len(run.partitions)) as progress,
     ):
-        for done, partition in enumerate(run.places):
+        for done, partition in enumerate(run.partitions):
             progress.update(done)
             try:
                 rows.append(msgspec.to_builtins(compact_partition(partition)))

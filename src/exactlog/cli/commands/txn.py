@@ -209,8 +209,8 @@ async def describe_hanging(client: Client, targets: Collection[str]) -> tuple[li
     """Return a row for each hanging transaction, and the number of partitions checked."""
     topic_partitions = await target_partitions(client, targets)
     hanging = await find_hanging(client, topic_partitions)
-    held = await held_partitions(client, {found.place for found in hanging})
-    rows = [await _hanging_row(client, found, held[found.place]) for found in hanging]
+    held = await held_partitions(client, {found.topic_partition for found in hanging})
+    rows = [await _hanging_row(client, found, held[found.topic_partition]) for found in hanging]
     return rows, len(topic_partitions)
 
 
@@ -245,7 +245,7 @@ def held_row(held: HeldPartition | None) -> Row:
 
 
 async def _hanging_row(client: Client, found: OpenTransaction, held: HeldPartition) -> Row:
-    topic_partition, start_offset = found.place, found.start_offset
+    topic_partition, start_offset = found.topic_partition, found.start_offset
     since_ms = await started_at(client, topic_partition, start_offset)
     is_first = held.last_stable_offset == start_offset  # only the earliest open transaction blocks consumers
     return {

@@ -22,7 +22,7 @@ from exactlog.client.replication import warn_of_single_replica
 from exactlog.client.wire.cluster import Cluster, TopicMetadata, has_topic_id, topic_error
 from exactlog.client.wire.connection import BrokerConnection
 from exactlog.client.wire.leaders import ask_leaders
-from exactlog.client.wire.refusals import as_error_code, check, refusal, single_result
+from exactlog.client.wire.rejections import as_error_code, check, rejection, single_result
 from exactlog.client.wire.retries import retry
 from exactlog.core.model.error_code import ErrorCode
 from exactlog.core.model.errors import ExactlogError, KafkaError, NotFoundError
@@ -201,7 +201,7 @@ class WireAdmin:
         async def grown() -> TopicListing:
             found = _listing(await self._find_ready(name))
             if found.partition_count < partition_count:  # the metadata has not propagated yet
-                raise refusal(ErrorCode.LEADER_NOT_AVAILABLE, f"wait for the partitions of topic {name}")
+                raise rejection(ErrorCode.LEADER_NOT_AVAILABLE, f"wait for the partitions of topic {name}")
             return found
 
         await self._change(what, attempt, ErrorCode.INVALID_PARTITIONS)
@@ -314,9 +314,9 @@ class WireAdmin:
         try:
             topic = await self._cluster.topic(name)
         except NotFoundError as error:  # the metadata has not propagated yet
-            raise refusal(ErrorCode.LEADER_NOT_AVAILABLE, f"wait for topic {name}", str(error)) from error
+            raise rejection(ErrorCode.LEADER_NOT_AVAILABLE, f"wait for topic {name}", str(error)) from error
         if any(partition.leader_id is None for partition in topic.partitions):
-            raise refusal(ErrorCode.LEADER_NOT_AVAILABLE, f"wait for topic {name}")
+            raise rejection(ErrorCode.LEADER_NOT_AVAILABLE, f"wait for topic {name}")
         return topic
 
     async def _describe_configs(self, name: str) -> tuple[ConfigEntry, ...]:
@@ -352,7 +352,7 @@ class WireAdmin:
                 topic_partition = TopicPartition(topic.name, partition.partition_index)
                 if partition.error_code:
                     self._cluster.forget(topic_partition.topic)
-                    errors.append(refusal(partition.error_code, f"list offsets of {topic_partition}"))
+                    errors.append(rejection(partition.error_code, f"list offsets of {topic_partition}"))
                 else:
                     found[topic_partition] = _listed_offset(partition)
         return errors
@@ -373,7 +373,7 @@ class WireAdmin:
                 topic_partition = TopicPartition(topic.name, partition.partition_index)
                 if partition.error_code:
                     self._cluster.forget(topic_partition.topic)
-                    errors.append(refusal(partition.error_code, f"delete records of {topic_partition}"))
+                    errors.append(rejection(partition.error_code, f"delete records of {topic_partition}"))
                 else:
                     low_watermarks[topic_partition] = Offset(partition.low_watermark)
         return errors

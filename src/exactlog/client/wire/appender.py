@@ -17,7 +17,7 @@ from exactlog.client.wire.cluster import Cluster, TopicMetadata
 from exactlog.client.wire.connection import BrokerConnection
 from exactlog.client.wire.produce_exchange import NOT_APPENDED, detail_of, exchange_produce
 from exactlog.client.wire.record_distributor import stamp
-from exactlog.client.wire.refusals import as_error_code, refusal
+from exactlog.client.wire.rejections import as_error_code, rejection
 from exactlog.client.wire.retries import retry
 from exactlog.core.codec.compression import Compression
 from exactlog.core.deltalog.append_conditions import Committed, Conflicted, PayloadDiffers, Unavailable
@@ -37,14 +37,14 @@ from exactlog.core.protocol.messages.produce import (
     NO_DELTA_VERSION,
     PartitionProduceData,
     PartitionProduceResponse,
-    ProduceTerms,
+    ProduceConditions,
 )
 from exactlog.core.record.batch_builder import NewRecord, build_batch
 from exactlog.core.record.payload_crc import payload_crc
 
 Appended = Committed | Conflicted | PayloadDiffers
 
-_FIRST_VERSION_WITH_TERMS: Final = 9
+_FIRST_VERSION_WITH_CONDITIONS: Final = 9
 
 _NOT_APPENDED: Final = NOT_APPENDED | {ErrorCode.KAFKA_STORAGE_ERROR}
 """Only an exactlog broker gets these requests, and its storage error means that the write was rolled back."""
@@ -56,7 +56,7 @@ class _Append(msgspec.Struct, frozen=True):
     topic_partition: TopicPartition
     batch: bytearray
     record_count: int
-    conditions: ProduceTerms
+    conditions: ProduceConditions
 
     @property
     def is_repeatable(self) -> bool:
@@ -96,7 +96,7 @@ class WireAppender:
             check_integer("expected_version", expected_version, lowest=0, highest=INT64_MAX)
         if txn_id is not None:
             check_text("txn_id", txn_id)
-        conditions = ProduceTerms(
+        conditions = ProduceConditions(
             expected_version=NO_DELTA_VERSION if expected_version is None else expected_version,
             txn_id=txn_id,
             payload_crc=int(payload_crc(records), 16),
@@ -146,7 +146,7 @@ class WireAppender:
         self, connection: BrokerConnection, topic: TopicMetadata, append: _Append
     ) -> PartitionProduceResponse:
         data = PartitionProduceData(
-            index=append.topic_partition.partition, records=append.batch, terms=append.conditions
+            index=append.topic_partition.partition, records=append.batch, conditions=append.conditions
         )
         response = await exchange_produce(
             connection,
@@ -154,7 +154,7 @@ class WireAppender:
             data,
             acks=ACKS_ALL,
             timeout_ms=self._settings.request_timeout_ms,
-            at_least=_FIRST_VERSION_WITH_TERMS,
+            at_least=_FIRST_VERSION_WITH_CONDITIONS,
         )
         assert response is not None, "acks=all always gets a response"
         return response
@@ -178,12 +178,12 @@ class WireAppender:
             case ErrorCode.INVALID_REQUEST if version != NO_DELTA_VERSION:
                 return PayloadDiffers(response.error_message or what, version)
             case code if code not in _NOT_APPENDED:
-                unknown = UnavailableError(str(refusal(response.error_code, what, detail_of(response))))
+                unknown = UnavailableError(str(rejection(response.error_code, what, detail_of(response))))
                 unknown.kafka_error, unknown.retryable = code, code.is_retriable
                 raise unknown
             case _:
                 self._cluster.forget(append.topic_partition.topic)
-                raise refusal(response.error_code, what, detail_of(response))
+                raise rejection(response.error_code, what, detail_of(response))
 
 
 def _may_resend(append: _Append, error: ExactlogError) -> bool:

@@ -13,7 +13,7 @@ from exactlog.client.ports import ClientSettings, NoBrokerError, PartitionDescri
 from exactlog.client.wire.addresses import Address
 from exactlog.client.wire.broker_versions import VERSION_MAX, BrokerVersions
 from exactlog.client.wire.connection import BrokerConnection, HandshakeError, WireConnection
-from exactlog.client.wire.refusals import as_error_code, check, refusal
+from exactlog.client.wire.rejections import as_error_code, check, rejection
 from exactlog.core.model.error_code import ErrorCode
 from exactlog.core.model.errors import KafkaError, NotFoundError, UnavailableError
 from exactlog.core.model.ids import ZERO_UUID, BrokerId, LeaderEpoch, TopicPartition
@@ -282,7 +282,7 @@ class Cluster:
             )
         if partition.leader_id is None:
             self.forget(topic_partition.topic)
-            raise refusal(ErrorCode.LEADER_NOT_AVAILABLE, f"find the leader of {topic_partition}")
+            raise rejection(ErrorCode.LEADER_NOT_AVAILABLE, f"find the leader of {topic_partition}")
         return partition.leader_id
 
     def leader_epoch(self, topic_partition: TopicPartition) -> LeaderEpoch:
@@ -314,7 +314,7 @@ def topic_error(name: str, error_code: int) -> KafkaError | NotFoundError:
             kafka_error=code,
             hint=f"`exactlog topic list` shows the topics, `exactlog topic create {name}` creates it",
         )
-    return refusal(error_code, f"find topic {name}")
+    return rejection(error_code, f"find topic {name}")
 
 
 def has_topic_id(topic: TopicMetadata) -> bool:

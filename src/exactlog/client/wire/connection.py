@@ -15,7 +15,7 @@ from exactlog.client.ports import AuthenticationError, ClientSettings
 from exactlog.client.tasks import stop_task
 from exactlog.client.wire.addresses import Address
 from exactlog.client.wire.broker_versions import BrokerVersions, served_versions
-from exactlog.client.wire.refusals import check
+from exactlog.client.wire.rejections import check
 from exactlog.client.wire.sasl import check_sasl_is_off, log_in
 from exactlog.client.wire.tls import tls_context, tls_rejection
 from exactlog.core.codec.message_codec import decode

@@ -20,7 +20,7 @@ from exactlog.client.wire.admin import WireAdmin
 from exactlog.client.wire.cluster import Cluster, Lane, TopicMetadata, pick_by_topic_id
 from exactlog.client.wire.connection import BrokerConnection
 from exactlog.client.wire.fetched_batches import FetchedBatch, classify_batches, visible_batches
-from exactlog.client.wire.refusals import as_error_code, check, refusal
+from exactlog.client.wire.rejections import as_error_code, check, rejection
 from exactlog.client.wire.retries import retry
 from exactlog.core.model.error_code import ErrorCode
 from exactlog.core.model.errors import (
@@ -213,7 +213,7 @@ class FetchLoop:
         for batch, records in visible_batches(
             fetched.records or b"",
             fetched.aborted_transactions or (),
-            place=topic_partition,
+            topic_partition=topic_partition,
             from_offset=self.positions[topic_partition],
             isolation=self._isolation,
             include_control=self._include_control,
@@ -241,7 +241,7 @@ class FetchLoop:
         for batch in classify_batches(
             fetched.records or b"",
             fetched.aborted_transactions or (),
-            place=topic_partition,
+            topic_partition=topic_partition,
             from_offset=self.positions[topic_partition],
             isolation=self._isolation,
             include_control=self._include_control,
@@ -437,10 +437,10 @@ class FetchLoop:
             earliest = (await self._admin.list_offsets({topic_partition: EARLIEST}))[topic_partition].offset
             if earliest is not None and position < earliest:
                 return OffsetOutOfRangeError(f"{topic_partition} at offset {position}", oldest=earliest)
-            return refusal(
+            return rejection(
                 result.error_code, f"fetch from {topic_partition}", f"offset {position} is past the end of the log"
             )
-        return refusal(result.error_code, f"fetch from {topic_partition}")
+        return rejection(result.error_code, f"fetch from {topic_partition}")
 
 
 def _damaged(topic_partition: TopicPartition, batch: BatchHeader, error: DecodeError) -> DamagedBatchError:

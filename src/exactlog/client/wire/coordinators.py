@@ -6,7 +6,7 @@ from typing import Final, TypeVar
 from exactlog.client.wire.addresses import Address
 from exactlog.client.wire.cluster import Cluster, Lane
 from exactlog.client.wire.connection import BrokerConnection
-from exactlog.client.wire.refusals import as_error_code, check, single_result
+from exactlog.client.wire.rejections import as_error_code, check, single_result
 from exactlog.core.codec.message_schema import Message
 from exactlog.core.model.error_code import ErrorCode
 from exactlog.core.model.errors import UnavailableError

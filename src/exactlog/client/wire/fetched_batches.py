@@ -7,7 +7,7 @@ from typing import Final
 import msgspec
 
 from exactlog.client.ports import DamagedBatchError, IsolationLevel
-from exactlog.client.wire.placed_headers import offset_after, placed_headers
+from exactlog.client.wire.located_headers import located_headers, offset_after
 from exactlog.core.codec.compression import decompress
 from exactlog.core.codec.wire_types import Buffer
 from exactlog.core.model.errors import DecodeError
@@ -24,11 +24,11 @@ class FetchedBatch(msgspec.Struct, frozen=True, gc=False):
     """A whole, undecoded batch of a Fetch response, with a valid checksum.
 
     Attributes:
-        place: its partition.
+        topic_partition: its partition.
         is_visible: False for aborted batches and unwanted control batches, which the reader skips.
     """
 
-    place: TopicPartition
+    topic_partition: TopicPartition
     header: BatchHeader
     is_visible: bool
     _buffer: Buffer
@@ -48,14 +48,16 @@ class FetchedBatch(msgspec.Struct, frozen=True, gc=False):
         try:
             return decompress(self.header.compression, stored) if stored else b""
         except DecodeError as error:
-            raise DecodeError(f"{self.place}: the batch at offset {self.header.base_offset}: {error}") from error
+            raise DecodeError(
+                f"{self.topic_partition}: the batch at offset {self.header.base_offset}: {error}"
+            ) from error
 
 
 def visible_batches(
     records: Buffer,
     aborted_transactions: Iterable[AbortedTransaction],
     *,
-    place: TopicPartition,
+    topic_partition: TopicPartition,
     from_offset: Offset,
     isolation: IsolationLevel,
     include_control: bool = False,
@@ -69,7 +71,7 @@ def visible_batches(
     for batch in classify_batches(
         records,
         aborted_transactions,
-        place=place,
+        topic_partition=topic_partition,
         from_offset=from_offset,
         isolation=isolation,
         include_control=include_control,
@@ -83,7 +85,7 @@ def classify_batches(
     records: Buffer,
     aborted_transactions: Iterable[AbortedTransaction],
     *,
-    place: TopicPartition,
+    topic_partition: TopicPartition,
     from_offset: Offset,
     isolation: IsolationLevel,
     include_control: bool = False,
@@ -99,23 +101,25 @@ def classify_batches(
     Args:
         records: the fetched bytes. The first batch may start below `from_offset`, and the last may be truncated.
         aborted_transactions: from the same response; used only with READ_COMMITTED.
-        place: the partition, for error messages.
+        topic_partition: the partition, for error messages.
         from_offset: the fetch offset.
         isolation: the reader's isolation level.
         include_control: whether control batches are visible.
         end: the response's high watermark, or None if unknown.
-        is_end_newer: see `placed_headers`.
+        is_end_newer: see `located_headers`.
 
     Raises:
         DamagedBatchError: a batch is corrupt, or the data holds no whole batch.
     """
     upcoming = deque(sorted(aborted_transactions, key=lambda aborted: aborted.first_offset))
     aborted_producers: set[int] = set()
-    placed = placed_headers(records, place=place, from_offset=from_offset, end=end, is_end_newer=is_end_newer)
-    for position, header in placed:
+    located = located_headers(
+        records, topic_partition=topic_partition, from_offset=from_offset, end=end, is_end_newer=is_end_newer
+    )
+    for position, header in located:
         if not crc_is_valid(records, position):
             raise DamagedBatchError(
-                f"{place}: the batch at offset {header.base_offset} fails its checksum",
+                f"{topic_partition}: the batch at offset {header.base_offset} fails its checksum",
                 offset=header.base_offset,
                 next_offset=offset_after(records, position, begin=header.base_offset),
             )
@@ -128,7 +132,7 @@ def classify_batches(
                     aborted_producers.discard(header.producer_id)
             elif header.is_transactional and header.producer_id in aborted_producers:
                 is_visible = False
-        yield FetchedBatch(place, header, is_visible, records, position)
+        yield FetchedBatch(topic_partition, header, is_visible, records, position)
 
 
 def _is_abort(records: Buffer, position: int, header: BatchHeader) -> bool:

@@ -12,7 +12,7 @@ from exactlog.client.wire.connection import BrokerConnection
 from exactlog.client.wire.coordinators import Coordinators
 from exactlog.client.wire.listings import list_from_brokers
 from exactlog.client.wire.offsets import committed_offsets, offset_commit_request
-from exactlog.client.wire.refusals import as_error_code, check, refusal, single_result
+from exactlog.client.wire.rejections import as_error_code, check, rejection, single_result
 from exactlog.client.wire.retries import retry
 from exactlog.core.model.error_code import ErrorCode
 from exactlog.core.model.errors import DecodeError, KafkaError, NotFoundError
@@ -194,7 +194,7 @@ def group_not_found(group_id: str) -> NotFoundError:
 
 def has_members(what: str) -> KafkaError:
     """Return the exception for an operation that needs an empty group."""
-    return refusal(
+    return rejection(
         ErrorCode.NON_EMPTY_GROUP,
         what,
         "the group has members",

@@ -149,8 +149,8 @@ class WireGroupConsumer:
     def _mark_processed(self, found: ConsumedRecord) -> None:
         """Mark the record as processed, if its partition is still assigned to this member."""
         positions = {} if self._reading is None else self._reading.positions
-        if found.place in positions:
-            positions[found.place] = max(positions[found.place], Offset(found.record.offset + 1))
+        if found.topic_partition in positions:
+            positions[found.topic_partition] = max(positions[found.topic_partition], Offset(found.record.offset + 1))
 
     async def _commit(self) -> None:
         """Commit the positions that have changed since the last commit."""

@@ -20,7 +20,7 @@ from exactlog.client.wire.offsets import (
     committed_offsets,
     offset_commit_request,
 )
-from exactlog.client.wire.refusals import as_error_code, refusal
+from exactlog.client.wire.rejections import as_error_code, rejection
 from exactlog.client.wire.retries import retry, retry_from_first_failure
 from exactlog.core.model.error_code import ErrorCode
 from exactlog.core.model.errors import ExactlogError
@@ -233,7 +233,7 @@ class GroupMembership:
     def _check_join(self, error_code: int) -> None:
         hint = _JOIN_HINTS.get(as_error_code(error_code))
         if hint is not None:
-            raise refusal(error_code, f"join group {self._group_id}", hint=hint)
+            raise rejection(error_code, f"join group {self._group_id}", hint=hint)
         self._coordinators.check(self._group_id, error_code, f"join group {self._group_id}")
 
     async def _assign(self, members: Iterable[JoinGroupResponseMember]) -> tuple[SyncGroupRequestAssignment, ...]:

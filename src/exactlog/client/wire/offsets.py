@@ -9,7 +9,7 @@ import msgspec
 from exactlog.client.groups import CommittedOffset
 from exactlog.client.wire.cluster import Lane
 from exactlog.client.wire.coordinators import Coordinators
-from exactlog.client.wire.refusals import single_result
+from exactlog.client.wire.rejections import single_result
 from exactlog.core.model.ids import LeaderEpoch, Offset, TopicPartition
 from exactlog.core.protocol.api_keys import ApiKey
 from exactlog.core.protocol.messages.offset_commit import (

@@ -6,7 +6,7 @@ from exactlog.client.ports import ACKS_NONE
 from exactlog.client.wire.broker_versions import VERSION_MAX
 from exactlog.client.wire.cluster import TopicMetadata, pick_by_topic_id
 from exactlog.client.wire.connection import BrokerConnection
-from exactlog.client.wire.refusals import refusal, single_result
+from exactlog.client.wire.rejections import rejection, single_result
 from exactlog.core.model.error_code import ErrorCode
 from exactlog.core.model.limits import FRAME_BYTES_MAX
 from exactlog.core.protocol.api_keys import ApiKey
@@ -82,7 +82,9 @@ async def exchange_produce(
     what = f"produce to {topic.name}-{data.index}"
     if (size := len(data.records or b"")) > _BATCH_BYTES_MAX:
         # The broker would close the connection, which fails the other requests on it too.
-        raise refusal(ErrorCode.MESSAGE_TOO_LARGE, what, f"the batch has {size} bytes; the limit is {_BATCH_BYTES_MAX}")
+        raise rejection(
+            ErrorCode.MESSAGE_TOO_LARGE, what, f"the batch has {size} bytes; the limit is {_BATCH_BYTES_MAX}"
+        )
     version = pick_by_topic_id(
         connection.versions,
         ApiKey.PRODUCE,

@@ -15,7 +15,7 @@ from exactlog.client.wire.cluster import Cluster, TopicMetadata
 from exactlog.client.wire.connection import BrokerConnection
 from exactlog.client.wire.produce_exchange import FIRST_VERSION_WITH_ZSTD, NOT_APPENDED, detail_of, exchange_produce
 from exactlog.client.wire.record_distributor import RecordDistributor
-from exactlog.client.wire.refusals import as_error_code, check, refusal
+from exactlog.client.wire.rejections import as_error_code, check, rejection
 from exactlog.client.wire.retries import retry
 from exactlog.core.codec.compression import Compression
 from exactlog.core.model.error_code import ErrorCode
@@ -175,7 +175,7 @@ class WireProducer:
             return None  # an earlier attempt appended it, and the broker no longer has its offset
         if code is not ErrorCode.NONE:
             self._cluster.forget(topic_partition.topic)
-            raise refusal(response.error_code, f"produce to {topic_partition}", detail_of(response))
+            raise rejection(response.error_code, f"produce to {topic_partition}", detail_of(response))
         return Offset(response.base_offset)
 
     async def _current_session(self) -> IdempotentSession:

@@ -7,7 +7,7 @@ from typing import Protocol, TypeVar
 
 from exactlog.client.ports import AuthenticationError
 from exactlog.client.wire.broker_versions import BrokerVersions
-from exactlog.client.wire.refusals import check
+from exactlog.client.wire.rejections import check
 from exactlog.core.codec.message_schema import Message
 from exactlog.core.model.error_code import ErrorCode
 from exactlog.core.protocol.api_keys import ApiKey

@@ -9,7 +9,7 @@ from msgspec.structs import astuple
 
 from exactlog.client.ports import ClientSettings
 from exactlog.client.wire.cluster import Cluster
-from exactlog.client.wire.refusals import check
+from exactlog.client.wire.rejections import check
 from exactlog.client.wire.retries import retry
 from exactlog.core.codec.message_schema import Message
 from exactlog.core.model.error_code import ErrorCode

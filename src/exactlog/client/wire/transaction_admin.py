@@ -13,7 +13,7 @@ from exactlog.client.wire.connection import BrokerConnection
 from exactlog.client.wire.coordinators import Coordinators
 from exactlog.client.wire.leaders import ask_leaders
 from exactlog.client.wire.listings import list_from_brokers
-from exactlog.client.wire.refusals import as_error_code, check, refusal
+from exactlog.client.wire.rejections import as_error_code, check, rejection
 from exactlog.client.wire.retries import retry
 from exactlog.client.wire.transaction_descriptions import (
     IDS_PER_REQUEST_MAX,
@@ -77,7 +77,7 @@ class WireTransactionAdmin:
             check(response.error_code, what)
             if response.unknown_state_filters:
                 unknown = ", ".join(response.unknown_state_filters)
-                raise refusal(ErrorCode.INVALID_REQUEST, what, f"the broker does not know the state {unknown}")
+                raise rejection(ErrorCode.INVALID_REQUEST, what, f"the broker does not know the state {unknown}")
             for listed in response.transaction_states:
                 self._coordinators.remember(listed.transactional_id, connection.address)
             return response
@@ -132,7 +132,7 @@ class WireTransactionAdmin:
                     if partition.error_code:
                         self._cluster.forget(topic_partition.topic)
                         what = f"describe the producers of {topic_partition}"
-                        errors.append(refusal(partition.error_code, what, partition.error_message))
+                        errors.append(rejection(partition.error_code, what, partition.error_message))
                     else:
                         producers = map(_active_producer, partition.active_producers)
                         found[topic_partition] = tuple(sorted(producers, key=lambda producer: producer.producer_id))
@@ -181,7 +181,7 @@ class WireTransactionAdmin:
             for code, topic_partition in _marker_results(response):
                 if as_error_code(code) is not ErrorCode.NONE:
                     self._cluster.forget(place.topic)
-                    errors.append(refusal(code, what))
+                    errors.append(rejection(code, what))
                 else:
                     done[topic_partition] = True
             return errors

@@ -6,7 +6,7 @@ from typing import Final
 from exactlog.client.ports import ClientSettings
 from exactlog.client.transactions import TransactionDescription
 from exactlog.client.wire.coordinators import Coordinators
-from exactlog.client.wire.refusals import as_error_code, refusal
+from exactlog.client.wire.rejections import as_error_code
 from exactlog.client.wire.retries import retry
 from exactlog.core.model.error_code import ErrorCode
 from exactlog.core.model.errors import DecodeError, KafkaError, NotFoundError
@@ -53,7 +53,7 @@ async def describe_once(
     request = DescribeTransactionsRequest(transactional_ids=tuple(transactional_ids))
     response = await coordinators.request(first, request, DescribeTransactionsResponse, version=version)
     found: dict[str, TransactionDescription | None] = {}
-    rejection: KafkaError | None = None
+    failure: KafkaError | None = None
     for described in response.transaction_states:
         transactional_id = described.transactional_id
         code = as_error_code(described.error_code)
@@ -61,11 +61,11 @@ async def describe_once(
             found[transactional_id] = None
         elif code is not ErrorCode.NONE:
             coordinators.note(transactional_id, described.error_code)
-            rejection = refusal(described.error_code, f"describe transaction {transactional_id}")
+            failure = rejection(described.error_code, f"describe transaction {transactional_id}")
         else:
             found[transactional_id] = _description(described, coordinator=str(connection.address))
-    if rejection is not None:
-        raise rejection
+    if failure is not None:
+        raise failure
     missing = set(transactional_ids) - found.keys()
     if missing:
         raise DecodeError(f"describe transactions: {min(missing)} is missing from the broker's response")

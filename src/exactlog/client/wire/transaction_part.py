@@ -29,9 +29,9 @@ from exactlog.client.wire.offsets import committed_offsets
 from exactlog.client.wire.produce_exchange import FIRST_VERSION_WITH_ZSTD, detail_of, exchange_produce
 from exactlog.client.wire.producer import IdempotentSession
 from exactlog.client.wire.record_distributor import RecordDistributor
-from exactlog.client.wire.refusals import as_error_code
+from exactlog.client.wire.rejections import as_error_code
 from exactlog.client.wire.retries import retry
-from exactlog.client.wire.transaction_refusals import check_transaction, transaction_error
+from exactlog.client.wire.transaction_rejections import check_transaction, transaction_error
 from exactlog.core.codec.compression import Compression
 from exactlog.core.codec.wire_types import Buffer
 from exactlog.core.model.error_code import ErrorCode

@@ -31,7 +31,7 @@ from exactlog.client.wire.transaction_part import (
     failed,
     transaction_version_of,
 )
-from exactlog.client.wire.transaction_refusals import check_transaction
+from exactlog.client.wire.transaction_rejections import check_transaction
 from exactlog.core.codec.compression import Compression
 from exactlog.core.codec.wire_types import Buffer
 from exactlog.core.model.error_code import ErrorCode

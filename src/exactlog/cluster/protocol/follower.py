@@ -23,7 +23,7 @@ class Follower:
         on_failure: called with an error after which the member must stop.
 
     Attributes:
-        answered_at: the monotonic time of the last answer to a heartbeat, or 0.
+        responded_at: the monotonic time of the last answer to a heartbeat, or 0.
         link_error: why the session ended, if a link failed.
     """
 
@@ -36,11 +36,11 @@ class Follower:
         self._lock = threading.Lock()
         self._links: list[Link] = []
         self.is_ended = False
-        self.answered_at = 0.0
+        self.responded_at = 0.0
         self.link_error: LinkError | None = None
         self._threads = [
             threading.Thread(target=self._run, args=arguments, name="exactlog-follower", daemon=True)
-            for arguments in ((self._answer_heartbeats, None), (self._receive_entries, replica.tail))
+            for arguments in ((self._respond_to_heartbeats, None), (self._receive_entries, replica.tail))
         ]
         for thread in self._threads:
             thread.start()
@@ -84,10 +84,10 @@ class Follower:
                 link.interrupt()
         return link
 
-    def _answer_heartbeats(self, link: Link) -> None:
+    def _respond_to_heartbeats(self, link: Link) -> None:
         while True:
             link.expect(Heartbeat)
-            self.answered_at = time.monotonic()
+            self.responded_at = time.monotonic()
             link.send(Heartbeat(self._replica.free_bytes))
 
     def _receive_entries(self, link: Link) -> None:

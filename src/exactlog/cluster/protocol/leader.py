@@ -76,7 +76,7 @@ class Leader:
         self._newest: Entry | None = None
         """The last entry of this epoch. Followers receive it while the leader is still writing it."""
         self._links: dict[Link, Hello] = {}
-        self._answered: dict[str, float] = {}
+        self._responded: dict[str, float] = {}
         """For each follower, when the last heartbeat that it answered was sent."""
         self._hung_up: set[str] = set()
         """The followers whose last link for heartbeats has ended."""
@@ -96,7 +96,7 @@ class Leader:
 
     def _renew_lease(self) -> None:
         state = self.replica.state
-        sent = (self._answered.get(each, -math.inf) for each in state.awaited if each != state.directory_id)
+        sent = (self._responded.get(each, -math.inf) for each in state.awaited if each != state.directory_id)
         self.lease_until = min(sent, default=math.inf) + self._timing.lease_s
 
     # --- for the broker ---
@@ -300,12 +300,12 @@ class Leader:
         )
 
     def _is_alive(self, follower: str) -> bool:
-        return time.monotonic() - self._answered.get(follower, -math.inf) < self._timing.lease_s
+        return time.monotonic() - self._responded.get(follower, -math.inf) < self._timing.lease_s
 
     def _has_failed(self, follower: str) -> bool:
         """Return whether a follower is silent, has disconnected, or is too slow to sync the last entry."""
         now, state = time.monotonic(), self.replica.state
-        is_silent = now - self._answered.get(follower, self._began_at) >= self._timing.lease_s
+        is_silent = now - self._responded.get(follower, self._began_at) >= self._timing.lease_s
         is_behind = state.leadership.synced_by(follower) < state.last
         return is_silent or follower in self._hung_up or (is_behind and now - self._appended_at >= self._timing.lag_s)
 
@@ -347,10 +347,10 @@ class Leader:
             oldest = min(self._busy_since or sent_at, self.loop_seen_at or sent_at)
             if sent_at - oldest < self._timing.lag_s:  # a stuck leader falls silent, so that a follower takes over
                 link.send(Heartbeat())
-                answer = link.expect(Heartbeat)
+                response = link.expect(Heartbeat)
                 with self._changed:
                     self._check_open()
-                    self._answered[follower], self._free_bytes[follower] = sent_at, answer.free_bytes
+                    self._responded[follower], self._free_bytes[follower] = sent_at, response.free_bytes
                     self._hung_up.discard(follower)
                     self._renew_lease()
             time.sleep(HEARTBEAT_INTERVAL_S)

@@ -159,7 +159,7 @@ class Member:
     def heard_leader(self) -> MemberEntry | None:
         """The leader that this member follows and hears, or None."""
         follower, record = self._follower, self.stored.record
-        if follower is None or follower.is_ended or time.monotonic() - follower.answered_at > self._timing.lease_s:
+        if follower is None or follower.is_ended or time.monotonic() - follower.responded_at > self._timing.lease_s:
             return None
         return record.member(record.leader)
 
@@ -254,8 +254,8 @@ class Member:
     def _step(self) -> None:
         if self._follower is not None and self._follower.is_ended:
             self._end_session()
-        answered_at = 0.0 if self._follower is None else self._follower.answered_at
-        is_hearing = time.monotonic() - answered_at < 3 * HEARTBEAT_INTERVAL_S
+        responded_at = 0.0 if self._follower is None else self._follower.responded_at
+        is_hearing = time.monotonic() - responded_at < 3 * HEARTBEAT_INTERVAL_S
         # The leader sends readers to a follower as soon as it is in the set, so the follower must learn that quickly.
         is_quiet = is_hearing and self._replica.member.directory_id in self.stored.record.in_sync
         is_due = time.monotonic() - self._read_at >= (RECORD_POLL_S if is_quiet else HEARTBEAT_INTERVAL_S)
@@ -284,7 +284,7 @@ class Member:
         follower = self._follower
         if follower is not None:
             follower.close()
-            self._waiting_since = max(self._waiting_since, follower.answered_at)
+            self._waiting_since = max(self._waiting_since, follower.responded_at)
             self._follower = None
             if follower.link_error is not None and time.monotonic() - self._waiting_since > self._timing.lease_s:
                 self._warn("cannot follow the leader: %s", follower.link_error)
@@ -296,7 +296,7 @@ class Member:
         is_successor = record.leader is None and record.successor == state.directory_id
         if is_successor or record.in_sync == (state.directory_id,):  # no other member can be leading
             return True
-        since = max(self._waiting_since, 0.0 if self._follower is None else self._follower.answered_at)
+        since = max(self._waiting_since, 0.0 if self._follower is None else self._follower.responded_at)
         return time.monotonic() - since >= self._takeover_wait_s
 
     # --- leading ---

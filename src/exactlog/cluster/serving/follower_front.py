@@ -14,9 +14,9 @@ from collections.abc import Coroutine
 from functools import partial
 from typing import Final
 
-from exactlog.broker.api_table import API_TABLE, Answer, Handler
+from exactlog.broker.api_table import API_TABLE, Handler, Response
 from exactlog.broker.apis import fetch
-from exactlog.broker.refusal import Refusal, refuse
+from exactlog.broker.rejection import Rejection, reject
 from exactlog.broker.request_context import RequestContext
 from exactlog.cluster.serving.forwarding import POLL_S, Forwarder
 from exactlog.cluster.serving.membership import MemberView
@@ -101,7 +101,7 @@ class FollowerFront:
             ApiKey.INIT_PRODUCER_ID: self._init_producer_id,
         }
 
-    def _fetch(self, request: FetchRequest, context: RequestContext) -> Answer | Coroutine[None, None, Answer]:
+    def _fetch(self, request: FetchRequest, context: RequestContext) -> Response | Coroutine[None, None, Response]:
         is_consumer = max(request.replica_id, request.replica_state.replica_id) < 0
         is_serving = self._membership.is_follower and self._membership.is_current  # a request can outlast a takeover
         if is_consumer and context.api_version >= _FOLLOWER_FETCH_SINCE and is_serving:
@@ -115,19 +115,21 @@ class FollowerFront:
             return _reject(ErrorCode.COORDINATOR_NOT_AVAILABLE, request, context)
         return APIS[request.api_key].response()
 
-    def _find_coordinator(self, request: Message, context: RequestContext) -> Answer | Coroutine[None, None, Answer]:
+    def _find_coordinator(
+        self, request: Message, context: RequestContext
+    ) -> Response | Coroutine[None, None, Response]:
         if self._closing_count and self._membership.leader is None:
             return self._give_up(request, context)
         return self._forward(request, context)
 
     def _init_producer_id(
         self, request: InitProducerIdRequest, context: RequestContext
-    ) -> Message | Coroutine[None, None, Answer]:
+    ) -> Message | Coroutine[None, None, Response]:
         if request.transactional_id:
             return _reject(ErrorCode.NOT_COORDINATOR, request, context)
         return self._forward(request, context)
 
-    async def _forward(self, request: Message, context: RequestContext) -> Answer:
+    async def _forward(self, request: Message, context: RequestContext) -> Response:
         key, version = request.api_key, context.api_version
         header = RequestHeader(api_key=key, api_version=version, correlation_id=0, client_id=context.client_id)
         frame = b"".join([encode_request_header(header), *encode(request, version)])
@@ -150,7 +152,7 @@ class FollowerFront:
             await asyncio.sleep(POLL_S)
         return self._give_up(request, context)
 
-    def _give_up(self, request: Message, context: RequestContext) -> Answer:
+    def _give_up(self, request: Message, context: RequestContext) -> Response:
         """Return a retriable error if the response can express one, and close the connection."""
 
         def close() -> None:
@@ -169,7 +171,7 @@ class FollowerFront:
         """Return a retriable error, or None if the response has no way to express one."""
         if request.api_key in (ApiKey.FIND_COORDINATOR, ApiKey.INIT_PRODUCER_ID):
             reason = "The cluster has no leader."
-            return refuse(request, Refusal(ErrorCode.COORDINATOR_NOT_AVAILABLE, reason, context.api_version))
+            return reject(request, Rejection(ErrorCode.COORDINATOR_NOT_AVAILABLE, reason, context.api_version))
         if not isinstance(request, MetadataRequest) or not request.topics:
             return None  # an empty list of topics would imply that all of them were deleted
         view = context.view()
@@ -189,7 +191,7 @@ class FollowerFront:
         )
 
 
-def _produce(request: ProduceRequest, context: RequestContext) -> Answer:
+def _produce(request: ProduceRequest, context: RequestContext) -> Response:
     if request.acks == 0:  # as in Kafka: this producer expects no response that could carry an error
         context.close("not-leader")
         return None
@@ -197,4 +199,4 @@ def _produce(request: ProduceRequest, context: RequestContext) -> Answer:
 
 
 def _reject(error: ErrorCode, request: Message, context: RequestContext) -> Message:
-    return refuse(request, Refusal(error, "This member is not the leader of the cluster.", context.api_version))
+    return reject(request, Rejection(error, "This member is not the leader of the cluster.", context.api_version))

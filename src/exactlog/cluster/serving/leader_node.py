@@ -28,7 +28,7 @@ from exactlog.node.durability import Durability
 from exactlog.node.node import Node
 from exactlog.storage.catalog.catalog import Catalog
 from exactlog.storage.fs.open_files import OpenFiles
-from exactlog.storage.group_commit.committer import CommitScheduler
+from exactlog.storage.group_commit.scheduler import CommitScheduler
 
 _TICK_MS: Final = 250
 

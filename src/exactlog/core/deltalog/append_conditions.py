@@ -106,40 +106,40 @@ class DecidedIds:
         self._txn_ids: dict[str, TxnIdEntry] = {}
         self._origins: dict[int, OriginEntry] = {}
 
-    def evaluate(self, terms: AppendConditions, *, closed_version: int, is_forming: bool) -> Evaluation:
+    def evaluate(self, conditions: AppendConditions, *, closed_version: int, is_forming: bool) -> Evaluation:
         """Evaluate an append's conditions without changing any state.
 
         Args:
             closed_version: the newest version that accepts no more appends.
             is_forming: whether a later version is being formed. If so, any `expected_version` conflicts with it.
         """
-        error = self._validate(terms)
+        error = self._validate(conditions)
         if error is not None:
             return InvalidConditions(error)
-        first = self._earlier_result(terms)
+        first = self._earlier_result(conditions)
         if first is not None:
             return first
-        if terms.expected_version is not None and (is_forming or terms.expected_version != closed_version):
-            return Conflicted(terms.expected_version, closed_version + is_forming)
-        if terms.origin_id is None:
+        if conditions.expected_version is not None and (is_forming or conditions.expected_version != closed_version):
+            return Conflicted(conditions.expected_version, closed_version + is_forming)
+        if conditions.origin_id is None:
             return Accepted(None)
-        last_seq = self._last_seq(terms.origin_id)
-        if terms.expected_origin_seq is not None and terms.expected_origin_seq != last_seq:
-            return Conflicted(terms.expected_origin_seq, last_seq)
-        return Accepted(last_seq + 1 if terms.origin_seq is None else terms.origin_seq)
+        last_seq = self._last_seq(conditions.origin_id)
+        if conditions.expected_origin_seq is not None and conditions.expected_origin_seq != last_seq:
+            return Conflicted(conditions.expected_origin_seq, last_seq)
+        return Accepted(last_seq + 1 if conditions.origin_seq is None else conditions.origin_seq)
 
-    def decide(self, terms: AppendConditions, accepted: Accepted, committed: Committed) -> None:
+    def decide(self, conditions: AppendConditions, accepted: Accepted, committed: Committed) -> None:
         """Record an accepted append and its position, so that later appends are evaluated against it."""
-        crc: str | UnsetType = UNSET if terms.payload_crc is None else terms.payload_crc
+        crc: str | UnsetType = UNSET if conditions.payload_crc is None else conditions.payload_crc
         version = DeltaVersion(committed.version)
         start, end = Offset(committed.offset_start), Offset(committed.offset_end)
-        if terms.txn_id is not None:
-            self._txn_ids[terms.txn_id] = TxnIdEntry(
-                txn_id=terms.txn_id, payload_crc=crc, version=version, offset_start=start, offset_end=end
+        if conditions.txn_id is not None:
+            self._txn_ids[conditions.txn_id] = TxnIdEntry(
+                txn_id=conditions.txn_id, payload_crc=crc, version=version, offset_start=start, offset_end=end
             )
-        if terms.origin_id is not None and accepted.origin_seq is not None:
-            self._origins[terms.origin_id] = OriginEntry(
-                origin_id=terms.origin_id,
+        if conditions.origin_id is not None and accepted.origin_seq is not None:
+            self._origins[conditions.origin_id] = OriginEntry(
+                origin_id=conditions.origin_id,
                 last_seq=accepted.origin_seq,
                 payload_crc=crc,
                 version=version,
@@ -153,20 +153,20 @@ class DecidedIds:
         self._txn_ids = {key: entry for key, entry in self._txn_ids.items() if entry.version > version}
         self._origins = {key: entry for key, entry in self._origins.items() if entry.version > version}
 
-    def _validate(self, terms: AppendConditions) -> str | None:
-        if terms.txn_id is not None and not 0 < len(terms.txn_id) <= TXN_ID_LENGTH_MAX:
-            return f"txn_id must have 1 to {TXN_ID_LENGTH_MAX} characters, not {len(terms.txn_id)}"
-        if terms.payload_crc is None and (terms.txn_id is not None or terms.origin_seq is not None):
+    def _validate(self, conditions: AppendConditions) -> str | None:
+        if conditions.txn_id is not None and not 0 < len(conditions.txn_id) <= TXN_ID_LENGTH_MAX:
+            return f"txn_id must have 1 to {TXN_ID_LENGTH_MAX} characters, not {len(conditions.txn_id)}"
+        if conditions.payload_crc is None and (conditions.txn_id is not None or conditions.origin_seq is not None):
             return "txn_id and origin_seq require a payload checksum"
-        if terms.origin_id is None:
-            if terms.origin_seq is not None or terms.expected_origin_seq is not None:
+        if conditions.origin_id is None:
+            if conditions.origin_seq is not None or conditions.expected_origin_seq is not None:
                 return "origin_seq and expected_origin_seq require an origin_id"
             return None
-        if terms.origin_id == self._node_id:
-            return f"origin_id {terms.origin_id} is reserved for the node; choose another one"
-        if terms.origin_seq is not None and terms.origin_seq <= NO_ORIGIN_SEQ:
-            return f"origin_seq must be at least 1, not {terms.origin_seq}"
-        is_known = terms.origin_id in self._origins or terms.origin_id in self._table.origins
+        if conditions.origin_id == self._node_id:
+            return f"origin_id {conditions.origin_id} is reserved for the node; choose another one"
+        if conditions.origin_seq is not None and conditions.origin_seq <= NO_ORIGIN_SEQ:
+            return f"origin_seq must be at least 1, not {conditions.origin_seq}"
+        is_known = conditions.origin_id in self._origins or conditions.origin_id in self._table.origins
         if not is_known and len(self._table.origins) + len(self._origins) >= ORIGINS_PER_PARTITION_MAX:
             return (
                 f"the partition has reached its limit of {ORIGINS_PER_PARTITION_MAX} origins; reuse an existing "
@@ -174,18 +174,20 @@ class DecidedIds:
             )
         return None
 
-    def _earlier_result(self, terms: AppendConditions) -> Committed | Superseded | PayloadDiffers | None:
+    def _earlier_result(self, conditions: AppendConditions) -> Committed | Superseded | PayloadDiffers | None:
         """Return the outcome of an earlier attempt with the same key, if there was one."""
-        if terms.txn_id is not None:
-            entry = self._txn_ids.get(terms.txn_id) or self._table.txn_ids.get(terms.txn_id)
+        if conditions.txn_id is not None:
+            entry = self._txn_ids.get(conditions.txn_id) or self._table.txn_ids.get(conditions.txn_id)
             if entry is not None:
-                return _result_of_retry(entry, terms, f"txn_id {terms.txn_id!r}")
-        if terms.origin_id is not None and terms.origin_seq is not None:
-            last = self._origin(terms.origin_id)
-            if last is not None and terms.origin_seq == last.last_seq:
-                return _result_of_retry(last, terms, f"sequence {terms.origin_seq} of origin {terms.origin_id}")
-            if last is not None and terms.origin_seq < last.last_seq:
-                return Superseded(terms.origin_id, terms.origin_seq, last.last_seq)
+                return _result_of_retry(entry, conditions, f"txn_id {conditions.txn_id!r}")
+        if conditions.origin_id is not None and conditions.origin_seq is not None:
+            last = self._origin(conditions.origin_id)
+            if last is not None and conditions.origin_seq == last.last_seq:
+                return _result_of_retry(
+                    last, conditions, f"sequence {conditions.origin_seq} of origin {conditions.origin_id}"
+                )
+            if last is not None and conditions.origin_seq < last.last_seq:
+                return Superseded(conditions.origin_id, conditions.origin_seq, last.last_seq)
         return None
 
     def _origin(self, origin_id: int) -> OriginEntry | None:
@@ -196,11 +198,13 @@ class DecidedIds:
         return NO_ORIGIN_SEQ if last is None else last.last_seq
 
 
-def _result_of_retry(entry: TxnIdEntry | OriginEntry, terms: AppendConditions, what: str) -> Committed | PayloadDiffers:
-    if entry.payload_crc is not UNSET and entry.payload_crc != terms.payload_crc:
+def _result_of_retry(
+    entry: TxnIdEntry | OriginEntry, conditions: AppendConditions, what: str
+) -> Committed | PayloadDiffers:
+    if entry.payload_crc is not UNSET and entry.payload_crc != conditions.payload_crc:
         return PayloadDiffers(
-            f"{what} was already used for a different payload (CRC {entry.payload_crc}, now {terms.payload_crc}) in "
-            f"version {entry.version}, offsets {entry.offset_start} to {entry.offset_end}",
+            f"{what} was already used for a different payload "
+            f"(CRC {entry.payload_crc}, now {conditions.payload_crc}) in version {entry.version}, offsets {entry.offset_start} to {entry.offset_end}",
             entry.version,
         )
     return Committed(entry.version, entry.offset_start, entry.offset_end)

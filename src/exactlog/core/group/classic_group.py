@@ -19,7 +19,7 @@ from msgspec.structs import replace
 from exactlog.core.group.group_metadata_format import GroupMetadata
 from exactlog.core.group.group_record import GroupMetadataRecord
 from exactlog.core.group.member import Member, restored_member
-from exactlog.core.group.requests import GroupDescription, GroupOverview, JoinAnswer
+from exactlog.core.group.requests import GroupDescription, GroupOverview, JoinOutcome
 from exactlog.core.model.decisions import Waiter
 from exactlog.core.model.error_code import ErrorCode
 from exactlog.core.model.errors import DecodeError, InvariantError
@@ -252,7 +252,7 @@ class ClassicGroup:
 
     # --- responses ---
 
-    def join_answer(self, member_id: str, *, leader: str | None = None, skip_assignment: bool = False) -> JoinAnswer:
+    def join_outcome(self, member_id: str, *, leader: str | None = None, skip_assignment: bool = False) -> JoinOutcome:
         """Build a member's JoinGroup response. Only the leader's includes the member list."""
         leader = leader or self.leader_id or ""
         members: tuple[tuple[str, str | None, bytes], ...] = ()
@@ -261,7 +261,7 @@ class ClassicGroup:
                 (member.member_id, member.group_instance_id, member.metadata_for(self.protocol_name) or b"")
                 for member in self.members.values()
             )
-        return JoinAnswer(
+        return JoinOutcome(
             generation_id=self.generation_id,
             protocol_type=self.protocol_type,
             protocol_name=self.protocol_name,

@@ -15,7 +15,7 @@ from exactlog.core.group.requests import (
     NO_EXPIRY,
     CommitRequest,
     CommittedOffset,
-    DeleteOffsetsAnswer,
+    DeleteOffsetsOutcome,
     DeleteOffsetsRequest,
     NewOffset,
     TransactionalCommitRequest,
@@ -61,17 +61,17 @@ def commit_transactional_offsets(
 
 def delete_offsets(
     group: Group | None, known: Collection[TopicPartition], request: DeleteOffsetsRequest, draft: Draft
-) -> DeleteOffsetsAnswer:
+) -> DeleteOffsetsOutcome:
     """Delete committed and pending offsets (KIP-496), except in topics that a member subscribes to."""
     if group is None:
-        return DeleteOffsetsAnswer(error_code=ErrorCode.GROUP_ID_NOT_FOUND)
+        return DeleteOffsetsOutcome(error_code=ErrorCode.GROUP_ID_NOT_FOUND)
     if isinstance(group, ClassicGroup) and not is_empty(group) and not group.is_consumer_group:
-        return DeleteOffsetsAnswer(error_code=ErrorCode.NON_EMPTY_GROUP)
+        return DeleteOffsetsOutcome(error_code=ErrorCode.NON_EMPTY_GROUP)
     in_use = group.topics_in_use(topic for topic, _ in request.partitions)
     for topic_partition in request.partitions:
         if topic_partition.topic not in in_use and topic_partition in known:
             draft.record(OffsetCommitRecord(group.group_id, topic_partition, None))
-    return DeleteOffsetsAnswer(
+    return DeleteOffsetsOutcome(
         partitions=tuple(
             ErrorCode.GROUP_SUBSCRIBED_TO_TOPIC if topic in in_use else ErrorCode.NONE
             for topic, _ in request.partitions

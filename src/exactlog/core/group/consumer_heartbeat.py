@@ -38,7 +38,7 @@ from exactlog.core.group.consumer_group_format import (
 from exactlog.core.group.draft import Draft
 from exactlog.core.group.limits import GroupLimits
 from exactlog.core.group.reconciliation import JOIN_EPOCH, LEAVE_EPOCH, STATIC_LEAVE_EPOCH, Assignment, reconcile
-from exactlog.core.group.requests import UNCHANGED_TIMEOUT, ConsumerHeartbeat, ConsumerHeartbeatAnswer
+from exactlog.core.group.requests import UNCHANGED_TIMEOUT, ConsumerHeartbeat, ConsumerHeartbeatOutcome
 from exactlog.core.group.timer_keys import ConsumerSessionTimer, RevocationTimer
 from exactlog.core.model.error_code import ErrorCode
 from exactlog.core.model.limits import GROUP_METADATA_BYTES_MAX
@@ -69,7 +69,7 @@ class TopicView(Protocol):
         """Return those of `names` that the sender may not describe."""
 
 
-def check_heartbeat(request: ConsumerHeartbeat, limits: GroupLimits) -> ConsumerHeartbeatAnswer | None:
+def check_heartbeat(request: ConsumerHeartbeat, limits: GroupLimits) -> ConsumerHeartbeatOutcome | None:
     """Return the error of a heartbeat that is invalid in any group."""
     is_joining = request.member_epoch == JOIN_EPOCH
     faults = (
@@ -92,23 +92,23 @@ def check_heartbeat(request: ConsumerHeartbeat, limits: GroupLimits) -> Consumer
     )
     for is_faulty, message in faults:
         if is_faulty:
-            return ConsumerHeartbeatAnswer(ErrorCode.INVALID_REQUEST, message)
+            return ConsumerHeartbeatOutcome(ErrorCode.INVALID_REQUEST, message)
     if request.assignor is not None and request.assignor not in limits.assignors:
         message = f"The assignor {request.assignor[:100]!r} is not supported. Use {' or '.join(limits.assignors)}."
-        return ConsumerHeartbeatAnswer(ErrorCode.UNSUPPORTED_ASSIGNOR, message)
+        return ConsumerHeartbeatOutcome(ErrorCode.UNSUPPORTED_ASSIGNOR, message)
     return None
 
 
 def consumer_heartbeat(
     group: ConsumerGroup, request: ConsumerHeartbeat, topics: TopicView, draft: Draft
-) -> ConsumerHeartbeatAnswer:
+) -> ConsumerHeartbeatOutcome:
     """Handle a valid heartbeat. After an error, the draft is unchanged."""
     rejection = _check_member(group, request)
     if rejection is not None:
         return rejection
     if request.member_epoch in {LEAVE_EPOCH, STATIC_LEAVE_EPOCH}:
         _leave(group, request, draft)
-        return ConsumerHeartbeatAnswer(member_id=request.member_id, member_epoch=request.member_epoch)
+        return ConsumerHeartbeatOutcome(member_id=request.member_id, member_epoch=request.member_epoch)
     return _Heartbeat(group, request, topics, draft).handle()
 
 
@@ -145,7 +145,7 @@ def _delete_member(group: ConsumerGroup, member_id: str, draft: Draft) -> None:
     cancel_timers(group, member_id, draft)
 
 
-def _check_member(group: ConsumerGroup, request: ConsumerHeartbeat) -> ConsumerHeartbeatAnswer | None:
+def _check_member(group: ConsumerGroup, request: ConsumerHeartbeat) -> ConsumerHeartbeatOutcome | None:
     member_id, instance_id, epoch = request.member_id, request.instance_id, request.member_epoch
     holder = group.static_members.get(instance_id or "")
     if epoch == JOIN_EPOCH:
@@ -154,16 +154,16 @@ def _check_member(group: ConsumerGroup, request: ConsumerHeartbeat) -> ConsumerH
         if group.assignment(holder).epoch == STATIC_LEAVE_EPOCH and member_id not in group.members:
             return None
         message = "Another member holds this instance id. Stop it, or wait for its session to expire."
-        return ConsumerHeartbeatAnswer(ErrorCode.UNRELEASED_INSTANCE_ID, message)
+        return ConsumerHeartbeatOutcome(ErrorCode.UNRELEASED_INSTANCE_ID, message)
     if holder is not None and holder != member_id:
-        return ConsumerHeartbeatAnswer(ErrorCode.FENCED_INSTANCE_ID, "Another member has taken over this instance id.")
+        return ConsumerHeartbeatOutcome(ErrorCode.FENCED_INSTANCE_ID, "Another member has taken over this instance id.")
     if member_id not in group.members or (instance_id is not None and holder is None):
-        return ConsumerHeartbeatAnswer(ErrorCode.UNKNOWN_MEMBER_ID, "The member is not in the group and must rejoin.")
+        return ConsumerHeartbeatOutcome(ErrorCode.UNKNOWN_MEMBER_ID, "The member is not in the group and must rejoin.")
     current = group.assignment(member_id)
     if epoch < JOIN_EPOCH or epoch == current.epoch or _missed_last_response(current, request):
         return None
     message = f"The member epoch is {current.epoch}, not {epoch}. The member must give up its partitions and rejoin."
-    return ConsumerHeartbeatAnswer(ErrorCode.FENCED_MEMBER_EPOCH, message)
+    return ConsumerHeartbeatOutcome(ErrorCode.FENCED_MEMBER_EPOCH, message)
 
 
 def _missed_last_response(current: Assignment, request: ConsumerHeartbeat) -> bool:
@@ -208,17 +208,17 @@ class _Heartbeat:
             self._member != old and Subscription.of(self._member) != Subscription.of(old)
         )
 
-    def handle(self) -> ConsumerHeartbeatAnswer:
+    def handle(self) -> ConsumerHeartbeatOutcome:
         group, request, draft = self._group, self._request, self._draft
         if limit := self._exceeded_limit():
-            return ConsumerHeartbeatAnswer(ErrorCode.GROUP_MAX_SIZE_REACHED, limit)
+            return ConsumerHeartbeatOutcome(ErrorCode.GROUP_MAX_SIZE_REACHED, limit)
         self._record_member()
         target_epoch, target = self._target(self._group_epoch())
         before = group.assignment(self._old_id)
         after = self._reconcile(before, target_epoch, target)
         draft.set_timer(ConsumerSessionTimer(group.group_id, self._member_id), draft.limits.consumer_session_timeout_ms)
         has_changed = after is not before and after.partitions != before.partitions
-        return ConsumerHeartbeatAnswer(
+        return ConsumerHeartbeatOutcome(
             member_id=self._member_id,
             member_epoch=after.epoch,
             heartbeat_interval_ms=draft.limits.consumer_heartbeat_interval_ms,

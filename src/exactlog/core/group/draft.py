@@ -6,10 +6,10 @@ from msgspec import Struct
 
 from exactlog.core.group.limits import GroupLimits
 from exactlog.core.model.decisions import (
-    Answer,
     CancelTimer,
     CoordinatorRecord,
     Decision,
+    PendingResponse,
     ProducerIdentity,
     SetTimer,
     Waiter,
@@ -30,16 +30,16 @@ class Draft:
         self.now_ms = now_ms
         self._producer = producer
         self._records: list[CoordinatorRecord] = []
-        self._answers: list[Answer] = []
+        self._responses: list[PendingResponse] = []
         self._timers: dict[Hashable, SetTimer | CancelTimer] = {}
 
     def record(self, record: CoordinatorRecord) -> None:
         """Add a record to append to the log."""
         self._records.append(record)
 
-    def answer(self, waiter: Waiter, outcome: Struct) -> None:
+    def respond(self, waiter: Waiter, outcome: Struct) -> None:
         """Add a response to send."""
-        self._answers.append(Answer(waiter, outcome))
+        self._responses.append(PendingResponse(waiter, outcome))
 
     def set_timer(self, key: Hashable, delay_ms: int) -> None:
         """Set a timer. The last change to a key wins."""
@@ -50,5 +50,5 @@ class Draft:
 
     def decision(self) -> Decision:
         return Decision(
-            tuple(self._records), tuple(self._answers), tuple(self._timers.values()), producer=self._producer
+            tuple(self._records), tuple(self._responses), tuple(self._timers.values()), producer=self._producer
         )

@@ -15,7 +15,7 @@ from exactlog.core.group.draft import Draft
 from exactlog.core.group.limits import GroupLimits
 from exactlog.core.group.member import joined_member, member_size_bytes
 from exactlog.core.group.rebalancing import advance_rebalance, remove_member, restart_session
-from exactlog.core.group.requests import JoinAnswer, JoinRequest, SyncAnswer
+from exactlog.core.group.requests import JoinOutcome, JoinRequest, SyncOutcome
 from exactlog.core.group.timer_keys import SessionTimer
 from exactlog.core.model.decisions import Waiter
 from exactlog.core.model.error_code import ErrorCode
@@ -26,7 +26,7 @@ from exactlog.core.model.limits import (
     PENDING_MEMBERS_PER_GROUP_MAX,
 )
 
-REPLACED_JOIN = JoinAnswer(error_code=ErrorCode.UNKNOWN_MEMBER_ID)
+REPLACED_JOIN = JoinOutcome(error_code=ErrorCode.UNKNOWN_MEMBER_ID)
 """The response to a JoinGroup that its member has replaced with a newer one. Apache Kafka sends no response."""
 
 
@@ -44,15 +44,15 @@ def join(
     if error is ErrorCode.NONE and group is None and request.member_id:
         error = ErrorCode.UNKNOWN_MEMBER_ID
     if error is not ErrorCode.NONE:
-        draft.answer(waiter, JoinAnswer(error_code=error, member_id=request.member_id))
+        draft.respond(waiter, JoinOutcome(error_code=error, member_id=request.member_id))
         return
     group = group or ClassicGroup(request.group_id)
     if limit := _exceeded_size_limit(group, request, draft.limits.members_max):
         _remove_rejected(group, request.member_id, draft)
-        draft.answer(waiter, JoinAnswer(error_code=ErrorCode.GROUP_MAX_SIZE_REACHED, exceeded_limit=limit))
+        draft.respond(waiter, JoinOutcome(error_code=ErrorCode.GROUP_MAX_SIZE_REACHED, exceeded_limit=limit))
     elif not group.is_compatible(request.protocol_type, frozenset(name for name, _ in request.protocols)):
-        rejected = JoinAnswer(error_code=ErrorCode.INCONSISTENT_GROUP_PROTOCOL, member_id=request.member_id)
-        draft.answer(waiter, rejected)
+        rejected = JoinOutcome(error_code=ErrorCode.INCONSISTENT_GROUP_PROTOCOL, member_id=request.member_id)
+        draft.respond(waiter, rejected)
     elif request.member_id:
         _join_again(group, request, waiter, draft)
     else:
@@ -112,11 +112,11 @@ def _join_first(group: ClassicGroup, request: JoinRequest, waiter: Waiter, membe
 def _require_member_id(group: ClassicGroup, request: JoinRequest, waiter: Waiter, member_id: str, draft: Draft) -> None:
     if len(group.pending) >= PENDING_MEMBERS_PER_GROUP_MAX:
         limit = f"{PENDING_MEMBERS_PER_GROUP_MAX} member ids were issued and have not joined yet"
-        draft.answer(waiter, JoinAnswer(error_code=ErrorCode.GROUP_MAX_SIZE_REACHED, exceeded_limit=limit))
+        draft.respond(waiter, JoinOutcome(error_code=ErrorCode.GROUP_MAX_SIZE_REACHED, exceeded_limit=limit))
         return
     group.pending.add(member_id)
     draft.set_timer(SessionTimer(group.group_id, member_id), request.session_timeout_ms)
-    draft.answer(waiter, JoinAnswer(error_code=ErrorCode.MEMBER_ID_REQUIRED, member_id=member_id))
+    draft.respond(waiter, JoinOutcome(error_code=ErrorCode.MEMBER_ID_REQUIRED, member_id=member_id))
 
 
 def _add(group: ClassicGroup, request: JoinRequest, waiter: Waiter, member_id: str, draft: Draft) -> None:
@@ -148,9 +148,9 @@ def _rejoin_static(group: ClassicGroup, request: JoinRequest, waiter: Waiter, me
         draft.record(group.record({member.member_id: member.assignment for member in group.members.values()}))
         is_leader = group.leader_id == member_id
         if request.may_skip_assignment:
-            draft.answer(waiter, group.join_answer(member_id, skip_assignment=is_leader))
+            draft.respond(waiter, group.join_outcome(member_id, skip_assignment=is_leader))
         else:  # the client cannot skip the assignment, so report the old leader id to keep it from assigning
-            draft.answer(waiter, group.join_answer(member_id, leader=old_leader_id))
+            draft.respond(waiter, group.join_outcome(member_id, leader=old_leader_id))
     else:
         group.joins[member_id] = waiter
         advance_rebalance(group, draft)
@@ -161,10 +161,10 @@ def _fence(group: ClassicGroup, member_id: str, draft: Draft) -> None:
     draft.cancel_timer(SessionTimer(group.group_id, member_id))
     join_waiter = group.joins.pop(member_id, None)
     if join_waiter is not None:
-        draft.answer(join_waiter, JoinAnswer(error_code=ErrorCode.FENCED_INSTANCE_ID, member_id=member_id))
+        draft.respond(join_waiter, JoinOutcome(error_code=ErrorCode.FENCED_INSTANCE_ID, member_id=member_id))
     sync_waiter = group.syncs.pop(member_id, None)
     if sync_waiter is not None:
-        draft.answer(sync_waiter, SyncAnswer(error_code=ErrorCode.FENCED_INSTANCE_ID))
+        draft.respond(sync_waiter, SyncOutcome(error_code=ErrorCode.FENCED_INSTANCE_ID))
 
 
 # --- with a member id ---------------------------------------------------------------------------------------------
@@ -177,9 +177,9 @@ def _join_again(group: ClassicGroup, request: JoinRequest, waiter: Waiter, draft
         return
     error = group.check_member(member_id, request.group_instance_id)
     if error is not ErrorCode.NONE:
-        draft.answer(waiter, JoinAnswer(error_code=error, member_id=member_id))
+        draft.respond(waiter, JoinOutcome(error_code=error, member_id=member_id))
     elif _needs_no_rebalance(group, request):
-        draft.answer(waiter, group.join_answer(member_id))
+        draft.respond(waiter, group.join_outcome(member_id))
     else:
         _rejoin(group, request, waiter, draft)
 
@@ -201,7 +201,7 @@ def _rejoin(group: ClassicGroup, request: JoinRequest, waiter: Waiter, draft: Dr
     member_id = request.member_id
     earlier = group.joins.get(member_id)
     if earlier is not None:
-        draft.answer(earlier, REPLACED_JOIN)
+        draft.respond(earlier, REPLACED_JOIN)
     group.update(
         replace(
             group.members[member_id],

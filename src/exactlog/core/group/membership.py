@@ -3,12 +3,12 @@
 from exactlog.core.group.classic_group import ClassicGroup, GroupState
 from exactlog.core.group.draft import Draft
 from exactlog.core.group.rebalancing import advance_rebalance, remove_member, restart_session
-from exactlog.core.group.requests import HeartbeatRequest, LeaveRequest, SyncAnswer, SyncRequest
+from exactlog.core.group.requests import HeartbeatRequest, LeaveRequest, SyncOutcome, SyncRequest
 from exactlog.core.group.timer_keys import SyncTimer
 from exactlog.core.model.decisions import Waiter
 from exactlog.core.model.error_code import ErrorCode
 
-REPLACED_SYNC = SyncAnswer(error_code=ErrorCode.REBALANCE_IN_PROGRESS)
+REPLACED_SYNC = SyncOutcome(error_code=ErrorCode.REBALANCE_IN_PROGRESS)
 """The response to a SyncGroup that its member has replaced with a newer one. Apache Kafka sends no response."""
 
 
@@ -19,18 +19,18 @@ def sync(group: ClassicGroup, request: SyncRequest, waiter: Waiter, draft: Draft
     """
     error = _check_sync(group, request)
     if error is not ErrorCode.NONE:
-        draft.answer(waiter, SyncAnswer(error_code=error))
+        draft.respond(waiter, SyncOutcome(error_code=error))
         return
     member_id = request.member_id
     group.unsynced.discard(member_id)
     if not group.unsynced:
         draft.cancel_timer(SyncTimer(group.group_id))
     if group.state is GroupState.STABLE:
-        draft.answer(waiter, _sync_answer(group, group.members[member_id].assignment))
+        draft.respond(waiter, _sync_outcome(group, group.members[member_id].assignment))
         return
     earlier = group.syncs.get(member_id)
     if earlier is not None:
-        draft.answer(earlier, REPLACED_SYNC)
+        draft.respond(earlier, REPLACED_SYNC)
     group.syncs[member_id] = waiter
     if member_id == group.leader_id:
         _assign(group, request, draft)
@@ -79,13 +79,13 @@ def _contradicts(requested: str | None, agreed: str | None) -> bool:
 def _assign(group: ClassicGroup, request: SyncRequest, draft: Draft) -> None:
     draft.record(group.record(request.assignments))
     for member_id, waiter in group.syncs.items():
-        draft.answer(waiter, _sync_answer(group, request.assignments.get(member_id, b"")))
+        draft.respond(waiter, _sync_outcome(group, request.assignments.get(member_id, b"")))
         restart_session(group, group.members[member_id], draft)
     group.syncs.clear()
 
 
-def _sync_answer(group: ClassicGroup, assignment: bytes) -> SyncAnswer:
-    return SyncAnswer(protocol_type=group.protocol_type, protocol_name=group.protocol_name, assignment=assignment)
+def _sync_outcome(group: ClassicGroup, assignment: bytes) -> SyncOutcome:
+    return SyncOutcome(protocol_type=group.protocol_type, protocol_name=group.protocol_name, assignment=assignment)
 
 
 def _leave_one(group: ClassicGroup, member_id: str, instance_id: str | None, draft: Draft) -> ErrorCode:

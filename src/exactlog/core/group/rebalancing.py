@@ -8,7 +8,7 @@ for the initial delay instead, and extends the delay while new members keep arri
 from exactlog.core.group.classic_group import ClassicGroup, GroupState
 from exactlog.core.group.draft import Draft
 from exactlog.core.group.member import Member
-from exactlog.core.group.requests import JoinAnswer, SyncAnswer
+from exactlog.core.group.requests import JoinOutcome, SyncOutcome
 from exactlog.core.group.timer_keys import JoinTimer, SessionTimer, SyncTimer
 from exactlog.core.model.error_code import ErrorCode
 from exactlog.core.model.limits import JOIN_AGAIN_WAIT_LEAST_MS
@@ -22,7 +22,7 @@ def restart_session(group: ClassicGroup, member: Member, draft: Draft) -> None:
 def start_rebalance(group: ClassicGroup, draft: Draft) -> None:
     """Start a rebalance. Waiting SyncGroup requests fail with REBALANCE_IN_PROGRESS."""
     for member_id, waiter in group.syncs.items():
-        draft.answer(waiter, SyncAnswer(error_code=ErrorCode.REBALANCE_IN_PROGRESS))
+        draft.respond(waiter, SyncOutcome(error_code=ErrorCode.REBALANCE_IN_PROGRESS))
         restart_session(group, group.members[member_id], draft)
     group.syncs.clear()
     group.unsynced.clear()
@@ -105,10 +105,10 @@ def remove_member(group: ClassicGroup, member_id: str, draft: Draft) -> None:
     """Remove a member, and fail its waiting requests with UNKNOWN_MEMBER_ID so that it rejoins if it is alive."""
     join = group.joins.pop(member_id, None)
     if join is not None:
-        draft.answer(join, JoinAnswer(error_code=ErrorCode.UNKNOWN_MEMBER_ID))
+        draft.respond(join, JoinOutcome(error_code=ErrorCode.UNKNOWN_MEMBER_ID))
     sync = group.syncs.pop(member_id, None)
     if sync is not None:
-        draft.answer(sync, SyncAnswer(error_code=ErrorCode.UNKNOWN_MEMBER_ID))
+        draft.respond(sync, SyncOutcome(error_code=ErrorCode.UNKNOWN_MEMBER_ID))
     group.remove(member_id)
     draft.cancel_timer(SessionTimer(group.group_id, member_id))
 
@@ -118,7 +118,7 @@ def _enter_next_generation(group: ClassicGroup, draft: Draft) -> None:
     group.protocol_name = group.select_protocol()
     _enter(group, GroupState.COMPLETING_REBALANCE, draft)
     for member_id, waiter in group.joins.items():
-        draft.answer(waiter, group.join_answer(member_id))
+        draft.respond(waiter, group.join_outcome(member_id))
     for member in group.members.values():
         restart_session(group, member, draft)
     group.joins.clear()

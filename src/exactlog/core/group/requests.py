@@ -51,7 +51,7 @@ class JoinRequest(Struct, frozen=True, kw_only=True):
     """Whether the client understands `skip_assignment` (version 9 and later, KIP-814)."""
 
 
-class JoinAnswer(Struct, frozen=True, kw_only=True):
+class JoinOutcome(Struct, frozen=True, kw_only=True):
     """A JoinGroup response. Only the leader receives `members`."""
 
     error_code: ErrorCode = ErrorCode.NONE
@@ -79,7 +79,7 @@ class SyncRequest(Struct, frozen=True, kw_only=True):
     assignments: Mapping[str, bytes]
 
 
-class SyncAnswer(Struct, frozen=True, kw_only=True):
+class SyncOutcome(Struct, frozen=True, kw_only=True):
     """The assignment of one member."""
 
     error_code: ErrorCode = ErrorCode.NONE
@@ -105,14 +105,14 @@ class LeaveRequest(Struct, frozen=True, kw_only=True):
     """(member id, group instance id) pairs. The instance id alone identifies a static member."""
 
 
-class LeaveAnswer(Struct, frozen=True, kw_only=True):
+class LeaveOutcome(Struct, frozen=True, kw_only=True):
     """A top-level error, or one error code per member in request order."""
 
     error_code: ErrorCode = ErrorCode.NONE
     members: tuple[ErrorCode, ...] = ()
 
 
-class ErrorAnswer(Struct, frozen=True):
+class ErrorOutcome(Struct, frozen=True):
     """A response that has only an error code."""
 
     error_code: ErrorCode = ErrorCode.NONE
@@ -157,7 +157,7 @@ class TransactionalCommitRequest(Struct, frozen=True, kw_only=True):
     offsets: tuple[NewOffset, ...]
 
 
-class CommitAnswer(Struct, frozen=True):
+class CommitOutcome(Struct, frozen=True):
     """One error for each offset, in order."""
 
     errors: tuple[ErrorCode, ...]
@@ -170,7 +170,7 @@ class DeleteOffsetsRequest(Struct, frozen=True):
     partitions: tuple[TopicPartition, ...]
 
 
-class DeleteOffsetsAnswer(Struct, frozen=True, kw_only=True):
+class DeleteOffsetsOutcome(Struct, frozen=True, kw_only=True):
     """A top-level error, or one error code per partition in request order."""
 
     error_code: ErrorCode = ErrorCode.NONE
@@ -240,7 +240,7 @@ class ConsumerHeartbeat(Struct, frozen=True, kw_only=True):
         return has_subscription and self.owned is not None and self.rebalance_timeout_ms != UNCHANGED_TIMEOUT
 
 
-class ConsumerHeartbeatAnswer(Struct, frozen=True):
+class ConsumerHeartbeatOutcome(Struct, frozen=True):
     """A ConsumerGroupHeartbeat response. `assignment` is None if it is unchanged."""
 
     error_code: ErrorCode = ErrorCode.NONE

@@ -52,22 +52,22 @@ from exactlog.core.group.rebalancing import (
 )
 from exactlog.core.group.reconciliation import JOIN_EPOCH
 from exactlog.core.group.requests import (
-    CommitAnswer,
+    CommitOutcome,
     CommitRequest,
     CommittedOffset,
     ConsumerGroupDescription,
     ConsumerHeartbeat,
-    ConsumerHeartbeatAnswer,
+    ConsumerHeartbeatOutcome,
     DeleteOffsetsRequest,
-    ErrorAnswer,
+    ErrorOutcome,
     GroupDescription,
     GroupOverview,
     HeartbeatRequest,
-    JoinAnswer,
+    JoinOutcome,
     JoinRequest,
-    LeaveAnswer,
+    LeaveOutcome,
     LeaveRequest,
-    SyncAnswer,
+    SyncOutcome,
     SyncRequest,
     TransactionalCommitRequest,
 )
@@ -95,16 +95,16 @@ class GroupShard:
     # --- member requests ---
 
     def join(self, request: JoinRequest, waiter: Waiter, *, now_ms: int) -> Decision:
-        """Handle JoinGroup. The waiter gets a `JoinAnswer` immediately or when the join phase completes."""
+        """Handle JoinGroup. The waiter gets a `JoinOutcome` immediately or when the join phase completes."""
         draft = Draft(self._limits, now_ms=now_ms)
         other = self._consumer_groups.get(request.group_id)
         if other is not None and other.members:
-            rejected = JoinAnswer(
+            rejected = JoinOutcome(
                 error_code=ErrorCode.INCONSISTENT_GROUP_PROTOCOL,
                 member_id=request.member_id,
                 exceeded_limit="it has members of the consumer protocol; stop them before classic members join",
             )
-            draft.answer(waiter, rejected)
+            draft.respond(waiter, rejected)
             return draft.decision()
         join(self._groups, request, waiter, new_id=self._new_id, draft=draft)
         if other is not None and request.group_id in self._groups:
@@ -114,90 +114,92 @@ class GroupShard:
     def consumer_heartbeat(
         self, request: ConsumerHeartbeat, topics: TopicView, waiter: Waiter, *, now_ms: int
     ) -> Decision:
-        """Handle ConsumerGroupHeartbeat. The waiter gets a `ConsumerHeartbeatAnswer`."""
+        """Handle ConsumerGroupHeartbeat. The waiter gets a `ConsumerHeartbeatOutcome`."""
         draft = Draft(self._limits, now_ms=now_ms)
-        draft.answer(waiter, check_heartbeat(request, self._limits) or self._consumer_heartbeat(request, topics, draft))
+        draft.respond(
+            waiter, check_heartbeat(request, self._limits) or self._consumer_heartbeat(request, topics, draft)
+        )
         return draft.decision()
 
     def _consumer_heartbeat(
         self, request: ConsumerHeartbeat, topics: TopicView, draft: Draft
-    ) -> ConsumerHeartbeatAnswer:
+    ) -> ConsumerHeartbeatOutcome:
         group = self._find(request.group_id)
         if isinstance(group, ConsumerGroup):
             return consumer_heartbeat(group, request, topics, draft)
         if request.member_epoch != JOIN_EPOCH:
-            return ConsumerHeartbeatAnswer(
+            return ConsumerHeartbeatOutcome(
                 ErrorCode.GROUP_ID_NOT_FOUND, "No group of the consumer protocol has this id."
             )
         if group is not None and not is_empty(group):
             message = "The group has members of the classic protocol. Stop them before members of this protocol join."
-            return ConsumerHeartbeatAnswer(ErrorCode.GROUP_ID_NOT_FOUND, message)
-        answer = consumer_heartbeat(ConsumerGroup(request.group_id), request, topics, draft)
-        if group is not None and answer.error_code is ErrorCode.NONE:
+            return ConsumerHeartbeatOutcome(ErrorCode.GROUP_ID_NOT_FOUND, message)
+        outcome = consumer_heartbeat(ConsumerGroup(request.group_id), request, topics, draft)
+        if group is not None and outcome.error_code is ErrorCode.NONE:
             delete_membership(group, draft)
-        return answer
+        return outcome
 
     def sync(self, request: SyncRequest, waiter: Waiter, *, now_ms: int) -> Decision:
-        """Handle SyncGroup. The waiter gets a `SyncAnswer` immediately or when the leader has assigned."""
+        """Handle SyncGroup. The waiter gets a `SyncOutcome` immediately or when the leader has assigned."""
         draft = Draft(self._limits, now_ms=now_ms)
         group, missing = self._member_group(request.group_id)
         if group is None:
-            draft.answer(waiter, SyncAnswer(error_code=missing))
+            draft.respond(waiter, SyncOutcome(error_code=missing))
         else:
             sync(group, request, waiter, draft)
         return draft.decision()
 
     def heartbeat(self, request: HeartbeatRequest, waiter: Waiter, *, now_ms: int) -> Decision:
-        """Handle Heartbeat. The waiter gets an `ErrorAnswer`."""
+        """Handle Heartbeat. The waiter gets an `ErrorOutcome`."""
         draft = Draft(self._limits, now_ms=now_ms)
         group, missing = self._member_group(request.group_id)
-        draft.answer(waiter, ErrorAnswer(missing if group is None else heartbeat(group, request, draft)))
+        draft.respond(waiter, ErrorOutcome(missing if group is None else heartbeat(group, request, draft)))
         return draft.decision()
 
     def leave(self, request: LeaveRequest, waiter: Waiter, *, now_ms: int) -> Decision:
-        """Handle LeaveGroup. The waiter gets a `LeaveAnswer`."""
+        """Handle LeaveGroup. The waiter gets a `LeaveOutcome`."""
         draft = Draft(self._limits, now_ms=now_ms)
         group, missing = self._member_group(request.group_id)
         if missing is ErrorCode.INVALID_GROUP_ID:
-            draft.answer(waiter, LeaveAnswer(error_code=missing))
+            draft.respond(waiter, LeaveOutcome(error_code=missing))
         elif group is None:
-            draft.answer(waiter, LeaveAnswer(members=(missing,) * len(request.members)))
+            draft.respond(waiter, LeaveOutcome(members=(missing,) * len(request.members)))
         else:
-            draft.answer(waiter, LeaveAnswer(members=leave(group, request, draft)))
+            draft.respond(waiter, LeaveOutcome(members=leave(group, request, draft)))
         return draft.decision()
 
     def commit_offsets(self, request: CommitRequest, waiter: Waiter, *, now_ms: int) -> Decision:
-        """Handle OffsetCommit. The waiter gets a `CommitAnswer`."""
+        """Handle OffsetCommit. The waiter gets a `CommitOutcome`."""
         draft = Draft(self._limits, now_ms=now_ms)
         errors = commit_offsets(self._find(request.group_id), request, draft)
-        draft.answer(waiter, CommitAnswer(errors))
+        draft.respond(waiter, CommitOutcome(errors))
         return draft.decision()
 
     def commit_transactional_offsets(
         self, request: TransactionalCommitRequest, waiter: Waiter, *, now_ms: int
     ) -> Decision:
-        """Handle TxnOffsetCommit. The waiter gets a `CommitAnswer`."""
+        """Handle TxnOffsetCommit. The waiter gets a `CommitOutcome`."""
         draft = Draft(self._limits, now_ms=now_ms, producer=request.producer)
         pending_bytes = self._latest.pending.size_bytes
         group = self._find(request.group_id)
         errors = commit_transactional_offsets(group, request, draft, pending_bytes_now=pending_bytes)
-        draft.answer(waiter, CommitAnswer(errors))
+        draft.respond(waiter, CommitOutcome(errors))
         return draft.decision()
 
     # --- admin requests ---
 
     def delete_offsets(self, request: DeleteOffsetsRequest, waiter: Waiter, *, now_ms: int) -> Decision:
-        """Handle OffsetDelete. The waiter gets a `DeleteOffsetsAnswer`."""
+        """Handle OffsetDelete. The waiter gets a `DeleteOffsetsOutcome`."""
         draft = Draft(self._limits, now_ms=now_ms)
         known = self._latest.partitions(request.group_id)
-        draft.answer(waiter, delete_offsets(self._find(request.group_id), known, request, draft))
+        draft.respond(waiter, delete_offsets(self._find(request.group_id), known, request, draft))
         return draft.decision()
 
     def delete_group(self, group_id: str, waiter: Waiter, *, now_ms: int) -> Decision:
-        """Handle DeleteGroups for one group. The waiter gets an `ErrorAnswer`."""
+        """Handle DeleteGroups for one group. The waiter gets an `ErrorOutcome`."""
         draft = Draft(self._limits, now_ms=now_ms)
         error = delete_group(self._find(group_id), self._latest.partitions(group_id), draft)
-        draft.answer(waiter, ErrorAnswer(error))
+        draft.respond(waiter, ErrorOutcome(error))
         return draft.decision()
 
     def force_rebalance(self, group_id: str, *, now_ms: int) -> Decision:
@@ -451,9 +453,9 @@ def _group_record(record: CoordinatorRecord) -> GroupRecord:
 
 def _abandon(group: ClassicGroup, draft: Draft) -> None:
     for member_id, waiter in group.joins.items():
-        draft.answer(waiter, JoinAnswer(error_code=ErrorCode.NOT_COORDINATOR, member_id=member_id))
+        draft.respond(waiter, JoinOutcome(error_code=ErrorCode.NOT_COORDINATOR, member_id=member_id))
     for waiter in group.syncs.values():
-        draft.answer(waiter, SyncAnswer(error_code=ErrorCode.NOT_COORDINATOR))
+        draft.respond(waiter, SyncOutcome(error_code=ErrorCode.NOT_COORDINATOR))
     for member_id in (*group.members, *group.pending):
         draft.cancel_timer(SessionTimer(group.group_id, member_id))
     draft.cancel_timer(JoinTimer(group.group_id))

@@ -53,7 +53,7 @@ class Behind(Struct, frozen=True):
     """The cache has not reached the requested offset yet."""
 
 
-CacheAnswer: TypeAlias = Ahead | Found | Unknown | Behind
+CacheResult: TypeAlias = Ahead | Found | Unknown | Behind
 
 
 class _Entry:
@@ -146,7 +146,7 @@ class PartitionCache:
             self._remove_entry(key_id)
         return moved
 
-    def get(self, key_id: str, *, end: int) -> CacheAnswer:
+    def get(self, key_id: str, *, end: int) -> CacheResult:
         """Look up a journal for a reader that must see every action before `end`."""
         if end <= self._pointer + 1:
             return Ahead()

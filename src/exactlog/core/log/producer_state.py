@@ -104,14 +104,14 @@ class Duplicate(msgspec.Struct, frozen=True, gc=False):
     batch: RememberedBatch
 
 
-class Refused(msgspec.Struct, frozen=True, gc=False):
+class Rejected(msgspec.Struct, frozen=True, gc=False):
     """The batch must not be appended."""
 
     error_code: ErrorCode
     message: str
 
 
-Decision: TypeAlias = Fresh | Duplicate | Refused
+Decision: TypeAlias = Fresh | Duplicate | Rejected
 
 FRESH: Final = Fresh()
 
@@ -267,16 +267,16 @@ class ProducerStates(KnownProducers):
             rejection = _reject_non_transactional(header, entry)
         return rejection or FRESH
 
-    def _check_transaction_start(self, header: BatchHeader, *, is_verified: bool) -> Refused | None:
+    def _check_transaction_start(self, header: BatchHeader, *, is_verified: bool) -> Rejected | None:
         """Check that the batch may start a transaction. An unverified one would never get a marker and would hang."""
         if not is_verified:
-            return Refused(
+            return Rejected(
                 ErrorCode.INVALID_TXN_STATE,
                 f"producer {header.producer_id}, epoch {header.producer_epoch}: the batch is transactional, but this "
                 "partition is not part of an open transaction",
             )
         if len(self._open) >= OPEN_TRANSACTIONS_PER_PARTITION_MAX and header.producer_id not in self._open:
-            return Refused(
+            return Rejected(
                 ErrorCode.POLICY_VIOLATION,
                 f"the partition has reached its limit of {len(self._open)} open transactions; commit or abort some",
             )
@@ -289,7 +289,7 @@ class ProducerStates(KnownProducers):
         producer_epoch: ProducerEpoch,
         coordinator_epoch: int,
         transaction_version: int,
-    ) -> Fresh | Refused:
+    ) -> Fresh | Rejected:
         """Check that a coordinator may end the producer's transaction (KIP-98, KIP-890, KAFKA-19999).
 
         Args:
@@ -305,13 +305,13 @@ class ProducerStates(KnownProducers):
             and transaction_version >= _EPOCH_BUMP
             and entry.txn_start_offset is not None
         ):
-            return Refused(
+            return Rejected(
                 ErrorCode.INVALID_PRODUCER_EPOCH,
                 f"a marker of producer {producer_id} has the stale epoch {producer_epoch}; the current epoch is "
                 f"{entry.producer_epoch}",
             )
         if coordinator_epoch < entry.coordinator_epoch:
-            return Refused(
+            return Rejected(
                 ErrorCode.TRANSACTION_COORDINATOR_FENCED,
                 f"a marker of producer {producer_id} has the stale coordinator epoch {coordinator_epoch}; the current "
                 f"one is {entry.coordinator_epoch}",
@@ -417,40 +417,40 @@ def _is_resend(header: BatchHeader, entry: ProducerEntry, batch: RememberedBatch
     )
 
 
-def _check_unknown_producer(header: BatchHeader, sequence_max: int | None) -> Refused | None:
+def _check_unknown_producer(header: BatchHeader, sequence_max: int | None) -> Rejected | None:
     if sequence_max is None or header.base_sequence <= sequence_max:
         return None
-    return Refused(
+    return Rejected(
         ErrorCode.OUT_OF_ORDER_SEQUENCE_NUMBER,
         f"producer {header.producer_id}: expected sequence {sequence_max}, but received {header.base_sequence}; its "
         "first batch is still in flight",
     )
 
 
-def _check_epoch(header: BatchHeader, entry: ProducerEntry) -> Refused | None:
+def _check_epoch(header: BatchHeader, entry: ProducerEntry) -> Rejected | None:
     if header.producer_epoch >= entry.producer_epoch:
         return None
-    return Refused(
+    return Rejected(
         ErrorCode.INVALID_PRODUCER_EPOCH,
         f"producer {header.producer_id} has the stale epoch {header.producer_epoch}; the current epoch is "
         f"{entry.producer_epoch}",
     )
 
 
-def _check_sequence(header: BatchHeader, entry: ProducerEntry) -> Refused | None:
+def _check_sequence(header: BatchHeader, entry: ProducerEntry) -> Rejected | None:
     is_same_epoch = header.producer_epoch == entry.producer_epoch
     expected = entry.next_sequence if is_same_epoch else 0
     if header.base_sequence == expected:
         return None
-    return Refused(
+    return Rejected(
         ErrorCode.OUT_OF_ORDER_SEQUENCE_NUMBER,
         f"producer {header.producer_id}, epoch {header.producer_epoch}: expected sequence {expected}, but received "
         f"{header.base_sequence}",
     )
 
 
-def _reject_non_transactional(header: BatchHeader, entry: ProducerEntry) -> Refused:
-    return Refused(
+def _reject_non_transactional(header: BatchHeader, entry: ProducerEntry) -> Rejected:
+    return Rejected(
         ErrorCode.INVALID_TXN_STATE,
         f"producer {header.producer_id} sent a non-transactional batch, but has had a transaction open since offset "
         f"{entry.txn_start_offset}",

@@ -17,11 +17,11 @@ from exactlog.core.model.ids import ProducerEpoch, ProducerId
 class Waiter(Protocol):
     """A request that awaits a response. The state machine only passes it through."""
 
-    def answer(self, outcome: Struct) -> None:
+    def respond(self, outcome: Struct) -> None:
         """Deliver the outcome of the request. This is called once."""
 
     def fail(self, error_code: ErrorCode) -> None:
-        """Fail the request. This is called instead of `answer` if the coordinator cannot commit its decision."""
+        """Fail the request. This is called instead of `respond` if the coordinator cannot commit its decision."""
 
 
 class CoordinatorRecord(Protocol):
@@ -47,7 +47,7 @@ class UnknownRecord(Struct, frozen=True):
         return self.value
 
 
-class Answer(Struct, frozen=True):
+class PendingResponse(Struct, frozen=True):
     """A response and the request that awaits it."""
 
     waiter: Waiter
@@ -79,19 +79,19 @@ class Decision(Struct, frozen=True):
 
     Attributes:
         records: the records to append to the coordinator's log, in order.
-        answers: responses to send after all records decided so far are committed.
+        responses: responses to send after all records decided so far are committed.
         timers: timers to set or cancel.
         producer: the producer whose transaction the records belong to. If None, they take effect immediately.
-        immediate_answers: responses to deliver as soon as the decision is applied. Their receivers must wait for the
+        immediate_responses: responses to deliver as soon as the decision is applied. Their receivers must wait for the
             commit themselves.
         effects: side effects to run after all records decided so far are committed. They are dropped if that fails.
     """
 
     records: tuple[CoordinatorRecord, ...] = ()
-    answers: tuple[Answer, ...] = ()
+    responses: tuple[PendingResponse, ...] = ()
     timers: tuple[SetTimer | CancelTimer, ...] = ()
     producer: ProducerIdentity | None = None
-    immediate_answers: tuple[Answer, ...] = ()
+    immediate_responses: tuple[PendingResponse, ...] = ()
     effects: tuple[Struct, ...] = ()
 
 

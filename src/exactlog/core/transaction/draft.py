@@ -4,7 +4,7 @@ from collections.abc import Callable, Hashable
 
 from msgspec import Struct
 
-from exactlog.core.model.decisions import Answer, CancelTimer, Decision, SetTimer, Waiter
+from exactlog.core.model.decisions import CancelTimer, Decision, PendingResponse, SetTimer, Waiter
 from exactlog.core.model.error_code import ErrorCode
 from exactlog.core.model.ids import ProducerId
 from exactlog.core.transaction.entry import TransactionEntry, complete
@@ -36,8 +36,8 @@ class Draft(Struct, eq=False):
     now_ms: int
     # Tuples are cheaper than lists here, because nearly every decision has at most one of each.
     _records: tuple[TransactionRecord, ...] = ()
-    _answers: tuple[Answer, ...] = ()
-    _immediate_answers: tuple[Answer, ...] = ()
+    _responses: tuple[PendingResponse, ...] = ()
+    _immediate_responses: tuple[PendingResponse, ...] = ()
     _effects: tuple[WriteMarkers, ...] = ()
     _timers: dict[Hashable, SetTimer | CancelTimer] = {}
 
@@ -85,13 +85,13 @@ class Draft(Struct, eq=False):
         """Add an effect for the runner to execute."""
         self._effects += (effect,)
 
-    def answer(self, waiter: Waiter, outcome: Struct, *, at_once: bool = False) -> None:
+    def respond(self, waiter: Waiter, outcome: Struct, *, at_once: bool = False) -> None:
         """Add a response. Set `at_once` only if the waiter itself waits for the commit before it responds."""
-        answer = (Answer(waiter, outcome),)
+        response = (PendingResponse(waiter, outcome),)
         if at_once:
-            self._immediate_answers += answer
+            self._immediate_responses += response
         else:
-            self._answers += answer
+            self._responses += response
 
     def set_timer(self, key: Hashable, delay_ms: int) -> None:
         """Set a timer, replacing any earlier change to the same key."""
@@ -103,9 +103,9 @@ class Draft(Struct, eq=False):
     def decision(self) -> Decision:
         return Decision(
             self._records,
-            self._answers,
+            self._responses,
             tuple(self._timers.values()) if self._timers else (),
             None,
-            self._immediate_answers,
+            self._immediate_responses,
             self._effects,
         )

@@ -16,19 +16,19 @@ from exactlog.core.transaction.entry import (
     TransactionEntry,
     prepare,
 )
-from exactlog.core.transaction.requests import EndAnswer, EndRequest
+from exactlog.core.transaction.requests import EndOutcome, EndRequest
 from exactlog.core.transaction.states import COMPLETE_ABORT, COMPLETE_COMMIT, ONGOING, PREPARE_ABORT, PREPARE_COMMIT
 
-_FENCED = EndAnswer(error_code=ErrorCode.PRODUCER_FENCED)
-_INVALID_STATE = EndAnswer(error_code=ErrorCode.INVALID_TXN_STATE)
-_CONCURRENT = EndAnswer(error_code=ErrorCode.CONCURRENT_TRANSACTIONS)
-_OTHER_PRODUCER = EndAnswer(error_code=ErrorCode.INVALID_PRODUCER_ID_MAPPING)
+_FENCED = EndOutcome(error_code=ErrorCode.PRODUCER_FENCED)
+_INVALID_STATE = EndOutcome(error_code=ErrorCode.INVALID_TXN_STATE)
+_CONCURRENT = EndOutcome(error_code=ErrorCode.CONCURRENT_TRANSACTIONS)
+_OTHER_PRODUCER = EndOutcome(error_code=ErrorCode.INVALID_PRODUCER_ID_MAPPING)
 
 
-def end_transaction(request: EndRequest, draft: Draft) -> EndAnswer:
+def end_transaction(request: EndRequest, draft: Draft) -> EndOutcome:
     """Decide the outcome of a transaction, or repeat the result for a retry."""
     if not request.transactional_id:
-        return EndAnswer(error_code=ErrorCode.INVALID_REQUEST)
+        return EndOutcome(error_code=ErrorCode.INVALID_REQUEST)
     entry = draft.entry(request.transactional_id)
     if entry is None:
         return _OTHER_PRODUCER
@@ -37,7 +37,7 @@ def end_transaction(request: EndRequest, draft: Draft) -> EndAnswer:
     return _end_at_same_epoch(request, entry, draft)
 
 
-def _end_at_same_epoch(request: EndRequest, entry: TransactionEntry, draft: Draft) -> EndAnswer:
+def _end_at_same_epoch(request: EndRequest, entry: TransactionEntry, draft: Draft) -> EndOutcome:
     if request.producer_id != entry.producer_id:
         return _OTHER_PRODUCER
     if not is_current_epoch(request.producer_epoch, entry.producer_epoch):
@@ -45,13 +45,13 @@ def _end_at_same_epoch(request: EndRequest, entry: TransactionEntry, draft: Draf
     if entry.state is ONGOING:
         version = request.transaction_version
         draft.put(prepare(entry, is_commit=request.is_commit, transaction_version=version, now_ms=draft.now_ms))
-        return EndAnswer()
+        return EndOutcome()
     if not _is_outcome(request, entry):
         return _INVALID_STATE
-    return _CONCURRENT if entry.state.is_prepared else EndAnswer()
+    return _CONCURRENT if entry.state.is_prepared else EndOutcome()
 
 
-def _end_with_next_epoch(request: EndRequest, entry: TransactionEntry, draft: Draft) -> EndAnswer:
+def _end_with_next_epoch(request: EndRequest, entry: TransactionEntry, draft: Draft) -> EndOutcome:
     is_before_rotation = (
         request.producer_id == entry.previous_producer_id
         and request.producer_epoch == LAST_USABLE_EPOCH
@@ -70,7 +70,7 @@ def _end_with_next_epoch(request: EndRequest, entry: TransactionEntry, draft: Dr
         return _INVALID_STATE
     next_producer_id = draft.new_producer_id() if entry.is_epoch_used_up else NO_PRODUCER_ID
     if next_producer_id is None:
-        return EndAnswer(error_code=NO_PRODUCER_ID_YET)
+        return EndOutcome(error_code=NO_PRODUCER_ID_YET)
     prepared = prepare(
         entry,
         is_commit=request.is_commit,
@@ -80,7 +80,7 @@ def _end_with_next_epoch(request: EndRequest, entry: TransactionEntry, draft: Dr
     )
     draft.put(prepared)
     producer_id, producer_epoch = prepared.next_identity
-    return EndAnswer(producer_id=producer_id, producer_epoch=producer_epoch)
+    return EndOutcome(producer_id=producer_id, producer_epoch=producer_epoch)
 
 
 def _is_retry(request: EndRequest, entry: TransactionEntry, *, is_before_rotation: bool) -> bool:
@@ -95,11 +95,11 @@ def _is_retry(request: EndRequest, entry: TransactionEntry, *, is_before_rotatio
     return is_before_rotation
 
 
-def _repeat(request: EndRequest, entry: TransactionEntry) -> EndAnswer:
+def _repeat(request: EndRequest, entry: TransactionEntry) -> EndOutcome:
     if _is_outcome(request, entry):
         if entry.state.is_prepared:
             return _CONCURRENT
-        return EndAnswer(producer_id=entry.producer_id, producer_epoch=entry.producer_epoch)
+        return EndOutcome(producer_id=entry.producer_id, producer_epoch=entry.producer_epoch)
     # KAFKA-20785: a commit that finds an abort is fenced, because the coordinator may have aborted on timeout.
     return _FENCED if request.is_commit else _INVALID_STATE
 

@@ -19,28 +19,28 @@ from exactlog.core.transaction.entry import (
     rotate,
 )
 from exactlog.core.transaction.limits import TransactionLimits
-from exactlog.core.transaction.requests import InitAnswer, InitRequest
+from exactlog.core.transaction.requests import InitOutcome, InitRequest
 from exactlog.core.transaction.states import EMPTY, ONGOING
 
 
-def initialise_producer(request: InitRequest, draft: Draft) -> InitAnswer:
+def initialise_producer(request: InitRequest, draft: Draft) -> InitOutcome:
     """Decide the producer id and epoch to return."""
     if not 0 < len(request.transactional_id) <= TRANSACTIONAL_ID_LENGTH_MAX:
-        return InitAnswer(error_code=ErrorCode.INVALID_REQUEST)
+        return InitOutcome(error_code=ErrorCode.INVALID_REQUEST)
     if (request.producer_id == NO_PRODUCER_ID) != (request.producer_epoch == NO_PRODUCER_EPOCH):
-        return InitAnswer(error_code=ErrorCode.INVALID_REQUEST)
+        return InitOutcome(error_code=ErrorCode.INVALID_REQUEST)
     timeout_ms = _timeout_ms(request.timeout_ms, draft.limits)
     if timeout_ms is None:
-        return InitAnswer(error_code=ErrorCode.INVALID_TRANSACTION_TIMEOUT)
+        return InitOutcome(error_code=ErrorCode.INVALID_TRANSACTION_TIMEOUT)
     entry = draft.entry(request.transactional_id)
     if entry is None:
         return _begin(request.transactional_id, timeout_ms, draft)
     if not _owns_producer_id(request, entry):
-        return InitAnswer(error_code=ErrorCode.PRODUCER_FENCED)
+        return InitOutcome(error_code=ErrorCode.PRODUCER_FENCED)
     if entry.state.is_prepared:
-        return InitAnswer(error_code=ErrorCode.CONCURRENT_TRANSACTIONS)
+        return InitOutcome(error_code=ErrorCode.CONCURRENT_TRANSACTIONS)
     if entry.state is ONGOING:
-        return InitAnswer(error_code=ErrorCode.CONCURRENT_TRANSACTIONS if abort(entry, draft) else NO_PRODUCER_ID_YET)
+        return InitOutcome(error_code=ErrorCode.CONCURRENT_TRANSACTIONS if abort(entry, draft) else NO_PRODUCER_ID_YET)
     return _bump_epoch(request, entry, timeout_ms, draft)
 
 
@@ -51,12 +51,12 @@ def _timeout_ms(requested_ms: int, limits: TransactionLimits) -> int | None:
     return min(max(requested_ms, limits.timeout_ms_min), limits.timeout_ms_max)
 
 
-def _begin(transactional_id: str, timeout_ms: int, draft: Draft) -> InitAnswer:
+def _begin(transactional_id: str, timeout_ms: int, draft: Draft) -> InitOutcome:
     if len(draft.head) >= draft.limits.transactional_ids_max:
-        return InitAnswer(error_code=ErrorCode.POLICY_VIOLATION)
+        return InitOutcome(error_code=ErrorCode.POLICY_VIOLATION)
     producer_id = draft.new_producer_id()
     if producer_id is None:
-        return InitAnswer(error_code=NO_PRODUCER_ID_YET)
+        return InitOutcome(error_code=NO_PRODUCER_ID_YET)
     return _grant(
         create(transactional_id, producer_id=producer_id, timeout_ms=timeout_ms, now_ms=draft.now_ms),
         draft,
@@ -70,20 +70,20 @@ def _owns_producer_id(request: InitRequest, entry: TransactionEntry) -> bool:
     return request.producer_id == entry.previous_producer_id and request.producer_epoch >= LAST_USABLE_EPOCH
 
 
-def _bump_epoch(request: InitRequest, entry: TransactionEntry, timeout_ms: int, draft: Draft) -> InitAnswer:
+def _bump_epoch(request: InitRequest, entry: TransactionEntry, timeout_ms: int, draft: Draft) -> InitOutcome:
     """Grant the next epoch, or a new producer id if the epochs are exhausted. No transaction may be open."""
     given = request.producer_epoch
     takes_over = given == NO_PRODUCER_EPOCH
     is_retry = not takes_over and given == entry.last_producer_epoch
     if given != entry.producer_epoch and not takes_over and not is_retry:
-        return InitAnswer(error_code=ErrorCode.PRODUCER_FENCED)
+        return InitOutcome(error_code=ErrorCode.PRODUCER_FENCED)
     if given != entry.producer_epoch and is_retry and entry.producer_epoch != EPOCH_MAX:
         return _repeat(entry, timeout_ms, draft)
     last = NO_PRODUCER_EPOCH if takes_over else given
     if entry.is_epoch_used_up:
         producer_id = draft.new_producer_id()
         if producer_id is None:
-            return InitAnswer(error_code=NO_PRODUCER_ID_YET)
+            return InitOutcome(error_code=NO_PRODUCER_ID_YET)
         return _grant(
             rotate(
                 entry,
@@ -106,10 +106,10 @@ def _bump_epoch(request: InitRequest, entry: TransactionEntry, timeout_ms: int, 
     )
 
 
-def _repeat(entry: TransactionEntry, timeout_ms: int, draft: Draft) -> InitAnswer:
+def _repeat(entry: TransactionEntry, timeout_ms: int, draft: Draft) -> InitOutcome:
     """Repeat the previous response, which the client did not receive."""
     if entry.state is EMPTY and entry.timeout_ms == timeout_ms:
-        return InitAnswer(producer_id=entry.producer_id, producer_epoch=entry.producer_epoch)
+        return InitOutcome(producer_id=entry.producer_id, producer_epoch=entry.producer_epoch)
     return _grant(
         initialise(
             entry,
@@ -122,6 +122,6 @@ def _repeat(entry: TransactionEntry, timeout_ms: int, draft: Draft) -> InitAnswe
     )
 
 
-def _grant(entry: TransactionEntry, draft: Draft) -> InitAnswer:
+def _grant(entry: TransactionEntry, draft: Draft) -> InitOutcome:
     draft.put(entry)
-    return InitAnswer(producer_id=entry.producer_id, producer_epoch=entry.producer_epoch)
+    return InitOutcome(producer_id=entry.producer_id, producer_epoch=entry.producer_epoch)

@@ -19,7 +19,7 @@ class InitRequest(Struct, frozen=True, kw_only=True):
     producer_epoch: ProducerEpoch = NO_PRODUCER_EPOCH
 
 
-class InitAnswer(Struct, frozen=True, kw_only=True):
+class InitOutcome(Struct, frozen=True, kw_only=True):
     """The producer id and epoch to write with. Both are -1 on error."""
 
     error_code: ErrorCode = ErrorCode.NONE
@@ -37,13 +37,13 @@ class AddPartitionsRequest(Struct, frozen=True, kw_only=True, gc=False):
     """Existing partitions. Pass the registry's own topic name objects, because they are kept in memory."""
     verify_only: bool = False
     """Only check that all of the partitions are already in the transaction."""
-    answers_before_commit: bool = False
+    responds_before_commit: bool = False
     """Whether the result may be delivered before its record is committed. The waiter must then wait for the commit."""
     transaction_version: int = 2
     """The client's transaction protocol version: 2 if Produce adds its own partitions (KIP-890)."""
 
 
-class ErrorAnswer(Struct, frozen=True, gc=False):
+class ErrorOutcome(Struct, frozen=True, gc=False):
     """A result that has only an error code."""
 
     error_code: ErrorCode = ErrorCode.NONE
@@ -60,7 +60,7 @@ class EndRequest(Struct, frozen=True, kw_only=True, gc=False):
     """2 from EndTxn version 5 on, where every transaction has its own epoch (KIP-890). Otherwise 1."""
 
 
-class EndAnswer(Struct, frozen=True, kw_only=True, gc=False):
+class EndOutcome(Struct, frozen=True, kw_only=True, gc=False):
     """The producer id and epoch of the next transaction. Both are -1 on error and in protocol version 1."""
 
     error_code: ErrorCode = ErrorCode.NONE

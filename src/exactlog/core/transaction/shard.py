@@ -27,7 +27,7 @@ from exactlog.core.transaction.limits import TransactionLimits
 from exactlog.core.transaction.requests import (
     AddPartitionsRequest,
     EndRequest,
-    ErrorAnswer,
+    ErrorOutcome,
     InitRequest,
     TransactionDescription,
     WriteMarkers,
@@ -39,7 +39,7 @@ from exactlog.core.transaction.transaction_table import DecidedTransactions, Tra
 
 __all__ = ["TransactionLimits", "TransactionShard"]
 
-_DONE: Final = ErrorAnswer()
+_DONE: Final = ErrorOutcome()
 
 
 class TransactionShard:
@@ -79,13 +79,13 @@ class TransactionShard:
     # --- producer requests --------------------------------------------------------------------------------------
 
     def init_producer_id(self, request: InitRequest, waiter: Waiter, *, now_ms: int) -> Decision:
-        """Handle InitProducerId. The waiter gets an `InitAnswer`."""
+        """Handle InitProducerId. The waiter gets an `InitOutcome`."""
         draft = self._draft(now_ms)
-        draft.answer(waiter, initialise_producer(request, draft))
+        draft.respond(waiter, initialise_producer(request, draft))
         return draft.decision()
 
     def add_partitions(self, request: AddPartitionsRequest, waiter: Waiter, *, now_ms: int) -> Decision:
-        """Add or verify partitions. The waiter gets an `ErrorAnswer`, now or after the previous transaction ends."""
+        """Add or verify partitions. The waiter gets an `ErrorOutcome`, now or after the previous transaction ends."""
         draft = self._draft(now_ms)
         error = None if request.transactional_id in self._ending else add_partitions(request, draft)
         if error is None and not self._deferred.defer(request, waiter, draft):
@@ -103,7 +103,7 @@ class TransactionShard:
         append_markers: Callable[[WriteMarkers], bool] | None = None,
         now_ms: int,
     ) -> Decision:
-        """Handle EndTxn. The waiter gets an `EndAnswer`.
+        """Handle EndTxn. The waiter gets an `EndOutcome`.
 
         Call it only when the transaction's partitions and data are committed or in the same atomic group commit. If
         that means waiting, call `expect_end` first and pass `was_expected`.
@@ -113,7 +113,7 @@ class TransactionShard:
                 returns whether it did. The transaction is then complete at once, and needs no Prepare record.
         """
         draft = self._draft(now_ms)
-        draft.answer(waiter, end_transaction(request, draft))
+        draft.respond(waiter, end_transaction(request, draft))
         if append_markers is not None:
             draft.complete_if(append_markers)
         if was_expected:
@@ -123,12 +123,12 @@ class TransactionShard:
     def queue_end(self, request: EndRequest, waiter: Waiter, *, now_ms: int) -> Decision:
         """Queue an EndTxn after the deferred requests of its id.
 
-        The waiter gets an `ErrorAnswer`. NONE means that the request may proceed and `expect_end` has been called for
+        The waiter gets an `ErrorOutcome`. NONE means that the request may proceed and `expect_end` has been called for
         it.
         """
         draft = self._draft(now_ms)
         if not self._deferred.defer(request, waiter, draft):
-            draft.answer(waiter, ErrorAnswer(ErrorCode.CONCURRENT_TRANSACTIONS))
+            draft.respond(waiter, ErrorOutcome(ErrorCode.CONCURRENT_TRANSACTIONS))
         return draft.decision()
 
     def expect_end(self, transactional_id: str) -> None:
@@ -165,7 +165,7 @@ class TransactionShard:
                 return
             if isinstance(deferred.request, EndRequest):
                 self.expect_end(transactional_id)
-                draft.answer(deferred.waiter, ErrorAnswer(), at_once=True)
+                draft.respond(deferred.waiter, ErrorOutcome(), at_once=True)
                 return
             error = add_partitions(deferred.request, draft)
             if error is None:
@@ -222,7 +222,7 @@ class TransactionShard:
         return draft.decision()
 
     def fence(self, transactional_id: str, waiter: Waiter | None = None, *, now_ms: int) -> Decision:
-        """Abort the id's open transaction, if any, and fence its producer. The waiter gets an `ErrorAnswer`.
+        """Abort the id's open transaction, if any, and fence its producer. The waiter gets an `ErrorOutcome`.
 
         A prepared transaction is left unchanged, and the result is CONCURRENT_TRANSACTIONS.
         """
@@ -235,7 +235,7 @@ class TransactionShard:
         else:
             error = NO_ERROR if abort(entry, draft) else NO_PRODUCER_ID_YET
         if waiter is not None:
-            draft.answer(waiter, ErrorAnswer(error))
+            draft.respond(waiter, ErrorOutcome(error))
         return draft.decision()
 
     def abort_orphan(
@@ -247,14 +247,14 @@ class TransactionShard:
         *,
         now_ms: int,
     ) -> Decision:
-        """Abort a transaction in a partition that no entry lists for it. The waiter gets an `ErrorAnswer`.
+        """Abort a transaction in a partition that no entry lists for it. The waiter gets an `ErrorOutcome`.
 
         Call it on the shard whose `find_by_producer` knows the producer, or on any shard if none does.
         """
         draft = self._draft(now_ms)
         is_done = abort_orphan(producer_id, producer_epoch, partition, draft)
         if waiter is not None:
-            draft.answer(waiter, ErrorAnswer(NO_ERROR if is_done else NO_PRODUCER_ID_YET))
+            draft.respond(waiter, ErrorOutcome(NO_ERROR if is_done else NO_PRODUCER_ID_YET))
         return draft.decision()
 
     def _abort_timed_out(self, now_ms: int) -> Decision:
@@ -449,8 +449,8 @@ class TransactionShard:
         """
         before = self._committed.get(request.transactional_id)
         is_ambiguous = before is not None and before.state.is_prepared and not before.has_epoch_per_transaction
-        at_once = isinstance(request, AddPartitionsRequest) and request.answers_before_commit and not is_ambiguous
-        draft.answer(waiter, _DONE if error is NO_ERROR else ErrorAnswer(error), at_once=at_once)
+        at_once = isinstance(request, AddPartitionsRequest) and request.responds_before_commit and not is_ambiguous
+        draft.respond(waiter, _DONE if error is NO_ERROR else ErrorOutcome(error), at_once=at_once)
 
     def _draft(self, now_ms: int) -> Draft:
         return Draft(self._limits, self._head, self._coordinator_epoch, self._new_producer_id, now_ms)

@@ -10,7 +10,7 @@ from exactlog.client.ports import ACKS_ALL
 from exactlog.client.wire.partitioner import partition_of_key
 from exactlog.client.wire.produce_exchange import detail_of
 from exactlog.client.wire.record_distributor import stamp
-from exactlog.client.wire.refusals import refusal
+from exactlog.client.wire.rejections import rejection
 from exactlog.core.model.authorization import Operation
 from exactlog.core.model.error_code import ErrorCode
 from exactlog.core.model.errors import UnavailableError
@@ -18,9 +18,9 @@ from exactlog.core.protocol.messages.produce import (
     NO_DELTA_VERSION,
     PartitionProduceData,
     PartitionProduceResponse,
+    ProduceConditions,
     ProduceRequest,
     ProduceResponse,
-    ProduceTerms,
     TopicProduceData,
 )
 from exactlog.core.record.batch_builder import NewRecord, build_batch
@@ -64,12 +64,12 @@ async def append_batch(
 ) -> BatchResult:
     """Append records to one partition in a single delta version, if the conditions hold."""
     writable_topic(caller, topic, partition)
-    terms = ProduceTerms(
+    conditions = ProduceConditions(
         expected_version=NO_DELTA_VERSION if expected_version is None else expected_version,
         txn_id=txn_id,
         payload_crc=0 if txn_id is None else int(payload_crc(records), 16),
     )
-    (response,) = await _produce(caller, topic, {partition: records}, terms)
+    (response,) = await _produce(caller, topic, {partition: records}, conditions)
     code, version = response.error_code, response.delta_version
     if not code:
         return BatchResult(version, response.base_offset, response.base_offset + len(records) - 1)
@@ -120,12 +120,14 @@ async def append_by_key(caller: Caller, topic: str, records: Sequence[NewRecord]
 
 
 async def _produce(
-    caller: Caller, topic: str, batches: Mapping[int, Sequence[NewRecord]], terms: ProduceTerms | None
+    caller: Caller, topic: str, batches: Mapping[int, Sequence[NewRecord]], conditions: ProduceConditions | None
 ) -> Sequence[PartitionProduceResponse]:
     now_ms = caller.services.clock.now_ms()
     data = [
         PartitionProduceData(
-            index=partition, records=build_batch([stamp(record, now_ms=now_ms) for record in records]), terms=terms
+            index=partition,
+            records=build_batch([stamp(record, now_ms=now_ms) for record in records]),
+            conditions=conditions,
         )
         for partition, records in batches.items()
     ]
@@ -139,10 +141,10 @@ async def _produce(
             caller.peer, request, ProduceResponse, version=_PRODUCE_VERSION, principal=caller.identity.principal
         )
     except UnavailableError as error:
-        raise outcome_unknown(error, has_key=terms is not None and terms.txn_id is not None) from error
+        raise outcome_unknown(error, has_key=conditions is not None and conditions.txn_id is not None) from error
     return response.responses[0].partition_responses
 
 
 def _error_of(response: PartitionProduceResponse, topic: str, *, has_key: bool) -> ProblemError:
-    error = refusal(response.error_code, f"cannot append to {topic}-{response.index}", detail_of(response))
+    error = rejection(response.error_code, f"cannot append to {topic}-{response.index}", detail_of(response))
     return outcome_unknown(error, has_key=has_key) if error.error_code in _MAY_BE_APPENDED else as_problem(error)

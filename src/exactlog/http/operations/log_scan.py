@@ -61,7 +61,11 @@ def scan(log: PartitionLog, start: int, end: int, *, states: frozenset[State], l
     found: list[Found] = []
     size = 0
     for batch in classify_batches(
-        content, (), place=log.topic_partition, from_offset=Offset(start), isolation=IsolationLevel.READ_UNCOMMITTED
+        content,
+        (),
+        topic_partition=log.topic_partition,
+        from_offset=Offset(start),
+        isolation=IsolationLevel.READ_UNCOMMITTED,
     ):
         header = batch.header
         if header.is_control and states is not ALL_STATES:

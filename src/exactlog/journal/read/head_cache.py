@@ -57,14 +57,14 @@ class HeadCache:
         match found:
             case Found(summary=summary):
                 since = summary.since(offset)
-                self._metrics.cache_answer("found" if since is not None else "gap")
+                self._metrics.cache_lookup("found" if since is not None else "gap")
                 return since
             case Unknown(reason=reason):
-                self._metrics.cache_answer(reason)
+                self._metrics.cache_lookup(reason)
             case Ahead():
-                self._metrics.cache_answer("ahead")
+                self._metrics.cache_lookup("ahead")
             case Behind():
-                self._metrics.cache_answer("behind")
+                self._metrics.cache_lookup("behind")
         return None
 
     async def is_untouched(self, topic_partition: TopicPartition, key_id: str, *, after: int, before: int) -> bool:

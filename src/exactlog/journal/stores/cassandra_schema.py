@@ -114,7 +114,7 @@ class CassandraSchema:
 
     def __init__(self, session: CassandraSession, *, tracks: Sequence[Track] = TRACKS) -> None:
         self._session = session
-        self._keyspace = session.place.keyspace
+        self._keyspace = session.location.keyspace
         self._tracks = tracks
 
     async def set_up(self) -> None:
@@ -152,7 +152,7 @@ class CassandraSchema:
             _log.warning(
                 "%s has replication factor 1, so losing one node loses events and snapshots; use ALTER KEYSPACE, or "
                 "add ?replication_factor=3 to the URL before the keyspace is created",
-                self._session.place,
+                self._session.location,
             )
 
     async def _migrate(self) -> None:
@@ -205,7 +205,7 @@ class CassandraSchema:
         versions = [await self._version(track) for track in self._tracks]
         for track, version in zip(self._tracks, versions, strict=True):
             if version > track.newest:
-                location = f"{self._session.place} ({track.key})"
+                location = f"{self._session.location} ({track.key})"
                 raise NewerSchemaError(location, version=version, known=track.newest)
         has_all = all(name in tables for name in _KAFKA_JOURNAL_TABLES)
         return has_all and versions == [track.newest for track in self._tracks]
@@ -224,7 +224,7 @@ class CassandraSchema:
     # --- changing the schema ------------------------------------------------------------------------------------------
 
     async def _create_keyspace(self) -> None:
-        location = self._session.place
+        location = self._session.location
         factor = location.replication_factor
         replication = (
             f"{{'class': 'SimpleStrategy', 'replication_factor': {factor}}}"
@@ -265,7 +265,7 @@ class CassandraSchema:
                 return
             if time.monotonic() > deadline:
                 raise Retriable(
-                    f"{self._session.place}: another process holds the schema lock",
+                    f"{self._session.location}: another process holds the schema lock",
                     hint=f"an abandoned lock expires after {LOCK_SECONDS} s; open the store again then",
                 )
             await asyncio.sleep(LOCK_POLL_SECONDS)

@@ -74,7 +74,7 @@ class CassandraSession:
     """A session with one Cassandra cluster."""
 
     def __init__(self, location: CassandraLocation, cluster: Cluster, session: Session) -> None:
-        self.place = location
+        self.location = location
         self._cluster = cluster
         self._session = session
         self._slots: asyncio.Semaphore | None = None

@@ -99,7 +99,7 @@ class CassandraJournalStore:
         segment_size: int = SEGMENT_SIZE_DEFAULT,
         connect: Callable[[CassandraLocation], Awaitable[CassandraSession]] = CassandraSession.connect,
     ) -> None:
-        self._place = place
+        self._location = place
         self._segment_size = check_segment_size(segment_size)
         self._connect = connect
         self._opened: tuple[CassandraSession, CassandraTables] | None = None
@@ -113,7 +113,7 @@ class CassandraJournalStore:
             Retriable: no node responds, or a migration step failed temporarily.
             NewerSchemaError: a newer version created the tables. They are left unchanged.
         """
-        session = await self._connect(self._place)
+        session = await self._connect(self._location)
         try:
             schema = CassandraSchema(session)
             await schema.set_up()
@@ -145,7 +145,7 @@ class CassandraJournalStore:
     @property
     def _session_and_tables(self) -> tuple[CassandraSession, CassandraTables]:
         if self._opened is None:
-            raise Retriable(f"{self._place} is not open", hint="open the store with `async with` first")
+            raise Retriable(f"{self._location} is not open", hint="open the store with `async with` first")
         return self._opened
 
     async def store_id(self) -> UUID:
@@ -166,7 +166,7 @@ class CassandraJournalStore:
             await self._session.execute(self._tables.bound("replace_setting", value, key))
         stored = await self.setting(key)
         if stored is None:
-            raise Retriable(f"{self._place}: another process is writing the setting {key}", hint="try again")
+            raise Retriable(f"{self._location}: another process is writing the setting {key}", hint="try again")
         return stored
 
     # --- reading ------------------------------------------------------------------------------------------------------
@@ -376,7 +376,7 @@ class CassandraJournalStore:
 
     def _other_writer(self, topic_partition: TopicPartition) -> Retriable:
         return Retriable(
-            f"{self._place}: another replicator has written to {topic_partition} during this poll",
+            f"{self._location}: another replicator has written to {topic_partition} during this poll",
             hint="this is expected after a stall; otherwise check that all replicators use the same consumer group",
         )
 
@@ -400,7 +400,7 @@ class CassandraJournalStore:
     # --- locating rows ------------------------------------------------------------------------------------------------
 
     def _head_segments(self, key: JournalKey) -> tuple[int, ...]:
-        first, second = self._place.segments
+        first, second = self._location.segments
         return tuple(dict.fromkeys(head_segments(key.id, first=first, second=second)))
 
     async def _is_first(self, key: JournalKey, segment: int) -> bool:

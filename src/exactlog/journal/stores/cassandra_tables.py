@@ -96,7 +96,7 @@ class CassandraTables:
     @classmethod
     async def prepare(cls, session: CassandraSession) -> "CassandraTables":
         """Prepare every statement. Raises `Retriable` if no node responds."""
-        keyspace = session.place.keyspace
+        keyspace = session.location.keyspace
         texts = {name: cql.format(keyspace=keyspace, **_PARTS) for name, cql in STATEMENTS.items()}
         return cls({name: await session.prepare(cql) for name, cql in texts.items()})
 

@@ -61,7 +61,7 @@ POLL_INTERVAL_S: Final = 0.5
 """A data directory can briefly lag behind the broker from which the store was replicated, so it is polled again."""
 
 
-def _ignore_notification(_place: TopicPartition, _offset: int) -> None:
+def _ignore_notification(_topic_partition: TopicPartition, _offset: int) -> None:
     """Ignore the notification."""
 
 

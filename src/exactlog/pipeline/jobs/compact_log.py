@@ -97,7 +97,9 @@ def compact_log(
     root, names = partitions_at(Path(str(path).removeprefix("file://")))
     outcomes: list[CompactedLogPartition] = []
     with CompactionRun(root, names, topics=topics, is_dry_run=dry_run) as run:
-        partitions = sorted(run.places, key=_size_of, reverse=True)  # Largest first, so that the last task is short.
+        partitions = sorted(
+            run.partitions, key=_size_of, reverse=True
+        )  # Largest first, so that the last task is short.
         for results in run_in_waves(spark, partitions, _compact, CompactedLogPartition, is_stopping=is_stopping):
             outcomes += results
             removed = sum(each.records_removed for each in outcomes)

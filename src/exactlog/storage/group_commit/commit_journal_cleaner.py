@@ -18,7 +18,7 @@ from exactlog.storage.engines.commit_journal_carryover import read_carryover
 from exactlog.storage.engines.commit_journal_engine import CommitJournalEngine, TouchedFiles
 from exactlog.storage.fs.atomic_write import SyncFailedError
 from exactlog.storage.fs.filesystem import Filesystem
-from exactlog.storage.group_commit.committer import CommitScheduler
+from exactlog.storage.group_commit.scheduler import CommitScheduler
 
 _logger = logging.getLogger(__name__)
 

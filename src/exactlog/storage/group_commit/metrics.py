@@ -12,7 +12,7 @@ _SYNC_SECONDS_BOUNDS = [0.0005, 0.001, 0.002, 0.005, 0.01, 0.02, 0.05, 0.1, 0.5,
 class RoundMetrics:
     def __init__(self, metrics: Registry) -> None:
         self._rounds = metrics.counter("exactlog_rounds_total", "Group commits, including failed ones.")
-        self._refused_rounds = metrics.counter(
+        self._failed_rounds = metrics.counter(
             "exactlog_rounds_refused_total", "Group commits in which a write failed, usually on a full disk."
         )
         self._round_bytes = metrics.counter("exactlog_round_bytes_total", "Record bytes written by group commits.")
@@ -28,20 +28,20 @@ class RoundMetrics:
 
     def count_round(self, writes: Sequence[PartitionWrite], outcomes: Sequence[WriteOutcome]) -> None:
         """Record a finished round."""
-        size_bytes = versions = refused = 0
+        size_bytes = versions = rejected = 0
         for write, outcome in zip(writes, outcomes, strict=True):
             size_bytes += write.size_bytes
             if write.has_commit_files:
                 versions += _versions_stored(write, outcome)
             if not isinstance(outcome, Stored):
-                refused += isinstance(outcome, WriteFailed)
+                rejected += isinstance(outcome, WriteFailed)
         self._rounds.inc()
         self._round_bytes.inc(size_bytes)
         self._round_sizes.observe(size_bytes)
         if versions:
             self._versions.inc(versions)
-        if refused:
-            self._refused_rounds.inc()
+        if rejected:
+            self._failed_rounds.inc()
 
     def count_versions(self, write: PartitionWrite, outcome: WriteOutcome) -> None:
         """Record a finished publication of one partition."""

@@ -12,7 +12,7 @@ from typing import Final
 from exactlog.core.model.errors import InvariantError
 
 
-class RoundState(IntEnum):
+class SchedulerState(IntEnum):
     """The state of the commit scheduler."""
 
     IDLE = auto()
@@ -25,15 +25,15 @@ class RoundState(IntEnum):
     """A round is being written and synced. An unsynced round skips this state."""
 
 
-ROUND_TRANSITIONS: Final[Mapping[RoundState, frozenset[RoundState]]] = MappingProxyType(
+ROUND_TRANSITIONS: Final[Mapping[SchedulerState, frozenset[SchedulerState]]] = MappingProxyType(
     {
         # IDLE -> GATHERING: the next unsynced round starts directly after the previous one.
-        RoundState.IDLE: frozenset({RoundState.SCHEDULED, RoundState.GATHERING, RoundState.WRITING}),
+        SchedulerState.IDLE: frozenset({SchedulerState.SCHEDULED, SchedulerState.GATHERING, SchedulerState.WRITING}),
         # SCHEDULED -> IDLE: the round must wait for a publication.
         # SCHEDULED -> WRITING: a partition failed while the writes were collected, which scheduled another round.
-        RoundState.SCHEDULED: frozenset({RoundState.GATHERING, RoundState.IDLE, RoundState.WRITING}),
-        RoundState.GATHERING: frozenset({RoundState.IDLE}),
-        RoundState.WRITING: frozenset({RoundState.IDLE}),
+        SchedulerState.SCHEDULED: frozenset({SchedulerState.GATHERING, SchedulerState.IDLE, SchedulerState.WRITING}),
+        SchedulerState.GATHERING: frozenset({SchedulerState.IDLE}),
+        SchedulerState.WRITING: frozenset({SchedulerState.IDLE}),
     }
 )
 

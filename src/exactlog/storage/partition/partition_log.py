@@ -36,7 +36,7 @@ from exactlog.core.deltalog.append_conditions import (
 )
 from exactlog.core.deltalog.commit_format import FORMAT_VERSION
 from exactlog.core.deltalog.table_state import TableState
-from exactlog.core.log.producer_state import Duplicate, Fresh, ProducerEntry, Refused
+from exactlog.core.log.producer_state import Duplicate, Fresh, ProducerEntry, Rejected
 from exactlog.core.model.error_code import NO_ERROR, ErrorCode
 from exactlog.core.model.errors import InvariantError
 from exactlog.core.model.ids import Offset, ProducerEpoch, ProducerId, TimestampMs, TopicPartition
@@ -255,7 +255,7 @@ class PartitionLog:
             coordinator_epoch=marker.coordinator_epoch,
             transaction_version=transaction_version,
         )
-        if isinstance(verdict, Refused):
+        if isinstance(verdict, Rejected):
             return AppendRejected(verdict.error_code, verdict.message)
         appended, size_bytes = self._head.append_marker(marker, producer_id, producer_epoch, now_ms)
         self._has_markers = True
@@ -271,20 +271,20 @@ class PartitionLog:
         return self._head.producers.open_transactions()
 
     def append_conditional(
-        self, header: BatchHeader, batch: memoryview, terms: AppendConditions, *, now_ms: int
+        self, header: BatchHeader, batch: memoryview, conditions: AppendConditions, *, now_ms: int
     ) -> Committed | Conflicted | Superseded | PayloadDiffers | AppendRejected:
         """Append a batch without a producer id if its conditions hold (a conditional append).
 
         A retry with the id or sequence of an earlier append gets the original result. Do not report the result until
         `when_published` calls back.
         """
-        refusal = self.failure or self._publication.unpublished_reason
-        if refusal is not None:
-            return AppendRejected(ErrorCode.KAFKA_STORAGE_ERROR, refusal)
+        rejection = self.failure or self._publication.unpublished_reason
+        if rejection is not None:
+            return AppendRejected(ErrorCode.KAFKA_STORAGE_ERROR, rejection)
         if header.has_producer_id:
             return AppendRejected(ErrorCode.INVALID_REQUEST, "a conditional append cannot have a producer id")
         versions = self._versions
-        verdict = self._ids.evaluate(terms, closed_version=versions.closed_version, is_forming=versions.is_forming)
+        verdict = self._ids.evaluate(conditions, closed_version=versions.closed_version, is_forming=versions.is_forming)
         match verdict:
             case Accepted():
                 pass
@@ -301,9 +301,9 @@ class PartitionLog:
         self._mark_dirty(self, len(batch))
         committed = Committed(versions.newest, appended.base_offset, self._head.offset - 1)
         group = self._head.open_group
-        if group is not None and (terms.txn_id is not None or terms.origin_id is not None):
-            group.mark_last_as_conditional(terms, origin_seq=verdict.origin_seq)
-            self._ids.decide(terms, verdict, committed)
+        if group is not None and (conditions.txn_id is not None or conditions.origin_id is not None):
+            group.mark_last_as_conditional(conditions, origin_seq=verdict.origin_seq)
+            self._ids.decide(conditions, verdict, committed)
         return committed
 
     def when_committed(self, callback: WaitCallback) -> None:
@@ -474,7 +474,7 @@ class PartitionLog:
                 self._write_error = f"cannot write to the data directory: {reason}"
                 self._error_log.log("write", self._write_error)
                 self._commit(taken[:stored], now_ms=now_ms)
-                self._reset_head(put_back=[refused.version.pending for refused in taken[stored:] if refused.version])
+                self._reset_head(put_back=[rejected.version.pending for rejected in taken[stored:] if rejected.version])
             case ForeignVersion():
                 self.fail(outcome.describe(self._name))
             case SyncFailed(reason=reason):
@@ -504,10 +504,10 @@ class PartitionLog:
 
     def complete_publication(self, outcome: WriteOutcome, *, now_ms: int) -> None:
         """Apply the outcome of a publication. Versions that were not stored are rebuilt by the next one."""
-        published, refused = self._publication.end(outcome)
+        published, rejected = self._publication.end(outcome)
         self._publish(published, now_ms=now_ms, is_in_round=False)
-        if refused:
-            self._versions.put_back([version.pending for version in refused])
+        if rejected:
+            self._versions.put_back([version.pending for version in rejected])
             self._publication.rewind()
         if isinstance(outcome, ForeignVersion):
             self.fail(outcome.describe(self._name))

@@ -93,8 +93,8 @@ class PendingLog:
             set_log_append_time(batch, 0, timestamp_ms=append_time)
             header = decode_header(batch)
         base_offset = self.offset
-        placed = assign_offset(batch, header, base_offset, self._leader_epoch)
-        self._join(placed, batch, self.producers.replay(placed))
+        assigned = assign_offset(batch, header, base_offset, self._leader_epoch)
+        self._join(assigned, batch, self.producers.replay(assigned))
         return Appended(base_offset, append_time)
 
     def append_marker(

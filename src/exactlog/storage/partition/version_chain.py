@@ -25,7 +25,7 @@ from exactlog.storage.partition.write_group import AddRange, WriteGroup
 from exactlog.storage.settings import LogSettings
 
 NO_CHANGE: Final = TableChange()
-NO_TERMS: Final = AppendConditions()
+NO_CONDITIONS: Final = AppendConditions()
 
 
 class VersionChain:
@@ -93,7 +93,11 @@ class VersionChain:
         segment, pending = "", None
         for group in groups:
             for add in group.adds():
-                if pending is not None and segment == group.segment.name and pending.terms is None is add.terms:
+                if (
+                    pending is not None
+                    and segment == group.segment.name
+                    and pending.conditions is None is add.conditions
+                ):
                     pending = AddRange(pending.offset_start, add.offset_end, pending.position, pending.size + add.size)
                     continue
                 if pending is not None:
@@ -103,12 +107,12 @@ class VersionChain:
             yield self._add(pending, segment)
 
     def _add(self, add: AddRange, segment: str) -> Operation:
-        terms = add.terms if add.terms is not None else NO_TERMS
-        if terms.origin_id is None or add.origin_seq is None:
+        conditions = add.conditions if add.conditions is not None else NO_CONDITIONS
+        if conditions.origin_id is None or add.origin_seq is None:
             self._origin_seq += 1
             origin_id, origin_seq = self._settings.node_id, self._origin_seq
         else:
-            origin_id, origin_seq = terms.origin_id, add.origin_seq
+            origin_id, origin_seq = conditions.origin_id, add.origin_seq
         return Operation(
             type="add",
             origin_id=origin_id,
@@ -118,8 +122,8 @@ class VersionChain:
             segment=segment,
             position=add.position,
             size=add.size,
-            txn_id=UNSET if terms.txn_id is None else terms.txn_id,
-            payload_crc=UNSET if terms.payload_crc is None else terms.payload_crc,
+            txn_id=UNSET if conditions.txn_id is None else conditions.txn_id,
+            payload_crc=UNSET if conditions.payload_crc is None else conditions.payload_crc,
         )
 
     def _rewrite(self, rewriting: Rewriting) -> Iterator[Operation]:

@@ -19,14 +19,14 @@ from exactlog.storage.segments.segment import Segment
 class AddRange(Struct, frozen=True, gc=False):
     """A contiguous range from one origin, which becomes one `add` operation.
 
-    `terms` and `origin_seq` are set for a conditional append, which always has its own operation.
+    `conditions` and `origin_seq` are set for a conditional append, which always has its own operation.
     """
 
     offset_start: int
     offset_end: int
     position: int
     size: int
-    terms: AppendConditions | None = None
+    conditions: AppendConditions | None = None
     origin_seq: int | None = None
 
 
@@ -91,12 +91,12 @@ class WriteGroup:
         self.end_position += header.batch_length + LENGTH_OVERHEAD
         self.end_offset = Offset(header.base_offset + header.last_offset_delta + 1)
 
-    def mark_last_as_conditional(self, terms: AppendConditions, *, origin_seq: int | None) -> None:
+    def mark_last_as_conditional(self, conditions: AppendConditions, *, origin_seq: int | None) -> None:
         """Record that the last batch is a conditional append."""
         header = self.headers[-1]
         size = header.size_bytes
         self._conditional_adds.append(
-            AddRange(header.base_offset, header.last_offset, self.end_position - size, size, terms, origin_seq)
+            AddRange(header.base_offset, header.last_offset, self.end_position - size, size, conditions, origin_seq)
         )
 
     def adds(self) -> list[AddRange]:

@@ -46,7 +46,7 @@ from exactlog.storage.recovery.partition_history import RESTORE_BYTES, RESTORE_C
 from exactlog.storage.recovery.stray_files import remove_stray_files, remove_temporary
 from exactlog.storage.segments.aborted_transactions import rebuild_aborted
 from exactlog.storage.segments.batch_scan import (
-    PlacedBatch,
+    LocatedBatch,
     UnusableBytesError,
     check_added_bytes,
     find_valid_tail,
@@ -135,7 +135,7 @@ def recover(
 class _Added(Struct, frozen=True):
     """The data that a version adds: appended batches, or compacted segments that replace others."""
 
-    batches: Sequence[PlacedBatch]
+    batches: Sequence[LocatedBatch]
     segments: Sequence[Segment]
 
     @property
@@ -450,7 +450,7 @@ class _Recovery:
 
     # --- one batch ----------------------------------------------------------------------------------------------
 
-    def _segment_of(self, batch: PlacedBatch) -> Segment:
+    def _segment_of(self, batch: LocatedBatch) -> Segment:
         if not self.log.segments or self.log.segments[-1].name != batch.segment:
             base_offset = batch.header.base_offset
             self._begin_segment(self._files.named(self._directory, batch.segment, base_offset=base_offset))

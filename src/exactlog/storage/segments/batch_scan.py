@@ -38,7 +38,7 @@ class FoundBatch(NamedTuple):
     content: memoryview
 
 
-class PlacedBatch(NamedTuple):
+class LocatedBatch(NamedTuple):
     """A batch that a version adds, with its location and, for a control batch, its transaction marker."""
 
     segment: str
@@ -118,7 +118,7 @@ def find_torn_batch(file: File, segment: SegmentEntry, *, newest_epoch: int) -> 
     return None if position == segment.size else f"the batch at byte {position} is incomplete"
 
 
-def check_added_bytes(files: SegmentFiles, directory: str, commit: DeltaCommit) -> list[PlacedBatch]:
+def check_added_bytes(files: SegmentFiles, directory: str, commit: DeltaCommit) -> list[LocatedBatch]:
     """Return the batches that a version adds, after checking them against its commit.
 
     Raises:
@@ -127,7 +127,7 @@ def check_added_bytes(files: SegmentFiles, directory: str, commit: DeltaCommit) 
     return list(walk_added_bytes(files, directory, commit))
 
 
-def walk_added_bytes(files: SegmentFiles, directory: str, commit: DeltaCommit) -> Iterator[PlacedBatch]:
+def walk_added_bytes(files: SegmentFiles, directory: str, commit: DeltaCommit) -> Iterator[LocatedBatch]:
     """Yield the batches of `check_added_bytes` lazily. They are fully verified only when the iterator ends."""
     adds = [operation for operation in commit.operations if operation.type == "add"]
     crc = 0
@@ -141,7 +141,7 @@ def walk_added_bytes(files: SegmentFiles, directory: str, commit: DeltaCommit) -
             except DecodeError as error:
                 where = f"{_where(directory, add)}, the batch at byte {found.position}"
                 raise UnusableBytesError(f"{where}: {error}") from error
-            yield PlacedBatch(add.segment, found.position, found.header, marker)
+            yield LocatedBatch(add.segment, found.position, found.header, marker)
         if next_offset != add.offset_end + 1:
             raise UnusableBytesError(
                 f"{_where(directory, add)}: the batches end at offset {next_offset - 1}, expected {add.offset_end}"

@@ -102,7 +102,7 @@ class Value(msgspec.Struct, frozen=True):
         return self.request.values[self.index]
 
     @property
-    def place(self) -> Place:
+    def topic_partition(self) -> Place:
         return Place(self.request.topic, self.request.partition)
 
     @property

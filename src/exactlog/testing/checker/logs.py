@@ -83,7 +83,7 @@ class LogView(msgspec.Struct):
         stable_at: the correct last stable offset for each high watermark on a batch boundary.
     """
 
-    place: Place
+    topic_partition: Place
     start: int
     end: int
     began: int
@@ -114,7 +114,7 @@ def view_log(
             start = read.log_start_offset
     request = reads[-1].request
     view = LogView(
-        place=topic_partition,
+        topic_partition=topic_partition,
         start=start,
         end=latest.high_watermark,
         began=reads[-1].began,

@@ -99,7 +99,7 @@ def _writes(facts: Facts) -> dict[Key, list[_Write]]:
         if isinstance(request, SendOffsets):
             for offset in request.offsets:
                 write = _write(facts, operation, request, offset)
-                found.setdefault((request.group, offset.place), []).append(write)
+                found.setdefault((request.group, offset.topic_partition), []).append(write)
     return found
 
 
@@ -124,7 +124,7 @@ def _reads(facts: Facts) -> dict[Key, list[_Read]]:
         if isinstance(request, ReadOffsets) and isinstance(outcome, OffsetsRead):
             for offset in outcome.offsets:
                 read = _Read(offset.offset, operation, request.is_stable)
-                found.setdefault((request.group, offset.place), []).append(read)
+                found.setdefault((request.group, offset.topic_partition), []).append(read)
     return found
 
 
@@ -179,7 +179,7 @@ def _copied(facts: Facts) -> dict[Key, Counter[int]]:
         source = value.request.sources[value.index]
         seen = sum(stored.state.is_visible for _, stored in facts.stored.get(value.text, ()))
         for group in {request.group for request in _offset_requests(value.transaction)}:
-            found.setdefault((group, source.place), Counter())[source.offset] += seen
+            found.setdefault((group, source.topic_partition), Counter())[source.offset] += seen
     return found
 
 
@@ -214,6 +214,6 @@ def _first_offset(facts: Facts, group: str, topic_partition: Place) -> int:
         request = operation.request
         if isinstance(request, SendOffsets) and request.transaction is None and request.group == group:
             for offset in request.offsets:
-                if offset.place == topic_partition:
+                if offset.topic_partition == topic_partition:
                     return offset.offset
     return 0

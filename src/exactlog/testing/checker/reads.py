@@ -99,7 +99,7 @@ def _expected_records(
     topic_partition = partition_of(span.operation)
     for value in facts.values.values():
         is_expected = value.must_survive if span.poll.is_committed else value.send.has_succeeded
-        if is_expected and value.place == topic_partition and span.start <= value.offset < span.end:
+        if is_expected and value.topic_partition == topic_partition and span.start <= value.offset < span.end:
             yield value.offset, value.text, (value.send.began,)
 
 
@@ -136,7 +136,7 @@ def values_read(facts: Facts) -> Iterator[Finding]:
     read: dict[tuple[Place, int], tuple[str | None, int]] = {}
     for view in facts.views.values():
         for found in view.stored:
-            read[view.place, found.offset] = (found.value, view.ended)
+            read[view.topic_partition, found.offset] = (found.value, view.ended)
     for operation, _, polled in facts.polls():
         topic_partition = partition_of(operation)
         for offset, text in polled.records:
@@ -145,7 +145,7 @@ def values_read(facts: Facts) -> Iterator[Finding]:
                 what = f"{other!r} and {text!r} were read"
                 yield Finding(Kind.REPLAY_DIFFERS, f"{topic_partition}@{offset}", what, (line, operation.ended))
             value = None if text is None else facts.values.get(text)
-            if text is not None and (value is None or value.place != topic_partition):
+            if text is not None and (value is None or value.topic_partition != topic_partition):
                 what = f"{text!r} was read, but was never sent to this partition"
                 yield Finding(Kind.PHANTOM_RECORD, f"{topic_partition}@{offset}", what, (operation.ended,))
 
@@ -240,7 +240,7 @@ def aborted_lists(facts: Facts) -> Iterator[Finding]:
         if reported is None or view is None:
             continue
         for what in _wrong_entries(view, span, reported):
-            where = f"{view.place}@{span.start}"
+            where = f"{view.topic_partition}@{span.start}"
             yield Finding(Kind.ABORTED_LIST_WRONG, where, what, (span.operation.ended, view.ended))
 
 

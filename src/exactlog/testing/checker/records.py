@@ -12,7 +12,7 @@ from exactlog.testing.history_format import NOT_SAID, Batch, LogRead, Place, Sen
 def lost_writes(facts: Facts) -> Iterator[Finding]:
     """Check that every acknowledged and committed value is in the log and is visible."""
     for value in facts.values.values():
-        view = facts.views.get(value.place)
+        view = facts.views.get(value.topic_partition)
         if view is None or not value.must_survive:
             continue
         lines = (value.send.began, value.send.ended)
@@ -53,7 +53,7 @@ def phantom_records(facts: Facts) -> Iterator[Finding]:
     for text, stored in facts.stored.items():
         value = facts.values.get(text)
         for view, found in stored:
-            if value is None or value.place != view.place:
+            if value is None or value.topic_partition != view.topic_partition:
                 what = f"{text!r} was not sent to this partition"
                 yield Finding(Kind.PHANTOM_RECORD, _at(view, found.offset), what, (view.ended,))
 
@@ -74,10 +74,10 @@ def wrong_offsets(facts: Facts) -> Iterator[Finding]:
         value = facts.values.get(text)
         if value is None or value.offset == NOT_SAID:
             continue
-        offsets = [found.offset for view, found in stored if view.place == value.place]
+        offsets = [found.offset for view, found in stored if view.topic_partition == value.topic_partition]
         if offsets and value.offset not in offsets:
             what = f"{text!r} was acknowledged at offset {value.offset} but is stored at {offsets[0]}"
-            yield Finding(Kind.WRONG_OFFSET, f"{value.place}@{value.offset}", what, (value.send.ended,))
+            yield Finding(Kind.WRONG_OFFSET, f"{value.topic_partition}@{value.offset}", what, (value.send.ended,))
 
 
 def reordered_records(facts: Facts) -> Iterator[Finding]:
@@ -89,7 +89,9 @@ def reordered_records(facts: Facts) -> Iterator[Finding]:
             continue
         topic_partition = Place(request.topic, request.partition)
         for text in request.values:
-            offsets = [found.offset for view, found in facts.stored.get(text, ()) if view.place == topic_partition]
+            offsets = [
+                found.offset for view, found in facts.stored.get(text, ()) if view.topic_partition == topic_partition
+            ]
             if not offsets:
                 continue
             before, by = last.get((request.worker, topic_partition), (NOT_SAID, operation))
@@ -160,4 +162,4 @@ def offsets_of_batches(facts: Facts) -> Iterator[Finding]:
 
 
 def _at(view: LogView, offset: int) -> str:
-    return f"{view.place}@{offset}" if offset != NOT_SAID else str(view.place)
+    return f"{view.topic_partition}@{offset}" if offset != NOT_SAID else str(view.topic_partition)

@@ -25,11 +25,11 @@ def _parts(facts: Facts, transaction: Transaction) -> tuple[list[str], list[str]
     for send in transaction.sends:
         for text in getattr(send.request, "values", ()):
             value = facts.values[text]
-            view = facts.views.get(value.place)
+            view = facts.views.get(value.topic_partition)
             if view is None:
                 continue
             states = [found.state for at, found in facts.stored.get(text, ()) if at is view]
-            where = f"{text!r} in {value.place}"
+            where = f"{text!r} in {value.topic_partition}"
             if any(state.is_visible for state in states):
                 seen.append(where)
             elif states:
@@ -84,7 +84,7 @@ def missing_markers(facts: Facts) -> Iterator[Finding]:
     for view in facts.views.values():
         for txn_range in view.txn_ranges:
             first, *more = txn_range.transactions or [""]
-            where = f"{view.place}@{txn_range.first_offset}"
+            where = f"{view.topic_partition}@{txn_range.first_offset}"
             if more:
                 what = f"no marker ends transaction {first} before {more[0]} begins"
                 yield Finding(Kind.MISSING_MARKER, where, what, (view.ended,))
@@ -110,7 +110,7 @@ def extra_markers(facts: Facts) -> Iterator[Finding]:
         empty = [
             transaction
             for transaction in facts.transactions.values()
-            if transaction.name not in ended and transaction.touches(view.place)
+            if transaction.name not in ended and transaction.touches(view.topic_partition)
         ]
         for lone in view.lone_markers:
             if _is_written_again(lone):
@@ -149,7 +149,7 @@ def _extra_marker(view: LogView, lone: LoneMarker) -> Finding:
         "" if lone.before is None else f"; the previous marker ({lone.before.marker}) is at {lone.before.base_offset}"
     )
     what = f"a marker ({lone.marker.marker}) of {_producer(lone.marker)} ends no transaction{before}"
-    return Finding(Kind.EXTRA_MARKER, f"{view.place}@{lone.marker.base_offset}", what, (view.ended,))
+    return Finding(Kind.EXTRA_MARKER, f"{view.topic_partition}@{lone.marker.base_offset}", what, (view.ended,))
 
 
 def wrong_markers(facts: Facts) -> Iterator[Finding]:
@@ -159,7 +159,7 @@ def wrong_markers(facts: Facts) -> Iterator[Finding]:
             marker = txn_range.marker
             if marker is None:
                 continue
-            where = f"{view.place}@{marker.base_offset}"
+            where = f"{view.topic_partition}@{marker.base_offset}"
             if marker.producer_epoch < txn_range.producer_epoch:
                 what = (
                     f"the marker of {_producer(marker)} is older than its records, of epoch {txn_range.producer_epoch}"
@@ -188,13 +188,13 @@ def epochs_and_sequences(facts: Facts) -> Iterator[Finding]:
             before = last.get(batch.producer_id, batch)
             if batch.producer_epoch < before.producer_epoch:
                 what = f"a batch of {_producer(batch)} follows one of epoch {before.producer_epoch}"
-                yield Finding(Kind.EPOCH_BACK, f"{view.place}@{batch.base_offset}", what, (view.ended,))
+                yield Finding(Kind.EPOCH_BACK, f"{view.topic_partition}@{batch.base_offset}", what, (view.ended,))
             last[batch.producer_id] = batch
             yield from _sequence(view, batch, sequences)
 
 
 def _sequence(view: LogView, batch: Batch, sequences: dict[int, tuple[int, int]]) -> Iterator[Finding]:
-    if batch.base_sequence == NOT_SAID or view.place.topic.startswith("__"):
+    if batch.base_sequence == NOT_SAID or view.topic_partition.topic.startswith("__"):
         return  # the broker's own writes need no sequence number, and Kafka uses arbitrary ones
     count = batch.last_offset - batch.base_offset + 1
     known = sequences.get(batch.producer_id)
@@ -203,7 +203,7 @@ def _sequence(view: LogView, batch: Batch, sequences: dict[int, tuple[int, int]]
         expected = expected if epoch == batch.producer_epoch else 0
         if batch.base_sequence != expected:
             what = f"a batch of {_producer(batch)} has sequence {batch.base_sequence}, but {expected} was expected"
-            yield Finding(Kind.SEQUENCE_BROKEN, f"{view.place}@{batch.base_offset}", what, (view.ended,))
+            yield Finding(Kind.SEQUENCE_BROKEN, f"{view.topic_partition}@{batch.base_offset}", what, (view.ended,))
     sequences[batch.producer_id] = (batch.producer_epoch, (batch.base_sequence + count) % _SEQUENCES)
 
 

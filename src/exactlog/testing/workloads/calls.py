@@ -26,14 +26,14 @@ class InitProducer(msgspec.Struct, frozen=True):
 
 
 class AddPartitions(msgspec.Struct, frozen=True):
-    """Adds a partition to a version 1 transaction. The response is `Answer`."""
+    """Adds a partition to a version 1 transaction. The response is `Response`."""
 
     producer: Producer
-    place: Place
+    topic_partition: Place
 
 
 class AddOffsets(msgspec.Struct, frozen=True):
-    """Adds a group to a version 1 transaction. The response is `Answer`."""
+    """Adds a group to a version 1 transaction. The response is `Response`."""
 
     producer: Producer
     group: str
@@ -43,13 +43,13 @@ class Produce(msgspec.Struct, frozen=True):
     """Writes one batch. The response is `Produced`."""
 
     producer: Producer
-    place: Place
+    topic_partition: Place
     values: tuple[str, ...]
     base_sequence: int = NOT_SAID
 
 
 class CommitOffsets(msgspec.Struct, frozen=True):
-    """Commits a group's offsets, in the producer's transaction if it has one. The response is `Answer`."""
+    """Commits a group's offsets, in the producer's transaction if it has one. The response is `Response`."""
 
     producer: Producer
     group: str
@@ -66,7 +66,7 @@ class EndTransaction(msgspec.Struct, frozen=True):
 class Fetch(msgspec.Struct, frozen=True):
     """Reads whole batches. The response is `Fetched`."""
 
-    place: Place
+    topic_partition: Place
     offset: int
     is_committed: bool
     bytes_max: int
@@ -76,14 +76,14 @@ class FetchOffsets(msgspec.Struct, frozen=True):
     """Fetches a group's offsets. The response is `OffsetsFetched`."""
 
     group: str
-    places: tuple[Place, ...]
+    topic_partitions: tuple[Place, ...]
     is_stable: bool
 
 
 class FindEnd(msgspec.Struct, frozen=True):
     """Requests the last stable offset or the high watermark. The response is `EndFound`."""
 
-    place: Place
+    topic_partition: Place
     is_committed: bool
 
 
@@ -100,26 +100,26 @@ Call: TypeAlias = (
 )
 
 
-class Answer(msgspec.Struct, frozen=True):
+class Response(msgspec.Struct, frozen=True):
     """A response, with its Kafka error code."""
 
     error_code: int = 0
 
 
-class Identified(Answer, frozen=True):
+class Identified(Response, frozen=True):
     """A producer id and an epoch, or -1 if the response had none."""
 
     producer_id: int = NOT_SAID
     producer_epoch: int = NOT_SAID
 
 
-class Produced(Answer, frozen=True):
+class Produced(Response, frozen=True):
     """The offset of the written batch."""
 
     base_offset: int = NOT_SAID
 
 
-class Fetched(Answer, frozen=True):
+class Fetched(Response, frozen=True):
     """Whole batches and the partition's offsets. The first batch may begin before the requested offset."""
 
     batches: tuple[Batch, ...] = ()
@@ -129,13 +129,13 @@ class Fetched(Answer, frozen=True):
     aborted: tuple[tuple[int, int], ...] | None = None
 
 
-class OffsetsFetched(Answer, frozen=True):
+class OffsetsFetched(Response, frozen=True):
     """The offsets of a group."""
 
     offsets: tuple[PlaceOffset, ...] = ()
 
 
-class EndFound(Answer, frozen=True):
+class EndFound(Response, frozen=True):
     """A partition's last stable offset or high watermark."""
 
     offset: int = NOT_SAID
@@ -147,7 +147,7 @@ class Session(Protocol):
     def start(self, call: Call) -> None:
         """Send a call. A connection failure is reported by `finish`."""
 
-    def finish(self) -> Answer | None:
+    def finish(self) -> Response | None:
         """Wait for the response. Return None if it was lost, in which case the call's outcome is unknown."""
 
     def drop(self) -> None:

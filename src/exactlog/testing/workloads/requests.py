@@ -54,7 +54,6 @@ from exactlog.testing.history_format import ABORT, COMMIT, Batch, Place, PlaceOf
 from exactlog.testing.workloads.calls import (
     AddOffsets,
     AddPartitions,
-    Answer,
     Call,
     CommitOffsets,
     EndFound,
@@ -68,6 +67,7 @@ from exactlog.testing.workloads.calls import (
     OffsetsFetched,
     Produce,
     Produced,
+    Response,
 )
 
 _TIMEOUT_MS: Final = 30_000
@@ -75,7 +75,7 @@ _TRANSACTION_TIMEOUT_MS: Final = 60_000
 _LATEST: Final = -1
 _TIMESTAMP_MS: Final = TimestampMs(1_700_000_000_000)
 
-Reply = Callable[[bytes], Answer]
+Reply = Callable[[bytes], Response]
 """Decodes a response body."""
 
 
@@ -130,7 +130,7 @@ def _init(call: InitProducer) -> tuple[Message, int, Reply]:
         transactional_id=call.transactional_id, transaction_timeout_ms=_TRANSACTION_TIMEOUT_MS
     )
 
-    def reply(body: bytes) -> Answer:
+    def reply(body: bytes) -> Response:
         response = decode(InitProducerIdResponse, 5, body)
         return Identified(response.error_code, response.producer_id, response.producer_epoch)
 
@@ -142,13 +142,15 @@ def _add_partitions(call: AddPartitions) -> tuple[Message, int, Reply]:
         v3_and_below_transactional_id=call.producer.transactional_id or "",
         v3_and_below_producer_id=call.producer.producer_id,
         v3_and_below_producer_epoch=call.producer.producer_epoch,
-        v3_and_below_topics=(AddPartitionsToTxnTopic(name=call.place.topic, partitions=(call.place.partition,)),),
+        v3_and_below_topics=(
+            AddPartitionsToTxnTopic(name=call.topic_partition.topic, partitions=(call.topic_partition.partition,)),
+        ),
     )
 
-    def reply(body: bytes) -> Answer:
+    def reply(body: bytes) -> Response:
         (topic,) = decode(AddPartitionsToTxnResponse, 3, body).results_by_topic_v3_and_below
         (partition,) = topic.results_by_partition
-        return Answer(partition.partition_error_code)
+        return Response(partition.partition_error_code)
 
     return request, 3, reply
 
@@ -160,7 +162,7 @@ def _add_offsets(call: AddOffsets) -> tuple[Message, int, Reply]:
         producer_epoch=call.producer.producer_epoch,
         group_id=call.group,
     )
-    return request, 3, lambda body: Answer(decode(AddOffsetsToTxnResponse, 3, body).error_code)
+    return request, 3, lambda body: Response(decode(AddOffsetsToTxnResponse, 3, body).error_code)
 
 
 def _end(call: EndTransaction, version: int) -> tuple[Message, int, Reply]:
@@ -171,7 +173,7 @@ def _end(call: EndTransaction, version: int) -> tuple[Message, int, Reply]:
         committed=call.is_commit,
     )
 
-    def reply(body: bytes) -> Answer:
+    def reply(body: bytes) -> Response:
         response = decode(EndTxnResponse, version, body)
         return Identified(response.error_code, response.producer_id, response.producer_epoch)
 
@@ -186,15 +188,15 @@ def _produce(call: Produce, version: int) -> tuple[Message, int, Reply]:
         base_sequence=call.base_sequence,
         is_transactional=call.producer.transactional_id is not None,
     )
-    part = PartitionProduceData(index=call.place.partition, records=batch)
+    part = PartitionProduceData(index=call.topic_partition.partition, records=batch)
     request = ProduceRequest(
         transactional_id=call.producer.transactional_id,
         acks=-1,
         timeout_ms=_TIMEOUT_MS,
-        topic_data=(TopicProduceData(name=call.place.topic, partition_data=(part,)),),
+        topic_data=(TopicProduceData(name=call.topic_partition.topic, partition_data=(part,)),),
     )
 
-    def reply(body: bytes) -> Answer:
+    def reply(body: bytes) -> Response:
         (topic,) = decode(ProduceResponse, version, body).responses
         (partition,) = topic.partition_responses
         return Produced(partition.error_code, partition.base_offset)
@@ -229,7 +231,7 @@ def _commit_in_transaction(call: CommitOffsets, transactional_id: str, version: 
         topics=topics,
     )
 
-    def reply(body: bytes) -> Answer:
+    def reply(body: bytes) -> Response:
         response = decode(TxnOffsetCommitResponse, version, body)
         return _first_error(part.error_code for topic in response.topics for part in topic.partitions)
 
@@ -248,15 +250,15 @@ def _commit_directly(call: CommitOffsets) -> tuple[Message, int, Reply]:
         for topic, of_topic in _by_topic(call.offsets)
     )
 
-    def reply(body: bytes) -> Answer:
+    def reply(body: bytes) -> Response:
         response = decode(OffsetCommitResponse, 8, body)
         return _first_error(part.error_code for topic in response.topics for part in topic.partitions)
 
     return OffsetCommitRequest(group_id=call.group, topics=topics), 8, reply
 
 
-def _first_error(error_codes: Iterator[int]) -> Answer:
-    return Answer(next((code for code in error_codes if code), ErrorCode.NONE))
+def _first_error(error_codes: Iterator[int]) -> Response:
+    return Response(next((code for code in error_codes if code), ErrorCode.NONE))
 
 
 def _fetch_offsets(call: FetchOffsets) -> tuple[Message, int, Reply]:
@@ -264,14 +266,14 @@ def _fetch_offsets(call: FetchOffsets) -> tuple[Message, int, Reply]:
         OffsetFetchRequestTopics(
             name=topic,
             partition_indexes=tuple(
-                topic_partition.partition for topic_partition in call.places if topic_partition.topic == topic
+                topic_partition.partition for topic_partition in call.topic_partitions if topic_partition.topic == topic
             ),
         )
-        for topic in dict.fromkeys(topic_partition.topic for topic_partition in call.places)
+        for topic in dict.fromkeys(topic_partition.topic for topic_partition in call.topic_partitions)
     )
     group = OffsetFetchRequestGroup(group_id=call.group, topics=topics)
 
-    def reply(body: bytes) -> Answer:
+    def reply(body: bytes) -> Response:
         (found,) = decode(OffsetFetchResponse, 8, body).groups
         parts = [(topic.name, part) for topic in found.topics for part in topic.partitions]
         error = _first_error(iter((found.error_code, *(part.error_code for _, part in parts))))
@@ -285,14 +287,16 @@ def _fetch_offsets(call: FetchOffsets) -> tuple[Message, int, Reply]:
 
 
 def _fetch(call: Fetch) -> tuple[Message, int, Reply]:
-    part = FetchPartition(partition=call.place.partition, fetch_offset=call.offset, partition_max_bytes=call.bytes_max)
+    part = FetchPartition(
+        partition=call.topic_partition.partition, fetch_offset=call.offset, partition_max_bytes=call.bytes_max
+    )
     request = FetchRequest(
         max_bytes=call.bytes_max,
         isolation_level=int(call.is_committed),
-        topics=(FetchTopic(topic=call.place.topic, partitions=(part,)),),
+        topics=(FetchTopic(topic=call.topic_partition.topic, partitions=(part,)),),
     )
 
-    def reply(body: bytes) -> Answer:
+    def reply(body: bytes) -> Response:
         response = decode(FetchResponse, 12, body)
         if response.error_code:
             return Fetched(response.error_code)
@@ -301,7 +305,7 @@ def _fetch(call: Fetch) -> tuple[Message, int, Reply]:
         aborted = found.aborted_transactions
         return Fetched(
             found.error_code,
-            tuple(_batches(bytes(found.records or b""), call.place)),
+            tuple(_batches(bytes(found.records or b""), call.topic_partition)),
             found.high_watermark,
             found.last_stable_offset,
             found.log_start_offset,
@@ -344,14 +348,14 @@ def _marker(records: bytes, position: int, header: BatchHeader) -> tuple[str | N
 
 
 def _find_end(call: FindEnd) -> tuple[Message, int, Reply]:
-    part = ListOffsetsPartition(partition_index=call.place.partition, timestamp=_LATEST)
+    part = ListOffsetsPartition(partition_index=call.topic_partition.partition, timestamp=_LATEST)
     request = ListOffsetsRequest(
         replica_id=-1,
         isolation_level=int(call.is_committed),
-        topics=(ListOffsetsTopic(name=call.place.topic, partitions=(part,)),),
+        topics=(ListOffsetsTopic(name=call.topic_partition.topic, partitions=(part,)),),
     )
 
-    def reply(body: bytes) -> Answer:
+    def reply(body: bytes) -> Response:
         (topic,) = decode(ListOffsetsResponse, 7, body).topics
         (found,) = topic.partitions
         return EndFound(found.error_code, found.offset)

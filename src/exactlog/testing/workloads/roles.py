@@ -19,10 +19,17 @@ class TransactionalWriter(Writer):
     """
 
     def __init__(
-        self, name: str, recorder: Recorder, *, seed: int, version: int, places: Sequence[Place], patience: float = 0.7
+        self,
+        name: str,
+        recorder: Recorder,
+        *,
+        seed: int,
+        version: int,
+        topic_partitions: Sequence[Place],
+        patience: float = 0.7,
     ) -> None:
         super().__init__(name, recorder, seed=seed, version=version, patience=patience)
-        self._places = places
+        self._topic_partitions = topic_partitions
         self.transactional_id = name
 
     def rounds(self, count: int) -> Steps[None]:
@@ -55,7 +62,7 @@ class TransactionalWriter(Writer):
     def _write(self, transaction: str) -> Steps[bool]:
         for _ in range(self.choose.randint(1, 4)):
             values = self.new_values(self.choose.randint(1, 3))
-            if not (yield from self.send(self.choose.choice(self._places), values, transaction=transaction)):
+            if not (yield from self.send(self.choose.choice(self._topic_partitions), values, transaction=transaction)):
                 return False
         return True
 
@@ -79,7 +86,7 @@ class TransactionalWriter(Writer):
         is_whole = yield from self._write(between)
         successor, sequences = self._producer, self._sequences
         self._producer, self._sequences = old, {}
-        yield from self.send(self._places[0], self.new_values(1), transaction=transaction)
+        yield from self.send(self._topic_partitions[0], self.new_values(1), transaction=transaction)
         yield from self.end(transaction, is_commit=True)
         self._producer, self._sequences = successor, sequences
         if not is_whole or not (yield from self.end(between, is_commit=True)):
@@ -96,12 +103,12 @@ class PlainWriter(Writer):
         *,
         seed: int,
         version: int,
-        places: Sequence[Place],
+        topic_partitions: Sequence[Place],
         is_idempotent: bool,
         patience: float = 0.7,
     ) -> None:
         super().__init__(name, recorder, seed=seed, version=version, patience=patience)
-        self._places = places
+        self._topic_partitions = topic_partitions
         self._is_idempotent = is_idempotent
 
     def rounds(self, count: int) -> Steps[None]:
@@ -110,7 +117,7 @@ class PlainWriter(Writer):
             if self._is_idempotent and self._producer is NOBODY and not (yield from self.init(None)):
                 continue
             values = self.new_values(self.choose.randint(1, 3))
-            if not (yield from self.send(self.choose.choice(self._places), values)):
+            if not (yield from self.send(self.choose.choice(self._topic_partitions), values)):
                 self.give_up_producer()
 
 
@@ -186,17 +193,17 @@ class Reader(Worker):
     """Polls random partitions, and occasionally seeks back or requests the end offset."""
 
     def __init__(
-        self, name: str, recorder: Recorder, *, seed: int, places: Sequence[Place], is_committed: bool
+        self, name: str, recorder: Recorder, *, seed: int, topic_partitions: Sequence[Place], is_committed: bool
     ) -> None:
         super().__init__(name, recorder, seed=seed)
-        self._places = places
+        self._topic_partitions = topic_partitions
         self._is_committed = is_committed
 
     def rounds(self, count: int) -> Steps[None]:
         """Poll `count` times."""
         sessions: dict[Place, tuple[str, int]] = {}
         for number in range(count):
-            topic_partition = self.choose.choice(self._places)
+            topic_partition = self.choose.choice(self._topic_partitions)
             session, position = sessions.get(topic_partition, (f"{self.name}/{number}", 0))
             if self.choose.random() < 0.15:
                 session, position = f"{self.name}/{number}", self.choose.randint(0, position)
@@ -213,10 +220,10 @@ class Auditor(Worker):
     """Reads every log in full, after each crash and at the end."""
 
     def __init__(
-        self, name: str, recorder: Recorder, *, seed: int, places: Sequence[Place], groups: Sequence[str]
+        self, name: str, recorder: Recorder, *, seed: int, topic_partitions: Sequence[Place], groups: Sequence[str]
     ) -> None:
         super().__init__(name, recorder, seed=seed, patience=1)
-        self._places = places
+        self._topic_partitions = topic_partitions
         self._groups = groups
 
     def read_logs(self, topic_partitions: Sequence[Place]) -> Steps[None]:
@@ -226,7 +233,7 @@ class Auditor(Worker):
 
     def wait_for_stable_ends(self, *, tries_max: int) -> Steps[None]:
         """Wait until each last stable offset reaches the high watermark. If one does not, the checks report it."""
-        for topic_partition in self._places:
+        for topic_partition in self._topic_partitions:
             for _ in range(tries_max):
                 stable = yield from self.find_end(topic_partition, is_committed=True)
                 high = yield from self.find_end(topic_partition, is_committed=False)
@@ -237,9 +244,9 @@ class Auditor(Worker):
         """Read all group offsets and logs, then consume each partition from the start and from many other offsets."""
         for group in self._groups:
             yield from self.read_offsets(group, sources, is_stable=True)
-        for topic_partition in (*self._places, *internal):
+        for topic_partition in (*self._topic_partitions, *internal):
             yield from self.read_log(topic_partition, is_final=True)
-        for topic_partition in self._places:
+        for topic_partition in self._topic_partitions:
             yield from self._read_through(topic_partition, is_committed=False)
             yield from self._read_through(topic_partition, is_committed=True)
             yield from self._read_from_everywhere(topic_partition)

@@ -41,7 +41,6 @@ from exactlog.testing.workloads.calls import (
     NOBODY,
     AddOffsets,
     AddPartitions,
-    Answer,
     Call,
     CommitOffsets,
     EndFound,
@@ -56,6 +55,7 @@ from exactlog.testing.workloads.calls import (
     Produce,
     Produced,
     Producer,
+    Response,
 )
 
 
@@ -70,7 +70,7 @@ ATTEMPTS_MAX: Final = 300
 """The maximum number of attempts for one call."""
 
 Result = TypeVar("Result")
-Steps: TypeAlias = Generator[Call | Pause, Answer | None, Result]
+Steps: TypeAlias = Generator[Call | Pause, Response | None, Result]
 
 _RETRIABLE: Final = frozenset(
     {
@@ -105,26 +105,26 @@ class Worker:
         self._recorder = recorder
         self._patience = patience
 
-    def _attempt(self, call: Call) -> Steps[tuple[Answer | None, bool]]:
+    def _attempt(self, call: Call) -> Steps[tuple[Response | None, bool]]:
         """Send a call with retries. Return its response, if any, and whether any attempt's response was lost."""
         was_lost = False
         for _ in range(ATTEMPTS_MAX):
-            answer = yield call
-            if answer is None:
+            response = yield call
+            if response is None:
                 was_lost = True
                 if self.choose.random() > self._patience:
                     return None, True
-            elif answer.error_code not in _RETRIABLE:
-                return answer, was_lost
+            elif response.error_code not in _RETRIABLE:
+                return response, was_lost
         return None, was_lost
 
-    def _failure_of(self, op: int, answer: Answer | None, *, was_lost: bool) -> Outcome | None:
+    def _failure_of(self, op: int, response: Response | None, *, was_lost: bool) -> Outcome | None:
         """Return the outcome of an unsuccessful request, or None if it succeeded."""
-        if answer is not None and not answer.error_code:
+        if response is not None and not response.error_code:
             return None
         if was_lost:
             return Unknown(op=op, error="no response")
-        code = ErrorCode.REQUEST_TIMED_OUT if answer is None else ErrorCode(answer.error_code)
+        code = ErrorCode.REQUEST_TIMED_OUT if response is None else ErrorCode(response.error_code)
         return Failed(op=op, error=code.name)
 
     # --- reading ----------------------------------------------------------------------------------------------------
@@ -144,19 +144,19 @@ class Worker:
             position=position,
         )
         self._recorder.request(request)
-        answer, was_lost = yield from self._attempt(Fetch(topic_partition, position, is_committed, bytes_max))
+        response, was_lost = yield from self._attempt(Fetch(topic_partition, position, is_committed, bytes_max))
         polled = Polled(op=op, next_position=position)
-        outcome = self._failure_of(op, answer, was_lost=was_lost)
+        outcome = self._failure_of(op, response, was_lost=was_lost)
         if outcome is None:
-            assert isinstance(answer, Fetched)
+            assert isinstance(response, Fetched)
             outcome = polled = Polled(
                 op=op,
-                records=visible(answer, position, is_committed=is_committed),
-                next_position=max([position, *(batch.next_offset for batch in answer.batches)]),
-                high_watermark=answer.high_watermark,
-                last_stable_offset=answer.last_stable_offset,
-                log_start_offset=answer.log_start_offset,
-                aborted=answer.aborted,
+                records=visible(response, position, is_committed=is_committed),
+                next_position=max([position, *(batch.next_offset for batch in response.batches)]),
+                high_watermark=response.high_watermark,
+                last_stable_offset=response.last_stable_offset,
+                log_start_offset=response.log_start_offset,
+                aborted=response.aborted,
             )
         self._recorder.outcome(outcome)
         yield PAUSE
@@ -168,18 +168,20 @@ class Worker:
         """Return a group's offsets, or None if the request failed."""
         op = self._recorder.next_op()
         self._recorder.request(
-            ReadOffsets(op=op, worker=self.name, group=group, places=tuple(topic_partitions), is_stable=is_stable)
+            ReadOffsets(
+                op=op, worker=self.name, group=group, topic_partitions=tuple(topic_partitions), is_stable=is_stable
+            )
         )
-        answer, was_lost = yield from self._attempt(FetchOffsets(group, tuple(topic_partitions), is_stable))
-        outcome = self._failure_of(op, answer, was_lost=was_lost)
+        response, was_lost = yield from self._attempt(FetchOffsets(group, tuple(topic_partitions), is_stable))
+        outcome = self._failure_of(op, response, was_lost=was_lost)
         if outcome is not None:
             self._recorder.outcome(outcome)
             yield PAUSE
             return None
-        assert isinstance(answer, OffsetsFetched)
-        self._recorder.outcome(OffsetsRead(op=op, offsets=answer.offsets))
+        assert isinstance(response, OffsetsFetched)
+        self._recorder.outcome(OffsetsRead(op=op, offsets=response.offsets))
         yield PAUSE
-        return {offset.place: offset.offset for offset in answer.offsets}
+        return {offset.topic_partition: offset.offset for offset in response.offsets}
 
     def find_end(self, topic_partition: Place, *, is_committed: bool) -> Steps[int]:
         """Return the last stable offset or the high watermark, or -1 if the request failed."""
@@ -192,12 +194,12 @@ class Worker:
             is_committed=is_committed,
         )
         self._recorder.request(request)
-        answer, was_lost = yield from self._attempt(FindEnd(topic_partition, is_committed))
-        outcome = self._failure_of(op, answer, was_lost=was_lost)
+        response, was_lost = yield from self._attempt(FindEnd(topic_partition, is_committed))
+        outcome = self._failure_of(op, response, was_lost=was_lost)
         found = NOT_SAID
         if outcome is None:
-            assert isinstance(answer, EndFound)
-            found = answer.offset
+            assert isinstance(response, EndFound)
+            found = response.offset
             outcome = EndOffsetRead(op=op, offset=found)
         self._recorder.outcome(outcome)
         yield PAUSE
@@ -215,20 +217,20 @@ class Worker:
         batches: list[Batch] = []
         position, first = start, NOT_SAID
         while True:
-            answer, was_lost = yield from self._attempt(Fetch(topic_partition, position, False, bytes_max))  # noqa: FBT003
-            outcome = self._failure_of(op, answer, was_lost=was_lost)
+            response, was_lost = yield from self._attempt(Fetch(topic_partition, position, False, bytes_max))  # noqa: FBT003
+            outcome = self._failure_of(op, response, was_lost=was_lost)
             if outcome is not None:
                 break
-            assert isinstance(answer, Fetched)
-            first = answer.log_start_offset if first == NOT_SAID else first
-            batches += answer.batches
-            position = max([position, *(batch.next_offset for batch in answer.batches)])
-            if not answer.batches or position >= answer.high_watermark:
+            assert isinstance(response, Fetched)
+            first = response.log_start_offset if first == NOT_SAID else first
+            batches += response.batches
+            position = max([position, *(batch.next_offset for batch in response.batches)])
+            if not response.batches or position >= response.high_watermark:
                 outcome = LogRead(
                     op=op,
                     log_start_offset=first,
-                    high_watermark=answer.high_watermark,
-                    last_stable_offset=answer.last_stable_offset,
+                    high_watermark=response.high_watermark,
+                    last_stable_offset=response.last_stable_offset,
                     batches=tuple(batches),
                 )
                 break
@@ -290,12 +292,12 @@ class Writer(Worker):
         self.give_up_producer()
         if transactional_id is not None:
             self._recorder.request(Init(op=op, worker=self.name, transactional_id=transactional_id))
-        answer, was_lost = yield from self._attempt(InitProducer(transactional_id))
-        outcome = self._failure_of(op, answer, was_lost=was_lost)
+        response, was_lost = yield from self._attempt(InitProducer(transactional_id))
+        outcome = self._failure_of(op, response, was_lost=was_lost)
         if outcome is None:
-            assert isinstance(answer, Identified)
-            self._producer = Producer(answer.producer_id, answer.producer_epoch, transactional_id)
-            outcome = Initialised(op=op, producer_id=answer.producer_id, producer_epoch=answer.producer_epoch)
+            assert isinstance(response, Identified)
+            self._producer = Producer(response.producer_id, response.producer_epoch, transactional_id)
+            outcome = Initialised(op=op, producer_id=response.producer_id, producer_epoch=response.producer_epoch)
         if transactional_id is not None:
             self._recorder.outcome(outcome)
         yield PAUSE
@@ -341,16 +343,16 @@ class Writer(Worker):
         )
         self._recorder.request(request)
         sequence = self._sequences.get(topic_partition, 0) if is_idempotent else NOT_SAID
-        answer: Answer | None = Answer()
+        response: Response | None = Response()
         was_lost = False
         if transaction is not None and self._version < 2:
-            answer, was_lost = yield from self._attempt(AddPartitions(producer, topic_partition))
-        if answer is not None and not answer.error_code:
-            answer, was_lost = yield from self._attempt(Produce(producer, topic_partition, values, sequence))
-        outcome = self._failure_of(op, answer, was_lost=was_lost)
+            response, was_lost = yield from self._attempt(AddPartitions(producer, topic_partition))
+        if response is not None and not response.error_code:
+            response, was_lost = yield from self._attempt(Produce(producer, topic_partition, values, sequence))
+        outcome = self._failure_of(op, response, was_lost=was_lost)
         if outcome is None:
-            assert isinstance(answer, Produced)
-            outcome = Sent(op=op, base_offset=answer.base_offset)
+            assert isinstance(response, Produced)
+            outcome = Sent(op=op, base_offset=response.base_offset)
             self._sequences[topic_partition] = (sequence + len(values)) % 2**31
         self._recorder.outcome(outcome)
         yield PAUSE
@@ -362,14 +364,14 @@ class Writer(Worker):
         producer = self._producer if transaction is not None else NOBODY
         request = SendOffsets(op=op, worker=self.name, group=group, offsets=offsets, transaction=transaction)
         self._recorder.request(request)
-        answer: Answer | None = Answer()
+        response: Response | None = Response()
         was_lost = False
         if transaction is not None and self._version < 2:
-            answer, was_lost = yield from self._attempt(AddOffsets(producer, group))
-        if answer is not None and not answer.error_code:
-            answer, was_lost = yield from self._attempt(CommitOffsets(producer, group, offsets))
+            response, was_lost = yield from self._attempt(AddOffsets(producer, group))
+        if response is not None and not response.error_code:
+            response, was_lost = yield from self._attempt(CommitOffsets(producer, group, offsets))
         self.note_lost_response(was_lost=was_lost)
-        outcome = self._failure_of(op, answer, was_lost=was_lost) or Done(op=op)
+        outcome = self._failure_of(op, response, was_lost=was_lost) or Done(op=op)
         self._recorder.outcome(outcome)
         yield PAUSE
         return isinstance(outcome, Done)
@@ -378,13 +380,13 @@ class Writer(Worker):
         """End a transaction. Return False, and discard the producer, if that failed or the outcome is unknown."""
         op = self._recorder.next_op()
         self._recorder.request(End(op=op, worker=self.name, transaction=transaction, is_commit=is_commit))
-        answer, was_lost = yield from self._attempt(EndTransaction(self._producer, is_commit))
-        outcome = self._failure_of(op, answer, was_lost=was_lost) or Done(op=op)
+        response, was_lost = yield from self._attempt(EndTransaction(self._producer, is_commit))
+        outcome = self._failure_of(op, response, was_lost=was_lost) or Done(op=op)
         self.note_lost_response(was_lost=was_lost)
         if not isinstance(outcome, Done) or self._needs_new_epoch:
             self.give_up_producer()
-        elif isinstance(answer, Identified) and answer.producer_id != NOT_SAID:
-            self._producer = Producer(answer.producer_id, answer.producer_epoch, self._producer.transactional_id)
+        elif isinstance(response, Identified) and response.producer_id != NOT_SAID:
+            self._producer = Producer(response.producer_id, response.producer_epoch, self._producer.transactional_id)
             self._sequences = {}
         self._recorder.outcome(outcome)
         yield PAUSE

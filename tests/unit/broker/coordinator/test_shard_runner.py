@@ -7,7 +7,7 @@ import pytest
 from exactlog.broker.coordinator import shard_runner
 from exactlog.broker.coordinator.loading import load_shard
 from exactlog.broker.coordinator.pending_records import KeepAllBuffer, KeepLatestBuffer
-from exactlog.core.model.decisions import Answer, Decision
+from exactlog.core.model.decisions import Decision, PendingResponse
 from exactlog.core.model.error_code import ErrorCode
 from exactlog.core.model.errors import EncodeError
 from exactlog.core.record.batch_format import iter_headers
@@ -158,13 +158,13 @@ async def test_replay_error_stops_the_shard_and_leaves_no_waiter(shard):
     bystander = Waiter()
 
     def put(machine, waiter):
-        answers = (Answer(waiter, Outcome(1)), Answer(bystander, Outcome(1)))
-        return Decision(records=(Put("a", 1),), answers=answers)
+        responses = (PendingResponse(waiter, Outcome(1)), PendingResponse(bystander, Outcome(1)))
+        return Decision(records=(Put("a", 1),), responses=responses)
 
-    def refuse(record, producer_id=None):
+    def reject(record, producer_id=None):
         raise AssertionError("on purpose")
 
-    shard.machine.replay = refuse
+    shard.machine.replay = reject
     assert shard.ask(put).told == bystander.told == [ErrorCode.NOT_COORDINATOR]
     assert not shard.runner.is_usable
 
@@ -181,10 +181,10 @@ async def test_request_to_a_resigned_shard_fails(shard):
 
 
 async def test_reset_error_stops_only_the_shard_and_fails_its_waiters(shard):
-    def refuse(*, now_ms):
+    def reject(*, now_ms):
         raise AssertionError("on purpose")
 
-    shard.machine.reset = refuse
+    shard.machine.reset = reject
     lost, parked = shard.put("a", 1), shard.park("p")
     told = []
     taken = shard.rounds.take()
@@ -281,11 +281,11 @@ async def test_unencodable_decision_fails_alone(directory):
             raise EncodeError("on purpose")
 
     def put(machine, waiter):
-        return Decision(records=(Put("a", 9), Unwritable("b", 1)), answers=(Answer(waiter, Outcome(1)),))
+        return Decision(records=(Put("a", 9), Unwritable("b", 1)), responses=(PendingResponse(waiter, Outcome(1)),))
 
     shard.put("a", 1)
-    refused, later = shard.ask(put), shard.put("c", 2)
-    assert refused.told == [ErrorCode.UNKNOWN_SERVER_ERROR]
+    rejected, later = shard.ask(put), shard.put("c", 2)
+    assert rejected.told == [ErrorCode.UNKNOWN_SERVER_ERROR]
     shard.rounds.run()
     assert later.told == [2]
     assert shard.machine.head == shard.machine.committed == {"a": 1, "c": 2}
@@ -294,8 +294,8 @@ async def test_unencodable_decision_fails_alone(directory):
 class Deaf(Waiter):
     """A waiter that raises when it is notified."""
 
-    def answer(self, outcome):
-        super().answer(outcome)
+    def respond(self, outcome):
+        super().respond(outcome)
         raise AssertionError("on purpose")
 
     def fail(self, error_code):
@@ -305,8 +305,8 @@ class Deaf(Waiter):
 
 def tell_all(waiters, *, at_once):
     """Build a decision that answers each waiter."""
-    answers = tuple(Answer(waiter, Outcome(number)) for number, waiter in enumerate(waiters))
-    return Decision(immediate_answers=answers) if at_once else Decision(answers=answers)
+    responses = tuple(PendingResponse(waiter, Outcome(number)) for number, waiter in enumerate(waiters))
+    return Decision(immediate_responses=responses) if at_once else Decision(responses=responses)
 
 
 @pytest.mark.parametrize("at_once", [True, False], ids=["at once", "once it is committed"])

@@ -3,7 +3,7 @@
 import pytest
 
 from exactlog.broker.coordinator import shard_runner
-from exactlog.core.model.decisions import Answer, Decision, ProducerIdentity
+from exactlog.core.model.decisions import Decision, PendingResponse, ProducerIdentity
 from exactlog.core.model.error_code import ErrorCode
 from exactlog.core.model.errors import EncodeError
 from exactlog.core.record.batch_format import iter_headers
@@ -123,10 +123,10 @@ async def test_marker_of_a_fenced_coordinator_changes_nothing(shard):
     shard.put_pending("a", 1)
     shard.end(coordinator_epoch=5, is_commit=False)
     shard.put_pending("a", 2)
-    refused = shard.end(coordinator_epoch=4)
-    assert refused == [], "the newer coordinator's marker is not committed yet"
+    rejected = shard.end(coordinator_epoch=4)
+    assert rejected == [], "the newer coordinator's marker is not committed yet"
     shard.rounds.run()
-    assert refused == [ErrorCode.TRANSACTION_COORDINATOR_FENCED]
+    assert rejected == [ErrorCode.TRANSACTION_COORDINATOR_FENCED]
     assert shard.machine.head == {}
     assert shard.machine.pending_committed == {1: {"a": 2}}
 
@@ -188,10 +188,10 @@ async def test_resigned_shard_writes_no_marker(shard):
 async def test_state_machine_error_at_a_marker_stops_the_shard_and_fails_waiters_once(shard):
     parked = shard.park("p")
 
-    def refuse(producer_id, *, is_commit):
+    def reject(producer_id, *, is_commit):
         raise AssertionError("on purpose")
 
-    shard.machine.replay_marker = refuse
+    shard.machine.replay_marker = reject
     assert shard.end() == parked.told == [ErrorCode.NOT_COORDINATOR]
     assert not shard.runner.is_usable
 
@@ -203,11 +203,11 @@ async def test_only_immediate_responses_are_sent_before_the_commit(shard):
     told, waiting = Waiter(), Waiter()
     decision = Decision(
         records=(Put("a", 1),),
-        answers=(Answer(waiting, Outcome(1)),),
-        immediate_answers=(Answer(told, Outcome(2)),),
+        responses=(PendingResponse(waiting, Outcome(1)),),
+        immediate_responses=(PendingResponse(told, Outcome(2)),),
     )
     seen = []
-    told.answer = lambda outcome: seen.append((outcome.number, dict(shard.machine.head)))
+    told.respond = lambda outcome: seen.append((outcome.number, dict(shard.machine.head)))
     shard.runner.decide(lambda machine, now_ms: decision)
     assert seen == [(2, {"a": 1})], "the record is applied before the response"
     assert waiting.told == []
@@ -217,9 +217,9 @@ async def test_only_immediate_responses_are_sent_before_the_commit(shard):
 
 async def test_immediate_response_callback_can_make_another_decision(shard):
     told = Waiter()
-    told.answer = lambda outcome: shard.put("b", 2)
+    told.respond = lambda outcome: shard.put("b", 2)
     shard.runner.decide(
-        lambda machine, now_ms: Decision(records=(Put("a", 1),), immediate_answers=(Answer(told, None),))
+        lambda machine, now_ms: Decision(records=(Put("a", 1),), immediate_responses=(PendingResponse(told, None),))
     )
     assert shard.machine.head == {"a": 1, "b": 2}
     assert shard.rounds.run() == 1
@@ -232,10 +232,10 @@ async def test_error_in_an_immediate_response_does_not_stop_the_shard(shard):
     def break_down(outcome):
         raise ZeroDivisionError
 
-    told.answer = break_down
+    told.respond = break_down
     with pytest.raises(ZeroDivisionError):
         shard.runner.decide(
-            lambda machine, now_ms: Decision(immediate_answers=(Answer(told, None),)), request_waiter=told
+            lambda machine, now_ms: Decision(immediate_responses=(PendingResponse(told, None),)), request_waiter=told
         )
     assert shard.runner.is_usable
     assert told.told == []
@@ -243,7 +243,7 @@ async def test_error_in_an_immediate_response_does_not_stop_the_shard(shard):
 
 async def test_effect_runs_after_its_decision_is_committed(shard):
     waiter = Waiter()
-    decision = Decision(records=(Put("a", 1),), answers=(Answer(waiter, Outcome(1)),), effects=(Outcome(7),))
+    decision = Decision(records=(Put("a", 1),), responses=(PendingResponse(waiter, Outcome(1)),), effects=(Outcome(7),))
     shard.runner.decide(lambda machine, now_ms: decision)
     assert shard.effects == []
     shard.rounds.run()
@@ -283,8 +283,8 @@ async def test_unencodable_decision_fails_each_waiter_once(shard, producer):
     first, second = Waiter(), Waiter()
     decision = Decision(
         records=(Unwritable("a", 1),),
-        answers=(Answer(first, Outcome(1)), Answer(second, Outcome(1))),
-        immediate_answers=(Answer(second, Outcome(1)),),
+        responses=(PendingResponse(first, Outcome(1)), PendingResponse(second, Outcome(1))),
+        immediate_responses=(PendingResponse(second, Outcome(1)),),
         effects=(Outcome(7),),
         producer=producer,
     )

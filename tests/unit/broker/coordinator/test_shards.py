@@ -12,8 +12,8 @@ from exactlog.core.model.error_code import ErrorCode
 from exactlog.core.model.errors import InvariantError
 from exactlog.core.model.ids import TopicPartition
 from exactlog.core.model.topic_name import CONSUMER_OFFSETS
+from tests.support.fake_scheduler import RoundsByHand
 from tests.support.partitions import DataDirectory, ManualClock
-from tests.support.rounds_by_hand import RoundsByHand
 from tests.support.shard_runtime import Numbers, Waiter
 
 PARTITIONS = 3

@@ -40,7 +40,7 @@ class FakeCoordinator:
         self.orphans.append([(partition.topic_partition, producer_id) for partition, producer_id in held])
         self.is_over = lambda: [then(each) for each in held]
 
-    def answer(self, error=NONE):
+    def respond(self, error=NONE):
         self.asked.pop(0)[2](error, self.waiting.append)
 
     def commit(self, error=NONE):
@@ -60,7 +60,7 @@ class LoggedWrite:
     def on_joined(self, error):
         self.log.append(f"{self.name} joined {error.name}")
 
-    def refuse(self, error):
+    def reject(self, error):
         self.log.append(f"{self.name} refused {error.name}")
 
 
@@ -98,7 +98,7 @@ def test_partitions_of_one_request_are_added_in_one_call(world):
     assert (writer.transactional_id, partitions) == ("mine", (TopicPartition("t", 0), TopicPartition("t", 1)))
     assert world.log == []
 
-    world.coordinator.answer()
+    world.coordinator.respond()
     assert world.log == ["a goes", "b goes"]
 
     world.coordinator.commit()
@@ -107,7 +107,7 @@ def test_partitions_of_one_request_are_added_in_one_call(world):
 
 def test_write_to_an_open_transaction_skips_the_coordinator(world):
     world.write(("a", 0))
-    world.coordinator.answer()
+    world.coordinator.respond()
     world.coordinator.commit()
 
     world.write(("b", 0))
@@ -118,7 +118,7 @@ def test_write_to_an_open_transaction_skips_the_coordinator(world):
 
 def test_write_before_the_registration_commits_waits_for_it(world):
     world.write(("a", 0))
-    world.coordinator.answer()
+    world.coordinator.respond()
     world.write(("b", 0))
     assert world.log == ["a goes", "b goes"]
 
@@ -138,7 +138,7 @@ def test_later_writes_queue_after_one_that_waits_for_the_coordinator(world):
         (TopicPartition("t", 0),),
     ]
 
-    world.coordinator.answer()
+    world.coordinator.respond()
 
     assert world.log == ["a goes", "b goes", "c goes"]
     world.coordinator.commit()
@@ -150,11 +150,11 @@ def test_write_queued_after_a_rejection_makes_its_own_request(world):
     world.write(("b", 0))
     world.write(("c", 0))
 
-    world.coordinator.answer(ErrorCode.CONCURRENT_TRANSACTIONS)
+    world.coordinator.respond(ErrorCode.CONCURRENT_TRANSACTIONS)
     assert world.log == ["a refused CONCURRENT_TRANSACTIONS"]
     assert len(world.coordinator.asked) == 1
 
-    world.coordinator.answer()
+    world.coordinator.respond()
     assert world.log[1:] == ["b goes", "c goes"]
 
 
@@ -166,7 +166,7 @@ def test_write_to_an_ending_transaction_is_rejected_unless_its_epoch_identifies_
     world.write(("joins", 0), ("asks", 1), may_add=may_add)
     world.write(("queues", 1), may_add=may_add)
     assert [partitions for _, partitions, _ in world.coordinator.asked] == [(TopicPartition("t", 1),)]
-    world.coordinator.answer()
+    world.coordinator.respond()
 
     assert world.log == (
         ["joins goes", "joins joined NONE", "asks goes", "queues goes"]
@@ -177,7 +177,7 @@ def test_write_to_an_ending_transaction_is_rejected_unless_its_epoch_identifies_
 
 def test_new_epoch_is_a_new_transaction(world):
     world.write(("a", 0))
-    world.coordinator.answer()
+    world.coordinator.respond()
 
     world.write(("b", 0), epoch=1)
 
@@ -186,7 +186,7 @@ def test_new_epoch_is_a_new_transaction(world):
 
 def test_data_whose_registration_fails_is_an_orphan(world):
     world.write(("a", 0), ("b", 1))
-    world.coordinator.answer()
+    world.coordinator.respond()
 
     world.coordinator.commit(ErrorCode.NOT_COORDINATOR)
 
@@ -196,7 +196,7 @@ def test_data_whose_registration_fails_is_an_orphan(world):
 
 def test_producer_is_blocked_while_its_orphan_is_aborted(world):
     world.write(("a", 0))
-    world.coordinator.answer()
+    world.coordinator.respond()
     world.coordinator.commit(ErrorCode.NOT_COORDINATOR)
 
     world.write(("a again", 0))
@@ -235,7 +235,7 @@ def test_failing_write_does_not_affect_others(world, monkeypatch, broken):
     asked = list(then.args[1].values())
     monkeypatch.setattr(asked[0], broken, fail, raising=False)
 
-    world.coordinator.answer()
+    world.coordinator.respond()
     world.coordinator.commit()
 
     assert "b goes" in world.log
@@ -247,10 +247,10 @@ def test_fault_before_the_append_rejects_the_write_and_resumes_the_queue(world):
     world.write(("b", 0))
 
     with armed("txn.add.before_data", OSError("ordered")):
-        world.coordinator.answer()
+        world.coordinator.respond()
     assert world.log == ["a refused KAFKA_STORAGE_ERROR"]
 
-    world.coordinator.answer()
+    world.coordinator.respond()
     assert world.log[1:] == ["b goes"]
 
 
@@ -259,6 +259,6 @@ def test_fault_after_the_append_changes_nothing(world):
     world.write(("b", 0))
 
     with armed("txn.add.after_data", OSError("ordered")):
-        world.coordinator.answer()
+        world.coordinator.respond()
 
     assert world.log == ["a goes", "b goes"]

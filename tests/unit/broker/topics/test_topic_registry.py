@@ -59,9 +59,9 @@ async def test_concurrent_requests_open_a_partition_once(registry, opens):
 async def test_unknown_partition_is_distinguished_from_an_unopened_one(registry):
     await create(registry, "t", partitions=2)
 
-    answers = [registry.partition(name, index) for name, index in (("t", 0), ("t", 1), ("t", 2), ("t", -1), ("u", 0))]
+    responses = [registry.partition(name, index) for name, index in (("t", 0), ("t", 1), ("t", 2), ("t", -1), ("u", 0))]
 
-    assert [type(answer) for answer in answers] == [NotOpenYet] * 2 + [UnknownTopicOrPartition] * 3
+    assert [type(response) for response in responses] == [NotOpenYet] * 2 + [UnknownTopicOrPartition] * 3
 
 
 async def test_corrupt_partition_stops_with_the_reason_and_others_open(registry, monkeypatch):
@@ -131,8 +131,8 @@ async def test_topic_deleted_while_a_partition_opens_is_removed(registry, monkey
 async def test_concurrent_creates_with_colliding_names_create_one_topic(registry):
     outcomes = await asyncio.gather(*(create(registry, name) for name in ("a.b", "a_b", "a.b")), return_exceptions=True)
 
-    refused = [outcome.error_code for outcome in outcomes if isinstance(outcome, KafkaError)]
-    assert refused == [ErrorCode.INVALID_TOPIC_EXCEPTION, ErrorCode.TOPIC_ALREADY_EXISTS]
+    rejected = [outcome.error_code for outcome in outcomes if isinstance(outcome, KafkaError)]
+    assert rejected == [ErrorCode.INVALID_TOPIC_EXCEPTION, ErrorCode.TOPIC_ALREADY_EXISTS]
     assert [topic.name for topic in registry.topics()] == ["a.b"]
 
 
@@ -165,10 +165,10 @@ async def test_disk_error_during_create_leaves_no_partial_topic(registry, monkey
 
     with monkeypatch.context() as patched:
         patched.setattr(registry._store, "create", fill_up)
-        with pytest.raises(KafkaError) as refused:
+        with pytest.raises(KafkaError) as rejected:
             await create(registry, "t", partitions=3)
 
-    assert refused.value.error_code == ErrorCode.KAFKA_STORAGE_ERROR
+    assert rejected.value.error_code == ErrorCode.KAFKA_STORAGE_ERROR
     assert registry.topics() == []
     assert registry._catalog.topics() == []
     await create(registry, "t", partitions=3)
@@ -179,12 +179,12 @@ async def test_disk_error_during_create_leaves_no_partial_topic(registry, monkey
 async def test_catalog_error_leaves_the_topics_unchanged(registry, monkeypatch):
     topic = await create(registry, "t")
 
-    def refuse(*args):
+    def reject(*args):
         raise CatalogError("database or disk is full")
 
     with monkeypatch.context() as patched:
         for method in ("add_topic", "set_topic_state", "remove_topic"):
-            patched.setattr(registry._catalog, method, refuse)
+            patched.setattr(registry._catalog, method, reject)
         outcomes = await asyncio.gather(create(registry, "u"), registry.delete(topic), return_exceptions=True)
 
     assert [outcome.error_code for outcome in outcomes] == [ErrorCode.KAFKA_STORAGE_ERROR] * 2
@@ -197,11 +197,11 @@ async def test_catalog_error_leaves_the_topics_unchanged(registry, monkeypatch):
 async def test_topic_is_deleted_even_if_its_files_cannot_be_removed(node, registry, monkeypatch):
     topic = await create(registry, "t")
 
-    def refuse(*args):
+    def reject(*args):
         raise OSError(errno.EIO, "Input/output error")
 
     with monkeypatch.context() as patched:
-        patched.setattr(registry._store, "remove", refuse)
+        patched.setattr(registry._store, "remove", reject)
         await registry.delete(topic)
     assert registry.topics() == []
 

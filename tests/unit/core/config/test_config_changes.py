@@ -24,10 +24,10 @@ def changed(before, *changes, defaults=KAFKA_TOPIC_DEFAULTS):
     return change_topic_config(before, [ConfigChange(*change) for change in changes], defaults=defaults)
 
 
-def refusal_of(work, *arguments):
-    with pytest.raises(KafkaError) as refused:
+def rejection_of(work, *arguments):
+    with pytest.raises(KafkaError) as rejected:
         work(*arguments)
-    return refused.value.error_code, str(refused.value)
+    return rejected.value.error_code, str(rejected.value)
 
 
 def test_set_and_delete_leave_other_keys_unchanged():
@@ -64,7 +64,7 @@ def test_append_to_an_unset_list_starts_from_the_broker_default():
 @pytest.mark.parametrize("operation", [APPEND, SUBTRACT])
 @pytest.mark.parametrize("name", ["retention.ms", "no.such.key"])
 def test_append_and_subtract_are_rejected_for_non_list_keys(operation, name):
-    assert refusal_of(changed, {}, (name, operation, "1")) == (
+    assert rejection_of(changed, {}, (name, operation, "1")) == (
         ErrorCode.INVALID_CONFIG,
         f"Can't {operation.name} to key {name} because its type is not LIST.",
     )
@@ -80,9 +80,9 @@ def test_append_and_subtract_are_rejected_for_non_list_keys(operation, name):
     ],
 )
 def test_malformed_change_list_is_rejected(changes, message):
-    refusal = refusal_of(check_changes, [ConfigChange(*change) for change in changes])
+    rejection = rejection_of(check_changes, [ConfigChange(*change) for change in changes])
 
-    assert refusal == (ErrorCode.INVALID_REQUEST, message)
+    assert rejection == (ErrorCode.INVALID_REQUEST, message)
 
 
 def test_replacing_builds_set_operations():
@@ -109,17 +109,17 @@ def test_replacement_drops_keys_that_it_omits():
 
 
 def test_key_with_a_different_value_under_each_name_is_a_duplicate():
-    refusal = refusal_of(broker_changed, {}, ("retention.ms", SET, "1"), ("log.retention.ms", SET, "2"))
+    rejection = rejection_of(broker_changed, {}, ("retention.ms", SET, "1"), ("log.retention.ms", SET, "2"))
 
-    assert refusal == (ErrorCode.INVALID_REQUEST, "Error due to duplicate config keys")
+    assert rejection == (ErrorCode.INVALID_REQUEST, "Error due to duplicate config keys")
 
 
 def test_static_keys_are_rejected_and_all_are_named():
-    refusal = refusal_of(
+    rejection = rejection_of(
         broker_changed, {}, ("node.id", SET, "2"), ("retention.ms", SET, "1"), ("num.partitions", SET, "3")
     )
 
-    assert refusal == (
+    assert rejection == (
         ErrorCode.INVALID_REQUEST,
         "Cannot update these configs dynamically: [node.id, num.partitions]",
     )
@@ -130,7 +130,7 @@ def test_deleting_an_unset_key_changes_nothing():
 
 
 def test_unknown_key_is_rejected_with_the_nearest_name():
-    error_code, message = refusal_of(broker_changed, {}, ("retention.sm", SET, "1"))
+    error_code, message = rejection_of(broker_changed, {}, ("retention.sm", SET, "1"))
     assert error_code is ErrorCode.INVALID_CONFIG
     assert "retention.sm" in message
     assert "retention.ms" in message

@@ -112,9 +112,9 @@ def test_commit_is_allowed_while_preparing_but_not_while_completing_a_rebalance(
     assert group.commit_offset(1, member_id=follower, generation_id=2).outcome.errors == (ErrorCode.NONE,)
     group.join(member_id=follower)
 
-    refused = group.commit_offset(2, member_id=follower, generation_id=3)
+    rejected = group.commit_offset(2, member_id=follower, generation_id=3)
 
-    assert refused.outcome.errors == (ErrorCode.REBALANCE_IN_PROGRESS,)
+    assert rejected.outcome.errors == (ErrorCode.REBALANCE_IN_PROGRESS,)
 
 
 def test_commit_extends_the_session():
@@ -131,9 +131,9 @@ def test_commit_extends_the_session():
     ("understands", "error_code"), [(True, ErrorCode.GROUP_ID_NOT_FOUND), (False, ErrorCode.ILLEGAL_GENERATION)]
 )
 def test_commit_to_a_missing_group_gets_the_error_code_of_its_version(understands, error_code):
-    refused = GroupRuntime().commit_offset(1, member_id="m", generation_id=1, understands_missing_group=understands)
+    rejected = GroupRuntime().commit_offset(1, member_id="m", generation_id=1, understands_missing_group=understands)
 
-    assert refused.outcome.errors == (error_code,)
+    assert rejected.outcome.errors == (error_code,)
 
 
 # --- OffsetDelete -----------------------------------------------------------------------------------------------
@@ -145,9 +145,9 @@ def test_offsets_are_deleted_unless_the_topic_is_subscribed():
     group.commit_offset(2, topic="other")
     group.stable_group(1)
 
-    answer = group.delete_offsets("cal", "other", "never committed")
+    response = group.delete_offsets("cal", "other", "never committed")
 
-    assert answer.partitions == (ErrorCode.GROUP_SUBSCRIBED_TO_TOPIC, ErrorCode.NONE, ErrorCode.NONE)
+    assert response.partitions == (ErrorCode.GROUP_SUBSCRIBED_TO_TOPIC, ErrorCode.NONE, ErrorCode.NONE)
     assert (group.offset("cal"), group.offset("other")) == (1, None)
 
 

@@ -21,8 +21,8 @@ def revoking(group):
     """Member a, at epoch 2, must revoke partitions 2 and 3. Member b, at epoch 3, waits for them."""
     assert group.enter("a").assignment == group.of(0, 1, 2, 3)
     assert group.enter("b").assignment == {}
-    answer = group.beat("a", 2)
-    assert (answer.member_epoch, answer.assignment) == (2, group.of(0, 1))
+    response = group.beat("a", 2)
+    assert (response.member_epoch, response.assignment) == (2, group.of(0, 1))
     return group
 
 
@@ -90,9 +90,9 @@ def test_static_member_returns_to_its_partitions_without_a_rebalance(group):
     assert group.enter("b", instance_id="i").error_code is ErrorCode.UNRELEASED_INSTANCE_ID
     assert group.beat("a", -2, instance_id="i").member_epoch == -2
 
-    answer = group.enter("b", instance_id="i")
+    response = group.enter("b", instance_id="i")
 
-    assert (answer.member_epoch, answer.assignment, member_ids(group)) == (2, group.of(0, 1, 2, 3), ["b"])
+    assert (response.member_epoch, response.assignment, member_ids(group)) == (2, group.of(0, 1, 2, 3), ["b"])
     assert group.beat("a", 2, instance_id="i").error_code is ErrorCode.FENCED_INSTANCE_ID
 
 

@@ -111,9 +111,9 @@ class Story:
         return error_of(asks[request]())
 
 
-def error_of(answer):
+def error_of(response):
     """Return the error code of any response, or None if the request is still waiting."""
-    outcome = getattr(answer, "outcome", answer)
+    outcome = getattr(response, "outcome", response)
     if outcome is None or isinstance(outcome, ErrorCode):
         return outcome
     each = getattr(outcome, "errors", ()) or getattr(outcome, "members", ()) or getattr(outcome, "partitions", ())
@@ -138,11 +138,11 @@ def test_offset_delete_is_rejected_for_a_non_empty_non_consumer_group(state):
 @pytest.mark.parametrize("ask", ["join", "sync", "heartbeat", "leave"])
 def test_empty_group_id_is_rejected(ask):
     group = GroupRuntime()
-    answers = {
+    responses = {
         "join": lambda: group.join(group_id=""),
         "sync": lambda: group.sync("m", 1, group_id=""),
         "heartbeat": lambda: group.heartbeat("m", 1, group_id=""),
         "leave": lambda: group.leave("m", group_id=""),
     }
 
-    assert error_of(answers[ask]()) is ErrorCode.INVALID_GROUP_ID
+    assert error_of(responses[ask]()) is ErrorCode.INVALID_GROUP_ID

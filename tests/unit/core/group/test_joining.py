@@ -35,10 +35,10 @@ def test_member_rejoins_with_its_assigned_id_and_becomes_leader():
     joined = group.join(member_id=member_id, needs_member_id=True)
     group.advance(0)
 
-    answer = joined.outcome
-    assert (answer.error_code, answer.member_id, answer.leader) == (ErrorCode.NONE, member_id, member_id)
-    assert (answer.generation_id, answer.protocol_type, answer.protocol_name) == (1, "consumer", "range")
-    assert answer.members == ((member_id, None, RANGE[0][1]),)
+    response = joined.outcome
+    assert (response.error_code, response.member_id, response.leader) == (ErrorCode.NONE, member_id, member_id)
+    assert (response.generation_id, response.protocol_type, response.protocol_name) == (1, "consumer", "range")
+    assert response.members == ((member_id, None, RANGE[0][1]),)
 
 
 def test_pending_member_id_expires_after_the_session_timeout():
@@ -105,9 +105,9 @@ def test_pending_member_id_cannot_be_used_by_a_static_member():
 def test_invalid_join_is_rejected_and_creates_no_group(fields, error_code):
     group = GroupRuntime()
 
-    refused = group.join(**fields).outcome
+    rejected = group.join(**fields).outcome
 
-    assert (refused.error_code, refused.member_id) == (error_code, fields.get("member_id", ""))
+    assert (rejected.error_code, rejected.member_id) == (error_code, fields.get("member_id", ""))
     assert group.shard.groups() == []
 
 
@@ -207,10 +207,10 @@ def test_new_member_triggers_a_rebalance():
     assert group.heartbeat(leader, 2) is ErrorCode.REBALANCE_IN_PROGRESS
     others = [group.join(member_id=follower), group.join(member_id=leader)]
 
-    answers = [waiting.outcome for waiting in (third, *others)]
-    assert [answer.generation_id for answer in answers] == [3, 3, 3]
-    assert {answer.leader for answer in answers} == {leader}
-    assert [len(answer.members) for answer in answers] == [0, 0, 3]
+    responses = [waiting.outcome for waiting in (third, *others)]
+    assert [response.generation_id for response in responses] == [3, 3, 3]
+    assert {response.leader for response in responses} == {leader}
+    assert [len(response.members) for response in responses] == [0, 0, 3]
 
 
 def test_member_that_does_not_rejoin_is_removed_at_the_rebalance_timeout():
@@ -253,9 +253,9 @@ def test_unchanged_follower_rejoins_without_a_rebalance():
     group = GroupRuntime()
     leader, follower = group.stable_group(2)
 
-    answer = group.join(member_id=follower).outcome
+    response = group.join(member_id=follower).outcome
 
-    assert (answer.generation_id, answer.leader, answer.members) == (2, leader, ())
+    assert (response.generation_id, response.leader, response.members) == (2, leader, ())
     assert group.state() == "Stable"
 
 

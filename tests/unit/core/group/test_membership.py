@@ -2,7 +2,7 @@
 
 import pytest
 
-from exactlog.core.group.requests import JoinAnswer, SyncAnswer
+from exactlog.core.group.requests import JoinOutcome, SyncOutcome
 from exactlog.core.group.timer_keys import SessionTimer, SyncTimer
 from exactlog.core.model.decisions import NOTHING
 from exactlog.core.model.error_code import ErrorCode
@@ -28,7 +28,7 @@ def test_each_member_gets_the_leaders_assignment():
     led = group.sync(leader, 1, {leader: b"L", followers[0]: b"A", followers[1]: b"B"})
 
     assert [waiting.outcome.assignment for waiting in (led, *parked)] == [b"L", b"A", b"B"]
-    assert parked[0].outcome == SyncAnswer(protocol_type="consumer", protocol_name="range", assignment=b"A")
+    assert parked[0].outcome == SyncOutcome(protocol_type="consumer", protocol_name="range", assignment=b"A")
     assert [member.assignment for member in group.shard.describe("g").members] == [b"L", b"A", b"B"]
 
 
@@ -190,9 +190,9 @@ def test_batch_leave_has_a_result_per_member_and_rebalances_once():
     group = GroupRuntime()
     leader, second, third = group.stable_group(3)
 
-    answer = group.leave(leader, "stranger", third)
+    response = group.leave(leader, "stranger", third)
 
-    assert answer.members == (ErrorCode.NONE, ErrorCode.UNKNOWN_MEMBER_ID, ErrorCode.NONE)
+    assert response.members == (ErrorCode.NONE, ErrorCode.UNKNOWN_MEMBER_ID, ErrorCode.NONE)
     assert group.state() == "PreparingRebalance"
     assert group.join(member_id=second).outcome.leader == second
 
@@ -220,14 +220,14 @@ def test_leave_fails_the_members_waiting_request():
     group, (_, follower) = joined_group()
     sync = group.sync(follower, 1)
     group.leave(follower)
-    assert sync.outcome == SyncAnswer(error_code=ErrorCode.UNKNOWN_MEMBER_ID)
+    assert sync.outcome == SyncOutcome(error_code=ErrorCode.UNKNOWN_MEMBER_ID)
 
     group = GroupRuntime()
     leader, _ = group.stable_group(2)
     join = group.join(member_id=leader)
     group.leave(leader)
 
-    assert join.outcome == JoinAnswer(error_code=ErrorCode.UNKNOWN_MEMBER_ID)
+    assert join.outcome == JoinOutcome(error_code=ErrorCode.UNKNOWN_MEMBER_ID)
 
 
 def test_pending_member_can_leave():
@@ -244,9 +244,9 @@ def test_static_member_can_be_removed_by_its_instance_id():
     group = GroupRuntime()
     member = group.stable_group(1, instance_id="i")[0]
 
-    answer = group.leave(("", "unknown"), ("", None), ("", "i"))
+    response = group.leave(("", "unknown"), ("", None), ("", "i"))
 
-    assert answer.members == (ErrorCode.UNKNOWN_MEMBER_ID, ErrorCode.UNKNOWN_MEMBER_ID, ErrorCode.NONE)
+    assert response.members == (ErrorCode.UNKNOWN_MEMBER_ID, ErrorCode.UNKNOWN_MEMBER_ID, ErrorCode.NONE)
     assert group.heartbeat(member, 1) is ErrorCode.UNKNOWN_MEMBER_ID
 
 
@@ -262,8 +262,8 @@ def test_resign_returns_the_waiting_requests():
     group, (_, follower) = joined_group()
     sync = group.sync(follower, 1)
     join = group.join(group_id="other")
-    answered = group.join(group_id="third", needs_member_id=True)
+    responded = group.join(group_id="third", needs_member_id=True)
 
     assert group.shard.resign() == [sync, join]
     assert group.shard.resign() == []
-    assert answered.is_done
+    assert responded.is_done

@@ -334,8 +334,8 @@ def test_unknown_or_fenced_member_is_rejected(fields, expected):
 def test_wrong_generation_is_rejected(generation_id):
     group = GroupRuntime()
     member = group.stable_group(1)[0]
-    refused = group.commit_in_transaction(42, member_id=member, generation_id=generation_id)
-    assert errors_of(refused) == (ErrorCode.ILLEGAL_GENERATION,)
+    rejected = group.commit_in_transaction(42, member_id=member, generation_id=generation_id)
+    assert errors_of(rejected) == (ErrorCode.ILLEGAL_GENERATION,)
 
 
 def test_empty_group_accepts_any_commit_without_a_generation():
@@ -343,8 +343,8 @@ def test_empty_group_accepts_any_commit_without_a_generation():
     group.commit_offset(1)
     assert group.state() == "Empty"
     assert errors_of(group.commit_in_transaction(42, member_id="stranger")) == (ErrorCode.NONE,)
-    refused = group.commit_in_transaction(42, member_id="stranger", generation_id=0)
-    assert errors_of(refused) == (ErrorCode.UNKNOWN_MEMBER_ID,)
+    rejected = group.commit_in_transaction(42, member_id="stranger", generation_id=0)
+    assert errors_of(rejected) == (ErrorCode.UNKNOWN_MEMBER_ID,)
 
 
 def test_commit_without_member_fields_is_not_checked():
@@ -358,8 +358,8 @@ def test_commit_without_member_fields_is_not_checked():
 )
 def test_commit_with_a_generation_to_a_missing_group_is_rejected(understands, expected):
     group = GroupRuntime()
-    refused = group.commit_in_transaction(42, generation_id=0, understands_missing_group=understands)
-    assert errors_of(refused) == (expected,)
+    rejected = group.commit_in_transaction(42, generation_id=0, understands_missing_group=understands)
+    assert errors_of(rejected) == (expected,)
     assert group.state() is None
 
 
@@ -403,8 +403,8 @@ def test_transactional_commit_does_not_extend_the_session():
 def test_oversized_metadata_fails_only_its_partition():
     group = GroupRuntime(offset_metadata_bytes_max=4)
     offsets = (NewOffset(CAL, 1, -1, "short"), NewOffset(TopicPartition("b", 0), 2, -1, "four"))
-    refused = group.commit_in_transaction(offsets)
-    assert errors_of(refused) == (ErrorCode.OFFSET_METADATA_TOO_LARGE, ErrorCode.NONE)
+    rejected = group.commit_in_transaction(offsets)
+    assert errors_of(rejected) == (ErrorCode.OFFSET_METADATA_TOO_LARGE, ErrorCode.NONE)
     assert group.unstable() == {"b"}
 
 

@@ -123,9 +123,9 @@ def test_conditional_action_is_not_merged():
 
 
 def test_only_unconditional_purge_drops_earlier_actions():
-    on_terms, plain = purge(1, expect=NO_STREAM), purge(3)
+    conditionally, plain = purge(1, expect=NO_STREAM), purge(3)
 
-    assert [batch.offset for batch in optimize_actions([append(0, 1), on_terms, append(2, 2)])] == [0, 1, 2]
-    assert optimize_actions([append(0, 1), on_terms, append(2, 2, 5, expect=seq(1)), plain]) == (
+    assert [batch.offset for batch in optimize_actions([append(0, 1), conditionally, append(2, 2)])] == [0, 1, 2]
+    assert optimize_actions([append(0, 1), conditionally, append(2, 2, 5, expect=seq(1)), plain]) == (
         PurgeBatch(offset=3, dropped_to=5),
     )

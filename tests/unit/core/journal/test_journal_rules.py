@@ -33,8 +33,8 @@ def a_store(*records, segment_size=5):
     """Return a store that has applied these actions, one per poll."""
     store = StepStore()
     for record in records:
-        terms = PlanContext(topic_partition=TOPIC_PARTITION, now_ms=7, segment_size=segment_size)
-        store.do_all(plan_batches(store.head, optimize_actions([record]), terms))
+        conditions = PlanContext(topic_partition=TOPIC_PARTITION, now_ms=7, segment_size=segment_size)
+        store.do_all(plan_batches(store.head, optimize_actions([record]), conditions))
     return store
 
 
@@ -177,8 +177,8 @@ def test_numbers_may_be_skipped():
 
 def test_journal_keeps_its_segment_size_when_the_default_changes():
     first = a_store(append(0, 1), segment_size=2)
-    terms = PlanContext(topic_partition=TOPIC_PARTITION, now_ms=8, segment_size=100)
-    first.do_all(plan_batches(first.head, optimize_actions([append(1, 2, 3)]), terms))
+    conditions = PlanContext(topic_partition=TOPIC_PARTITION, now_ms=8, segment_size=100)
+    first.do_all(plan_batches(first.head, optimize_actions([append(1, 2, 3)]), conditions))
 
     assert (head(first), rows(first)) == ((3, None, 2), [(1, 0), (2, 0), (3, 1)])
 
@@ -247,11 +247,11 @@ def test_cache_summarizes_tail_without_scan():
     cache = PartitionCache(TOPIC_PARTITION, start=0)
     cache.add([append(0, 1), append(1, 2), delete(2, 1)], end=4)
 
-    answer = cache.get(KEY.id, end=4)
+    response = cache.get(KEY.id, end=4)
     cache.remove(3)
 
-    assert isinstance(answer, Found)
-    assert answer.summary.state_after(None) == apply_actions(None, [append(0, 1), append(1, 2), delete(2, 1)])
+    assert isinstance(response, Found)
+    assert response.summary.state_after(None) == apply_actions(None, [append(0, 1), append(1, 2), delete(2, 1)])
     assert cache.get(KEY.id, end=4) == Ahead()
 
 

@@ -25,8 +25,10 @@ HEAD = HeadRow(
 
 
 def plan(head, *records, now_ms=7, partition=0, segment_size=3):
-    terms = PlanContext(topic_partition=TopicPartition("orders", partition), now_ms=now_ms, segment_size=segment_size)
-    return plan_batches(head, optimize_actions(records), terms)
+    conditions = PlanContext(
+        topic_partition=TopicPartition("orders", partition), now_ms=now_ms, segment_size=segment_size
+    )
+    return plan_batches(head, optimize_actions(records), conditions)
 
 
 def kinds(planned):

@@ -95,13 +95,13 @@ def test_delete_of_missing_journal_is_none():
 
 def test_expiry_purge_loses_to_earlier_append():
     due = DueJournal(key=KEY, expire_on=date(2019, 12, 12), seq_nr=2, record_id=life_at(0))
-    on_terms = new_purge_of_due(due)
+    conditionally = new_purge_of_due(due)
     begun = append(0, 1, 2)
 
-    assert on_terms == Purge(expect=Expectation(exists=True, seq_nr=2, record_id=life_at(0)))
-    assert apply_actions(None, [begun, record(5, on_terms)]) is None
-    assert apply_actions(None, [begun, append(4, 3), record(5, on_terms)]).seq_nr == 3
-    begun_anew = [begun, record(2, Purge()), append(4, 1, 2), record(5, on_terms)]
+    assert conditionally == Purge(expect=Expectation(exists=True, seq_nr=2, record_id=life_at(0)))
+    assert apply_actions(None, [begun, record(5, conditionally)]) is None
+    assert apply_actions(None, [begun, append(4, 3), record(5, conditionally)]).seq_nr == 3
+    begun_anew = [begun, record(2, Purge()), append(4, 1, 2), record(5, conditionally)]
     assert apply_actions(None, begun_anew) == JournalState(2, 0, record_id=life_at(4))
 
 

@@ -38,8 +38,8 @@ def told(cache, key_id, end):
             return None if state is None else state.seq_nr
         case Unknown(reason):
             return reason
-        case answer:
-            return type(answer)
+        case respond:
+            return type(respond)
 
 
 # --- the covered offset range -----------------------------------------------------------------------------------------

@@ -20,12 +20,12 @@ from exactlog.core.journal.rows import DueJournal, HeadRow
 from exactlog.core.model.ids import TopicPartition
 from tests.support.event_journals import KEY, TOPIC_PARTITION, StepStore, append, delete, life_at, mark, purge, record
 
-TERMS = PlanContext(topic_partition=TOPIC_PARTITION, now_ms=7, segment_size=3)
+CONDITIONS = PlanContext(topic_partition=TOPIC_PARTITION, now_ms=7, segment_size=3)
 EVERYTHING = SeqRange(1, SEQ_NR_MAX)
 
 
 def replicate(store, *records):
-    plan = plan_batches(store.head, optimize_actions(records), TERMS)
+    plan = plan_batches(store.head, optimize_actions(records), CONDITIONS)
     store.do_all(plan)
     return plan
 
@@ -100,7 +100,7 @@ def test_interrupted_purge_is_completed():
     for steps_done in range(4):
         store = StepStore()
         replicate(store, append(0, 1, 7))
-        for step in plan_batches(store.head, optimize_actions([purge(1)]), TERMS).steps[:steps_done]:
+        for step in plan_batches(store.head, optimize_actions([purge(1)]), CONDITIONS).steps[:steps_done]:
             store.do(step)
 
         replicate(store, purge(1))

@@ -7,7 +7,7 @@ from exactlog.core.log.producer_state import (
     KnownProducers,
     ProducerEntry,
     ProducerStates,
-    Refused,
+    Rejected,
     RememberedBatch,
 )
 from exactlog.core.model.error_code import ErrorCode
@@ -54,8 +54,8 @@ def decide(states, header, *, log_is_empty_forever=False, **options):
     return states.decide(header, log_is_empty_forever=log_is_empty_forever, **options)
 
 
-def assert_refused(decision, error_code, *said):
-    assert isinstance(decision, Refused)
+def assert_rejected(decision, error_code, *said):
+    assert isinstance(decision, Rejected)
     assert decision.error_code is error_code
     for word in said:
         assert str(word) in decision.message
@@ -74,7 +74,7 @@ def test_unknown_producer_must_start_at_zero_if_the_log_never_had_records():
 
     assert decide(states, batch(0), log_is_empty_forever=True) == Fresh()
     decision = decide(states, batch(1), log_is_empty_forever=True)
-    assert_refused(decision, ErrorCode.OUT_OF_ORDER_SEQUENCE_NUMBER, PRODUCER, "received 1")
+    assert_rejected(decision, ErrorCode.OUT_OF_ORDER_SEQUENCE_NUMBER, PRODUCER, "received 1")
 
 
 @pytest.mark.parametrize("log_is_empty_forever", [True, False])
@@ -96,7 +96,7 @@ def test_next_sequence_is_accepted():
 def test_any_other_sequence_is_out_of_order(sequence):
     decision = decide(states_after(batch(0, 3)), batch(sequence))
 
-    assert_refused(
+    assert_rejected(
         decision, ErrorCode.OUT_OF_ORDER_SEQUENCE_NUMBER, PRODUCER, f"received {sequence}", "expected sequence 3"
     )
 
@@ -105,7 +105,7 @@ def test_sequence_wraps_around_to_zero():
     states = states_after(batch(SEQUENCE_MAX - 1, 2))
 
     assert decide(states, batch(0)) == Fresh()
-    assert_refused(decide(states, batch(1)), ErrorCode.OUT_OF_ORDER_SEQUENCE_NUMBER, "expected sequence 0")
+    assert_rejected(decide(states, batch(1)), ErrorCode.OUT_OF_ORDER_SEQUENCE_NUMBER, "expected sequence 0")
 
 
 def test_batch_may_span_the_sequence_wraparound():
@@ -152,19 +152,19 @@ def test_resend_of_the_last_five_batches_returns_the_original_offsets():
             )
         )
     for header in sent[:-5]:
-        assert_refused(decide(states, header), ErrorCode.OUT_OF_ORDER_SEQUENCE_NUMBER)
+        assert_rejected(decide(states, header), ErrorCode.OUT_OF_ORDER_SEQUENCE_NUMBER)
 
 
 @pytest.mark.parametrize(("sequence", "count"), [(10, 4), (10, 6), (9, 6), (11, 4)])
 def test_overlapping_batch_is_not_a_duplicate(sequence, count):
-    assert_refused(decide(states_after(batch(10, 5)), batch(sequence, count)), ErrorCode.OUT_OF_ORDER_SEQUENCE_NUMBER)
+    assert_rejected(decide(states_after(batch(10, 5)), batch(sequence, count)), ErrorCode.OUT_OF_ORDER_SEQUENCE_NUMBER)
 
 
 def test_same_sequences_in_another_epoch_are_not_a_duplicate():
     states = states_after(batch(0, 5, epoch=3))
 
     assert decide(states, batch(0, 5, epoch=4)) == Fresh()
-    assert_refused(decide(states, batch(0, 5, epoch=2)), ErrorCode.INVALID_PRODUCER_EPOCH)
+    assert_rejected(decide(states, batch(0, 5, epoch=2)), ErrorCode.INVALID_PRODUCER_EPOCH)
 
 
 # --- epochs ---------------------------------------------------------------------------------------------------
@@ -174,7 +174,7 @@ def test_same_sequences_in_another_epoch_are_not_a_duplicate():
 def test_lower_epoch_is_fenced(is_client):
     decision = decide(states_after(batch(0, epoch=5)), batch(1, epoch=4), is_client=is_client)
 
-    assert_refused(decision, ErrorCode.INVALID_PRODUCER_EPOCH, PRODUCER, "epoch 4", "is 5")
+    assert_rejected(decision, ErrorCode.INVALID_PRODUCER_EPOCH, PRODUCER, "epoch 4", "is 5")
 
 
 def test_higher_epoch_must_start_at_sequence_zero():
@@ -182,14 +182,14 @@ def test_higher_epoch_must_start_at_sequence_zero():
 
     assert decide(states, batch(0, epoch=6)) == Fresh()
     assert decide(states, batch(0, epoch=32767)) == Fresh()
-    assert_refused(decide(states, batch(3, epoch=6)), ErrorCode.OUT_OF_ORDER_SEQUENCE_NUMBER, "expected sequence 0")
+    assert_rejected(decide(states, batch(3, epoch=6)), ErrorCode.OUT_OF_ORDER_SEQUENCE_NUMBER, "expected sequence 0")
 
 
 def test_new_epoch_clears_the_cached_batches():
     states = states_after(batch(0, epoch=0), batch(1, epoch=0, offset=1), batch(0, epoch=1, offset=2))
 
     assert states.get(PRODUCER).batches == (RememberedBatch(0, 0, 2, 2, 1000),)
-    assert_refused(decide(states, batch(1, epoch=0)), ErrorCode.INVALID_PRODUCER_EPOCH)
+    assert_rejected(decide(states, batch(1, epoch=0)), ErrorCode.INVALID_PRODUCER_EPOCH)
 
 
 # --- transactions ---------------------------------------------------------------------------------------------
@@ -215,8 +215,8 @@ def test_transaction_is_open_from_its_first_batch_to_its_marker():
 def test_non_transactional_batch_is_rejected_during_a_transaction():
     states = states_after(batch(0, offset=10, is_transactional=True))
 
-    assert_refused(decide(states, batch(1)), ErrorCode.INVALID_TXN_STATE, "offset 10")
-    assert_refused(decide(states, batch(0, epoch=1)), ErrorCode.INVALID_TXN_STATE)
+    assert_rejected(decide(states, batch(1)), ErrorCode.INVALID_TXN_STATE, "offset 10")
+    assert_rejected(decide(states, batch(0, epoch=1)), ErrorCode.INVALID_TXN_STATE)
     assert decide(states, batch(1, is_transactional=True)) == Fresh()
     states.replay_marker(*marker(0))
     assert decide(states, batch(1)) == Fresh()
@@ -229,8 +229,8 @@ def test_marker_with_a_higher_epoch_fences_and_resets_the_sequence():
 
     assert states.get(PRODUCER).batches == ()
     late = batch(3, is_transactional=True)
-    assert_refused(decide(states, late, is_verified=True), ErrorCode.INVALID_PRODUCER_EPOCH)
-    assert_refused(decide(states, batch(3, epoch=1)), ErrorCode.OUT_OF_ORDER_SEQUENCE_NUMBER, "expected sequence 0")
+    assert_rejected(decide(states, late, is_verified=True), ErrorCode.INVALID_PRODUCER_EPOCH)
+    assert_rejected(decide(states, batch(3, epoch=1)), ErrorCode.OUT_OF_ORDER_SEQUENCE_NUMBER, "expected sequence 0")
     assert decide(states, batch(0, epoch=1)) == Fresh()
 
 

@@ -6,7 +6,7 @@ from exactlog.core.log import producer_state
 from exactlog.core.log.aborted_index_format import AbortedTransaction
 from exactlog.core.log.producer_state import Duplicate, Fresh, KnownProducers, ProducerStates
 from exactlog.core.model.error_code import ErrorCode
-from tests.unit.core.log.test_producer_state import PRODUCER, assert_refused, batch, decide, marker, states_after
+from tests.unit.core.log.test_producer_state import PRODUCER, assert_rejected, batch, decide, marker, states_after
 
 
 def transactional(sequence, count=1, **fields):
@@ -28,7 +28,7 @@ def judge(states, *, epoch, coordinator_epoch=3, transaction_version=1, producer
 def test_first_batch_of_a_transaction_must_be_verified():
     states = ProducerStates()
 
-    assert_refused(decide(states, transactional(0)), ErrorCode.INVALID_TXN_STATE, PRODUCER)
+    assert_rejected(decide(states, transactional(0)), ErrorCode.INVALID_TXN_STATE, PRODUCER)
     assert decide(states, transactional(0), is_verified=True) == Fresh()
 
 
@@ -42,7 +42,7 @@ def test_next_transaction_must_be_verified_again():
     states = states_after(transactional(0, 3))
     states.replay_marker(*marker(0, offset=3))
 
-    assert_refused(decide(states, transactional(3)), ErrorCode.INVALID_TXN_STATE)
+    assert_rejected(decide(states, transactional(3)), ErrorCode.INVALID_TXN_STATE)
     assert decide(states, transactional(3), is_verified=True) == Fresh()
 
 
@@ -50,7 +50,7 @@ def test_open_transaction_of_another_epoch_does_not_skip_verification():
     states = states_after(transactional(0, 3, epoch=1))
 
     for epoch in (0, 2):
-        assert_refused(decide(states, transactional(0, epoch=epoch)), ErrorCode.INVALID_TXN_STATE)
+        assert_rejected(decide(states, transactional(0, epoch=epoch)), ErrorCode.INVALID_TXN_STATE)
 
 
 def test_duplicate_is_detected_after_its_transaction_has_ended():
@@ -65,17 +65,17 @@ def test_checks_run_in_the_order_verification_epoch_sequence():
     states.replay_marker(*marker(2, offset=3))
 
     wrong_in_all = transactional(7, epoch=1)
-    assert_refused(decide(states, wrong_in_all), ErrorCode.INVALID_TXN_STATE)
-    assert_refused(decide(states, wrong_in_all, is_verified=True), ErrorCode.INVALID_PRODUCER_EPOCH)
+    assert_rejected(decide(states, wrong_in_all), ErrorCode.INVALID_TXN_STATE)
+    assert_rejected(decide(states, wrong_in_all, is_verified=True), ErrorCode.INVALID_PRODUCER_EPOCH)
     late = transactional(7, epoch=2)
-    assert_refused(decide(states, late, is_verified=True), ErrorCode.OUT_OF_ORDER_SEQUENCE_NUMBER)
+    assert_rejected(decide(states, late, is_verified=True), ErrorCode.OUT_OF_ORDER_SEQUENCE_NUMBER)
 
 
 def test_coordinator_batch_needs_verification_but_no_sequence():
     states = states_after(batch(0))
     header = batch(-1, is_transactional=True)
 
-    assert_refused(decide(states, header, is_client=False), ErrorCode.INVALID_TXN_STATE)
+    assert_rejected(decide(states, header, is_client=False), ErrorCode.INVALID_TXN_STATE)
     assert decide(states, header, is_client=False, is_verified=True) == Fresh()
     states.replay(header)
     assert decide(states, header, is_client=False) == Fresh()
@@ -86,7 +86,7 @@ def test_unknown_producer_with_per_transaction_epochs_must_start_at_zero():
 
     assert decide(states, transactional(5), is_verified=True) == Fresh()
     late = decide(states, transactional(5), is_verified=True, first_sequence_max=0)
-    assert_refused(late, ErrorCode.OUT_OF_ORDER_SEQUENCE_NUMBER, 5)
+    assert_rejected(late, ErrorCode.OUT_OF_ORDER_SEQUENCE_NUMBER, 5)
     assert decide(states, transactional(0), is_verified=True, first_sequence_max=0) == Fresh()
 
 
@@ -99,7 +99,7 @@ def test_reordered_first_batch_of_an_unknown_producer_is_rejected(lowest, is_tak
     if is_taken:
         assert decision == Fresh()
     else:
-        assert_refused(decision, ErrorCode.OUT_OF_ORDER_SEQUENCE_NUMBER, 5)
+        assert_rejected(decision, ErrorCode.OUT_OF_ORDER_SEQUENCE_NUMBER, 5)
 
 
 def test_first_sequence_limit_does_not_apply_to_a_known_producer():
@@ -114,7 +114,7 @@ def test_open_transactions_per_partition_are_limited(monkeypatch):
     states = states_after(transactional(0, producer_id=1), transactional(0, producer_id=2))
 
     full = decide(states, transactional(0, producer_id=3), is_verified=True)
-    assert_refused(full, ErrorCode.POLICY_VIOLATION, 2)
+    assert_rejected(full, ErrorCode.POLICY_VIOLATION, 2)
     assert decide(states, transactional(1, producer_id=2)) == Fresh()
     assert decide(states, transactional(0, producer_id=2, epoch=1), is_verified=True) == Fresh()
     assert decide(states, batch(0, producer_id=3)) == Fresh()
@@ -189,7 +189,7 @@ def test_marker_epoch_must_match_the_open_transaction(transaction_version, epoch
     if is_taken:
         assert judged == Fresh()
     else:
-        assert_refused(judged, ErrorCode.INVALID_PRODUCER_EPOCH, epoch, 4)
+        assert_rejected(judged, ErrorCode.INVALID_PRODUCER_EPOCH, epoch, 4)
 
 
 @pytest.mark.parametrize("transaction_version", [1, 2])
@@ -199,14 +199,14 @@ def test_marker_can_be_retried(transaction_version):
 
     assert judge(states, epoch=5, transaction_version=transaction_version) == Fresh()
     lower = judge(states, epoch=4, transaction_version=transaction_version)
-    assert_refused(lower, ErrorCode.INVALID_PRODUCER_EPOCH)
+    assert_rejected(lower, ErrorCode.INVALID_PRODUCER_EPOCH)
 
 
 def test_marker_from_a_fenced_coordinator_is_rejected():
     states = states_after(transactional(0))
     states.replay_marker(*marker(0, coordinator_epoch=3))
 
-    assert_refused(judge(states, epoch=0, coordinator_epoch=2), ErrorCode.TRANSACTION_COORDINATOR_FENCED, 2, 3)
+    assert_rejected(judge(states, epoch=0, coordinator_epoch=2), ErrorCode.TRANSACTION_COORDINATOR_FENCED, 2, 3)
     assert judge(states, epoch=0, coordinator_epoch=3) == Fresh()
     assert judge(states, epoch=0, coordinator_epoch=4) == Fresh()
 

@@ -57,10 +57,10 @@ def test_pattern_matches_its_example(pattern, text):
     ],
 )  # fmt: skip
 def test_invalid_or_oversized_pattern_is_rejected_with_a_reason(pattern):
-    refused = LinearPattern.compile(pattern)
+    rejected = LinearPattern.compile(pattern)
 
-    assert isinstance(refused, InvalidPattern)
-    assert refused.reason
+    assert isinstance(rejected, InvalidPattern)
+    assert rejected.reason
 
 
 def test_nested_quantifiers_do_not_backtrack():

@@ -66,9 +66,9 @@ def test_waiter_that_awaits_the_commit_itself_is_answered_immediately():
     producer = runtime.producer()
     runtime.commits_at_once = False
 
-    assert runtime.add(producer, answers_before_commit=True).error_code is ErrorCode.NONE
-    assert runtime.add(producer, answers_before_commit=True).error_code is ErrorCode.NONE
-    assert runtime.add((9, 9), answers_before_commit=True).error_code is ErrorCode.INVALID_PRODUCER_ID_MAPPING
+    assert runtime.add(producer, responds_before_commit=True).error_code is ErrorCode.NONE
+    assert runtime.add(producer, responds_before_commit=True).error_code is ErrorCode.NONE
+    assert runtime.add((9, 9), responds_before_commit=True).error_code is ErrorCode.INVALID_PRODUCER_ID_MAPPING
     assert len(runtime.log) == 1
 
 
@@ -113,7 +113,7 @@ def test_deferred_requests_resume_in_order_in_the_completing_decision():
     waiting = [
         runtime.add(producer, BILLS),
         runtime.add(producer, ORDERS, verify_only=True),
-        runtime.add(producer, ORDERS, answers_before_commit=True),
+        runtime.add(producer, ORDERS, responds_before_commit=True),
         runtime.add(producer, ORDERS, verify_only=True),
     ]
     runtime.commits_at_once = False
@@ -135,7 +135,7 @@ def test_deferred_requests_resume_in_order_in_the_completing_decision():
 def test_deferred_request_times_out_with_a_retriable_error_and_writes_nothing():
     runtime = TransactionRuntime()
     producer = prepared(runtime)
-    waiting = [runtime.add(producer, BILLS), runtime.add(producer, BILLS, answers_before_commit=True)]
+    waiting = [runtime.add(producer, BILLS), runtime.add(producer, BILLS, responds_before_commit=True)]
 
     runtime.advance(99)
     assert not any(each.is_done for each in waiting)

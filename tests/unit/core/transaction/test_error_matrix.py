@@ -187,11 +187,11 @@ def test_previous_epoch_is_fenced_if_the_end_did_not_bump_the_epoch(direction, s
 
 
 @pytest.mark.parametrize("immediate_answers", [True, False])
-def test_empty_or_overlong_transactional_id_is_invalid(immediate_answers):
+def test_empty_or_overlong_transactional_id_is_invalid(immediate_responses):
     runtime, transactional_id = TransactionRuntime(), ""
     producer = (PRODUCER, EPOCH)
 
-    added = runtime.add(producer, transactional_id=transactional_id, answers_before_commit=immediate_answers)
+    added = runtime.add(producer, transactional_id=transactional_id, responds_before_commit=immediate_responses)
 
     assert added.error_code is ErrorCode.INVALID_REQUEST
     for version in (1, 2):

@@ -80,9 +80,9 @@ def test_add_at_the_next_epoch_waits_for_the_expected_end(runtime):
 def test_rejected_end_resumes_the_deferred_requests(runtime, producer):
     behind = runtime.add(producer, BILLS, transaction_version=1)
 
-    refused = end_that_was_expected(runtime, (producer[0], producer[1] + 7))
+    rejected = end_that_was_expected(runtime, (producer[0], producer[1] + 7))
 
-    assert refused.error_code is ErrorCode.PRODUCER_FENCED
+    assert rejected.error_code is ErrorCode.PRODUCER_FENCED
     assert behind.error_code is ErrorCode.NONE
     assert runtime.entry().partitions == (BILLS, ORDERS)
 

@@ -110,7 +110,7 @@ def test_failed_group_commit_rolls_back_its_decisions():
 def test_failed_group_commit_fails_requests_that_wait_for_markers():
     runtime = TransactionRuntime()
     following = identity(prepared(runtime))
-    waiting = [runtime.add(following), runtime.add(following, answers_before_commit=True)]
+    waiting = [runtime.add(following), runtime.add(following, responds_before_commit=True)]
     runtime.fail_round()
 
     assert [each.error_code for each in waiting] == [ErrorCode.NOT_COORDINATOR] * 2
@@ -167,10 +167,10 @@ def test_version_1_write_waits_until_the_previous_complete_record_is_committed(v
     runtime = TransactionRuntime()
     ended = prepared(runtime, version=version)
     following = identity(ended) if version >= 2 else (1, 0)
-    parked = runtime.add(following, answers_before_commit=True)
+    parked = runtime.add(following, responds_before_commit=True)
     runtime.commits_at_once = False
     runtime.write_markers()
-    verified = runtime.add(following, answers_before_commit=True, verify_only=True)
+    verified = runtime.add(following, responds_before_commit=True, verify_only=True)
     assert runtime.state() == "Ongoing"
 
     assert [parked.is_done, verified.is_done] == [version >= 2] * 2

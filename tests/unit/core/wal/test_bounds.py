@@ -38,6 +38,6 @@ def test_bounds_resolve_to_a_range(start, end, first, last):
     ],
 )
 def test_invalid_bounds_are_rejected(start, end, told):
-    with pytest.raises(InvalidBoundsError, match=f"region 1, table 2.*{told}") as refused:
+    with pytest.raises(InvalidBoundsError, match=f"region 1, table 2.*{told}") as rejected:
         resolve_bounds(start, end, region=1, table=2)
-    assert (refused.value.region, refused.value.table) == (1, 2)
+    assert (rejected.value.region, rejected.value.table) == (1, 2)

@@ -91,9 +91,9 @@ def test_dropped_table_pins_nothing_and_rejects_writes():
 
 
 def test_unwritten_table_is_not_found():
-    with pytest.raises(TableNotFoundError) as refused:
+    with pytest.raises(TableNotFoundError) as rejected:
         region_of((3, 1, 10)).table(4)
-    assert (refused.value.region, refused.value.table) == (REGION, 4)
+    assert (rejected.value.region, rejected.value.table) == (REGION, 4)
 
 
 # --- snapshots ---------------------------------------------------------------------------------------------------
@@ -190,11 +190,11 @@ def test_snapshot_is_due_before_deletion_and_after_changes():
     ],
 )
 def test_foreign_record_error_has_its_offset(record_key, value, told):
-    with pytest.raises(UnreadableRecordError, match=f"offset 9 .*{told}") as refused:
+    with pytest.raises(UnreadableRecordError, match=f"offset 9 .*{told}") as rejected:
         read_log_record(REGION, offset=9, key=record_key, value=value)
 
-    assert (refused.value.region, refused.value.offset) == (REGION, 9)
-    assert "skip_offsets=[9]" in refused.value.hint
+    assert (rejected.value.region, rejected.value.offset) == (REGION, 9)
+    assert "skip_offsets=[9]" in rejected.value.hint
 
 
 def test_reader_skips_duplicates_and_marked_entries():

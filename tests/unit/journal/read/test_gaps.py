@@ -57,9 +57,9 @@ async def test_journal_with_huge_gaps_is_read_deleted_and_purged(log_url, store,
         assert await numbers(journal) == list(FAR)
         assert await numbers(journal, 3, 2**62) == [2**40, 2**62]
         assert await numbers(journal, 3, 2**40 - 1) == []
-        with pytest.raises(Conflict) as refused:
+        with pytest.raises(Conflict) as rejected:
             await journal.append(["x"], 2)
-        assert [record.seq_nr for record in refused.value.events] == list(FAR[2:])
+        assert [record.seq_nr for record in rejected.value.events] == list(FAR[2:])
         with pytest.raises(ForkedJournalError):
             await journal.append([Envelope("x", seq_nr=2**61)])
         assert await journal.snapshot("state", seq_nr=2**61) == 2**61
@@ -78,13 +78,13 @@ async def test_journal_with_huge_gaps_is_read_deleted_and_purged(log_url, store,
 def test_cost_depends_on_event_count_not_seq_nrs(seq_nrs):
     records = [append(offset, seq_nr) for offset, seq_nr in enumerate(seq_nrs)]
     records += [delete(len(records), seq_nrs[-1]), purge(len(records) + 1)]
-    terms = PlanContext(topic_partition=TOPIC_PARTITION, now_ms=1, segment_size=2)
+    conditions = PlanContext(topic_partition=TOPIC_PARTITION, now_ms=1, segment_size=2)
 
     def work():
         cache = PartitionCache(TOPIC_PARTITION, start=0)
         head = None
         for record in records:
-            plan = plan_batches(head, optimize_actions([record]), terms)
+            plan = plan_batches(head, optimize_actions([record]), conditions)
             head = plan.head
             assert len(plan.steps) <= 4
         cache.add(records, end=len(records))

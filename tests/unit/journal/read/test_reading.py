@@ -48,9 +48,9 @@ async def test_delete_does_not_affect_later_events(journal):
 async def test_conditional_purge_keeps_journal_on_conflict(journal):
     await journal.append(["a", "b"])
 
-    with pytest.raises(Conflict) as refused:
+    with pytest.raises(Conflict) as rejected:
         await journal.purge(expect=1)
-    assert refused.value.actual == 2
+    assert rejected.value.actual == 2
     assert await numbers(journal) == [1, 2]
     await journal.purge(expect=2)
     assert await journal.pointer() is None

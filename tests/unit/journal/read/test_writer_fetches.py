@@ -157,11 +157,11 @@ async def test_follower_fetches_periodically_without_readers(log_url, topic):
 
 
 class SlowTopic:
-    """A client that blocks offset lookups for one topic until `may_answer` is set."""
+    """A client that blocks offset lookups for one topic until `may_respond` is set."""
 
     def __init__(self, client, topic):
         self._client, self._topic = client, topic
-        self.is_asked, self.may_answer = asyncio.Event(), asyncio.Event()
+        self.is_asked, self.may_respond = asyncio.Event(), asyncio.Event()
 
     def __getattr__(self, name):
         return getattr(self._client, name)
@@ -169,7 +169,7 @@ class SlowTopic:
     async def list_offsets(self, places, **options):
         if any(place.topic == self._topic for place in places):
             self.is_asked.set()
-            await self.may_answer.wait()
+            await self.may_respond.wait()
         return await self._client.list_offsets(places, **options)
 
 
@@ -184,5 +184,5 @@ async def test_slow_topic_check_does_not_block_other_topics(broker, log_url, top
         await client.is_asked.wait()
         assert (await journals[quick, "e"].append(["a"])).seq_nr == 1
         assert not any(task.done() for task in waiting)
-        client.may_answer.set()
+        client.may_respond.set()
         assert [told.seq_nr for told in await asyncio.gather(*waiting)] == [1, 1]

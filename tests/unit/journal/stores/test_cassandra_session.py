@@ -33,7 +33,7 @@ FOR_NOW = [
 ]
 
 
-class Answer:
+class Response:
     """A fake driver future that calls back from another thread."""
 
     is_schema_agreed = True
@@ -58,7 +58,7 @@ class Driver:
 
     def execute_async(self, statement, *_, **__):
         self.asked.append(statement)
-        return Answer(self.outcomes.pop(0))
+        return Response(self.outcomes.pop(0))
 
 
 @pytest.fixture(autouse=True)
@@ -83,10 +83,10 @@ async def test_transient_error_is_retried(error):
 async def test_persistent_transient_error_raises_retriable(error):
     driver, session = session_of(*[error] * TRIES_MAX)
 
-    with pytest.raises(Retriable, match=rf"cassandra://host:9042/journal: {type(error).__name__}") as refused:
+    with pytest.raises(Retriable, match=rf"cassandra://host:9042/journal: {type(error).__name__}") as rejected:
         await session.execute("statement")
 
-    assert refused.value.__cause__ is error
+    assert rejected.value.__cause__ is error
     assert len(driver.asked) == TRIES_MAX
 
 
@@ -119,7 +119,7 @@ async def test_schema_disagreement_raises_retriable():
     driver, session = session_of([])
     driver.execute_async = lambda *_, **__: disagreeing
 
-    disagreeing = Answer([])
+    disagreeing = Response([])
     disagreeing.is_schema_agreed = False
     with pytest.raises(Retriable, match="schema"):
         await session.execute_once("ALTER TABLE")
@@ -138,7 +138,7 @@ async def test_requests_in_flight_are_limited(monkeypatch):
     monkeypatch.setattr(cassandra_session, "IN_FLIGHT_MAX", 3)
     waiting = []
 
-    class Waiting(Answer):
+    class Waiting(Response):
         def add_callbacks(self, callback, errback):
             waiting.append(callback)
 
@@ -160,7 +160,7 @@ async def test_late_result_of_cancelled_request_is_dropped():
     driver, session = session_of()
     callbacks = []
 
-    class Waiting(Answer):
+    class Waiting(Response):
         def add_callbacks(self, callback, errback):
             callbacks.append(callback)
 

@@ -79,12 +79,12 @@ async def test_newer_file_is_rejected_and_unchanged(path):
         set_version(connection, "987654321")
     before = path.read_bytes()
 
-    with pytest.raises(NewerSchemaError) as refused:
+    with pytest.raises(NewerSchemaError) as rejected:
         async with SqliteJournalStore(path):
             pass
 
-    assert (refused.value.version, refused.value.known) == (987_654_321, SCHEMA_VERSION)
-    assert refused.value.hint
+    assert (rejected.value.version, rejected.value.known) == (987_654_321, SCHEMA_VERSION)
+    assert rejected.value.hint
     assert path.read_bytes() == before
     assert [found.name for found in path.parent.iterdir()] == [path.name]
 
@@ -132,11 +132,11 @@ async def test_non_database_file_is_reported_as_corrupt(path):
 
 
 async def test_missing_directory_is_reported(tmp_path):
-    with pytest.raises(Retriable, match="unable to open") as refused:
+    with pytest.raises(Retriable, match="unable to open") as rejected:
         async with SqliteJournalStore(tmp_path / "missing" / "journals.db"):
             pass
 
-    assert "directory" in refused.value.hint
+    assert "directory" in rejected.value.hint
 
 
 def test_concurrent_opens_migrate_once(path):

@@ -230,11 +230,11 @@ async def test_busy_file_raises_retriable_and_changes_nothing(path):
     async with SqliteJournalStore(path, busy_ms_max=20) as store:
         with closing(sqlite3.connect(path, isolation_level=None)) as connection:
             connection.execute("BEGIN IMMEDIATE")
-            with pytest.raises(Retriable, match="locked") as refused:
+            with pytest.raises(Retriable, match="locked") as rejected:
                 await apply(store, ActionScript(KEY).append(1))
             connection.execute("ROLLBACK")
 
-        assert (refused.value.retryable, bool(refused.value.hint)) == (True, True)
+        assert (rejected.value.retryable, bool(rejected.value.hint)) == (True, True)
         assert await seq_nrs(store, KEY) == []
         await apply(store, ActionScript(KEY).append(1))
         assert await seq_nrs(store, KEY) == [1]

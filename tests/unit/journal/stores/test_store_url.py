@@ -79,10 +79,10 @@ def test_cassandra_url_names_hosts_and_keyspace():
     ],
 )
 def test_malformed_url_is_rejected(url):
-    with pytest.raises(StoreUrlError) as refused:
+    with pytest.raises(StoreUrlError) as rejected:
         journal_store(url)
 
-    assert refused.value.hint
+    assert rejected.value.hint
 
 
 @pytest.mark.parametrize(
@@ -96,10 +96,10 @@ def test_malformed_url_is_rejected(url):
     ],
 )
 def test_url_error_hides_the_password(url):
-    with pytest.raises(StoreUrlError) as refused:
+    with pytest.raises(StoreUrlError) as rejected:
         journal_store(url)
 
-    assert "secret" not in f"{refused.value} {refused.value.hint}"
+    assert "secret" not in f"{rejected.value} {rejected.value.hint}"
 
 
 @pytest.mark.parametrize("segment_size", [-1, 0, 1, 2**31])

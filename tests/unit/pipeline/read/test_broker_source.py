@@ -231,8 +231,8 @@ async def test_topic_recreated_during_a_read_fails_the_read():
         log = cluster.add_topic("orders").logs[0]
         log.append(batch(b"another"))
         (topic,) = request.topics
-        refused = PartitionData(partition_index=0, error_code=ErrorCode.UNKNOWN_TOPIC_ID)
-        response = FetchableTopicResponse(topic=topic.topic, topic_id=topic.topic_id, partitions=(refused,))
+        rejected = PartitionData(partition_index=0, error_code=ErrorCode.UNKNOWN_TOPIC_ID)
+        response = FetchableTopicResponse(topic=topic.topic, topic_id=topic.topic_id, partitions=(rejected,))
         return FetchResponse(responses=(response,))
 
     cluster.scripts[ApiKey.FETCH].append(make_again)
@@ -286,8 +286,8 @@ async def test_size_of_a_previously_empty_partition_is_refreshed():
 
 async def test_byte_limit_without_sizes_is_rejected():
     cluster = cluster_with(batch(b"0"))
-    refusal = DescribeLogDirsResponse(error_code=ErrorCode.CLUSTER_AUTHORIZATION_FAILED)
-    cluster.scripts[ApiKey.DESCRIBE_LOG_DIRS].extend([lambda *_: refusal] * 2)
+    rejection = DescribeLogDirsResponse(error_code=ErrorCode.CLUSTER_AUTHORIZATION_FAILED)
+    cluster.scripts[ApiKey.DESCRIBE_LOG_DIRS].extend([lambda *_: rejection] * 2)
 
     def measure(source):
         source.extents()

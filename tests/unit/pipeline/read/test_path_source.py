@@ -298,24 +298,24 @@ def test_extents_reflect_new_versions_and_added_or_removed_partitions(tmp_path):
 # --- errors -----------------------------------------------------------------------------------------------------------
 
 
-def refusal(kind, path, **options):
+def rejection(kind, path, **options):
     with pytest.raises(kind) as caught:
         read(path, **options)
     return str(caught.value), caught.value.hint
 
 
 def test_path_without_a_log_is_rejected(tmp_path):
-    message, hint = refusal(NotFoundError, tmp_path)
+    message, hint = rejection(NotFoundError, tmp_path)
     assert str(tmp_path) in message
     assert "topic=NAME-part=N" in hint
     missing = tmp_path / "nowhere"
-    assert re.search(f"{re.escape(str(missing))}.*No such file", refusal(NotFoundError, missing)[0])
+    assert re.search(f"{re.escape(str(missing))}.*No such file", rejection(NotFoundError, missing)[0])
 
 
 def test_missing_topic_error_suggests_the_nearest_name(tmp_path):
     make_log(tmp_path, ORDERS)
 
-    message, hint = refusal(NotFoundError, tmp_path, topics=("oders",))
+    message, hint = rejection(NotFoundError, tmp_path, topics=("oders",))
 
     assert str(tmp_path) in message
     assert "topic oders" in message
@@ -326,12 +326,12 @@ def test_future_version_error_names_the_partition(tmp_path):
     make_log(tmp_path, ORDERS)
     make_log(tmp_path, TopicPartition("payments", 0), count=1)
 
-    message, hint = refusal(VersionUnknownError, tmp_path, version_as_of=2)
+    message, hint = rejection(VersionUnknownError, tmp_path, version_as_of=2)
 
     assert re.match(r"topic payments, partition 0, version 2\b.* 1$", message)
     assert "timestampAsOf" in hint
     for option in ("starting_version", "ending_version"):
-        assert refusal(VersionUnknownError, tmp_path, **{option: 9})[0].startswith(
+        assert rejection(VersionUnknownError, tmp_path, **{option: 9})[0].startswith(
             "topic orders, partition 0, version 9"
         )
 
@@ -343,11 +343,11 @@ def test_vacuumed_version_is_rejected(tmp_path):
     assert oldest > 3
 
     for option in ("version_as_of", "starting_version", "ending_version"):
-        message, hint = refusal(VersionExpiredError, tmp_path, **{option: 3})
+        message, hint = rejection(VersionExpiredError, tmp_path, **{option: 3})
         assert message.startswith("topic orders, partition 0, version 3:")
         assert f"version {oldest} " in hint
     assert re.match(
-        r"topic orders, partition 0 .*timestampAsOf", refusal(VersionExpiredError, tmp_path, timestamp_as_of_ms=5)[0]
+        r"topic orders, partition 0 .*timestampAsOf", rejection(VersionExpiredError, tmp_path, timestamp_as_of_ms=5)[0]
     )
 
 
@@ -359,7 +359,7 @@ def test_version_range_needs_the_commit_file_of_its_first_version(tmp_path):
     (tmp_path / "topic=orders-part=0" / "_delta_log" / f"{oldest:020d}.json").unlink()  # only its checkpoint remains
     assert open_table(tmp_path / "topic=orders-part=0").oldest_version == oldest
 
-    message, hint = refusal(VersionExpiredError, tmp_path, starting_version=oldest)
+    message, hint = rejection(VersionExpiredError, tmp_path, starting_version=oldest)
 
     assert message.endswith(f" {oldest + 1}")
     assert f"version {oldest + 1} " in hint
@@ -384,7 +384,7 @@ def test_delta_version_is_null_for_vacuumed_versions(tmp_path):
 def test_timestamp_before_all_partitions_is_rejected(tmp_path):
     make_log(tmp_path, ORDERS)
 
-    message, hint = refusal(VersionExpiredError, tmp_path, timestamp_as_of_ms=5)
+    message, hint = rejection(VersionExpiredError, tmp_path, timestamp_as_of_ms=5)
 
     assert re.match(r"topic orders, partition 0 .*timestampAsOf.* 0$", message)
     assert "2025-11-07T18:15:02.883Z" in hint
@@ -396,7 +396,7 @@ def test_version_with_deleted_records_is_readable_only_after_the_log_start(tmp_p
         disk.commit(partition, *(batch_of(b"%d" % number) for number in range(9)))
         disk.move_log_start(partition, 4)
 
-    message, hint = refusal(OffsetOutOfRangeError, tmp_path, version_as_of=6)
+    message, hint = rejection(OffsetOutOfRangeError, tmp_path, version_as_of=6)
     assert re.match(r"topic orders, partition 0, offset 0 .*version 6\b.* 4\b.* 10$", message)
     assert "version 10 " in hint
     source = PathSource(ReadOptions(path=str(tmp_path), version_as_of=6))
@@ -411,7 +411,7 @@ def test_corruption_error_names_the_first_unreadable_offset(tmp_path):
     content[-1] ^= 1
     segment.write_bytes(content)
 
-    message, hint = refusal(DamageError, tmp_path)
+    message, hint = rejection(DamageError, tmp_path)
 
     assert re.match(r"topic orders, partition 0, offset 2 .*version 3\b", message)
     assert str(segment) in message
@@ -449,7 +449,7 @@ def test_corrupt_commit_file_is_named(tmp_path):
     for checkpoint in path.parent.glob("*.checkpoint.json"):
         checkpoint.unlink()
 
-    assert str(path) in refusal(DamageError, tmp_path)[0]
+    assert str(path) in rejection(DamageError, tmp_path)[0]
 
 
 def test_directory_missing_on_a_worker_is_reported(tmp_path):

@@ -222,11 +222,11 @@ def test_invalid_stream_value_is_rejected(options, terms):
     st.booleans(),
 )
 def test_arbitrary_options_parse_or_raise_an_error_with_a_message(options, is_stream):
-    refused = None
+    rejected = None
     try:
         parsed = parse_read_options(options, is_stream=is_stream)
     except ExactlogError as error:
-        refused = str(error)
+        rejected = str(error)
 
-    assert refused is None or (refused and not refused.isspace())
-    assert refused or (parsed.path is None) != (parsed.bootstrap is None)
+    assert rejected is None or (rejected and not rejected.isspace())
+    assert rejected or (parsed.path is None) != (parsed.bootstrap is None)

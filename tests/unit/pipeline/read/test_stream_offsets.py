@@ -102,9 +102,9 @@ def test_offset_json_has_the_documented_form():
     ],
 )
 def test_malformed_offset_is_rejected_with_a_hint(document):
-    with pytest.raises(StreamOffsetError, match="exactlog stream") as refused:
+    with pytest.raises(StreamOffsetError, match="exactlog stream") as rejected:
         parse_offset(document)
-    assert "checkpoint" in refused.value.hint
+    assert "checkpoint" in rejected.value.hint
 
 
 def test_newer_offset_format_is_rejected():
@@ -149,9 +149,9 @@ def test_empty_first_batch_stays_empty_when_the_initial_offset_changes():
     ],
 )
 def test_inconsistent_start_and_end_are_rejected(start, end):
-    with pytest.raises(StreamOffsetError) as refused:
+    with pytest.raises(StreamOffsetError) as rejected:
         end.ranges_from(start)
-    assert "orders" in str(refused.value)
+    assert "orders" in str(rejected.value)
 
 
 def test_offset_of_the_same_log_is_accepted():
@@ -161,9 +161,9 @@ def test_offset_of_the_same_log_is_accepted():
 
 
 def test_offset_of_another_cluster_is_rejected():
-    with pytest.raises(OtherLogError, match=r"cluster alpha.*cluster beta") as refused:
+    with pytest.raises(OtherLogError, match=r"cluster alpha.*cluster beta") as rejected:
         check_same_log(at(5, cluster_id="alpha"), cluster_id="beta", topic_ids={}, is_path=False)
-    assert "new checkpoint" in refused.value.hint
+    assert "new checkpoint" in rejected.value.hint
 
 
 def test_offset_of_a_recreated_topic_is_rejected():

@@ -359,11 +359,11 @@ def test_full_disk_leaves_the_delta_log_unchanged(written):
     failing.capacity_bytes = failing.used_bytes + 100
     before = listing(failing)
 
-    with pytest.raises(OSError, match="space") as refused:
+    with pytest.raises(OSError, match="space") as rejected:
         pack(failing, DIRECTORY, FIRST_PACK)
 
-    assert refused.value.errno == errno.ENOSPC
-    assert not isinstance(refused.value, SyncFailedError)
+    assert rejected.value.errno == errno.ENOSPC
+    assert not isinstance(rejected.value, SyncFailedError)
     assert listing(failing) == before
 
 

@@ -209,11 +209,11 @@ def test_direct_write_to_a_segment_from_an_earlier_round_syncs_the_directory_onc
 
 def named_later(engine, writes, outcomes):
     """Check that one partition failed to publish, that no other was affected, and that a retry succeeds."""
-    (refused,) = [outcome for outcome in outcomes if outcome != Stored()]
-    assert isinstance(refused, PublishFailed)
-    write = writes[outcomes.index(refused)]
-    assert refused.reason.startswith(f"{write.name}, version {write.groups[refused.groups_stored].commit.version}: ")
-    rest = documents_of(*write.groups[refused.groups_stored :])
+    (rejected,) = [outcome for outcome in outcomes if outcome != Stored()]
+    assert isinstance(rejected, PublishFailed)
+    write = writes[outcomes.index(rejected)]
+    assert rejected.reason.startswith(f"{write.name}, version {write.groups[rejected.groups_stored].commit.version}: ")
+    rest = documents_of(*write.groups[rejected.groups_stored :])
     assert engine.commit([replace(write, groups=rest)]) == [Stored()]
 
 
@@ -221,7 +221,7 @@ def named_later(engine, writes, outcomes):
 def test_tied_round_that_fails_at_any_write_leaves_nothing(monkeypatch, long_from):
     """This holds until the round is in the commit journal. After that it is committed, published or not."""
     monkeypatch.setattr(engine_module, "DIRECT_BYTES_MIN", long_from)
-    refused = 0
+    rejected = 0
     for step in range(STEPS_MAX):
         filesystem, rounds, other = watched_filesystem(), Rounds(), other_rounds()
         engine = journal_engine(filesystem)
@@ -238,7 +238,7 @@ def test_tied_round_that_fails_at_any_write_leaves_nothing(monkeypatch, long_fro
             named_later(engine, writes, outcomes)
             assert content_of(filesystem) == content_with(before, *writes[0].groups, *writes[1].groups)
         else:
-            refused += 1
+            rejected += 1
             assert [type(outcome) for outcome in outcomes] == [WriteFailed] * 2
             assert [outcome.groups_stored for outcome in outcomes] == [0, 0]
             assert ["orders-0" in outcomes[0].reason, "orders-1" in outcomes[1].reason] == [True, True]
@@ -249,14 +249,14 @@ def test_tied_round_that_fails_at_any_write_leaves_nothing(monkeypatch, long_fro
             assert [found.sequence for found in journaled(filesystem)] == [1, 2]
         engine.close()
     assert outcomes == [Stored()] * 2
-    assert refused > 10
+    assert rejected > 10
 
 
 @pytest.mark.parametrize("long_from", [5, 1_000])
 @pytest.mark.parametrize("place", [0, 1])
 def test_untied_write_that_fails_at_any_step_fails_alone(monkeypatch, long_from, place):
     monkeypatch.setattr(engine_module, "DIRECT_BYTES_MIN", long_from)
-    refused = 0
+    rejected = 0
     for step in range(STEPS_MAX):
         filesystem, rounds, other = watched_filesystem(), Rounds(), other_rounds()
         engine = journal_engine(filesystem)
@@ -273,7 +273,7 @@ def test_untied_write_that_fails_at_any_step_fails_alone(monkeypatch, long_from,
         if fail.met[0].name == "link":
             named_later(engine, writes, outcomes)
         else:
-            refused += 1
+            rejected += 1
             assert outcomes[1 - place] == Stored()
             assert isinstance(outcomes[place], WriteFailed)
             assert (outcomes[place].groups_stored, writes[place].name in outcomes[place].reason) == (0, True)
@@ -284,7 +284,7 @@ def test_untied_write_that_fails_at_any_step_fails_alone(monkeypatch, long_from,
         assert content_of(filesystem) == content_with(before, *writes[0].groups, *writes[1].groups)
         engine.close()
     assert outcomes == [Stored()] * 2
-    assert refused > 5
+    assert rejected > 5
 
 
 @pytest.mark.parametrize("place", [0, 1])
@@ -294,11 +294,11 @@ def test_failed_tied_write_fails_the_whole_round(engine, filesystem, rounds, oth
     parts = [rounds, other]
     writes = [each.write(*each.three_groups(), is_tied=place == index) for index, each in enumerate(parts)]
 
-    def refuse(operation):
+    def reject(operation):
         if operation.name == "write_at" and operation.path.startswith(parts[place].directory):
             raise FULL
 
-    filesystem.before = refuse
+    filesystem.before = reject
     outcomes = engine.commit(writes)
     filesystem.before = lambda operation: None
 
@@ -311,11 +311,11 @@ def test_round_whose_writes_all_fail_is_not_logged(engine, filesystem, rounds, o
     clean(engine, filesystem, rounds, other)
     journal = filesystem.read_file(journal_path())
 
-    def refuse(operation):
+    def reject(operation):
         if operation.name == "write_at" and operation.path.endswith(".log"):
             raise FULL
 
-    filesystem.before = refuse
+    filesystem.before = reject
     outcomes = engine.commit(big_write(rounds, other))
 
     assert [type(outcome) for outcome in outcomes] == [WriteFailed] * 2
@@ -390,11 +390,11 @@ def test_round_succeeds_when_there_is_no_room_to_preallocate(engine, filesystem,
 
 @pytest.mark.parametrize("kind", ["create", "write_at"])
 def test_failed_file_creation_fails_the_round_and_can_be_retried(engine, filesystem, rounds, kind):
-    def refuse(operation):
+    def reject(operation):
         if operation.name == kind and operation.path.startswith(JOURNAL):
             raise FULL
 
-    filesystem.before = refuse
+    filesystem.before = reject
     write = rounds.write(rounds.group())
     assert isinstance(engine.commit([write])[0], WriteFailed)
     filesystem.before = lambda operation: None
@@ -407,11 +407,11 @@ def test_failed_file_creation_fails_the_round_and_can_be_retried(engine, filesys
 
 
 def test_undeletable_half_created_file_does_not_block_later_rounds(engine, filesystem, rounds):
-    def refuse(operation):
+    def reject(operation):
         if operation.name in {"write_at", "remove"} and operation.path.startswith(JOURNAL):
             raise BROKEN
 
-    filesystem.before = refuse
+    filesystem.before = reject
     write = rounds.write(rounds.group())
     assert isinstance(engine.commit([write])[0], WriteFailed)
     filesystem.before = lambda operation: None
@@ -426,11 +426,11 @@ def test_undeletable_half_created_file_does_not_block_later_rounds(engine, files
 def test_failed_rollback_acts_like_a_failed_sync(engine, filesystem, rounds, other, path_end):
     clean(engine, filesystem, rounds, other)
 
-    def refuse(operation):
+    def reject(operation):
         if operation.path.endswith((path_end, ".journal")) and operation.name in {"write_at", "truncate"}:
             raise BROKEN
 
-    filesystem.before = refuse
+    filesystem.before = reject
     outcomes = engine.commit([rounds.write(rounds.group()), other.write(other.group())])
 
     assert [type(outcome) for outcome in outcomes] == [SyncFailed] * 2

@@ -53,11 +53,11 @@ def test_tied_write_is_skipped_when_the_leading_write_fails(engine, filesystem, 
     others, plain = other_rounds(), Rounds(directory="/data/topic=plain-part=0", name="plain-0")
     filesystem.make_directories(plain.directory)
 
-    def refuse(operation):
+    def reject(operation):
         if operation.name == "write_at" and operation.path.startswith(f"{DIRECTORY}/"):
             raise OSError(errno.ENOSPC, "no space left")
 
-    filesystem.before = refuse
+    filesystem.before = reject
     outcomes = engine.commit(
         [unsynced(rounds, is_leading=True, is_tied=True), unsynced(others, is_tied=True), unsynced(plain)]
     )
@@ -131,11 +131,11 @@ def test_adjacent_groups_in_a_segment_take_one_write_and_one_sync(engine, filesy
 def test_failed_partition_does_not_affect_others(engine, filesystem, rounds):
     other = other_rounds()
 
-    def refuse(operation):
+    def reject(operation):
         if operation.name == "write_at" and operation.path.startswith(other.directory):
             raise OSError(errno.ENOSPC, "No space left on device")
 
-    filesystem.before = refuse
+    filesystem.before = reject
     outcomes = engine.commit([rounds.write(rounds.group()), other.write(other.group()), rounds.write()])
 
     assert outcomes[0] == outcomes[2] == Stored()
@@ -148,11 +148,11 @@ def test_failed_partition_does_not_affect_others(engine, filesystem, rounds):
 def test_groups_before_a_failed_one_are_stored_and_the_rest_can_be_retried(engine, filesystem, rounds):
     write = rounds.write(*rounds.three_groups())
 
-    def refuse(operation):
+    def reject(operation):
         if operation.name == "link" and operation.path.endswith("2.json"):
             raise OSError(errno.ENOSPC, "No space left on device")
 
-    filesystem.before = refuse
+    filesystem.before = reject
     assert engine.commit([write]) == [WriteFailed("orders-0: [Errno 28] No space left on device", 1)]
     filesystem.before = lambda operation: None
     rest = rounds.write(*write.groups[1:])
@@ -166,11 +166,11 @@ def test_groups_before_a_failed_one_are_stored_and_the_rest_can_be_retried(engin
 def test_failed_rollback_after_a_failed_link_acts_like_a_failed_sync(engine, filesystem, rounds):
     clean(engine, filesystem, rounds)
 
-    def refuse(operation):
+    def reject(operation):
         if operation.name == "link" or (operation.name == "truncate" and operation.path.endswith(".log")):
             raise OSError(errno.EIO, "Input/output error")
 
-    filesystem.before = refuse
+    filesystem.before = reject
     (outcome,) = engine.commit([rounds.write(rounds.group())])
 
     assert isinstance(outcome, SyncFailed)

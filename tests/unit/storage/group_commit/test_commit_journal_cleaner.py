@@ -13,7 +13,7 @@ from exactlog.core.record.batch_format import decode_header
 from exactlog.storage.engines import commit_journal_carryover as journal_remainder
 from exactlog.storage.engines import commit_journal_engine as journal_engine
 from exactlog.storage.group_commit.commit_journal_cleaner import FILE_AGE_MS_MAX, CommitJournalCleaner
-from exactlog.storage.group_commit.committer import CommitScheduler
+from exactlog.storage.group_commit.scheduler import CommitScheduler
 from exactlog.storage.group_commit.states import PublisherState
 from exactlog.storage.settings import FlushMode
 from exactlog.testing.fs.failing_filesystem import FailingFilesystem

@@ -10,7 +10,7 @@ from exactlog.storage.settings import FlushMode
 from exactlog.testing import FailingFilesystem
 from tests.support.audits import commit_name
 from tests.support.partitions import DELTA_LOG, DataDirectory, batch_of, replace_file, sequenced
-from tests.support.stepped_committer import SteppedCommitter
+from tests.support.stepped_scheduler import SteppedScheduler
 
 BATCH_BYTES = len(batch_of(b"v"))
 
@@ -30,7 +30,7 @@ def produce(disk, rounds, partition, sequence):
 
 
 def test_publication_keeps_up_with_a_writer_without_timers(disk):
-    rounds, partition = SteppedCommitter(disk), disk.make()
+    rounds, partition = SteppedScheduler(disk), disk.make()
 
     for sequence in range(40):
         assert produce(disk, rounds, partition, sequence).offset == sequence
@@ -41,7 +41,7 @@ def test_publication_keeps_up_with_a_writer_without_timers(disk):
 
 @pytest.mark.parametrize("operation", ["write_at", "link"])
 def test_appends_are_rejected_while_too_much_data_cannot_be_published(disk, operation):
-    rounds, partition = SteppedCommitter(disk), disk.make()
+    rounds, partition = SteppedScheduler(disk), disk.make()
     with disk.filesystem.fail(operation, path_pattern=f"{DELTA_LOG}/*", times=None):
         produce(disk, rounds, partition, 0)
         rounds.timers.popleft()()
@@ -60,7 +60,7 @@ def test_appends_are_rejected_while_too_much_data_cannot_be_published(disk, oper
 
 
 def test_publication_error_is_cleared_with_the_failed_change(disk):
-    rounds, partition = SteppedCommitter(disk), disk.make()
+    rounds, partition = SteppedScheduler(disk), disk.make()
     produce(disk, rounds, partition, 0)
     rounds.run_all()
     with disk.filesystem.fail("write_at", times=None):
@@ -75,7 +75,7 @@ def test_publication_error_is_cleared_with_the_failed_change(disk):
 
 
 async def test_deleted_topic_is_never_published(disk):
-    rounds, partition = SteppedCommitter(disk), disk.make()
+    rounds, partition = SteppedScheduler(disk), disk.make()
     produce(disk, rounds, partition, 0)
     await partition.retire()
     steps, told = disk.filesystem.steps, []
@@ -88,7 +88,7 @@ async def test_deleted_topic_is_never_published(disk):
 
 def test_waiting_round_fails_if_the_publication_takes_one_of_its_partitions_offline():
     with DataDirectory(flush_mode=FlushMode.NONE) as disk:
-        rounds = SteppedCommitter(disk)
+        rounds = SteppedScheduler(disk)
         orders, state = disk.make(), disk.make(TopicPartition(TRANSACTION_STATE, 0))
         state.is_leading = state.is_always_tied = True  # As its coordinator would set them.
         for partition in (orders, state):

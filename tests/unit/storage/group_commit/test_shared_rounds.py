@@ -8,7 +8,7 @@ from exactlog.core.model.error_code import ErrorCode
 from exactlog.core.model.ids import TopicPartition
 from exactlog.core.model.metrics import Registry
 from exactlog.storage.fs.filesystem import MemoryFilesystem
-from exactlog.storage.group_commit.committer import CommitScheduler
+from exactlog.storage.group_commit.scheduler import CommitScheduler
 from exactlog.storage.settings import FlushMode
 from tests.support.partitions import DataDirectory, ManualClock, batch_of, decode_header
 
@@ -19,7 +19,7 @@ class Served:
     def __init__(self, flush_mode):
         self.metrics = Registry()
         self.disk = DataDirectory(MemoryFilesystem(), flush_mode=flush_mode)
-        self.committer = CommitScheduler(
+        self.scheduler = CommitScheduler(
             self.disk.engine,
             flush_mode=flush_mode,
             publishes_in_round=flush_mode is FlushMode.COMMIT,
@@ -28,7 +28,7 @@ class Served:
             metrics=self.metrics,
             on_sync_failed=pytest.fail,
         )
-        self.disk.store._mark_dirty = self.committer.mark_dirty
+        self.disk.store._mark_dirty = self.scheduler.mark_dirty
         self.partition = self.disk.make(TopicPartition("orders", 0))
 
     @property
@@ -39,14 +39,14 @@ class Served:
         """Append a batch as a request from `reader` would. Return a list that receives the commit result."""
         told = []
         batch = batch_of(b"value")
-        self.committer.hold()
+        self.scheduler.hold()
         self.partition.append(decode_header(batch), memoryview(batch), now_ms=0)
         self.partition.when_committed(told.append)
-        self.committer.release(reader)
+        self.scheduler.release(reader)
         return told
 
     def close(self):
-        self.committer.stop()
+        self.scheduler.stop()
         self.disk.close()
 
 
@@ -68,7 +68,7 @@ async def serve():
 async def test_lone_client_is_committed_immediately(serve, flush_mode):
     served = serve(flush_mode)
     served.read("a")
-    await served.committer.flush()
+    await served.scheduler.flush()
 
     for expected in (2, 3):
         assert served.read("a") == [ErrorCode.NONE]
@@ -103,6 +103,6 @@ async def test_synced_group_commit_always_waits_for_the_loop(serve):
     told = [served.read(reader) for reader in ("a", "a", "b")]
 
     assert told == [[], [], []]
-    await served.committer.flush()
+    await served.scheduler.flush()
     assert told == [[ErrorCode.NONE]] * 3
     assert served.rounds == 1

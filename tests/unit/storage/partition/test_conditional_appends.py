@@ -14,7 +14,7 @@ from exactlog.storage.partition.partition_log import AppendRejected
 from exactlog.storage.settings import FlushMode
 from tests.support.partitions import DELTA_LOG, DataDirectory, batch_of, sequenced, state_of, values_of
 
-REFUSED = WriteFailed("the disk is full", 0)
+REJECTED = WriteFailed("the disk is full", 0)
 
 
 @pytest.fixture(params=FlushMode)
@@ -33,18 +33,18 @@ def commit_of(disk, version):
     return decode_commit(disk.filesystem.read_file(path), path_hint=path).commit
 
 
-def refuse_round(disk):
+def reject_round(disk):
     round_ = disk.take_round()
-    disk.complete_round(round_, [REFUSED] * len(round_))
+    disk.complete_round(round_, [REJECTED] * len(round_))
 
 
 # --- expected versions -------------------------------------------------------------------------------------------
 
 
 def test_expected_version_succeeds_once_and_then_conflicts(disk, partition):
-    assert disk.commit_on_terms(partition, batch_of(b"a"), expected_version=0) == Committed(1, 0, 0)
-    assert disk.commit_on_terms(partition, batch_of(b"b"), expected_version=0) == Conflicted(0, 1)
-    assert disk.commit_on_terms(partition, batch_of(b"b", b"c"), expected_version=1) == Committed(2, 1, 2)
+    assert disk.commit_conditionally(partition, batch_of(b"a"), expected_version=0) == Committed(1, 0, 0)
+    assert disk.commit_conditionally(partition, batch_of(b"b"), expected_version=0) == Conflicted(0, 1)
+    assert disk.commit_conditionally(partition, batch_of(b"b", b"c"), expected_version=1) == Committed(2, 1, 2)
     assert values_of(partition) == [b"a", b"b", b"c"]
 
 
@@ -68,36 +68,36 @@ def test_pending_plain_appends_conflict_with_an_expected_version_and_are_closed(
     disk.run_round()
 
     assert commit_of(disk, 1).end_offset == 1
-    assert disk.commit_on_terms(partition, batch_of(b"a"), expected_version=2) == Committed(3, 2, 2)
+    assert disk.commit_conditionally(partition, batch_of(b"a"), expected_version=2) == Committed(3, 2, 2)
 
 
 def test_committed_unpublished_data_conflicts_with_an_expected_version(disk, partition):
     disk.commit(partition, batch_of(b"blind"))
 
-    assert disk.commit_on_terms(partition, batch_of(b"a"), expected_version=0) == Conflicted(0, 1)
-    assert disk.commit_on_terms(partition, batch_of(b"a"), expected_version=1) == Committed(2, 1, 1)
+    assert disk.commit_conditionally(partition, batch_of(b"a"), expected_version=0) == Conflicted(0, 1)
+    assert disk.commit_conditionally(partition, batch_of(b"a"), expected_version=1) == Committed(2, 1, 1)
 
 
 def test_future_expected_version_conflicts(disk, partition):
-    assert disk.commit_on_terms(partition, batch_of(b"a"), expected_version=7) == Conflicted(7, 0)
+    assert disk.commit_conditionally(partition, batch_of(b"a"), expected_version=7) == Conflicted(7, 0)
 
 
 def test_failed_append_uses_neither_its_version_nor_its_txn_id(disk, partition):
-    refused = disk.append_conditional(partition, batch_of(b"a"), expected_version=0, txn_id="t")
+    rejected = disk.append_conditional(partition, batch_of(b"a"), expected_version=0, txn_id="t")
     conflicting = disk.append_conditional(partition, batch_of(b"b"), expected_version=0)
-    refuse_round(disk)
-    assert refused.error is conflicting.error is ErrorCode.KAFKA_STORAGE_ERROR
+    reject_round(disk)
+    assert rejected.error is conflicting.error is ErrorCode.KAFKA_STORAGE_ERROR
 
-    assert disk.commit_on_terms(partition, batch_of(b"c"), expected_version=0, txn_id="t") == Committed(1, 0, 0)
+    assert disk.commit_conditionally(partition, batch_of(b"c"), expected_version=0, txn_id="t") == Committed(1, 0, 0)
 
 
 def test_failed_append_keeps_earlier_committed_plain_appends():
     with DataDirectory(flush_mode=FlushMode.NONE) as disk:
         partition = disk.make()
         disk.commit(partition, batch_of(b"blind"))
-        refused = disk.append_conditional(partition, batch_of(b"a"), txn_id="t")
-        refuse_round(disk)
-        assert refused.error is ErrorCode.KAFKA_STORAGE_ERROR
+        rejected = disk.append_conditional(partition, batch_of(b"a"), txn_id="t")
+        reject_round(disk)
+        assert rejected.error is ErrorCode.KAFKA_STORAGE_ERROR
         disk.commit(partition, batch_of(b"blind too"))
         disk.publish(partition)
 
@@ -112,11 +112,11 @@ def test_failed_append_keeps_earlier_committed_plain_appends():
 
 
 def test_repeated_txn_id_returns_the_first_result_and_appends_nothing(disk, partition):
-    first = disk.commit_on_terms(partition, batch_of(b"a"), txn_id="order-7")
-    disk.commit_on_terms(partition, batch_of(b"b"), txn_id="order-8")
+    first = disk.commit_conditionally(partition, batch_of(b"a"), txn_id="order-7")
+    disk.commit_conditionally(partition, batch_of(b"b"), txn_id="order-8")
 
-    assert disk.commit_on_terms(partition, batch_of(b"a"), txn_id="order-7") == first
-    assert disk.commit_on_terms(partition, batch_of(b"a"), txn_id="order-7", expected_version=0) == first
+    assert disk.commit_conditionally(partition, batch_of(b"a"), txn_id="order-7") == first
+    assert disk.commit_conditionally(partition, batch_of(b"a"), txn_id="order-7", expected_version=0) == first
     assert values_of(partition) == [b"a", b"b"]
 
 
@@ -131,9 +131,9 @@ def test_retry_waits_until_the_first_attempt_is_published(disk, partition):
 
 
 def test_reused_txn_id_with_another_payload_is_rejected_with_the_version(disk, partition):
-    disk.commit_on_terms(partition, batch_of(b"a"), txn_id="t", payload_crc="00000001")
+    disk.commit_conditionally(partition, batch_of(b"a"), txn_id="t", payload_crc="00000001")
 
-    differs = disk.commit_on_terms(partition, batch_of(b"b"), txn_id="t", payload_crc="00000002")
+    differs = disk.commit_conditionally(partition, batch_of(b"b"), txn_id="t", payload_crc="00000002")
 
     assert isinstance(differs, PayloadDiffers)
     assert differs.version == 1
@@ -141,11 +141,11 @@ def test_reused_txn_id_with_another_payload_is_rejected_with_the_version(disk, p
 
 
 def test_txn_ids_survive_a_restart_with_and_without_a_checkpoint(disk, partition):
-    outcomes = [disk.commit_on_terms(partition, batch_of(b"%d" % n), txn_id=f"t{n}") for n in range(13)]
+    outcomes = [disk.commit_conditionally(partition, batch_of(b"%d" % n), txn_id=f"t{n}") for n in range(13)]
     disk.restart()
     partition = disk.open()
 
-    assert [disk.commit_on_terms(partition, batch_of(b"%d" % n), txn_id=f"t{n}") for n in range(13)] == outcomes
+    assert [disk.commit_conditionally(partition, batch_of(b"%d" % n), txn_id=f"t{n}") for n in range(13)] == outcomes
     assert partition.high_watermark == 13
 
 
@@ -178,33 +178,36 @@ def test_empty_or_overlong_txn_id_is_rejected(disk, partition, txn_id):
 
 
 def test_repeated_origin_sequence_is_not_appended_twice(disk, partition):
-    first = disk.commit_on_terms(partition, batch_of(b"a"), origin_id=9, origin_seq=5)
-    assert disk.commit_on_terms(partition, batch_of(b"a"), origin_id=9, origin_seq=5) == first
-    second = disk.commit_on_terms(partition, batch_of(b"b"), origin_id=9)
+    first = disk.commit_conditionally(partition, batch_of(b"a"), origin_id=9, origin_seq=5)
+    assert disk.commit_conditionally(partition, batch_of(b"a"), origin_id=9, origin_seq=5) == first
+    second = disk.commit_conditionally(partition, batch_of(b"b"), origin_id=9)
     assert commit_of(disk, second.version).operations[-1].origin_seq == 6
-    assert disk.commit_on_terms(partition, batch_of(b"a"), origin_id=9, origin_seq=5) == Superseded(9, 5, 6)
+    assert disk.commit_conditionally(partition, batch_of(b"a"), origin_id=9, origin_seq=5) == Superseded(9, 5, 6)
     assert isinstance(
-        disk.commit_on_terms(partition, batch_of(b"x"), origin_id=9, origin_seq=6, payload_crc="00000003"),
+        disk.commit_conditionally(partition, batch_of(b"x"), origin_id=9, origin_seq=6, payload_crc="00000003"),
         PayloadDiffers,
     )
     disk.restart()
     partition = disk.open()
-    assert disk.commit_on_terms(partition, batch_of(b"b"), origin_id=9, origin_seq=6) == second
+    assert disk.commit_conditionally(partition, batch_of(b"b"), origin_id=9, origin_seq=6) == second
     assert values_of(partition) == [b"a", b"b"]
 
 
 def test_expected_origin_seq_ignores_plain_appends_and_other_origins(disk, partition):
     assert isinstance(
-        disk.commit_on_terms(partition, batch_of(b"a"), origin_id=9, expected_origin_seq=0, origin_seq=4), Committed
+        disk.commit_conditionally(partition, batch_of(b"a"), origin_id=9, expected_origin_seq=0, origin_seq=4),
+        Committed,
     )
     disk.commit(partition, batch_of(b"blind"))
-    assert isinstance(disk.commit_on_terms(partition, batch_of(b"b"), origin_id=9, expected_origin_seq=4), Committed)
-    assert disk.commit_on_terms(partition, batch_of(b"c"), origin_id=9, expected_origin_seq=4) == Conflicted(4, 5)
-    assert disk.commit_on_terms(partition, batch_of(b"c"), origin_id=8, expected_origin_seq=1) == Conflicted(1, 0)
+    assert isinstance(
+        disk.commit_conditionally(partition, batch_of(b"b"), origin_id=9, expected_origin_seq=4), Committed
+    )
+    assert disk.commit_conditionally(partition, batch_of(b"c"), origin_id=9, expected_origin_seq=4) == Conflicted(4, 5)
+    assert disk.commit_conditionally(partition, batch_of(b"c"), origin_id=8, expected_origin_seq=1) == Conflicted(1, 0)
 
 
 @pytest.mark.parametrize(
-    "terms",
+    "conditions",
     [
         {"origin_seq": 5},
         {"expected_origin_seq": 5},
@@ -214,8 +217,8 @@ def test_expected_origin_seq_ignores_plain_appends_and_other_origins(disk, parti
     ],
     ids=str,
 )
-def test_invalid_conditions_are_rejected(disk, partition, terms):
-    outcome = disk.append_conditional(partition, batch_of(b"a"), **terms).outcome
+def test_invalid_conditions_are_rejected(disk, partition, conditions):
+    outcome = disk.append_conditional(partition, batch_of(b"a"), **conditions).outcome
 
     assert isinstance(outcome, AppendRejected)
     assert outcome.error_code is ErrorCode.INVALID_REQUEST
@@ -225,11 +228,11 @@ def test_invalid_conditions_are_rejected(disk, partition, terms):
 def test_origins_per_partition_are_limited(disk, partition, monkeypatch):
     assert ORIGINS_PER_PARTITION_MAX >= 1_000
     monkeypatch.setattr("exactlog.core.deltalog.append_conditions.ORIGINS_PER_PARTITION_MAX", 2)
-    disk.commit_on_terms(partition, batch_of(b"a"), origin_id=8)
-    disk.commit_on_terms(partition, batch_of(b"a"), origin_id=9)
+    disk.commit_conditionally(partition, batch_of(b"a"), origin_id=8)
+    disk.commit_conditionally(partition, batch_of(b"a"), origin_id=9)
 
     assert isinstance(disk.append_conditional(partition, batch_of(b"b"), origin_id=10).outcome, AppendRejected)
-    assert isinstance(disk.commit_on_terms(partition, batch_of(b"b"), origin_id=9), Committed)
+    assert isinstance(disk.commit_conditionally(partition, batch_of(b"b"), origin_id=9), Committed)
 
 
 # --- interaction with other features -----------------------------------------------------------------------------

@@ -27,7 +27,7 @@ def disk():
         yield disk
 
 
-def refuse_names(disk, times=1):
+def reject_names(disk, times=1):
     disk.filesystem.fail("link", path_pattern=f"{DELTA_LOG}/*", times=times)
 
 
@@ -53,7 +53,7 @@ def parked(disk):
     """A partition with three records, whose version could not be published."""
     partition = disk.make()
     disk.commit(partition, *batches_of(3))
-    refuse_names(disk)
+    reject_names(disk)
     assert isinstance(disk.publish(partition), PublishFailed)
     return partition
 
@@ -99,21 +99,21 @@ def test_repeated_failures_do_not_change_the_version(disk, parked):
 
 
 def test_operations_that_need_a_version_are_rejected_until_it_is_published(disk, parked):
-    refused = disk.append_conditional(parked, batch_of(b"on terms"), txn_id="mine")
-    assert isinstance(refused.outcome, AppendRejected)
-    assert refused.outcome.error_code is STORAGE_ERROR
-    assert "version 1" in refused.outcome.message
+    rejected = disk.append_conditional(parked, batch_of(b"on terms"), txn_id="mine")
+    assert isinstance(rejected.outcome, AppendRejected)
+    assert rejected.outcome.error_code is STORAGE_ERROR
+    assert "version 1" in rejected.outcome.message
     assert parked.move_log_start(1) is STORAGE_ERROR
 
     disk.publish(parked)
 
     disk.move_log_start(parked, 1)
-    assert isinstance(disk.commit_on_terms(parked, batch_of(b"on terms"), txn_id="mine"), Committed)
+    assert isinstance(disk.commit_conditionally(parked, batch_of(b"on terms"), txn_id="mine"), Committed)
 
 
 def test_waiting_conditional_append_fails_and_its_retry_gets_the_first_result(disk):
     partition = disk.make()
-    refuse_names(disk)
+    reject_names(disk)
     ask, other = (disk.append_conditional(partition, batch_of(b"v"), txn_id=name) for name in ("mine", "other"))
     disk.run_round()
 
@@ -121,13 +121,13 @@ def test_waiting_conditional_append_fails_and_its_retry_gets_the_first_result(di
     assert (partition.failure, partition.high_watermark) == (None, 2)
     assert left(disk) == ([b"v", b"v"], 2)
     assert disk.publish(partition) == Stored()
-    assert disk.commit_on_terms(partition, batch_of(b"v"), txn_id="mine") == ask.outcome
+    assert disk.commit_conditionally(partition, batch_of(b"v"), txn_id="mine") == ask.outcome
     assert partition.high_watermark == 2
 
 
 def test_append_queued_during_the_failed_publication_gets_an_error(disk):
     partition = disk.make()
-    refuse_names(disk)
+    reject_names(disk)
     first = disk.append_conditional(partition, batch_of(b"first"), txn_id="first")
     round_ = disk.take_round()
     plain = disk.append(partition, batch_of(b"plain"))
@@ -144,7 +144,7 @@ def test_append_queued_during_the_failed_publication_gets_an_error(disk):
 def test_running_group_commit_is_applied_before_the_publication_failure(disk):
     partition = disk.make()
     disk.commit(partition, *batches_of(3))
-    refuse_names(disk)
+    reject_names(disk)
     plain = disk.append(partition, batch_of(b"under way"))
     round_, publication = disk.take_round(), partition.take_publication(now_ms=0)
     told = []
@@ -188,7 +188,7 @@ def test_sweep_writes_no_checkpoint_of_the_preceding_version():
         disk.commit(partition, batch_of(b"removed"))
         disk.move_log_start(partition, 1)
         disk.commit(partition, sequenced(7, 0, b"in the version that waits"))
-        refuse_names(disk)
+        reject_names(disk)
         disk.publish(partition)
 
         partition.sweep_removed(now_ms=disk.clock.now_ms() + partition.settings.file_delete_delay_ms)

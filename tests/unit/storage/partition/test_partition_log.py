@@ -30,7 +30,7 @@ from tests.support.partitions import (
     values_of,
 )
 
-REFUSED = WriteFailed("the disk is full", 0)
+REJECTED = WriteFailed("the disk is full", 0)
 OTHERS = TopicPartition("others", 0)
 
 
@@ -45,10 +45,10 @@ def partition(disk):
     return disk.make()
 
 
-def refuse_round(disk):
+def reject_round(disk):
     """Fail the next round for every partition without writing anything."""
     round_ = disk.take_round()
-    disk.complete_round(round_, [REFUSED] * len(round_))
+    disk.complete_round(round_, [REJECTED] * len(round_))
 
 
 def operations_of(disk, version):
@@ -150,7 +150,7 @@ def test_resend_of_an_in_flight_batch_is_not_acknowledged_early(disk, partition)
 def test_resend_of_a_failed_batch_fails_too_and_can_be_retried(disk, partition):
     first = disk.append(partition, sequenced(1, 0, b"a"))
     again = disk.append(partition, sequenced(1, 0, b"a"))
-    refuse_round(disk)
+    reject_round(disk)
 
     assert first.error == again.error == ErrorCode.KAFKA_STORAGE_ERROR
 
@@ -189,17 +189,17 @@ def test_rejection_based_on_failed_writes_is_never_reported(disk, partition):
     zombie = disk.append(partition, sequenced(1, 0, b"z", epoch=2))
     assert zombie.outcome.error_code == ErrorCode.INVALID_PRODUCER_EPOCH
 
-    refuse_round(disk)
+    reject_round(disk)
 
     assert zombie.error == ErrorCode.KAFKA_STORAGE_ERROR
     assert disk.append(partition, sequenced(1, 0, b"z", epoch=2)).outcome == Appended(0, -1)
 
 
 def test_rejection_is_reported_immediately_when_nothing_is_pending(disk, partition):
-    refused = disk.append(partition, sequenced(1, 3, b"gap"))
+    rejected = disk.append(partition, sequenced(1, 3, b"gap"))
 
-    assert refused.error == ErrorCode.OUT_OF_ORDER_SEQUENCE_NUMBER
-    assert refused.outcome.message
+    assert rejected.error == ErrorCode.OUT_OF_ORDER_SEQUENCE_NUMBER
+    assert rejected.outcome.message
     assert disk.take_round() == []
 
 
@@ -220,7 +220,7 @@ def test_failed_round_fails_later_writes_and_resets_the_pending_state(disk, part
     forming = disk.append(partition, sequenced(1, 2, b"c"))
     duplicate = disk.append(partition, sequenced(1, 0, b"a"))
 
-    disk.complete_round(round_, [REFUSED])
+    disk.complete_round(round_, [REJECTED])
 
     assert [ask.error for ask in (in_flight, forming, duplicate)] == [ErrorCode.KAFKA_STORAGE_ERROR] * 3
     assert state_of(partition) == before
@@ -240,12 +240,12 @@ def test_full_disk_leaves_no_trace_and_appends_resume_with_free_space():
                 raise OSError(errno.ENOSPC, "No space left on device")
 
         filesystem.before = is_full
-        refused = disk.append(partition, batch_of(b"no room"))
+        rejected = disk.append(partition, batch_of(b"no room"))
         (outcome,) = disk.run_round()
         filesystem.before = lambda operation: None
 
         assert isinstance(outcome, WriteFailed)
-        assert refused.error == ErrorCode.KAFKA_STORAGE_ERROR
+        assert rejected.error == ErrorCode.KAFKA_STORAGE_ERROR
         assert values_of(partition) == [b"%020d" % number for number in range(3)], "reads continue"
         assert disk.commit(partition, batch_of(b"room")) == 3
         before = state_of(partition)
@@ -288,7 +288,7 @@ def test_pending_bytes_are_released_for_every_outcome(flush_mode):
         disk.append(partition, batch_of(b"refused"))
         round_ = disk.take_round()
         disk.append(partition, batch_of(b"forming behind it"))
-        disk.complete_round(round_, [REFUSED])
+        disk.complete_round(round_, [REJECTED])
         assert disk.uncommitted_bytes == 0
 
         disk.append(partition, batch_of(b"forming"))
@@ -322,8 +322,8 @@ def test_foreign_version_stops_only_its_partition_and_names_both_writers(disk, p
     assert partition.failure in caplog.text
     assert theirs.offset == 0
     assert other.failure is None
-    refused = disk.append(partition, batch_of(b"d"))
-    assert (refused.error, refused.outcome.message) == (ErrorCode.KAFKA_STORAGE_ERROR, partition.failure)
+    rejected = disk.append(partition, batch_of(b"d"))
+    assert (rejected.error, rejected.outcome.message) == (ErrorCode.KAFKA_STORAGE_ERROR, partition.failure)
     assert disk.filesystem.read_file(f"{DELTA_LOG}/{2:020d}.json") == forged
 
 
@@ -393,11 +393,11 @@ def test_segment_is_not_created_if_its_first_round_fails():
         partition = disk.make()
         disk.commit(partition, *batches_of(2, size=40))
 
-        def refuse(operation):
+        def reject(operation):
             if operation.name == "link":
                 raise OSError(errno.ENOSPC, "No space left on device")
 
-        filesystem.before = refuse
+        filesystem.before = reject
         disk.append(partition, batch_of(b"y" * 50))
         disk.run_round()
         filesystem.before = lambda operation: None
@@ -498,7 +498,7 @@ def test_failed_round_does_not_affect_a_running_publication(loose):
     loose.commit(partition, batch_of(b"a"))
     write = partition.take_publication(now_ms=FIRST_MS)
     loose.append(partition, batch_of(b"no room"))
-    refuse_round(loose)
+    reject_round(loose)
     partition.complete_publication(loose.engine.commit([write])[0], now_ms=FIRST_MS)
     loose.commit(partition, batch_of(b"b"))
     loose.publish(partition)
@@ -514,7 +514,7 @@ def test_failed_publication_is_retried_while_appends_continue(loose):
     loose.commit(partition, batch_of(b"a"))
     partition.take_publication(now_ms=FIRST_MS)
 
-    partition.complete_publication(REFUSED, now_ms=FIRST_MS)
+    partition.complete_publication(REJECTED, now_ms=FIRST_MS)
     loose.commit(partition, batch_of(b"b"))
 
     assert partition.has_unpublished
@@ -530,7 +530,7 @@ def test_committed_unpublished_data_survives_a_crash(loose):
     partition = loose.make()
     loose.commit(partition, batch_of(b"a"))
     partition.take_publication(now_ms=FIRST_MS)
-    partition.complete_publication(REFUSED, now_ms=FIRST_MS)
+    partition.complete_publication(REJECTED, now_ms=FIRST_MS)
 
     loose.restart()
 
@@ -637,9 +637,9 @@ async def test_retire_waits_for_publication_and_sync():
 async def test_retired_partition_rejects_appends(disk, partition):
     await partition.retire()
 
-    refused = disk.append(partition, batch_of(b"a"))
+    rejected = disk.append(partition, batch_of(b"a"))
 
-    assert refused.outcome.error_code == ErrorCode.KAFKA_STORAGE_ERROR
+    assert rejected.outcome.error_code == ErrorCode.KAFKA_STORAGE_ERROR
     assert "deleted" in partition.failure
 
 
@@ -685,7 +685,7 @@ def test_committed_size_never_decreases(disk, partition):
     disk.commit(partition, batch_of(b"a"))
     first = partition.committed.size_bytes
     disk.append(partition, batch_of(b"b"))
-    refuse_round(disk)
+    reject_round(disk)
 
     assert partition.committed.size_bytes == first == partition.segments[0].size
 

@@ -10,8 +10,8 @@ from exactlog.core.model.ids import TopicPartition
 from exactlog.core.record.batch_format import assign_offset, decode_header
 from exactlog.storage.fs.filesystem import MemoryFilesystem
 from exactlog.storage.settings import FlushMode
-from tests.support.by_hand import put_version_in_place
 from tests.support.counting_filesystem import CountingFilesystem
+from tests.support.external_writer import put_version_in_place
 from tests.support.partitions import (
     DELTA_LOG,
     DIRECTORY,

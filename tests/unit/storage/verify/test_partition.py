@@ -107,7 +107,7 @@ def test_conditional_appends_and_deletions_pass():
     with DataDirectory(config=CONFIG) as disk:
         partition = disk.make()
         for number in range(40):
-            disk.commit_on_terms(partition, batch_of(b"%06d" % number), txn_id=f"t{number}", origin_id=77)
+            disk.commit_conditionally(partition, batch_of(b"%06d" % number), txn_id=f"t{number}", origin_id=77)
         disk.move_log_start(partition, 30)
         report = audit(disk.filesystem)
 

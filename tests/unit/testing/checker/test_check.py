@@ -8,7 +8,7 @@ from exactlog.testing import check
 from exactlog.testing.history import Recorder
 from exactlog.testing.history_format import Begin, End, Send, SendOffsets, Sent
 from tests.peers import PROJECT
-from tests.unit.testing.story import Story, plain
+from tests.unit.testing.history_builder import Story, plain
 
 
 def write(path, *events):

@@ -1,7 +1,7 @@
 import pytest
 
 from exactlog.testing.history_format import Done, End
-from tests.unit.testing.story import FAILED, UNKNOWN, Story, abort, commit, data, plain
+from tests.unit.testing.history_builder import FAILED, UNKNOWN, Story, abort, commit, data, plain
 
 
 def offsets(outcome="done", *, is_commit=True, offset=5):
@@ -33,7 +33,7 @@ def test_offset_may_be_visible_while_the_commit_is_in_flight():
     story = Story().begin("a").send_offsets(5, within="a")
     op = story.ask(End, transaction="a", is_commit=True)
 
-    assert story.read_offsets(5).answer(Done, op).kinds == set()
+    assert story.read_offsets(5).respond(Done, op).kinds == set()
 
 
 def test_missing_offset_of_a_committed_transaction_is_reported():

@@ -1,7 +1,7 @@
 import pytest
 
 from exactlog.testing.history_format import End, EndOffset, EndOffsetRead, Poll, Polled
-from tests.unit.testing.story import FAILED, UNKNOWN, Story, abort, commit, data, plain, transaction
+from tests.unit.testing.history_builder import FAILED, UNKNOWN, Story, abort, commit, data, plain, transaction
 
 ALL = {"high_watermark": 9, "last_stable_offset": 9, "log_start_offset": 0}
 
@@ -168,7 +168,7 @@ def test_listed_end_offset_that_decreases_is_reported():
 def test_concurrent_end_offset_responses_may_arrive_in_any_order():
     story = Story()
     first = story.ask(EndOffset, topic="t", partition=0, is_committed=True)
-    story.end_offset(5).answer(EndOffsetRead, first, offset=4)
+    story.end_offset(5).respond(EndOffsetRead, first, offset=4)
 
     assert story.kinds == set()
 

@@ -2,7 +2,18 @@ import re
 
 import pytest
 
-from tests.unit.testing.story import DONE, FAILED, UNKNOWN, Story, abort, commit, data, idempotent, plain, transaction
+from tests.unit.testing.history_builder import (
+    DONE,
+    FAILED,
+    UNKNOWN,
+    Story,
+    abort,
+    commit,
+    data,
+    idempotent,
+    plain,
+    transaction,
+)
 
 
 def test_acknowledged_record_missing_from_the_log_is_lost():

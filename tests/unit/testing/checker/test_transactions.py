@@ -1,7 +1,7 @@
 import pytest
 
 from exactlog.testing.history_format import Init, Initialised
-from tests.unit.testing.story import FAILED, UNKNOWN, Story, abort, commit, data, idempotent, transaction
+from tests.unit.testing.history_builder import FAILED, UNKNOWN, Story, abort, commit, data, idempotent, transaction
 
 
 def two_partitions(*, outcome="done", is_commit=True, **fields):
@@ -113,7 +113,7 @@ def test_producer_with_another_transactional_id_does_not_fence():
 def test_late_init_response_with_an_older_epoch_does_not_fence():
     story = Story()
     late = story.ask(Init, transactional_id="id")
-    story.init(epoch=3).begin("a", epoch=3).answer(Initialised, late, producer_id=7, producer_epoch=2)
+    story.init(epoch=3).begin("a", epoch=3).respond(Initialised, late, producer_id=7, producer_epoch=2)
     story.send("x", at=0, within="a").end("a")
 
     assert story.log(data(0, "x", epoch=3), commit(1, epoch=4)).kinds == set()

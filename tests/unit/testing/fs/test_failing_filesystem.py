@@ -330,9 +330,9 @@ def test_injected_failure_respects_path_pattern_times_and_after(files):
 
 def test_unlimited_failure_lasts_until_it_is_removed(files):
     with files.fail("list_names", "make_directories", times=None):
-        for refused in (files.list_names, files.make_directories) * 3:
+        for rejected in (files.list_names, files.make_directories) * 3:
             with pytest.raises(OSError, match="Input/output error"):
-                refused("/d")
+                rejected("/d")
 
     assert files.list_names("/d") == []
 
@@ -418,10 +418,10 @@ def test_sync_failed_by_the_before_hook_also_drops_its_bytes(files):
     file = written(files, "/d/a", b"x", synced=False)
     files.sync_directory("/d")
 
-    def refuse(operation):
+    def reject(operation):
         raise OSError(errno.EIO, operation.name)
 
-    files.before = refuse
+    files.before = reject
     with pytest.raises(OSError, match="sync_data"):
         file.sync_data()
     files.before = lambda operation: None
@@ -457,7 +457,7 @@ def test_creating_or_growing_files_fails_on_a_full_disk(files):
     written(files, "/d/a", b"12345")
     files.capacity_bytes = files.used_bytes
 
-    for refused in (
+    for rejected in (
         lambda: files.open("/d/new", create=True),
         lambda: files.make_directories("/d/new"),
         lambda: files.link("/d/a", "/d/new"),
@@ -465,7 +465,7 @@ def test_creating_or_growing_files_fails_on_a_full_disk(files):
         lambda: files.open("/d/a").write_at((b"x",), 7),
     ):
         with pytest.raises(OSError, match="No space left on device"):
-            refused()
+            rejected()
     assert tree(files) == {"/d": None, "/e": None, "/d/a": b"12345"}
 
 
@@ -518,9 +518,9 @@ def test_flip_random_bit_returns_the_flipped_position(files):
 def test_bit_flip_in_an_empty_or_missing_file_is_rejected(files):
     written(files, "/d/a")
 
-    for refused in (lambda: files.flip_bit("/d/a", 0, 0), lambda: files.flip_random_bit("/d/a", Random(1))):
+    for rejected in (lambda: files.flip_bit("/d/a", 0, 0), lambda: files.flip_random_bit("/d/a", Random(1))):
         with pytest.raises(ValueError, match="/d/a"):
-            refused()
+            rejected()
     with pytest.raises(FileNotFoundError):
         files.flip_bit("/d/missing", 0, 0)
 
@@ -589,9 +589,9 @@ def test_crash_can_happen_at_any_mutating_operation_and_stops_all_later_ones(fil
         with pytest.raises(Crashed):
             steps(crashing)
         assert crashing.steps == step
-        for refused in (crashing.list_names, crashing.remove_directory, crashing.sync_directory):
+        for rejected in (crashing.list_names, crashing.remove_directory, crashing.sync_directory):
             with pytest.raises(Crashed):
-                refused("/e")
+                rejected("/e")
         assert tree(crashing.after_kill()) == state
 
 

@@ -12,7 +12,7 @@
 Versions 0 to 2 carry older record formats and are not served. They are still advertised, because librdkafka otherwise
 assumes that the broker does not support compression (KAFKA-18659).
 
-exactlog adds two tagged fields (KIP-482), which other implementations skip: `terms` holds the conditions of a
+exactlog adds two tagged fields (KIP-482), which other implementations skip: `conditions` holds the conditions of a
 conditional append, and `delta_version` returns the resulting version. A client sends conditions only to a broker that
 lists the feature `exactlog.append` (KIP-584) in ApiVersions. Without conditions, the bytes are the same as Kafka's.
 """
@@ -36,7 +36,7 @@ NO_DELTA_VERSION: Final = -1
 """Means that no delta version is given."""
 
 
-class ProduceTerms(Structure):
+class ProduceConditions(Structure):
     """The conditions and idempotency key of an append. Sending this field also requests the resulting delta version.
 
     `payload_crc` is the CRC-32C of the records as the application supplied them (`core.record.payload_crc`).
@@ -50,7 +50,7 @@ class ProduceTerms(Structure):
 class PartitionProduceData(Structure):
     index: Int32 = 0
     records: Records | None = b""
-    terms: Annotated[ProduceTerms | None, Field("9+", tag=FIRST_TAG_OF_OUR_OWN)] = None
+    conditions: Annotated[ProduceConditions | None, Field("9+", tag=FIRST_TAG_OF_OUR_OWN)] = None
 
 
 class TopicProduceData(Structure):

@@ -55,7 +55,7 @@ class Run:
         if self.partitions[place].has_open_transaction(producer, 0):
             self.disk.append_marker(self.partitions[place], producer, is_commit=is_commit)
 
-    def on_terms(self, place, number):
+    def conditionally(self, place, number):
         self.round()
         self.disk.publish(self.partitions[place])
         outcome = self.disk.append_conditional(self.partitions[place], batch_of(b"on terms"), txn_id=f"id-{number}")

@@ -57,12 +57,12 @@ def test_second_batch_is_out_of_order_until_the_first_is_retried(faulty, hindran
 
     with hindrance(faulty):
         raw = faulty.connect()
-        (refusal,) = produced(raw.ask(first, version))
+        (rejection,) = produced(raw.ask(first, version))
     wait_until(lambda: raw.list_offset(topic, -1).offset == 1)
 
-    assert refusal.is_retriable
-    answers = [produced(raw.ask(request, version)) for request in (second, first, second)]
-    assert answers == [[ErrorCode.OUT_OF_ORDER_SEQUENCE_NUMBER], [NO_ERROR], [NO_ERROR]]
+    assert rejection.is_retriable
+    responses = [produced(raw.ask(request, version)) for request in (second, first, second)]
+    assert responses == [[ErrorCode.OUT_OF_ORDER_SEQUENCE_NUMBER], [NO_ERROR], [NO_ERROR]]
     assert raw.list_offset(topic, -1).offset == 3
 
 
@@ -73,9 +73,9 @@ def test_second_batch_is_out_of_order_if_the_first_was_corrupt(faulty):
     first, second = (sequenced(7, sequence, b"value") for sequence in (0, 1))
     damaged = first.replace(b"value", b"valve")
 
-    answers = [raw.produce(topic, batch).error_code for batch in (damaged, second, first, second)]
+    responses = [raw.produce(topic, batch).error_code for batch in (damaged, second, first, second)]
 
-    assert answers == [ErrorCode.CORRUPT_MESSAGE, ErrorCode.OUT_OF_ORDER_SEQUENCE_NUMBER, NO_ERROR, NO_ERROR]
+    assert responses == [ErrorCode.CORRUPT_MESSAGE, ErrorCode.OUT_OF_ORDER_SEQUENCE_NUMBER, NO_ERROR, NO_ERROR]
 
 
 def test_expired_producer_may_continue_at_any_sequence(faulty):

@@ -4,7 +4,7 @@ import uuid
 
 import pytest
 
-from exactlog.broker.refusal import Refusal, refuse
+from exactlog.broker.rejection import Rejection, reject
 from exactlog.core.codec.message_codec import decoder, encode_bytes
 from exactlog.core.codec.message_schema import ArrayOf, Structure, StructureOf, fields_of
 from exactlog.core.codec.wire_types import Fixed
@@ -19,7 +19,7 @@ from exactlog.core.protocol.messages.produce import PartitionProduceData, Produc
 
 VERSIONS = [(api, version) for api in APIS.values() for version in range(api.versions.lowest, api.versions.highest + 1)]
 ENTRIES = 2
-REFUSED = ErrorCode.KAFKA_STORAGE_ERROR
+REJECTED = ErrorCode.KAFKA_STORAGE_ERROR
 
 
 def filled(structure, version, number=1):
@@ -62,10 +62,10 @@ def errors_in(structure):
     return found
 
 
-def refused(request, version, error_code=REFUSED):
+def refused(request, version, error_code=REJECTED):
     """Return the error response to a request, as a client decodes it."""
-    answer = refuse(request, Refusal(error_code, "because", version))
-    read, _ = decoder(type(answer), version)(encode_bytes(answer, version), 0)
+    response = reject(request, Rejection(error_code, "because", version))
+    read, _ = decoder(type(response), version)(encode_bytes(response, version), 0)
     return read
 
 
@@ -89,9 +89,9 @@ def test_every_error_field_of_the_response_carries_the_error(api, version):
         assert told == []  # these versions have errors only per directory, and requests name no directory
     elif api.key == ApiKey.FETCH and version >= 7:
         assert told.pop(0) == at_top
-        assert {code for _, code in told} == {REFUSED}
+        assert {code for _, code in told} == {REJECTED}
     else:
-        assert {code for _, code in told} == {REFUSED}
+        assert {code for _, code in told} == {REJECTED}
 
 
 @pytest.mark.parametrize("version", [3, 8, 12, 13])
@@ -104,8 +104,8 @@ def test_produce_error_response_names_each_topic_and_partition(version):
 
     assert (topic.name, topic.topic_id) == (named.get("name", ""), named.get("topic_id", ZERO_UUID))
     assert [(part.index, part.error_code, part.base_offset) for part in topic.partition_responses] == [
-        (0, REFUSED, -1),
-        (3, REFUSED, -1),
+        (0, REJECTED, -1),
+        (3, REJECTED, -1),
     ]
     assert topic.partition_responses[0].error_message == ("because" if version >= 8 else None)
 
@@ -117,7 +117,7 @@ def test_fetch_error_response_does_not_echo_request_offsets():
     (topic,) = refused(request, 18).responses
     (told,) = topic.partitions
 
-    assert (told.partition_index, told.error_code) == (2, REFUSED)
+    assert (told.partition_index, told.error_code) == (2, REJECTED)
     assert (told.high_watermark, told.log_start_offset) == (-1, -1)
 
 
@@ -125,17 +125,17 @@ def test_fetch_uses_the_top_level_error_for_session_errors_and_empty_requests():
     part = FetchPartition(partition=2)
     request = FetchRequest(topics=(FetchTopic(topic="orders", partitions=(part,)),))
 
-    assert refused(FetchRequest(session_id=1, session_epoch=2), 12).error_code == REFUSED
+    assert refused(FetchRequest(session_id=1, session_epoch=2), 12).error_code == REJECTED
     assert refused(request, 12).error_code == ErrorCode.NONE
     assert refused(request, 12, ErrorCode.INVALID_FETCH_SESSION_EPOCH).error_code == 71
 
 
 def test_find_coordinator_error_response_names_each_key():
-    answer = refused(FindCoordinatorRequest(key_type=0, coordinator_keys=("a", "b")), 4)
+    response = refused(FindCoordinatorRequest(key_type=0, coordinator_keys=("a", "b")), 4)
 
-    assert [(found.key, found.error_code, found.node_id) for found in answer.coordinators] == [
-        ("a", REFUSED, -1),
-        ("b", REFUSED, -1),
+    assert [(found.key, found.error_code, found.node_id) for found in response.coordinators] == [
+        ("a", REJECTED, -1),
+        ("b", REJECTED, -1),
     ]
 
 
@@ -144,7 +144,7 @@ def test_leave_group_error_response_names_each_member():
 
     (member,) = refused(request, 5).members
 
-    assert (member.member_id, member.group_instance_id, member.error_code) == ("m", "i", REFUSED)
+    assert (member.member_id, member.group_instance_id, member.error_code) == ("m", "i", REJECTED)
 
 
 def test_metadata_error_response_for_all_topics_lists_none():

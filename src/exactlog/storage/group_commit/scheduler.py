@@ -31,7 +31,7 @@ from exactlog.storage.group_commit.interval_syncer import IntervalSyncer
 from exactlog.storage.group_commit.linger import Linger
 from exactlog.storage.group_commit.metrics import RoundMetrics
 from exactlog.storage.group_commit.publisher import Publisher
-from exactlog.storage.group_commit.states import ROUND_TRANSITIONS, PublisherState, RoundState, illegal_transition
+from exactlog.storage.group_commit.states import ROUND_TRANSITIONS, PublisherState, SchedulerState, illegal_transition
 from exactlog.storage.group_commit.writer import RoundWriter, fail_partition
 from exactlog.storage.partition.partition_log import PartitionLog
 from exactlog.storage.settings import FlushMode
@@ -51,10 +51,10 @@ _IS_LEADING: Final = attrgetter("is_leading")
 _INCOMPLETE: Final = WriteFailed("the group commit was cancelled because one of its partitions failed", 0)
 
 # Looking up an enum member through its class is slow in Python 3.11.
-_IDLE: Final = RoundState.IDLE
-_SCHEDULED: Final = RoundState.SCHEDULED
-_GATHERING: Final = RoundState.GATHERING
-_WRITING: Final = RoundState.WRITING
+_IDLE: Final = SchedulerState.IDLE
+_SCHEDULED: Final = SchedulerState.SCHEDULED
+_GATHERING: Final = SchedulerState.GATHERING
+_WRITING: Final = SchedulerState.WRITING
 _PUBLISHING: Final = PublisherState.WRITING
 
 
@@ -248,7 +248,7 @@ class CommitScheduler:
 
     # --- scheduling ---------------------------------------------------------------------------------------------
 
-    def _enter(self, state: RoundState) -> None:
+    def _enter(self, state: SchedulerState) -> None:
         if state not in ROUND_TRANSITIONS[self._state]:
             raise illegal_transition(self._state, state)
         self._state = state

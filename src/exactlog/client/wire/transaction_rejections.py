@@ -3,7 +3,7 @@
 from typing import Final
 
 from exactlog.client.transactions import ProducerFencedError
-from exactlog.client.wire.refusals import as_error_code, refusal
+from exactlog.client.wire.rejections import as_error_code, rejection
 from exactlog.core.model.error_code import ErrorCode
 from exactlog.core.model.errors import KafkaError
 
@@ -22,7 +22,7 @@ _HINT: Final = (
 
 def transaction_error(number: int, what: str, detail: str | None = None) -> KafkaError:
     """Return the exception for a nonzero error code."""
-    error = refusal(number, what, detail)
+    error = rejection(number, what, detail)
     code = as_error_code(number)
     hint = _EXPIRED_HINT if code is ErrorCode.INVALID_PRODUCER_ID_MAPPING else _HINT
     return ProducerFencedError(code, str(error), hint=hint) if code in _FENCED else error

@@ -62,7 +62,7 @@ _ERRORS_OF_FETCH_SESSIONS: Final = frozenset(
 )
 
 
-class Refusal(Struct, frozen=True):
+class Rejection(Struct, frozen=True):
     """The error to return, and the API version of the response."""
 
     error_code: ErrorCode
@@ -70,17 +70,17 @@ class Refusal(Struct, frozen=True):
     version: int
 
 
-def refuse(request: Message, refusal: Refusal) -> Message:
+def reject(request: Message, rejection: Rejection) -> Message:
     """Build a response that has the error in every error code and error message field.
 
     A Fetch that lists partitions gets the error only per partition. Its top-level code is for session errors, and
     clients ignore the partitions if it is set.
     """
-    is_fetch_session_error = refusal.error_code in _ERRORS_OF_FETCH_SESSIONS
-    values = _values(APIS[request.api_key].response, request, refusal)
+    is_fetch_session_error = rejection.error_code in _ERRORS_OF_FETCH_SESSIONS
+    values = _values(APIS[request.api_key].response, request, rejection)
     if request.api_key == ApiKey.FETCH and values["responses"] and not is_fetch_session_error:
         values.pop("error_code", None)
-    failure: dict[str, Any] = {"error_code": refusal.error_code, "error_message": refusal.message}
+    failure: dict[str, Any] = {"error_code": rejection.error_code, "error_message": rejection.message}
     match request:  # the entries of these responses do not repeat a key of one request array
         case CreateAclsRequest():
             values["results"] = (AclCreationResult(**failure),) * len(request.creations)
@@ -96,32 +96,32 @@ def refuse(request: Message, refusal: Refusal) -> Message:
     return APIS[request.api_key].response(**values)
 
 
-def _values(structure: type[Structure], requested: object, refusal: Refusal) -> dict[str, Any]:
+def _values(structure: type[Structure], requested: object, rejection: Rejection) -> dict[str, Any]:
     """Return the fields of a response structure that differ from their defaults."""
     values: dict[str, Any] = {}
-    for field in _fields(structure, refusal.version):
+    for field in _fields(structure, rejection.version):
         if field.name in _ERRORS:
-            values[field.name] = refusal.error_code
+            values[field.name] = rejection.error_code
         elif field.name == "error_message":
-            values[field.name] = refusal.message
+            values[field.name] = rejection.message
         elif field.name in _NOTHING:
             values[field.name] = _NOTHING[field.name]
         elif isinstance(field.type, ArrayOf) and isinstance(field.type.element, StructureOf):
-            values[field.name] = _entries(field.type.element.structure, requested, refusal)
+            values[field.name] = _entries(field.type.element.structure, requested, rejection)
     return values
 
 
-def _entries(structure: type[Structure], requested: object, refusal: Refusal) -> tuple[Structure, ...]:
+def _entries(structure: type[Structure], requested: object, rejection: Rejection) -> tuple[Structure, ...]:
     """Build one response entry per request entry, or none if this kind of entry has no error field."""
-    if not isinstance(requested, Structure) or not _has_error_field(structure, refusal.version):
+    if not isinstance(requested, Structure) or not _has_error_field(structure, rejection.version):
         return ()
-    for field in _fields(type(requested), refusal.version):
+    for field in _fields(type(requested), rejection.version):
         if isinstance(field.type, ArrayOf):
-            keys = _shared_keys(structure, field.type.element, refusal.version)
+            keys = _shared_keys(structure, field.type.element, rejection.version)
             if keys:
                 named = getattr(requested, field.name) or ()
                 return tuple(
-                    structure(**_values(structure, one, refusal), **{key: _read(one, name) for key, name in keys})
+                    structure(**_values(structure, one, rejection), **{key: _read(one, name) for key, name in keys})
                     for one in named
                 )
     return ()
@@ -141,9 +141,9 @@ def _has_error_field(structure: type[Structure], version: int) -> bool:
 
 
 @cache
-def _shared_keys(answer: type[Structure], requested: WireType, version: int) -> tuple[tuple[str, str | None], ...]:
+def _shared_keys(response: type[Structure], requested: WireType, version: int) -> tuple[tuple[str, str | None], ...]:
     """Return an entry's key as (response field, request field) pairs. None means the request entry is a scalar."""
-    keys = {field.name: field for field in _fields(answer, version) if field.name in _KEYS}
+    keys = {field.name: field for field in _fields(response, version) if field.name in _KEYS}
     if not isinstance(requested, StructureOf):
         return tuple((name, None) for name, field in keys.items() if field.type == requested)[:1]
     request_fields = {field.name for field in _fields(requested.structure, version)}

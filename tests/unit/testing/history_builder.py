@@ -77,7 +77,7 @@ def abort(offset, **fields):
 
 
 class Story:
-    """A history builder. Most methods add a request and its outcome; `ask` and `answer` add them separately."""
+    """A history builder. Most methods add a request and its outcome; `ask` and `respond` add them separately."""
 
     def __init__(self):
         self.events = []
@@ -89,18 +89,18 @@ class Story:
         self.events.append(kind(op=self.op, worker=fields.pop("worker", "w"), **fields))
         return self.op
 
-    def answer(self, kind, op, **fields):
+    def respond(self, kind, op, **fields):
         self.events.append(kind(op=op, **fields))
         return self
 
     def end_as(self, outcome, op, success, **fields):
         if outcome == FAILED:
-            return self.answer(Failed, op, error="REFUSED")
-        return self.answer(Unknown, op) if outcome == UNKNOWN else self.answer(success, op, **fields)
+            return self.respond(Failed, op, error="REFUSED")
+        return self.respond(Unknown, op) if outcome == UNKNOWN else self.respond(success, op, **fields)
 
     def init(self, transactional_id="id", *, pid=PID, epoch=0):
         op = self.ask(Init, transactional_id=transactional_id)
-        return self.answer(Initialised, op, producer_id=pid, producer_epoch=epoch)
+        return self.respond(Initialised, op, producer_id=pid, producer_epoch=epoch)
 
     def begin(self, name, *, transactional_id="id", pid=PID, epoch=0, version=2):
         self.events.append(
@@ -137,22 +137,22 @@ class Story:
 
     def poll(self, *records, start=0, end=-1, of=0, is_committed=True, session="s", topic="t", **told):
         op = self.ask(Poll, session=session, topic=topic, partition=of, is_committed=is_committed, position=start)
-        return self.answer(Polled, op, records=records, next_position=end, **told)
+        return self.respond(Polled, op, records=records, next_position=end, **told)
 
     def read_offsets(self, offset, *, is_stable=True, of=0, group="g"):
         op = self.ask(ReadOffsets, group=group, places=(Place("t", of),), is_stable=is_stable)
-        return self.answer(OffsetsRead, op, offsets=(PlaceOffset("t", of, offset),))
+        return self.respond(OffsetsRead, op, offsets=(PlaceOffset("t", of, offset),))
 
     def end_offset(self, offset, *, is_committed=True):
         op = self.ask(EndOffset, topic="t", partition=0, is_committed=is_committed)
-        return self.answer(EndOffsetRead, op, offset=offset)
+        return self.respond(EndOffsetRead, op, offset=offset)
 
     def log(self, *batches, of=0, start=None, end=None, stable=None, is_final=True, topic="t"):
         """Add a read of a log. The high watermark and last stable offset default to the end of the last batch."""
         first = batches[0].base_offset if batches else 0
         end = (batches[-1].next_offset if batches else 0) if end is None else end
         op = self.ask(ReadLog, topic=topic, partition=of, is_final=is_final)
-        return self.answer(
+        return self.respond(
             LogRead,
             op,
             log_start_offset=first if start is None else start,

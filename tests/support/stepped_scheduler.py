@@ -4,13 +4,13 @@ from collections import deque
 from functools import partial
 
 from exactlog.core.model.metrics import Registry
-from exactlog.storage.group_commit.committer import CommitScheduler
+from exactlog.storage.group_commit.scheduler import CommitScheduler
 from exactlog.storage.settings import FlushMode
 
 STEPS_TO_REST_MAX = 1_000
 
 
-class SteppedCommitter:
+class SteppedScheduler:
     """Runs the group commits of a `DataDirectory`. Create it before the partitions.
 
     `turns`, `timers` and `thread` are the queues of loop callbacks, timer callbacks and I/O thread tasks.
@@ -19,7 +19,7 @@ class SteppedCommitter:
     def __init__(self, disk):
         self.turns, self.timers, self.thread = deque(), deque(), deque()
         flush_mode = disk.settings["flush_mode"]
-        self.committer = CommitScheduler(
+        self.scheduler = CommitScheduler(
             disk.engine,
             flush_mode=flush_mode,
             publishes_in_round=flush_mode is FlushMode.COMMIT and not disk.settings.get("is_journaled"),
@@ -28,8 +28,8 @@ class SteppedCommitter:
             metrics=Registry(),
             on_sync_failed=_never,
         )
-        self.committer._writer._thread = self
-        disk.store._mark_dirty = self.committer.mark_dirty
+        self.scheduler._writer._thread = self
+        disk.store._mark_dirty = self.scheduler.mark_dirty
 
     def run(self, *queues):
         """Run steps from the first non-empty queue until all are empty."""

@@ -70,7 +70,7 @@ class Copying(NamedTuple):
     group_protocol: str = "classic"
 
 
-class Refused(Exception):  # noqa: N818  an expected result in many tests
+class Rejected(Exception):  # noqa: N818  an expected result in many tests
     """The broker returned an error. `name` is Kafka's name for the error code."""
 
     def __init__(self, code, message=""):
@@ -80,10 +80,10 @@ class Refused(Exception):  # noqa: N818  an expected result in many tests
 
 @contextmanager
 def refused(*names):
-    """Assert that the block raises `Refused` with one of these error names."""
-    with pytest.raises(Refused) as refusal:
+    """Assert that the block raises `Rejected` with one of these error names."""
+    with pytest.raises(Rejected) as rejection:
         yield
-    assert refusal.value.name in names
+    assert rejection.value.name in names
 
 
 def nothing():

@@ -5,7 +5,7 @@ import pytest
 from exactlog.core.model.error_code import ErrorCode
 from exactlog.storage.fs.filesystem import OsFilesystem
 from exactlog.testing import Broker
-from tests.support.by_hand import put_version_in_place
+from tests.support.external_writer import put_version_in_place
 from tests.support.raw_client import RawClient, batch_of, offsets_and_values
 from tests.support.watching import wait_published
 
@@ -50,10 +50,10 @@ def test_conflicting_external_version_stops_its_partition_and_names_both_txn_ids
             client.produce(topic, batch_of(b"c"), partition=0)
             wait_published(broker)
         for _ in range(2):
-            refused = client.produce(topic, batch_of(b"c"), partition=0)
-            assert refused.error_code == ErrorCode.KAFKA_STORAGE_ERROR
-            assert "somebody-else:7" in refused.error_message
-            assert "'broker-1:" in refused.error_message
+            rejected = client.produce(topic, batch_of(b"c"), partition=0)
+            assert rejected.error_code == ErrorCode.KAFKA_STORAGE_ERROR
+            assert "somebody-else:7" in rejected.error_message
+            assert "'broker-1:" in rejected.error_message
         assert client.fetch(topic, 0, partition=0).error_code == ErrorCode.KAFKA_STORAGE_ERROR
         assert client.produce(topic, batch_of(b"c"), partition=1).base_offset == 1
         assert offsets_and_values(client.fetch(topic, 0, partition=1).records) == [(0, b"a"), (1, b"c")]
@@ -73,8 +73,8 @@ def test_corrupt_partition_is_offline_until_repaired_and_others_are_served(broke
 
     with RawClient(broker.port) as client:
         assert client.fetch(topic, 0, partition=0).error_code == ErrorCode.KAFKA_STORAGE_ERROR
-        refused = client.produce(topic, batch_of(b"c"), partition=0)
-        assert refused.error_code == ErrorCode.KAFKA_STORAGE_ERROR
+        rejected = client.produce(topic, batch_of(b"c"), partition=0)
+        assert rejected.error_code == ErrorCode.KAFKA_STORAGE_ERROR
         assert commit.name in caplog.text
         assert offsets_and_values(client.fetch(topic, 0, partition=1).records) == [(0, b"a"), (1, b"b")]
     broker.kill()

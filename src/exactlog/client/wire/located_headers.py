@@ -12,8 +12,13 @@ from exactlog.core.record.batch_format import HEADER, BatchHeader, iter_headers
 PositionedHeader = tuple[int, BatchHeader]
 
 
-def placed_headers(
-    records: Buffer, *, place: TopicPartition, from_offset: Offset, end: Offset | None, is_end_newer: bool = True
+def located_headers(
+    records: Buffer,
+    *,
+    topic_partition: TopicPartition,
+    from_offset: Offset,
+    end: Offset | None,
+    is_end_newer: bool = True,
 ) -> Iterator[PositionedHeader]:
     """Yield the byte position and header of each whole batch in a response.
 
@@ -22,7 +27,7 @@ def placed_headers(
 
     Args:
         records: the fetched bytes. The last batch may be truncated.
-        place: the partition, for error messages.
+        topic_partition: the partition, for error messages.
         from_offset: the fetch offset.
         end: the high watermark, or None if unknown.
         is_end_newer: whether the first batch is known to be older than `end`, so that it is corrupt if it reaches past
@@ -50,8 +55,8 @@ def placed_headers(
             return
         if is_beyond or not is_possible:
             raise _damaged(
-                f"{place}: the batch at offset {next_offset} claims the impossible offset range {header.base_offset} "
-                f"to {header.last_offset}",
+                f"{topic_partition}: the batch at offset {next_offset} claims the impossible offset range "
+                f"{header.base_offset} to {header.last_offset}",
                 records,
                 position,
                 begin=next_offset,
@@ -60,10 +65,10 @@ def placed_headers(
         next_offset, is_first, found, position = header.next_offset, False, following, position + header.size_bytes
     if found is not None:
         raise _damaged(
-            f"{place}: the batch at offset {next_offset}: {found}", records, position, begin=next_offset
+            f"{topic_partition}: the batch at offset {next_offset}: {found}", records, position, begin=next_offset
         ) from found
     if is_first and len(records):
-        message = f"{place}: {len(records)} bytes were fetched from offset {from_offset}, but they hold no whole batch"
+        message = f"{topic_partition}: the {len(records)} bytes fetched from offset {from_offset} hold no whole batch"
         raise _damaged(message, records, 0, begin=next_offset)
 
 

@@ -64,11 +64,11 @@ def lose(monkeypatch):
         if left["unsent"]:
             left["unsent"] -= 1
             raise UnavailableError("the request was lost")
-        answer = await exchange(self, request, **options)
+        response = await exchange(self, request, **options)
         if left["unanswered"]:
             left["unanswered"] -= 1
             raise UnavailableError("the answer was lost")
-        return answer
+        return response
 
     monkeypatch.setattr(WireConnection, "_exchange", losing)
 

@@ -29,7 +29,7 @@ def as_error_code(number: int) -> ErrorCode:
         return ErrorCode.UNKNOWN_SERVER_ERROR
 
 
-def refusal(number: int, what: str, detail: str | None = None, *, hint: str = "") -> KafkaError:
+def rejection(number: int, what: str, detail: str | None = None, *, hint: str = "") -> KafkaError:
     """Return the exception for an error code.
 
     Args:
@@ -47,7 +47,7 @@ def refusal(number: int, what: str, detail: str | None = None, *, hint: str = ""
 def check(number: int, what: str, detail: str | None = None) -> None:
     """Raise `KafkaError` if the code is not 0."""
     if number:
-        raise refusal(number, what, detail)
+        raise rejection(number, what, detail)
 
 
 def single_result(results: Sequence[Result], what: str) -> Result:

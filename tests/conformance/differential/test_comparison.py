@@ -152,9 +152,9 @@ def test_topics_of_other_scenarios_are_omitted_unless_requested():
 def test_coordinator_epoch_in_a_marker_is_relative_to_the_current_one(epoch, told):
     marker = TransactionMarker(is_commit=True, coordinator_epoch=epoch)
     batch = build_marker_batch(marker, producer_id=9, producer_epoch=1, timestamp_ms=1)
-    answer = FetchResponse(responses=(FetchableTopicResponse(partitions=(PartitionData(records=batch),)),))
+    response = FetchResponse(responses=(FetchableTopicResponse(partitions=(PartitionData(records=batch),)),))
 
-    (topic,) = Normaliser(own={}, epoch=3, coordinator_epoch=5, prefix="d").tree(answer)["responses"].values()
+    (topic,) = Normaliser(own={}, epoch=3, coordinator_epoch=5, prefix="d").tree(response)["responses"].values()
 
     (record,) = topic["partitions"]["0"]["records"]["0"]["records"].values()
     assert (record["key"], record["value"]) == (b"\0\0\0\1", b"\0\0\0\0\0%c" % told)

@@ -3,7 +3,7 @@
 import pytest
 
 from exactlog.core.model.error_code import ErrorCode
-from exactlog.storage.group_commit import committer as round_committer
+from exactlog.storage.group_commit import scheduler as commit_scheduler
 from exactlog.testing import Broker
 from tests.support.raw_client import RawClient
 from tests.support.raw_transactions import COMMIT, TransactionalProducer
@@ -15,7 +15,7 @@ TRANSACTIONS = 10
 @pytest.fixture(autouse=True)
 def patient(monkeypatch):
     """Make deferred writes wait for the next round, however late it is."""
-    monkeypatch.setattr(round_committer, "DEFERRED_WRITE_DELAY_MS", 3_600_000)
+    monkeypatch.setattr(commit_scheduler, "DEFERRED_WRITE_DELAY_MS", 3_600_000)
 
 
 @pytest.mark.parametrize(

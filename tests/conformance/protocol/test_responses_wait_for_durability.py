@@ -44,8 +44,8 @@ def topic_in_use(client):
 
 
 def produced(client):
-    answer = client.receive().responses[0].partition_responses[0]
-    return ErrorCode(answer.error_code), answer.base_offset
+    response = client.receive().responses[0].partition_responses[0]
+    return ErrorCode(response.error_code), response.base_offset
 
 
 def test_batch_is_neither_acknowledged_nor_visible_before_its_sync(shared):
@@ -61,7 +61,7 @@ def test_batch_is_neither_acknowledged_nor_visible_before_its_sync(shared):
         fetched = reader.fetch(topic, 0)
         assert (fetched.high_watermark, bytes(fetched.records)) == (0, b"")
         assert reader.list_offset(topic, -1).offset == 0
-        assert not writer.has_answer()
+        assert not writer.has_response()
 
     assert produced(writer) == (ErrorCode.NONE, 0)
     assert offsets_and_values(reader.fetch(topic, 0).records) == [(0, b"v")]
@@ -79,8 +79,8 @@ def test_duplicate_of_an_unsynced_batch_waits_for_the_sync(shared):
         again.send(*request)
         produce_count.wait_for(2)
 
-        assert not first.has_answer()
-        assert not again.has_answer()
+        assert not first.has_response()
+        assert not again.has_response()
 
     assert produced(first) == produced(again) == (ErrorCode.NONE, 0)
     assert base_offsets(first.fetch(topic, 0).records) == [0]
@@ -97,7 +97,7 @@ def test_rejection_based_on_unsynced_state_waits_for_the_sync(shared):
         shared.files.wait_for_sync()
         gap.send(produce_request(topic, sequenced(producer_id, 2, b"v")), BY_NAME)
         produce_count.wait_for(2)
-        assert not gap.has_answer()
+        assert not gap.has_response()
 
     assert produced(first) == (ErrorCode.NONE, 0)
     assert produced(gap) == (ErrorCode.OUT_OF_ORDER_SEQUENCE_NUMBER, -1)
@@ -115,7 +115,7 @@ def test_batches_sent_during_a_sync_are_acknowledged_in_order_after_it(shared):
         shared.files.wait_for_sync()
         client.send_all(*batches[1:], *batches)
         produce_count.wait_for(10)
-        assert not client.has_answer()
+        assert not client.has_response()
 
     assert [produced(client) for _ in range(10)] == [(ErrorCode.NONE, n) for n in (0, 1, 2, 3, 4) * 2]
     assert offsets_and_values(client.fetch(topic, 0).records) == [(n, b"%d" % n) for n in range(5)]
@@ -132,7 +132,7 @@ def test_waiting_fetch_is_woken_by_the_sync_not_by_the_append(shared):
         writer.send(produce_request(topic, batch_of(b"v")), BY_NAME)
         shared.files.wait_for_sync()
         produce_count.wait_for(1)
-        assert not reader.has_answer()
+        assert not reader.has_response()
 
     (of_topic,) = reader.receive().responses
     assert offsets_and_values(of_topic.partitions[0].records) == [(0, b"v")]
@@ -159,8 +159,8 @@ def test_group_is_not_visible_before_its_sync(shared):
         describer.send(DescribeGroupsRequest(groups=("durable-later",)), 6)
         counts["ListGroups"].wait_for(1)
         counts["DescribeGroups"].wait_for(1)
-        assert not lister.has_answer()
-        assert not describer.has_answer()
+        assert not lister.has_response()
+        assert not describer.has_response()
 
     assert "durable-later" in {group.group_id for group in lister.receive().groups}
     assert describer.receive().groups[0].error_code == ErrorCode.NONE

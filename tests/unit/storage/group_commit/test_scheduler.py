@@ -12,9 +12,9 @@ from exactlog.core.model.metrics import Registry
 from exactlog.core.model.topic_name import CONSUMER_OFFSETS, TRANSACTION_STATE
 from exactlog.storage.engines.port import SyncFailed, WriteFailed
 from exactlog.storage.fs.filesystem import MemoryFilesystem
-from exactlog.storage.group_commit import committer as round_committer
+from exactlog.storage.group_commit import scheduler as commit_scheduler
 from exactlog.storage.group_commit import writer as round_writer
-from exactlog.storage.group_commit.committer import CommitScheduler
+from exactlog.storage.group_commit.scheduler import CommitScheduler
 from exactlog.storage.settings import FlushMode
 from exactlog.testing.fs.failing_filesystem import FailingFilesystem
 from tests.support.counting_filesystem import CountingFilesystem
@@ -69,7 +69,7 @@ class Served:
         self.metrics = Registry()
         self.disk = DataDirectory(filesystem, flush_mode=flush_mode)
         self.engine = GatedEngine(self.disk.engine)
-        self.committer = CommitScheduler(
+        self.scheduler = CommitScheduler(
             self.engine,
             flush_mode=flush_mode,
             publishes_in_round=flush_mode is FlushMode.COMMIT,
@@ -79,7 +79,7 @@ class Served:
             on_sync_failed=self.failed_syncs.append,
             **options,
         )
-        self.disk.store._mark_dirty = self.committer.mark_dirty
+        self.disk.store._mark_dirty = self.scheduler.mark_dirty
 
     def make(self, name="orders"):
         return self.disk.make(TopicPartition(name, 0))
@@ -91,7 +91,7 @@ class Served:
 
     def close(self):
         self.engine.let_end()
-        self.committer.stop()
+        self.scheduler.stop()
         self.disk.close()
 
 
@@ -140,10 +140,10 @@ async def runs_on_loop(served, partition, *values):
     """Append each value in its own socket read, wait for the commit, and return whether the loop wrote the round."""
     asks = []
     for reader, value in enumerate(values):
-        served.committer.hold()
+        served.scheduler.hold()
         asks.append(served.append(partition, batch_of(value)))
-        served.committer.release(reader)
-    await until(lambda: all(ask.offset is not None for ask in asks) and served.committer._writer._thread.is_idle)
+        served.scheduler.release(reader)
+    await until(lambda: all(ask.offset is not None for ask in asks) and served.scheduler._writer._thread.is_idle)
     return served.engine.ran_on_loop[-1]
 
 
@@ -154,7 +154,7 @@ async def runs_on_loop(served, partition, *values):
         (True, [b"lone"], True),
         (False, [b"lone"], False),
         (True, [b"two", b"clients"], False),
-        (True, [bytes(round_committer.SYNCED_ON_LOOP_BYTES_MAX)], False),
+        (True, [bytes(commit_scheduler.SYNCED_ON_LOOP_BYTES_MAX)], False),
     ],
     ids=["lone", "not-allowed", "burst", "large"],
 )
@@ -180,7 +180,7 @@ async def test_slow_sync_moves_rounds_to_the_thread_until_the_disk_is_quick_agai
 async def test_round_of_a_lone_client_waits_for_work_on_the_thread(serve):
     served = serve(may_sync_on_loop=True)
     partition, may_end = served.make(), threading.Event()
-    work = asyncio.ensure_future(served.committer.between_rounds(lambda: may_end.wait(PATIENCE_S)))
+    work = asyncio.ensure_future(served.scheduler.between_rounds(lambda: may_end.wait(PATIENCE_S)))
     await some_turns()
     ask = served.append(partition, batch_of(b"a"))
     await some_turns()
@@ -209,7 +209,7 @@ async def test_append_is_committed_and_published(serve, flush_mode):
     served = serve(flush_mode)
     orders, others = served.make(), served.make("others")
     asks = [served.append(partition, batch) for partition in (orders, others) for batch in batches_of(3)]
-    await served.committer.flush()
+    await served.scheduler.flush()
 
     assert [ask.offset for ask in asks] == [0, 1, 2, 0, 1, 2]
     assert orders.table.version == others.table.version == 1
@@ -224,9 +224,9 @@ async def test_gather_callback_can_request_another_round_when_nothing_was_writte
     def gather():
         gathered.append(len(gathered))
         if len(gathered) < 3:
-            served.committer.before_next_round(gather)
+            served.scheduler.before_next_round(gather)
 
-    served.committer.before_next_round(gather)
+    served.scheduler.before_next_round(gather)
     await some_turns()
     assert gathered == [0, 1, 2]
 
@@ -236,7 +236,7 @@ async def test_deferred_write_joins_the_next_round(serve, flush_mode):
     served = serve(flush_mode)
     partition = served.make()
     asks = []
-    served.committer.with_next_round(lambda: asks.append(served.append(partition, batch_of(b"patient"))))
+    served.scheduler.with_next_round(lambda: asks.append(served.append(partition, batch_of(b"patient"))))
     await some_turns()
     assert asks == []
     asks.append(served.append(partition, batch_of(b"urgent")))
@@ -251,7 +251,7 @@ async def test_deferred_write_gets_its_own_round_after_the_delay(serve, flush_mo
     partition = served.make()
     asks = []
     for name in (b"a", b"b"):
-        served.committer.with_next_round(lambda name=name: asks.append(served.append(partition, batch_of(name))))
+        served.scheduler.with_next_round(lambda name=name: asks.append(served.append(partition, batch_of(name))))
         await until(lambda: asks and asks[-1].offset is not None)
         asks.clear()
 
@@ -260,7 +260,7 @@ async def test_deferred_write_gets_its_own_round_after_the_delay(serve, flush_mo
 
 @pytest.mark.parametrize("is_running", [False, True])
 async def test_expedited_write_schedules_a_round_even_while_one_is_running(serve, monkeypatch, is_running):
-    monkeypatch.setattr(round_committer, "DEFERRED_WRITE_DELAY_MS", 3_600_000)
+    monkeypatch.setattr(commit_scheduler, "DEFERRED_WRITE_DELAY_MS", 3_600_000)
     served = serve()
     partition = served.make()
     served.engine.is_gated = True
@@ -268,8 +268,8 @@ async def test_expedited_write_schedules_a_round_even_while_one_is_running(serve
         served.append(partition, batch_of(b"first"))
         await served.engine.begun()
     asks = []
-    served.committer.with_next_round(lambda: asks.append(served.append(partition, batch_of(b"patient"))))
-    served.committer.expedite_deferred()
+    served.scheduler.with_next_round(lambda: asks.append(served.append(partition, batch_of(b"patient"))))
+    served.scheduler.expedite_deferred()
     for _ in range(1 + is_running):
         served.engine.let_end()
     await until(lambda: asks and asks[0].offset is not None)
@@ -278,11 +278,11 @@ async def test_expedited_write_schedules_a_round_even_while_one_is_running(serve
 
 
 async def test_flush_includes_deferred_writes(serve, monkeypatch):
-    monkeypatch.setattr(round_committer, "DEFERRED_WRITE_DELAY_MS", 3_600_000)
+    monkeypatch.setattr(commit_scheduler, "DEFERRED_WRITE_DELAY_MS", 3_600_000)
     served = serve()
     partition = served.make()
-    served.committer.with_next_round(lambda: served.append(partition, batch_of(b"patient")))
-    await served.committer.flush()
+    served.scheduler.with_next_round(lambda: served.append(partition, batch_of(b"patient")))
+    await served.scheduler.flush()
 
     assert values_of(partition) == [b"patient"]
 
@@ -294,11 +294,11 @@ async def test_failing_gather_callback_does_not_block_the_round(serve, caplog):
     def break_down():
         raise ZeroDivisionError
 
-    served.committer.before_next_round(break_down)
+    served.scheduler.before_next_round(break_down)
     ask = served.append(partition, batch_of(b"a"))
-    await served.committer.flush()
+    await served.scheduler.flush()
     later = served.append(partition, batch_of(b"b"))
-    await served.committer.flush()
+    await served.scheduler.flush()
 
     assert (ask.offset, later.offset) == (0, 1)
     assert "ZeroDivisionError" in caplog.text
@@ -330,7 +330,7 @@ async def test_partition_that_fails_to_build_its_version_goes_offline_and_others
     for number in (1, 2):
         for partition in (broken, sound):
             served.append(partition, batch_of(b"a"))
-        await served.committer.flush()
+        await served.scheduler.flush()
         assert sound.table.version == number
 
     assert "ZeroDivisionError" in broken.failure
@@ -342,7 +342,7 @@ async def test_leading_partition_is_written_first(serve):
     partitions[1].is_leading = True
     for partition in partitions:
         served.append(partition, batch_of(b"a"))
-    await served.committer.flush()
+    await served.scheduler.flush()
 
     assert served.engine.rounds[0] == [f"{TRANSACTION_STATE}-0", "orders-0", f"{CONSUMER_OFFSETS}-0"]
 
@@ -353,7 +353,7 @@ async def test_appends_in_one_loop_iteration_share_a_round(serve):
     for batch in batches_of(3):
         served.append(orders, batch)
         served.append(others, batch_of(b"x"))
-    await served.committer.flush()
+    await served.scheduler.flush()
 
     assert served.engine.rounds == [["orders-0", "others-0"]]
     assert served.metrics.snapshot()["exactlog_rounds_total"] == 1
@@ -372,7 +372,7 @@ async def test_appends_during_a_round_form_the_next_round(serve):
     assert first.offset == 0
     assert [ask.told for ask in rest] == [None] * 4
     served.engine.let_end()
-    await served.committer.flush()
+    await served.scheduler.flush()
     assert [ask.offset for ask in rest] == [1, 2, 3, 4]
     assert len(served.engine.rounds) == 2
     assert partition.table.version == 2
@@ -385,16 +385,16 @@ async def test_event_loop_keeps_running_while_a_round_is_in_flight(serve):
     await served.engine.begun()
     await some_turns()
     served.engine.let_end()
-    await served.committer.flush()
+    await served.scheduler.flush()
 
 
 async def test_failed_round_never_makes_two_rounds_of_a_partition_overlap(serve):
     """With two rounds in flight, the second one's batches would be acknowledged when the first one ends."""
     served = serve()
     served.engine.is_gated = True
-    refused, other = served.make("refused"), served.make("other")
+    rejected, other = served.make("refused"), served.make("other")
     served.engine.outcome_of = lambda write: WriteFailed("full", 0) if write.name == "refused-0" else None
-    lost = served.append(refused, batch_of(b"lost"))
+    lost = served.append(rejected, batch_of(b"lost"))
     await served.engine.begun()
     second = served.append(other, batch_of(b"second"))
     # In the loop iteration that ends the round, the failed partition discards its writes and the next round is due.
@@ -417,7 +417,7 @@ async def test_failed_round_never_makes_two_rounds_of_a_partition_overlap(serve)
     assert (second.offset, third[0].offset) == (0, 1), "the third arrived before the round began"
     assert fourth.told is None, "its round has not even begun"
     served.engine.let_end()
-    await served.committer.flush()
+    await served.scheduler.flush()
     assert fourth.offset == 2
     assert values_of(other) == [b"second", b"third", b"fourth"]
 
@@ -427,13 +427,13 @@ async def test_write_error_fails_only_its_partition(serve):
     orders, others = served.make(), served.make("others")
     served.engine.outcome_of = lambda write: WriteFailed("full", 0) if write.name == "orders-0" else None
     asks = [served.append(partition, batch_of(b"a")) for partition in (orders, others)]
-    await served.committer.flush()
+    await served.scheduler.flush()
 
     assert asks[0].error == ErrorCode.KAFKA_STORAGE_ERROR
     assert asks[1].offset == 0
     served.engine.outcome_of = lambda write: None
     again = served.append(orders, batch_of(b"again"))
-    await served.committer.flush()
+    await served.scheduler.flush()
     assert again.offset == 0
 
 
@@ -446,14 +446,14 @@ async def test_broken_invariant_stops_only_its_partition(serve, monkeypatch, cap
 
     monkeypatch.setattr(broken, "complete_write", fail)
     asks = [served.append(partition, batch_of(b"a")) for partition in (broken, other)]
-    await served.committer.flush()
+    await served.scheduler.flush()
 
     assert asks[0].error == ErrorCode.KAFKA_STORAGE_ERROR
     assert "an invariant of ours" in broken.failure
     assert "an invariant of ours" in caplog.text
     assert asks[1].offset == 0
     assert served.append(other, batch_of(b"b")).told is None
-    await served.committer.flush()
+    await served.scheduler.flush()
 
 
 # --- fatal errors ------------------------------------------------------------------------------------------------
@@ -495,7 +495,7 @@ async def test_stopped_committer_discards_the_outcome_of_the_running_round(serve
     ask = served.append(served.make(), batch_of(b"a"))
     await served.engine.begun()
     served.engine.let_end()
-    served.committer.stop()
+    served.scheduler.stop()
     await some_turns()
 
     assert ask.told is None
@@ -514,7 +514,7 @@ async def test_unsynced_round_finishes_in_the_same_loop_iteration(serve, flush_m
 
     assert ask.offset == 0
     assert partition.table.version == 0
-    await served.committer.flush()
+    await served.scheduler.flush()
     assert partition.table.version == 1
 
 
@@ -524,15 +524,15 @@ async def test_failed_publication_is_retried_without_blocking_writes(serve, flus
     served = serve(flush_mode)
     orders = served.make()
     engine_commit = served.disk.engine.commit
-    refusals = iter([True, True])
+    rejections = iter([True, True])
 
-    def refuse_documents(writes):
+    def reject_files(writes):
         is_publication = any(group.commit is not None for write in writes for group in write.groups)
-        if is_publication and next(refusals, False):
+        if is_publication and next(rejections, False):
             return [WriteFailed("the disk is full", 0) for _ in writes]
         return engine_commit(writes)
 
-    monkeypatch.setattr(served.disk.engine, "commit", refuse_documents)
+    monkeypatch.setattr(served.disk.engine, "commit", reject_files)
     asks = [served.append(orders, batch) for batch in batches_of(3)]
 
     await until(lambda: orders.table.version == 1)
@@ -548,7 +548,7 @@ async def test_publications_never_overlap(serve):
     for batch in batches_of(20):
         served.append(partition, batch)
         await asyncio.sleep(0)
-    await served.committer.flush()
+    await served.scheduler.flush()
 
     assert partition.table.next_offset == 20
     assert partition.table.version < 5
@@ -563,16 +563,16 @@ async def test_interval_mode_syncs_on_its_timer_and_on_flush(serve):
     await some_turns()
     assert filesystem.names("sync_data") == []
 
-    served.committer.sync()
+    served.scheduler.sync()
     await until(lambda: filesystem.names("sync_data"))
     await some_turns()
     filesystem.clear()
-    served.committer.sync()
+    served.scheduler.sync()
     await some_turns()
     assert filesystem.names("sync_data") == [], "nothing was written since"
 
     served.append(partition, batch_of(b"b"))
-    await served.committer.flush()
+    await served.scheduler.flush()
     assert filesystem.names("sync_data") == ["sync_data"]
 
 
@@ -582,16 +582,16 @@ async def test_interval_syncs_never_overlap(serve):
     served.append(partition, batch_of(b"a"))
     await asyncio.sleep(0)
     served.engine.is_gated = True
-    served.committer.sync()
+    served.scheduler.sync()
     await served.engine.begun()
     served.engine.is_gated = False
-    served.committer.sync()
-    served.committer.sync()
+    served.scheduler.sync()
+    served.scheduler.sync()
     await some_turns()
     assert len(served.engine.rounds) == 2
 
     served.engine.let_end()
-    await served.committer.flush()
+    await served.scheduler.flush()
 
 
 async def test_failed_interval_sync_is_fatal(serve):
@@ -600,7 +600,7 @@ async def test_failed_interval_sync_is_fatal(serve):
     served.append(partition, batch_of(b"a"))
     await asyncio.sleep(0)
     served.engine.outcome_of = lambda write: SyncFailed("the disk is gone")
-    served.committer.sync()
+    served.scheduler.sync()
     await until(lambda: served.failed_syncs)
 
     assert served.failed_syncs == ["the disk is gone"]
@@ -610,13 +610,13 @@ async def test_interval_sync_skips_a_deleted_topic(serve):
     served = serve(FlushMode.INTERVAL)
     partition = served.make()
     served.append(partition, batch_of(b"a"))
-    await served.committer.flush()
+    await served.scheduler.flush()
     served.append(partition, batch_of(b"b"))
     await asyncio.sleep(0)
     await partition.retire()
     served.disk.store.remove(partition.topic_partition, partition.table.metadata.topic_id)
-    served.committer.sync()
-    await served.committer.flush()
+    served.scheduler.sync()
+    await served.scheduler.flush()
 
     assert served.failed_syncs == []
 
@@ -630,7 +630,7 @@ async def test_backpressure_pauses_above_the_limit_and_resumes_at_half(serve):
     partition = served.make()
     calls = []
     size = len(batch_of(b"x" * 100))
-    served.committer.bound_uncommitted(
+    served.scheduler.bound_uncommitted(
         2 * size, pause=lambda: calls.append("pause"), resume=lambda: calls.append("resume")
     )
     served.append(partition, batch_of(b"x" * 100))
@@ -645,7 +645,7 @@ async def test_backpressure_pauses_above_the_limit_and_resumes_at_half(serve):
     await served.engine.begun()
     assert calls == ["pause"], "three of four still wait"
     served.engine.let_end()
-    await served.committer.flush()
+    await served.scheduler.flush()
     assert calls == ["pause", "resume"]
 
 
@@ -653,7 +653,7 @@ async def test_backpressure_releases_the_bytes_of_a_partition_that_fails_to_clos
     served = serve()
     partition = served.make()
     events = []
-    served.committer.bound_uncommitted(10, pause=lambda: events.append("pause"), resume=lambda: events.append("resume"))
+    served.scheduler.bound_uncommitted(10, pause=lambda: events.append("pause"), resume=lambda: events.append("resume"))
 
     def break_down(groups, **_):
         raise ZeroDivisionError
@@ -662,15 +662,15 @@ async def test_backpressure_releases_the_bytes_of_a_partition_that_fails_to_clos
     served.append(partition, batch_of(b"a"))
     await until(lambda: partition.failure is not None)
     served.append(served.make("others"), batch_of(b"b"))
-    await served.committer.flush()
+    await served.scheduler.flush()
 
     assert events == ["pause", "resume"]
 
 
 async def test_flush_returns_immediately_when_idle(serve):
     served = serve(FlushMode.INTERVAL)
-    await served.committer.flush()
-    served.committer.sync()
+    await served.scheduler.flush()
+    served.scheduler.sync()
 
     assert served.engine.rounds == []
 
@@ -679,7 +679,7 @@ async def test_outcome_is_dropped_when_the_loop_is_closed():
     """After a kill, the I/O thread finishes its round although the loop is closed."""
     disk = DataDirectory()
     loop = asyncio.new_event_loop()
-    committer = CommitScheduler(
+    scheduler = CommitScheduler(
         disk.engine,
         flush_mode=FlushMode.COMMIT,
         publishes_in_round=True,
@@ -688,15 +688,15 @@ async def test_outcome_is_dropped_when_the_loop_is_closed():
         metrics=Registry(),
         on_sync_failed=pytest.fail,
     )
-    disk.store._mark_dirty = committer.mark_dirty
+    disk.store._mark_dirty = scheduler.mark_dirty
     partition = disk.make()
     partition.append(decode_header(batch := batch_of(b"a")), memoryview(batch), now_ms=0)
     write = partition.take_write(now_ms=0)
     loop.close()
     ended = Future()
-    committer._writer._thread.submit(lambda: ended.set_result(None))
-    committer._writer.submit([write], pytest.fail)
-    committer.stop()
+    scheduler._writer._thread.submit(lambda: ended.set_result(None))
+    scheduler._writer.submit([write], pytest.fail)
+    scheduler.stop()
 
     assert ended.done()
     disk.restart()
@@ -714,10 +714,10 @@ async def test_published_waits_until_all_committed_data_has_a_version(serve):
     await until(lambda: ask.told is not None)
     assert partition.table.next_offset == 0
 
-    assert await served.committer.published() == []
+    assert await served.scheduler.published() == []
 
     assert partition.table.next_offset == 1
-    assert await served.committer.published() == [], "nothing is left to publish"
+    assert await served.scheduler.published() == [], "nothing is left to publish"
 
 
 async def test_published_skips_deleted_topics(serve):
@@ -727,7 +727,7 @@ async def test_published_skips_deleted_topics(serve):
     await until(lambda: all(ask.told is not None for ask in asks))
     retiring = asyncio.ensure_future(partition.retire())
 
-    assert await served.committer.published() == []
+    assert await served.scheduler.published() == []
 
     assert other.table.next_offset == 1
     await retiring
@@ -740,8 +740,8 @@ async def test_published_reports_an_offline_partition_on_every_call(serve):
     await until(lambda: ask.told is not None)
     partition.fail("another process wrote to the directory")
 
-    assert await served.committer.published() == [partition]
-    assert await served.committer.published() == [partition]
+    assert await served.scheduler.published() == [partition]
+    assert await served.scheduler.published() == [partition]
 
 
 async def test_published_reports_a_stalled_partition_until_its_retry_succeeds(serve):
@@ -752,10 +752,10 @@ async def test_published_reports_a_stalled_partition_until_its_retry_succeeds(se
     asks = [served.append(each, batch_of(b"a")) for each in (partition, other)]
     await until(lambda: all(ask.told is not None for ask in asks))
 
-    assert await served.committer.published() == [partition]
-    served.committer._publisher._retry(partition)
+    assert await served.scheduler.published() == [partition]
+    served.scheduler._publisher._retry(partition)
 
-    assert await served.committer.published() == []
+    assert await served.scheduler.published() == []
     assert (partition.table.next_offset, other.table.next_offset) == (1, 1)
 
 
@@ -765,7 +765,7 @@ async def test_between_rounds_returns_after_the_previous_round_is_applied(serve,
     served.engine.is_gated = True
     ask = served.append(partition, batch_of(b"a"))
     await served.engine.begun()
-    submit = served.committer._writer._thread.submit
+    submit = served.scheduler._writer._thread.submit
 
     def let_the_thread_overtake_the_loop(work):
         monkeypatch.undo()
@@ -775,7 +775,7 @@ async def test_between_rounds_returns_after_the_previous_round_is_applied(serve,
         served.engine.let_end()
         assert is_done.wait(PATIENCE_S)
 
-    monkeypatch.setattr(served.committer._writer._thread, "submit", let_the_thread_overtake_the_loop)
-    await served.committer.between_rounds(lambda: None)
+    monkeypatch.setattr(served.scheduler._writer._thread, "submit", let_the_thread_overtake_the_loop)
+    await served.scheduler.between_rounds(lambda: None)
 
     assert ask.told is ErrorCode.NONE
