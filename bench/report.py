@@ -14,6 +14,7 @@ from pathlib import Path
 from typing import Any
 
 from bench.systems import KAFKA, SystemKind
+from exactlog import __version__
 
 END = "<!-- end of measurements -->"
 
@@ -143,7 +144,7 @@ def describe_machine(python: Path | None = None) -> dict[str, str]:
         "system": f"{platform.system()} {platform.release()}",
         "Python": platform.python_version() if python is None else _python_version(python),
         "Java": _first_match(["java", "-version"], r'version "([^"]+)"'),
-        "exactlog": version("exactlog"),
+        "exactlog": __version__,
         "uvloop": version("uvloop"),
         "librdkafka": _librdkafka(),
         "load average": f"{os.getloadavg()[0]:.1f}",

@@ -96,7 +96,7 @@ def open_store(session):
 
     @asynccontextmanager
     async def open_cassandra(segment_size):
-        async with CassandraJournalStore(session.place, segment_size=segment_size, connect=connect) as store:
+        async with CassandraJournalStore(session.location, segment_size=segment_size, connect=connect) as store:
             yield OpenedCassandra(store, session)
 
     return open_cassandra
@@ -114,7 +114,7 @@ class OpenedCassandra:
 
     async def stored_events(self, key):
         found = await self.session.execute_once(
-            f"SELECT seq_nr, segment FROM {self.session.place.keyspace}.journal "
+            f"SELECT seq_nr, segment FROM {self.session.location.keyspace}.journal "
             "WHERE id = %s AND topic = %s ALLOW FILTERING",
             (key.id, key.topic),
         )
@@ -373,7 +373,7 @@ async def test_failed_migration_does_not_advance_version(apache_cassandra, sessi
 @given(log=LOGS, polls=POLLS, segment_size=st.sampled_from([2, 5, 10_000]))
 def test_store_matches_log_after_crash_at_any_step(session, log, polls, segment_size):
     async def in_the_keyspace():
-        async with CassandraJournalStore(session.place, segment_size=segment_size, connect=connect) as store:
+        async with CassandraJournalStore(session.location, segment_size=segment_size, connect=connect) as store:
             crashing = store.carry_out_step = CrashingCoroutine(store.carry_out_step)
             topic = next(topics)
             opened = OpenedCassandra(store, session)

@@ -67,7 +67,7 @@ def test_compaction_matches_a_single_process(spark, directory, tmp_path):
     alone = shutil.copytree(directory, tmp_path / "alone")
     before, told = newest(directory), []
     with CompactionRun(*partitions_at(alone)) as run:
-        done = [compact_partition(place) for place in run.places]
+        done = [compact_partition(place) for place in run.partitions]
 
     report = compact_log(spark, path=directory, progress=told.append)
 
@@ -150,7 +150,7 @@ def test_missing_path_and_missing_or_uncompacted_topic_are_rejected(spark, direc
 
 def test_task_that_outlives_its_driver_publishes_nothing(directory):
     with CompactionRun(*partitions_at(directory)) as run:
-        (place, other, _) = run.places
+        (place, other, _) = run.partitions
     version = open_table(directory / place.name).snapshot().version
     (directory / "lock").write_text('{"pid": 1, "host": "elsewhere"}')
     with pytest.raises(UnavailableError, match="locked"):

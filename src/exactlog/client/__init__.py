@@ -10,11 +10,27 @@ Names are imported on first use.
 
 from typing import TYPE_CHECKING
 
+from exactlog.lazy_exports import lazy_exports
+
 if TYPE_CHECKING:
     from exactlog.client.adapters import ClientUrlError, connect
-    from exactlog.client.ports import EARLIEST, LATEST, AuthenticationError, Client, ClientSettings, IsolationLevel
-    from exactlog.client.transactions import OutcomeUnknownError
+    from exactlog.client.ports import (
+        EARLIEST,
+        LATEST,
+        AuthenticationError,
+        Client,
+        ClientSettings,
+        IsolationLevel,
+        LogTruncatedError,
+    )
+    from exactlog.client.transactions import (
+        OutcomeUnknownError,
+        ProducerFencedError,
+        TransactionFailedError,
+        TransactionStateError,
+    )
     from exactlog.core.deltalog.append_conditions import Committed, Conflicted, PayloadDiffers, Unavailable
+    from exactlog.core.model.errors import KafkaError, NotFoundError, UnavailableError, UnsupportedError
     from exactlog.core.model.ids import TopicPartition
     from exactlog.core.record.batch_builder import NewRecord
 
@@ -28,35 +44,44 @@ __all__ = [
     "Committed",
     "Conflicted",
     "IsolationLevel",
+    "KafkaError",
+    "LogTruncatedError",
     "NewRecord",
+    "NotFoundError",
     "OutcomeUnknownError",
     "PayloadDiffers",
+    "ProducerFencedError",
     "TopicPartition",
+    "TransactionFailedError",
+    "TransactionStateError",
     "Unavailable",
+    "UnavailableError",
+    "UnsupportedError",
     "connect",
 ]
 
-_EXPORTS = {
-    "exactlog.client.adapters": ("ClientUrlError", "connect"),
-    "exactlog.client.ports": (
-        "EARLIEST",
-        "LATEST",
-        "AuthenticationError",
-        "Client",
-        "ClientSettings",
-        "IsolationLevel",
-    ),
-    "exactlog.client.transactions": ("OutcomeUnknownError",),
-    "exactlog.core.deltalog.append_conditions": ("Committed", "Conflicted", "PayloadDiffers", "Unavailable"),
-    "exactlog.core.model.ids": ("TopicPartition",),
-    "exactlog.core.record.batch_builder": ("NewRecord",),
-}
-_MODULE_OF = {name: home for home, names in _EXPORTS.items() for name in names}
-
-
-def __getattr__(name: str) -> object:
-    if name not in _MODULE_OF:
-        raise AttributeError(f"module {__name__!r} has no attribute {name!r}")
-    from importlib import import_module  # noqa: PLC0415  imported lazily to keep startup fast
-
-    return getattr(import_module(_MODULE_OF[name]), name)
+__getattr__ = lazy_exports(
+    __name__,
+    {
+        "exactlog.client.adapters": ["ClientUrlError", "connect"],
+        "exactlog.client.ports": [
+            "AuthenticationError",
+            "Client",
+            "ClientSettings",
+            "EARLIEST",
+            "IsolationLevel",
+            "LATEST",
+            "LogTruncatedError",
+        ],
+        "exactlog.client.transactions": [
+            "OutcomeUnknownError",
+            "ProducerFencedError",
+            "TransactionFailedError",
+            "TransactionStateError",
+        ],
+        "exactlog.core.deltalog.append_conditions": ["Committed", "Conflicted", "PayloadDiffers", "Unavailable"],
+        "exactlog.core.model.errors": ["KafkaError", "NotFoundError", "UnavailableError", "UnsupportedError"],
+        "exactlog.core.model.ids": ["TopicPartition"],
+        "exactlog.core.record.batch_builder": ["NewRecord"],
+    },
+)

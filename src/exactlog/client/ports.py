@@ -38,7 +38,7 @@ from exactlog.client.transactions import (
 from exactlog.core.codec.compression import Compression
 from exactlog.core.deltalog.append_conditions import Committed, Conflicted, PayloadDiffers, Unavailable
 from exactlog.core.model.error_code import ErrorCode
-from exactlog.core.model.errors import DecodeError, ExactlogError, UnavailableError
+from exactlog.core.model.errors import DecodeError, ExactlogError, LogChangedError, UnavailableError
 from exactlog.core.model.ids import (
     BrokerId,
     LeaderEpoch,
@@ -81,7 +81,7 @@ class AuthenticationError(ExactlogError):
         self.kafka_error = kafka_error
 
 
-class LogTruncatedError(ExactlogError):
+class LogTruncatedError(LogChangedError):
     """The partition no longer has records that this reader has seen, for example after an unclean leader election.
 
     Attributes:

@@ -13,6 +13,7 @@ from exactlog.client.groups import CommittedOffset
 from exactlog.client.produced import ProducedRecord, ProducerIdentity
 from exactlog.core.codec.compression import Compression
 from exactlog.core.codec.wire_types import Buffer
+from exactlog.core.model import errors
 from exactlog.core.model.error_code import ErrorCode
 from exactlog.core.model.errors import ExactlogError, KafkaError, UnavailableError
 from exactlog.core.model.ids import BrokerId, Offset, ProducerEpoch, ProducerId, TimestampMs, TopicPartition
@@ -36,7 +37,7 @@ TOO_LARGE: Final = frozenset({ErrorCode.MESSAGE_TOO_LARGE, ErrorCode.RECORD_LIST
 """Codes that reject a batch whose records may be sent again in smaller batches."""
 
 
-class ProducerFencedError(KafkaError):
+class ProducerFencedError(KafkaError, errors.FencedError):
     """Another producer took the transactional id, the transaction timed out, or the id expired.
 
     The open transaction is not committed. `TransactionalProducer.recover` handles a timeout or an expiry. After a
@@ -56,7 +57,7 @@ class TransactionFailedError(ExactlogError):
     code = "transaction-failed"
 
 
-class OutcomeUnknownError(UnavailableError):
+class OutcomeUnknownError(UnavailableError, errors.OutcomeUnknownError):
     """A request was sent, and the broker may or may not have applied it.
 
     After `commit` or `abort`, repeating the same call is safe. After `produce`, sending the records again may

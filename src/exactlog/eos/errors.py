@@ -4,6 +4,7 @@ Each error has `kafka_error` (the broker's code, if any), `retryable` (whether r
 `hint` (the next step), and the client library's error as `__cause__`.
 """
 
+from exactlog.core.model import errors
 from exactlog.core.model.error_code import ErrorCode
 from exactlog.core.model.errors import ExactlogError
 
@@ -52,7 +53,7 @@ class FatalError(TransactionError):
     code = "producer-unusable"
 
 
-class FencedError(FatalError):
+class FencedError(FatalError, errors.FencedError):
     """A newer producer has the transactional id, or the coordinator aborted the transaction after its timeout.
 
     After a takeover this process should stop, because it is the zombie that fencing protects against.
@@ -62,7 +63,7 @@ class FencedError(FatalError):
     kafka_error = ErrorCode.PRODUCER_FENCED
 
 
-class OutcomeUnknownError(FatalError):
+class OutcomeUnknownError(FatalError, errors.OutcomeUnknownError):
     """The commit got no response. The transaction is atomic, but may be committed or aborted.
 
     The consumer was not rewound. A new producer with the same transactional id completes the transaction when it

@@ -12,7 +12,11 @@ and a read merges the store with the unreplicated tail of the topic. The names b
 
 from typing import TYPE_CHECKING
 
+from exactlog.lazy_exports import lazy_exports
+
 if TYPE_CHECKING:
+    from exactlog.client.blocking_loop import ForkedError
+    from exactlog.client.transactions import OutcomeUnknownError
     from exactlog.core.journal.append_outcome import Appended
     from exactlog.core.journal.conflict import Conflict
     from exactlog.core.journal.errors import (
@@ -32,11 +36,19 @@ if TYPE_CHECKING:
     )
     from exactlog.core.journal.expectation import ANY, EXISTS, NO_STREAM, Expectation
     from exactlog.core.journal.keys import LogPosition
+    from exactlog.core.model.errors import UnavailableError
     from exactlog.journal.event_record import Envelope, EventRecord, Snapshot
     from exactlog.journal.journal import Journal
     from exactlog.journal.journals import Journals
     from exactlog.journal.replication.replicator import Replicator, ReplicatorSettings
     from exactlog.journal.settings import JournalSettings, ReadBarrier
+    from exactlog.journal.stores.errors import (
+        DriverMissingError,
+        NewerSchemaError,
+        StoreRejectedError,
+        StoreSchemaError,
+        StoreUrlError,
+    )
     from exactlog.journal.subscription import SubscribedEvent
     from exactlog.journal.typed_events import EventCodec, TypedEvents
 
@@ -46,12 +58,14 @@ __all__ = [
     "NO_STREAM",
     "Appended",
     "Conflict",
+    "DriverMissingError",
     "Envelope",
     "EventCodec",
     "EventIdReused",
     "EventRecord",
     "Expectation",
     "Fenced",
+    "ForkedError",
     "ForkedJournalError",
     "HeadLost",
     "Journal",
@@ -61,7 +75,9 @@ __all__ = [
     "JournalSettings",
     "Journals",
     "LogPosition",
+    "NewerSchemaError",
     "NotYetReplicated",
+    "OutcomeUnknownError",
     "ReadBarrier",
     "Repartitioned",
     "Replicator",
@@ -70,45 +86,53 @@ __all__ = [
     "Snapshot",
     "SnapshotMissing",
     "StoreMismatch",
+    "StoreRejectedError",
+    "StoreSchemaError",
+    "StoreUrlError",
     "SubscribedEvent",
     "TypedEvents",
+    "UnavailableError",
     "UnreplicatedRecordsLost",
 ]
 
-_HOMES = {
-    "exactlog.core.journal.conflict": ("Conflict",),
-    "exactlog.core.journal.errors": (
-        "Fenced",
-        "ForkedJournalError",
-        "HeadLost",
-        "JournalDeleted",
-        "JournalError",
-        "JournalInputError",
-        "NotYetReplicated",
-        "Repartitioned",
-        "Retriable",
-        "UnreplicatedRecordsLost",
-        "SnapshotMissing",
-        "StoreMismatch",
-        "EventIdReused",
-    ),
-    "exactlog.core.journal.expectation": ("ANY", "EXISTS", "NO_STREAM", "Expectation"),
-    "exactlog.core.journal.append_outcome": ("Appended",),
-    "exactlog.core.journal.keys": ("LogPosition",),
-    "exactlog.journal.event_record": ("Envelope", "EventRecord", "Snapshot"),
-    "exactlog.journal.journal": ("Journal",),
-    "exactlog.journal.journals": ("Journals",),
-    "exactlog.journal.replication.replicator": ("Replicator", "ReplicatorSettings"),
-    "exactlog.journal.settings": ("JournalSettings", "ReadBarrier"),
-    "exactlog.journal.subscription": ("SubscribedEvent",),
-    "exactlog.journal.typed_events": ("EventCodec", "TypedEvents"),
-}
-_HOME_OF = {name: home for home, names in _HOMES.items() for name in names}
-
-
-def __getattr__(name: str) -> object:
-    if name not in _HOME_OF:
-        raise AttributeError(f"module {__name__!r} has no attribute {name!r}")
-    from importlib import import_module  # noqa: PLC0415  lazy import
-
-    return getattr(import_module(_HOME_OF[name]), name)
+__getattr__ = lazy_exports(
+    __name__,
+    {
+        "exactlog.client.blocking_loop": ["ForkedError"],
+        "exactlog.client.transactions": ["OutcomeUnknownError"],
+        "exactlog.core.journal.append_outcome": ["Appended"],
+        "exactlog.core.journal.conflict": ["Conflict"],
+        "exactlog.core.journal.errors": [
+            "EventIdReused",
+            "Fenced",
+            "ForkedJournalError",
+            "HeadLost",
+            "JournalDeleted",
+            "JournalError",
+            "JournalInputError",
+            "NotYetReplicated",
+            "Repartitioned",
+            "Retriable",
+            "SnapshotMissing",
+            "StoreMismatch",
+            "UnreplicatedRecordsLost",
+        ],
+        "exactlog.core.journal.expectation": ["ANY", "EXISTS", "Expectation", "NO_STREAM"],
+        "exactlog.core.journal.keys": ["LogPosition"],
+        "exactlog.core.model.errors": ["UnavailableError"],
+        "exactlog.journal.event_record": ["Envelope", "EventRecord", "Snapshot"],
+        "exactlog.journal.journal": ["Journal"],
+        "exactlog.journal.journals": ["Journals"],
+        "exactlog.journal.replication.replicator": ["Replicator", "ReplicatorSettings"],
+        "exactlog.journal.settings": ["JournalSettings", "ReadBarrier"],
+        "exactlog.journal.stores.errors": [
+            "DriverMissingError",
+            "NewerSchemaError",
+            "StoreRejectedError",
+            "StoreSchemaError",
+            "StoreUrlError",
+        ],
+        "exactlog.journal.subscription": ["SubscribedEvent"],
+        "exactlog.journal.typed_events": ["EventCodec", "TypedEvents"],
+    },
+)

@@ -12,6 +12,15 @@ See docs/tables.md.
 from exactlog.core.codec.compression import Compression
 from exactlog.core.deltalog.append_conditions import Committed, Conflicted, PayloadDiffers, Superseded, Unavailable
 from exactlog.core.deltalog.table_state import TableSnapshot
+from exactlog.core.model.errors import (
+    DamageError,
+    DirectoryLockedError,
+    NotFoundError,
+    OffsetOutOfRangeError,
+    UnsupportedError,
+    VersionExpiredError,
+    VersionUnknownError,
+)
 from exactlog.core.record.batch_builder import NewRecord
 from exactlog.core.record.record_format import Record
 from exactlog.log.compaction import CompactedPartition, compact_topics
@@ -30,9 +39,13 @@ __all__ = [
     "CompactedPartition",
     "Compression",
     "Conflicted",
+    "DamageError",
     "DeltaStore",
+    "DirectoryLockedError",
     "InvalidArgumentError",
     "NewRecord",
+    "NotFoundError",
+    "OffsetOutOfRangeError",
     "Partition",
     "PartitionClosedError",
     "PartitionStoppedError",
@@ -44,6 +57,9 @@ __all__ = [
     "Transaction",
     "TransactionEndedError",
     "Unavailable",
+    "UnsupportedError",
+    "VersionExpiredError",
+    "VersionUnknownError",
     "compact_topics",
     "open_partition",
 ]

@@ -5,6 +5,8 @@ The names are imported lazily, because pytest loads `exactlog.testing.pytest_plu
 
 from typing import TYPE_CHECKING
 
+from exactlog.lazy_exports import lazy_exports
+
 if TYPE_CHECKING:
     from exactlog.broker.faults.response_faults import Fault
     from exactlog.core.model.error_code import ErrorCode
@@ -34,26 +36,19 @@ __all__ = [
     "StandsStillError",
 ]
 
-_MODULES = {
-    "AsyncBroker": "exactlog.testing.async_broker",
-    "Broker": "exactlog.testing.broker",
-    "BrokerNotRunningError": "exactlog.testing.broker",
-    "Cluster": "exactlog.testing.cluster",
-    "Crashed": "exactlog.testing.fs.ordered_failures",
-    "ErrorCode": "exactlog.core.model.error_code",
-    "FailingFilesystem": "exactlog.testing.fs.failing_filesystem",
-    "Fault": "exactlog.broker.faults.response_faults",
-    "MovableClock": "exactlog.testing.clock",
-    "Operation": "exactlog.testing.fs.operation_log",
-    "Security": "exactlog.testing.security",
-    "StalledError": "exactlog.testing.loop_thread",
-    "StandsStillError": "exactlog.testing.loop_thread",
-}
-
-
-def __getattr__(name: str) -> object:
-    if name not in _MODULES:
-        raise AttributeError(f"module {__name__!r} has no attribute {name!r}")
-    from importlib import import_module  # noqa: PLC0415  imported lazily
-
-    return getattr(import_module(_MODULES[name]), name)
+__getattr__ = lazy_exports(
+    __name__,
+    {
+        "exactlog.broker.faults.response_faults": ["Fault"],
+        "exactlog.core.model.error_code": ["ErrorCode"],
+        "exactlog.testing.async_broker": ["AsyncBroker"],
+        "exactlog.testing.broker": ["Broker", "BrokerNotRunningError"],
+        "exactlog.testing.clock": ["MovableClock"],
+        "exactlog.testing.cluster": ["Cluster"],
+        "exactlog.testing.fs.failing_filesystem": ["FailingFilesystem"],
+        "exactlog.testing.fs.operation_log": ["Operation"],
+        "exactlog.testing.fs.ordered_failures": ["Crashed"],
+        "exactlog.testing.loop_thread": ["StalledError", "StandsStillError"],
+        "exactlog.testing.security": ["Security"],
+    },
+)

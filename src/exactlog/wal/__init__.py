@@ -12,6 +12,8 @@ See docs/wal.md. Names are imported on first use.
 
 from typing import TYPE_CHECKING
 
+from exactlog.lazy_exports import lazy_exports
+
 if TYPE_CHECKING:
     from exactlog.core.wal.bounds import Excluded, Included, Max, Min
     from exactlog.core.wal.errors import (
@@ -75,21 +77,34 @@ __all__ = [
     "WriteOutcomeUnknownError",
 ]
 
-_EXPORTS = {
-    "exactlog.core.wal.bounds": ("Excluded", "Included", "Max", "Min"),
-    "exactlog.wal.entries": ("CleanResult", "RegionStats", "ScanProgress", "TableStats", "WalEntry"),
-    "exactlog.wal.memory_backend": ("MemoryBackend",),
-    "exactlog.wal.ports": ("PayloadCodec", "WalBackend"),
-    "exactlog.wal.region": ("Region",),
-    "exactlog.wal.wal": ("Wal",),
-}
-_MODULE_OF = {name: home for home, names in _EXPORTS.items() for name in names}
-_ERRORS = "exactlog.core.wal.errors"
-
-
-def __getattr__(name: str) -> object:
-    if name not in __all__:
-        raise AttributeError(f"module {__name__!r} has no attribute {name!r}")
-    from importlib import import_module  # noqa: PLC0415  imported lazily to keep startup fast
-
-    return getattr(import_module(_MODULE_OF.get(name, _ERRORS)), name)
+__getattr__ = lazy_exports(
+    __name__,
+    {
+        "exactlog.core.wal.bounds": ["Excluded", "Included", "Max", "Min"],
+        "exactlog.core.wal.errors": [
+            "EmptyBatchError",
+            "EntryTooLargeError",
+            "InvalidBoundsError",
+            "MarkOutOfRangeError",
+            "RegionClosedError",
+            "RegionDataLostError",
+            "RegionFenced",
+            "RegionMetaLostError",
+            "RegionNotFoundError",
+            "RegionReadOnlyError",
+            "RegionTopicsError",
+            "RegionTrimmedError",
+            "SequenceConflictError",
+            "TableDroppedError",
+            "TableNotFoundError",
+            "UnreadableRecordError",
+            "WalError",
+            "WriteOutcomeUnknownError",
+        ],
+        "exactlog.wal.entries": ["CleanResult", "RegionStats", "ScanProgress", "TableStats", "WalEntry"],
+        "exactlog.wal.memory_backend": ["MemoryBackend"],
+        "exactlog.wal.ports": ["PayloadCodec", "WalBackend"],
+        "exactlog.wal.region": ["Region"],
+        "exactlog.wal.wal": ["Wal"],
+    },
+)

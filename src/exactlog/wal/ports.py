@@ -5,7 +5,7 @@ from typing import Protocol, Self, TypeVar, runtime_checkable
 
 from msgspec import Struct
 
-from exactlog.core.model.errors import ExactlogError, UnavailableError
+from exactlog.core.model.errors import ExactlogError, FencedError, OutcomeUnknownError, UnavailableError
 from exactlog.core.record.record_format import Record
 
 Payload = TypeVar("Payload")
@@ -36,7 +36,7 @@ class TopicBounds(Struct, frozen=True):
     end: int
 
 
-class WriterFencedError(ExactlogError):
+class WriterFencedError(FencedError):
     """Another writer has taken the transactional id, so this one can no longer write."""
 
     code = "fenced"
@@ -49,7 +49,7 @@ class WriterRenewedError(UnavailableError):
     """
 
 
-class AppendUnsettledError(UnavailableError):
+class AppendUnsettledError(UnavailableError, OutcomeUnknownError):
     """The append may or may not be committed. `LogWriter.settle` resolves it."""
 
     code = "outcome-unknown"

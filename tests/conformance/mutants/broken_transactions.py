@@ -24,20 +24,20 @@ NOT_OURS = TopicPartition("", 0)
 
 
 def on_markers(patch, change):
-    """Replace the append of a marker with `change(append, topic_partition, marker, identity, refused)`.
+    """Replace the append of a marker with `change(append, topic_partition, marker, identity, rejected)`.
 
     `change` returns the log that the marker was appended to, or None.
     """
 
     def make(real):
-        def append_to(self, target, marker, identity, *, transaction_version, refused):
+        def append_to(self, target, marker, identity, *, transaction_version, rejected):
             def go_on(changed_marker=marker):
                 return real(
-                    self, target, changed_marker, identity, transaction_version=transaction_version, rejected=refused
+                    self, target, changed_marker, identity, transaction_version=transaction_version, rejected=rejected
                 )
 
             topic_partition = target.topic_partition if isinstance(target, PartitionLog) else NOT_OURS
-            return change(go_on, topic_partition, marker, identity, refused)
+            return change(go_on, topic_partition, marker, identity, rejected)
 
         return append_to
 
@@ -48,10 +48,10 @@ def on_markers(patch, change):
 def lose_markers(patch, hit):
     due = every(4)
 
-    def change(go_on, topic_partition, marker, identity, refused):
+    def change(go_on, topic_partition, marker, identity, rejected):
         if is_ours(topic_partition) and due():
             hit()
-            refused(ErrorCode.NONE)
+            rejected(ErrorCode.NONE)
             return None
         return go_on()
 
@@ -60,7 +60,7 @@ def lose_markers(patch, hit):
 
 @mutant("a marker is written twice", "extra-marker")
 def write_markers_twice(patch, hit):
-    def change(go_on, topic_partition, marker, identity, refused):
+    def change(go_on, topic_partition, marker, identity, rejected):
         log = go_on()
         if is_ours(topic_partition):
             hit()
@@ -74,7 +74,7 @@ def write_markers_twice(patch, hit):
 def turn_markers(patch, hit):
     due = every(5)
 
-    def change(go_on, topic_partition, marker, identity, refused):
+    def change(go_on, topic_partition, marker, identity, rejected):
         if is_ours(topic_partition) and due():
             hit()
             return go_on(TransactionMarker(is_commit=not marker.is_commit, coordinator_epoch=marker.coordinator_epoch))
@@ -85,7 +85,7 @@ def turn_markers(patch, hit):
 
 @mutant("a commit reaches only some of the partitions", "torn-transaction")
 def tear_transactions(patch, hit):
-    def change(go_on, topic_partition, marker, identity, refused):
+    def change(go_on, topic_partition, marker, identity, rejected):
         if is_ours(topic_partition) and topic_partition.partition == 0 and marker.is_commit:
             hit()
             return go_on(TransactionMarker(is_commit=False, coordinator_epoch=marker.coordinator_epoch))

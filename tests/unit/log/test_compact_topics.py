@@ -85,7 +85,7 @@ def test_corrupt_partition_does_not_prevent_compacting_the_others(data_dir):
 
 def test_partition_locked_by_another_process_is_not_compacted(data_dir):
     with CompactionRun(*partitions_at(data_dir)) as run:
-        place = run.places[0]
+        place = run.partitions[0]
         with PartitionHold(str(data_dir), place.name, place.holder), pytest.raises(UnavailableError, match="another"):
             compact_partition(place)
         assert compact_partition(place).records_removed > 5
@@ -93,7 +93,7 @@ def test_partition_locked_by_another_process_is_not_compacted(data_dir):
 
 def test_nothing_is_published_after_the_directory_changes_owner(data_dir):
     with CompactionRun(*partitions_at(data_dir)) as run:
-        place = run.places[0]
+        place = run.partitions[0]
     files = sorted((data_dir / NAME).rglob("*"))
     (data_dir / "lock").write_text('{"pid": 1, "host": "elsewhere"}\n')
     with pytest.raises(UnavailableError, match=str(os.getpid())):
@@ -105,7 +105,7 @@ def test_nothing_is_published_after_the_directory_changes_owner(data_dir):
 
 def test_unmounted_partition_raises_not_found(data_dir):
     with CompactionRun(*partitions_at(data_dir)) as run:
-        place = run.places[0]
+        place = run.partitions[0]
         (data_dir / NAME).rename(data_dir.parent / "elsewhere")
         with pytest.raises(NotFoundError, match="topic="):
             compact_partition(place)

@@ -6,7 +6,7 @@ from typing import Final
 from exactlog.client.ports import ClientSettings
 from exactlog.client.transactions import TransactionDescription
 from exactlog.client.wire.coordinators import Coordinators
-from exactlog.client.wire.rejections import as_error_code
+from exactlog.client.wire.rejections import as_error_code, rejection
 from exactlog.client.wire.retries import retry
 from exactlog.core.model.error_code import ErrorCode
 from exactlog.core.model.errors import DecodeError, KafkaError, NotFoundError

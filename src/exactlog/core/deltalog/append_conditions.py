@@ -204,7 +204,8 @@ def _result_of_retry(
     if entry.payload_crc is not UNSET and entry.payload_crc != conditions.payload_crc:
         return PayloadDiffers(
             f"{what} was already used for a different payload "
-            f"(CRC {entry.payload_crc}, now {conditions.payload_crc}) in version {entry.version}, offsets {entry.offset_start} to {entry.offset_end}",
+            f"(CRC {entry.payload_crc}, now {conditions.payload_crc}) "
+            f"in version {entry.version}, offsets {entry.offset_start} to {entry.offset_end}",
             entry.version,
         )
     return Committed(entry.version, entry.offset_start, entry.offset_end)

@@ -1,7 +1,7 @@
 """The errors of `exactlog.journal`. `Conflict` is in `conflict.py`."""
 
 from exactlog.core.model.error_code import ErrorCode
-from exactlog.core.model.errors import ExactlogError
+from exactlog.core.model.errors import DataLossError, ExactlogError, FencedError, LogChangedError
 
 
 class JournalError(ExactlogError):
@@ -16,7 +16,7 @@ class JournalInputError(JournalError):
     code = "journal-input"
 
 
-class Fenced(JournalError):  # noqa: N818  public name
+class Fenced(JournalError, FencedError):  # noqa: N818  public name
     """A newer writer uses the same transactional id. The transaction was not committed."""
 
     code = "producer-fenced"
@@ -36,7 +36,7 @@ class NotYetReplicated(JournalError):  # noqa: N818  public name
     retryable = True
 
 
-class HeadLost(JournalError):  # noqa: N818  public name
+class HeadLost(JournalError, DataLossError):  # noqa: N818  public name
     """Records were deleted from the log before they were replicated. Also named `UnreplicatedRecordsLost`."""
 
     code = "head-lost"
@@ -46,7 +46,7 @@ class HeadLost(JournalError):  # noqa: N818  public name
 UnreplicatedRecordsLost = HeadLost
 
 
-class Repartitioned(JournalError):  # noqa: N818  public name
+class Repartitioned(JournalError, LogChangedError):  # noqa: N818  public name
     """The topic's partition count changed, so a journal's id no longer hashes to the partition of its events."""
 
     code = "repartitioned"
@@ -65,7 +65,7 @@ class ForkedJournalError(JournalError):
     code = "journal-forked"
 
 
-class StoreMismatch(JournalError):  # noqa: N818  named like the other errors of this API
+class StoreMismatch(JournalError, LogChangedError):  # noqa: N818  named like the other errors of this API
     """The store was filled from another log, or the log has lost records that the store already holds."""
 
     code = "store-mismatch"

@@ -28,6 +28,33 @@ class ExactlogError(Exception):
         self.hint = hint
 
 
+class OutcomeUnknownError(ExactlogError):
+    """The base class for a write that may or may not have taken effect. Repeating it blindly may duplicate it."""
+
+    code = "outcome-unknown"
+
+
+class FencedError(ExactlogError):
+    """The base class for a writer that can no longer write, usually because a newer one has taken its place."""
+
+    code = "fenced"
+
+
+class DataLossError(ExactlogError):
+    """The base class for records that were deleted before a reader that needs them had read them."""
+
+    code = "records-lost"
+
+
+class LogChangedError(ExactlogError):
+    """The base class for a log that is not the one that a stored position refers to.
+
+    The log was truncated, restored or repartitioned, or was deleted and created again.
+    """
+
+    code = "log-changed"
+
+
 class KafkaError(ExactlogError):
     """An error with a Kafka error code. In the broker, the API handler converts it to an error response."""
 

@@ -1,6 +1,6 @@
 """The errors of the WAL library."""
 
-from exactlog.core.model.errors import ExactlogError
+from exactlog.core.model.errors import DataLossError, ExactlogError, FencedError, LogChangedError, OutcomeUnknownError
 
 
 class WalError(ExactlogError):
@@ -86,13 +86,13 @@ class UnreadableRecordError(WalError):
     code = "damage"
 
 
-class RegionMetaLostError(WalError):
+class RegionMetaLostError(WalError, DataLossError):
     """All snapshots were deleted from the meta topic."""
 
     code = "region-meta-lost"
 
 
-class RegionDataLostError(WalError):
+class RegionDataLostError(WalError, DataLossError):
     """Something other than the region's clean-up deleted records from the data topic.
 
     Attributes:
@@ -119,7 +119,7 @@ class RegionDataLostError(WalError):
         self.log_start = log_start
 
 
-class RegionTopicsError(WalError):
+class RegionTopicsError(WalError, LogChangedError):
     """A region's topic has several partitions, or was recreated while the region was open."""
 
     code = "region-topics"
@@ -132,7 +132,7 @@ class RegionTrimmedError(WalError):
     retryable = True
 
 
-class RegionFenced(WalError):  # noqa: N818  a public name
+class RegionFenced(WalError, FencedError):  # noqa: N818  a public name
     """Another owner has opened the region, so this one can no longer write."""
 
     code = "fenced"
@@ -150,7 +150,7 @@ class RegionReadOnlyError(WalError):
     code = "region-read-only"
 
 
-class WriteOutcomeUnknownError(WalError):
+class WriteOutcomeUnknownError(WalError, OutcomeUnknownError):
     """The write may or may not be committed. The region resolves this before its next write."""
 
     code = "outcome-unknown"

@@ -162,7 +162,7 @@ class CassandraSession:
             raise self._translate(error) from error
         if not future.is_schema_agreed:
             raise Retriable(
-                f"{self.place}: its nodes do not agree on the schema yet", hint="check that all nodes are up"
+                f"{self.location}: its nodes do not agree on the schema yet", hint="check that all nodes are up"
             )
         return list(result.current_rows)
 
@@ -192,7 +192,7 @@ class CassandraSession:
 
     def _translate(self, error: Exception) -> ExactlogError:
         """Classify an error of the driver. Only a rejection is specific to the statement that caused it."""
-        message = f"{self.place}: {type(error).__name__}: {error}"
+        message = f"{self.location}: {type(error).__name__}: {error}"
         if isinstance(error, Unauthorized):
             return Retriable(message, hint="grant the user access to the keyspace")
         if isinstance(error, RequestValidationException | SyntaxException):

@@ -13,7 +13,7 @@ from itertools import groupby
 
 from msgspec import Struct
 
-from exactlog.core.model.errors import ExactlogError
+from exactlog.core.model.errors import DataLossError, LogChangedError
 from exactlog.core.model.ids import TopicPartition
 from exactlog.pipeline.read.source import Extent, Slice
 
@@ -24,13 +24,13 @@ _BYTES_PER_OFFSET_ASSUMED = 512
 """Used if a broker reports no sizes. Otherwise an upsert's driver would hold the whole backlog."""
 
 
-class LogReplacedError(ExactlogError):
+class LogReplacedError(LogChangedError):
     """The log ends before the exported offset, so it is another log or an older copy."""
 
     code = "log-replaced"
 
 
-class RecordsLostError(ExactlogError):
+class RecordsLostError(DataLossError):
     """Records were deleted, by retention or by request, before they were exported."""
 
     code = "records-lost"

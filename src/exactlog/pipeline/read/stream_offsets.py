@@ -21,7 +21,7 @@ from typing import Final
 
 import msgspec
 
-from exactlog.core.model.errors import ExactlogError
+from exactlog.core.model.errors import DataLossError, ExactlogError, LogChangedError
 from exactlog.core.model.ids import TopicPartition
 
 LAYOUT_VERSION: Final = 1
@@ -36,19 +36,19 @@ class StreamOffsetError(ExactlogError):
     code = "malformed-offset"
 
 
-class OtherLogError(ExactlogError):
+class OtherLogError(LogChangedError):
     """A stream's checkpoint belongs to another log than the one being read."""
 
     code = "other-log"
 
 
-class StreamRecordsRemovedError(ExactlogError):
+class StreamRecordsRemovedError(DataLossError):
     """Records were deleted before the stream read them."""
 
     code = "offset-out-of-range"
 
 
-class StreamVersionExpiredError(ExactlogError):
+class StreamVersionExpiredError(DataLossError):
     """Versions were vacuumed before the stream read them."""
 
     code = "version-expired"

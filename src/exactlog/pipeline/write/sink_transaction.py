@@ -20,7 +20,7 @@ from exactlog.client.transactions import (
     TransactionDescription,
 )
 from exactlog.core.model.error_code import ErrorCode
-from exactlog.core.model.errors import ConfigError, ExactlogError, KafkaError, NotFoundError
+from exactlog.core.model.errors import ConfigError, ExactlogError, FencedError, KafkaError, NotFoundError
 from exactlog.core.model.ids import Offset, TopicPartition
 from exactlog.core.model.sequences import SEQUENCE_MAX
 from exactlog.pipeline.worker_warnings import warn_from_worker
@@ -53,7 +53,7 @@ _NEARLY: Final = 0.9  # Allows for clock differences between machines.
 _TRANSACTION_ENDED: Final = frozenset({ErrorCode.INVALID_TXN_STATE, ErrorCode.INVALID_PRODUCER_ID_MAPPING})
 
 
-class TakenOverError(ExactlogError):
+class TakenOverError(FencedError):
     """Another writer has taken the transactional id and fenced this one."""
 
     code = "fenced"

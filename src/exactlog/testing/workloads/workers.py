@@ -168,9 +168,7 @@ class Worker:
         """Return a group's offsets, or None if the request failed."""
         op = self._recorder.next_op()
         self._recorder.request(
-            ReadOffsets(
-                op=op, worker=self.name, group=group, topic_partitions=tuple(topic_partitions), is_stable=is_stable
-            )
+            ReadOffsets(op=op, worker=self.name, group=group, places=tuple(topic_partitions), is_stable=is_stable)
         )
         response, was_lost = yield from self._attempt(FetchOffsets(group, tuple(topic_partitions), is_stable))
         outcome = self._failure_of(op, response, was_lost=was_lost)
