@@ -264,7 +264,7 @@ def committed_records(cluster, node_id):
         for batch in classify_batches(
             data.records,
             data.aborted_transactions,
-            place=Place("orders", 0),
+            topic_partition=Place("orders", 0),
             from_offset=offset,
             isolation=IsolationLevel.READ_COMMITTED,
         ):

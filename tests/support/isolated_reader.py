@@ -21,7 +21,7 @@ def seen_in(data, offset, isolation=COMMITTED):
         for _, records in visible_batches(
             data.records,
             data.aborted_transactions or (),
-            place=TopicPartition("a", 0),
+            topic_partition=TopicPartition("a", 0),
             from_offset=Offset(offset),
             isolation=isolation,
         )

@@ -1,6 +1,6 @@
 """The script for `spark-submit`. It runs a job of `exactlog pipeline` on the cluster that `spark-submit` names.
 
-    spark-submit --master spark://HOST:7077 --py-files exactlog-VERSION-py3-none-any.whl spark_submit.py export --path ...
+    spark-submit --master spark://HOST:7077 --py-files WHEEL spark_submit.py export --path ...
 
 Its arguments, output and exit codes are those of `exactlog pipeline`. Pass `--master` to `spark-submit`.
 """

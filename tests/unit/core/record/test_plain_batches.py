@@ -31,7 +31,12 @@ RESPONSE = batch(10, leader_epoch=3) + IN_TRANSACTION + MARKER + batch(14, leade
 
 def read_generally(content):
     batches = visible_batches(
-        content, (), place=TopicPartition("t", 0), from_offset=10, isolation=IsolationLevel.READ_COMMITTED, end=15
+        content,
+        (),
+        topic_partition=TopicPartition("t", 0),
+        from_offset=10,
+        isolation=IsolationLevel.READ_COMMITTED,
+        end=15,
     )
     found = [(header, list(records)) for header, records in batches]
     return [record for _, records in found for record in records], found[-1][0].next_offset, found[-1][0].leader_epoch
