@@ -11,7 +11,7 @@ from typing import Self
 
 from demo.story import DemoFailedError
 from exactlog.cluster.errors import EtcdUnavailableError
-from exactlog.cluster.protocol.record_store import EtcdRecordStore
+from exactlog.cluster.protocol.state_store import EtcdStateStore
 
 CACHE = Path(__file__).parent.parent / ".cache" / "etcd"
 READY_SECONDS_MAX = 60
@@ -95,7 +95,7 @@ class Etcd:
         deadline = time.monotonic() + READY_SECONDS_MAX
         while self._process.poll() is None and time.monotonic() < deadline:
             try:
-                EtcdRecordStore(self.url, "probe", timeout_s=1).read()
+                EtcdStateStore(self.url, "probe", timeout_s=1).read()
             except EtcdUnavailableError:
                 time.sleep(0.1)
             else:

@@ -10,8 +10,8 @@ from typing import Self
 from demo.etcd import free_ports
 from demo.served_broker import EXACTLOG, ServedBroker
 from demo.story import DemoFailedError
-from exactlog.cluster.admin import read_record
-from exactlog.cluster.protocol.record_store import EtcdRecordStore
+from exactlog.cluster.admin import read_state
+from exactlog.cluster.protocol.state_store import EtcdStateStore
 
 NODE_IDS = (1, 2, 3)
 WAIT_SECONDS_MAX = 90
@@ -43,7 +43,7 @@ class ServedCluster:
     ) -> None:
         self._kill_at = kill_at
         self._etcd = ("--etcd", etcd_url, "--name", name)
-        self._store = EtcdRecordStore(etcd_url, name, timeout_s=10)
+        self._store = EtcdStateStore(etcd_url, name, timeout_s=10)
         self.directories = {node_id: folder / f"node-{node_id}" for node_id in NODE_IDS}
         self._folder = folder
         self._command_prefixes = command_prefixes or {}
@@ -109,14 +109,14 @@ class ServedCluster:
     @property
     def leader(self) -> int | None:
         """The node id of the leader that etcd names."""
-        record = read_record(self._store).record
-        leader = record.member(record.leader)
+        cluster = read_state(self._store).cluster
+        leader = cluster.member(cluster.leader)
         return None if leader is None else leader.node_id
 
     @property
     def in_sync(self) -> list[int]:
-        record = read_record(self._store).record
-        return [member.node_id for member in record.members if member.directory_id in record.in_sync]
+        cluster = read_state(self._store).cluster
+        return [member.node_id for member in cluster.members if member.directory_id in cluster.in_sync]
 
     def wait_in_sync(self) -> int:
         """Wait until all members are in sync, and return the leader's node id."""

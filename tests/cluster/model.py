@@ -10,7 +10,7 @@ from typing import NamedTuple
 
 from msgspec.structs import replace
 
-from exactlog.core.cluster.cluster_record_format import ClusterRecord
+from exactlog.core.cluster.cluster_state_format import ClusterState
 from exactlog.core.cluster.member import MemberState, Tail, Verdict
 
 NAMES = "abc"
@@ -38,9 +38,9 @@ class Node(NamedTuple):
 
 class World(NamedTuple):
     nodes: tuple
-    record: ClusterRecord
+    cluster: ClusterState
     revision: int
-    late_writes: frozenset  # of (revision, record)
+    late_writes: frozenset  # of (revision, cluster state)
     committed: tuple  # the longest log that any member has applied
     budget: Budget
 
@@ -62,8 +62,8 @@ class Model:
         """Members a and b are in sync. Member c has the same data but is outside the set."""
         log = ((0, -1),)
         states = [self._machine(directory_id=name, min_in_sync=2, last=1, committed=1) for name in NAMES]
-        record = ClusterRecord(cluster_id="", history="", epoch=0, leader=None, in_sync=("a", "b"), members=())
-        return World(tuple(Node(state, log, 0) for state in states), record, 1, frozenset(), log, budget)
+        cluster = ClusterState(cluster_id="", history="", epoch=0, leader=None, in_sync=("a", "b"), members=())
+        return World(tuple(Node(state, log, 0) for state in states), cluster, 1, frozenset(), log, budget)
 
     def successors(self, world) -> Iterator[tuple[str, World]]:
         """Yield every step and the checked world after it."""
@@ -75,9 +75,9 @@ class Model:
                     raise ViolationError(f"{label}: {violation}") from None
 
     def _steps(self, world):
-        for revision, record in sorted(world.late_writes, key=lambda write: write[1].in_sync):
+        for revision, cluster in sorted(world.late_writes, key=lambda write: write[1].in_sync):
             assert revision == world.revision
-            yield f"etcd stores {record.in_sync}", _written(world, record)
+            yield f"etcd stores {cluster.in_sync}", _written(world, cluster)
         for index, node in enumerate(world.nodes):
             if node.state.leading is None:
                 yield from self._take_over(world, index, node)
@@ -87,12 +87,12 @@ class Model:
                 yield from self._fail(world, index, node)
 
     def _take_over(self, world, index, node):
-        record = node.state.takeover(world.record) if world.budget.epochs and node.log else None
-        if record is not None:
-            if record.epoch <= world.record.epoch:
-                raise ViolationError(f"epoch {record.epoch} is led twice")
-            after = _written(world, record)
-            leader = Node(node.state.lead(record, after.revision), node.log, record.epoch)
+        cluster = node.state.takeover(world.cluster) if world.budget.epochs and node.log else None
+        if cluster is not None:
+            if cluster.epoch <= world.cluster.epoch:
+                raise ViolationError(f"epoch {cluster.epoch} is led twice")
+            after = _written(world, cluster)
+            leader = Node(node.state.lead(cluster, after.revision), node.log, cluster.epoch)
             yield f"{NAMES[index]} takes over", after.put(index, leader, budget=world.spend("epochs"))
 
     def _fail(self, world, index, node):
@@ -114,7 +114,7 @@ class Model:
         def changed(after, **changes):
             return world.put(index, node._replace(state=after), **changes)
 
-        yield f"{name} reads the record", changed(state.observe(world.record, world.revision))
+        yield f"{name} reads the cluster state", changed(state.observe(world.cluster, world.revision))
         if world.budget.entries and state.committed == state.last:
             after = state.append()
             log = (*node.log, (state.epoch, world.budget.entries))
@@ -141,7 +141,7 @@ class Model:
                 late = world.late_writes
                 if state.leading.revision == world.revision:  # otherwise the comparison can never succeed
                     in_sync = tuple(sorted(after.leading.proposed))
-                    late |= {(world.revision, replace(world.record, in_sync=in_sync))}
+                    late |= {(world.revision, replace(world.cluster, in_sync=in_sync))}
                 yield label, changed(after, late_writes=late, budget=budget)
 
     def _feed(self, world, index, other):
@@ -171,8 +171,8 @@ class Model:
         yield label, fed.put(index, leader._replace(state=leader.state.on_synced(state.directory_id, len(log))))
 
 
-def _written(world, record):
-    return world._replace(record=record, revision=world.revision + 1, late_writes=frozenset())
+def _written(world, cluster):
+    return world._replace(cluster=cluster, revision=world.revision + 1, late_writes=frozenset())
 
 
 def _checked(world):
@@ -184,7 +184,7 @@ def _checked(world):
         if node.state.committed < node.state.last - 1:
             raise ViolationError("more than the last entry is in doubt")
         committed = max(committed, applied, key=len)
-    in_sync = [node for node in world.nodes if node.state.directory_id in world.record.in_sync]
+    in_sync = [node for node in world.nodes if node.state.directory_id in world.cluster.in_sync]
     if not in_sync:
         raise ViolationError("one lost disk has destroyed the whole in-sync set")
     if any(node.log[: len(committed)] != committed for node in in_sync):

@@ -16,9 +16,9 @@ from exactlog.cluster.admin import (
     detach_directory,
     init_cluster,
     join_cluster,
-    read_record,
+    read_state,
     remove_member,
-    update_record,
+    update_state,
 )
 from exactlog.cluster.disk.member_file import read_member_file
 from exactlog.cluster.disk.replica import Replica
@@ -26,7 +26,7 @@ from exactlog.cluster.disk.replication_log import create_log
 from exactlog.cluster.errors import EtcdUnavailableError
 from exactlog.cluster.node import ClusterNode
 from exactlog.cluster.protocol.leader import Leader
-from exactlog.cluster.protocol.record_store import EtcdRecordStore, MemoryRecordStore
+from exactlog.cluster.protocol.state_store import EtcdStateStore, MemoryStateStore
 from exactlog.cluster.protocol.timing import Timing
 from exactlog.core.config.broker_configs import BrokerConfig
 from exactlog.core.model.errors import ConfigError, DamageError, NotFoundError
@@ -41,7 +41,7 @@ FIXTURE = Path(__file__).parent.parent / "compatibility" / "cluster_member_1.tar
 
 @pytest.fixture
 def store(tmp_path):
-    store = MemoryRecordStore()
+    store = MemoryStateStore()
     init_cluster(tmp_path / "one", store, node_id=1)
     return store
 
@@ -65,7 +65,7 @@ def serve(node, work):
 
 
 def test_killed_single_node_becomes_a_cluster_and_a_single_node_again(tmp_path):
-    directory, store = tmp_path / "data", MemoryRecordStore()
+    directory, store = tmp_path / "data", MemoryStateStore()
     with Broker(data_dir=directory) as broker:
         produce(new_producer(broker.bootstrap_servers), "orders", numbered(0, 10))
         broker.kill()
@@ -102,7 +102,7 @@ def test_member_directory_of_format_1_keeps_its_records(tmp_path):
     ],
 )
 def test_single_node_writers_reject_a_members_directory(tmp_path, capsys, command):
-    directory, store = tmp_path / "data", MemoryRecordStore()
+    directory, store = tmp_path / "data", MemoryStateStore()
     with Broker(data_dir=directory) as broker:
         produce(new_producer(broker.bootstrap_servers), "orders", [b"x"])
     init_cluster(directory, store, node_id=None)
@@ -130,19 +130,19 @@ def test_second_init_and_duplicate_node_id_change_nothing(tmp_path, store):
     assert not (tmp_path / "two").exists()
 
 
-def test_init_that_could_not_write_the_record_can_be_repeated(tmp_path):
-    class Unreachable(MemoryRecordStore):
+def test_init_that_could_not_write_the_cluster_state_can_be_repeated(tmp_path):
+    class Unreachable(MemoryStateStore):
         def compare_and_set(self, _revision, _record):
             raise EtcdUnavailableError("timed out")
 
     with pytest.raises(EtcdUnavailableError):
         init_cluster(tmp_path, Unreachable(), node_id=3)
-    assert init_cluster(tmp_path, MemoryRecordStore(), node_id=3).members[0].node_id == 3
+    assert init_cluster(tmp_path, MemoryStateStore(), node_id=3).members[0].node_id == 3
 
 
 def test_directory_of_another_cluster_is_rejected_and_unchanged(tmp_path, store):
     other = tmp_path / "other"
-    init_cluster(other, MemoryRecordStore(), node_id=2)
+    init_cluster(other, MemoryStateStore(), node_id=2)
     before = replicated_files(other), store.read()
     with pytest.raises(ConfigError):
         serve(ClusterNode(member_config(other), store=store), lambda: None)
@@ -165,7 +165,7 @@ def test_join_never_discards_foreign_files_or_an_in_sync_directory(tmp_path, sto
 
 def test_discard_removes_a_symbolic_link_but_not_the_files_that_it_points_to(tmp_path, store):
     directory, backups = tmp_path / "two", tmp_path / "backups"
-    init_cluster(directory, MemoryRecordStore(), node_id=2)
+    init_cluster(directory, MemoryStateStore(), node_id=2)
     backups.mkdir()
     (backups / "monday.tar").write_text("keep")
     (directory / "backups").symlink_to(backups)
@@ -182,7 +182,7 @@ def test_init_and_join_reject_a_directory_with_a_users_folder_named_cluster(tmp_
     file.parent.mkdir(parents=True)
     file.write_text("keep")
     with pytest.raises(ConfigError):
-        init_cluster(directory, MemoryRecordStore(), node_id=2)
+        init_cluster(directory, MemoryStateStore(), node_id=2)
     with pytest.raises(ConfigError):
         join_cluster(directory, store, node_id=2, replaces=False, discards=True)
     assert [path for path in (directory / "cluster").rglob("*") if path.is_file()] == [file]
@@ -191,14 +191,14 @@ def test_init_and_join_reject_a_directory_with_a_users_folder_named_cluster(tmp_
 def test_init_that_was_killed_before_it_wrote_the_member_file_can_be_repeated(tmp_path):
     create_log(OsFilesystem(), str(tmp_path), sequence=1, epoch=1)
     (tmp_path / "cluster" / ".member.json.tmp").touch()
-    assert init_cluster(tmp_path, MemoryRecordStore(), node_id=3).members[0].node_id == 3
+    assert init_cluster(tmp_path, MemoryStateStore(), node_id=3).members[0].node_id == 3
 
 
 def test_leader_does_not_add_a_member_that_was_removed_while_it_caught_up(tmp_path, store):
     root = str(tmp_path / "one")
     joined = join_cluster(tmp_path / "two", store, node_id=2, replaces=False, discards=False).members[1].directory_id
     replica = Replica(OsFilesystem(), root, read_member_file(OsFilesystem(), root), min_in_sync=2)
-    stored = update_record(store, replica.state.takeover)
+    stored = update_state(store, replica.state.takeover)
     leader = Leader(replica, stored, timing=Timing(takeover_s=600, lag_s=600), on_failure=pytest.fail)
     replica.state = replica.state.on_synced(joined, replica.state.last).begin_add(joined)
     assert joined in leader.review()
@@ -213,7 +213,7 @@ def test_only_a_member_outside_the_set_can_be_removed(tmp_path, store):
     with pytest.raises(ConfigError):
         remove_member(store, 1)
     remove_member(store, 2)
-    assert [member.node_id for member in read_record(store).record.members] == [1]
+    assert [member.node_id for member in read_state(store).cluster.members] == [1]
     with pytest.raises(NotFoundError):
         remove_member(store, 2)
     with pytest.raises(ConfigError):
@@ -235,13 +235,13 @@ def test_only_a_member_outside_the_set_can_be_removed(tmp_path, store):
 )
 def test_unsupported_setting_is_rejected_by_name(tmp_path, changes, named):
     with pytest.raises(ConfigError, match=named):
-        ClusterNode(member_config(tmp_path, **changes), store=MemoryRecordStore())
+        ClusterNode(member_config(tmp_path, **changes), store=MemoryStateStore())
 
 
 @pytest.mark.parametrize("url", ["127.0.0.1:2379", "https://127.0.0.1:2379", "http://127.0.0.1:x", "http://127.0.0.1,"])
 def test_invalid_etcd_url_is_rejected(url):
     with pytest.raises(ConfigError):
-        EtcdRecordStore(url, "default", timeout_s=1)
+        EtcdStateStore(url, "default", timeout_s=1)
 
 
 @pytest.mark.parametrize("command", ["init", "join"])

@@ -8,7 +8,7 @@ from confluent_kafka.admin import AdminClient, NewTopic
 from msgspec.structs import replace
 
 from exactlog.broker import maintenance
-from exactlog.cluster.admin import update_record, upgrade_cluster
+from exactlog.cluster.admin import update_state, upgrade_cluster
 from exactlog.cluster.protocol.leader import Leader
 from exactlog.cluster.serving.membership import MemberView
 from exactlog.core.cluster.replication_log_format import Put, Write
@@ -121,7 +121,7 @@ def test_compaction_waits_while_a_disk_is_below_the_reserve(monkeypatch):
 def test_tables_keep_format_1_until_the_cluster_is_upgraded(monkeypatch):
     monkeypatch.setattr(maintenance, "PACK_VERSIONS", 1)
     with Cluster(size=1, config={**SETTINGS, "retention.check.interval.ms": 20}) as cluster:
-        update_record(cluster._store, lambda record: replace(record, format=1))
+        update_state(cluster._store, lambda record: replace(record, format=1))
         cluster.restart(1)
         create_topic(cluster, max_compaction_lag_ms=1, segment_ms=1)
         producer, directory = new_producer(cluster.bootstrap_servers), cluster.data_dir(1) / NAME

@@ -13,15 +13,15 @@ from exactlog.cluster.admin import (
     hand_over,
     init_cluster,
     join_cluster,
-    read_record,
-    update_record,
+    read_state,
+    update_state,
     upgrade_cluster,
 )
 from exactlog.cluster.protocol.leader import Leader
-from exactlog.cluster.protocol.record_store import MemoryRecordStore
+from exactlog.cluster.protocol.state_store import MemoryStateStore
 from exactlog.cluster.serving.forwarding import ForwardedRequests
 from exactlog.cluster.serving.leader_node import LeaderNode
-from exactlog.core.cluster.cluster_record_format import decode_record
+from exactlog.core.cluster.cluster_state_format import decode_state
 from exactlog.core.model.errors import ConfigError, DecodeError, NotFoundError, UnavailableError
 from exactlog.core.protocol.messages.metadata import MetadataRequest
 from exactlog.testing import Cluster
@@ -31,7 +31,7 @@ from tests.support.raw_client import RawClient
 NO_FAILOVER = {"cluster.timeout.ms": 600_000}
 """With this timeout, only a handover can change the leader during a test."""
 
-RECORD_OF_FORMAT_1 = {
+STATE_OF_FORMAT_1 = {
     "format": 1,
     "cluster_id": "c",
     "history": "h",
@@ -78,14 +78,14 @@ def test_follower_that_disconnects_leaves_the_set_without_waiting_for_the_timeou
         wait_until(lambda: cluster.in_sync == [1, 2])
 
 
-def test_handover_to_an_unsuitable_member_leaves_the_record_unchanged(tmp_path):
-    store = MemoryRecordStore()
+def test_handover_to_an_unsuitable_member_leaves_the_cluster_state_unchanged(tmp_path):
+    store = MemoryStateStore()
     init_cluster(tmp_path / "1", store, node_id=1)
     before = join_cluster(tmp_path / "2", store, node_id=2, replaces=False, discards=False)
     for node_id, error in ((3, NotFoundError), (2, ConfigError), (1, UnavailableError)):  # node 1 is not running
         with pytest.raises(error, match=f"node {node_id}"):
             hand_over(store, node_id, timeout_s=0)
-        assert read_record(store).record == before
+        assert read_state(store).cluster == before
 
 
 def test_producers_are_rejected_while_a_followers_disk_is_below_the_reserve(monkeypatch):
@@ -111,22 +111,22 @@ def test_producers_are_rejected_while_a_followers_disk_is_below_the_reserve(monk
 
 
 def test_upgrade_raises_the_format_only_when_every_member_knows_it():
-    store = MemoryRecordStore()
-    old = store.compare_and_set(0, decode_record(json.dumps(RECORD_OF_FORMAT_1).encode())).record
+    store = MemoryStateStore()
+    old = store.compare_and_set(0, decode_state(json.dumps(STATE_OF_FORMAT_1).encode())).cluster
     with pytest.raises(ConfigError, match=r"\[1\]"):
         upgrade_cluster(store)
-    assert read_record(store).record.format == 1
-    update_record(store, lambda record: record.with_member(replace(old.members[0], format_max=2)))
+    assert read_state(store).cluster.format == 1
+    update_state(store, lambda record: record.with_member(replace(old.members[0], format_max=2)))
     assert upgrade_cluster(store).format == 2
     with pytest.raises(DecodeError, match="format 3"):
-        decode_record(json.dumps({**RECORD_OF_FORMAT_1, "format": 3}).encode())
+        decode_state(json.dumps({**STATE_OF_FORMAT_1, "format": 3}).encode())
 
 
-def test_member_restores_the_fields_that_an_older_release_dropped_from_the_record():
+def test_member_restores_the_fields_that_an_older_release_dropped_from_the_cluster_state():
     with Cluster(size=1) as cluster:
         store = cluster._store
-        update_record(store, lambda record: record.with_member(replace(record.members[0], format_max=1)))
-        wait_until(lambda: read_record(store).record.members[0].format_max == 2)
+        update_state(store, lambda record: record.with_member(replace(record.members[0], format_max=1)))
+        wait_until(lambda: read_state(store).cluster.members[0].format_max == 2)
 
 
 def test_follower_forwards_to_the_client_listener_of_a_leader_of_format_1(monkeypatch):
@@ -137,8 +137,8 @@ def test_follower_forwards_to_the_client_listener_of_a_leader_of_format_1(monkey
 
 
 @pytest.mark.slow
-@pytest.mark.parametrize("is_record_lost", [False, True])
-def test_forced_leader_continues_with_its_own_records(is_record_lost):
+@pytest.mark.parametrize("is_state_lost", [False, True])
+def test_forced_leader_continues_with_its_own_records(is_state_lost):
     with Cluster(config=FAST) as cluster:
         store = cluster._store
         produce(new_producer(cluster.bootstrap_servers), "t", numbered(0, 5))
@@ -148,8 +148,8 @@ def test_forced_leader_continues_with_its_own_records(is_record_lost):
             force_leader(cluster.data_dir(3), lambda _: store)
         cluster.kill(2)
         cluster.kill(1)
-        before = read_record(store).record
-        if is_record_lost:
+        before = read_state(store).cluster
+        if is_state_lost:
             store._stored = None
         record = force_leader(cluster.data_dir(3), lambda _: store)
         assert (record.cluster_id, record.epoch) == (before.cluster_id, before.epoch + 1000)
@@ -164,9 +164,9 @@ def test_forced_leader_continues_with_its_own_records(is_record_lost):
 
 
 def test_force_leader_rejects_the_directory_of_another_cluster(tmp_path):
-    ours, theirs = MemoryRecordStore(), MemoryRecordStore()
+    ours, theirs = MemoryStateStore(), MemoryStateStore()
     before = init_cluster(tmp_path / "ours", ours, node_id=1)
     init_cluster(tmp_path / "theirs", theirs, node_id=1)
     with pytest.raises(ConfigError, match="another cluster"):
         force_leader(tmp_path / "theirs", lambda _: ours)
-    assert read_record(ours).record == before
+    assert read_state(ours).cluster == before

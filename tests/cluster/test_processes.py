@@ -17,8 +17,8 @@ from demo.cluster_failover import TOPICS, Transfers, read_numbers
 from demo.etcd import free_ports
 from demo.served_broker import EXACTLOG
 from demo.served_cluster import HANDOVER, NODE_IDS, ServedCluster
-from exactlog.cluster.protocol.record_store import EtcdRecordStore
-from exactlog.core.cluster.cluster_record_format import ClusterRecord
+from exactlog.cluster.protocol.state_store import EtcdStateStore
+from exactlog.core.cluster.cluster_state_format import ClusterState
 from tests.cluster.support import assert_identical_and_clean, wait_until
 from tests.support.tcp_proxy import TcpProxy
 
@@ -41,9 +41,9 @@ def under_load(tmp_path, etcd, **options):
 
 def test_etcd_store_writes_only_at_the_expected_revision(etcd):
     with socket.create_server(("127.0.0.1", 0)) as silent:
-        store = EtcdRecordStore(f"http://127.0.0.1:{silent.getsockname()[1]},{etcd.url}", "contract", timeout_s=2)
+        store = EtcdStateStore(f"http://127.0.0.1:{silent.getsockname()[1]},{etcd.url}", "contract", timeout_s=2)
         assert store.read() is None
-    record = ClusterRecord(cluster_id="c", history="h", epoch=1, leader=None, in_sync=("a",), members=())
+    record = ClusterState(cluster_id="c", history="h", epoch=1, leader=None, in_sync=("a",), members=())
     first = store.compare_and_set(0, record)
     assert store.compare_and_set(0, record) is None
     assert store.read() == first

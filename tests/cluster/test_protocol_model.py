@@ -9,7 +9,7 @@ from tests.cluster.model import Budget, Model, ViolationError, search, walk
 LONG_WALK = Budget(epochs=12, entries=60, set_changes=30, failures=10)
 
 
-class StopsAwaitingBeforeTheRecordIsWritten(MemberState, frozen=True):
+class StopsAwaitingBeforeTheStateIsWritten(MemberState, frozen=True):
     @property
     def awaited(self):
         proposed = self.leadership.proposed
@@ -23,8 +23,8 @@ class AddsWithoutAwaiting(MemberState, frozen=True):
 
 
 class TrustsAReadAfterATimeout(MemberState, frozen=True):
-    def observe(self, record, revision):
-        state = super().observe(record, revision)
+    def observe(self, cluster, revision):
+        state = super().observe(cluster, revision)
         return state if state.leading is None else replace(state, leading=replace(state.leading, proposed=None))
 
 
@@ -44,13 +44,13 @@ class AppliesOnReceipt(MemberState, frozen=True):
 
 
 class ResumesAnEpoch(MemberState, frozen=True):
-    def takeover(self, record):
-        return record if record.leader == self.directory_id else super().takeover(record)
+    def takeover(self, cluster):
+        return cluster if cluster.leader == self.directory_id else super().takeover(cluster)
 
 
 class ServesBeforeTheSetHasItsLastEntry(MemberState, frozen=True):
-    def lead(self, record, revision):
-        return replace(super().lead(record, revision), committed=self.last)
+    def lead(self, cluster, revision):
+        return replace(super().lead(cluster, revision), committed=self.last)
 
 
 class ShrinksBelowTheMinimum(MemberState, frozen=True):
@@ -59,8 +59,8 @@ class ShrinksBelowTheMinimum(MemberState, frozen=True):
 
 
 class TakesOverFromOutsideTheSet(MemberState, frozen=True):
-    def takeover(self, record):
-        return super().takeover(replace(record, in_sync=tuple(sorted({*record.in_sync, self.directory_id}))))
+    def takeover(self, cluster):
+        return super().takeover(replace(cluster, in_sync=tuple(sorted({*cluster.in_sync, self.directory_id}))))
 
 
 class DropsTheLastEntryAtAStart(MemberState, frozen=True):
@@ -72,7 +72,7 @@ NO_SET_CHANGES = Budget(set_changes=0)
 NO_FAILURES = Budget(failures=0)
 ONE_EPOCH = Budget(epochs=1, entries=1, failures=0)
 MUTANTS = {
-    "stops awaiting before the record is written": (Model(StopsAwaitingBeforeTheRecordIsWritten), ONE_EPOCH),
+    "stops awaiting before the state is written": (Model(StopsAwaitingBeforeTheStateIsWritten), ONE_EPOCH),
     "adds without awaiting": (Model(AddsWithoutAwaiting), ONE_EPOCH),
     "trusts a read after a timeout": (Model(TrustsAReadAfterATimeout), ONE_EPOCH),
     "forgets the epoch at a restart": (Model(ForgetsTheEpochAtARestart), NO_SET_CHANGES),

@@ -175,7 +175,7 @@ def test_metadata_has_the_addresses_of_the_listener_that_the_client_used(caplog)
     config = {**CONFIG, "listeners": "PLAINTEXT://:0,SSL://:0", "advertised.listeners": "SSL://localhost:0"}
     with Cluster(config=config, security=security) as cluster:
         assert "NO AUTHENTICATION on cluster.listen" in caplog.text
-        secure = {each.node_id: each.listeners["SSL"] for each in cluster._record().members}
+        secure = {each.node_id: each.listeners["SSL"] for each in cluster._cluster().members}
         plain = {node_id: cluster.address(node_id) for node_id in secure}
         old = cluster.leader
         cluster.handover(a_follower(cluster))

@@ -13,7 +13,7 @@ from demo.etcd import find_etcd, free_ports
 from exactlog.cli.main import main
 from exactlog.cluster.errors import EtcdUnavailableError
 from exactlog.cluster.protocol.link import Link, LinkError
-from exactlog.cluster.protocol.record_store import EtcdRecordStore
+from exactlog.cluster.protocol.state_store import EtcdStateStore
 from exactlog.cluster.protocol.tls import ClusterTls
 from exactlog.cluster.settings import check_cluster_config
 from exactlog.core.cluster.link_format import Synced
@@ -123,9 +123,9 @@ def test_etcd_with_client_certificates_serves_only_our_authority(tmp_path, capsy
             assert main(init) != 0
             assert "--tls-ca" in capsys.readouterr().err
             wait_until(lambda: main([*init, "--tls-ca", tls.ca, "--tls-cert", tls.cert, "--tls-key", tls.key]) == 0)
-            assert EtcdRecordStore(url, "default", timeout_s=10, tls=tls).read().record.epoch == 1
+            assert EtcdStateStore(url, "default", timeout_s=10, tls=tls).read().cluster.epoch == 1
             foreign = issue(tmp_path / "foreign", issuer=trustme.CA())
             with pytest.raises(EtcdUnavailableError):
-                EtcdRecordStore(url, "default", timeout_s=10, tls=foreign).read()
+                EtcdStateStore(url, "default", timeout_s=10, tls=foreign).read()
         finally:
             server.kill()

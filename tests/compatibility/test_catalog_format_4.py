@@ -7,7 +7,7 @@ import pytest
 
 from exactlog.cluster.admin import detach_directory, force_leader, init_cluster
 from exactlog.cluster.node import ClusterNode
-from exactlog.cluster.protocol.record_store import MemoryRecordStore
+from exactlog.cluster.protocol.state_store import MemoryStateStore
 from exactlog.core.model.error_code import ErrorCode
 from exactlog.testing import Broker
 from tests.cluster.support import numbered, wait_until
@@ -44,13 +44,13 @@ def test_detach_and_init_keep_users_and_acls(member):
     with Broker(member, config={"listeners": "SASL_PLAINTEXT://:0", "acl.enabled": True, "retention.ms": -1}) as broker:
         check_is_protected(broker.port)
 
-    init_cluster(member, MemoryRecordStore(), node_id=None)
+    init_cluster(member, MemoryStateStore(), node_id=None)
 
     assert format_of(member) == 4
 
 
 def test_forced_leader_keeps_users_and_acls_and_shuts_out_other_local_users(member):
-    store = MemoryRecordStore()
+    store = MemoryStateStore()
     member.chmod(0o755)
 
     force_leader(member, lambda _: store)

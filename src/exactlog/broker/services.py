@@ -106,7 +106,7 @@ class Membership(Protocol):
 
     @property
     def is_upgraded(self) -> bool:
-        """Whether the cluster record keeps out the releases that cannot open this release's table format."""
+        """Whether the cluster state keeps out the releases that cannot open this release's table format."""
 
     def view(self, listener: str = "") -> ClusterView:
         """Return the brokers as the clients of a listener see them."""

@@ -26,8 +26,8 @@ from exactlog.cluster.disk.replica import Replica, remove_replicated_files, repl
 from exactlog.cluster.disk.replication_log import create_log
 from exactlog.cluster.disk.snapshot import SNAPSHOTS
 from exactlog.cluster.errors import EtcdUnavailableError
-from exactlog.cluster.protocol.record_store import RecordStore, StoredRecord
-from exactlog.core.cluster.cluster_record_format import FORMAT_VERSION, ClusterRecord, MemberEntry
+from exactlog.cluster.protocol.state_store import StateStore, StoredState
+from exactlog.core.cluster.cluster_state_format import FORMAT_VERSION, ClusterState, MemberEntry
 from exactlog.core.cluster.replication_log_format import parse_log_name
 from exactlog.core.config.broker_configs import BrokerConfig, parse_host_port
 from exactlog.core.deltalog.log_path import is_temporary_name
@@ -55,8 +55,8 @@ _DETACH_PRODUCER_IDS: Final = 2**32
 _DISK: Final = OsFilesystem()
 
 
-def read_record(store: RecordStore) -> StoredRecord:
-    """Return the cluster record.
+def read_state(store: StateStore) -> StoredState:
+    """Return the cluster state.
 
     Raises:
         NotFoundError: there is no such cluster.
@@ -71,12 +71,12 @@ def read_record(store: RecordStore) -> StoredRecord:
     return stored
 
 
-def update_record(store: RecordStore, change: Callable[[ClusterRecord], ClusterRecord]) -> StoredRecord:
-    """Apply an idempotent `change` to the record, and retry if another write came first or the outcome is unknown."""
+def update_state(store: StateStore, change: Callable[[ClusterState], ClusterState]) -> StoredState:
+    """Apply an idempotent `change` to the state, and retry if another write came first or the outcome is unknown."""
     for _ in range(_ATTEMPTS_MAX):
-        stored = read_record(store)
-        changed = change(stored.record)
-        if changed == stored.record:
+        stored = read_state(store)
+        changed = change(stored.cluster)
+        if changed == stored.cluster:
             return stored
         try:
             written = store.compare_and_set(stored.revision, changed)
@@ -84,13 +84,13 @@ def update_record(store: RecordStore, change: Callable[[ClusterRecord], ClusterR
             continue  # the next read fails too if etcd is down
         if written is not None:
             return written
-    raise EtcdUnavailableError(f"cannot confirm a change to the record of cluster {store.name!r}", hint="Try again.")
+    raise EtcdUnavailableError(f"cannot confirm a change to the state of cluster {store.name!r}", hint="Try again.")
 
 
-def init_cluster(data_dir: Path, store: RecordStore, *, node_id: int | None) -> ClusterRecord:
+def init_cluster(data_dir: Path, store: StateStore, *, node_id: int | None) -> ClusterState:
     """Create a cluster whose only member is an empty directory or that of a stopped single node.
 
-    The record is written last. If that fails, running this again finishes the job.
+    The cluster state is written last. If that fails, running this again finishes the job.
 
     Args:
         node_id: defaults to the directory's node id, or to 1.
@@ -113,21 +113,21 @@ def init_cluster(data_dir: Path, store: RecordStore, *, node_id: int | None) -> 
                 f"data directory {root} already belongs to cluster {member.cluster_name!r}",
                 hint="To create a new cluster from its data, run `exactlog cluster detach` first.",
             )
-        record = _first_record(root, member, epoch=1)
-        if store.compare_and_set(0, record) is None:
+        cluster = _first_state(root, member, epoch=1)
+        if store.compare_and_set(0, cluster) is None:
             raise ConfigError(
                 f"a cluster named {store.name!r} was created concurrently",
                 hint=f"Run `exactlog cluster detach --accept-data-loss` on {root}. It has lost nothing.",
             )
-        return record
+        return cluster
 
 
-def _first_record(root: str, member: MemberFile, *, epoch: int) -> ClusterRecord:
-    """Mark a converted directory's catalog as a member's, and return a record with that one member."""
+def _first_state(root: str, member: MemberFile, *, epoch: int) -> ClusterState:
+    """Mark a converted directory's catalog as a member's, and return a cluster state with that one member."""
     with closing(Catalog(f"{root}/{CATALOG_NAME}", allow_member=True)) as catalog:
         catalog.set_member(is_member=True)
         cluster_id = str(catalog.get("cluster_id"))
-    return ClusterRecord(
+    return ClusterState(
         cluster_id=cluster_id,
         history=member.history,
         epoch=epoch,
@@ -226,7 +226,7 @@ async def _recover_partitions(root: str, catalog: Catalog, *, is_member: bool) -
     remove_replayed_files(_DISK, root, replayed)
 
 
-def join_cluster(data_dir: Path, store: RecordStore, *, node_id: int, replaces: bool, discards: bool) -> ClusterRecord:
+def join_cluster(data_dir: Path, store: StateStore, *, node_id: int, replaces: bool, discards: bool) -> ClusterState:
     """Register a directory as a member. It gets a copy of the data when it is first served.
 
     Args:
@@ -237,42 +237,42 @@ def join_cluster(data_dir: Path, store: RecordStore, *, node_id: int, replaces: 
         ConfigError: the node id is taken, or the directory is not empty.
     """
     root = str(data_dir.absolute())
-    record = read_record(store).record
-    _check_node_id(record, node_id, replaces=replaces)
+    cluster = read_state(store).cluster
+    _check_node_id(cluster, node_id, replaces=replaces)
     with DirectoryLock(root, allow_member=True):
         _check_cluster_directory(root)
         if replicated_names(_DISK, root):
-            _check_discardable(root, record, node_id, discards=discards)
-        member = _new_identity(root, store.name, record.history, node_id)
+            _check_discardable(root, cluster, node_id, discards=discards)
+        member = _new_identity(root, store.name, cluster.history, node_id)
         entry = MemberEntry(node_id=node_id, directory_id=member.directory_id, format_max=FORMAT_VERSION)
 
-        def register(current: ClusterRecord) -> ClusterRecord:
+        def register(current: ClusterState) -> ClusterState:
             if current.member(entry.directory_id) is None:
                 _check_node_id(current, node_id, replaces=replaces)
             return current.with_member(entry)
 
-        record = update_record(store, register).record  # first, so that a rejection leaves the old data in place
+        cluster = update_state(store, register).cluster  # first, so that a rejection leaves the old data in place
         write_member_file(_DISK, root, member)
         remove_replicated_files(_DISK, root)
-        return record
+        return cluster
 
 
-def _check_node_id(record: ClusterRecord, node_id: int, *, replaces: bool) -> None:
-    if not any(member.node_id == node_id for member in record.members):
+def _check_node_id(cluster: ClusterState, node_id: int, *, replaces: bool) -> None:
+    if not any(member.node_id == node_id for member in cluster.members):
         return
     if not replaces:
         raise ConfigError(
             f"node id {node_id} is already registered in the cluster",
             hint="Choose another --node-id, or add --replace if that member's directory is lost.",
         )
-    if not any(member.node_id != node_id and member.directory_id in record.in_sync for member in record.members):
+    if not any(member.node_id != node_id and member.directory_id in cluster.in_sync for member in cluster.members):
         raise ConfigError(
             f"node {node_id} cannot be replaced, because no other member is in sync",
             hint="Start that member and let another catch up. If its data is lost, see docs/cluster.md.",
         )
 
 
-def _check_discardable(root: str, record: ClusterRecord, node_id: int, *, discards: bool) -> None:
+def _check_discardable(root: str, cluster: ClusterState, node_id: int, *, discards: bool) -> None:
     is_member = _DISK.exists(f"{root}/{MEMBER_FILE}")
     if not is_member and not _DISK.exists(f"{root}/{CATALOG_NAME}"):
         raise ConfigError(f"{root} is neither empty nor a broker's data directory", hint="Use an empty directory.")
@@ -282,7 +282,7 @@ def _check_discardable(root: str, record: ClusterRecord, node_id: int, *, discar
             hint="Use an empty directory, or add --discard to delete the data.",
         )
     old = read_member_file(_DISK, root)
-    if old is None or old.node_id == node_id or old.directory_id not in record.in_sync:
+    if old is None or old.node_id == node_id or old.directory_id not in cluster.in_sync:
         return
     if old.inode == inode_of(root):
         raise ConfigError(
@@ -291,34 +291,34 @@ def _check_discardable(root: str, record: ClusterRecord, node_id: int, *, discar
         )
 
 
-def remove_member(store: RecordStore, node_id: int) -> ClusterRecord:
+def remove_member(store: StateStore, node_id: int) -> ClusterState:
     """Unregister a member that has left the in-sync set.
 
     Raises:
         NotFoundError: there is no such member.
         ConfigError: it is still in the set.
     """
-    _find_member(store, read_record(store).record, node_id)
+    _find_member(store, read_state(store).cluster, node_id)
 
-    def unregister(record: ClusterRecord) -> ClusterRecord:
-        if any(member.node_id == node_id and member.directory_id in record.in_sync for member in record.members):
+    def unregister(cluster: ClusterState) -> ClusterState:
+        if any(member.node_id == node_id and member.directory_id in cluster.in_sync for member in cluster.members):
             raise ConfigError(
                 f"node {node_id} is in the in-sync set",
                 hint="Stop it and wait until `exactlog cluster status` no longer shows it in sync.",
             )
-        return replace(record, members=tuple(member for member in record.members if member.node_id != node_id))
+        return replace(cluster, members=tuple(member for member in cluster.members if member.node_id != node_id))
 
-    return update_record(store, unregister).record
+    return update_state(store, unregister).cluster
 
 
-def _find_member(store: RecordStore, record: ClusterRecord, node_id: int) -> MemberEntry:
-    found = next((member for member in record.members if member.node_id == node_id), None)
+def _find_member(store: StateStore, cluster: ClusterState, node_id: int) -> MemberEntry:
+    found = next((member for member in cluster.members if member.node_id == node_id), None)
     if found is None:
         raise NotFoundError(f"cluster {store.name!r} has no node {node_id}")
     return found
 
 
-def hand_over(store: RecordStore, node_id: int, *, timeout_s: float) -> ClusterRecord:
+def hand_over(store: StateStore, node_id: int, *, timeout_s: float) -> ClusterState:
     """Make an in-sync member the leader, and wait until it has taken over.
 
     Raises:
@@ -326,52 +326,52 @@ def hand_over(store: RecordStore, node_id: int, *, timeout_s: float) -> ClusterR
         ConfigError: it is not in sync.
         UnavailableError: it has not taken over in time, or another member has.
     """
-    successor = _find_member(store, read_record(store).record, node_id).directory_id
+    successor = _find_member(store, read_state(store).cluster, node_id).directory_id
 
-    def request(record: ClusterRecord) -> ClusterRecord:
-        if successor not in record.in_sync:
+    def request(cluster: ClusterState) -> ClusterState:
+        if successor not in cluster.in_sync:
             raise ConfigError(
                 f"node {node_id} is not in sync, so it cannot lead",
                 hint="Start it and wait until `exactlog cluster status` shows it in sync.",
             )
-        return record if record.leader == successor else replace(record, successor=successor)
+        return cluster if cluster.leader == successor else replace(cluster, successor=successor)
 
-    def withdraw(record: ClusterRecord) -> ClusterRecord:
-        return replace(record, successor=None) if record.successor == successor else record
+    def withdraw(cluster: ClusterState) -> ClusterState:
+        return replace(cluster, successor=None) if cluster.successor == successor else cluster
 
-    record, deadline = update_record(store, request).record, time.monotonic() + timeout_s
-    while record.successor == successor and time.monotonic() < deadline:
+    cluster, deadline = update_state(store, request).cluster, time.monotonic() + timeout_s
+    while cluster.successor == successor and time.monotonic() < deadline:
         time.sleep(_POLL_S)
-        record = read_record(store).record
-    record = update_record(store, withdraw).record
-    if record.leader != successor:
+        cluster = read_state(store).cluster
+    cluster = update_state(store, withdraw).cluster
+    if cluster.leader != successor:
         raise UnavailableError(
             f"node {node_id} has not taken over",
             hint="Check that it and the leader are running, and that the leader's release supports a handover.",
         )
-    return record
+    return cluster
 
 
-def upgrade_cluster(store: RecordStore) -> ClusterRecord:
-    """Raise the record's format to this release's, which keeps older releases out of the cluster.
+def upgrade_cluster(store: StateStore) -> ClusterState:
+    """Raise the cluster state's format to this release's, which keeps older releases out of the cluster.
 
     Raises:
         ConfigError: a member last ran an older release.
     """
 
-    def upgrade(record: ClusterRecord) -> ClusterRecord:
-        outdated = [member.node_id for member in record.members if member.format_max < FORMAT_VERSION]
+    def upgrade(cluster: ClusterState) -> ClusterState:
+        outdated = [member.node_id for member in cluster.members if member.format_max < FORMAT_VERSION]
         if outdated:
             raise ConfigError(
                 f"nodes {outdated} last ran a release that does not know format {FORMAT_VERSION}",
                 hint="Restart them on this release, or remove them with `exactlog cluster remove`.",
             )
-        return replace(record, format=FORMAT_VERSION)
+        return replace(cluster, format=FORMAT_VERSION)
 
-    return update_record(store, upgrade).record
+    return update_state(store, upgrade).cluster
 
 
-def force_leader(data_dir: Path, open_store: Callable[[str], RecordStore]) -> ClusterRecord:
+def force_leader(data_dir: Path, open_store: Callable[[str], StateStore]) -> ClusterState:
     """Restart a cluster's history from one stopped member's directory, which may lack acknowledged records.
 
     The other members stop when they see the new history, and must join again.
@@ -389,30 +389,30 @@ def force_leader(data_dir: Path, open_store: Callable[[str], RecordStore]) -> Cl
         store = open_store(old.cluster_name)
         stored = store.read()
         if stored is not None:
-            _check_is_abandoned(root, old, stored.record)
+            _check_is_abandoned(root, old, stored.cluster)
         _detach(root, old)
         # The directory is now a single node's. If the rest fails, `init` under another name keeps its data.
-        epoch = max(old.epoch, 0 if stored is None else stored.record.epoch) + _DETACH_EPOCHS
-        record = _first_record(root, _convert(root, old.cluster_name, old.node_id), epoch=epoch)
-        if store.compare_and_set(0 if stored is None else stored.revision, record) is None:
+        epoch = max(old.epoch, 0 if stored is None else stored.cluster.epoch) + _DETACH_EPOCHS
+        cluster = _first_state(root, _convert(root, old.cluster_name, old.node_id), epoch=epoch)
+        if store.compare_and_set(0 if stored is None else stored.revision, cluster) is None:
             raise ConfigError(
-                f"the record of cluster {store.name!r} was changed concurrently, so a member is still running",
+                f"the state of cluster {store.name!r} was changed concurrently, so a member is still running",
                 hint="Stop all members, and run this command again.",
             )
-        return record
+        return cluster
 
 
-def _check_is_abandoned(root: str, member: MemberFile, record: ClusterRecord) -> None:
+def _check_is_abandoned(root: str, member: MemberFile, cluster: ClusterState) -> None:
     with open_catalog_copy(_DISK.read_file(f"{root}/{CATALOG_NAME}")) as catalog:
         (cluster_id,) = catalog.execute("SELECT value FROM settings WHERE name = 'cluster_id'").fetchone()
-    if cluster_id != record.cluster_id:
+    if cluster_id != cluster.cluster_id:
         raise ConfigError(
             f"data directory {root} belongs to another cluster than the one that etcd has as {member.cluster_name!r}",
             hint="Check --etcd.",
         )
-    for other in record.members:
+    for other in cluster.members:
         address = parse_host_port(other.link_address)
-        if other.directory_id in record.in_sync and address is not None:
+        if other.directory_id in cluster.in_sync and address is not None:
             with suppress(OSError), socket.create_connection(address, _PROBE_TIMEOUT_S):
                 raise ConfigError(
                     f"node {other.node_id} is running and in sync, so it has all acknowledged records",
@@ -420,7 +420,7 @@ def _check_is_abandoned(root: str, member: MemberFile, record: ClusterRecord) ->
                 )
 
 
-def detach_directory(data_dir: Path, open_store: Callable[[str], RecordStore] | None) -> int:
+def detach_directory(data_dir: Path, open_store: Callable[[str], StateStore] | None) -> int:
     """Turn a stopped member's directory into a single node's, and return the node id to serve it with.
 
     Args:
@@ -434,7 +434,7 @@ def detach_directory(data_dir: Path, open_store: Callable[[str], RecordStore] | 
     with DirectoryLock(root, allow_member=True):
         member = _require_member(root)
         if not member.is_detaching and open_store is not None:
-            _check_in_sync(root, member, read_record(open_store(member.cluster_name)).record)
+            _check_in_sync(root, member, read_state(open_store(member.cluster_name)).cluster)
         return _detach(root, member)
 
 
@@ -466,9 +466,9 @@ def _require_member(root: str) -> MemberFile:
     return member
 
 
-def _check_in_sync(root: str, member: MemberFile, record: ClusterRecord) -> None:
+def _check_in_sync(root: str, member: MemberFile, cluster: ClusterState) -> None:
     is_original = member.inode == inode_of(root)
-    if record.history != member.history or member.directory_id not in record.in_sync or not is_original:
+    if cluster.history != member.history or member.directory_id not in cluster.in_sync or not is_original:
         raise ConfigError(
             f"data directory {root} is not in the in-sync set, so it may lack acknowledged records",
             hint="Detach a member that `exactlog cluster status` shows in sync, or add --accept-data-loss.",

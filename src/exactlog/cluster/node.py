@@ -18,7 +18,7 @@ from typing import Final, TypeVar
 
 from msgspec.structs import replace
 
-from exactlog.cluster.admin import read_record, update_record
+from exactlog.cluster.admin import read_state, update_state
 from exactlog.cluster.disk.member_file import MemberFile, inode_of, read_member_file
 from exactlog.cluster.disk.replica import Replica
 from exactlog.cluster.disk.replication_log import FILE_BYTES, REJOIN_HINT
@@ -27,7 +27,7 @@ from exactlog.cluster.errors import MemberStoppedError
 from exactlog.cluster.protocol.leader import Leader
 from exactlog.cluster.protocol.link import Dial
 from exactlog.cluster.protocol.member import Member, check_membership
-from exactlog.cluster.protocol.record_store import EtcdRecordStore, RecordStore
+from exactlog.cluster.protocol.state_store import EtcdStateStore, StateStore
 from exactlog.cluster.serving.follower_node import FollowerNode
 from exactlog.cluster.serving.forwarding import Forwarder
 from exactlog.cluster.serving.leader_node import LeaderNode
@@ -40,7 +40,7 @@ from exactlog.cluster.settings import (
     listen_address,
     print_address,
 )
-from exactlog.core.cluster.cluster_record_format import FORMAT_VERSION, ClusterRecord, MemberEntry
+from exactlog.core.cluster.cluster_state_format import FORMAT_VERSION, ClusterState, MemberEntry
 from exactlog.core.config.broker_configs import BrokerConfig
 from exactlog.core.model.errors import ConfigError
 from exactlog.network.server import ListenError, bind
@@ -72,7 +72,7 @@ class ClusterNode:
         self,
         config: BrokerConfig,
         *,
-        store: RecordStore | None = None,
+        store: StateStore | None = None,
         dial: Dial = socket.create_connection,
         log_file_bytes: int = FILE_BYTES,
     ) -> None:
@@ -81,7 +81,7 @@ class ClusterNode:
         self._root = str(config.data_dir.absolute())
         self.config = replace(config, data_dir=Path(self._root))
         self._tls = cluster_tls(config)
-        self._store = store or EtcdRecordStore(
+        self._store = store or EtcdStateStore(
             config.cluster_etcd, config.cluster_name, timeout_s=config.cluster_timeout_ms / 3000, tls=self._tls
         )
         self._dial = dial
@@ -138,9 +138,9 @@ class ClusterNode:
         self._read_identity()  # before the lock, which would create the directory
         self._resources.enter_context(DirectoryLock(self._root, allow_member=True))
         identity = self._read_identity()
-        stored = read_record(self._store)
-        check_membership(stored.record, identity, self._root)
-        self.node_id, self.cluster_id = identity.node_id, stored.record.cluster_id
+        stored = read_state(self._store)
+        check_membership(stored.cluster, identity, self._root)
+        self.node_id, self.cluster_id = identity.node_id, stored.cluster.cluster_id
         listener = self._resources.enter_context(_listen(*listen_address(self.config)))
         if is_secured(self.config):
             deny_others(self._root)  # the replication log and snapshots contain the catalog too
@@ -191,11 +191,11 @@ class ClusterNode:
             http_url=advertised_http_url(self.config, first.http_url),
         )
 
-        def register(record: ClusterRecord) -> ClusterRecord:
-            check_membership(record, identity, self._root)
-            return record.with_member(entry)
+        def register(cluster: ClusterState) -> ClusterState:
+            check_membership(cluster, identity, self._root)
+            return cluster.with_member(entry)
 
-        self._member.start(update_record(self._store, register))
+        self._member.start(update_state(self._store, register))
         self._resources.callback(self._member.close)
         self._roles = asyncio.ensure_future(self._change_roles())
 

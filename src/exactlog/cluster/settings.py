@@ -3,7 +3,7 @@
 import re
 from typing import Final
 
-from exactlog.cluster.protocol.record_store import parse_etcd_urls
+from exactlog.cluster.protocol.state_store import parse_etcd_urls
 from exactlog.cluster.protocol.tls import ClusterTls, load_cluster_tls
 from exactlog.core.config.broker_configs import BrokerConfig, parse_host_port
 from exactlog.core.config.listeners import ANY_ADDRESS

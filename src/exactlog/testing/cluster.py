@@ -17,13 +17,13 @@ from weakref import WeakKeyDictionary
 
 from msgspec.structs import replace
 
-from exactlog.cluster.admin import hand_over, init_cluster, join_cluster, read_record
+from exactlog.cluster.admin import hand_over, init_cluster, join_cluster, read_state
 from exactlog.cluster.disk.replication_log import FILE_BYTES
 from exactlog.cluster.errors import EtcdUnavailableError
 from exactlog.cluster.node import ClusterNode
-from exactlog.cluster.protocol.record_store import MemoryRecordStore, StoredRecord
+from exactlog.cluster.protocol.state_store import MemoryStateStore, StoredState
 from exactlog.cluster.settings import check_cluster_config, print_address
-from exactlog.core.cluster.cluster_record_format import ClusterRecord
+from exactlog.core.cluster.cluster_state_format import ClusterState
 from exactlog.core.config.broker_configs import BrokerConfig
 from exactlog.core.config.definition import format_config_value
 from exactlog.core.model.errors import ConfigError, NotFoundError, UnavailableError
@@ -84,7 +84,7 @@ class Cluster:
             self._known(node_id)
         self._http_urls: dict[int, str | None] = {}
         self._log_file_bytes = log_file_bytes
-        self._store = MemoryRecordStore()
+        self._store = MemoryStateStore()
         self._root: Path | None = None
         self._running: dict[int, tuple[ClusterNode, LoopThread]] = {}
         self._network_lock = threading.Lock()
@@ -165,8 +165,8 @@ class Cluster:
     @property
     def in_sync(self) -> list[int]:
         """The node ids of the in-sync set."""
-        record = self._record()
-        return [member.node_id for member in record.members if member.directory_id in record.in_sync]
+        cluster = self._cluster()
+        return [member.node_id for member in cluster.members if member.directory_id in cluster.in_sync]
 
     def wait_in_sync(self) -> None:
         """Wait until a leader serves and every running member that is not isolated is in sync and serves reads.
@@ -215,7 +215,7 @@ class Cluster:
         join_cluster(self.data_dir(node_id), self._store, node_id=node_id, replaces=True, discards=True)
 
     def isolate(self, node_id: int) -> None:
-        """Cut a member off from the other members and from the cluster record. Clients can still reach it."""
+        """Cut a member off from the other members and from the cluster state. Clients can still reach it."""
         with self._network_lock:
             self._isolated.add(self._known(node_id))
             for link, ends in list(self._links.items()):
@@ -233,15 +233,15 @@ class Cluster:
             raise NotFoundError(f"the cluster has no node {node_id!r}; its node ids are {list(self._configs)}")
         return node_id
 
-    def _record(self) -> ClusterRecord:
-        return read_record(self._store).record
+    def _cluster(self) -> ClusterState:
+        return read_state(self._store).cluster
 
     def _is_serving(self, node_id: int) -> bool:
         return node_id in self.in_sync and self._running[node_id][0].is_current
 
     def _serving_leader(self) -> int | None:
-        record = self._record()
-        leader = record.member(record.leader)
+        cluster = self._cluster()
+        leader = cluster.member(cluster.leader)
         if leader is None or leader.node_id in self._isolated or leader.node_id not in self._running:
             return None
         return leader.node_id if self._running[leader.node_id][0].is_leader else None
@@ -256,7 +256,7 @@ class Cluster:
                 thread.close()
 
     def _dial(self, node_id: int, address: tuple[str, int], timeout_s: float) -> socket.socket:
-        members = self._record().members
+        members = self._cluster().members
         ends = {node_id, *(member.node_id for member in members if member.link_address == print_address(*address))}
         with self._network_lock:
             if ends & self._isolated:
@@ -267,20 +267,20 @@ class Cluster:
 
 
 class _IsolatableStore:
-    """One member's access to the record."""
+    """One member's access to the cluster state."""
 
-    def __init__(self, store: MemoryRecordStore, is_isolated: Callable[[], bool]) -> None:
+    def __init__(self, store: MemoryStateStore, is_isolated: Callable[[], bool]) -> None:
         self.name = store.name
         self._store = store
         self._is_isolated = is_isolated
 
-    def read(self) -> StoredRecord | None:
+    def read(self) -> StoredState | None:
         self._check()
         return self._store.read()
 
-    def compare_and_set(self, revision: int, record: ClusterRecord) -> StoredRecord | None:
+    def compare_and_set(self, revision: int, cluster: ClusterState) -> StoredState | None:
         self._check()
-        return self._store.compare_and_set(revision, record)
+        return self._store.compare_and_set(revision, cluster)
 
     def _check(self) -> None:
         if self._is_isolated():

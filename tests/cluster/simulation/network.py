@@ -4,7 +4,7 @@ import math
 from collections import deque
 
 from exactlog.cluster.errors import EtcdUnavailableError
-from exactlog.cluster.protocol.record_store import MemoryRecordStore
+from exactlog.cluster.protocol.state_store import MemoryStateStore
 from tests.cluster.simulation.scheduler import Process, Signal
 
 ETCD = 0
@@ -142,20 +142,20 @@ class Socket:
 
 
 class Etcd:
-    """A `RecordStore` whose writes can be applied long after they have timed out."""
+    """A `StateStore` whose writes can be applied long after they have timed out."""
 
     name = "default"
 
     def __init__(self, network):
         self._network = network
         self._process = Process(ETCD)
-        self.memory = MemoryRecordStore()
+        self.memory = MemoryStateStore()
 
     def read(self):
         return self._call(self.memory.read)
 
-    def compare_and_set(self, revision, record):
-        return self._call(lambda: self.memory.compare_and_set(revision, record))
+    def compare_and_set(self, revision, cluster):
+        return self._call(lambda: self.memory.compare_and_set(revision, cluster))
 
     def _call(self, operation):
         network, scheduler = self._network, self._network.scheduler

@@ -14,7 +14,7 @@ from exactlog.cluster.disk import applier, replica, replication_log, snapshot
 from exactlog.cluster.disk.member_file import MemberFile, read_member_file, write_member_file
 from exactlog.cluster.protocol import follower, leader, member
 from exactlog.cluster.serving import replicated_filesystem
-from exactlog.core.cluster.cluster_record_format import ClusterRecord, MemberEntry
+from exactlog.core.cluster.cluster_state_format import ClusterState, MemberEntry
 from exactlog.core.config.broker_configs import BrokerConfig
 from exactlog.storage.deltalog.table_owner import find_owner
 from exactlog.storage.deltalog.table_reader import TableReader
@@ -81,11 +81,11 @@ class World:
         self.disks, self.processes, self.slow_until = {}, {}, {}
         self.promised, self.applied, self.events = {}, {}, Counter()
         self.is_loaded, self.finished = True, []
-        first = ClusterRecord(cluster_id="c", history="h", epoch=1, leader=None, in_sync=(), members=())
+        first = ClusterState(cluster_id="c", history="h", epoch=1, leader=None, in_sync=(), members=())
         self.etcd.memory.compare_and_set(0, first)
         for node_id in NODE_IDS:
             self.format_disk(node_id, has_data=node_id == 1)
-        self.change_record(lambda record: replace(record, in_sync=(record.members[0].directory_id,)))
+        self.change_state(lambda cluster: replace(cluster, in_sync=(cluster.members[0].directory_id,)))
 
     def run(self):
         for node_id in NODE_IDS:
@@ -94,7 +94,7 @@ class World:
         faults += (self.cut_etcd, self.slow_disk, self.lose_hints, self.lose_disk, self.hand_over)
         for _ in range(FAULTS):
             self.scheduler.run_for(self.chance.expovariate(1 / 1.5))
-            is_leader_hit = self.chance.random() < 0.5 and self.record.member(self.record.leader)
+            is_leader_hit = self.chance.random() < 0.5 and self.cluster.member(self.cluster.leader)
             fault = self.chance.choice(faults)
             self.events[fault.__name__] += 1
             fault(is_leader_hit.node_id if is_leader_hit else self.chance.choice(NODE_IDS))
@@ -106,11 +106,11 @@ class World:
     # --- members ---
 
     @property
-    def record(self):
-        return self.etcd.memory.read().record
+    def cluster(self):
+        return self.etcd.memory.read().cluster
 
-    def change_record(self, change):
-        self.etcd.memory.compare_and_set(self.etcd.memory.read().revision, change(self.record))
+    def change_state(self, change):
+        self.etcd.memory.compare_and_set(self.etcd.memory.read().revision, change(self.cluster))
 
     def format_disk(self, node_id, *, has_data=False):
         disk, directory_id = MemoryFilesystem(), self.chance.randbytes(4).hex()
@@ -119,7 +119,7 @@ class World:
         write_member_file(disk, ROOT, replace(identity, settled=int(has_data)))
         self.disks[node_id] = Disk(disk)
         entry = MemberEntry(node_id=node_id, directory_id=directory_id, link_address=f"node:{node_id}")
-        self.change_record(lambda record: record.with_member(entry))
+        self.change_state(lambda cluster: cluster.with_member(entry))
 
     def start(self, node_id, *, delay_s=0.0):
         process = self.processes[node_id] = Process(node_id)
@@ -220,14 +220,14 @@ class World:
 
     def lose_disk(self, node_id):
         """Replace a disk, under the condition of `cluster join --replace`: another member is in sync."""
-        record = self.record
-        if any(each.node_id != node_id and each.directory_id in record.in_sync for each in record.members):
+        cluster = self.cluster
+        if any(each.node_id != node_id and each.directory_id in cluster.in_sync for each in cluster.members):
             self.stop(node_id, is_silent=True)
             self.format_disk(node_id)
             self.start(node_id, delay_s=self.duration())
 
     def hand_over(self, _):
-        self.change_record(lambda record: replace(record, successor=self.chance.choice(record.in_sync)))
+        self.change_state(lambda cluster: replace(cluster, successor=self.chance.choice(cluster.in_sync)))
 
     # --- checks ---
 
@@ -248,9 +248,9 @@ class World:
         """Wait until a leader has finished its work, and all members are in sync and have applied it."""
         for _ in range(HEALING_S_MAX):
             self.scheduler.run_for(1)
-            record = self.record
-            is_whole = set(record.in_sync) == {each.directory_id for each in record.members}
-            if is_whole and any(not each.is_closed and each.stored.record == record for each in self.finished):
+            cluster = self.cluster
+            is_whole = set(cluster.in_sync) == {each.directory_id for each in cluster.members}
+            if is_whole and any(not each.is_closed and each.stored.cluster == cluster for each in self.finished):
                 for node_id in NODE_IDS:
                     self.disks[node_id].before = lambda _: None
                 if all(contents(self.disks[node_id], ROOT) == contents(self.disks[1], ROOT) for node_id in NODE_IDS):
@@ -258,7 +258,7 @@ class World:
         first, *others = (contents(self.disks[node_id], ROOT) for node_id in NODE_IDS)
         differing = {name for other in others for name, _ in other.items() ^ first.items()}
         assert not differing, differing
-        raise AssertionError(f"no leader serves with all members in sync: {self.record}")
+        raise AssertionError(f"no leader serves with all members in sync: {self.cluster}")
 
     def check(self):
         disk, found = self.disks[1], {}

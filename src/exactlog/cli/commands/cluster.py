@@ -18,13 +18,13 @@ from exactlog.cluster.admin import (
     hand_over,
     init_cluster,
     join_cluster,
-    read_record,
+    read_state,
     remove_member,
     upgrade_cluster,
 )
-from exactlog.cluster.protocol.record_store import EtcdRecordStore
+from exactlog.cluster.protocol.state_store import EtcdStateStore
 from exactlog.cluster.protocol.tls import ClusterTls, load_cluster_tls
-from exactlog.core.cluster.cluster_record_format import ClusterRecord
+from exactlog.core.cluster.cluster_state_format import ClusterState
 
 _ETCD_TIMEOUT_S: Final = 5.0
 _HANDOVER_TIMEOUT_S: Final = 30.0
@@ -47,8 +47,8 @@ class _Etcd:
     urls: str
     tls: ClusterTls | None
 
-    def store(self, name: str) -> EtcdRecordStore:
-        return EtcdRecordStore(self.urls, name, timeout_s=_ETCD_TIMEOUT_S, tls=self.tls)
+    def store(self, name: str) -> EtcdStateStore:
+        return EtcdStateStore(self.urls, name, timeout_s=_ETCD_TIMEOUT_S, tls=self.tls)
 
 
 def _etcd(*, required: bool = True, explanation: str = "Client URLs of etcd.") -> Callable[[_Command], _Command]:
@@ -113,7 +113,7 @@ def join(
 @click.pass_obj
 def status(settings: Settings, /, *, etcd: _Etcd, name: str) -> None:
     """Show the epoch, the leader and the in-sync set, as etcd records them."""
-    _show(read_record(etcd.store(name)).record, settings)
+    _show(read_state(etcd.store(name)).cluster, settings)
 
 
 @cluster.command()
@@ -185,24 +185,24 @@ def _say_how_to_serve(settings: Settings, data_dir: Path, etcd: _Etcd, name: str
     settings.say(f"start it with: exactlog serve --data-dir {data_dir} --set cluster.etcd={etcd.urls}{named}{tls}")
 
 
-def _show(record: ClusterRecord, settings: Settings) -> None:
-    leader = record.member(record.leader)
+def _show(state: ClusterState, settings: Settings) -> None:
+    leader = state.member(state.leader)
     members = [
         {
             "node_id": member.node_id,
             "role": "leader" if member is leader else "follower",
-            "in_sync": member.directory_id in record.in_sync,
+            "in_sync": member.directory_id in state.in_sync,
             "bootstrap_servers": member.bootstrap_servers or None,
             "link_address": member.link_address or None,
         }
-        for member in record.members
+        for member in state.members
     ]
     summary = {
-        "cluster_id": record.cluster_id,
-        "format": record.format,
-        "epoch": record.epoch,
+        "cluster_id": state.cluster_id,
+        "format": state.format,
+        "epoch": state.epoch,
         "leader": None if leader is None else leader.node_id,
-        "in_sync": [member.node_id for member in record.members if member.directory_id in record.in_sync],
+        "in_sync": [member.node_id for member in state.members if member.directory_id in state.in_sync],
     }
     output = settings.output_of_list()
     if output == "table":

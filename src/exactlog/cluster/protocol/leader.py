@@ -16,7 +16,7 @@ from exactlog.cluster.disk.replication_log import REJOIN_HINT
 from exactlog.cluster.disk.snapshot import Snapshot
 from exactlog.cluster.errors import DeposedError
 from exactlog.cluster.protocol.link import TRANSFER_TIMEOUT_S, Link, LinkError
-from exactlog.cluster.protocol.record_store import StoredRecord
+from exactlog.cluster.protocol.state_store import StoredState
 from exactlog.cluster.protocol.timing import HEARTBEAT_INTERVAL_S, Timing
 from exactlog.core.cluster.link_format import (
     CopyBegin,
@@ -56,7 +56,7 @@ class Leader:
     """
 
     def __init__(
-        self, replica: Replica, stored: StoredRecord, *, timing: Timing, on_failure: Callable[[Exception], None]
+        self, replica: Replica, stored: StoredState, *, timing: Timing, on_failure: Callable[[Exception], None]
     ) -> None:
         self.replica = replica
         self.stored = stored
@@ -85,9 +85,9 @@ class Leader:
         self._knows_committed: dict[str, int] = {}
         self._pins: dict[Link, int] = {}
         """For each follower that got a copy and is still catching up, the first entry that it needs."""
-        replica.accept_epoch(stored.record.epoch)
+        replica.accept_epoch(stored.cluster.epoch)
         with self._changed:
-            self._set(replica.state.lead(stored.record, stored.revision))
+            self._set(replica.state.lead(stored.cluster, stored.revision))
 
     def _set(self, state: MemberState) -> None:
         self.replica.state = state
@@ -228,18 +228,20 @@ class Leader:
                 return None
             return max(0, state.committed - state.leadership.synced_by(directory_id))
 
-    def observe(self, stored: StoredRecord) -> None:
+    def observe(self, stored: StoredState) -> None:
         """Process a record that was read or written."""
         with self._changed:
             if self.is_closed:
                 return
-            state = self.replica.state.observe(stored.record, stored.revision)
+            state = self.replica.state.observe(stored.cluster, stored.revision)
             if state.leading is None:
-                _logger.warning("stepping down, because another member has taken over in epoch %d", stored.record.epoch)
+                _logger.warning(
+                    "stepping down, because another member has taken over in epoch %d", stored.cluster.epoch
+                )
                 self.resign()
                 return
-            if stored.record.in_sync != self.stored.record.in_sync:
-                nodes = [each.node_id for each in stored.record.members if each.directory_id in stored.record.in_sync]
+            if stored.cluster.in_sync != self.stored.cluster.in_sync:
+                nodes = [each.node_id for each in stored.cluster.members if each.directory_id in stored.cluster.in_sync]
                 _logger.warning("the in-sync set is now %s", nodes)
             if stored.revision >= self.stored.revision:
                 self.stored = stored
@@ -256,13 +258,13 @@ class Leader:
             state = self.replica.state
             leading = state.leadership
             adding = leading.adding
-            if adding is not None and (self.stored.record.member(adding) is None or self._has_failed(adding)):
+            if adding is not None and (self.stored.cluster.member(adding) is None or self._has_failed(adding)):
                 state = state.abandon_add()
             for follower in sorted(leading.in_sync - {state.directory_id}):
                 if self._has_failed(follower):
                     state = state.propose_remove(follower)
             for follower in sorted(self._caught_up):
-                is_registered = self.stored.record.member(follower) is not None
+                is_registered = self.stored.cluster.member(follower) is not None
                 if is_registered and self._is_alive(follower) and not self._has_failed(follower):
                     state = state.begin_add(follower)
             state = state.propose_add()
@@ -287,7 +289,7 @@ class Leader:
             free = {**self._free_bytes, state.directory_id: self.replica.free_bytes}
             nodes = [
                 str(member.node_id)
-                for member in self.stored.record.members
+                for member in self.stored.cluster.members
                 if member.directory_id in state.awaited
                 and (found := free.get(member.directory_id)) is not None
                 and found < reserve_bytes
@@ -313,9 +315,9 @@ class Leader:
 
     def serve(self, link: Link, hello: Hello) -> None:
         """Serve a follower's link until it fails or the leadership ends."""
-        follower, record = hello.directory_id, self.stored.record
+        follower, cluster = hello.directory_id, self.stored.cluster
         with self._changed:
-            if self.is_closed or (hello.history, hello.epoch) != (record.history, record.epoch):
+            if self.is_closed or (hello.history, hello.epoch) != (cluster.history, cluster.epoch):
                 return
             for older, other in self._links.items():
                 if other.directory_id == follower and (other.tail is None) == (hello.tail is None):

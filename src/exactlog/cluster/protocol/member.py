@@ -1,4 +1,4 @@
-"""A running member: reads the cluster record, follows the leader that it names, and takes over when that one is silent.
+"""A running member: reads the cluster state, follows the leader that it names, and takes over when that one is silent.
 
 Three threads last as long as the member. The control thread changes roles and talks to etcd, the listener accepts
 links, and the maintenance thread settles the directory and trims the hints.
@@ -22,10 +22,10 @@ from exactlog.cluster.errors import EtcdUnavailableError
 from exactlog.cluster.protocol.follower import Follower
 from exactlog.cluster.protocol.leader import Leader
 from exactlog.cluster.protocol.link import Dial, Link, LinkError
-from exactlog.cluster.protocol.record_store import RecordStore, StoredRecord
-from exactlog.cluster.protocol.timing import HEARTBEAT_INTERVAL_S, RECORD_POLL_S, Timing
+from exactlog.cluster.protocol.state_store import StateStore, StoredState
+from exactlog.cluster.protocol.timing import HEARTBEAT_INTERVAL_S, STATE_POLL_S, Timing
 from exactlog.cluster.protocol.tls import ClusterTls
-from exactlog.core.cluster.cluster_record_format import ClusterRecord, MemberEntry
+from exactlog.core.cluster.cluster_state_format import ClusterState, MemberEntry
 from exactlog.core.cluster.link_format import Forward, Hello
 from exactlog.core.config.broker_configs import BrokerConfig, parse_host_port
 from exactlog.core.model.errors import ConfigError
@@ -40,26 +40,26 @@ _FIRST_MESSAGE_BYTES_MAX: Final = 64 * 1024
 _WARNING_INTERVAL_S: Final = 30.0
 
 
-def check_membership(record: ClusterRecord, member: MemberFile, root: str) -> None:
-    """Check that a record belongs to a directory's cluster and still lists the directory.
+def check_membership(cluster: ClusterState, member: MemberFile, root: str) -> None:
+    """Check that a cluster state belongs to a directory's cluster and still lists the directory.
 
     Raises:
         ConfigError: it does not, or it is older than what the directory has seen.
     """
-    if record.history != member.history:
+    if cluster.history != member.history:
         raise ConfigError(
             f"data directory {root} belongs to another cluster than the one that etcd has as {member.cluster_name!r}",
             hint="Check cluster.etcd, or run `exactlog cluster join --discard` to delete its data and join this one.",
         )
-    if record.member(member.directory_id) is None:
+    if cluster.member(member.directory_id) is None:
         raise ConfigError(
             f"data directory {root} is not registered as node {member.node_id}: it was replaced or removed, or "
             "`exactlog cluster join` did not finish",
             hint="Run `exactlog cluster join --discard` on it, with --replace or a free node id.",
         )
-    if record.epoch < member.epoch:
+    if cluster.epoch < member.epoch:
         raise ConfigError(
-            f"etcd has epoch {record.epoch}, but data directory {root} has seen epoch {member.epoch}",
+            f"etcd has epoch {cluster.epoch}, but data directory {root} has seen epoch {member.epoch}",
             hint="etcd must not be restored from a backup. docs/cluster.md describes `exactlog cluster force-leader`.",
         )
 
@@ -68,11 +68,11 @@ class Member:
     """One member's protocol. `start` starts the threads, and `close` ends them.
 
     Args:
-        stored: a recently read record.
+        stored: a recently read cluster state.
         listener: the listening socket for links. `close` closes it.
         free_bytes: measures the free space on the member's disk.
         on_leading: called on the control thread when this member has taken over and its broker may start.
-        on_handover: called on the control thread, repeatedly, while the record requests a handover. The owner stops
+        on_handover: called on the control thread, repeatedly, while the state requests a handover. The owner stops
             the broker and calls `hand_over`.
         on_failure: called once, on any thread, with an error after which the member must be closed.
     """
@@ -80,8 +80,8 @@ class Member:
     def __init__(
         self,
         replica: Replica,
-        store: RecordStore,
-        stored: StoredRecord,
+        store: StateStore,
+        stored: StoredState,
         *,
         config: BrokerConfig,
         listener: socket.socket,
@@ -126,9 +126,9 @@ class Member:
             for name, work in (("control", self._control), ("listener", self._listen), ("maintenance", self._maintain))
         ]
 
-    def start(self, stored: StoredRecord) -> None:
-        """Start the threads, with the record in which this member's addresses are registered."""
-        self.stored, self._entry = stored, stored.record.member(self._replica.member.directory_id)
+    def start(self, stored: StoredState) -> None:
+        """Start the threads, with the cluster state in which this member's addresses are registered."""
+        self.stored, self._entry = stored, stored.cluster.member(self._replica.member.directory_id)
         self._replica.free_bytes = self._free_bytes()
         for thread in self._threads:
             thread.start()
@@ -141,7 +141,7 @@ class Member:
         """
         if leader.is_closed:  # a repeated call must not forget the successor
             return
-        ready, requested = leader.ready_successors(), self.stored.record.successor
+        ready, requested = leader.ready_successors(), self.stored.cluster.successor
         self._successor = requested if requested in ready else next(iter(ready), None)
         self._is_leaving = is_leaving
         leader.resign()
@@ -158,10 +158,10 @@ class Member:
     @property
     def heard_leader(self) -> MemberEntry | None:
         """The leader that this member follows and hears, or None."""
-        follower, record = self._follower, self.stored.record
+        follower, cluster = self._follower, self.stored.cluster
         if follower is None or follower.is_ended or time.monotonic() - follower.responded_at > self._timing.lease_s:
             return None
-        return record.member(record.leader)
+        return cluster.member(cluster.leader)
 
     def open_link(self, other: MemberEntry) -> Link:
         """Connect to another member. This blocks.
@@ -210,10 +210,10 @@ class Member:
             self._warned_at[message] = now
             _logger.warning(message, *arguments)
 
-    # --- the record ---
+    # --- the cluster state ---
 
     def _read(self) -> bool:
-        """Read the record into `stored`, and return whether that worked."""
+        """Read the cluster state into `stored`, and return whether that worked."""
         try:
             stored = self._store.read()
         except EtcdUnavailableError as error:
@@ -222,19 +222,19 @@ class Member:
         finally:
             self._read_at = time.monotonic()
         if stored is None:
-            self._warn("no failover is possible, because etcd has lost the record of cluster %r", self._store.name)
+            self._warn("no failover is possible, because etcd has lost the state of cluster %r", self._store.name)
             return False
-        check_membership(stored.record, self._replica.member, self._replica.root)
+        check_membership(stored.cluster, self._replica.member, self._replica.root)
         self.stored = stored
-        if self._entry is not None and self._entry not in stored.record.members:
-            # An older release has rewritten the record, and dropped the fields that it does not know.
-            self._write(stored.revision, stored.record.with_member(self._entry))
+        if self._entry is not None and self._entry not in stored.cluster.members:
+            # An older release has rewritten the cluster state, and dropped the fields that it does not know.
+            self._write(stored.revision, stored.cluster.with_member(self._entry))
         return True
 
-    def _write(self, revision: int, record: ClusterRecord) -> bool:
-        """Try to replace the record, and return whether that clearly worked."""
+    def _write(self, revision: int, cluster: ClusterState) -> bool:
+        """Try to replace the cluster state, and return whether that clearly worked."""
         try:
-            stored = self._store.compare_and_set(revision, record)
+            stored = self._store.compare_and_set(revision, cluster)
         except EtcdUnavailableError as error:
             self._warn("no failover or change of the in-sync set is possible: %s", error)
             return False
@@ -257,27 +257,27 @@ class Member:
         responded_at = 0.0 if self._follower is None else self._follower.responded_at
         is_hearing = time.monotonic() - responded_at < 3 * HEARTBEAT_INTERVAL_S
         # The leader sends readers to a follower as soon as it is in the set, so the follower must learn that quickly.
-        is_quiet = is_hearing and self._replica.member.directory_id in self.stored.record.in_sync
-        is_due = time.monotonic() - self._read_at >= (RECORD_POLL_S if is_quiet else HEARTBEAT_INTERVAL_S)
+        is_quiet = is_hearing and self._replica.member.directory_id in self.stored.cluster.in_sync
+        is_due = time.monotonic() - self._read_at >= (STATE_POLL_S if is_quiet else HEARTBEAT_INTERVAL_S)
         is_fresh = is_due and self._read()
-        record, replica = self.stored.record, self._replica
-        if record.epoch > replica.state.epoch:
+        cluster, replica = self.stored.cluster, self._replica
+        if cluster.epoch > replica.state.epoch:
             self._end_session()
-            replica.accept_epoch(record.epoch)
+            replica.accept_epoch(cluster.epoch)
             self._waiting_since = time.monotonic()
         if is_fresh and self._may_take_over():
             self._end_session()
             # The session may have answered one more heartbeat while it was closing.
-            successor = replica.state.takeover(record) if self._may_take_over() else None
+            successor = replica.state.takeover(cluster) if self._may_take_over() else None
             if successor is not None and self._write(self.stored.revision, successor):
-                previous = record.member(record.leader)
+                previous = cluster.member(cluster.leader)
                 self.frozen_leader = (
                     None if previous is None or previous.node_id in self._refused_by else previous.node_id
                 )
                 self._lead()
-        elif self._follower is None and record.leader != replica.member.directory_id:
-            leader = record.member(record.leader)
-            if leader is not None and replica.state.may_follow(record.epoch):
+        elif self._follower is None and cluster.leader != replica.member.directory_id:
+            leader = cluster.member(cluster.leader)
+            if leader is not None and replica.state.may_follow(cluster.epoch):
                 self._follower = Follower(replica, partial(self.open_link, leader), on_failure=self._fail)
 
     def _end_session(self) -> None:
@@ -290,11 +290,11 @@ class Member:
                 self._warn("cannot follow the leader: %s", follower.link_error)
 
     def _may_take_over(self) -> bool:
-        record, state = self.stored.record, self._replica.state
-        if state.last == 0 or state.takeover(record) is None:
+        cluster, state = self.stored.cluster, self._replica.state
+        if state.last == 0 or state.takeover(cluster) is None:
             return False
-        is_successor = record.leader is None and record.successor == state.directory_id
-        if is_successor or record.in_sync == (state.directory_id,):  # no other member can be leading
+        is_successor = cluster.leader is None and cluster.successor == state.directory_id
+        if is_successor or cluster.in_sync == (state.directory_id,):  # no other member can be leading
             return True
         since = max(self._waiting_since, 0.0 if self._follower is None else self._follower.responded_at)
         return time.monotonic() - since >= self._takeover_wait_s
@@ -303,14 +303,14 @@ class Member:
 
     def _lead(self) -> None:
         """Lead until this member is deposed, resigns or stops."""
-        _logger.warning("node %d takes over in epoch %d", self._replica.member.node_id, self.stored.record.epoch)
+        _logger.warning("node %d takes over in epoch %d", self._replica.member.node_id, self.stored.cluster.epoch)
         self._leader = leader = Leader(self._replica, self.stored, timing=self._timing, on_failure=self._fail)
         is_serving, began_at = False, time.monotonic()
         try:
             while not leader.is_closed and not self._stopping.is_set():
                 self._maintain_set(leader)
                 leader.check_disks(self._config.cluster_disk_reserve_bytes)
-                if is_serving and self.stored.record.successor in leader.ready_successors():
+                if is_serving and self.stored.cluster.successor in leader.ready_successors():
                     self._on_handover(leader)
                 if is_serving and leader.has_lost_lease:
                     _logger.warning("resigning, because an in-sync follower is silent and cannot be removed")
@@ -334,25 +334,25 @@ class Member:
         """Record the successor, if there is one. If that fails, a follower takes over after the usual timeout."""
         successor, self._successor = self._successor, None
         if successor is not None and self._read():
-            record = self._replica.state.handover(self.stored.record, successor, is_leaving=self._is_leaving)
-            if record is not None:
-                self._write(self.stored.revision, record)
+            cluster = self._replica.state.handover(self.stored.cluster, successor, is_leaving=self._is_leaving)
+            if cluster is not None:
+                self._write(self.stored.revision, cluster)
 
     def _maintain_set(self, leader: Leader) -> None:
         proposed = leader.review()
         if proposed is not None:
             seen = leader.stored
-            if not self._write(seen.revision, replace(seen.record, in_sync=tuple(sorted(proposed)))):
+            if not self._write(seen.revision, replace(seen.cluster, in_sync=tuple(sorted(proposed)))):
                 self._read()
-        elif time.monotonic() - self._read_at >= RECORD_POLL_S or time.monotonic() >= leader.lease_until:
+        elif time.monotonic() - self._read_at >= STATE_POLL_S or time.monotonic() >= leader.lease_until:
             self._read()
         leader.observe(self.stored)
-        record = self.stored.record
-        if any(each.node_id == self.frozen_leader and each.directory_id in record.in_sync for each in record.members):
+        cluster = self.stored.cluster
+        if any(each.node_id == self.frozen_leader and each.directory_id in cluster.in_sync for each in cluster.members):
             self.frozen_leader = None
 
     def _warn_of_small_set(self, *, is_serving: bool) -> None:
-        size, minimum = len(self.stored.record.in_sync), self._config.cluster_min_in_sync
+        size, minimum = len(self.stored.cluster.in_sync), self._config.cluster_min_in_sync
         if not is_serving:
             self._warn("not serving clients until %d members are in sync (cluster.min.in.sync)", min(size, minimum))
         elif size < minimum:
@@ -400,7 +400,7 @@ class Member:
 
     def _maintain(self) -> None:
         replica, settled_at = self._replica, time.monotonic()
-        while not self._stopping.wait(RECORD_POLL_S):
+        while not self._stopping.wait(STATE_POLL_S):
             replica.free_bytes = self._free_bytes()
             with replica.maintenance:
                 has_ended_file = replica.log.current_first > replica.applier.settled + 1

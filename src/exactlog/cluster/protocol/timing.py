@@ -5,8 +5,8 @@ from typing import Final
 from msgspec import Struct
 
 HEARTBEAT_INTERVAL_S: Final = 0.1
-RECORD_POLL_S: Final = 1.0
-"""The interval between reads of the record. Without a leader or outside the set, it is the heartbeat interval."""
+STATE_POLL_S: Final = 1.0
+"""The interval between reads of the state. Without a leader or outside the set, it is the heartbeat interval."""
 
 
 class Timing(Struct, frozen=True):

@@ -133,7 +133,7 @@ class FollowerFront:
         key, version = request.api_key, context.api_version
         header = RequestHeader(api_key=key, api_version=version, correlation_id=0, client_id=context.client_id)
         frame = b"".join([encode_request_header(header), *encode(request, version)])
-        history, principal = self._membership.record.history, context.principal
+        history, principal = self._membership.cluster.history, context.principal
         account = context.broker.access.state.account(principal.removeprefix("User:"))
         client = Forward(history, context.client_host, principal, context.listener, account or "")
         now = asyncio.get_running_loop().time
@@ -180,7 +180,7 @@ class FollowerFront:
                 MetadataResponseBroker(node_id=node_id, host=at.host, port=at.port, rack=view.racks.get(node_id))
                 for node_id, at in view.brokers.items()
             ),
-            cluster_id=self._membership.record.cluster_id,
+            cluster_id=self._membership.cluster.cluster_id,
             controller_id=-1,
             topics=tuple(
                 MetadataResponseTopic(

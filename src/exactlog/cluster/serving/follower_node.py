@@ -83,7 +83,7 @@ class FollowerNode(Node):
                 if self._replica.member.settled:  # otherwise a copy has begun to replace the directory
                     _logger.error("this follower serves no topics until the catalog changes: %s", error)
         catalog = Catalog(None)
-        catalog.put("cluster_id", self._membership.record.cluster_id)
+        catalog.put("cluster_id", self._membership.cluster.cluster_id)
         return catalog
 
     def make_durability(self, root: str, open_files: OpenFiles) -> Durability:

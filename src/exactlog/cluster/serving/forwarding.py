@@ -3,7 +3,7 @@
 The follower has authenticated the client. It sends the client's principal and address along, and the leader authorizes
 the request as if that client had sent it directly.
 
-A leader that knows only format 1 of the record has no such links, and no security. During an upgrade, a follower
+A leader that knows only format 1 of the cluster state has no such links, and no security. During an upgrade, a follower
 without security sends the request to that leader's listener for clients.
 """
 
@@ -19,7 +19,7 @@ from exactlog.cluster.protocol.leader import Leader
 from exactlog.cluster.protocol.link import TRANSFER_TIMEOUT_S, Link, LinkError
 from exactlog.cluster.protocol.member import Member
 from exactlog.cluster.serving.membership import MemberView
-from exactlog.core.cluster.cluster_record_format import MemberEntry
+from exactlog.core.cluster.cluster_state_format import MemberEntry
 from exactlog.core.cluster.link_format import Forward, KafkaFrame
 from exactlog.core.config.broker_configs import BrokerConfig
 from exactlog.core.config.listeners import SecurityProtocol
@@ -125,7 +125,7 @@ class ForwardedRequests:
     def serve(self, link: Link, client: Forward) -> None:
         """Execute one request. This runs on the link's thread, and returns without a response if there is none."""
         leader = self._leader
-        if client.history != leader.stored.record.history or self._requests.is_closed or not leader.wait_for_lease():
+        if client.history != leader.stored.cluster.history or self._requests.is_closed or not leader.wait_for_lease():
             return
         if not self._admits(client):
             return

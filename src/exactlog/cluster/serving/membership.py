@@ -7,7 +7,7 @@ from exactlog.broker.services import Address, ClusterStatus, ClusterView, Member
 from exactlog.cluster.disk.replica import Replica
 from exactlog.cluster.protocol.leader import Leader
 from exactlog.cluster.protocol.member import Member
-from exactlog.core.cluster.cluster_record_format import FORMAT_VERSION, ClusterRecord, MemberEntry
+from exactlog.core.cluster.cluster_state_format import FORMAT_VERSION, ClusterState, MemberEntry
 from exactlog.core.config.broker_configs import parse_host_port
 
 _FIRST_LEADERS_EPOCH: Final = 2  # a new cluster's first takeover is not a failover
@@ -24,14 +24,14 @@ class MemberView:
         self.member = member
         self.replica = replica
         self.leading: Leader | None = None
-        self._first_epoch = max(member.stored.record.epoch, _FIRST_LEADERS_EPOCH)
+        self._first_epoch = max(member.stored.cluster.epoch, _FIRST_LEADERS_EPOCH)
         # After a restart, entries up to this one are applied a second time, which briefly restores older files.
         self._redo_until = replica.log.last
 
     @property
-    def record(self) -> ClusterRecord:
-        """The newest cluster record that this member has seen."""
-        return (self.leading or self.member).stored.record
+    def cluster(self) -> ClusterState:
+        """The newest cluster state that this member has seen."""
+        return (self.leading or self.member).stored.cluster
 
     @property
     def is_follower(self) -> bool:
@@ -41,7 +41,7 @@ class MemberView:
     def is_current(self) -> bool:
         if self.leading is not None:
             return time.monotonic() < self.leading.lease_until
-        is_in_sync = self.replica.member.directory_id in self.record.in_sync
+        is_in_sync = self.replica.member.directory_id in self.cluster.in_sync
         return is_in_sync and self.member.heard_leader is not None and self.replica.applier.applied >= self._redo_until
 
     @property
@@ -49,8 +49,8 @@ class MemberView:
         """The leader that this member hears, or this member while it leads with a lease."""
         if self.leading is None:
             return self.member.heard_leader
-        record = self.record
-        return record.member(record.leader) if self.is_current else None
+        cluster = self.cluster
+        return cluster.member(cluster.leader) if self.is_current else None
 
     @property
     def disk_shortage(self) -> str | None:
@@ -58,7 +58,7 @@ class MemberView:
 
     @property
     def is_upgraded(self) -> bool:
-        return self.record.format == FORMAT_VERSION
+        return self.cluster.format == FORMAT_VERSION
 
     def view(self, listener: str = "") -> ClusterView:
         """Describe the cluster. Unlike Kafka's, the view includes the members that are down.
@@ -66,19 +66,19 @@ class MemberView:
         If the previous leader disappears from the metadata, librdkafka 2.16 keeps it as its cached group coordinator
         and blocks forever in `send_offsets_to_transaction`. If connecting to it fails, the client looks it up again.
         """
-        record = self.record
-        members = sorted(record.members, key=lambda member: member.directory_id != record.leader)
+        cluster = self.cluster
+        members = sorted(cluster.members, key=lambda member: member.directory_id != cluster.leader)
         addresses = {member.node_id: parse_host_port(member.address_on(listener)) for member in members}
         return ClusterView(
             brokers={node_id: Address(*address) for node_id, address in addresses.items() if address is not None},
             replicas=tuple(member.node_id for member in members),
-            in_sync=tuple(member.node_id for member in members if member.directory_id in record.in_sync),
+            in_sync=tuple(member.node_id for member in members if member.directory_id in cluster.in_sync),
             racks={member.node_id: member.rack for member in members if member.rack},
             frozen=self.member.frozen_leader,
         )
 
     def status(self) -> ClusterStatus:
-        record, leading, leader = self.record, self.leading, self.leader
+        cluster, leading, leader = self.cluster, self.leading, self.leader
 
         def status_of(member: MemberEntry) -> MemberStatus:
             return MemberStatus(
@@ -86,14 +86,14 @@ class MemberView:
                 bootstrap_servers=member.bootstrap_servers,
                 http_url=member.http_url or None,
                 rack=member.rack or None,
-                in_sync=member.directory_id in record.in_sync,
+                in_sync=member.directory_id in cluster.in_sync,
                 entries_behind=None if leading is None else leading.entries_behind(member.directory_id),
             )
 
         return ClusterStatus(
-            epoch=record.epoch,
+            epoch=cluster.epoch,
             leader=None if leader is None else status_of(leader),
-            members=tuple(map(status_of, record.members)),
+            members=tuple(map(status_of, cluster.members)),
             hint_bytes=self.replica.log.hint_bytes,
-            failovers=max(0, record.epoch - self._first_epoch),
+            failovers=max(0, cluster.epoch - self._first_epoch),
         )

@@ -1,1 +1,1 @@
-"""The rules and formats of a cluster: the replication protocol, the record in etcd, the log and the links."""
+"""The rules and formats of a cluster: the replication protocol, the state in etcd, the log and the links."""

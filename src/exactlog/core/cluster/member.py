@@ -2,7 +2,7 @@
 
 The scheme is primary-backup with an external configuration store, as in PacificA. The leader appends one entry at a
 time. An entry is committed when every *awaited* directory has synced it. The awaited directories are the in-sync set of
-the cluster record, plus any directory that may enter the set. Only a member of the set may take over.
+the cluster state, plus any directory that may enter the set. Only a member of the set may take over.
 
 Invariants:
 
@@ -20,7 +20,7 @@ from typing import Self
 from msgspec import Struct
 from msgspec.structs import replace
 
-from exactlog.core.cluster.cluster_record_format import ClusterRecord
+from exactlog.core.cluster.cluster_state_format import ClusterState
 from exactlog.core.model.errors import InvariantError
 
 
@@ -49,8 +49,8 @@ class Leadership(Struct, frozen=True):
     """The state that only a leader has.
 
     Attributes:
-        revision: the revision of the newest record that the leader has seen.
-        in_sync: the set in that record.
+        revision: the revision of the newest cluster state that the leader has seen.
+        in_sync: the set in that cluster state.
         synced: pairs of a directory id and the last entry that it has synced, sorted.
         adding: the directory that is about to be added to the set, if any.
         adding_from: the last entry when the leader began to await `adding`.
@@ -117,41 +117,41 @@ class MemberState(Struct, frozen=True, kw_only=True):
 
     # --- taking over ---
 
-    def takeover(self, record: ClusterRecord) -> ClusterRecord | None:
-        """Return the record that would make this member the leader, or None if it may not lead.
+    def takeover(self, cluster: ClusterState) -> ClusterState | None:
+        """Return the cluster state that would make this member the leader, or None if it may not lead.
 
         The previous leader leaves the set if the minimum allows, so that commits need not wait for it.
         """
-        if self.directory_id not in record.in_sync or record.epoch < self.epoch:
+        if self.directory_id not in cluster.in_sync or cluster.epoch < self.epoch:
             return None
-        in_sync = record.in_sync
-        if record.leader != self.directory_id and len(in_sync) > self.min_in_sync:
-            in_sync = tuple(each for each in in_sync if each != record.leader)
-        return replace(record, epoch=record.epoch + 1, leader=self.directory_id, successor=None, in_sync=in_sync)
+        in_sync = cluster.in_sync
+        if cluster.leader != self.directory_id and len(in_sync) > self.min_in_sync:
+            in_sync = tuple(each for each in in_sync if each != cluster.leader)
+        return replace(cluster, epoch=cluster.epoch + 1, leader=self.directory_id, successor=None, in_sync=in_sync)
 
-    def handover(self, record: ClusterRecord, successor: str, *, is_leaving: bool) -> ClusterRecord | None:
-        """Return the record that lets `successor` take over immediately, or None if this member cannot hand over.
+    def handover(self, cluster: ClusterState, successor: str, *, is_leaving: bool) -> ClusterState | None:
+        """Return the state that lets `successor` take over immediately, or None if this member cannot hand over.
 
-        The member must have given up its leadership, because the record tells the followers that its lease is over.
+        The member must have given up its leadership, because the state tells the followers that its lease is over.
 
         Args:
             is_leaving: whether it is shutting down. It then leaves the set if the minimum allows.
         """
-        is_own = (record.epoch, record.leader) == (self.epoch, self.directory_id)
-        if self.leading is not None or not is_own or successor not in record.in_sync:
+        is_own = (cluster.epoch, cluster.leader) == (self.epoch, self.directory_id)
+        if self.leading is not None or not is_own or successor not in cluster.in_sync:
             return None
-        in_sync = record.in_sync
+        in_sync = cluster.in_sync
         if is_leaving and len(in_sync) > self.min_in_sync:
             in_sync = tuple(each for each in in_sync if each != self.directory_id)
-        return replace(record, leader=None, successor=successor, in_sync=in_sync)
+        return replace(cluster, leader=None, successor=successor, in_sync=in_sync)
 
-    def lead(self, record: ClusterRecord, revision: int) -> Self:
-        """Become the leader, after the record from `takeover` was written with a clear success.
+    def lead(self, cluster: ClusterState, revision: int) -> Self:
+        """Become the leader, after the state from `takeover` was written with a clear success.
 
         The last entry stays in doubt until every awaited directory has it.
         """
-        leading = Leadership(revision, frozenset(record.in_sync), ((self.directory_id, self.last),))
-        return replace(self._with(leading), epoch=record.epoch)
+        leading = Leadership(revision, frozenset(cluster.in_sync), ((self.directory_id, self.last),))
+        return replace(self._with(leading), epoch=cluster.epoch)
 
     # --- leading ---
 
@@ -164,7 +164,7 @@ class MemberState(Struct, frozen=True, kw_only=True):
 
     @property
     def awaited(self) -> frozenset[str]:
-        """The directories that must sync an entry. They cover every set that the record holds or may come to hold."""
+        """The directories that must sync an entry. They cover every set that the state holds or may come to hold."""
         leading = self.leadership
         return leading.in_sync.union(leading.proposed or (), () if leading.adding is None else (leading.adding,))
 
@@ -192,17 +192,17 @@ class MemberState(Struct, frozen=True, kw_only=True):
             return Verdict.RESUME
         return Verdict.LOST if tail.is_committed or tail.sequence > self.last + 1 else Verdict.DROP
 
-    def observe(self, record: ClusterRecord, revision: int) -> Self:
-        """Update a leader with a record that it has read or written.
+    def observe(self, cluster: ClusterState, revision: int) -> Self:
+        """Update a leader with a cluster state that it has read or written.
 
         An unchanged revision settles nothing, because a write that timed out can still be applied later.
         """
         leading = self.leadership
-        if record.epoch > self.epoch:
+        if cluster.epoch > self.epoch:
             return replace(self, leading=None)
         if revision <= leading.revision:
             return self
-        in_sync = frozenset(record.in_sync)
+        in_sync = frozenset(cluster.in_sync)
         adding = None if leading.adding in in_sync else leading.adding
         return self._with(replace(leading, revision=revision, in_sync=in_sync, adding=adding, proposed=None))
 
@@ -228,7 +228,7 @@ class MemberState(Struct, frozen=True, kw_only=True):
         return self._with(replace(self.leadership, adding=None, adding_from=0))
 
     def propose_remove(self, directory_id: str) -> Self:
-        """Propose the set without a follower. The follower stays awaited until the record has changed."""
+        """Propose the set without a follower. The follower stays awaited until the cluster state has changed."""
         leading = self.leadership
         is_follower = directory_id in leading.in_sync and directory_id != self.directory_id
         if leading.is_changing or not is_follower or len(leading.in_sync) <= self.min_in_sync:

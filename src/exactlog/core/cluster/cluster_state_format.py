@@ -1,4 +1,4 @@
-"""The cluster record: the one JSON value in etcd that names the leader, the in-sync set and the members."""
+"""The cluster state: the one JSON value in etcd that names the leader, the in-sync set and the members."""
 
 from typing import Final
 
@@ -38,8 +38,8 @@ class MemberEntry(Struct, frozen=True, kw_only=True, omit_defaults=True):
         return self.listeners.get(listener, "") if listener and self.listeners else self.bootstrap_servers
 
 
-class ClusterRecord(Struct, frozen=True, kw_only=True):
-    """The cluster record. It changes only by compare-and-set.
+class ClusterState(Struct, frozen=True, kw_only=True):
+    """The cluster state. It changes only by compare-and-set.
 
     Attributes:
         history: a random id from `cluster init`. It distinguishes two clusters that were created from the same data.
@@ -62,33 +62,33 @@ class ClusterRecord(Struct, frozen=True, kw_only=True):
         """Return the member that owns a directory, or None if it is not registered."""
         return next((member for member in self.members if member.directory_id == directory_id), None)
 
-    def with_member(self, entry: MemberEntry) -> "ClusterRecord":
+    def with_member(self, entry: MemberEntry) -> "ClusterState":
         """Add a member, or replace the one with the same node id."""
         members = [member for member in self.members if member.node_id != entry.node_id]
         return msgspec.structs.replace(self, members=tuple(sorted([*members, entry], key=lambda each: each.node_id)))
 
 
-def record_key(cluster_name: str) -> str:
-    """Return the etcd key of a cluster's record."""
+def state_key(cluster_name: str) -> str:
+    """Return the etcd key of a cluster's state."""
     return f"/exactlog/{cluster_name}/shards/0"
 
 
-def encode_record(record: ClusterRecord) -> bytes:
-    return msgspec.json.encode(record)
+def encode_state(cluster: ClusterState) -> bytes:
+    return msgspec.json.encode(cluster)
 
 
-def decode_record(content: bytes) -> ClusterRecord:
-    """Decode a record.
+def decode_state(content: bytes) -> ClusterState:
+    """Decode a cluster state.
 
     Raises:
         DecodeError: it is malformed, or has an unknown format version.
     """
     try:
-        record = msgspec.json.decode(content, type=ClusterRecord)
+        cluster = msgspec.json.decode(content, type=ClusterState)
     except (msgspec.DecodeError, UnicodeDecodeError, RecursionError) as error:
-        raise DecodeError(f"the cluster record is malformed: {error}") from error
-    if not 1 <= record.format <= FORMAT_VERSION:
+        raise DecodeError(f"the cluster state is malformed: {error}") from error
+    if not 1 <= cluster.format <= FORMAT_VERSION:
         raise DecodeError(
-            f"the cluster record has format {record.format}, but this release supports only 1 to {FORMAT_VERSION}"
+            f"the cluster state has format {cluster.format}, but this release supports only 1 to {FORMAT_VERSION}"
         )
-    return record
+    return cluster

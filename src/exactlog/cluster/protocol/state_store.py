@@ -1,4 +1,4 @@
-"""Stores the cluster record in etcd, or in memory for tests.
+"""Stores the cluster state in etcd, or in memory for tests.
 
 etcd is reached through the JSON gateway of its v3 API, so no client library is needed. There are no leases or watches.
 """
@@ -16,7 +16,7 @@ from msgspec import Struct
 
 from exactlog.cluster.errors import EtcdUnavailableError
 from exactlog.cluster.protocol.tls import ClusterTls
-from exactlog.core.cluster.cluster_record_format import ClusterRecord, decode_record, encode_record, record_key
+from exactlog.core.cluster.cluster_state_format import ClusterState, decode_state, encode_state, state_key
 from exactlog.core.model.errors import ConfigError
 
 _NAME: Final = re.compile(r"[A-Za-z0-9._-]{1,100}")
@@ -24,47 +24,47 @@ _RESPONSE_BYTES_MAX: Final = 4 * 1024 * 1024
 _DEFAULT_PORT: Final = 2379
 
 
-class StoredRecord(Struct, frozen=True):
+class StoredState(Struct, frozen=True):
     """A record and the revision at which it was written."""
 
-    record: ClusterRecord
+    cluster: ClusterState
     revision: int
 
 
-class RecordStore(Protocol):
+class StateStore(Protocol):
     """A linearizable register for one record. Both methods block, and raise `EtcdUnavailableError`."""
 
     @property
     def name(self) -> str:
         """The name of the cluster."""
 
-    def read(self) -> StoredRecord | None:
+    def read(self) -> StoredState | None:
         """Return the record, or None if there is none."""
 
-    def compare_and_set(self, revision: int, record: ClusterRecord) -> StoredRecord | None:
+    def compare_and_set(self, revision: int, cluster: ClusterState) -> StoredState | None:
         """Write `record` if the stored one still has `revision`, which is 0 for no record. Otherwise return None.
 
         After an error the outcome is unknown, and the write can even be applied after a later read.
         """
 
 
-class MemoryRecordStore:
-    """A `RecordStore` for members that share a process."""
+class MemoryStateStore:
+    """A `StateStore` for members that share a process."""
 
     name = "default"
 
     def __init__(self) -> None:
         self._lock = threading.Lock()
-        self._stored: StoredRecord | None = None
+        self._stored: StoredState | None = None
 
-    def read(self) -> StoredRecord | None:
+    def read(self) -> StoredState | None:
         return self._stored
 
-    def compare_and_set(self, revision: int, record: ClusterRecord) -> StoredRecord | None:
+    def compare_and_set(self, revision: int, cluster: ClusterState) -> StoredState | None:
         with self._lock:
             if revision != (0 if self._stored is None else self._stored.revision):
                 return None
-            self._stored = StoredRecord(record, revision + 1)
+            self._stored = StoredState(cluster, revision + 1)
             return self._stored
 
 
@@ -74,8 +74,8 @@ class EtcdEndpoint(Struct, frozen=True):
     is_tls: bool
 
 
-class EtcdRecordStore:
-    """A `RecordStore` in etcd 3.4 or later.
+class EtcdStateStore:
+    """A `StateStore` in etcd 3.4 or later.
 
     Args:
         urls: the client URLs of etcd's members, separated by commas.
@@ -99,10 +99,10 @@ class EtcdRecordStore:
                 hint="Set cluster.tls.ca, .cert and .key, or pass --tls-ca, --tls-cert and --tls-key.",
             )
         self._tls = tls
-        self._key = _to_base64(record_key(name).encode())
+        self._key = _to_base64(state_key(name).encode())
         self._timeout_s = timeout_s
 
-    def read(self) -> StoredRecord | None:
+    def read(self) -> StoredState | None:
         failures = []
         for _ in self._endpoints:
             try:
@@ -112,22 +112,20 @@ class EtcdRecordStore:
                 continue
             if not pairs:
                 return None
-            return StoredRecord(
-                decode_record(base64.b64decode(pairs[0].get("value", ""))), int(pairs[0]["mod_revision"])
-            )
+            return StoredState(decode_state(base64.b64decode(pairs[0].get("value", ""))), int(pairs[0]["mod_revision"]))
         raise EtcdUnavailableError(
             "; ".join(failures), hint="Check that etcd is running and that this is its client URL."
         )
 
-    def compare_and_set(self, revision: int, record: ClusterRecord) -> StoredRecord | None:
+    def compare_and_set(self, revision: int, cluster: ClusterState) -> StoredState | None:
         # Only one endpoint is tried. A second attempt could fail its comparison because the first one succeeded.
         request = {
             "compare": [{"key": self._key, "target": "MOD", "result": "EQUAL", "mod_revision": str(revision)}],
-            "success": [{"request_put": {"key": self._key, "value": _to_base64(encode_record(record))}}],
+            "success": [{"request_put": {"key": self._key, "value": _to_base64(encode_state(cluster))}}],
         }
         response = self._post("txn", request)
         # The gateway omits `succeeded` when it is false.
-        return StoredRecord(record, int(response["header"]["revision"])) if response.get("succeeded") else None
+        return StoredState(cluster, int(response["header"]["revision"])) if response.get("succeeded") else None
 
     def _post(self, method: str, request: object) -> dict[str, Any]:
         """Send a request to the first endpoint. If that fails, the endpoint moves to the end of the list."""
