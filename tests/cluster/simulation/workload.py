@@ -3,9 +3,6 @@
 from dataclasses import dataclass, field
 from uuid import UUID
 
-from exactlog.core.cluster.batch_builder import NewRecord, build_batch
-from exactlog.core.cluster.batch_format import decode_header
-
 from exactlog.cluster.disk.partitions import committed_tails
 from exactlog.cluster.errors import DeposedError
 from exactlog.cluster.serving.engine import ClusterEngine
@@ -14,6 +11,8 @@ from exactlog.core.config.topic_configs import TopicConfig
 from exactlog.core.deltalog.log_path import print_partition_directory_name
 from exactlog.core.model.ids import TopicPartition
 from exactlog.core.model.metrics import Registry
+from exactlog.core.record.batch_builder import NewRecord, build_batch
+from exactlog.core.record.batch_format import decode_header
 from exactlog.log.inline_background import InlineBackground
 from exactlog.storage.deltalog.table_owner import find_owner
 from exactlog.storage.engines.commit_journal_replay import ReplayedCommitJournal
