@@ -62,11 +62,11 @@ result = {
 
 @pytest.fixture(scope="module")
 def wheel(tmp_path_factory):
-    """The project's wheel."""
+    """The project's wheel, which has the compiled modules if this machine has a C compiler."""
     built = tmp_path_factory.mktemp("wheel")
     command = [sys.executable, "-m", "pip", "wheel", "--disable-pip-version-check", "--quiet", "--no-deps"]
     subprocess.run([*command, "--no-build-isolation", "--wheel-dir", built, PROJECT], check=True)
-    (found,) = built.glob("exactlog-*-py3-none-any.whl")
+    (found,) = built.glob("exactlog-*.whl")
     return found
 
 

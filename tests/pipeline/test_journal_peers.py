@@ -77,7 +77,7 @@ def test_cluster_replicates_into_cassandra_from_the_wheel(tmp_path):
         cluster = SparkCluster(tmp_path)
     build = [sys.executable, "-m", "pip", "wheel", "--quiet", "--no-deps", "--no-build-isolation", "--wheel-dir"]
     subprocess.run([*build, tmp_path, PROJECT], check=True)
-    (wheel,) = tmp_path.glob("exactlog-*-py3-none-any.whl")
+    (wheel,) = tmp_path.glob("exactlog-*.whl")
     python, home = python_without("exactlog", tmp_path / "machine"), spark_home()
     with cluster, ApacheCassandra() as node, Broker() as broker:
         create_topic(broker, TOPIC, PARTITIONS)

@@ -110,7 +110,9 @@ def found(tmp_path_factory):
             timeout=PROGRAM_SECONDS,
             check=False,
         )
-        assert (done.returncode, done.stdout, done.stderr) == (0, "", "")
+        # The export with a schema warns, because only two of the 47 committed values are JSON.
+        warning = "45 value(s) do not fit the schema; they are in the column _corrupt_record\n"
+        assert (done.returncode, done.stdout, done.stderr) == (0, "", warning)
         results = json.loads((place / "results.json").read_text())
         results["naive"] = told(naive_rows(broker.data_dir, ["orders"]))
         results["naive uncommitted"] = told(naive_rows(broker.data_dir, ["orders"], committed=False))

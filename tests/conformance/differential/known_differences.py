@@ -169,8 +169,8 @@ REST = (
         _known(api, ACL_UNKNOWN, "* 0", f"1.{api}", theirs="the connection is closed")
         for api in ("DescribeAcls", "CreateAcls", "DeleteAcls")
     ),
-    _known("AlterUserScramCredentials", EMPTY_SALT, "*.salt empty", "1.*/results/0/error_*"),
-    _known("AlterUserScramCredentials", CRASH, "*.salted_password empty", "1.*/results/0/error_*"),
+    _known("AlterUserScramCredentials", EMPTY_SALT, "*.salt empty", "1.*/results/~user/error_*"),
+    _known("AlterUserScramCredentials", CRASH, "*.salted_password empty", "1.*/results/~user/error_*"),
     _known("ApiVersions", SERVED_APIS, "*", "*/api_keys/*", ours="missing"),
     _known("ApiVersions", OLD_VERSIONS, "*", "*/api_keys/*/min_version"),
     _known("ApiVersions", UNKNOWN_VERSION, "versions that nobody has", "*.bytes/api_keys/*", theirs="missing"),

@@ -11,7 +11,7 @@ Each mask is narrow: it matches only the broker's own value of a field, or a val
 - Log directories and disk sizes are masked, because they depend on the machine.
 - The finalized features epoch is masked, because it counts the records of a metadata log.
 - Error messages and documentation are reduced to whether they exist, because each broker has its own wording.
-- Internal topics, and the topics and groups of other scenarios, are omitted unless the request names them.
+- Internal topics, and the topics, groups and users of other scenarios, are omitted unless the request names them.
 - The order of named elements and of a transaction's partitions is ignored, because the protocol does not promise it.
   Where an order is promised, a scenario checks it.
 """
@@ -49,7 +49,7 @@ DISK_FIELDS = {"total_bytes", "usable_bytes"}
 
 NAMELESS = {"None", "", "no id"}
 MARKER = struct.Struct(">hi")
-NAME_FIELDS = ("name", "topic", "group_id", "resource_name", "transactional_id")
+NAME_FIELDS = ("name", "topic", "group_id", "resource_name", "transactional_id", "user")
 FOREIGN = re.compile(r"d[0-9a-f]{6}-|first-|__")
 
 # The first of these fields that a structure has identifies it among its siblings.
@@ -58,6 +58,7 @@ KEY_FIELDS = (
     "resource_name",
     "group_id",
     "member_id",
+    "user",
     "name",
     "topic",
     "topic_id",
