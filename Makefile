@@ -16,12 +16,15 @@ PYTEST := $(BIN)/python -m pytest
 PYTHON ?=
 # Arguments for pytest, a demo or a benchmark: make test ARGS='-k fetch', make bench ARGS=--quick
 ARGS ?=
+# The parts of test-full to run, instead of all: make test-full PART=kafka, make test-full PART='core web'
+PART ?=
 # Test workers. There is one more than cores, because many tests wait for the disk, a timer or another process.
 JOBS ?= $(shell expr $$(nproc) + 1)
 
 # The demo's last step needs Spark. Without Java, Spark is not installed and the step is skipped.
 SPARK_IF_JAVA := $(if $(shell command -v java 2> /dev/null),$(VENV)/.spark)
 SPARK_CLASSES_IF_JAVA := $(if $(SPARK_IF_JAVA),.cache/spark-classes.jsa)
+SPARK_CLASSES_FOR_PART := $(if $(findstring spark,$(or $(PART),spark)),$(SPARK_CLASSES_IF_JAVA))
 
 ##@ Use
 .PHONY: setup
@@ -62,9 +65,8 @@ test-fast: static ## static checks, and the unit, property and architecture test
 	$(PYTEST) -q -n $(JOBS) -m "not peer and not slow" tests/unit tests/property tests/architecture $(ARGS)
 
 .PHONY: test-full
-test-full: static $(VENV)/.full $(SPARK_CLASSES_IF_JAVA) ## all clients, Apache Kafka, Cassandra, both engines, a browser (needs JDK 17+, Maven, Go, Chromium)
-	$(PYTEST) -q -n $(JOBS) --full $(ARGS)
-	$(PYTEST) -q -n $(JOBS) --full --engine files -m both_engines $(ARGS) || test $$? -eq 5  # 5: ARGS selected none
+test-full: $(VENV)/.full compile $(SPARK_CLASSES_FOR_PART) ## the full tier in parts, or only PART=NAME (needs JDK 17+, Maven, Go)
+	@$(BIN)/python -m tests.run_parts --parts='$(PART)' --jobs=$(JOBS) $(ARGS)
 
 .PHONY: test-long
 test-long: static $(VENV)/.full $(SPARK_CLASSES_IF_JAVA) ## as test-full, with exhaustive matrices and 5,000 examples per property

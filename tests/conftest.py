@@ -3,11 +3,8 @@
 import gc
 import os
 import signal
-from collections import defaultdict
 from collections.abc import Generator, Iterator
-from operator import attrgetter
 from pathlib import Path
-from random import Random
 from typing import Any
 
 import pytest
@@ -17,12 +14,14 @@ from hypothesis import HealthCheck, settings
 from tests.peers import PROJECT
 from tests.peers.apache_cassandra import ApacheCassandra, cassandra_jars
 from tests.peers.apache_kafka import ApacheKafka, kafka_jars
-from tests.peers.gate import in_ci, skip_without_peer
+from tests.peers.gate import fail_skip_in_ci, in_ci, skip_without_peer
 from tests.peers.go_programs import build_go_program
 from tests.peers.java_options import QUICK_START, start_spark_quickly
 from tests.support.commit_engine import ENGINES, use_engine
+from tests.support.parts import PARTS_BY_NAME, is_outside, select_part
 from tests.support.scheduling import GroupScheduling, offer_groups_file, write_groups
 from tests.support.standstill import brokers_of, tell_standstill
+from tests.support.tiers import select_tier, tier_of_run
 
 LONG_TIMEOUT_SECONDS = 3_600  # each property runs thousands of examples
 PEER_TIMEOUT_SECONDS = 900  # the first run downloads and builds the peer
@@ -40,33 +39,8 @@ settings.register_profile("long", settings.get_profile("quick"), max_examples=5_
 def pytest_addoption(parser: pytest.Parser) -> None:
     parser.addoption("--full", action="store_true", help="also run the tests marked slow or peer (make test-full)")
     parser.addoption("--long", action="store_true", help="as --full, and the exhaustive matrices (make test-long)")
+    parser.addoption("--part", choices=PARTS_BY_NAME, help="as --full, but only this part (make test-full PART=NAME)")
     parser.addoption("--engine", choices=ENGINES, help="the commit.engine of brokers whose test does not set one")
-
-
-def tier_of_run(config: pytest.Config) -> str:
-    return "long" if config.getoption("--long") else "full" if config.getoption("--full") else "quick"
-
-
-def runs_in_quick_tier(item: pytest.Item) -> bool:
-    is_expensive = item.get_closest_marker("slow") or item.get_closest_marker("peer")
-    return not is_expensive or item.get_closest_marker("quick") is not None
-
-
-def tests_of_tier(items: list[pytest.Item], tier: str) -> set[pytest.Item]:
-    if tier == "long":
-        return set(items)
-    items = [item for item in items if not item.get_closest_marker("long")]
-    if tier == "full":
-        return set(items)
-    cases_by_test = defaultdict(list)
-    for item in sorted(filter(runs_in_quick_tier, items), key=attrgetter("nodeid")):
-        cases_by_test[item.nodeid.partition("[")[0]].append(item)
-    selected = set()
-    for cases in cases_by_test.values():
-        sample = cases[0].get_closest_marker("sample")
-        count = min(sample.args[0], len(cases)) if sample else len(cases)
-        selected.update(Random(cases[0].nodeid).sample(cases, count))
-    return selected
 
 
 def pytest_configure(config: pytest.Config) -> None:
@@ -87,10 +61,17 @@ def pytest_xdist_make_scheduler(config: pytest.Config, log: Any) -> GroupSchedul
     return GroupScheduling(config, log)
 
 
+def pytest_ignore_collect(collection_path: Path, config: pytest.Config) -> bool | None:
+    part = PARTS_BY_NAME.get(config.getoption("--part"))
+    return True if part is not None and is_outside(collection_path, part) else None
+
+
 @pytest.hookimpl(tryfirst=True)  # before `-m` and `-k`, so that they do not change which cases are sampled
 def pytest_collection_modifyitems(config: pytest.Config, items: list[pytest.Item]) -> None:
     tier = tier_of_run(config)
-    selected = tests_of_tier(items, tier)
+    selected = select_tier(items, tier)
+    if name := config.getoption("--part"):
+        selected = select_part(selected, PARTS_BY_NAME[name])
     config.hook.pytest_deselected(items=[item for item in items if item not in selected])
     items[:] = [item for item in items if item in selected]
     for item in items:
@@ -121,11 +102,23 @@ def pytest_collection_finish() -> None:
 
 
 @pytest.hookimpl(wrapper=True)
+def pytest_make_collect_report(
+    collector: pytest.Collector,
+) -> Generator[None, pytest.CollectReport, pytest.CollectReport]:
+    report = yield
+    if tier_of_run(collector.config) != "quick":
+        fail_skip_in_ci(report)
+    return report
+
+
+@pytest.hookimpl(wrapper=True, tryfirst=True)  # outermost, so that it sees which skips are expected failures
 def pytest_runtest_makereport(
     item: pytest.Item, call: pytest.CallInfo[None]
 ) -> Generator[None, pytest.TestReport, pytest.TestReport]:
-    """Add the broker's state to the report of a test that timed out."""
+    """Add the broker's state to the report of a test that timed out, and fail a skipped test of a full run in CI."""
     report = yield
+    if tier_of_run(item.config) != "quick":
+        fail_skip_in_ci(report)
     if call.excinfo is not None and call.excinfo.errisinstance((TimeoutError, pytest.fail.Exception)):
         for broker in brokers_of(getattr(item, "funcargs", {})):
             standstill = tell_standstill(broker)

@@ -29,7 +29,27 @@ jobs:
   test-full:
     if: github.event_name == 'schedule' || github.event_name == 'workflow_dispatch'
     runs-on: ubuntu-latest
-    timeout-minutes: 150
+    timeout-minutes: 35
+    strategy:
+      fail-fast: false
+      matrix:
+        part:
+          - static
+          - quick
+          - durability
+          - web
+          - clients
+          - cluster
+          - failover
+          - kafka
+          - spark-journal
+          - spark-sink
+          - spark-programs
+          - spark
+          - demo
+          - peers
+          - core
+          - files-engine
     steps:
       - uses: actions/checkout@v4
       - uses: actions/setup-python@v5
@@ -42,7 +62,7 @@ jobs:
       - uses: actions/setup-go@v5
         with:
           go-version-file: bench/loadgen/go.mod
-      - run: sudo apt-get update && sudo apt-get install -y kcat
-      # Ubuntu packages Chromium only as a snap, which this installs.
-      - run: sudo apt-get install -y chromium-browser
-      - run: make test-full
+      # Ubuntu restricts the user namespaces in which a test partitions the network without root.
+      - if: matrix.part == 'failover'
+        run: sudo sysctl kernel.apparmor_restrict_unprivileged_userns=0
+      - run: make test-full PART=${{ matrix.part }}

@@ -16,7 +16,8 @@ from tests.peers import PROJECT
 CLIENTS, ETCD = "clients", "etcd"
 HOSTS = {**{node_id: f"10.77.0.{node_id}" for node_id in NODE_IDS}, CLIENTS: "10.77.0.100", ETCD: "10.77.0.200"}
 
-_UNSHARE = ("unshare", "--net", "--mount", "--pid", "--fork", "--kill-child", "--mount-proc")
+_AS_ROOT = ("--user", "--map-root-user") if os.geteuid() else ()  # other users are root inside a user namespace
+_UNSHARE = ("unshare", *_AS_ROOT, "--net", "--mount", "--pid", "--fork", "--kill-child", "--mount-proc")
 _PROBE = "mount -t tmpfs none /run && ip netns add probe && ip link add type bridge && ip link add type veth"
 _UNUSED_MAC = "02:00:00:00:00:ff"
 
@@ -26,7 +27,9 @@ def why_unavailable():
     if not (shutil.which("unshare") and shutil.which("ip")):
         return "network namespaces need Linux with unshare (util-linux) and ip (iproute2)"
     probe = subprocess.run([*_UNSHARE, "sh", "-c", _PROBE], capture_output=True, text=True, check=False)
-    return f"cannot create network namespaces, which needs root: {probe.stderr.strip()}" if probe.returncode else None
+    if probe.returncode:
+        return f"cannot create network namespaces, which need root or user namespaces: {probe.stderr.strip()}"
+    return None
 
 
 def run_isolated(module, *arguments, timeout_s):

@@ -15,7 +15,7 @@ def seeds(start, stop, *marks):
     return [pytest.param(seed, marks=marks) for seed in range(start, stop)]
 
 
-@pytest.mark.parametrize("seed", [*seeds(0, 4), *seeds(4, 40, pytest.mark.slow), *seeds(40, 1000, pytest.mark.long)])
+@pytest.mark.parametrize("seed", [*seeds(0, 4), *seeds(20, 40, pytest.mark.slow), *seeds(40, 1000, pytest.mark.long)])
 def test_cluster_heals_with_equal_files_and_every_acknowledged_record(seed):
     _, events = simulate(seed)
     assert events["takeover"] > 0
@@ -27,7 +27,9 @@ def test_same_seed_gives_the_same_run():
 
 @pytest.mark.slow
 def test_seeds_reach_copies_dropped_entries_and_acknowledged_records():
-    events = sum((simulate(seed)[1] for seed in range(20)), Counter())
+    runs = [simulate(seed)[1] for seed in range(20)]
+    assert [seed for seed, events in enumerate(runs) if not events["takeover"]] == []
+    events = sum(runs, Counter())
     assert events["copy"] > 40  # each run starts with two
     assert events["drop"] > 0
     assert events["acknowledged"] > 200

@@ -1,14 +1,13 @@
 """The console in a real browser. `--basetemp DIR` keeps the screenshots of each screen, in light and dark."""
 
 import json
-import os
 import re
-import shutil
 
 import pytest
 
 from exactlog.testing import Broker
 from tests.http.support import commit_offset, transact
+from tests.peers.debian_programs import chromium
 from tests.peers.gate import skip_without_peer
 from tests.peers.toolchain import PeerMissingError
 
@@ -38,12 +37,10 @@ def expect(playwright):
 
 @pytest.fixture(scope="module")
 def browser(playwright):
-    executable = os.environ.get("CHROMIUM") or shutil.which("chromium") or shutil.which("google-chrome")
     with skip_without_peer():
-        if executable is None:
-            raise PeerMissingError("Chromium is not installed; put it on the PATH or set CHROMIUM")
+        executable, environment = chromium()
     with playwright.sync_playwright() as driver:
-        launched = driver.chromium.launch(executable_path=executable, args=CHROMIUM_FLAGS)
+        launched = driver.chromium.launch(executable_path=executable, args=CHROMIUM_FLAGS, env=environment)
         yield launched
         launched.close()
 

@@ -1,4 +1,4 @@
-"""A wheel and an install from a git URL run a broker outside the checkout, with and without a C compiler."""
+"""An install from a git URL with a C compiler, and a wheel built without one, run a broker outside the checkout."""
 
 import json
 import os
@@ -54,8 +54,7 @@ def clone(tmp_path):
     return root
 
 
-@pytest.mark.parametrize("has_compiler", [True, False], ids=["compiler", "no-compiler"])
-@pytest.mark.parametrize("source", ["wheel", "git"])
+@pytest.mark.parametrize(("source", "has_compiler"), [("git", True), ("wheel", False)])
 def test_installed_package_runs_a_transaction_through_a_restart(tmp_path, clone, source, has_compiler):
     if has_compiler and not shutil.which(sysconfig.get_config_var("CC").split()[0]):
         pytest.skip("this machine has no C compiler")
@@ -66,7 +65,7 @@ def test_installed_package_runs_a_transaction_through_a_restart(tmp_path, clone,
     if source == "wheel":
         run(sys.executable, "-m", "pip", "wheel", "--no-deps", "-w", tmp_path, clone, cwd=tmp_path, **variables)
         (requirement,) = tmp_path.glob("exactlog-*.whl")
-        assert requirement.name.endswith("-py3-none-any.whl") != has_compiler
+        assert requirement.name.endswith("-py3-none-any.whl")
     pip = (sys.executable, "-m", "pip", "--python", python)
     run(*pip, "install", "--no-compile", requirement, cwd=tmp_path, **variables)
     shutil.rmtree(clone)

@@ -23,3 +23,10 @@ def skip_without_peer() -> Iterator[None]:
         if in_ci():
             pytest.fail(f"CI=true and a peer is missing: {missing}", pytrace=False)
         pytest.skip(str(missing))
+
+
+def fail_skip_in_ci(report: pytest.TestReport | pytest.CollectReport) -> None:
+    """In continuous integration, turn the report of a skip into a failure that keeps the reason."""
+    if in_ci() and report.skipped and not hasattr(report, "wasxfail"):
+        reason = report.longrepr[2] if isinstance(report.longrepr, tuple) else report.longrepr
+        report.outcome, report.longrepr = "failed", f"CI=true allows no skip in a full run: {reason}"

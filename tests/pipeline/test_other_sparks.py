@@ -61,8 +61,11 @@ def test_pipeline_works_through_spark_connect(tmp_path):
     check_steps(sys.executable, tmp_path, str(port), no_grpc_proxy="127.0.0.1")
 
 
-@pytest.mark.skipif("OTHER_SPARK_PYTHON" not in os.environ, reason="OTHER_SPARK_PYTHON names no Python")
+@pytest.mark.long
 def test_pipeline_works_on_another_version_of_spark(tmp_path):
+    with skip_without_peer():
+        if "OTHER_SPARK_PYTHON" not in os.environ:
+            raise PeerMissingError("set OTHER_SPARK_PYTHON to a Python that has another version of PySpark")
     python = os.environ["OTHER_SPARK_PYTHON"]
     # The tests' archive of Java classes fits only the locked Spark.
     check_steps(python, tmp_path, PYTHONPATH=str(PROJECT / "src"), PYSPARK_PYTHON=python, SPARK_SUBMIT_OPTS="")

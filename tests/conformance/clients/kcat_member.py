@@ -9,7 +9,7 @@ import sys
 import threading
 
 from tests.conformance.clients.member_events import Wanted, membership, say, say_records
-from tests.peers.kcat import kcat
+from tests.peers.debian_programs import kcat
 
 REBALANCE = re.compile(r"rebalanced.*?(assigned|revoked|lost|incremental assignment|incremental revoke)\b(.*)")
 WORDS = {"incremental assignment": "assigned", "incremental revoke": "revoked"}

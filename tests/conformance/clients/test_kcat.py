@@ -6,8 +6,8 @@ import subprocess
 import pytest
 
 from tests.conformance.clients.client_interface import Sent
+from tests.peers.debian_programs import kcat
 from tests.peers.gate import skip_without_peer
-from tests.peers.kcat import kcat
 from tests.support.transactional_clients import wait_for_stable_ends
 
 pytestmark = pytest.mark.peer
