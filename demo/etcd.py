@@ -1,14 +1,13 @@
 """Runs a real one-member etcd on loopback. The program comes from the PATH, or is fetched into `.cache/etcd`."""
 
 import shutil
-import socket
 import subprocess
 import time
-from contextlib import ExitStack
 from pathlib import Path
 from types import TracebackType
 from typing import Self
 
+from demo.ports import reserve_ports
 from demo.story import DemoFailedError
 from exactlog.cluster.errors import EtcdUnavailableError
 from exactlog.cluster.protocol.state_store import EtcdStateStore
@@ -44,19 +43,13 @@ def _fetch(command: list[str]) -> None:
         raise EtcdMissingError(f"etcd is not on the PATH, and `{' '.join(command)}` failed: {done.stderr.strip()}")
 
 
-def free_ports(count: int) -> list[int]:
-    """Return distinct loopback ports that are free now."""
-    with ExitStack() as stack:
-        return [stack.enter_context(socket.create_server(("127.0.0.1", 0))).getsockname()[1] for _ in range(count)]
-
-
 class Etcd:
     """An etcd process with its data and log in `folder`. As a context manager, it always ends the process."""
 
     def __init__(self, program: Path, folder: Path, *, host: str = "127.0.0.1") -> None:
         self._program = program
         self._folder = folder
-        self.port, self._peer_port = free_ports(2)
+        self.port, self._peer_port = reserve_ports(2)
         self.url = f"http://{host}:{self.port}"
         self._process: subprocess.Popen[bytes] | None = None
 

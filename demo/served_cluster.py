@@ -7,7 +7,7 @@ from pathlib import Path
 from types import TracebackType
 from typing import Self
 
-from demo.etcd import free_ports
+from demo.ports import reserve_ports
 from demo.served_broker import EXACTLOG, ServedBroker
 from demo.story import DemoFailedError
 from exactlog.cluster.admin import read_state
@@ -49,7 +49,7 @@ class ServedCluster:
         self._command_prefixes = command_prefixes or {}
         shared = {"cluster.etcd": etcd_url, "cluster.name": name, "cluster.listen": "127.0.0.1:0", HANDOVER: "false"}
         self._keys = {node_id: {**shared, **(settings or {}).get(node_id, {})} for node_id in NODE_IDS}
-        ports = zip(NODE_IDS, free_ports(len(NODE_IDS)), strict=True)
+        ports = zip(NODE_IDS, reserve_ports(len(NODE_IDS)), strict=True)
         self.members = {node_id: self._new_member(node_id, port) for node_id, port in ports}
 
     def _new_member(self, node_id: int, port: int) -> ServedBroker:

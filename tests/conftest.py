@@ -22,6 +22,7 @@ from tests.support.parts import PARTS_BY_NAME, is_outside, select_part
 from tests.support.scheduling import GroupScheduling, offer_groups_file, write_groups
 from tests.support.standstill import brokers_of, tell_standstill
 from tests.support.tiers import select_tier, tier_of_run
+from tests.support.waiting import WaitTimeoutError
 
 LONG_TIMEOUT_SECONDS = 3_600  # each property runs thousands of examples
 PEER_TIMEOUT_SECONDS = 900  # the first run downloads and builds the peer
@@ -119,7 +120,7 @@ def pytest_runtest_makereport(
     report = yield
     if tier_of_run(item.config) != "quick":
         fail_skip_in_ci(report)
-    if call.excinfo is not None and call.excinfo.errisinstance((TimeoutError, pytest.fail.Exception)):
+    if call.excinfo is not None and call.excinfo.errisinstance((TimeoutError, WaitTimeoutError, pytest.fail.Exception)):
         for broker in brokers_of(getattr(item, "funcargs", {})):
             standstill = tell_standstill(broker)
             report.sections.append(("broker state", standstill))

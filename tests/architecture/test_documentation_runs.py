@@ -2,7 +2,6 @@
 
 import os
 import signal
-import socket
 import subprocess
 import sys
 import threading
@@ -10,6 +9,7 @@ from pathlib import Path
 
 import pytest
 
+from demo.ports import reserve_ports
 from tests.architecture.snippets import (
     Block,
     Command,
@@ -23,11 +23,6 @@ from tests.architecture.tree import markdown_pages, shown
 
 PAGE_SECONDS = 100
 PAGES = [page for page in markdown_pages() if page_commands(page)]
-
-
-def free_port() -> int:
-    with socket.create_server(("127.0.0.1", 0)) as listener:
-        return int(listener.getsockname()[1])
 
 
 def run_script(script: str, folder: Path) -> str:
@@ -73,8 +68,7 @@ def read_to_end(terminal: int) -> bytes:
 
 @pytest.mark.parametrize("page", PAGES, ids=shown)
 def test_page_examples_run_and_print_the_documented_output(page: Path, tmp_path: Path) -> None:
-    with socket.create_server(("127.0.0.1", 0)) as held:  # holding one port makes the two differ
-        port, http_port = free_port(), held.getsockname()[1]
+    port, http_port = reserve_ports(2)
     to_run = page_commands(page)
 
     output = run_script(shell_script(to_run, port=port, http_port=http_port), tmp_path)

@@ -22,8 +22,9 @@ from exactlog.testing.workload import audit
 from exactlog.testing.workload_wire import WireSystem
 from tests.cluster.client_load import PARTITIONS, WRITTEN, ZOMBIES, GroupCopier, Reader, Writer
 from tests.cluster.namespaces import CLIENTS, ETCD, HOSTS, Network
-from tests.cluster.support import assert_identical_and_clean, wait_until
+from tests.cluster.support import assert_identical_and_clean
 from tests.support.transactional_clients import consume
+from tests.support.waiting import wait_until
 
 LIBRARIES = ("confluent-kafka", "java-4.4", "franz-go", "aiokafka")
 PROGRESS_SECONDS_MAX = 150
@@ -119,12 +120,14 @@ FAULTS = (
 
 def wait_for_progress(loops):
     """Wait for two more successful steps of each loop, because the first may have begun earlier."""
-    wanted, deadline = {loop: loop.progress + 2 for loop in loops}, time.monotonic() + PROGRESS_SECONDS_MAX
-    while stalled := [loop.name for loop in loops if loop.progress < wanted[loop]]:
+    wanted = {loop: loop.progress + 2 for loop in loops}
+
+    def stalled():
         for loop in loops:
             loop.check()
-        assert time.monotonic() < deadline, f"no progress: {stalled}"
-        time.sleep(0.05)
+        return [loop.name for loop in loops if loop.progress < wanted[loop]]
+
+    wait_until(lambda: not stalled(), timeout_s=PROGRESS_SECONDS_MAX, describe=lambda: f"no progress: {stalled()}")
 
 
 def new_producer_id(system):

@@ -1,7 +1,6 @@
 """Helpers for tests that run members."""
 
 import hashlib
-import time
 from pathlib import Path
 
 from confluent_kafka import Producer
@@ -14,13 +13,6 @@ from tests.support.transactional_clients import consume
 FAST = {"cluster.timeout.ms": 900, "controlled.shutdown.enable": False}
 """Without a handover at shutdown, no member changes its files after the leader has stopped."""
 WAIT_S = 60
-
-
-def wait_until(condition):
-    deadline = time.monotonic() + WAIT_S
-    while not condition():
-        assert time.monotonic() < deadline, "the condition did not come true"
-        time.sleep(0.02)
 
 
 def new_producer(address, **settings):

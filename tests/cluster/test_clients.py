@@ -6,11 +6,12 @@ import pytest
 from confluent_kafka.admin import AdminClient, NewTopic
 
 from demo.served_cluster import NODE_IDS, ServedCluster
-from tests.cluster.support import WAIT_S, new_producer, numbered, produce, values_of, wait_until
+from tests.cluster.support import WAIT_S, new_producer, numbered, produce, values_of
 from tests.conformance.clients.adapters import CLIENTS
 from tests.conformance.clients.client_interface import Copying
 from tests.conformance.clients.copiers import Copier
 from tests.peers.gate import skip_without_peer
+from tests.support.waiting import wait_until
 
 pytestmark = [pytest.mark.peer, pytest.mark.xdist_group("etcd")]
 

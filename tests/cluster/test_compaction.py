@@ -17,7 +17,8 @@ from exactlog.storage.deltalog.table_reader import open_table
 from exactlog.storage.fault_points import COMPACTION_AFTER_WRITE, find
 from exactlog.storage.maintenance.segment_rewriter import WRITE_BYTES
 from exactlog.testing import Cluster
-from tests.cluster.support import FAST, WAIT_S, new_producer, stop_and_compare, values_of, wait_until
+from tests.cluster.support import FAST, WAIT_S, new_producer, stop_and_compare, values_of
+from tests.support.waiting import wait_until
 
 pytestmark = [pytest.mark.slow, pytest.mark.timeout(300)]
 

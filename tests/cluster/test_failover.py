@@ -24,17 +24,9 @@ from exactlog.storage.verify.findings import Kind
 from exactlog.testing import Cluster, check
 from exactlog.testing.workload import Workload, run
 from exactlog.testing.workload_wire import WireSession, WireSystem
-from tests.cluster.support import (
-    FAST,
-    WAIT_S,
-    new_producer,
-    numbered,
-    produce,
-    stop_and_compare,
-    values_of,
-    wait_until,
-)
+from tests.cluster.support import FAST, WAIT_S, new_producer, numbered, produce, stop_and_compare, values_of
 from tests.support.raw_client import RawClient
+from tests.support.waiting import wait_until
 
 pytestmark = [pytest.mark.slow, pytest.mark.timeout(300)]
 

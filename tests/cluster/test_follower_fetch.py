@@ -21,7 +21,8 @@ from exactlog.core.record.batch_format import decode_header
 from exactlog.core.record.record_format import decode_records
 from exactlog.testing import Cluster
 from exactlog.testing.workload_wire import WireSession
-from tests.cluster.support import FAST, WAIT_S, new_producer, numbered, produce, stop_and_compare, wait_until
+from tests.cluster.support import FAST, WAIT_S, new_producer, numbered, produce, stop_and_compare
+from tests.support.waiting import wait_until
 
 pytestmark = [pytest.mark.slow, pytest.mark.timeout(300)]
 

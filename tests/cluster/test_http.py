@@ -7,8 +7,9 @@ import pytest
 from prometheus_client.parser import text_string_to_metric_families
 
 from exactlog.testing import Cluster
-from tests.cluster.support import FAST, WAIT_S, wait_until
+from tests.cluster.support import FAST, WAIT_S
 from tests.http.support import Http
+from tests.support.waiting import wait_until
 
 pytestmark = [pytest.mark.slow, pytest.mark.timeout(300)]
 

@@ -11,7 +11,8 @@ from exactlog.storage.fs.filesystem import OsFilesystem
 from exactlog.storage.verify.data_directory import verify_data_directory
 from exactlog.storage.verify.findings import Kind
 from exactlog.testing.faults import points
-from tests.cluster.support import assert_identical_and_clean, wait_until
+from tests.cluster.support import assert_identical_and_clean
+from tests.support.waiting import wait_until
 
 pytestmark = [pytest.mark.peer, pytest.mark.slow]
 

@@ -7,7 +7,8 @@ import pytest
 from confluent_kafka import Consumer, TopicPartition
 
 from exactlog.testing import Cluster
-from tests.cluster.support import FAST, WAIT_S, new_producer, produce, wait_until
+from tests.cluster.support import FAST, WAIT_S, new_producer, produce
+from tests.support.waiting import wait_until
 
 pytestmark = [pytest.mark.slow, pytest.mark.timeout(300)]
 

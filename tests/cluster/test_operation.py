@@ -25,8 +25,9 @@ from exactlog.core.cluster.cluster_state_format import decode_state
 from exactlog.core.model.errors import ConfigError, DecodeError, NotFoundError, UnavailableError
 from exactlog.core.protocol.messages.metadata import MetadataRequest
 from exactlog.testing import Cluster
-from tests.cluster.support import FAST, new_producer, numbered, produce, values_of, wait_until
+from tests.cluster.support import FAST, new_producer, numbered, produce, values_of
 from tests.support.raw_client import RawClient
+from tests.support.waiting import wait_until
 
 NO_FAILOVER = {"cluster.timeout.ms": 600_000}
 """With this timeout, only a handover can change the leader during a test."""

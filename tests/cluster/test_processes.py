@@ -14,13 +14,14 @@ import pytest
 from msgspec.structs import replace
 
 from demo.cluster_failover import TOPICS, Transfers, read_numbers
-from demo.etcd import free_ports
+from demo.ports import reserve_ports
 from demo.served_broker import EXACTLOG
 from demo.served_cluster import HANDOVER, NODE_IDS, ServedCluster
 from exactlog.cluster.protocol.state_store import EtcdStateStore
 from exactlog.core.cluster.cluster_state_format import ClusterState
-from tests.cluster.support import assert_identical_and_clean, wait_until
+from tests.cluster.support import assert_identical_and_clean
 from tests.support.tcp_proxy import TcpProxy
+from tests.support.waiting import wait_until
 
 pytestmark = [pytest.mark.peer, pytest.mark.xdist_group("etcd")]
 
@@ -102,7 +103,7 @@ def test_frozen_leader_is_replaced_and_follows_when_it_resumes(tmp_path, etcd):
 
 @pytest.mark.parametrize("cut", ["followers", "followers and etcd", "followers, then killed"])
 def test_leader_cut_off_by_the_network_is_replaced(tmp_path, etcd, cut):
-    ports = dict(zip(NODE_IDS, free_ports(3), strict=True))
+    ports = dict(zip(NODE_IDS, reserve_ports(3), strict=True))
     with contextlib.ExitStack() as stack:
         links = {node_id: stack.enter_context(TcpProxy(port)) for node_id, port in ports.items()}
         to_etcd = {node_id: stack.enter_context(TcpProxy(etcd.port)) for node_id in NODE_IDS}
@@ -120,7 +121,7 @@ def test_leader_cut_off_by_the_network_is_replaced(tmp_path, etcd, cut):
             for proxy in proxies:
                 proxy.cut()
             if "killed" in cut:
-                time.sleep(0.3)  # the leader has now written an entry that it cannot commit
+                time.sleep(0.3)  # under load, the leader writes an entry in this time that it cannot commit
                 cluster.members[old].kill()
             wait_until(lambda: cluster.leader != old)
             transfers.wait_for(10)
@@ -136,7 +137,7 @@ def test_cluster_serves_without_etcd_and_fails_over_once_it_is_back(tmp_path, et
         old = cluster.wait_in_sync()
         etcd.kill()
         try:
-            time.sleep(2)
+            time.sleep(2)  # the outage lasts longer than the takeover timeout
             transfers.wait_for(10)
             cluster.members[old].kill()
         finally:

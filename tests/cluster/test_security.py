@@ -19,11 +19,12 @@ from exactlog.core.protocol.messages.find_coordinator import FindCoordinatorRequ
 from exactlog.core.security.acls import AclFilter
 from exactlog.node.config import load_config
 from exactlog.testing import Cluster, Security
-from tests.cluster.support import FAST, new_producer, numbered, produce, wait_until
+from tests.cluster.support import FAST, new_producer, numbered, produce
 from tests.cluster.test_follower_fetch import RACKS, RackConsumer, a_follower
 from tests.security.support import PASSWORD, USERS, SecureClient, acl, logged_in
 from tests.security.test_http import Https
 from tests.support.raw_client import ConnectionClosed
+from tests.support.waiting import wait_until
 
 pytestmark = [pytest.mark.slow, pytest.mark.timeout(300)]
 

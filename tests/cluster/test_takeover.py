@@ -11,10 +11,11 @@ from exactlog.core.protocol.messages.fetch import FetchPartition, FetchRequest, 
 from exactlog.core.protocol.messages.find_coordinator import FindCoordinatorRequest
 from exactlog.core.protocol.messages.metadata import MetadataRequest
 from exactlog.testing import Cluster, Security
-from tests.cluster.support import FAST, new_producer, produce, wait_until
+from tests.cluster.support import FAST, new_producer, produce
 from tests.cluster.test_security import CLOSED, client, create_error, fetch_error, port_of
 from tests.security.support import USERS, SecureClient, acl
 from tests.support.raw_client import RawClient
+from tests.support.waiting import wait_until
 
 pytestmark = pytest.mark.timeout(300)
 

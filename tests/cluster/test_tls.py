@@ -9,7 +9,8 @@ import pytest
 import trustme
 from msgspec.structs import replace
 
-from demo.etcd import find_etcd, free_ports
+from demo.etcd import find_etcd
+from demo.ports import reserve_ports
 from exactlog.cli.main import main
 from exactlog.cluster.errors import EtcdUnavailableError
 from exactlog.cluster.protocol.link import Link, LinkError
@@ -20,7 +21,8 @@ from exactlog.core.cluster.link_format import Synced
 from exactlog.core.config.broker_configs import BrokerConfig
 from exactlog.core.model.errors import ConfigError
 from exactlog.testing import Cluster
-from tests.cluster.support import FAST, new_producer, numbered, produce, values_of, wait_until
+from tests.cluster.support import FAST, new_producer, numbered, produce, values_of
+from tests.support.waiting import wait_until
 
 AUTHORITY = trustme.CA()
 
@@ -105,7 +107,9 @@ def test_configuration_needs_tls_or_consent_beyond_loopback(tmp_path):
 @pytest.mark.usefixtures("etcd")  # it fetches the program
 def test_etcd_with_client_certificates_serves_only_our_authority(tmp_path, capsys):
     tls = issue(tmp_path)
-    url, peer = (f"{scheme}://127.0.0.1:{port}" for scheme, port in zip(("https", "http"), free_ports(2), strict=True))
+    url, peer = (
+        f"{scheme}://127.0.0.1:{port}" for scheme, port in zip(("https", "http"), reserve_ports(2), strict=True)
+    )
     options = {
         "data-dir": tmp_path / "etcd",
         "listen-client-urls": url,

@@ -10,12 +10,13 @@ from exactlog.cluster.node import ClusterNode
 from exactlog.cluster.protocol.state_store import MemoryStateStore
 from exactlog.core.model.error_code import ErrorCode
 from exactlog.testing import Broker
-from tests.cluster.support import numbered, wait_until
+from tests.cluster.support import numbered
 from tests.cluster.test_admin import member_config, serve
 from tests.cluster.test_security import FETCH, create_error
 from tests.security.support import USERS, SecureClient, logged_in
 from tests.security.test_acls import format_of
 from tests.support.raw_client import offsets_and_values
+from tests.support.waiting import wait_until
 
 
 @pytest.fixture

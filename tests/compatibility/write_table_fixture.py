@@ -11,8 +11,8 @@ from pathlib import Path
 
 from exactlog.core.record.batch_builder import NewRecord, build_batch
 from exactlog.testing import Broker
-from tests.cluster.support import wait_until
 from tests.support.transactions import BrokerWriter
+from tests.support.waiting import wait_until
 
 RECORDS = 1_030
 KEYS = 3

@@ -31,7 +31,7 @@ from tests.support.partitions import (
     values_of,
 )
 from tests.support.raw_client import RawClient
-from tests.support.watching import wait_until
+from tests.support.waiting import wait_until
 
 pytestmark = pytest.mark.both_engines
 

@@ -10,9 +10,9 @@ from demo.served_broker import ServedBroker
 from exactlog.cli.main import main
 from exactlog.testing import FailingFilesystem
 from exactlog.testing.fs.operation_log import STEPS
-from tests.cluster.support import wait_until
 from tests.support.compacted_tables import committed, newest_by_key
 from tests.support.maintained_nodes import COMPACTED, NAME, maintained
+from tests.support.waiting import wait_until
 
 CONFIG = {**COMPACTED, "segment.bytes": 400, "max.compaction.lag.ms": 1_000}
 NEWEST = [(b"a", b"11"), (b"t", b"committed"), (b"b", None), (b"c", b"during")]

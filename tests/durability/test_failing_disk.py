@@ -5,7 +5,7 @@ import pytest
 from exactlog.testing.broker import BrokerNotRunningError
 from tests.support.faulty_broker import FaultyBroker
 from tests.support.idempotent_load import IdempotentLoad, consume
-from tests.support.watching import wait_until
+from tests.support.waiting import wait_until
 
 pytestmark = pytest.mark.both_engines
 

@@ -9,7 +9,6 @@ offset equals the high watermark, and verification finds no corruption.
 import os
 import signal
 import socket
-import time
 from random import Random
 
 import pytest
@@ -22,6 +21,7 @@ from exactlog.testing.workload import Workload
 from exactlog.testing.workloads.calls import FetchOffsets, FindEnd
 from tests.support.dying_brokers import BETWEEN_PARTITIONS, Death, DyingBroker, DyingSystem, ServedDyingBroker
 from tests.support.kill_workload import run
+from tests.support.waiting import wait_until
 
 WRITERS, COPIERS, PARTITIONS = 44, 6, 6
 SEEDS = 200
@@ -315,8 +315,7 @@ def test_repeated_sigkills_keep_transactions_atomic(tmp_path, seed):
 def test_harness_restarts_a_broker_that_is_still_exiting(tmp_path, monkeypatch):
     with ServedDyingBroker(tmp_path, deaths=[]) as broker:
         os.kill(broker.pid, signal.SIGKILL)
-        while broker.listens():  # the socket closes before the process has ended
-            time.sleep(0.001)
+        wait_until(lambda: not broker.listens())  # the socket closes before the process has ended
         monkeypatch.setattr(ServedBroker, "has_ended", False)  # the kernel is still tearing the process down
 
         with socket.create_connection(broker.address()):

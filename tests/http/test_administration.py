@@ -10,7 +10,8 @@ from exactlog.client import NewRecord
 from exactlog.http.operations import groups, topics, transactions
 from exactlog.node.node import Node
 from exactlog.testing import Broker, FailingFilesystem
-from tests.http.support import Http, commit_offset, transact, wait_until
+from tests.http.support import Http, commit_offset, transact
+from tests.support.waiting import wait_until
 
 
 def test_topic_is_created_changed_and_deleted(http):

@@ -13,7 +13,8 @@ from exactlog.core.model.error_code import ErrorCode
 from exactlog.http.operations import idempotency_keys
 from exactlog.http.operations.idempotency_keys import KEYS_TOPIC
 from exactlog.testing import Broker
-from tests.http.support import Http, committed_values, wait_until, with_client
+from tests.http.support import Http, committed_values, with_client
+from tests.support.waiting import wait_until
 
 DAY_MS = 86_400_000
 

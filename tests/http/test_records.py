@@ -12,7 +12,8 @@ from exactlog import client
 from exactlog.cli.formats.records import record_row
 from exactlog.core.model.error_code import ErrorCode
 from exactlog.testing import Broker
-from tests.http.support import TIMEOUT_S, Http, transact, wait_until, with_client
+from tests.http.support import TIMEOUT_S, Http, transact, with_client
+from tests.support.waiting import wait_until
 
 
 def test_twenty_appends_on_one_version_have_one_winner_and_all_succeed_on_retry(http, topic):

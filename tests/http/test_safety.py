@@ -16,8 +16,9 @@ from exactlog.core.model.errors import ConfigError
 from exactlog.http import application, exchange, limits, server
 from exactlog.http.operations import reads
 from exactlog.testing import Broker
-from tests.http.support import TIMEOUT_S, Http, transact, wait_until
+from tests.http.support import TIMEOUT_S, Http, transact
 from tests.support.denying_authorizer import DenyingAuthorizer, broker_with
+from tests.support.waiting import wait_until
 
 
 @pytest.mark.parametrize(

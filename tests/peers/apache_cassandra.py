@@ -8,8 +8,9 @@ import socket
 import time
 from pathlib import Path
 
+from demo.ports import reserve_ports
 from tests.peers.jars import jars_of_pom
-from tests.peers.java_server import JavaServer, free_ports
+from tests.peers.java_server import JavaServer
 from tests.peers.probe import NoResponseError
 from tests.peers.toolchain import require_tools
 
@@ -114,7 +115,6 @@ class ApacheCassandra(JavaServer):
     """
 
     name = "Apache Cassandra"
-    port_taken = "already in use"
     logs = ("log/stdout.log", "log/server.log")
     stop_seconds = 60
 
@@ -131,7 +131,7 @@ class ApacheCassandra(JavaServer):
 
     def start(self, jars: Path, folder: Path) -> None:
         """See `JavaServer`."""
-        self.port, storage_port = free_ports(2)
+        self.port, storage_port = reserve_ports(2)
         for name in ("conf", "data", "log"):
             (folder / name).mkdir()
         settings = SETTINGS.format(folder=folder, port=self.port, storage_port=storage_port)

@@ -13,8 +13,9 @@ from contextlib import ExitStack, contextmanager
 from pathlib import Path
 from typing import ClassVar
 
+from demo.ports import reserve_ports
 from tests.peers.jars import jars_of_pom
-from tests.peers.java_server import JavaServer, free_ports
+from tests.peers.java_server import JavaServer
 from tests.peers.probe import StartTimes, wait_for_metadata
 from tests.peers.toolchain import require_tools, run_tool
 
@@ -63,7 +64,6 @@ class ApacheKafka(JavaServer):
     """
 
     name = "Apache Kafka"
-    port_taken = "Address already in use"
     logs = ("stdout.log", "server.log")
     stop_seconds = 30
     java_options: ClassVar[Sequence[str]] = JAVA_OPTIONS
@@ -85,7 +85,7 @@ class ApacheKafka(JavaServer):
 
     def start(self, jars: Path, folder: Path) -> None:
         """See `JavaServer`."""
-        self._start(jars, folder, _cluster_id(), *free_ports(2))
+        self._start(jars, folder, _cluster_id(), *reserve_ports(2))
 
     def _start(self, jars: Path, folder: Path, cluster_id: str, port: int, controller_port: int) -> None:
         self.port = port
@@ -185,7 +185,7 @@ class ClusterNode(ApacheKafka):
 @contextmanager
 def three_broker_cluster(*, heap: str = "256m") -> Iterator[dict[int, ClusterNode]]:
     """Run three nodes with replication factor 3 and min.insync.replicas=2, and yield them by node id."""
-    free, cluster_id = iter(free_ports(6)), _cluster_id()
+    free, cluster_id = iter(reserve_ports(6)), _cluster_id()
     ports = {node_id: (next(free), next(free)) for node_id in (1, 2, 3)}
     nodes = {node_id: ClusterNode(node_id, cluster_id, ports, heap=heap) for node_id in ports}
     with ExitStack() as stack:

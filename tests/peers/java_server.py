@@ -1,7 +1,6 @@
-"""The base class of the Java servers that tests start. It manages a temporary folder and retries startup."""
+"""The base class of the Java servers that tests start. It manages the process and its folder."""
 
 import shutil
-import socket
 import subprocess
 import tempfile
 from collections.abc import Callable, Sequence
@@ -12,7 +11,6 @@ from typing import ClassVar, Self
 
 from tests.peers.probe import NoResponseError
 
-START_ATTEMPTS_MAX = 3  # another process may take a free port before the server binds it
 LINES_TOLD = 20
 
 
@@ -25,8 +23,6 @@ class JavaServer:
     """
 
     name: ClassVar[str]
-    port_taken: ClassVar[str]
-    """The text in the server's log if its port is already in use."""
     logs: ClassVar[tuple[str, ...]]
     """The log files, relative to the server's folder. The first one receives standard output."""
     stop_seconds: ClassVar[int]
@@ -52,20 +48,16 @@ class JavaServer:
 
     def __enter__(self) -> Self:
         jars = self.jars()
-        for attempts_left in reversed(range(START_ATTEMPTS_MAX)):
-            self._folder = Path(tempfile.mkdtemp(prefix=f"{self.name.lower().replace(' ', '-')}-"))
-            try:
-                self.start(jars, self._folder)
-            except NoResponseError as error:
-                story = self._log_tail()
-                self._remove()
-                if attempts_left == 0 or self.port_taken not in story:
-                    raise RuntimeError(f"{self.name} did not start: {error}\n{story}") from error
-            except BaseException:
-                self._remove()
-                raise
-            else:
-                break
+        self._folder = Path(tempfile.mkdtemp(prefix=f"{self.name.lower().replace(' ', '-')}-"))
+        try:
+            self.start(jars, self._folder)
+        except NoResponseError as error:
+            log_tail = self._log_tail()
+            self._remove()
+            raise RuntimeError(f"{self.name} did not start: {error}\n{log_tail}") from error
+        except BaseException:
+            self._remove()
+            raise
         return self
 
     def __exit__(
@@ -117,12 +109,3 @@ class JavaServer:
         if self._folder is not None:
             self.remove_folder(self._folder)
             self._folder = None
-
-
-def free_ports(count: int) -> list[int]:
-    """Return loopback ports that are currently unused."""
-    listeners = [socket.create_server(("127.0.0.1", 0)) for _ in range(count)]
-    ports = [listener.getsockname()[1] for listener in listeners]
-    for listener in listeners:
-        listener.close()
-    return ports

@@ -5,14 +5,14 @@ import re
 import signal
 import subprocess
 import sys
-import threading
-from collections.abc import Callable, Sequence
+from collections.abc import Sequence
 from pathlib import Path
 from types import TracebackType
 from typing import Self
 
 from tests.peers.java_options import QUICK_START
 from tests.peers.toolchain import require_tools
+from tests.support.waiting import wait_until
 
 START_SECONDS = 60
 WORKER_COUNT = 2
@@ -89,10 +89,14 @@ class SparkCluster:
             return match[0] if match else None
 
         process = self._processes[name]
-        words = wait_for(lambda: found() or (process.poll() is not None and "ended"))
-        if not words or words == "ended":
+
+        def failure() -> str:
             tail = "\n".join(log.read_text(errors="replace").splitlines()[-20:])
-            raise RuntimeError(f"the {name} of Spark does not start:\n{tail}")
+            return f"the {name} of Spark did not start:\n{tail}"
+
+        wait_until(lambda: found() or process.poll() is not None, timeout_s=START_SECONDS, describe=failure)
+        if (words := found()) is None:
+            raise RuntimeError(failure())
         return words
 
     def _kill(self, name: str) -> None:
@@ -103,17 +107,6 @@ class SparkCluster:
     def _stop(self) -> None:
         for name in list(self._processes):
             self._kill(name)
-
-
-def wait_for(look: Callable[[], object], *, seconds: float = START_SECONDS) -> str | None:
-    """Poll `look` and return its first true result as text, or None after the timeout."""
-    pause = threading.Event()
-    for _ in range(int(seconds * 10)):
-        found = look()
-        if found:
-            return str(found)
-        pause.wait(0.1)
-    return None
 
 
 def spark_home() -> Path:

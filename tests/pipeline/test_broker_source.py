@@ -17,6 +17,7 @@ from exactlog.pipeline.read.source import Slice
 from exactlog.pipeline.read.stream_offsets import OtherLogError
 from exactlog.testing import Broker
 from tests.support.stream_queries import StreamQuery
+from tests.support.waiting import async_wait_until
 
 pytestmark = pytest.mark.xdist_group("kafka")
 
@@ -192,12 +193,15 @@ def test_recreated_topic_fails_the_stream(bootstrap, topic):
 
     async def make_again(client):
         await client.delete_topic(topic)
-        for _ in range(100):  # Apache Kafka deletes topics asynchronously
+
+        async def is_created():
             try:
-                return await make(client)
-            except ExactlogError:
-                await asyncio.sleep(0.1)
-        return await make(client)
+                await make(client)
+            except ExactlogError:  # Apache Kafka deletes topics asynchronously
+                return False
+            return True
+
+        await async_wait_until(is_created)
 
     with_client(bootstrap, make)
     query = StreamQuery(bootstrap=bootstrap, topics=topic)

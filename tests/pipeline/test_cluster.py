@@ -12,10 +12,11 @@ from deltalake import DeltaTable
 from exactlog.core.model.ids import TopicPartition
 from exactlog.testing import Broker
 from tests.peers.gate import skip_without_peer
-from tests.peers.spark_cluster import SparkCluster, python_without, spark_home, wait_for
+from tests.peers.spark_cluster import SparkCluster, python_without, spark_home
 from tests.peers.toolchain import PROJECT
 from tests.support.generated_logs import write_log
 from tests.support.naive_reader import naive_rows
+from tests.support.waiting import wait_until
 from tests.support.written_topics import committed_in
 
 pytestmark = [pytest.mark.peer, pytest.mark.xdist_group("own_spark")]
@@ -104,7 +105,7 @@ def test_read_and_export_survive_a_lost_worker(cluster, wheel, log, tmp_path):
         )
     try:
         # Wait until one task on each worker has read its slice and is blocked.
-        assert wait_for(lambda: len(list(place.glob("task-*"))) == 2 or job.poll() is not None, seconds=JOB_SECONDS)
+        wait_until(lambda: len(list(place.glob("task-*"))) == 2 or job.poll() is not None, timeout_s=JOB_SECONDS)
         assert job.poll() is None, (tmp_path / "job.log").read_text()
         workers = {marker.read_text().split("/work-")[1][0] for marker in place.glob("task-*")}
         assert workers == {"0", "1"}

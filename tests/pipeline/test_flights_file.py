@@ -6,7 +6,6 @@ import signal
 import subprocess
 import sys
 import tarfile
-import time
 import zipfile
 
 import pyarrow.compute as pc
@@ -19,6 +18,7 @@ from exactlog.testing import Broker
 from tests.peers import PROJECT
 from tests.peers.gate import skip_without_peer
 from tests.peers.toolchain import require_tools
+from tests.support.waiting import wait_until
 
 pytestmark = [pytest.mark.peer, pytest.mark.timeout(1800), pytest.mark.xdist_group("own_spark")]
 
@@ -40,10 +40,9 @@ def files(tmp_path):
     return early, late
 
 
-def wait_for(condition, process):
-    while not condition():
-        assert process.poll() is None, process.returncode
-        time.sleep(0.05)
+def wait_while_running(condition, process):
+    wait_until(lambda: process.poll() is not None or condition(), timeout_s=600)
+    assert process.poll() is None or condition(), process.returncode
 
 
 def row_count(target):
@@ -76,16 +75,16 @@ def test_each_flight_reaches_the_delta_table_once(files, tmp_path):
         try:
             assert load(files[0])["records"] == 300_000
             killed = start(*export)
-            wait_for(lambda: row_count(target) == 300_000, killed)
+            wait_while_running(lambda: row_count(target) == 300_000, killed)
             committed = set(target.rglob("*.parquet"))
             load(files[1])
-            wait_for(lambda: set(target.rglob("*.parquet")) != committed, killed)
+            wait_while_running(lambda: set(target.rglob("*.parquet")) != committed, killed)
             os.killpg(killed.pid, signal.SIGKILL)
 
             resumed = start(*export)
             assert load(files[1])["is_skipped"]
             (summary,) = finish(start("sql", "SELECT count(*) n, sum(arr_delay) minutes, count(gate) g FROM flights"))
-            wait_for(lambda: row_count(target) >= FLIGHTS, resumed)
+            wait_while_running(lambda: row_count(target) >= FLIGHTS, resumed)
             resumed.terminate()
             assert finish(resumed)["is_stopped"]
         finally:

@@ -18,6 +18,7 @@ from exactlog.pipeline import ReplicationSettings, replicate_journals
 from exactlog.testing import Broker
 from tests.support.journal_reading_program import SMALL
 from tests.support.spark_programs import SparkProgram
+from tests.support.waiting import wait_until
 
 pytestmark = [pytest.mark.peer, pytest.mark.slow]
 
@@ -83,11 +84,9 @@ def test_long_tail_is_replicated_once_while_reads_stay_correct(spark, store, pat
         with SparkProgram("tests.support.journal_reading_program", order, output=tmp_path / "reads") as reader:
 
             def wait_for_a_read(_):
-                told, deadline = len(reader.told()), time.monotonic() + PATIENCE_S
-                while len(reader.told()) == told:
-                    assert not reader.has_ended, reader.output.read_text()[-3_000:]
-                    assert time.monotonic() < deadline
-                    time.sleep(0.02)
+                before = len(reader.told())
+                wait_until(lambda: len(reader.told()) != before or reader.has_ended, timeout_s=PATIENCE_S)
+                assert len(reader.told()) != before, reader.output.read_text()[-3_000:]
 
             for _ in range(3):
                 wait_for_a_read("of the log alone")

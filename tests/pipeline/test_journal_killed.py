@@ -18,6 +18,7 @@ from tests.support.journal_streams import (
 )
 from tests.support.replicated_store import rows_in
 from tests.support.spark_programs import SparkProgram
+from tests.support.waiting import wait_until
 
 pytestmark = [pytest.mark.peer, pytest.mark.slow, pytest.mark.xdist_group("own_spark")]
 
@@ -77,13 +78,16 @@ class Killing:
         assert {told.get("kind") for told in self.program.told()} & NEVER == set()
 
     def wait_until(self, is_so):
-        """Wait for a condition, and restart the job whenever it has exited."""
-        deadline = time.monotonic() + PATIENCE_S
-        while not is_so():
-            assert time.monotonic() < deadline, self.log.read_text(errors="replace")[-3_000:]
-            if self.program.has_ended:
+        """Wait for a condition, and restart the program whenever it has exited."""
+
+        def check_or_restart():
+            if not (result := is_so()) and self.program.has_ended:
                 self.program.start()
-            time.sleep(0.05)
+            return result
+
+        wait_until(
+            check_or_restart, timeout_s=PATIENCE_S, describe=lambda: self.log.read_text(errors="replace")[-3_000:]
+        )
 
     def kill(self, victim):
         if victim == "broker":

@@ -2,7 +2,6 @@
 
 import json
 import os
-import socket
 import subprocess
 import sys
 from importlib.util import find_spec
@@ -10,6 +9,7 @@ from pathlib import Path
 
 import pytest
 
+from demo.ports import reserve_ports
 from exactlog.testing import Broker
 from tests.peers import PROJECT
 from tests.peers.gate import skip_without_peer
@@ -55,8 +55,7 @@ def test_pipeline_works_through_spark_connect(tmp_path):
         require_tools("java")
         if find_spec("grpc") is None:
             raise PeerMissingError("Spark Connect needs grpcio, which make test-full installs")
-    with socket.create_server(("127.0.0.1", 0)) as probe:
-        port = probe.getsockname()[1]
+    (port,) = reserve_ports(1)
 
     check_steps(sys.executable, tmp_path, str(port), no_grpc_proxy="127.0.0.1")
 

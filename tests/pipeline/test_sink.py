@@ -31,6 +31,7 @@ from exactlog.pipeline.write.write_options import InvalidColumnsError
 from exactlog.testing import Broker
 from tests.peers.apache_kafka import ApacheKafka, kafka_jars
 from tests.peers.gate import skip_without_peer
+from tests.support.waiting import wait_until
 from tests.support.written_topics import committed_in, committed_values, is_ongoing, recorded_offsets
 
 pytestmark = pytest.mark.peer
@@ -442,8 +443,7 @@ def test_second_job_with_the_same_txn_app_id_fences_the_first(spark, bootstrap, 
 
     def second():
         try:
-            while not started.exists():
-                time.sleep(0.01)
+            wait_until(started.exists)
             write_exactly_once(numbered(spark, 5), bootstrap=bootstrap, topic=name, txn_app_id=name, txn_version=0)
         finally:
             may_go_on.touch()

@@ -20,6 +20,7 @@ from tests.peers.apache_kafka import ApacheKafka, kafka_jars
 from tests.peers.gate import skip_without_peer
 from tests.peers.toolchain import require_tools
 from tests.support.spark_programs import SparkProgram
+from tests.support.waiting import wait_until
 from tests.support.written_topics import committed_in, is_ongoing, recorded_offsets
 
 pytestmark = [pytest.mark.peer, pytest.mark.slow, pytest.mark.xdist_group("own_spark")]
@@ -110,12 +111,17 @@ class Killing:
 
     def _wait_until(self, is_so):
         """Wait for a condition, and restart the program whenever it has exited."""
-        deadline = time.monotonic() + PATIENCE_S
-        while not is_so():
-            assert time.monotonic() < deadline, self._program.output.read_text(errors="replace")[-3_000:]
-            if self._program.has_ended:
+
+        def check_or_restart():
+            if not (result := is_so()) and self._program.has_ended:
                 self._program.start()
-            time.sleep(0.02)
+            return result
+
+        wait_until(
+            check_or_restart,
+            timeout_s=PATIENCE_S,
+            describe=lambda: self._program.output.read_text(errors="replace")[-3_000:],
+        )
 
     def _newest(self, log):
         """Return the newest batch that Spark has started (`offsets`) or finished (`commits`), or -1."""

@@ -15,6 +15,7 @@ from exactlog.journal import Journals
 from exactlog.wal import Wal
 from tests.peers.apache_kafka import kafka_jars, three_broker_cluster
 from tests.peers.gate import skip_without_peer
+from tests.support.waiting import async_wait_until
 from tests.support.write_ledger import WriteLedger, committed_values
 
 pytestmark = [pytest.mark.peer, pytest.mark.xdist_group("spark")]
@@ -92,9 +93,10 @@ class Writers:
     async def wait_for_progress(self):
         """Wait until every workload has had another write acknowledged."""
         before = self._counts()
-        async with asyncio.timeout(PROGRESS_TIMEOUT_S):
-            while any(now == then for now, then in zip(self._counts(), before, strict=True)):  # noqa: ASYNC110
-                await asyncio.sleep(0.1)
+        await async_wait_until(
+            lambda: all(now != then for now, then in zip(self._counts(), before, strict=True)),
+            timeout_s=PROGRESS_TIMEOUT_S,
+        )
 
     async def check(self, client):
         async with Wal.open(self.url, namespace=self.name, settings=PATIENT) as wal:
@@ -110,13 +112,12 @@ class Writers:
 
 async def wait_until_in_sync(client):
     """Wait until every partition has three in-sync replicas, as an operator does before the next restart."""
-    async with asyncio.timeout(PROGRESS_TIMEOUT_S):
-        for topic in await client.list_topics(include_internal=True):
-            while any(  # noqa: ASYNC110
-                len(partition.in_sync_replicas) < 3
-                for partition in (await client.describe_topic(topic.name)).partitions
-            ):
-                await asyncio.sleep(0.5)
+
+    async def is_in_sync():
+        topics = [await client.describe_topic(topic.name) for topic in await client.list_topics(include_internal=True)]
+        return all(len(partition.in_sync_replicas) >= 3 for topic in topics for partition in topic.partitions)
+
+    await async_wait_until(is_in_sync, timeout_s=PROGRESS_TIMEOUT_S)
 
 
 async def take_down(node, how, writers):

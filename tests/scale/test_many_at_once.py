@@ -3,7 +3,6 @@
 import asyncio
 import os
 import socket
-import time
 from collections import Counter
 from contextlib import ExitStack
 from pathlib import Path
@@ -17,6 +16,7 @@ from exactlog.node.node import Node
 from exactlog.storage.fs.filesystem import OsFilesystem
 from tests.support.counting_filesystem import CountingFilesystem
 from tests.support.raw_client import RawClient, batch_of, encode_request, fetch_request, frame
+from tests.support.waiting import wait_until
 
 MANY = 1_000
 DESCRIPTORS_OF_A_BROKER = 40  # the broker's own: sockets, catalog, event loop, executable
@@ -54,12 +54,6 @@ class Served:
     def descriptors(self):
         return sum(1 for _ in (self.folder / "fd").iterdir())
 
-    def wait_for_descriptors(self, least):
-        give_up_at = time.monotonic() + 30
-        while self.descriptors > least and time.monotonic() < give_up_at:
-            time.sleep(0.05)
-        return self.descriptors
-
 
 def test_thousand_connections_use_one_descriptor_each_and_little_memory(serve):
     """nisshi PR #730: a thousand connections with one request each hung on an unbounded pool."""
@@ -77,7 +71,7 @@ def test_thousand_connections_use_one_descriptor_each_and_little_memory(serve):
         assert process.resident_bytes - resident < MANY * CONNECTION_BYTES_MAX
         for client in clients:
             client.close()
-        assert process.wait_for_descriptors(descriptors) <= descriptors
+        wait_until(lambda: process.descriptors <= descriptors, describe=lambda: f"{process.descriptors} are open")
         assert raw.ask(MetadataRequest(topics=()), 12).cluster_id
 
 

@@ -5,19 +5,19 @@ from contextlib import ExitStack
 import pytest
 from msgspec.structs import replace
 
+from demo.ports import reserve_ports
 from exactlog.core.protocol.messages.alter_user_scram_credentials import ScramCredentialDeletion
 from exactlog.core.protocol.messages.find_coordinator import FindCoordinatorRequest
 from exactlog.core.security.acls import AclFilter
 from exactlog.testing import Broker, Security
-from tests.http.support import wait_until
 from tests.peers.apache_kafka import ApacheKafka
 from tests.peers.gate import skip_without_peer
 from tests.peers.java_options import QUICK_START
-from tests.peers.java_server import free_ports
 from tests.security import acl_examples
 from tests.security.permissions import NEEDS, check_api, grant_permissions
 from tests.security.support import QUICK, USERS, SecureClient, acl, connected, logged_in, upsertion
 from tests.support.raw_transactions import TransactionalProducer
+from tests.support.waiting import wait_until
 
 pytestmark = [pytest.mark.peer, pytest.mark.xdist_group("security-apache-kafka"), pytest.mark.timeout(300)]
 
@@ -30,7 +30,7 @@ class SecuredKafka(ApacheKafka):
     java_options = QUICK_START
 
     def _server_properties(self, controller_port):
-        (self.sasl_port,) = free_ports(1)
+        (self.sasl_port,) = reserve_ports(1)
         listeners = f"PLAINTEXT://127.0.0.1:{self.port},USERS://127.0.0.1:{self.sasl_port}"
         self._properties |= {
             "listeners": f"{listeners},CONTROLLER://127.0.0.1:{controller_port}",

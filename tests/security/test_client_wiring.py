@@ -27,6 +27,7 @@ from exactlog.pipeline.write.write_options import parse_write_options
 from exactlog.testing import Broker, Security
 from exactlog.wal import Wal
 from tests.security.support import QUICK, USERS
+from tests.support.waiting import async_wait_until
 
 SECRET = "s3cret"  # part of every password
 
@@ -72,9 +73,7 @@ async def use_wal_and_journal(url, properties):
         journal = journals["journals", "order-7"]
         await journal.append([{"placed": 3}])
         assert [record.event async for record in journal.read()] == [{"placed": 3}]
-        async with asyncio.timeout(120):
-            while not await journals.parts.store.pointers("journals"):  # noqa: ASYNC110  there is no event for it
-                await asyncio.sleep(0.02)
+        await async_wait_until(lambda: journals.parts.store.pointers("journals"))
 
 
 async def test_wal_journal_and_replicator_use_the_properties(broker):

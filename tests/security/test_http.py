@@ -14,11 +14,12 @@ from exactlog.core.security.acls import AclFilter
 from exactlog.core.security.credentials import Credential
 from exactlog.http.application import ROUTES
 from exactlog.testing import Broker, Security
-from tests.http.support import TIMEOUT_S, Http, wait_until
+from tests.http.support import TIMEOUT_S, Http
 from tests.security.permissions import CLUSTER, GROUP, HIDDEN, ID, TOPIC
 from tests.security.support import PASSWORD, QUICK, USERS, acl, connected
 from tests.support.raw_client import batch_of
 from tests.support.valid_requests import prepare
+from tests.support.waiting import wait_until
 
 pytestmark = pytest.mark.xdist_group("security-http")
 

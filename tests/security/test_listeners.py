@@ -10,6 +10,7 @@ from pathlib import Path
 
 import pytest
 
+from demo.ports import reserve_ports
 from exactlog.core.model.errors import ConfigError
 from exactlog.core.protocol.messages.describe_cluster import DescribeClusterRequest
 from exactlog.core.protocol.messages.find_coordinator import FindCoordinatorRequest
@@ -19,7 +20,6 @@ from exactlog.node import listeners
 from exactlog.node.config import load_config
 from exactlog.node.node import Node
 from exactlog.testing import Broker, Security
-from tests.peers.java_server import free_ports
 from tests.security.support import QUICK, USERS, SecureClient, acl, connected, logged_in
 from tests.support.raw_client import ConnectionClosed, batch_of, fetch_request, offsets_and_values, produce_request
 
@@ -36,7 +36,7 @@ def broker(mutual):
 
 
 def test_each_listener_has_its_own_protocol_and_advertised_address(caplog):
-    security, (inside, outside) = Security(USERS), free_ports(2)
+    security, (inside, outside) = Security(USERS), reserve_ports(2)
     config = QUICK | {
         "listeners": f"inside://:{inside},OUTSIDE://127.0.0.1:{outside},CONTROLLER://:9093",
         "advertised.listeners": "OUTSIDE://broker.example.test:443,CONTROLLER://localhost:9093",

@@ -27,6 +27,7 @@ from exactlog.core.protocol.messages.metadata import MetadataRequest, MetadataRe
 from exactlog.core.security import sasl
 from exactlog.testing import Broker, Security
 from tests.security.support import QUICK, USERS
+from tests.support.waiting import async_wait_until
 
 HOUR_MS = 3_600_000  # a client that retried a mismatch would run into the test's timeout
 SCRAM = {"sasl.mechanism": "SCRAM-SHA-512", "sasl.username": "admin", "sasl.password": USERS["admin"]}
@@ -90,9 +91,12 @@ async def test_records_without_acks_survive_closing_a_tls_client(brokers):
     async with client_of(broker, broker.client_config()) as client:
         await client.create_topic(partition.topic)
         await client.produce(partition.topic, [NewRecord(b"x" * 900_000)] * 8, partition=0, acks=0)
-    async with client_of(broker, broker.client_config()) as client, asyncio.timeout(60):
-        while (await client.list_offsets({partition: LATEST}))[partition].offset < 8:  # noqa: ASYNC110
-            await asyncio.sleep(0.01)
+    async with client_of(broker, broker.client_config()) as client:
+
+        async def is_stored():
+            return (await client.list_offsets({partition: LATEST}))[partition].offset >= 8
+
+        await async_wait_until(is_stored)
 
 
 @pytest.mark.parametrize(

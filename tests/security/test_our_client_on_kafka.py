@@ -6,20 +6,20 @@ from pathlib import Path
 
 import pytest
 
+from demo.ports import reserve_ports
 from exactlog.client import AuthenticationError, ClientSettings, connect
 from exactlog.client.wire.addresses import Address
 from exactlog.client.wire.connection import WireConnection
 from exactlog.core.protocol.messages.metadata import MetadataRequest, MetadataResponse
 from exactlog.pipeline import Connection, copy_topics, export_parquet
 from exactlog.testing import Security
-from tests.http.support import wait_until
 from tests.peers.apache_kafka import ApacheKafka
 from tests.peers.gate import skip_without_peer
 from tests.peers.java_options import QUICK_START
-from tests.peers.java_server import free_ports
 from tests.pipeline.conftest import spark  # noqa: F401  a fixture
 from tests.security.support import PASSWORD, SecureClient
 from tests.security.test_client_wiring import SECRET, use_wal_and_journal
+from tests.support.waiting import wait_until
 
 pytestmark = [pytest.mark.peer, pytest.mark.xdist_group("security-our-client"), pytest.mark.timeout(900)]
 
@@ -33,7 +33,7 @@ class KafkaWithTls(ApacheKafka):
     java_options = QUICK_START
 
     def _server_properties(self, controller_port):
-        (self.secure_port,) = free_ports(1)
+        (self.secure_port,) = reserve_ports(1)
         self.security = Security({"alice": PASSWORD})
         listeners = f"PLAINTEXT://127.0.0.1:{self.port},SECURE://127.0.0.1:{self.secure_port}"
         self._properties |= {

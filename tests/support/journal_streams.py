@@ -24,7 +24,8 @@ from exactlog.journal.stores.store_url import journal_store
 from exactlog.testing.journal_store_contract.action_script import ActionScript
 from tests.support.naive_journal import journal_after
 from tests.support.replicated_store import ends_of
-from tests.unit.journal.replicating import QUICK, pointer_at, until
+from tests.support.waiting import async_wait_until
+from tests.unit.journal.replicating import QUICK, pointer_at
 
 JOURNALS = tuple(f"journal-{number}" for number in range(9))
 SEGMENT_SIZE = 3
@@ -139,7 +140,8 @@ def replicate_embedded(broker, path, topic, *, skipped=(), pointers=None, segmen
             ends = await _ends(client, topic)
             for partition, offset in (ends if pointers is None else pointers).items():
                 await pointer_at(store, topic, offset, partition=partition)
-            await until(lambda: _has_seen(replicator, topic, ends))  # including records after quarantined ones
+            # This includes the records after quarantined ones.
+            await async_wait_until(lambda: _has_seen(replicator, topic, ends))
             running.cancel()
             await asyncio.wait([running])
             return replicator.parked

@@ -3,11 +3,12 @@
 import asyncio
 import contextlib
 import threading
-import time
 import warnings
 
 import aiokafka
 import confluent_kafka
+
+from tests.support.waiting import wait_until
 
 with warnings.catch_warnings():
     warnings.filterwarnings("ignore", "(read|open)_text is deprecated", DeprecationWarning)  # on 3.11
@@ -172,15 +173,12 @@ def consume_decided(address, topic, *, partitions=1):
 
 def wait_for_stable_ends(address, topic, *, partitions=1, are_ends):
     """Wait until all partitions are stable up to their ends, or, if `are_ends` is false, until one is not."""
-    deadline = time.monotonic() + PATIENCE_S
     with _reader(address, "read_committed") as stable, _reader(address, "read_uncommitted") as all_there_is:
 
         def ends(reader):
             return [reader.get_watermark_offsets(place, PATIENCE_S)[1] for place in _places(topic, partitions)]
 
-        while (ends(stable) == ends(all_there_is)) is not are_ends:
-            assert time.monotonic() < deadline, f"transactions in {topic} do not " + ("end" if are_ends else "begin")
-            time.sleep(0.02)
+        wait_until(lambda: (ends(stable) == ends(all_there_is)) is are_ends, timeout_s=PATIENCE_S)
 
 
 def _places(topic, partitions):

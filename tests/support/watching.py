@@ -1,20 +1,11 @@
-"""Wait for a broker in another thread to reach some state, without sleeping."""
+"""Wait for a broker in another thread to reach some state."""
 
-import time
-
-PATIENCE_S = 20
+from tests.support.waiting import wait_until
 
 
 def requests_handled(broker, api):
     """Return the number of requests of an API that the broker has started to handle."""
     return broker.metrics().get(f'exactlog_requests_total{{api="{api}"}}', 0)
-
-
-def wait_until(condition):
-    """Poll until the condition holds. Each poll that queries the broker takes one iteration of its event loop."""
-    deadline = time.monotonic() + PATIENCE_S
-    while not condition():
-        assert time.monotonic() < deadline, "timed out waiting for the condition"
 
 
 def wait_published(broker):

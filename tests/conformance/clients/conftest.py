@@ -17,6 +17,7 @@ from tests.conformance.clients.kafka_python_adapter import kafka
 from tests.conformance.clients.members import Members
 from tests.peers.gate import skip_without_peer
 from tests.support.broker_fixtures import exactlog_broker  # noqa: F401  a fixture
+from tests.support.waiting import wait_until
 
 BROKER_MARKS = {"exactlog": (), "apache-kafka": (pytest.mark.peer,)}
 
@@ -151,10 +152,7 @@ def found(broker_name):
     """
 
     def holds(condition):
-        deadline = time.monotonic() + (5 if broker_name == "apache-kafka" else 0)
-        while not condition() and time.monotonic() < deadline:
-            time.sleep(0.05)
-        return condition()
+        return wait_until(condition) if broker_name == "apache-kafka" else condition()
 
     return holds
 

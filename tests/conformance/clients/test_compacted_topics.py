@@ -6,11 +6,11 @@ from msgspec.structs import replace
 from exactlog.core.record.batch_builder import NewRecord, build_batch
 from exactlog.storage.deltalog.table_reader import open_table
 from exactlog.testing import Broker
-from tests.cluster.support import wait_until
 from tests.conformance.clients.client_interface import Sent
 from tests.support.compacted_tables import COMPACT, compact_at
 from tests.support.raw_client import RawClient
 from tests.support.transactions import BrokerWriter
+from tests.support.waiting import wait_until
 
 NAME = "topic=t-part=0"
 KEYS = 7

@@ -1,6 +1,5 @@
 """The interface through which a scenario uses one of the two brokers."""
 
-import time
 import uuid
 from typing import NamedTuple
 
@@ -39,6 +38,7 @@ from tests.support.raw_client import (
     produce_request,
     sequenced,
 )
+from tests.support.waiting import wait_until
 
 CLOSED = "the connection is closed"
 NOT_ANSWERED = "no answer"
@@ -46,8 +46,6 @@ NO_ERROR = 0
 COORDINATOR_LOAD_IN_PROGRESS = 14
 MEMBER_ID_REQUIRED = 79
 REBALANCE_IN_PROGRESS = 27
-LEADER_WAIT_SECONDS = 30
-POLL_SECONDS = 0.005  # polling without a pause would starve the broker of CPU time
 RESPONSE_SECONDS = 5
 """A slower response counts as missing. No scenario makes a broker wait this long."""
 
@@ -258,10 +256,7 @@ class Peer:
 
     def until(self, is_so):
         """Poll until `is_so()` is true, so that background work is not compared while it is in progress."""
-        deadline = time.monotonic() + LEADER_WAIT_SECONDS
-        while not is_so():
-            assert time.monotonic() < deadline, "timed out waiting for the condition"
-            time.sleep(POLL_SECONDS)
+        wait_until(is_so)
 
     def wait_for_config(self, topic, name, value):
         """Wait until DescribeConfigs returns `value` for a topic's setting."""
@@ -424,13 +419,13 @@ def wait_for_leaders(client, names):
     """
     topics = tuple(MetadataRequestTopic(name=name) for name in names)
     metadata = MetadataRequest(topics=topics, allow_auto_topic_creation=False)
-    deadline = time.monotonic() + LEADER_WAIT_SECONDS
-    while time.monotonic() < deadline:
+
+    def are_readable():
         described = client.ask(metadata, 9).topics
-        if all(topic.error_code == NO_ERROR for topic in described) and _can_be_read(client, described):
-            return {topic.name: topic.partitions[0].leader_epoch for topic in described}
-        time.sleep(POLL_SECONDS)
-    raise AssertionError(f"no leaders for {names}")
+        return all(topic.error_code == NO_ERROR for topic in described) and _can_be_read(client, described)
+
+    wait_until(are_readable, describe=lambda: f"no leaders for {names}")
+    return {topic.name: topic.partitions[0].leader_epoch for topic in client.ask(metadata, 9).topics}
 
 
 def _can_be_read(client, topics):
@@ -450,19 +445,14 @@ def _can_be_read(client, topics):
 
 def wait_for_coordinator(client, key_type):
     """Wait until a key type has a coordinator. Kafka creates the coordinator's topic on the first request."""
-    deadline = time.monotonic() + LEADER_WAIT_SECONDS
-    while time.monotonic() < deadline:
-        if client.ask(FindCoordinatorRequest(key="first", key_type=key_type), 1).error_code == NO_ERROR:
-            return
-    raise AssertionError(f"no coordinator of type {key_type}")
+    request = FindCoordinatorRequest(key="first", key_type=key_type)
+    wait_until(lambda: client.ask(request, 1).error_code == NO_ERROR)
 
 
 def wait_for_producer_ids(client):
     """Wait until producer ids are available. Kafka allocates its first block on the first request."""
     request = InitProducerIdRequest(transactional_id=None, transaction_timeout_ms=60_000)
-    deadline = time.monotonic() + LEADER_WAIT_SECONDS
-    while client.ask(request, 4).error_code == COORDINATOR_LOAD_IN_PROGRESS:
-        assert time.monotonic() < deadline, "no producer ids"
+    wait_until(lambda: client.ask(request, 4).error_code != COORDINATOR_LOAD_IN_PROGRESS)
 
 
 def wait_for_marker(client, topic):
@@ -472,13 +462,10 @@ def wait_for_marker(client, topic):
         The coordinator epoch.
     """
     init = InitProducerIdRequest(transactional_id=topic.name, transaction_timeout_ms=60_000)
-    deadline = time.monotonic() + LEADER_WAIT_SECONDS
-    while (producer := client.ask(init, 4)).error_code != NO_ERROR:
-        assert time.monotonic() < deadline, producer
+    producer = wait_until(lambda: (found := client.ask(init, 4)).error_code == NO_ERROR and found)
     batch = sequenced(producer.producer_id, 0, b"first", epoch=producer.producer_epoch, is_transactional=True)
     request = replace(produce_request(topic, batch), transactional_id=topic.name)
-    while (written := client.ask(request, 12).responses[0].partition_responses[0]).error_code != NO_ERROR:
-        assert time.monotonic() < deadline, written
+    wait_until(lambda: client.ask(request, 12).responses[0].partition_responses[0].error_code == NO_ERROR)
     end = EndTxnRequest(
         transactional_id=topic.name,
         producer_id=producer.producer_id,
@@ -488,8 +475,10 @@ def wait_for_marker(client, topic):
     response = client.ask(end, 5)
     assert response.error_code == NO_ERROR, response
     asked = DescribeProducersTopic(name=topic.name, partition_indexes=(0,))
-    while time.monotonic() < deadline:
+
+    def coordinator_epoch():
         (partition,) = client.ask(DescribeProducersRequest(topics=(asked,)), 0).topics[0].partitions
-        if (epoch := partition.active_producers[0].coordinator_epoch) >= 0:
-            return epoch
-    raise AssertionError("no marker")
+        return partition.active_producers[0].coordinator_epoch
+
+    wait_until(lambda: coordinator_epoch() >= 0)
+    return coordinator_epoch()

@@ -9,6 +9,8 @@ from aiokafka.errors import IllegalStateError, ProducerFenced
 from confluent_kafka import OFFSET_BEGINNING, Consumer, KafkaError, Producer, TopicPartition
 from confluent_kafka.admin import AdminClient, NewTopic
 
+from tests.support.waiting import wait_until
+
 PATIENCE_S = 60
 ALL = [b"0", b"1", b"2", b"3", b"4", b"5"]
 QUIET = {"log_level": 0}  # these tests cause errors on purpose
@@ -192,13 +194,9 @@ class Judge:
         return sorted(found)
 
     def _wait_until_decided(self, places):
-        deadline = time.monotonic() + PATIENCE_S
         with self._reader("read_committed") as stable, self._reader("read_uncommitted") as all_there_is:
-            for place in places:
-                _, end = all_there_is.get_watermark_offsets(place, PATIENCE_S)
-                while stable.get_watermark_offsets(place, PATIENCE_S)[1] < end:
-                    assert time.monotonic() < deadline, f"a transaction stays open in {place}"
-                    time.sleep(0.02)
+            ends = [(place, all_there_is.get_watermark_offsets(place, PATIENCE_S)[1]) for place in places]
+            wait_until(lambda: all(stable.get_watermark_offsets(place, PATIENCE_S)[1] >= end for place, end in ends))
 
     def _reader(self, isolation):
         settings = {"group.id": "judge", "isolation.level": isolation, "enable.auto.commit": False}

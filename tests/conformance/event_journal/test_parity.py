@@ -36,8 +36,9 @@ from tests.conformance.event_journal.scripts import (
     check_in_all_ways,
     respond,
 )
+from tests.support.waiting import async_wait_until
 from tests.unit.core.journal.test_batch_optimizer import CASES as BATCHES
-from tests.unit.journal.replicating import pointer_at, replicating, until
+from tests.unit.journal.replicating import pointer_at, replicating
 
 # --- scripts ----------------------------------------------------------------------------------------------------------
 
@@ -305,7 +306,7 @@ async def test_two_partitions_are_replicated_in_one_poll_or_in_many(broker, log_
                 committed = await client.list_committed_offsets(f"replicator-{await store.store_id()}-{topic}")
                 return [committed[place].offset for place in sorted(committed)] == [4] * PARTITIONS
 
-            await until(is_committed)
+            await async_wait_until(is_committed)
     for one, other in journals_of.values():
         for key_id, last in ((one, 3), (other, 2)):
             key = JournalKey(topic, key_id)

@@ -18,7 +18,8 @@ from exactlog.journal import Journals
 from exactlog.journal.metrics import Spared
 from exactlog.journal.stores.memory_store import MemoryJournalStore
 from tests.conformance.event_journal.scripts import CACHED, KEY_ID, OTHER_ID, check_in_all_ways, respond
-from tests.unit.journal.replicating import pointer_at, replicating, until
+from tests.support.waiting import async_wait_until
+from tests.unit.journal.replicating import pointer_at, replicating
 
 SCRIPTS = {
     "append before delete": ["a1-573 d384 a574 a575 m d575 -> - | 575"],
@@ -88,7 +89,7 @@ async def test_failing_journal_does_not_delay_others(log):
             async def are_all_there():
                 return {key_id async for key_id in store.ids(log.topic)} == set(keys)
 
-            await until(are_all_there)
+            await async_wait_until(are_all_there)
             assert [parked.key_id for parked in replicator.quarantined] == ["bad"]
             assert replicator.metrics.restarts.value == 0
     assert store.carried_out <= len(keys) + 10  # once each, plus redeliveries while the group forms
@@ -106,7 +107,7 @@ async def test_journal_rejected_by_store_blocks_no_other_journal(broker, log_url
             async def are_the_others_there():
                 return {key_id async for key_id in store.ids(topic)} == set(keys[1:])
 
-            await until(are_the_others_there)
+            await async_wait_until(are_the_others_there)
             store.is_rejecting = False
             for place in places:
                 await pointer_at(store, topic, place.offset, partition=place.partition)

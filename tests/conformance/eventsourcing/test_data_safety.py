@@ -1,8 +1,8 @@
 """Recorders reject events that cannot be read back, survive an expired transactional id, and handle a fork."""
 
+import asyncio
 import os
 import signal
-import time
 from uuid import uuid4
 
 import pytest
@@ -10,7 +10,9 @@ from eventsourcing.application import Application
 from eventsourcing.domain import Aggregate
 from eventsourcing.persistence import DatabaseError, DataError, InterfaceError, StoredEvent
 
+from exactlog.client import connect
 from exactlog.testing import Broker
+from tests.support.waiting import async_wait_until
 
 
 @pytest.fixture(scope="module")
@@ -49,6 +51,15 @@ def test_replication_factor_is_used_for_the_new_topic(env):
         Application(env=env | {"EXACTLOG_REPLICATION_FACTOR": "3"})
 
 
+async def wait_until_ids_expired(broker):
+    async with connect(f"kafka://{broker.bootstrap_servers}") as client:
+
+        async def are_expired():
+            return not await client.list_transactions()
+
+        await async_wait_until(are_expired)
+
+
 @pytest.mark.sample(1)
 @pytest.mark.quick
 @pytest.mark.slow
@@ -57,7 +68,7 @@ def test_first_save_after_transactional_id_expired_succeeds(own_broker, env, nam
     application = Application(env=env | named)
     application.save(Aggregate())
     own_broker.clock.advance_ms(8 * 86_400_000)
-    time.sleep(1.5)  # lets the coordinator's periodic expiry run
+    asyncio.run(wait_until_ids_expired(own_broker))
 
     application.save(Aggregate())
     assert application.recorder.max_notification_id() == 2

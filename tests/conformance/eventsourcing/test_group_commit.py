@@ -1,7 +1,6 @@
 """Concurrent inserts share a commit, and each still succeeds or fails alone."""
 
 import asyncio
-import time
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import contextmanager
 from threading import Event
@@ -11,6 +10,7 @@ import pytest
 from eventsourcing.persistence import IntegrityError, OperationalError, StoredEvent
 
 from tests.conformance.eventsourcing.backend_mixins import Embedded, OnABroker
+from tests.support.waiting import wait_until
 
 
 def event(name, version):
@@ -32,8 +32,7 @@ def queued_together(recorder, inserts, *, then=None):
         futures = []
         for events in inserts:
             futures.append(threads.submit(recorder.insert_events, events))
-            while len(recorder._inserts._calls) < len(futures):
-                time.sleep(0.001)
+            wait_until(lambda: len(recorder._inserts._calls) >= len(futures))
         released.set()
         yield futures
 

@@ -1,6 +1,5 @@
 """An eventsourcing system of one application and two chained followers, each with its own topic."""
 
-import time
 from functools import singledispatchmethod
 from uuid import NAMESPACE_URL, UUID, uuid5
 
@@ -17,6 +16,7 @@ from eventsourcing.system import (
 from exactlog.journal import Journals
 from exactlog.journal.eventsourcing.open_logs import close_open_logs
 from tests.conformance.eventsourcing.backend_mixins import MODULE
+from tests.support.waiting import wait_until
 
 
 class Order(Aggregate):
@@ -97,9 +97,8 @@ def test_followers_count_each_event_once_across_two_runs(runner_class, tmp_path)
             with runner_class(System(pipes=[[Orders, Shipping, Totals]]), env=env) as runner:
                 for count in range(1, 6):
                     runner.get(Orders).place(count)
-                totals, give_up_at = runner.get(Totals), time.monotonic() + 30
-                while totals.count() < run * 15 and time.monotonic() < give_up_at:
-                    time.sleep(0.01)
+                totals = runner.get(Totals)
+                wait_until(lambda totals=totals, run=run: totals.count() >= run * 15)
                 assert totals.count() == run * 15
                 assert totals.recorder.max_tracking_id("Shipping") == run * 5
             close_open_logs()

@@ -1,7 +1,5 @@
 """A broker serves a topic that was compacted while it was stopped."""
 
-import time
-
 import pytest
 
 from exactlog.core.model.error_code import ErrorCode
@@ -11,6 +9,7 @@ from exactlog.testing import Broker
 from tests.support.compacted_tables import NOW_MS, committed, compact_at, findings_of
 from tests.support.isolated_reader import UNCOMMITTED, read_on, values
 from tests.support.raw_client import RawClient, Topic, base_offsets
+from tests.support.waiting import wait_until
 
 NAME = "topic=orders-part=0"
 FIRST_MS = NOW_MS - 1_000_000
@@ -118,13 +117,18 @@ def test_replaced_segment_files_are_deleted_after_their_delay(data_dir):
 
 def wait_for_files(data_dir, broker, count):
     """Wait until the broker has deleted the replaced first segment, and return the remaining segment names."""
-    for _ in range(200):
-        names = sorted(path.name for path in (data_dir / NAME).glob("*.log"))
-        if f"{0:020d}.log" not in names:
-            return names
+
+    def names():
+        return sorted(path.name for path in (data_dir / NAME).glob("*.log"))
+
+    def is_deleted():
+        if f"{0:020d}.log" not in names():
+            return True
         broker.clock.advance_ms(10_000)
-        time.sleep(0.05)
-    pytest.fail(f"{count} segments were there, and these still are: {names}")
+        return False
+
+    wait_until(is_deleted, describe=lambda: f"of {count} segments, these remain: {names()}")
+    return names()
 
 
 def test_compaction_works_again_after_delete_records(data_dir):

@@ -16,11 +16,12 @@ from exactlog.core.protocol.messages.offset_commit import (
 )
 from exactlog.core.protocol.messages.offset_fetch import OffsetFetchRequest, OffsetFetchRequestGroup
 from exactlog.testing import Broker, Cluster
-from tests.cluster.support import FAST, wait_until
+from tests.cluster.support import FAST
 from tests.http.support import Http
 from tests.support.denying_authorizer import DenyingAuthorizer, broker_with
 from tests.support.raw_client import RawClient, batch_of
 from tests.support.raw_consumers import assigned_topics, beat, describe, join
+from tests.support.waiting import wait_until
 
 
 def commit(raw, topic, epoch):

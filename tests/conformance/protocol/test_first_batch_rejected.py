@@ -10,7 +10,7 @@ from exactlog.storage.partition_store import PartitionStore
 from tests.support.faulty_broker import FaultyBroker
 from tests.support.raw_client import batch_of, produce_request, sequenced
 from tests.support.raw_transactions import TransactionalProducer, produced
-from tests.support.watching import PATIENCE_S, wait_until
+from tests.support.waiting import TIMEOUT_S, wait_until
 
 
 @pytest.fixture(params=["files", "journal"])
@@ -28,7 +28,7 @@ def slow_opening(faulty):
     may_open, open_partition = threading.Event(), PartitionStore.open
 
     def open_late(store, place, *more):
-        assert place.topic != "used" or may_open.wait(PATIENCE_S)
+        assert place.topic != "used" or may_open.wait(TIMEOUT_S)
         return open_partition(store, place, *more)
 
     with pytest.MonkeyPatch.context() as patch:

@@ -29,7 +29,8 @@ from tests.support.raw_admin import (
     set_on,
 )
 from tests.support.raw_client import RawClient, batch_of
-from tests.support.watching import wait_published, wait_until
+from tests.support.waiting import wait_until
+from tests.support.watching import wait_published
 
 pytestmark = pytest.mark.both_engines
 

@@ -9,7 +9,7 @@ from exactlog.core.protocol.messages.delete_topics import DeleteTopicsRequest, D
 from exactlog.storage.deltalog.table_reader import open_table
 from exactlog.testing import Broker
 from tests.support.raw_client import RawClient, batch_of, offsets_and_values, sequenced
-from tests.support.watching import wait_until
+from tests.support.waiting import wait_until
 
 pytestmark = pytest.mark.both_engines
 

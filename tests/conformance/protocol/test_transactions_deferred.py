@@ -12,7 +12,7 @@ from tests.support.isolated_reader import read_on, values
 from tests.support.raw_client import RawClient
 from tests.support.raw_transactions import COMMIT, WITHOUT_IMPLICIT_ADD, TransactionalProducer, produced
 from tests.support.transaction_steps import ENDED, state_of
-from tests.support.watching import wait_until
+from tests.support.waiting import wait_until
 
 pytestmark = pytest.mark.both_engines
 

@@ -9,7 +9,7 @@ from exactlog.testing.faults import armed
 from tests.support.faulty_broker import FaultyBroker
 from tests.support.isolated_reader import COMMITTED, read_on, values
 from tests.support.raw_transactions import ABORT, COMMIT, TransactionalProducer, describe
-from tests.support.watching import wait_until
+from tests.support.waiting import wait_until
 
 pytestmark = pytest.mark.both_engines
 

@@ -26,7 +26,7 @@ from tests.support.raw_transactions import (
     write_marker,
 )
 from tests.support.transaction_steps import FLOWS, ends, no_markers, open_producer, settle, state_of, visible
-from tests.support.watching import wait_until
+from tests.support.waiting import wait_until
 
 pytestmark = pytest.mark.both_engines
 

@@ -19,7 +19,7 @@ from tests.support.isolated_reader import COMMITTED, read_on, values
 from tests.support.raw_client import RawClient
 from tests.support.raw_transactions import ABORT, COMMIT, TransactionalProducer, write_marker
 from tests.support.transaction_steps import ENDED, no_markers, state_of
-from tests.support.watching import wait_until
+from tests.support.waiting import wait_until
 
 pytestmark = pytest.mark.both_engines
 

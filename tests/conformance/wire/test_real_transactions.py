@@ -33,6 +33,7 @@ from exactlog.core.protocol.messages.produce import (
 )
 from exactlog.core.record.batch_builder import NewRecord, build_batch
 from exactlog.testing import Broker
+from tests.support.waiting import async_wait_until, wait_until
 
 pytestmark = pytest.mark.xdist_group("kafka")
 
@@ -119,8 +120,10 @@ async def test_offsets_advance_on_commit_and_not_on_abort(bootstrap, level, name
             await producer.send_offsets(name, {TopicPartition(name, 1): 5})
         async with asyncio.timeout(PATIENCE_S):
             # Poll, because the broker does not announce when the offsets become visible.
-            while len(committed := await client.list_committed_offsets(name)) < 2:  # noqa: ASYNC110
-                await asyncio.sleep(0.05)
+            async def both_offsets():
+                return len(found := await client.list_committed_offsets(name)) >= 2 and found
+
+            committed = await async_wait_until(both_offsets)
     assert {found.partition: offset.offset for found, offset in committed.items()} == {0: 1, 1: 5}
 
 
@@ -311,13 +314,6 @@ def test_interrupted_produce_command_aborts_its_transaction(bootstrap, name):
 def described(bootstrap, name):
     ran = run(bootstrap, "txn", "describe", name)
     return json.loads(ran.stdout) if ran.returncode == 0 else {}
-
-
-def wait_until(is_so):
-    deadline = time.monotonic() + PATIENCE_S
-    while not is_so():
-        assert time.monotonic() < deadline
-        time.sleep(0.05)
 
 
 @contextlib.contextmanager

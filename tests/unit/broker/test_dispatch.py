@@ -16,7 +16,7 @@ from exactlog.core.protocol.messages.api_versions import ApiVersionsRequest
 from exactlog.core.protocol.messages.metadata import MetadataRequest, MetadataRequestTopic
 from exactlog.testing import Broker
 from tests.support.raw_client import RawClient, batch_of, fetch_request
-from tests.support.watching import wait_until
+from tests.support.waiting import wait_until
 
 
 @pytest.fixture

@@ -15,8 +15,8 @@ from exactlog.node import node as node_module
 from exactlog.storage import partition_store
 from exactlog.storage.deltalog.table_reader import open_table
 from exactlog.testing import Broker
-from tests.cluster.support import wait_until
 from tests.support.maintained_nodes import COMPACTED, SETTINGS, maintained
+from tests.support.waiting import wait_until
 
 RETAINED = {"segment.bytes": 200, "retention.bytes": 280}
 

@@ -13,11 +13,13 @@ from exactlog.core.model.error_code import ErrorCode
 from exactlog.core.model.errors import KafkaError, NotFoundError, UnavailableError, UnsupportedError
 from exactlog.core.protocol.api_keys import ApiKey
 from exactlog.core.protocol.messages.init_producer_id import InitProducerIdRequest
+from exactlog.core.protocol.messages.metadata import MetadataRequest
 from exactlog.core.protocol.messages.produce import ProduceRequest
 from exactlog.core.record.batch_builder import NewRecord
 from exactlog.core.record.batch_format import decode_header, iter_headers
 from exactlog.core.record.record_format import decode_records
 from tests.support.patience import impatient
+from tests.support.waiting import async_wait_until
 from tests.unit.client.toy_broker import SETTINGS, HangUpError, ToyCluster, produced, running
 
 
@@ -358,6 +360,6 @@ async def test_topic_reported_unknown_during_creation_is_retried():
     cluster.may_create = False
     async with running(cluster) as client:
         counting = asyncio.create_task(client.partition_count("soon"))
-        await asyncio.sleep(0.1)
+        await async_wait_until(lambda: any(request.topics for request in cluster.requests_of(MetadataRequest)))
         cluster.add_topic("soon", leaders=(1, 1))
         assert await counting == 2

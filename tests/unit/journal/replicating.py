@@ -10,7 +10,9 @@ from exactlog.core.model.ids import TopicPartition
 from exactlog.journal.log.brokers import open_brokers
 from exactlog.journal.replication.replicator import Replicator, ReplicatorSettings
 from exactlog.node.clock import SystemClock
+from tests.support.waiting import async_wait_until
 
+REPLICATION_TIMEOUT_S = 600  # some tests replicate a long backlog
 QUICK = ReplicatorSettings(
     discovery_ms=20,
     linger_ms=2,
@@ -32,16 +34,11 @@ async def replicating(log_url, store, topic, *, settings=QUICK, skipped=()):
             await stop_task(running)
 
 
-async def until(condition):
-    """Wait until an asynchronous condition holds."""
-    while not await condition():  # noqa: ASYNC110  no event to wait on
-        await asyncio.sleep(0.01)
-
-
 async def pointer_at(store, topic, offset, *, partition=0):
     """Wait until a partition is replicated up to an offset."""
-    while True:
+
+    async def reached_pointer():
         pointer = await store.pointer(TopicPartition(topic, partition))
-        if pointer is not None and pointer.offset >= offset:
-            return pointer.offset
-        await asyncio.sleep(0.01)
+        return pointer is not None and pointer.offset >= offset and pointer
+
+    return (await async_wait_until(reached_pointer, timeout_s=REPLICATION_TIMEOUT_S)).offset

@@ -45,7 +45,8 @@ from exactlog.journal.store_binding import LostOffsets
 from exactlog.journal.stores.errors import StoreSchemaError
 from exactlog.journal.stores.memory_store import MemoryJournalStore
 from exactlog.journal.stores.sqlite_store import SqliteJournalStore
-from tests.unit.journal.replicating import pointer_at, replicating, until
+from tests.support.waiting import async_wait_until
+from tests.unit.journal.replicating import pointer_at, replicating
 
 
 class Account(msgspec.Struct, tag="account"):
@@ -98,7 +99,7 @@ async def failure_of(replicator, scope):
     async def has_failed():
         return scope in replicator.failures
 
-    await until(has_failed)
+    await async_wait_until(has_failed)
     return replicator.failures[scope]
 
 

@@ -7,13 +7,13 @@ import os
 import signal
 import subprocess
 import sys
-import time
 
 import pytest
 
 from exactlog.cli.main import main
 from exactlog.client.adapters import connect
 from exactlog.core.model.ids import TopicPartition
+from tests.support.waiting import wait_until
 
 
 @pytest.fixture
@@ -105,9 +105,8 @@ def test_replicate_runs_until_interrupted(run, topic, tmp_path):
     command = [sys.executable, "-m", "exactlog.cli.main", "journal", "replicate", "--topic-prefix", topic]
     replicator = subprocess.Popen([*command, "--skip", f"{topic}:0:999"], env=dict(os.environ))
     try:
-        while value(run("lag", "--topic-prefix", topic))[0]["lag"]:
-            assert replicator.poll() is None
-            time.sleep(0.1)
+        wait_until(lambda: replicator.poll() is not None or not value(run("lag", "--topic-prefix", topic))[0]["lag"])
+        assert replicator.poll() is None
     finally:
         replicator.send_signal(signal.SIGTERM)
         assert replicator.wait(30) == 130
@@ -128,9 +127,8 @@ def test_replicate_purges_expired_journals_periodically(run, topic):
     command = [sys.executable, "-m", "exactlog.cli.main", "journal", "replicate", "--topic-prefix", topic]
     replicator = subprocess.Popen([*command, "--purge-expired-every", "0.1"], env=dict(os.environ))
     try:
-        while value(run("pointer", topic, "a"))["seq_nr"] is not None:
-            assert replicator.poll() is None
-            time.sleep(0.2)
+        wait_until(lambda: replicator.poll() is not None or value(run("pointer", topic, "a"))["seq_nr"] is None)
+        assert replicator.poll() is None
     finally:
         replicator.send_signal(signal.SIGTERM)
         assert replicator.wait(30) == 130

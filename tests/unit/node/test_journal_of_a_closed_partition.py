@@ -10,7 +10,8 @@ from exactlog.testing import Broker
 from tests.support.external_writer import put_version_in_place
 from tests.support.journal_rounds import find_rounds
 from tests.support.raw_client import RawClient, batch_of, offsets_and_values
-from tests.support.watching import wait_published, wait_until
+from tests.support.waiting import wait_until
+from tests.support.watching import wait_published
 
 pytestmark = pytest.mark.both_engines
 

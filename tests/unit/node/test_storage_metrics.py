@@ -5,7 +5,8 @@ import pytest
 from exactlog.core.protocol.messages.produce import ProduceConditions
 from exactlog.testing import Broker
 from tests.support.raw_client import RawClient, batch_of
-from tests.support.watching import wait_published, wait_until
+from tests.support.waiting import wait_until
+from tests.support.watching import wait_published
 
 pytestmark = pytest.mark.both_engines
 

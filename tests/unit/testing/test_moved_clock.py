@@ -6,7 +6,8 @@ from exactlog.core.model.error_code import ErrorCode
 from exactlog.testing import Broker
 from tests.support.raw_client import RawClient, batch_of, fetch_request
 from tests.support.raw_groups import SESSION_TIMEOUT_MS, Member, describe, form_group
-from tests.support.watching import RequestCount, wait_until
+from tests.support.waiting import wait_until
+from tests.support.watching import RequestCount
 
 HOUR_MS = 3_600_000
 

@@ -16,7 +16,7 @@ from exactlog.core.protocol.messages.metadata import MetadataRequest, MetadataRe
 from exactlog.testing import Broker, BrokerNotRunningError, ErrorCode
 from tests.support.raw_client import BY_ID, ConnectionClosed, RawClient, batch_of, fetch_request, produce_request
 from tests.support.raw_groups import Member, commit, form_group
-from tests.support.watching import wait_until
+from tests.support.waiting import wait_until
 
 with warnings.catch_warnings():
     warnings.filterwarnings("ignore", "(read|open)_text is deprecated", DeprecationWarning)  # on 3.11

@@ -13,6 +13,7 @@ from exactlog.core.wal.write_batches import WriteBatch
 from exactlog.wal import RegionTopicsError, Wal, WriteOutcomeUnknownError, region_opening
 from tests.contract.wal_backends import new_namespace
 from tests.support.patience import impatient
+from tests.support.waiting import async_wait_until
 
 SETTINGS = ClientSettings(backoff_ms=20)
 
@@ -46,13 +47,9 @@ async def payloads(region):
 
 
 async def is_stable(wal, namespace):
-    """Return whether the last stable offset reaches the log end. It polls, because markers can follow the response."""
-    for _ in range(100):
-        bounds = await wal._open_backend().bounds(RegionTopics(namespace, 1).data)
-        if bounds.stable_end == bounds.end:
-            return True
-        await asyncio.sleep(0.05)
-    return False
+    """Return whether the last stable offset is at the log end. Markers can follow the response, so callers wait."""
+    bounds = await wal._open_backend().bounds(RegionTopics(namespace, 1).data)
+    return bounds.stable_end == bounds.end
 
 
 async def test_lost_produce_response_stores_entries_once(faults, region):
@@ -91,7 +88,7 @@ async def test_dropped_write_takes_no_sequence_and_blocks_no_reader(faults, wal,
         await region.write(3, [b"lost"])
     faults.clear()
 
-    assert await is_stable(wal, namespace)
+    await async_wait_until(lambda: is_stable(wal, namespace))
     assert await region.write(3, [b"second"]) == 2
     assert await payloads(region) == [(1, b"first"), (2, b"second")]
 
@@ -104,7 +101,7 @@ async def test_write_without_any_produce_response_is_aborted(faults, wal, namesp
     faults.clear()
 
     assert await region.write(3, [b"second"]) == 2
-    assert await is_stable(wal, namespace)
+    await async_wait_until(lambda: is_stable(wal, namespace))
     assert await payloads(region) == [(1, b"first"), (2, b"second")]
 
 
@@ -137,7 +134,7 @@ async def test_rejected_commit_leaves_nothing_open(faults, wal, namespace, regio
     faults.clear()
 
     assert await region.write(3, [b"second"]) == 2
-    assert await is_stable(wal, namespace)
+    await async_wait_until(lambda: is_stable(wal, namespace))
     assert await payloads(region) == [(1, b"first"), (2, b"second")]
 
 

@@ -1,6 +1,5 @@
 """Using a region: validation, cleaning, statistics, codecs and the blocking API."""
 
-import asyncio
 import json
 import threading
 
@@ -27,12 +26,7 @@ from exactlog.wal import (
     Wal,
     WalEntry,
 )
-
-
-async def wait_until(condition):
-    async with asyncio.timeout(30):
-        while not condition():  # noqa: ASYNC110  there is no event to wait for
-            await asyncio.sleep(0.01)
+from tests.support.waiting import async_wait_until
 
 
 @pytest.fixture
@@ -195,8 +189,8 @@ async def test_regions_are_cleaned_independently_in_the_background(backend):
             await region.mark_deleted(3, 1)
         async with Wal.open(backend) as other:
             await other.open_region(2)
-            await wait_until(lambda: fenced.is_fenced)
-        await wait_until(lambda: backend._topics["wal_data_1"].start == 1)
+            await async_wait_until(lambda: fenced.is_fenced)
+        await async_wait_until(lambda: backend._topics["wal_data_1"].start == 1)
 
 
 async def test_non_durable_mark_writes_nothing(backend, region):

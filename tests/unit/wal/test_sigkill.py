@@ -12,6 +12,7 @@ from exactlog.client import ClientSettings
 from exactlog.core.model.errors import ExactlogError
 from exactlog.wal import Wal
 from tests.contract.wal_backends import new_namespace
+from tests.support.waiting import async_wait_until
 from tests.unit.wal import killed_writer
 from tests.unit.wal.killed_writer import WRITTEN
 
@@ -90,8 +91,7 @@ async def test_broker_killed_during_writes_loses_no_acknowledged_write(exactlog_
         writers = [asyncio.create_task(write(region, table)) for table in range(4)]
         for _ in range(4):
             before = sum(acknowledged.values())
-            while sum(acknowledged.values()) < before + 40:  # noqa: ASYNC110  there is no event to wait for
-                await asyncio.sleep(0.01)
+            await async_wait_until(lambda before=before: sum(acknowledged.values()) >= before + 40)
             await asyncio.to_thread(broker.kill)
             await asyncio.to_thread(broker.restart)
         is_over.set()

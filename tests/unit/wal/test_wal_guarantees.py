@@ -3,7 +3,6 @@
 tests/contract/test_wal_regions.py checks the other backends.
 """
 
-import asyncio
 import itertools
 
 import pytest
@@ -19,6 +18,7 @@ from exactlog.core.wal.region_snapshot_format import (
 )
 from exactlog.core.wal.sequence_offsets import Run
 from exactlog.wal import MemoryBackend, RegionNotFoundError, Wal
+from tests.support.waiting import async_wait_until
 
 DATA, META = "ts_data_1", "ts_meta_1"
 TABLE = 3
@@ -287,9 +287,11 @@ async def test_region_is_cleaned_in_the_background(backend):
         region = await wal.open_region(1, create=True)
         await region.write(1, [b"a"])
         await region.mark_deleted(1, 1)
-        async with asyncio.timeout(30):
-            while (await backend.bounds(DATA)).start == 0:  # noqa: ASYNC110  there is no event to wait for
-                await asyncio.sleep(0.01)
+
+        async def is_cleaned():
+            return (await backend.bounds(DATA)).start > 0
+
+        await async_wait_until(is_cleaned)
 
 
 # --- the values of HoraeDB's own tests, on a log without transaction markers -------------------------------------

@@ -11,6 +11,7 @@ from exactlog.testing import Broker, ErrorCode
 from exactlog.wal import Included, RegionFenced, Wal, WriteOutcomeUnknownError
 from exactlog.wal.client_backend import ClientBackend
 from tests.support.patience import impatient
+from tests.support.waiting import async_wait_until
 
 SETTINGS = ClientSettings(backoff_ms=2, backoff_ms_max=20)
 TRANSACTION_TIMEOUT_MS = 600_000
@@ -44,14 +45,15 @@ async def stored(client):
 
 
 async def expire_transactional_id(broker, client):
-    async with asyncio.timeout(60):
-        while True:
-            broker.clock.advance_ms(EIGHT_DAYS_MS)
-            try:
-                await client.describe_transaction("wal_wal_1")
-            except NotFoundError:
-                return
-            await asyncio.sleep(0.01)
+    async def is_expired():
+        broker.clock.advance_ms(EIGHT_DAYS_MS)
+        try:
+            await client.describe_transaction("wal_wal_1")
+        except NotFoundError:
+            return True
+        return False
+
+    await async_wait_until(is_expired)
 
 
 async def leave_commit_unknown(broker, region, *, is_applied):

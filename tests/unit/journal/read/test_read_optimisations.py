@@ -10,6 +10,7 @@ from exactlog.core.model.ids import TopicPartition
 from exactlog.journal import Journals, JournalSettings, ReadBarrier
 from exactlog.journal.metrics import Spared
 from exactlog.journal.stores.memory_store import MemoryJournalStore
+from tests.support.waiting import async_wait_until
 from tests.unit.journal.replicating import pointer_at, replicating
 
 UNCACHED = JournalSettings(head_cache=False)
@@ -187,8 +188,7 @@ async def test_head_cache_evicts_replicated_journals(log_url, store, topic):
         assert follower.cache.steps == 5
         async with replicating(log_url, store, topic):
             await pointer_at(store, topic, told.offset)
-        while follower.cache.steps:  # noqa: ASYNC110  no event to wait on
-            await asyncio.sleep(0.01)
+        await async_wait_until(lambda: not follower.cache.steps)
         assert await numbers(journals[topic, "e0"]) == [1]
 
 
@@ -251,8 +251,7 @@ async def test_idle_partition_is_no_longer_followed(log_url, store, topic):
         assert await numbers(journals[topic, "e"]) == [1]
         followers = journals.parts.views._cache._followers
         first = followers[TopicPartition(topic, 0)]
-        while not first.is_stopped:  # noqa: ASYNC110  no event to wait on
-            await asyncio.sleep(0.005)
+        await async_wait_until(lambda: first.is_stopped)
         assert await numbers(journals[topic, "e"]) == [1]
         assert followers[TopicPartition(topic, 0)] is not first
 

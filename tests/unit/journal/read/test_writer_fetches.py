@@ -15,6 +15,7 @@ from exactlog.core.record.batch_builder import NewRecord
 from exactlog.journal import NO_STREAM, Conflict, Journals, JournalSettings
 from exactlog.journal.metrics import Spared
 from exactlog.journal.read import head_cache as head_cache_module
+from tests.support.waiting import async_wait_until
 from tests.unit.journal.replicating import pointer_at, replicating
 
 ENTITIES = 40
@@ -81,8 +82,7 @@ async def test_replicated_records_are_not_fetched_again(log_url, topic, store):
             async with replicating(log_url, store, topic):
                 await pointer_at(store, topic, last)
             follower = journals.parts.views._cache._followers[TopicPartition(topic, 0)]
-            while follower.cache.start <= last:  # noqa: ASYNC110  no event to wait on
-                await asyncio.sleep(0.005)
+            await async_wait_until(lambda follower=follower, last=last: follower.cache.start > last)
             assert follower.cache.steps == 0
     assert scans == [scans[0]] * 3
 
@@ -152,8 +152,7 @@ async def test_follower_fetches_periodically_without_readers(log_url, topic):
         assert await journals[topic, "e"].pointer() == 1
         follower = journals.parts.views._cache._followers[TopicPartition(topic, 0)]
         (last,) = await client.produce(topic, [NewRecord(b"x", key=b"nobody")], partition=0)
-        while follower.end <= last.offset:  # noqa: ASYNC110  no event to wait on
-            await asyncio.sleep(0.005)
+        await async_wait_until(lambda: follower.end > last.offset)
 
 
 class SlowTopic:

@@ -27,7 +27,8 @@ from exactlog.journal.stores.sqlite_store import SqliteJournalStore
 from exactlog.journal.stores.sqlite_thread import SqliteThread
 from exactlog.node.clock import SystemClock
 from tests.support.cancelling import cancel_after
-from tests.unit.journal.replicating import QUICK, pointer_at, replicating, until
+from tests.support.waiting import async_wait_until
+from tests.unit.journal.replicating import QUICK, pointer_at, replicating
 
 
 async def stored(store, topic, key_id):
@@ -90,7 +91,7 @@ async def test_malformed_record_quarantines_only_its_journal(journals, log_url, 
         other = journals[topic, "good"]
         for n in range(3):
             await other.append([n])
-        await until(lambda: is_stored(store, topic, {"good": 3}))
+        await async_wait_until(lambda: is_stored(store, topic, {"good": 3}))
 
         (parked,) = replicator.quarantined
         assert (parked.place, parked.offset, parked.key_id) == (TopicPartition(topic, 0), poison, "bad")
@@ -214,7 +215,7 @@ async def test_rebalance_loses_and_duplicates_nothing(broker, log_url, store):
                 await write(range(5))
             await write(range(5))
             expected = {f"e{k}": await journals[topic, f"e{k}"].pointer() for k in range(8)}
-            await until(lambda: is_stored(store, topic, expected))
+            await async_wait_until(lambda: is_stored(store, topic, expected))
         assert first.metrics.forks.value == second.metrics.forks.value == 0
     for key_id, seq_nr in expected.items():
         assert await stored(store, topic, key_id) == (seq_nr, list(range(1, seq_nr + 1)))
@@ -292,10 +293,11 @@ async def test_crash_around_conditional_purge_keeps_next_incarnation(journals, l
     last = await a_purge_on_terms_and_another_life(journal)
     store.steps_left = steps
     async with replicating(log_url, store, topic):
-        for _ in range(30):
-            if store.steps_left == 0 or (await store.pointer(TopicPartition(topic, 0))).offset == last.offset:
-                break
-            await asyncio.sleep(0.01)
+
+        async def has_died_or_finished():
+            return store.steps_left == 0 or (await store.pointer(TopicPartition(topic, 0))).offset == last.offset
+
+        await async_wait_until(has_died_or_finished)
     store.steps_left = -1
     async with replicating(log_url, store, topic) as replicator:
         await pointer_at(store, topic, last.offset)
@@ -333,9 +335,9 @@ async def test_conditional_purge_waits_for_quarantined_record_of_other_journal(j
     await journals[topic, "a"].append(["1", "2", "3"])
     last = await a_purge_on_terms_and_another_life(journals[topic, "a"])
     async with replicating(log_url, store, topic) as replicator:
-        await until(lambda: is_stored(store, topic, {"a": 4}))
+        await async_wait_until(lambda: is_stored(store, topic, {"a": 4}))
         await journals[topic, "b"].append(["1"])
-        await until(lambda: is_stored(store, topic, {"b": 1}))
+        await async_wait_until(lambda: is_stored(store, topic, {"b": 1}))
 
         assert [parked.key_id for parked in replicator.quarantined] == ["bad", "a"]
         assert f"offset {poison}" in replicator.quarantined[1].reason

@@ -7,6 +7,7 @@ import sys
 import pyspark
 import pytest
 
+from demo.ports import reserve_ports
 from exactlog.core.model.errors import ConfigError, UnavailableError
 from exactlog.pipeline import session
 from exactlog.pipeline.spark.spark_requirements import (
@@ -135,8 +136,8 @@ def test_missing_jar_is_named(tmp_path):
 
 
 def test_unreachable_master_is_reported():
-    with socket.create_server(("127.0.0.1", 0)) as listener:
-        port = listener.getsockname()[1]
+    (port,) = reserve_ports(1)
+    with socket.create_server(("127.0.0.1", port)):
         require_cluster(f"spark://127.0.0.1:{port}")
         require_cluster(f"spark://127.0.0.1:1,127.0.0.1:{port}")  # one of several masters is enough
 

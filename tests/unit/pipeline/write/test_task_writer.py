@@ -32,6 +32,7 @@ from exactlog.pipeline.write.sink_transaction import (
 from exactlog.pipeline.write.task_writer import RetriedTaskError, check_attempt, run_task, write_rows
 from exactlog.pipeline.write.write_options import WriteOptions
 from exactlog.testing import Broker
+from tests.support.waiting import wait_until
 from tests.support.written_topics import committed_in, committed_values, is_ongoing, recorded_offsets
 
 HEADERS = pa.list_(pa.struct([("name", pa.string()), ("value", pa.binary())]))
@@ -352,18 +353,14 @@ def test_task_started_after_the_timeout_reports_it(options):
 
 
 def wait_until_ended(options):
-    deadline = time.monotonic() + 30
-    time.sleep(TIMEOUT_MS / 1000)
-    while is_ongoing(options.bootstrap, options.txn_app_id):
-        assert time.monotonic() < deadline
-        time.sleep(0.05)
+    time.sleep(TIMEOUT_MS / 1000)  # the writer's own clock must pass the timeout too
+    wait_until(lambda: not is_ongoing(options.bootstrap, options.txn_app_id))
 
 
 def test_external_abort_is_reported(broker, options):
     outcome = write(options, begin(options, options.group_id), rows([b"x"]))
     broker.clock.advance_ms(options.transaction_timeout_ms + 1)  # only the broker's clock advances
-    while is_ongoing(options.bootstrap, options.txn_app_id):
-        time.sleep(0.05)
+    wait_until(lambda: not is_ongoing(options.bootstrap, options.txn_app_id))
     with pytest.raises(TransactionEndedError):
         commit(options, [outcome])
     assert values_of(options) == []
