@@ -7,12 +7,8 @@ from hypothesis import strategies as st
 from exactlog.core.codec.message_codec import decode, decoder, encode, encode_bytes
 from exactlog.core.model.errors import DecodeError
 from tests.unit.core.codec.message_strategies import (
-    FEW_EXAMPLES,
     MESSAGES,
-    MESSAGES_AND_VERSIONS,
-    messages,
     messages_of_any_kind,
-    name_of,
     samples,
 )
 
@@ -33,16 +29,9 @@ def test_sample_of_every_version_round_trips_and_fails_when_truncated(message_cl
         check_round_trip(message, version, cuts_max=20)
 
 
-@pytest.mark.slow
-@pytest.mark.parametrize("case", MESSAGES_AND_VERSIONS, ids=name_of)
-@FEW_EXAMPLES
-@given(data=st.data())
-def test_random_message_round_trips_and_fails_when_truncated(case, data):
-    message_class, version = case
-    message = data.draw(messages(message_class, version))
-
-    check_round_trip(message, version, cuts_max=300)
-    assert decode(message_class, version, memoryview(encode_bytes(message, version))) == message
+@given(messages_of_any_kind())
+def test_random_message_round_trips_and_fails_when_truncated(message_and_version):
+    check_round_trip(*message_and_version, cuts_max=300)
 
 
 @given(messages_of_any_kind(), st.binary(max_size=20), st.binary(max_size=20))
