@@ -12,6 +12,7 @@ from tests.support.waiting import WaitTimeoutError, async_wait_until, wait_until
 
 def test_wait_returns_the_first_true_result():
     assert wait_until(iter([None, 0, "found", "later"]).__next__) == "found"
+    assert wait_until(iter([51, 51, 0, 7]).__next__, accept=lambda code: code != 51) == 0
 
 
 def test_wait_fails_at_the_deadline_with_the_description():

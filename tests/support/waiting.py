@@ -17,12 +17,17 @@ class WaitTimeoutError(AssertionError):
 
 
 def wait_until(
-    condition: Callable[[], T], *, timeout_s: float = TIMEOUT_S, describe: Callable[[], object] | None = None
+    condition: Callable[[], T],
+    *,
+    accept: Callable[[T], object] = bool,
+    timeout_s: float = TIMEOUT_S,
+    describe: Callable[[], object] | None = None,
 ) -> T:
     """Call `condition` until its result is true, and return that result. Its exceptions end the wait.
 
     Args:
         condition: a function without arguments.
+        accept: decides whether a result ends the wait, for a caller that needs a result such as an error code.
         timeout_s: the time after which the wait fails.
         describe: returns details for the failure message, such as the end of a log.
 
@@ -30,7 +35,7 @@ def wait_until(
         WaitTimeoutError: the condition was still false at the deadline.
     """
     pauses = _pauses(time.monotonic() + timeout_s, timeout_s, describe)
-    while not (result := condition()):
+    while not accept(result := condition()):
         time.sleep(next(pauses))
     if inspect.iscoroutine(result):
         result.close()
@@ -41,14 +46,15 @@ def wait_until(
 async def async_wait_until(
     condition: Callable[[], T | Awaitable[T]],
     *,
+    accept: Callable[[T], object] = bool,
     timeout_s: float = TIMEOUT_S,
     describe: Callable[[], object] | None = None,
 ) -> T:
     """Wait like `wait_until` without blocking the event loop. The condition may be asynchronous."""
     pauses = _pauses(time.monotonic() + timeout_s, timeout_s, describe)
     while True:
-        result = condition()
-        if result := (await result if inspect.isawaitable(result) else result):
+        returned = condition()
+        if accept(result := await returned if inspect.isawaitable(returned) else returned):
             return result
         await asyncio.sleep(next(pauses))
 

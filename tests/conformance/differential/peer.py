@@ -419,13 +419,12 @@ def wait_for_leaders(client, names):
     """
     topics = tuple(MetadataRequestTopic(name=name) for name in names)
     metadata = MetadataRequest(topics=topics, allow_auto_topic_creation=False)
-
-    def are_readable():
-        described = client.ask(metadata, 9).topics
-        return all(topic.error_code == NO_ERROR for topic in described) and _can_be_read(client, described)
-
-    wait_until(are_readable, describe=lambda: f"no leaders for {names}")
-    return {topic.name: topic.partitions[0].leader_epoch for topic in client.ask(metadata, 9).topics}
+    described = wait_until(
+        lambda: client.ask(metadata, 9).topics,
+        accept=lambda found: all(topic.error_code == NO_ERROR for topic in found) and _can_be_read(client, found),
+        describe=lambda: f"no leaders for {names}",
+    )
+    return {topic.name: topic.partitions[0].leader_epoch for topic in described}
 
 
 def _can_be_read(client, topics):
@@ -462,7 +461,7 @@ def wait_for_marker(client, topic):
         The coordinator epoch.
     """
     init = InitProducerIdRequest(transactional_id=topic.name, transaction_timeout_ms=60_000)
-    producer = wait_until(lambda: (found := client.ask(init, 4)).error_code == NO_ERROR and found)
+    producer = wait_until(lambda: client.ask(init, 4), accept=lambda found: found.error_code == NO_ERROR)
     batch = sequenced(producer.producer_id, 0, b"first", epoch=producer.producer_epoch, is_transactional=True)
     request = replace(produce_request(topic, batch), transactional_id=topic.name)
     wait_until(lambda: client.ask(request, 12).responses[0].partition_responses[0].error_code == NO_ERROR)
@@ -480,5 +479,4 @@ def wait_for_marker(client, topic):
         (partition,) = client.ask(DescribeProducersRequest(topics=(asked,)), 0).topics[0].partitions
         return partition.active_producers[0].coordinator_epoch
 
-    wait_until(lambda: coordinator_epoch() >= 0)
-    return coordinator_epoch()
+    return wait_until(coordinator_epoch, accept=lambda epoch: epoch >= 0)

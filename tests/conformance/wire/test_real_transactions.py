@@ -120,10 +120,9 @@ async def test_offsets_advance_on_commit_and_not_on_abort(bootstrap, level, name
             await producer.send_offsets(name, {TopicPartition(name, 1): 5})
         async with asyncio.timeout(PATIENCE_S):
             # Poll, because the broker does not announce when the offsets become visible.
-            async def both_offsets():
-                return len(found := await client.list_committed_offsets(name)) >= 2 and found
-
-            committed = await async_wait_until(both_offsets)
+            committed = await async_wait_until(
+                lambda: client.list_committed_offsets(name), accept=lambda found: len(found) >= 2
+            )
     assert {found.partition: offset.offset for found, offset in committed.items()} == {0: 1, 1: 5}
 
 

@@ -36,9 +36,9 @@ async def replicating(log_url, store, topic, *, settings=QUICK, skipped=()):
 
 async def pointer_at(store, topic, offset, *, partition=0):
     """Wait until a partition is replicated up to an offset."""
-
-    async def reached_pointer():
-        pointer = await store.pointer(TopicPartition(topic, partition))
-        return pointer is not None and pointer.offset >= offset and pointer
-
-    return (await async_wait_until(reached_pointer, timeout_s=REPLICATION_TIMEOUT_S)).offset
+    pointer = await async_wait_until(
+        lambda: store.pointer(TopicPartition(topic, partition)),
+        accept=lambda found: found is not None and found.offset >= offset,
+        timeout_s=REPLICATION_TIMEOUT_S,
+    )
+    return pointer.offset

@@ -287,11 +287,7 @@ async def test_region_is_cleaned_in_the_background(backend):
         region = await wal.open_region(1, create=True)
         await region.write(1, [b"a"])
         await region.mark_deleted(1, 1)
-
-        async def is_cleaned():
-            return (await backend.bounds(DATA)).start > 0
-
-        await async_wait_until(is_cleaned)
+        await async_wait_until(lambda: backend.bounds(DATA), accept=lambda bounds: bounds.start > 0)
 
 
 # --- the values of HoraeDB's own tests, on a log without transaction markers -------------------------------------
