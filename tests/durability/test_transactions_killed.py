@@ -15,6 +15,7 @@ from exactlog.testing.faults import points
 from tests.support.isolated_reader import COMMITTED, seen_in, values
 from tests.support.raw_client import ConnectionClosed, RawClient, Topic
 from tests.support.raw_transactions import ABORT, COMMIT, TransactionalProducer, sent_until_taken
+from tests.support.waiting import wait_until
 
 pytestmark = pytest.mark.both_engines
 
@@ -60,8 +61,7 @@ class Life:
         """Run transactions until the broker dies."""
         try:
             producer = TransactionalProducer(raw, "mover")
-            while producer.init() is ErrorCode.CONCURRENT_TRANSACTIONS:
-                pass
+            wait_until(lambda: producer.init() is not ErrorCode.CONCURRENT_TRANSACTIONS)
             for number in range(TRANSACTIONS_MAX):
                 self.begun = number + 1
                 self._transact(producer, topic, number, transaction_version)
@@ -149,8 +149,7 @@ def check(raw, topic, life):
     assert producer.end(COMMIT) is NONE
     assert sent_until_taken(raw, producer.request((topic, 0, b"0"))) == [NONE]  # is appended after the markers
     assert producer.end(ABORT) is NONE
-    while producer.init() is not NONE:
-        pass
+    wait_until(lambda: producer.init() is NONE)
 
     found = [seen(raw, topic, index) for index in range(PARTITIONS)]
 

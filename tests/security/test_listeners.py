@@ -22,6 +22,7 @@ from exactlog.node.node import Node
 from exactlog.testing import Broker, Security
 from tests.security.support import QUICK, USERS, SecureClient, acl, connected, logged_in
 from tests.support.raw_client import ConnectionClosed, batch_of, fetch_request, offsets_and_values, produce_request
+from tests.support.waiting import wait_until
 
 
 @pytest.fixture(scope="module")
@@ -215,8 +216,7 @@ def test_certificate_is_reloaded_and_an_unusable_one_is_ignored(tmp_path, caplog
 def test_shutdown_responds_to_a_request_in_flight_over_tls():
     with Broker(config=QUICK, security=Security(USERS)) as broker, connected(broker) as client:
         client.send(fetch_request(client.create_topic(), 0, max_wait_ms=300), 12)
-        while 'exactlog_requests_total{api="Fetch"}' not in broker.metrics():
-            pass
+        wait_until(lambda: 'exactlog_requests_total{api="Fetch"}' in broker.metrics())
         broker.stop()
 
         assert client.receive().error_code == 0

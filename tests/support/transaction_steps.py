@@ -14,6 +14,7 @@ from tests.support.raw_transactions import (
     TransactionalProducer,
     describe,
 )
+from tests.support.waiting import wait_until
 
 NONE = ErrorCode.NONE
 ENDED = {"CompleteCommit", "CompleteAbort"}
@@ -36,9 +37,9 @@ def state_of(raw, transactional_id):
 
 def settle(raw, transactional_id):
     """Wait until a transactional id has no markers pending, and return its state."""
-    while (state := state_of(raw, transactional_id)) in {"PrepareCommit", "PrepareAbort"}:
-        pass
-    return state
+    return wait_until(
+        lambda: state_of(raw, transactional_id), accept=lambda state: state not in {"PrepareCommit", "PrepareAbort"}
+    )
 
 
 class Flow:

@@ -24,6 +24,7 @@ from exactlog.core.protocol.messages.write_txn_markers import (
     WriteTxnMarkersRequest,
 )
 from tests.support.raw_client import sequenced
+from tests.support.waiting import wait_until
 
 NO_ERROR = 0
 CONCURRENT_TRANSACTIONS = 51
@@ -66,8 +67,10 @@ class Transaction:
 
     def init(self, *, keeps=False):
         """Initialise the producer, retrying on CONCURRENT_TRANSACTIONS."""
-        while (response := self.peer.quietly(self.init_request(keeps=keeps), 5)).error_code == CONCURRENT_TRANSACTIONS:
-            pass
+        response = wait_until(
+            lambda: self.peer.quietly(self.init_request(keeps=keeps), 5),
+            accept=lambda response: response.error_code != CONCURRENT_TRANSACTIONS,
+        )
         assert response.error_code == NO_ERROR, response
         return self.become(response)
 

@@ -16,6 +16,7 @@ from exactlog.core.record.batch_builder import NewRecord, build_batch
 from exactlog.testing import Broker
 from tests.support.faulty_broker import FaultyBroker
 from tests.support.raw_client import BY_NAME, RawClient, Topic, batch_of, offsets_and_values, produce_request
+from tests.support.waiting import wait_until
 from tests.support.watching import RequestCount
 
 pytestmark = pytest.mark.both_engines
@@ -49,8 +50,11 @@ def filled(raw, *, count=3, **config):
     """Create a topic with `count` records, one per batch."""
     topic = raw.create_topic(**config)
     for index in range(count):
-        while raw.produce(topic, build_batch([NewRecord(b"%d" % index, b"k", timestamp_ms=1)])).error_code:
-            pass  # Apache Kafka reports a new topic before it has a leader
+        wait_until(
+            lambda index=index: (
+                not raw.produce(topic, build_batch([NewRecord(b"%d" % index, b"k", timestamp_ms=1)])).error_code
+            )
+        )
     return topic
 
 

@@ -9,6 +9,7 @@ from exactlog.core.protocol.messages.metadata import MetadataRequest
 from exactlog.testing import Broker, faults
 from tests.support.raw_client import RawClient
 from tests.support.raw_groups import Member, commit, describe, fetch_offset, form_group
+from tests.support.waiting import wait_until
 from tests.support.watching import wait_published
 
 AWAY = ErrorCode.NOT_COORDINATOR
@@ -56,8 +57,7 @@ def test_waiting_join_gets_not_coordinator_when_the_coordinator_stops(broker, cl
     first, second = Member(raw, "readers"), Member(other, "readers")
     form_group(first)
     second.ask_to_join()
-    while describe(first.raw, "readers").group_state != "PreparingRebalance":
-        pass
+    wait_until(lambda: describe(first.raw, "readers").group_state == "PreparingRebalance")
     going = threading.Thread(target=(lambda: resign(broker)) if ends == "resign" else broker.stop)
     going.start()
     assert second.receive_join().error_code == AWAY

@@ -21,6 +21,7 @@ from tests.support.raw_transactions import (
     list_transactions,
     write_marker,
 )
+from tests.support.waiting import wait_until
 
 pytestmark = pytest.mark.both_engines
 
@@ -145,8 +146,7 @@ def test_marker_with_a_future_coordinator_epoch_fences_the_current_coordinator(r
     assert write_marker(raw, topic, *hanging.identity, ABORT, coordinator_epoch=LAST_COORDINATOR_EPOCH) is NONE
     assert hanging.produce((topic, 0, b"shut out")) == [NONE]
     assert hanging.end(COMMIT) is NONE
-    while describe(raw, topic.name).transaction_state != "CompleteCommit":
-        pass
+    wait_until(lambda: describe(raw, topic.name).transaction_state == "CompleteCommit")
 
     assert values(read_on(raw, topic)) == []
     assert raw.list_offset(topic, -1, isolation_level=COMMITTED).offset == 2, (

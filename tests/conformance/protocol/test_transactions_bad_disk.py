@@ -16,6 +16,7 @@ from tests.support.raw_transactions import (
     TransactionalProducer,
     describe,
 )
+from tests.support.waiting import wait_until
 
 pytestmark = pytest.mark.both_engines
 
@@ -59,8 +60,7 @@ def producer(raw, topic):
 
 
 def until(raw, state):
-    while describe(raw, "mine").transaction_state != state:
-        pass
+    wait_until(lambda: describe(raw, "mine").transaction_state == state)
 
 
 def rejecting(faulty, pattern, *, times=1, after=0):
@@ -75,8 +75,12 @@ def test_failed_marker_write_is_retried_until_it_succeeds(faulty, raw, topic, pr
 
     with rejecting(faulty, "*topic=topic-part=1/*.log", times=None):
         assert producer.end(outcome) is NONE
-        while values(read_on(raw, topic)) != seen or raw.list_offset(topic, -1, isolation_level=COMMITTED).offset < 4:
-            pass
+        wait_until(
+            lambda: (
+                values(read_on(raw, topic)) == seen
+                and raw.list_offset(topic, -1, isolation_level=COMMITTED).offset >= 4
+            )
+        )
         stuck = raw.fetch(topic, 2, partition=1, isolation_level=COMMITTED)
         assert stuck.last_stable_offset == 2
         assert describe(raw, "mine").transaction_state.startswith("Prepare")
@@ -123,14 +127,12 @@ def test_data_is_aborted_and_its_producer_fenced_if_the_state_write_fails(faulty
     with rejecting(faulty, f"{STATE}.log"):
         assert producer.produce((topic, 0, b"lost")) == [ErrorCode.NOT_ENOUGH_REPLICAS]
 
-    while raw.list_offset(topic, -1, isolation_level=COMMITTED).offset < 4:
-        pass
+    wait_until(lambda: raw.list_offset(topic, -1, isolation_level=COMMITTED).offset >= 4)
     assert values(read_on(raw, topic)) == [b"first"]
     epoch = producer.epoch
     producer.become(-1, -1).become(0, epoch)
     assert producer.produce((topic, 0, b"lost")) == [ErrorCode.INVALID_PRODUCER_EPOCH]
-    while producer.init() is not NONE:
-        pass
+    wait_until(lambda: producer.init() is NONE)
     assert producer.produce((topic, 0, b"again")) == [NONE]
     assert producer.end(COMMIT) is NONE
     until(raw, "CompleteCommit")
@@ -146,8 +148,9 @@ def test_data_is_aborted_in_every_partition_if_the_state_write_fails(faulty, raw
 
     assert written == [ErrorCode.NOT_ENOUGH_REPLICAS] * 4
     for index in range(4):
-        while raw.list_offset(wide, -1, partition=index, isolation_level=COMMITTED).offset < 2:
-            pass
+        wait_until(
+            lambda index=index: raw.list_offset(wide, -1, partition=index, isolation_level=COMMITTED).offset >= 2
+        )
 
 
 @ON_FILES
@@ -241,8 +244,7 @@ def test_failure_at_any_marker_step_is_retried(faulty, raw, topic, producer, poi
 
     with armed(point, OSError("ordered")) as order:
         assert producer.end(COMMIT) is NONE
-        while not order.has_fired:
-            pass
+        wait_until(lambda: order.has_fired)
     while describe(raw, "mine").transaction_state != "CompleteCommit":
         faulty.broker.clock.advance_ms(1_000)
 

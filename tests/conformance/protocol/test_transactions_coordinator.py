@@ -29,6 +29,7 @@ from tests.support.raw_transactions import (
     list_transactions,
     write_marker,
 )
+from tests.support.waiting import wait_until
 
 pytestmark = pytest.mark.both_engines
 
@@ -91,8 +92,9 @@ def test_takeover_gets_concurrent_transactions_until_the_open_one_is_aborted(raw
     newer = TransactionalProducer(raw, topic.name)
 
     assert newer.init(version=version) is ErrorCode.CONCURRENT_TRANSACTIONS
-    while (error := newer.init(version=version)) is ErrorCode.CONCURRENT_TRANSACTIONS:
-        pass
+    error = wait_until(
+        lambda: newer.init(version=version), accept=lambda error: error is not ErrorCode.CONCURRENT_TRANSACTIONS
+    )
 
     assert error is NONE
     assert newer.epoch > producer.epoch + 1  # one bump for the abort and one for the takeover
@@ -228,8 +230,10 @@ def test_end_txn_up_to_version_4_can_be_repeated_but_not_reversed(topic, produce
     producer.produce((topic, 0, b"value"), version=11)
     assert producer.end(outcome, version=version) is NONE
 
-    while (error := producer.end(outcome, version=version)) is ErrorCode.CONCURRENT_TRANSACTIONS:
-        pass
+    error = wait_until(
+        lambda: producer.end(outcome, version=version),
+        accept=lambda error: error is not ErrorCode.CONCURRENT_TRANSACTIONS,
+    )
 
     assert error is NONE
     assert producer.end(not outcome, version=version) is ErrorCode.INVALID_TXN_STATE
@@ -244,8 +248,9 @@ def test_end_txn_version_5_returns_the_next_epoch_even_if_retried(topic, produce
     assert producer.identity == (producer_id, 1)
 
     producer.become(producer_id, 0)
-    while (error := producer.end(outcome)) is ErrorCode.CONCURRENT_TRANSACTIONS:
-        pass
+    error = wait_until(
+        lambda: producer.end(outcome), accept=lambda error: error is not ErrorCode.CONCURRENT_TRANSACTIONS
+    )
 
     assert (error, producer.identity) == (NONE, (producer_id, 1))
 
@@ -342,8 +347,7 @@ def test_produce_does_not_add_its_partition_in_transaction_version_1():
 def test_only_the_newer_of_two_producers_with_one_id_commits(raw, topic, producer):
     producer.produce((topic, 0, b"old"))
     newer = TransactionalProducer(raw, topic.name)
-    while newer.init() is not NONE:
-        pass
+    wait_until(lambda: newer.init() is NONE)
 
     assert newer.produce((topic, 0, b"new")) == [NONE]
     assert newer.end(COMMIT) is NONE

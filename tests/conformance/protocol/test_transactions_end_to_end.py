@@ -23,6 +23,7 @@ from tests.support.raw_transactions import (
     produced,
 )
 from tests.support.transaction_steps import FLOWS, ends, no_markers, open_producer, settle, state_of, visible
+from tests.support.waiting import wait_until
 
 pytestmark = pytest.mark.both_engines
 
@@ -85,8 +86,7 @@ def test_timed_out_transaction_is_aborted_automatically(flow):
         flow.write(producer, (topic, 0, b"slow"))
 
         own.clock.advance_ms(11_001)
-        while state_of(raw, "mine") != "CompleteAbort":
-            pass
+        wait_until(lambda: state_of(raw, "mine") == "CompleteAbort")
 
         assert (visible(raw, topic), ends(raw, topic)) == ([], (2, 2))
         assert own.metrics()["exactlog_transactions_timed_out_total"] == 1
@@ -307,8 +307,7 @@ def test_expired_transactional_id_returns_invalid_producer_id_mapping(forgetful)
     forgetful.clock.advance_ms(AN_HOUR_MS)
 
     with RawClient(forgetful.port) as raw:
-        while list_transactions(raw).transaction_states:
-            pass
+        wait_until(lambda: not list_transactions(raw).transaction_states)
         producer.raw = raw
         assert ErrorCode(describe(raw, "mine").error_code) is ErrorCode.TRANSACTIONAL_ID_NOT_FOUND
         assert producer.add((topic, 0)) == [ErrorCode.INVALID_PRODUCER_ID_MAPPING]
@@ -327,8 +326,7 @@ def test_id_with_an_open_transaction_does_not_expire(forgetful):
     forgetful.clock.advance_ms(AN_HOUR_MS)
 
     with RawClient(forgetful.port) as raw:
-        while len(list_transactions(raw).transaction_states) > 1:
-            pass
+        wait_until(lambda: len(list_transactions(raw).transaction_states) <= 1)
         producer.raw = raw
         assert state_of(raw, "mine") == "Ongoing"
         TV2.finish(producer)

@@ -25,6 +25,7 @@ from tests.support.transactional_clients import (
     KafkaPythonTransactions,
     consume,
 )
+from tests.support.waiting import wait_until
 
 pytestmark = pytest.mark.both_engines
 
@@ -241,8 +242,7 @@ def network():
 def wait_for_timeout(broker, raw, transactional_id):
     """Advance the clock past the transaction timeout and wait for the abort."""
     broker.clock.advance_ms(90_000)
-    while state_of(raw, transactional_id) != "CompleteAbort":
-        pass
+    wait_until(lambda: state_of(raw, transactional_id) == "CompleteAbort")
 
 
 @both

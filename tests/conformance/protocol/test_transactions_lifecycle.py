@@ -18,6 +18,7 @@ from tests.support.raw_client import Topic
 from tests.support.raw_groups import fetch_offset
 from tests.support.raw_transactions import ABORT, COMMIT, TransactionalProducer, describe, produced, write_marker
 from tests.support.transaction_steps import FLOWS, all_batches, ends, open_producer, settle, state_of, visible
+from tests.support.waiting import wait_until
 
 pytestmark = pytest.mark.both_engines
 
@@ -463,8 +464,7 @@ def test_transaction_is_aborted_after_its_timeout(broker, raw, topic, flow):
     assert state_of(raw, topic.name) == "Ongoing"
 
     broker.clock.advance_ms(15_000)
-    while state_of(raw, topic.name) != "CompleteAbort":
-        pass
+    wait_until(lambda: state_of(raw, topic.name) == "CompleteAbort")
 
     assert (visible(raw, topic), ends(raw, topic)) == ([], (2, 2))
     assert flow.end(producer, COMMIT) is ErrorCode.PRODUCER_FENCED
@@ -478,8 +478,7 @@ def test_producer_can_reinitialise_after_a_timeout(broker, raw, topic):
     producer = open_producer(raw, topic.name, timeout_ms=5_000)
     producer.produce((topic, 0, b"slow"))
     broker.clock.advance_ms(20_000)
-    while state_of(raw, topic.name) != "CompleteAbort":
-        pass
+    wait_until(lambda: state_of(raw, topic.name) == "CompleteAbort")
 
     again = open_producer(raw, topic.name)
     again.produce((topic, 0, b"again"))

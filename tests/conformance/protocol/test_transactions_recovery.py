@@ -32,6 +32,7 @@ from tests.support.raw_transactions import (
     list_transactions,
     write_marker,
 )
+from tests.support.waiting import wait_until
 
 pytestmark = pytest.mark.both_engines
 
@@ -262,8 +263,7 @@ def test_timed_out_transaction_is_aborted_and_its_producer_fenced(broker, ask, i
     if is_restarted:
         broker.kill()
         broker.restart()
-        while broker.metrics()["exactlog_transactional_ids"] == 0:  # the shard loads without any request
-            pass
+        wait_until(lambda: broker.metrics()["exactlog_transactional_ids"] != 0)  # the shard loads without any request
     broker.clock.advance_ms(4_000)
     with RawClient(broker.port) as raw:
         assert describe(raw, ID).transaction_state == "Ongoing"
@@ -342,8 +342,7 @@ def test_metrics_count_transactions(broker, ask):
         producer.produce((topic, 0, b"value"))
         assert producer.end(ABORT) is NONE
         until_not_open(raw)
-        while describe(raw, ID).transaction_state != "CompleteAbort":
-            pass
+        wait_until(lambda: describe(raw, ID).transaction_state == "CompleteAbort")
 
     metrics = broker.metrics()
 

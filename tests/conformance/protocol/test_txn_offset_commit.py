@@ -31,6 +31,7 @@ from tests.support.raw_groups import (
     form_group,
 )
 from tests.support.raw_transactions import ABORT, COMMIT, TransactionalProducer
+from tests.support.waiting import wait_until
 
 NONE = ErrorCode.NONE
 NUMBERS = itertools.count(1)
@@ -108,8 +109,7 @@ def test_offsets_of_an_aborted_transaction_are_dropped(raw, topic, group_id, pro
     commit(raw, group_id, topic, 5)
     commit_offsets(raw, producer, group_id, topic, (0, 42))
     producer.end(ABORT)
-    while offset_of(raw, group_id, topic, require_stable=True)[0] is ErrorCode.UNSTABLE_OFFSET_COMMIT:
-        pass
+    wait_until(lambda: offset_of(raw, group_id, topic, require_stable=True)[0] is not ErrorCode.UNSTABLE_OFFSET_COMMIT)
     assert offset_of(raw, group_id, topic) == (NONE, 5)
 
 
@@ -150,8 +150,7 @@ def test_later_non_transactional_commit_wins(raw, topic, group_id, producer):
     commit_offsets(raw, producer, group_id, topic, (0, 42))
     commit(raw, group_id, topic, 5)
     producer.end(COMMIT)
-    while offset_of(raw, group_id, topic, require_stable=True)[0] is ErrorCode.UNSTABLE_OFFSET_COMMIT:
-        pass
+    wait_until(lambda: offset_of(raw, group_id, topic, require_stable=True)[0] is not ErrorCode.UNSTABLE_OFFSET_COMMIT)
     assert offset_of(raw, group_id, topic) == (NONE, 5)
 
 
@@ -170,8 +169,9 @@ def test_pending_offsets_survive_a_restart_and_can_be_committed(tmp_path):
             assert offset_of(raw, "g", topic, require_stable=True) == (ErrorCode.UNSTABLE_OFFSET_COMMIT, -1)
             producer.raw = raw
             assert producer.end(COMMIT) is NONE
-            while offset_of(raw, "g", topic, require_stable=True)[0] is ErrorCode.UNSTABLE_OFFSET_COMMIT:
-                pass
+            wait_until(
+                lambda: offset_of(raw, "g", topic, require_stable=True)[0] is not ErrorCode.UNSTABLE_OFFSET_COMMIT
+            )
             assert offset_of(raw, "g", topic) == (NONE, 42)
 
 
@@ -211,8 +211,7 @@ def test_wrong_producer_id_is_rejected(raw, topic, group_id, producer, version):
 def test_fenced_producer_cannot_restore_its_dropped_offsets(raw, topic, group_id, producer):
     commit_offsets(raw, producer, group_id, topic, (0, 42))
     successor = TransactionalProducer(raw, producer.transactional_id)
-    while successor.init() is ErrorCode.CONCURRENT_TRANSACTIONS:
-        pass
+    wait_until(lambda: successor.init() is not ErrorCode.CONCURRENT_TRANSACTIONS)
     assert commit_offsets(raw, producer, group_id, topic, (0, 43)) == [ErrorCode.INVALID_PRODUCER_EPOCH]
     assert offset_of(raw, group_id, topic, require_stable=True) == (NONE, -1)
     assert commit_offsets(raw, successor, group_id, topic, (0, 44)) == [NONE]
@@ -222,8 +221,7 @@ def test_back_to_back_transactions_keep_their_order(raw, topic, group_id, produc
     for number in range(20):
         assert commit_offsets(raw, producer, group_id, topic, (0, number)) == [NONE]
         assert producer.end(COMMIT if number % 3 else ABORT) is NONE
-    while offset_of(raw, group_id, topic, require_stable=True)[0] is ErrorCode.UNSTABLE_OFFSET_COMMIT:
-        pass
+    wait_until(lambda: offset_of(raw, group_id, topic, require_stable=True)[0] is not ErrorCode.UNSTABLE_OFFSET_COMMIT)
     assert offset_of(raw, group_id, topic) == (NONE, 19)
 
 
@@ -288,8 +286,7 @@ def test_deleting_a_topic_drops_its_pending_offsets(raw, group_id, producer):
     raw.ask(DeleteTopicsRequest(topics=(DeleteTopicState(name=topic.name),)), 6)
     again = raw.create_topic(topic.name)
     assert producer.end(COMMIT) is NONE
-    while offset_of(raw, group_id, again, require_stable=True)[0] is ErrorCode.UNSTABLE_OFFSET_COMMIT:
-        pass
+    wait_until(lambda: offset_of(raw, group_id, again, require_stable=True)[0] is not ErrorCode.UNSTABLE_OFFSET_COMMIT)
     assert offset_of(raw, group_id, again) == (NONE, -1)
 
 
