@@ -13,10 +13,9 @@ from demo.child_program import ChildProgram
 from demo.delay_worker import delays_by_carrier
 from demo.exchange import CLIENT_SECONDS_MAX, SILENT, TOPIC, create_topic
 from demo.flight_table import Flight
-from demo.group_reading import Committed
+from demo.group_reading import Committed, wait_until
 from demo.served_broker import ServedBroker
 from demo.story import DemoFailedError, Story
-from tests.support.waiting import wait_until
 
 GROUP: Final = "delay-statistics"
 SUMS_TOPIC: Final = "carrier-delays"

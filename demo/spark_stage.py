@@ -11,11 +11,11 @@ from demo.delay_worker import delays_by_carrier
 from demo.exactly_once import Sums, compare_sums, read_sums
 from demo.exchange import TOPIC, create_topic
 from demo.flight_table import Flight
+from demo.group_reading import wait_until
 from demo.served_broker import ServedBroker
 from demo.story import DemoFailedError, Story
 from demo.versions import Version
 from exactlog.core.model.errors import ExactlogError
-from tests.support.waiting import wait_until
 
 SUMS_TOPIC: Final = "carrier-delays-of-spark"
 SUMS_PARTITIONS: Final = 3

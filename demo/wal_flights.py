@@ -13,11 +13,11 @@ from typing import Any, Final, NamedTuple
 from demo.child_program import ChildProgram
 from demo.flight_table import Flight
 from demo.flights import load_flights, temporary_folder
+from demo.group_reading import wait_until
 from demo.served_broker import ServedBroker
 from demo.story import DemoFailedError, Story, run_to_end
 from demo.wal_writer import NAMESPACE, REGIONS, Tables, carriers_of, region_of, tables_of
 from exactlog.wal import CleanResult, Region, RegionFenced, Wal
-from tests.support.waiting import wait_until
 
 WRITER_SECONDS_MAX: Final = 120
 
