@@ -37,6 +37,7 @@ from exactlog.client.transactions import (
 )
 from exactlog.core.codec.compression import Compression
 from exactlog.core.deltalog.append_conditions import Committed, Conflicted, PayloadDiffers, Unavailable
+from exactlog.core.log.positions import PartitionHistory
 from exactlog.core.model.error_code import ErrorCode
 from exactlog.core.model.errors import DecodeError, ExactlogError, LogChangedError, UnavailableError
 from exactlog.core.model.ids import (
@@ -316,6 +317,14 @@ class Admin(Protocol):
         isolation: IsolationLevel = IsolationLevel.READ_UNCOMMITTED,
     ) -> dict[TopicPartition, ListedOffset]:
         """Return each partition's offset at a time: `EARLIEST`, `LATEST`, or milliseconds since the Unix epoch."""
+
+    async def describe_histories(
+        self, topic_partitions: Collection[TopicPartition]
+    ) -> dict[TopicPartition, PartitionHistory]:
+        """Return what `check_position` needs to decide whether a reader can continue in each partition."""
+
+    def known_leader_epoch(self, topic_partition: TopicPartition, /) -> LeaderEpoch:
+        """Return a partition's cached leader epoch without a request. It is -1 after an error or a reconnection."""
 
     async def delete_records(self, offsets: Mapping[TopicPartition, Offset]) -> dict[TopicPartition, Offset]:
         """Delete each partition's records below an offset or `HIGH_WATERMARK`; return the log start offsets.

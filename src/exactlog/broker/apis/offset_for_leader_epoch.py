@@ -13,6 +13,7 @@ from collections.abc import Coroutine
 from exactlog.broker.handling.leader_epochs import leader_epoch_error
 from exactlog.broker.request_context import RequestContext
 from exactlog.broker.topics.partition_lookup import closed_partitions, find_partition, open_partitions
+from exactlog.core.deltalog.table_history import compacted_end
 from exactlog.core.model.authorization import CLUSTER_NAME, Operation, ResourceType
 from exactlog.core.model.error_code import ErrorCode
 from exactlog.core.model.ids import LeaderEpoch, TopicPartition
@@ -73,4 +74,12 @@ def _find_end(
         leader_epoch=LeaderEpoch(context.broker.leader_epoch),
         log_end_offset=partition.high_watermark,
     )
-    return EpochEndOffset(partition=part.partition, leader_epoch=end.epoch, end_offset=end.end_offset)
+    table = partition.table
+    return EpochEndOffset(
+        partition=part.partition,
+        leader_epoch=end.epoch,
+        end_offset=end.end_offset,
+        deleted_records_end=table.deleted_records_end if table.log_start_offset else -1,
+        removed_tombstones_end=table.removed_tombstones_end,
+        compacted_end=compacted_end(table),
+    )

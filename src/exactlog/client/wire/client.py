@@ -18,6 +18,7 @@ from exactlog.client.wire.coordinators import Coordinated, Coordinators
 from exactlog.client.wire.group_admin import WireGroupAdmin
 from exactlog.client.wire.group_consumer import WireGroupConsumer
 from exactlog.client.wire.group_membership import GroupMembership
+from exactlog.client.wire.histories import WireHistories
 from exactlog.client.wire.producer import WireProducer
 from exactlog.client.wire.retries import retry
 from exactlog.client.wire.security_admin import WireSecurityAdmin
@@ -50,6 +51,8 @@ class WireClient:
         self.alter_topic_configs = admin.alter_topic_configs
         self.describe_log_dirs = admin.describe_log_dirs
         self.list_offsets = admin.list_offsets
+        self.describe_histories = WireHistories(self._cluster, admin, settings).describe_histories
+        self.known_leader_epoch = self._cluster.leader_epoch
         self.delete_records = admin.delete_records
         group_admin = WireGroupAdmin(self._cluster, self._coordinators, settings)
         self.list_groups = group_admin.list_groups

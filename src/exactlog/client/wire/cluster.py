@@ -208,6 +208,8 @@ class Cluster:
             if self._is_closed:
                 await connection.close()
                 raise UnavailableError(f"{address}: the client is closed")
+            if key in self._connections:  # The broker may have restarted, with other epochs or even another log.
+                self._topics.clear()
             self._connections[key] = connection
             return connection
 

@@ -165,6 +165,8 @@ class Checkpoint(JsonObject, frozen=True, kw_only=True, gc=False):
         leader_epochs: the epoch history in ascending order.
         txn_ids: the retained idempotency keys, oldest first.
         chain_crc: the `prev_crc` that the next version must have.
+        deleted_records_end: see `TableState`. Absent if it equals `log_start_offset`.
+        removed_tombstones_end: see `TableState`. Absent if it is 0.
     """
 
     nested: ClassVar[Mapping[str, type[JsonObject]]] = {
@@ -192,6 +194,8 @@ class Checkpoint(JsonObject, frozen=True, kw_only=True, gc=False):
     txn_ids: tuple[TxnIdEntry, ...]
     metadata: TableMetadata
     chain_crc: Crc
+    deleted_records_end: OffsetField | UnsetType = UNSET
+    removed_tombstones_end: OffsetField | UnsetType = UNSET
 
 
 def encode_checkpoint(checkpoint: Checkpoint) -> bytes:

@@ -103,6 +103,9 @@ class DeltaCommit(JsonObject, frozen=True, kw_only=True, gc=False):
         data_crc: the CRC-32C of all added bytes in order, or `00000000` if there are none.
         prev_crc: the checksum of the previous version's logical fields, or `00000000` in version 0.
         metadata: the table metadata, if this version sets it.
+        deleted_records_end: set if this version moves the log start, and the offsets from here to the new log start
+            held only transaction markers.
+        removed_tombstones_end: the offset after the last tombstone that this version's compaction removes, if any.
     """
 
     nested: ClassVar[Mapping[str, type[JsonObject]]] = {"operations": Operation, "metadata": TableMetadata}
@@ -119,6 +122,9 @@ class DeltaCommit(JsonObject, frozen=True, kw_only=True, gc=False):
     data_crc: Crc
     metadata: TableMetadata | UnsetType = UNSET
     prev_crc: Crc
+    # Later additions come last, where a release that does not know them puts them when it computes the checksums.
+    deleted_records_end: OffsetField | UnsetType = UNSET
+    removed_tombstones_end: OffsetField | UnsetType = UNSET
 
     @property
     def is_rewriting(self) -> bool:
@@ -209,6 +215,8 @@ def compute_chain_crc(commit: DeltaCommit) -> str:
         commit.data_crc,
         commit.metadata,
         commit.prev_crc,
+        commit.deleted_records_end,
+        commit.removed_tombstones_end,
         unknown=commit.unknown,
     )
     return print_crc(compute_crc(logical))
@@ -263,6 +271,8 @@ class _LogicalCommit(JsonObject, frozen=True, gc=False):
     data_crc: str
     metadata: TableMetadata | UnsetType
     prev_crc: str
+    deleted_records_end: int | UnsetType
+    removed_tombstones_end: int | UnsetType
 
 
 _decoder: Final = msgspec.json.Decoder(DeltaCommit)

@@ -63,6 +63,8 @@ class TableSnapshot(msgspec.Struct, frozen=True, kw_only=True):
     leader_epochs: tuple[LeaderEpochEntry, ...]
     metadata: TableMetadata
     chain_crc: str
+    deleted_records_end: Offset = Offset(0)
+    removed_tombstones_end: Offset = Offset(0)
 
     @property
     def last_offset(self) -> Offset:
@@ -99,6 +101,8 @@ class TableSnapshot(msgspec.Struct, frozen=True, kw_only=True):
             txn_ids=self.txn_ids,
             metadata=self.metadata,
             chain_crc=self.chain_crc,
+            deleted_records_end=self.deleted_records_end if self.deleted_records_end < self.log_start_offset else UNSET,
+            removed_tombstones_end=self.removed_tombstones_end or UNSET,
         )
 
 
@@ -119,10 +123,13 @@ class TableState:
         leader_epochs: the epoch history in ascending order.
         metadata: the table's identity and configuration, or None before version 0.
         chain_crc: the `prev_crc` that the next version must have.
+        deleted_records_end: the deleted offsets from here to the log start held only transaction markers.
+        removed_tombstones_end: the offset after the last tombstone that compaction has removed, or 0.
     """
 
     __slots__ = (
         "chain_crc",
+        "deleted_records_end",
         "last_stable_offset",
         "leader_epoch",
         "leader_epochs",
@@ -130,6 +137,7 @@ class TableState:
         "metadata",
         "next_offset",
         "origins",
+        "removed_tombstones_end",
         "segments",
         "table",
         "timestamp",
@@ -151,6 +159,7 @@ class TableState:
         self.leader_epochs: list[LeaderEpochEntry] = []
         self.metadata: TableMetadata | None = None
         self.chain_crc = NO_CRC
+        self.deleted_records_end = self.removed_tombstones_end = Offset(0)
 
     @classmethod
     def from_checkpoint(cls, checkpoint: Checkpoint, *, table: str) -> "TableState":
@@ -171,6 +180,9 @@ class TableState:
         state.leader_epochs = list(checkpoint.leader_epochs)
         state.metadata = checkpoint.metadata
         state.chain_crc = checkpoint.chain_crc
+        records_end = checkpoint.deleted_records_end
+        state.deleted_records_end = checkpoint.log_start_offset if records_end is UNSET else records_end
+        state.removed_tombstones_end = checkpoint.removed_tombstones_end or Offset(0)
         return state
 
     def freeze(self) -> TableSnapshot:
@@ -194,6 +206,8 @@ class TableState:
             leader_epochs=tuple(self.leader_epochs),
             metadata=self.metadata,
             chain_crc=self.chain_crc,
+            deleted_records_end=self.deleted_records_end,
+            removed_tombstones_end=self.removed_tombstones_end,
         )
 
     def replay(self, decoded: DecodedCommit) -> None:
@@ -215,7 +229,12 @@ class TableState:
             self.leader_epoch = commit.leader_epoch
         if commit.log_start_offset > self.log_start_offset:
             trim_epochs(self.leader_epochs, log_start_offset=commit.log_start_offset)
+            records_end = commit.log_start_offset if commit.deleted_records_end is UNSET else commit.deleted_records_end
+            if records_end > self.log_start_offset:  # otherwise this version deletes nothing but markers
+                self.deleted_records_end = records_end
             self.log_start_offset = commit.log_start_offset
+        if commit.removed_tombstones_end is not UNSET:
+            self.removed_tombstones_end = max(self.removed_tombstones_end, commit.removed_tombstones_end)
         if commit.metadata is not UNSET:
             self.metadata = commit.metadata
         self.version = commit.version

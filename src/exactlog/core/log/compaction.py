@@ -139,6 +139,9 @@ class BatchFilter:
         now_ms: the current time.
         delete_retention_ms: how long from now tombstones and markers are kept.
         iterate: iterates over the records of a batch. It lets the caller pause within a large batch.
+
+    Attributes:
+        removed_tombstones_end: the offset after the last expired tombstone that no newer record replaces, or None.
     """
 
     def __init__(
@@ -151,6 +154,7 @@ class BatchFilter:
         delete_retention_ms: int,
         iterate: Callable[[Sequence[RecordSpan]], Iterable[RecordSpan]] = iter,
     ) -> None:
+        self.removed_tombstones_end: int | None = None
         self._iterate = iterate
         self._keys = keys
         self._aborted = aborted
@@ -209,9 +213,12 @@ class BatchFilter:
         return BatchDecision(Fate.WITH_RECORDS, stored, kept, self._horizon_ms if needs_horizon else None)
 
     def _is_kept(self, span: RecordSpan, *, keeps_tombstones: bool) -> bool:
-        if span.key is None or (span.is_tombstone and not keeps_tombstones):
+        if span.key is None or self._keys.has_newer(span.key, span.offset):
             return False
-        return not self._keys.has_newer(span.key, span.offset)
+        if span.is_tombstone and not keeps_tombstones:
+            self.removed_tombstones_end = span.offset + 1
+            return False
+        return True
 
     def _without_records(self, header: BatchHeader) -> BatchDecision:
         if not self._is_last_of_producer(header):

@@ -21,11 +21,13 @@ from enum import StrEnum
 from uuid import UUID
 
 from msgspec import Struct
+from msgspec.structs import astuple
 
 from exactlog.core.model.errors import DamageError
 from exactlog.core.model.ids import ProducerId
 from exactlog.core.model.limits import PRODUCER_ID_BLOCK_SIZE
 from exactlog.core.security.security_state_format import SecurityState, decode_security_state, encode_security_state
+from exactlog.storage.catalog.owner_epoch import Startup, current_startup, forked_epoch
 from exactlog.storage.fs.permissions import deny_others
 
 CATALOG_NAME = "catalog.db"
@@ -146,16 +148,32 @@ class Catalog:
             self._put(name, value)
 
     def next_owner_epoch(self) -> int:
-        """Return the epoch that `advance_owner_epoch` would return, without storing it."""
+        """Return the lowest epoch that `advance_owner_epoch` can return, without storing it."""
         with self._locked():
             return self._number("owner_epoch", default=-1) + 1
 
     def advance_owner_epoch(self) -> int:
-        """Increment the owner epoch durably and return it. It distinguishes our writes from an earlier owner's."""
-        with self._locked():
-            epoch = self._number("owner_epoch", default=-1) + 1
+        """Raise the owner epoch durably and return it. It distinguishes our writes from an earlier owner's.
+
+        It jumps if the directory may have been restored from a copy (see `owner_epoch`). A catalog without a file
+        cannot tell, so the caller must use `fork_owner_epoch` after it has rolled a cluster back.
+        """
+        with self._locked(), self._transaction():
+            stored = self._number("owner_epoch", default=-1)
+            epoch = stored + 1
+            if self._file is not None:
+                startup = current_startup(self._file)
+                row = self._connection.execute("SELECT value FROM settings WHERE name = 'startup'").fetchone()
+                if stored >= 0 and (row is None or not startup.follows(Startup(*json.loads(row[0])))):
+                    epoch = forked_epoch(stored)
+                self._put("startup", json.dumps(astuple(startup)))
             self._put("owner_epoch", str(epoch))
         return epoch
+
+    def fork_owner_epoch(self) -> None:
+        """Skip every epoch that another history of this directory may have used, so that readers notice the fork."""
+        with self._locked():
+            self._put("owner_epoch", str(forked_epoch(self._number("owner_epoch", default=-1))))
 
     def reserve_producer_ids(self, count: int = PRODUCER_ID_BLOCK_SIZE) -> range:
         """Reserve the next block of producer ids. The reservation is durable, so no id is assigned twice."""

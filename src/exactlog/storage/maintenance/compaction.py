@@ -18,6 +18,7 @@ from typing import Final, Self
 
 import crc32c
 from msgspec import Struct
+from msgspec.structs import replace
 
 from exactlog.core.config.topic_configs import TopicConfig
 from exactlog.core.deltalog.log_path import parse_segment_file_name, print_segment_file_name
@@ -221,6 +222,7 @@ class Compaction:
         change = None
         if groups:
             change = self._finish(source.segments, groups, has_aborted=bool(aborted))
+            change = replace(change, removed_tombstones_end=batch_filter.removed_tombstones_end)
             _logger.info("%s: wrote %d new segments and removed %d records", self._directory, len(groups), removed)
         return CompactedPart(
             end_offset=keys.end_offset, change=change, records_removed=removed, horizon_ms=self._horizon_ms

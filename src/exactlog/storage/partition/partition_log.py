@@ -63,6 +63,7 @@ from exactlog.storage.partition.publication import Publication
 from exactlog.storage.partition.retention import Retention, find_retained_start
 from exactlog.storage.partition.waiters import WaitCallback, WaiterQueue
 from exactlog.storage.rate_limited_log import RateLimitedLog
+from exactlog.storage.segments.lookup import skip_markers_backwards
 from exactlog.storage.segments.segment import Segment, SegmentFiles
 from exactlog.storage.settings import FlushMode, LogSettings
 
@@ -344,7 +345,14 @@ class PartitionLog:
             return ErrorCode.OFFSET_OUT_OF_RANGE
         if offset > self._changes.log_start_offset:
             leaving = self._segments_below(offset)
-            self.change(TableChange(log_start_offset=offset, removed=[segment.in_table() for segment in leaving]))
+            records_end = skip_markers_backwards(self.segments, offset, start_offset=self._changes.log_start_offset)
+            self.change(
+                TableChange(
+                    log_start_offset=offset,
+                    removed=[segment.in_table() for segment in leaving],
+                    deleted_records_end=records_end if records_end < offset else None,
+                )
+            )
         return NO_ERROR
 
     def apply_retention(self, retention: Retention, *, now_ms: int) -> bool:

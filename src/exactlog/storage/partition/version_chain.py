@@ -78,6 +78,8 @@ class VersionChain:
             data_crc=print_crc(data_crc),
             metadata=UNSET if change.metadata is None else change.metadata,
             prev_crc=self._chain_crc,
+            deleted_records_end=UNSET if change.deleted_records_end is None else Offset(change.deleted_records_end),
+            removed_tombstones_end=Offset(change.removed_tombstones_end or 0) or UNSET,
         )
         encoded = encode_commit(commit)
         self._version = version

@@ -3,12 +3,16 @@
 - v1: returns the epoch that the offset belongs to.
 - v2: the client's current leader epoch (KIP-320).
 - v3: replica id.
+
+exactlog adds three tagged fields (KIP-482) to the response, which other clients skip. They tell a reader what trimming
+and compaction have removed. `core.log.positions.PartitionHistory` describes them.
 """
 
 from typing import Annotated
 
 from exactlog.core.codec.message_schema import Message, Structure
 from exactlog.core.codec.wire_types import Field, Int16, Int32, Int64, String
+from exactlog.core.protocol.messages.produce import FIRST_TAG_OF_OUR_OWN
 
 
 class OffsetForLeaderPartition(Structure):
@@ -38,6 +42,9 @@ class EpochEndOffset(Structure):
     partition: Int32 = 0
     leader_epoch: Annotated[Int32, Field("1+", ignorable=True)] = -1
     end_offset: Int64 = -1
+    deleted_records_end: Annotated[Int64, Field("4+", tag=FIRST_TAG_OF_OUR_OWN, ignorable=True)] = -1
+    removed_tombstones_end: Annotated[Int64, Field("4+", tag=FIRST_TAG_OF_OUR_OWN + 1, ignorable=True)] = 0
+    compacted_end: Annotated[Int64, Field("4+", tag=FIRST_TAG_OF_OUR_OWN + 2, ignorable=True)] = 0
 
 
 class OffsetForLeaderTopicResult(Structure):

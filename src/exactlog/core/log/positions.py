@@ -1,0 +1,214 @@
+"""The position of a reader in a partition, and the one check of whether the reader may continue there.
+
+An offset alone names a record only while the log is append-only. The log can also be trimmed, compacted, deleted and
+created again, or restored from a backup, and it can then grow past the offset. So a position also holds the topic id
+and the leader epoch of the record before it (as in KIP-320). The topic id reveals a recreated topic. The epoch reveals
+a restore, because a restored broker writes under an epoch that the lost records never had.
+
+See docs/positions.md.
+"""
+
+import re
+from bisect import bisect_left
+from enum import Enum
+from typing import Final, NamedTuple
+from uuid import UUID
+
+from msgspec import Struct
+
+from exactlog.core.model.errors import DecodeError
+
+FORK_STEP_MIN: Final = 100
+"""A broker that starts on a copy of its data directory raises its leader epoch by at least this much."""
+
+ORIGIN_PATTERN: Final = r"(?:@([0-9a-f]{32})?(?:\.([0-9]{1,10})?(?:\.([0-9]{1,19}))?)?)?"
+"""Matches the result of `print_origin`."""
+
+
+class ReadPosition(Struct, frozen=True, omit_defaults=True):
+    """How far a reader has read one partition. Older releases stored only some fields, and only those are checked.
+
+    Attributes:
+        offset: the next offset to read.
+        topic_id: the topic's id, or None if it is unknown.
+        epoch: the leader epoch of the offset before `end`, or None if it is unknown.
+        compacted_end: the reader never saw a value that a tombstone below this offset deletes, because the log was
+            compacted that far before the reader started. It is 0 once `offset` has passed it.
+        stable_end: the last stable offset, if the reader stopped before it, and otherwise 0. The commit markers of
+            records that were read can lie anywhere below it.
+    """
+
+    offset: int
+    topic_id: str | None = None
+    epoch: int | None = None
+    compacted_end: int = 0
+    stable_end: int = 0
+
+    @property
+    def end(self) -> int:
+        """The end of the offsets on which the reader's results depend."""
+        return max(self.offset, self.stable_end)
+
+
+class EpochStart(NamedTuple):
+    """A leader epoch and its first offset."""
+
+    epoch: int
+    start_offset: int
+
+
+class PartitionHistory(Struct, frozen=True, kw_only=True):
+    """The facts about a partition against which a position is checked.
+
+    Attributes:
+        topic_id: None if the broker reports no ids.
+        start_offset: the log start offset.
+        end_offset: the high watermark.
+        epochs: the leader epochs of the remaining offsets in ascending order. Empty if the broker does not report them.
+        deleted_records_end: the offsets from here to `start_offset` held only transaction markers. None if no offset
+            is known to be such.
+        removed_tombstones_end: the offset after the last tombstone that compaction has removed, or 0.
+        compacted_end: the offset up to which the partition has been compacted, or 0.
+    """
+
+    topic_id: str | None
+    start_offset: int
+    end_offset: int
+    epochs: tuple[EpochStart, ...] = ()
+    deleted_records_end: int | None = None
+    removed_tombstones_end: int = 0
+    compacted_end: int = 0
+
+    @property
+    def complete_from(self) -> int:
+        """The first offset from which no record has been trimmed."""
+        return (
+            self.start_offset if self.deleted_records_end is None else min(self.start_offset, self.deleted_records_end)
+        )
+
+    def begin(self, offset: int) -> ReadPosition:
+        """Return the position of a reader that starts at an offset."""
+        return self.advance(ReadPosition(0), offset)
+
+    def advance(self, position: ReadPosition, offset: int, *, stable_end: int = 0) -> ReadPosition:
+        """Return the position of a reader that has read from a checked position up to an offset.
+
+        Args:
+            position: where it was before.
+            offset: the next offset to read.
+            stable_end: the offset up to which it could have read.
+        """
+        compacted = position.compacted_end if position.offset else max(self.compacted_end, self.removed_tombstones_end)
+        return ReadPosition(
+            offset,
+            self.topic_id,
+            self.epoch_before(max(offset, stable_end)),
+            compacted_end=compacted if compacted > offset else 0,
+            stable_end=stable_end if stable_end > offset else 0,
+        )
+
+    def epoch_before(self, offset: int) -> int | None:
+        """Return the epoch of the previous offset, or None if it is unknown.
+
+        At the log start this is the oldest known epoch, so that a restore to an earlier state is still noticed.
+        """
+        if offset == 0 or not self.epochs:
+            return None
+        count = bisect_left(self.epochs, offset, key=_start_of)
+        if count:
+            return self.epochs[count - 1].epoch
+        return self.epochs[0].epoch if offset == self.epochs[0].start_offset == self.start_offset else None
+
+
+class ChangeKind(Enum):
+    """The ways in which a log can change so that a reader cannot simply continue."""
+
+    RECREATED = "recreated"
+    RESTORED = "restored"
+    TRIMMED = "trimmed"
+    TOMBSTONES_REMOVED = "tombstones-removed"
+
+    @property
+    def is_other_log(self) -> bool:
+        """Whether records that the reader has read are no longer in the log. Otherwise unread ones were deleted."""
+        return self in {ChangeKind.RECREATED, ChangeKind.RESTORED}
+
+
+class LogChange(Struct, frozen=True):
+    """The reason why a reader cannot continue.
+
+    Attributes:
+        reason: a sentence for an error message. It does not name the partition.
+        resume: the position from which the reader continues if the user accepts the loss.
+    """
+
+    kind: ChangeKind
+    reason: str
+    resume: ReadPosition
+
+
+def check_position(position: ReadPosition, history: PartitionHistory) -> LogChange | None:
+    """Return None if reading on from a position gives exactly the records that the reader lacks."""
+    return check_continuity(position, history) or _check_unread(position, history)
+
+
+def check_continuity(position: ReadPosition, history: PartitionHistory) -> LogChange | None:
+    """Return None if the log still is the one that was read up to a position. It may have deleted any records."""
+    offset = position.end
+    if None not in {position.topic_id, history.topic_id} and position.topic_id != history.topic_id:
+        reason = (
+            f"the topic was deleted and recreated, or belongs to another log: its id was "
+            f"{position.topic_id}, and is now {history.topic_id}"
+        )
+        return LogChange(ChangeKind.RECREATED, reason, history.begin(history.start_offset))
+    is_checkable = position.epoch is not None and bool(history.epochs) and offset > history.epochs[0].start_offset
+    if offset > history.end_offset:
+        found = f"but now ends at offset {history.end_offset}"
+    elif is_checkable and history.epoch_before(offset) != position.epoch:
+        found = f"but now has other records from offset {_fork_offset(position, history)} on"
+    else:
+        return None
+    reason = f"the log had reached offset {offset}, {found}: it was restored from an older copy, or has lost records"
+    resume_offset = max(history.start_offset, min(position.offset, _fork_offset(position, history)))
+    return LogChange(ChangeKind.RESTORED, reason, history.begin(resume_offset))
+
+
+def _check_unread(position: ReadPosition, history: PartitionHistory) -> LogChange | None:
+    offset, start = position.offset, history.start_offset
+    if offset < history.complete_from:
+        reason = f"offsets {offset} to {start - 1} were deleted before they were read"
+        return LogChange(ChangeKind.TRIMMED, reason, history.begin(start))
+    # A reader at offset 0 holds no key that a tombstone would have deleted.
+    if offset > 0 and history.removed_tombstones_end > max(offset, position.compacted_end):
+        reason = (
+            f"compaction removed tombstones between offsets {offset} and {history.removed_tombstones_end - 1} before "
+            "they were read, so the deletion of their keys would be missed"
+        )
+        return LogChange(ChangeKind.TOMBSTONES_REMOVED, reason, history.begin(max(offset, start)))
+    return None
+
+
+def _fork_offset(position: ReadPosition, history: PartitionHistory) -> int:
+    """Return the first offset that may differ from what the reader has read: the start of the first later epoch."""
+    later = [each.start_offset for each in history.epochs if position.epoch is not None and each.epoch > position.epoch]
+    return min(position.end, history.end_offset, *later)
+
+
+def _start_of(entry: EpochStart) -> int:
+    return entry.start_offset
+
+
+def print_origin(position: ReadPosition) -> str:
+    """Format the part of a cursor that follows its offset: `@TOPIC_ID.EPOCH.COMPACTED_END`, without unknown parts."""
+    topic_id = "" if position.topic_id is None else UUID(position.topic_id).hex
+    epoch = "" if position.epoch is None else position.epoch
+    return f"@{topic_id}.{epoch}.{position.compacted_end or ''}".rstrip(".@")
+
+
+def parse_origin(text: str, *, offset: int) -> ReadPosition:
+    """Combine an offset with the result of `print_origin`. Raise `DecodeError` if it is malformed."""
+    found = re.fullmatch(ORIGIN_PATTERN, text)
+    if found is None:
+        raise DecodeError(f"{text!r} is not a topic id and an epoch")
+    topic_id, epoch, end = found.groups()
+    return ReadPosition(offset, topic_id and str(UUID(topic_id)), None if epoch is None else int(epoch), int(end or 0))

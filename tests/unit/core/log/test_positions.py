@@ -1,0 +1,106 @@
+"""The check of a reader's position against a partition's history."""
+
+from uuid import uuid4
+
+import pytest
+from hypothesis import given
+from hypothesis import strategies as st
+
+from exactlog.core.log.positions import (
+    ChangeKind,
+    EpochStart,
+    PartitionHistory,
+    ReadPosition,
+    check_position,
+    parse_origin,
+    print_origin,
+)
+from exactlog.core.model.errors import DecodeError
+
+TOPIC_ID = str(uuid4())
+
+
+def history(*epochs, start=0, end=100, topic_id=TOPIC_ID, **removed):
+    entries = tuple(EpochStart(*each) for each in epochs or [(0, start)])
+    return PartitionHistory(topic_id=topic_id, start_offset=start, end_offset=end, epochs=entries, **removed)
+
+
+def outcome(position, now):
+    change = check_position(position, now)
+    return change and (change.kind, change.resume.offset)
+
+
+@pytest.mark.parametrize(
+    ("now", "expected"),
+    [
+        (history((0, 0), (1, 30)), None),
+        (history((0, 0), (1, 30), (2, 50)), None),
+        (history((1, 50), start=50), None),
+        (history((7, 50), start=50), None),
+        (history((1, 51), start=51), (ChangeKind.TRIMMED, 51)),
+        (history((1, 52), start=52, deleted_records_end=50), None),
+        (history((1, 52), start=52, deleted_records_end=51), (ChangeKind.TRIMMED, 52)),
+        (history((0, 0), (1, 30), removed_tombstones_end=50), None),
+        (history((0, 0), (1, 30), removed_tombstones_end=51), (ChangeKind.TOMBSTONES_REMOVED, 50)),
+        (history((0, 0), (1, 30), topic_id=str(uuid4())), (ChangeKind.RECREATED, 0)),
+        (history((0, 0), (1, 30), end=49), (ChangeKind.RESTORED, 49)),
+        (history((0, 0), (1, 30), (900, 49)), (ChangeKind.RESTORED, 49)),
+        (history((0, 0), (900, 20)), (ChangeKind.RESTORED, 20)),
+        (history((900, 40), start=40), (ChangeKind.RESTORED, 40)),
+    ],
+)
+def test_position_is_checked_against_each_change(now, expected):
+    assert outcome(history((0, 0), (1, 30)).begin(50), now) == expected
+
+
+def test_position_in_an_abandoned_restore_is_rejected_by_the_original_log():
+    assert outcome(history((0, 0), (900, 20)).begin(50), history((0, 0), (1000, 80)))[0] is ChangeKind.RESTORED
+
+
+def test_position_at_the_start_of_an_empty_log_notices_a_restore():
+    assert outcome(history(start=50, end=50).begin(50), history((0, 0), (900, 20))) == (ChangeKind.RESTORED, 20)
+
+
+def test_restore_that_may_have_undone_a_commit_of_read_records_is_reported():
+    position = history().advance(ReadPosition(0), 50, stable_end=70)
+
+    assert outcome(position, history((0, 0), (900, 60))) == (ChangeKind.RESTORED, 50)
+    assert outcome(position, history((0, 0), (900, 70))) is None
+
+
+def test_tombstones_whose_values_the_reader_never_saw_are_no_loss():
+    compacted = history(compacted_end=80)
+    position = compacted.advance(compacted.begin(0), 50)
+
+    assert outcome(position, history(removed_tombstones_end=80)) is None
+    assert outcome(position, history(removed_tombstones_end=81)) == (ChangeKind.TOMBSTONES_REMOVED, 50)
+
+
+def test_bare_offset_is_checked_against_the_range():
+    assert outcome(ReadPosition(50), history((0, 0), (900, 20))) is None
+    assert outcome(ReadPosition(50), history(end=49)) == (ChangeKind.RESTORED, 49)
+    assert outcome(ReadPosition(50), history(start=51)) == (ChangeKind.TRIMMED, 51)
+
+
+@given(st.integers(0, 100), st.integers(0, 100), st.integers(0, 100), st.integers(0, 100))
+def test_accepted_loss_resumes_at_a_position_that_passes(offset, start, fork, tombstones):
+    now = history(
+        *[(0, start)][: fork > start], (900, max(start, fork)), start=start, removed_tombstones_end=tombstones
+    )
+
+    change = check_position(history().begin(offset), now)
+
+    assert change is None or check_position(change.resume, now) is None
+
+
+@given(st.none() | st.uuids().map(str), st.none() | st.integers(0, 2**31 - 1), st.integers(0, 2**63 - 1))
+def test_origin_text_round_trips(topic_id, epoch, compacted_end):
+    position = ReadPosition(7, topic_id, epoch, compacted_end)
+
+    assert parse_origin(print_origin(position), offset=7) == position
+
+
+@pytest.mark.parametrize("text", ["x", "@abc", "@.-1", "@.1.2.3"])
+def test_malformed_origin_is_rejected(text):
+    with pytest.raises(DecodeError):
+        parse_origin(text, offset=0)
