@@ -25,6 +25,7 @@ from exactlog.core.deltalog.log_path import (
 from exactlog.core.model.errors import DamageError, UnavailableError
 from exactlog.core.model.limits import PARTITIONS_PER_TOPIC_MAX
 from exactlog.storage.catalog.catalog import CATALOG_NAME, CatalogTopic, TopicState, open_catalog_copy
+from exactlog.storage.catalog.owner_epoch import STAMP_NAME
 from exactlog.storage.engines.commit_journal_replay import JournaledTail, ReplayedCommitJournal, replay_commit_journal
 from exactlog.storage.fs.directory_lock import LOCK_NAME, MEMBER_FILE
 from exactlog.storage.fs.filesystem import Filesystem
@@ -44,7 +45,15 @@ _CATALOG_JOURNAL_NAME: Final = "catalog.db-journal"
 _UNFINISHED_DIRECTORIES: Final = (CREATING_DIRECTORY, DELETED_DIRECTORY)
 _EXPORT_DIRECTORY: Final = "transactions"  # an export for people; exactlog never reads it
 _KNOWN_NAMES: Final = frozenset(
-    {CATALOG_NAME, _CATALOG_JOURNAL_NAME, LOCK_NAME, JOURNAL_DIRECTORY, _EXPORT_DIRECTORY, *_UNFINISHED_DIRECTORIES}
+    {
+        CATALOG_NAME,
+        _CATALOG_JOURNAL_NAME,
+        LOCK_NAME,
+        STAMP_NAME,
+        JOURNAL_DIRECTORY,
+        _EXPORT_DIRECTORY,
+        *_UNFINISHED_DIRECTORIES,
+    }
 )
 _COMPARED_BYTES: Final = 1024 * 1024
 _ATTEMPTS_MAX: Final = 5
