@@ -90,6 +90,10 @@ class SqliteLog:
         self._database.execute("PRAGMA synchronous=FULL")
 
     async def write(self, table: int, entries: Sequence[bytes]) -> None:
+        self.write_now(table, entries)
+
+    def write_now(self, table: int, entries: Sequence[bytes]) -> None:
+        """Write entries without an event loop."""
         begin = self._last[table] + 1
         rows = [(table, begin + number, entry) for number, entry in enumerate(entries)]
         with self._database:

@@ -129,6 +129,12 @@ def pytest_runtest_makereport(
     return report
 
 
+@pytest.fixture
+def transactions_only(monkeypatch: pytest.MonkeyPatch) -> None:
+    """Make the clients of this process treat every served broker as one without direct appends."""
+    monkeypatch.setattr("exactlog.client.wire.direct_writer._has_feature", lambda _: False)
+
+
 @pytest.fixture(scope="session")
 def apache_kafka() -> Iterator[ApacheKafka]:
     """A real Apache Kafka, started once for the whole run. Tests that use it are marked `peer`."""

@@ -11,7 +11,7 @@ from exactlog.wal.client_backend import ClientBackend
 from tests.contract.wal_backends import BROKERS, WIRE_BACKENDS, new_namespace
 from tests.support.patience import impatient
 
-pytestmark = pytest.mark.xdist_group("kafka")
+pytestmark = [pytest.mark.xdist_group("kafka"), pytest.mark.usefixtures("transactions_only")]
 
 SETTINGS = ClientSettings(backoff_ms=20)
 WAYS = ("unsent", "unanswered")

@@ -12,6 +12,7 @@ from exactlog.broker.coordinator.transactions import TransactionCoordinator
 from exactlog.broker.producer_ids import ProducerIds
 from exactlog.broker.running_config import RunningConfig
 from exactlog.broker.security.access import AccessControl
+from exactlog.broker.state.direct_appends import DirectAppends
 from exactlog.broker.state.fetch_budget import FetchBudget
 from exactlog.broker.state.fetch_sessions import Sessions
 from exactlog.broker.state.first_sequences import FirstSequences
@@ -130,6 +131,7 @@ class BrokerServices(Struct, frozen=True, kw_only=True):
     topics: TopicRegistry
     groups: GroupCoordinator
     transactions: TransactionCoordinator
+    direct_appends: DirectAppends
     rounds: CommitScheduler
     producer_ids: ProducerIds
     fetch_budget: FetchBudget

@@ -20,6 +20,7 @@ from uuid import UUID
 
 import msgspec
 
+from exactlog.client.direct_appends import DirectWriter
 from exactlog.client.groups import (
     CommittedOffset,
     GroupDescription,
@@ -533,6 +534,9 @@ class Transactional(Protocol):
             transactional_id: a producer that takes this id fences the previous one.
             timeout_ms: the coordinator aborts a transaction that stays open for longer, and fences its producer.
         """
+
+    def direct_writer(self, transactional_id: str) -> DirectWriter:
+        """Return a writer of direct appends, for the holder of a transactional id."""
 
     def join_transaction(self, transaction: SharedTransaction) -> TransactionPart:
         """Return a writer for a transaction that another process began with `begin_shared` and will end."""

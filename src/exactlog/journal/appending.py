@@ -33,6 +33,7 @@ from exactlog.core.journal.keys import SEQ_NR_MAX, SEQ_NR_MIN, JournalKey, SeqNr
 from exactlog.core.journal.new_actions import NewEvent, Writer, new_append
 from exactlog.core.journal.state import JournalState
 from exactlog.core.model.errors import ExactlogError
+from exactlog.core.model.ids import TopicPartition
 from exactlog.journal.event_ids import EventIds, check_same_events
 from exactlog.journal.event_record import event_record_of
 from exactlog.journal.log.action_log import ActionLog
@@ -102,6 +103,11 @@ class StateCache:
         if entry is None or time.monotonic() - entry.seen_at > seen_within_s:
             return None
         return entry.known
+
+    def forget(self, topic_partition: TopicPartition) -> None:
+        """Drop the states of a partition's journals."""
+        for key in [key for key, entry in self._known.items() if entry.known.topic_partition == topic_partition]:
+            del self._known[key]
 
     def put(self, key: JournalKey, known: StateAtOffset) -> None:
         """Cache a state, unless a state at a later offset is already cached."""

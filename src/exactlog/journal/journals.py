@@ -80,7 +80,14 @@ class Journals(OpenJournals):
             _head_cache(brokers, opened, settings, metrics) as cache,
             _replicator(brokers, opened, clock, replicate),
         ):
-            actions = ActionLog(client, clock, no_progress_ms=settings.no_progress_ms, metrics=metrics, cache=cache)
+            actions = ActionLog(
+                client,
+                clock,
+                no_progress_ms=settings.no_progress_ms,
+                metrics=metrics,
+                cache=cache,
+                abandoned_after_ms=settings.abandoned_after_ms,
+            )
             topics = TopicGuard(client, actions, opened, replication_factor=settings.replication_factor)
             views = ViewLoader(actions, opened, settings, metrics, writer=writer, cache=cache, topics=topics)
             reader = EventReader(views, actions, opened, metrics)

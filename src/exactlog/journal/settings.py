@@ -43,8 +43,9 @@ class JournalSettings(Struct, frozen=True, kw_only=True):
         journals_remembered_max: the number of journals whose state a writer caches.
         remembered_ms: how long a cached state is used to number an append.
         replication_factor: the replication factor of topics that the journal creates. None uses the cluster's default.
-        transaction_timeout_ms: the broker aborts a transaction after this long. If a writer is killed, the journals in
-            its transaction and other transactions on those partitions wait until then.
+        transaction_timeout_ms: the broker aborts a transaction after this long.
+        abandoned_after_ms: abort another process's transaction once it has blocked this process for this long, because
+            its writer is probably dead. None waits for its timeout, as does a transaction with an explicit id.
     """
 
     barrier: ReadBarrier = ReadBarrier.MARK
@@ -63,6 +64,7 @@ class JournalSettings(Struct, frozen=True, kw_only=True):
     remembered_ms: int = 5_000
     replication_factor: int | None = None
     transaction_timeout_ms: int = 60_000
+    abandoned_after_ms: int | None = 3_000
 
 
 THIS_WRITER: Final = Writer(origin=socket.gethostname(), version=__version__)

@@ -5,55 +5,52 @@ stable offset reaches the first of them, and then evaluates them against the com
 point no earlier transaction is open, so readers will reach the same result. All writers visit partitions in sorted
 order, so two transactions never wait for each other.
 
-With an embedded broker, a transaction in one partition is instead validated first and appended as one batch.
+On an exactlog broker, a transaction in one partition is instead one direct append; see `direct_commits.py`.
 """
 
 import asyncio
 import logging
-import math
 import random
 from collections import defaultdict
-from collections.abc import Mapping, Sequence
+from collections.abc import Iterator, Mapping, Sequence
 from typing import Final
 from uuid import uuid4
 
-from msgspec import Struct
-
-from exactlog.client.ports import LATEST, IsolationLevel
 from exactlog.client.tasks import stop_task
 from exactlog.client.transactions import OutcomeUnknownError, ProducerFencedError, TransactionalProducer
-from exactlog.core.journal.actions import ActionRecord, Append
-from exactlog.core.journal.append_outcome import Appended, ExpectationFailed, Overtaken, append_outcomes
-from exactlog.core.journal.errors import EventIdReused, Fenced, ForkedJournalError, Retriable
+from exactlog.core.journal.actions import Action, Mark
+from exactlog.core.journal.append_outcome import Appended
+from exactlog.core.journal.errors import EventIdReused, Fenced, Retriable
 from exactlog.core.journal.event_journal_format import encode_action
-from exactlog.core.journal.keys import JournalKey, LogPosition
+from exactlog.core.journal.keys import JournalKey
 from exactlog.core.journal.new_actions import check_event_ids
-from exactlog.core.journal.state import JournalState, next_free_seq_nr
+from exactlog.core.journal.read_plan import OffsetRange
+from exactlog.core.journal.state import JournalState
 from exactlog.core.journal.validation import check_offsets, check_text
 from exactlog.core.model.errors import ExactlogError
 from exactlog.core.model.ids import Offset, TopicPartition
 from exactlog.journal.appending import Draft
-from exactlog.journal.log.brokers import EmbeddedBrokers
+from exactlog.journal.direct_commits import DirectCommitter
 from exactlog.journal.parts import Parts
+from exactlog.journal.pending_appends import (
+    ConflictFoundError,
+    Numbered,
+    OvertakenError,
+    Validated,
+    by_key,
+    number,
+    validate,
+)
+from exactlog.journal.pending_appends import PendingAppend as PendingAppend  # noqa: PLC0414  part of this API
 from exactlog.journal.read.view import StateAtOffset
 from exactlog.journal.settings import ReadBarrier
 
 _log = logging.getLogger(__name__)
 
-_STABLE_PAUSE_S: Final = 0.005
 _QUEUED_MS_MAX: Final = 2_000
 """How long written records wait behind an earlier transaction. They block the readers of their journals meanwhile."""
 _END_ATTEMPTS_MAX: Final = 5
 _FINISH_PAUSE_S: Final = 0.1
-
-
-class PendingAppend:
-    """An append in a transaction. `appended` holds its result after the commit."""
-
-    def __init__(self, key: JournalKey, draft: Draft) -> None:
-        self.key = key
-        self.draft = draft
-        self.appended: Appended | None = None
 
 
 class Transaction:
@@ -76,55 +73,23 @@ class Transaction:
         self.offsets.setdefault(group, {}).update(checked)
 
 
-class _Numbered(Struct, frozen=True):
-    """The appends to one journal, numbered after its known state."""
-
-    key: JournalKey
-    known: StateAtOffset
-    pending: tuple[PendingAppend, ...]
-    appends: tuple[Append, ...]
-
-
-class _Validated(Struct, frozen=True):
-    """The appends to one journal after they were written and their expectations held."""
-
-    key: JournalKey
-    known: StateAtOffset
-    pending: tuple[PendingAppend, ...]
-    results: tuple[Appended, ...]
-    records: Sequence[ActionRecord]
-
-
-class _OvertakenError(Exception):
-    """Another writer was first, but the caller's expectations may still hold. The transaction is retried."""
-
-
-class _ConflictFoundError(Exception):
-    """An expectation failed. The `Conflict` is built after the abort, when the journal can be read again."""
-
-    def __init__(self, key: JournalKey, draft: Draft, before: JournalState | None) -> None:
-        super().__init__(str(key))
-        self.key = key
-        self.draft = draft
-        self.before = before
-
-
 class Transactor:
     """Executes transactions, one at a time for each transactional id."""
 
     def __init__(self, parts: Parts) -> None:
         self._client = parts.client
         self._actions = parts.log
+        self._open = parts.log.transactions
         self._views = parts.views
         self._appender = parts.appender
         self._clock = parts.clock
         self._settings = parts.settings
         # Reads that write marks would look like another writer, so that no cached state could be trusted.
         is_unmarked = parts.settings.barrier is ReadBarrier.END_OFFSET
-        self._direct = parts.brokers.direct if isinstance(parts.brokers, EmbeddedBrokers) and is_unmarked else None
+        self._direct = DirectCommitter(parts) if is_unmarked else None
         self._producers: dict[str, TransactionalProducer] = {}
         self._locks: defaultdict[str, asyncio.Lock] = defaultdict(asyncio.Lock)
-        self._own_id = f"exactlog-journals-{uuid4()}"
+        self._own_id = self._open.own_id
         self._finishing: dict[str, asyncio.Task[None]] = {}
 
     async def close(self) -> None:
@@ -145,15 +110,15 @@ class Transactor:
         if not transaction.appends and not transaction.offsets:
             return
         name = check_text(transactional_id or self._own_id, what="a transactional id")
-        by_key = _by_key(transaction.appends)
-        for topic in sorted({key.topic for key in by_key}):
+        grouped = by_key(transaction.appends)
+        for topic in sorted({key.topic for key in grouped}):
             await self._views.topics.prepare_write(topic)
         held: list[asyncio.Lock] = []
         try:
-            for lock in (self._locks[name], *map(self._appender.states.lock, sorted(by_key))):
+            for lock in (self._locks[name], *map(self._appender.states.lock, sorted(grouped))):
                 await lock.acquire()
                 held.append(lock)
-            if not await self._commit_directly(transaction, by_key, name):
+            if not await self._commit_directly(transaction, grouped, name):
                 await self._commit_with_retries(transaction, name)
         finally:
             for lock in held:
@@ -162,8 +127,8 @@ class Transactor:
     async def _commit_with_retries(self, transaction: Transaction, name: str) -> None:
         for attempt in range(self._settings.append_attempts_max):
             try:
-                await self._attempt(transaction, name)
-            except _OvertakenError:
+                await self._attempt(transaction, name, is_retry=attempt > 0)
+            except OvertakenError:
                 await asyncio.sleep(random.uniform(0, 0.01 * attempt))  # noqa: S311  jitter
             except ProducerFencedError as error:
                 if await self._recover(name):  # a fenced transaction is never committed, so a retry is safe
@@ -180,54 +145,24 @@ class Transactor:
     # --- a direct append ----------------------------------------------------------------------------------------------
 
     async def _commit_directly(
-        self, transaction: Transaction, by_key: Mapping[JournalKey, Sequence[PendingAppend]], name: str
+        self, transaction: Transaction, grouped: Mapping[JournalKey, Sequence[PendingAppend]], name: str
     ) -> bool:
-        """Validate a transaction and append it as one batch. Return False, with nothing written, if it is unsuitable.
-
-        A journal's state is current if only direct appends follow it, because those update the cached states.
-        """
-        direct = self._direct
-        if direct is None or transaction.offsets or any(pending.draft.has_ids for pending in transaction.appends):
+        """Commit a transaction as one direct append. Return False, with nothing written, if it is unsuitable."""
+        if self._direct is None or transaction.offsets or any(one.draft.has_ids for one in transaction.appends):
             return False
-        producer = await self._producer(name)
-        states = {}
-        for key in by_key:
-            known = self._appender.states.get(key, seen_within_s=math.inf)
-            is_usable = known is not None and _is_current(known, direct.own_offsets(known.topic_partition))
-            states[key] = known if known is not None and is_usable else await self._appender.load(key)
-        # Nothing is awaited from here to the append, so no other writer can come first.
-        topic_partition, *others = {known.topic_partition for known in states.values()}
-        own = direct.own_offsets(topic_partition)
-        if own is None or others or not all(_is_current(known, own) for known in states.values()):
-            return False
-        now_ms, offset, validated = self._clock.now_ms(), own.stop, []
-        try:
-            for key, known in states.items():
-                one = self._numbered(key, by_key[key], known)
-                validated.append(_outcomes(one, known.state, range(offset, offset + len(one.appends)), now_ms))
-                offset += len(one.appends)
-        except _ConflictFoundError as found:
-            raise await self._appender.conflict(found.key, found.draft, found.before) from None
-        actions = [record for one in validated for record in one.records]
-        records = [encode_action(record.key, record.action, timestamp_ms=now_ms) for record in actions]
-        append = direct.append(topic_partition, records, name, producer.identity)
-        try:
-            if append is None or not await append.wait():
-                return False
-        except BaseException:
-            direct.disown(topic_partition)
-            raise
-        self._on_committed(validated)
-        for record in actions:
-            self._actions.note_written(topic_partition, record)
-        return True
+        identity = (await self._producer(name)).identity
+        assert identity is not None, "the producer is initialized"
+        committed = await self._direct.commit(grouped, name, identity)
+        if committed is not None:
+            self._on_committed(committed)
+        return committed is not None
 
     # --- one attempt --------------------------------------------------------------------------------------------------
 
-    async def _attempt(self, transaction: Transaction, name: str) -> None:
-        numbered: list[_Numbered] = []
+    async def _attempt(self, transaction: Transaction, name: str, *, is_retry: bool) -> None:
+        numbered: list[Numbered] = []
         repeated: list[tuple[PendingAppend, Appended]] = []
-        for key, pending in _by_key(transaction.appends).items():
+        for key, pending in by_key(transaction.appends).items():
             check_event_ids([event for one in pending if one.draft.has_ids for event in one.draft.events])
             view, new = await self._views.load(key), []
             for one in pending:
@@ -236,7 +171,7 @@ class Transactor:
                 else:
                     repeated.append((one, original))
             if new:
-                numbered.append(self._numbered(key, new, self._appender.remember(key, view)))
+                numbered.append(number(self._appender, key, new, self._appender.remember(key, view)))
         if repeated and (unidentified := [one for one in transaction.appends if not one.draft.has_ids]):
             raise EventIdReused(
                 f"the transaction was not committed: its append to journal {repeated[0][0].key} repeats earlier event "
@@ -244,28 +179,25 @@ class Transactor:
                 hint="give every append of a transaction event_ids, so that a retry writes each of them once",
             )
         if numbered or transaction.offsets:
-            await self._commit(transaction, numbered, name)
+            await self._commit(transaction, numbered, name, is_retry=is_retry)
         for one, original in repeated:
             one.appended = original
 
-    async def _commit(self, transaction: Transaction, numbered: Sequence[_Numbered], name: str) -> None:
+    async def _commit(
+        self, transaction: Transaction, numbered: Sequence[Numbered], name: str, *, is_retry: bool
+    ) -> None:
         producer = await self._producer(name)
         # Wait for earlier transactions before writing too. Records that sit behind a dead writer's transaction would
         # block the readers of their journals until that transaction times out.
         ends = {one.known.topic_partition: one.known.offset + 1 for one in numbered}
         for topic_partition, end in ends.items():
-            if not await self._becomes_stable(topic_partition, end, wait_ms=self._settings.no_progress_ms):
-                raise Retriable(
-                    f"the transaction was not committed: an earlier transaction on {topic_partition} was still open "
-                    f"after {self._settings.no_progress_ms} ms",
-                    hint="`exactlog txn list` shows the open transaction; retry when it has ended",
-                )
+            await self._open.wait_until_stable(topic_partition, end, wait_ms=self._settings.no_progress_ms)
         await producer.begin()
         try:
-            validated = await self._write_and_validate(producer, numbered)
+            validated = await self._write_and_validate(producer, numbered, is_retry=is_retry)
             for group, offsets in transaction.offsets.items():
                 await producer.send_offsets(group, offsets)
-        except _ConflictFoundError as found:
+        except ConflictFoundError as found:
             await self._abort(name)
             raise await self._appender.conflict(found.key, found.draft, found.before) from None
         except BaseException:
@@ -274,7 +206,7 @@ class Transactor:
         await self._end(name, is_committed=True)
         self._on_committed(validated)
 
-    def _on_committed(self, validated: Sequence[_Validated]) -> None:
+    def _on_committed(self, validated: Sequence[Validated]) -> None:
         for one in validated:
             self._appender.states.put(one.key, one.known)
             for pending, appended in zip(one.pending, one.results, strict=True):
@@ -350,92 +282,80 @@ class Transactor:
             else:
                 return
 
-    def _numbered(self, key: JournalKey, pending: Sequence[PendingAppend], known: StateAtOffset) -> _Numbered:
-        """Number the appends consecutively after the journal's last event. Raises `Conflict`."""
-        state, appends = known.state, []
-        for one in pending:
-            append = self._appender.numbered(key, one.draft, state)
-            appends.append(append)
-            last = max(append.range.last, next_free_seq_nr(state) - 1)
-            state = JournalState(last)  # no record id: the previous append may start the incarnation
-        return _Numbered(key, known, tuple(pending), tuple(appends))
-
     async def _write_and_validate(
-        self, producer: TransactionalProducer, numbered: Sequence[_Numbered]
-    ) -> list[_Validated]:
+        self, producer: TransactionalProducer, numbered: Sequence[Numbered], *, is_retry: bool
+    ) -> list[Validated]:
         """Write and validate one partition at a time, in sorted order."""
-        validated: list[_Validated] = []
+        validated: list[Validated] = []
         for topic_partition in sorted({one.known.topic_partition for one in numbered}):
             in_partition = [one for one in numbered if one.known.topic_partition == topic_partition]
+            if is_retry and self._direct is not None and self._direct.is_used_in(topic_partition):
+                validated += await self._write_behind_mark(producer, topic_partition, in_partition)
+                continue
             now_ms = self._clock.now_ms()
-            actions = [(one.key, append) for one in in_partition for append in one.appends]
-            records = [encode_action(key, append, timestamp_ms=now_ms) for key, append in actions]
-            produced = await producer.produce(topic_partition.topic, records, partition=topic_partition.partition)
-            offsets = [one.offset for one in produced if one.offset is not None]
-            first = offsets[0] if offsets else 0
-            if offsets != list(range(first, first + len(records))):
-                # Other writers' records are interleaved with ours, and their outcome cannot be known yet.
-                raise _OvertakenError
-            wait_ms = min(_QUEUED_MS_MAX, self._settings.no_progress_ms)
-            if not await self._becomes_stable(topic_partition, first, wait_ms=wait_ms):
-                raise _OvertakenError  # the next attempt waits before it writes
-            for one in in_partition:
-                of_key, offsets = offsets[: len(one.appends)], offsets[len(one.appends) :]
-                validated.append(await self._validate(one, of_key, first=first, now_ms=now_ms))
+            offsets = await self._write(producer, topic_partition, _actions_of(in_partition), now_ms)
+            await self._wait_for_turn(topic_partition, offsets[0])
+            for one, of_key in _with_offsets(in_partition, offsets):
+                validated.append(validate(one, await self._state_before(one, offsets[0]), of_key, now_ms))
         return validated
 
-    async def _becomes_stable(self, topic_partition: TopicPartition, offset: int, *, wait_ms: int) -> bool:
-        """Wait until every transaction that started before this offset has ended. Return False on a timeout."""
-        deadline = asyncio.get_running_loop().time() + wait_ms / 1000
-        while True:
-            listed = await self._client.list_offsets({topic_partition: LATEST}, isolation=IsolationLevel.READ_COMMITTED)
-            if (listed[topic_partition].offset or 0) >= offset:
-                return True
-            if asyncio.get_running_loop().time() > deadline:
-                return False
-            await asyncio.sleep(_STABLE_PAUSE_S)
+    async def _write_behind_mark(
+        self, producer: TransactionalProducer, topic_partition: TopicPartition, numbered: Sequence[Numbered]
+    ) -> list[Validated]:
+        """Open the transaction with a mark, and number its appends only then.
 
-    async def _validate(self, one: _Numbered, offsets: Sequence[Offset], *, first: int, now_ms: int) -> _Validated:
-        before = await self._views.state_at(one.key, one.known, end=first)
+        The broker rejects direct appends while a transaction is open. They are so much faster that they would otherwise
+        overtake every attempt of a transaction.
+        """
+        now_ms = self._clock.now_ms()
+        (mark,) = await self._write(producer, topic_partition, [(numbered[0].key, Mark(id=str(uuid4())))], now_ms)
+        await self._wait_for_turn(topic_partition, mark)
+        current = []
+        for one in numbered:
+            known = StateAtOffset(topic_partition, mark, await self._state_before(one, mark))
+            current.append(number(self._appender, one.key, one.pending, known))
+        offsets = await self._write(producer, topic_partition, _actions_of(current), now_ms)
+        between = OffsetRange(mark + 1, offsets[0])
+        if await self._actions.has_keys(topic_partition, between, [one.key.id for one in current]):
+            raise OvertakenError
+        return [validate(one, one.known.state, of_key, now_ms) for one, of_key in _with_offsets(current, offsets)]
+
+    async def _write(
+        self,
+        producer: TransactionalProducer,
+        topic_partition: TopicPartition,
+        actions: Sequence[tuple[JournalKey, Action]],
+        now_ms: int,
+    ) -> range:
+        """Write actions in the open transaction, and return their offsets."""
+        records = [encode_action(key, action, timestamp_ms=now_ms) for key, action in actions]
+        produced = await producer.produce(topic_partition.topic, records, partition=topic_partition.partition)
+        offsets = [one.offset for one in produced if one.offset is not None]
+        first = offsets[0] if offsets else 0
+        if offsets != list(range(first, first + len(records))):
+            # Other writers' records are interleaved with ours, and their outcome cannot be known yet.
+            raise OvertakenError
+        return range(first, first + len(records))
+
+    async def _wait_for_turn(self, topic_partition: TopicPartition, first: int) -> None:
+        """Wait until no transaction is open before this one's first record."""
+        wait_ms = min(_QUEUED_MS_MAX, self._settings.no_progress_ms)
+        if not await self._open.becomes_stable(topic_partition, first, wait_ms=wait_ms):
+            raise OvertakenError  # the next attempt waits before it writes
+
+    async def _state_before(self, one: Numbered, offset: int) -> JournalState | None:
+        before = await self._views.state_at(one.key, one.known, end=offset)
         if before != one.known.state and any(pending.draft.has_ids for pending in one.pending):
-            raise _OvertakenError  # the other writer may have used the same ids, which the next attempt checks
-        return _outcomes(one, before, offsets, now_ms)
+            raise OvertakenError  # the other writer may have used the same ids, which the next attempt checks
+        return before
 
 
-def _outcomes(one: _Numbered, before: JournalState | None, offsets: Sequence[int], now_ms: int) -> _Validated:
-    """Evaluate a journal's appends against its state just before them. Raise unless all of them take effect."""
-    topic_partition = one.known.topic_partition
-    records = [
-        ActionRecord(one.key, LogPosition(topic_partition.partition, Offset(offset)), now_ms, append)
-        for offset, append in zip(offsets, one.appends, strict=True)
-    ]
-    results, after = append_outcomes(records, before)
-    appended: list[Appended] = []
-    for pending, append, result in zip(one.pending, one.appends, results, strict=True):
-        match result:
-            case Appended():
-                appended.append(result)
-            case ExpectationFailed() if append.expect != pending.draft.expect and pending.draft.expect.holds(before):
-                raise _OvertakenError
-            case ExpectationFailed():
-                raise _ConflictFoundError(one.key, pending.draft, before)
-            case Overtaken(actual=actual):
-                raise ForkedJournalError(
-                    f"the transaction was not committed: journal {one.key} was already at event {actual}, so an "
-                    f"append cannot start at {append.range.first}",
-                    hint="omit seq_nr to number the events automatically, or pass an expectation",
-                )
-    return _Validated(
-        one.key, StateAtOffset(topic_partition, offsets[-1], after), one.pending, tuple(appended), records
-    )
+def _actions_of(numbered: Sequence[Numbered]) -> list[tuple[JournalKey, Action]]:
+    return [(one.key, append) for one in numbered for append in one.appends]
 
 
-def _is_current(known: StateAtOffset, own: range | None) -> bool:
-    return own is not None and own.start - 1 <= known.offset < own.stop
-
-
-def _by_key(appends: Sequence[PendingAppend]) -> dict[JournalKey, list[PendingAppend]]:
-    by_key: dict[JournalKey, list[PendingAppend]] = {}
-    for pending in appends:
-        by_key.setdefault(pending.key, []).append(pending)
-    return by_key
+def _with_offsets(numbered: Sequence[Numbered], offsets: range) -> Iterator[tuple[Numbered, range]]:
+    """Pair each journal with the offsets of its appends."""
+    for one in numbered:
+        yield one, offsets[: len(one.appends)]
+        offsets = offsets[len(one.appends) :]

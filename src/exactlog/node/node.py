@@ -26,6 +26,7 @@ from exactlog.broker.producer_ids import ProducerIds
 from exactlog.broker.running_config import RunningConfig
 from exactlog.broker.security.access import AccessControl
 from exactlog.broker.services import BrokerServices, Membership, allows_current_format, random_topic_id
+from exactlog.broker.state.direct_appends import DirectAppends
 from exactlog.broker.state.fetch_budget import FetchBudget
 from exactlog.broker.state.fetch_sessions import Sessions
 from exactlog.broker.timers import Timers
@@ -468,6 +469,7 @@ class _Parts:
             topics=self.topics,
             groups=self.groups,
             transactions=self.transactions,
+            direct_appends=DirectAppends(self.transactions, id_expiration_ms=config.transactional_id_expiration_ms),
             rounds=self.scheduler,
             producer_ids=self.producer_ids,
             fetch_budget=FetchBudget(

@@ -4,6 +4,7 @@ import contextlib
 from collections.abc import AsyncGenerator, Mapping, Sequence
 from typing import Final, Self
 
+from exactlog.client.direct_appends import DirectWriter
 from exactlog.client.ports import EARLIEST, LATEST, Client, ClientSettings, DamagedBatchError, IsolationLevel
 from exactlog.client.replication import check_replicas, check_replication_factor
 from exactlog.client.transactions import (
@@ -18,6 +19,7 @@ from exactlog.core.model.ids import Offset, TopicPartition
 from exactlog.core.record.batch_builder import NewRecord
 from exactlog.core.record.record_format import Record
 from exactlog.core.wal.errors import RegionTopicsError
+from exactlog.wal.direct_appender import CheckLog, DirectAppender
 from exactlog.wal.ports import (
     AppendUnsettledError,
     Content,
@@ -125,27 +127,38 @@ class ClientBackend:
         """See `WalBackend`."""
         producer = self._client.transactional_producer(transactional_id, timeout_ms=self._transaction_timeout_ms)
         await producer.init()
-        return self._writer_of(transactional_id, producer)
+        return ClientWriter(self, producer, self._direct_writer(transactional_id))
 
-    def _writer_of(self, transactional_id: str, producer: TransactionalProducer) -> "ClientWriter":
-        del transactional_id
-        return ClientWriter(self, producer)
+    def _direct_writer(self, transactional_id: str) -> DirectWriter:
+        return self._client.direct_writer(transactional_id)
 
 
 class ClientWriter:
-    """Implements `LogWriter` with one transaction for each append."""
+    """Implements `LogWriter` and `ChecksLog`. An append is a direct append if possible, and otherwise a transaction."""
 
-    def __init__(self, backend: ClientBackend, producer: TransactionalProducer) -> None:
+    def __init__(
+        self, backend: ClientBackend, producer: TransactionalProducer, direct: DirectWriter | None = None
+    ) -> None:
+        self._direct = None if direct is None else DirectAppender(direct)
         self._backend = backend
         self._producer = producer
         self._unsettled: tuple[str, list[int]] | None = None  # topic and offsets of a commit with an unknown outcome
         self._must_abort = False
         self._is_renewed = False  # the id was taken again, and `append` has not reported that yet
 
+    def check_log_with(self, check: CheckLog) -> None:
+        """See `ChecksLog`."""
+        if self._direct is not None:
+            self._direct.check_log = check
+
     async def append(self, topic: str, records: Sequence[Content]) -> list[int]:
         """See `LogWriter`."""
-        if self._unsettled is not None:
+        direct, identity = self._direct, self._producer.identity
+        if self._unsettled is not None or (direct is not None and direct.is_unsettled):
             raise AppendUnsettledError("the outcome of the previous append is unknown; call settle first")
+        is_idle = not self._must_abort and not self._is_renewed
+        if direct and identity and is_idle and (offsets := await direct.append(topic, records, identity)):
+            return offsets
         try:
             await self._begin()
             offsets = await self._produce(topic, records)
@@ -157,6 +170,8 @@ class ClientWriter:
 
     async def settle(self) -> list[int] | None:
         """See `LogWriter`."""
+        if self._direct is not None and self._direct.is_unsettled:
+            return await self._direct.settle()
         if self._unsettled is None:
             return None
         topic, offsets = self._unsettled

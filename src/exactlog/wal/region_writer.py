@@ -1,4 +1,4 @@
-"""The writer of a region. It appends groups of entries and snapshots, one transaction at a time."""
+"""The writer of a region. It appends groups of entries and snapshots, one at a time."""
 
 import asyncio
 import logging
@@ -12,6 +12,7 @@ from exactlog.core.wal.region_meta import RegionMeta
 from exactlog.core.wal.region_snapshot_format import encode_meta_key, encode_snapshot
 from exactlog.core.wal.region_topics import RegionTopics
 from exactlog.core.wal.write_batches import AssignedGroup, WriteBatch, assign_sequences
+from exactlog.wal.direct_appender import ChecksLog
 from exactlog.wal.ports import AppendUnsettledError, LogWriter, WalBackend, WriterFencedError, WriterRenewedError
 
 _log = logging.getLogger(__name__)
@@ -44,6 +45,8 @@ class RegionWriter:
         self._must_check_owner = False
         self._lock = asyncio.Lock()
         self._unsettled: tuple[LogKey, ...] | None = None
+        if isinstance(writer, ChecksLog):
+            writer.check_log_with(self.verify_log)
 
     def check_may_write(self) -> None:
         """Raise `RegionFenced` after a takeover, or `RegionTopicsError` if the data topic was recreated."""
@@ -53,7 +56,7 @@ class RegionWriter:
             raise self.failure
 
     async def write(self, group: Sequence[WriteBatch]) -> AssignedGroup:
-        """Append the valid writes of a group in one transaction.
+        """Append the valid writes of a group atomically.
 
         Raises:
             WriteOutcomeUnknownError: they may be committed.
@@ -86,6 +89,10 @@ class RegionWriter:
         if self._unsettled is not None:
             async with self._lock:
                 await self._settle()
+
+    async def verify_log(self) -> None:
+        """Raise `RegionTopicsError` if the data topic ends before the entries that are known here."""
+        self._check_is_same_log((await self._backend.bounds(self._topics.data)).end)
 
     async def close(self) -> None:
         """Release the writer after the current append."""

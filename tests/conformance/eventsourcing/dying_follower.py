@@ -13,8 +13,9 @@ import sys
 
 from eventsourcing.persistence import InfrastructureFactory, StoredEvent, Tracking
 
+from exactlog.client.direct_appends import DirectlyAppended
 from exactlog.client.wire.transactional_producer import WireTransactionalProducer
-from exactlog.node.direct_log import DirectAppend, DirectLog
+from exactlog.node.direct_log import DirectLog, EmbeddedDirectWriter
 
 AGGREGATES = ("a", "b", "c")
 
@@ -27,9 +28,8 @@ def events_of(position):
     return [StoredEvent(name, position, "happened", str(position).encode()) for name in AGGREGATES]
 
 
-def die_at(step):
+def die_in_transaction(step):
     produce, commit = WireTransactionalProducer.produce, WireTransactionalProducer.commit
-    append, wait = DirectLog.append, DirectAppend.wait
     produced = 0
 
     async def counted_produce(self, *args, **kwargs):
@@ -46,20 +46,24 @@ def die_at(step):
         if step == "after_commit":
             die()
 
-    def counted_append(self, *args):
-        if step == "before_produce_0":
-            die()
-        return append(self, *args)
-
-    async def counted_wait(self):
-        if step == "before_commit":
-            die()
-        assert await wait(self)
-        die()
-
-    DirectLog.append, DirectAppend.wait = counted_append, counted_wait
     WireTransactionalProducer.produce = counted_produce
     WireTransactionalProducer.commit = counted_commit
+
+
+def die_in_direct_append(step):
+    start, settle = DirectLog.start, EmbeddedDirectWriter.settle
+
+    def dying_start(self, *args):
+        if step == "before_produce_0":
+            die()
+        return start(self, *args)
+
+    async def dying_settle(self):
+        if step == "before_commit" or isinstance(result := await settle(self), DirectlyAppended):
+            die()
+        return result
+
+    DirectLog.start, EmbeddedDirectWriter.settle = dying_start, dying_settle
 
 
 def main():
@@ -67,7 +71,8 @@ def main():
     recorder = InfrastructureFactory.construct(dict(os.environ)).process_recorder()
     for position in range((recorder.max_tracking_id("upstream") or 0) + 1, last + 1):
         if position == last:
-            die_at(step)
+            die_in_transaction(step)
+            die_in_direct_append(step)
         recorder.insert_events(events_of(position), tracking=Tracking("upstream", position))
 
 

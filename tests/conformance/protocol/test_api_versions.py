@@ -89,7 +89,7 @@ def test_cluster_id_and_node_id_must_be_given_together(raw, cluster_id, node_id)
 def test_feature_with_minimum_level_0_is_listed_only_from_version_4(raw, version):
     response = raw.ask(ApiVersionsRequest(**NAMED), version)
 
-    appends = SupportedFeatureKey(name="exactlog.append", min_version=1, max_version=1)
+    appends = SupportedFeatureKey(name="exactlog.append", min_version=1, max_version=2)
     transactions = SupportedFeatureKey(name="transaction.version", min_version=0, max_version=2)
     groups = SupportedFeatureKey(name="group.version", min_version=0, max_version=1)
     assert response.supported_features == ((appends, transactions, groups) if version >= 4 else (appends,))

@@ -6,6 +6,8 @@ import errno
 import pytest
 
 from exactlog.client import NewRecord, OutcomeUnknownError, TopicPartition, connect
+from exactlog.client.direct_appends import DirectlyAppended, Outdated
+from exactlog.core.protocol.messages.produce import DirectConditions
 from exactlog.node.config import load_config
 from exactlog.node.direct_log import DirectLog
 from exactlog.node.node import Node
@@ -22,19 +24,28 @@ class Embedded:
         config = load_config(overrides=[("data.dir", str(tmp_path)), ("port", "0")], overrides_from="the test")
         self.node = Node(config, filesystem=self.disk)
         await self.node.start()
-        self.direct, self.client = DirectLog(self.node), connect(f"kafka://{self.node.bootstrap_servers}")
+        self.direct = DirectLog(self.node).direct_writer("owner")
+        self.client = connect(f"kafka://{self.node.bootstrap_servers}")
         await self.client.create_topic("t", partition_count=1)
         await self.client.produce("t", [NewRecord(b"first")], partition=0)
         self.producer = await self.producer_of("owner")
+        self.token = 0
+        self.token = (await self.append(b"learns the token", at=1)).log_token
 
     async def producer_of(self, transactional_id):
         producer = self.client.transactional_producer(transactional_id)
         await producer.init()
         return producer
 
-    def append(self, *values):
-        records = [NewRecord(value, timestamp_ms=self.direct.now_ms()) for value in values]
-        return self.direct.append(PARTITION, records, "owner", self.producer.identity)
+    async def append(self, *values, at):
+        identity = self.producer.identity
+        conditions = DirectConditions(
+            producer_id=identity.producer_id,
+            producer_epoch=identity.producer_epoch,
+            log_token=self.token,
+            expected_offset=at,
+        )
+        return await self.direct.append(PARTITION, [NewRecord(value) for value in values], conditions)
 
     async def values(self, end):
         return [found.record.value async for found in self.client.consume({PARTITION: 0}, ends={PARTITION: end})]
@@ -51,53 +62,64 @@ async def log(tmp_path):
 
 async def test_append_is_acknowledged_only_after_its_sync_and_survives_a_cancelled_wait(log):
     with log.disk.syncs_held():
-        append = log.append(b"a", b"b")
-        waiting = asyncio.ensure_future(append.wait())
+        waiting = asyncio.ensure_future(log.append(b"a", b"b", at=1))
         await asyncio.to_thread(log.disk.wait_for_sync)
         assert not waiting.done()
         waiting.cancel()
-    assert (await append.wait(), append.offset) == (True, 1)
+    assert (await log.direct.settle()).offset == 1
     assert await log.values(3) == [b"first", b"a", b"b"]
 
 
 async def test_producer_that_was_fenced_cannot_append(log):
     await log.producer_of("owner")
-    assert log.append(b"zombie") is None
-    assert log.direct.own_offsets(PARTITION).stop == 1
+    assert await log.append(b"zombie", at=1) is None
+    assert log.node.services.topics.open_partition(*PARTITION).next_offset == 1
 
 
-async def test_own_offsets_start_after_the_last_record_of_another_writer(log):
-    await log.append(b"a", b"b").wait()
-    assert log.direct.own_offsets(PARTITION) == range(1, 3)
+async def test_successor_is_notified_only_after_the_pending_append_is_committed(log):
+    partition, ends = log.node.services.topics.open_partition(*PARTITION), []
+    with log.disk.syncs_held():
+        appending = asyncio.ensure_future(log.append(b"a", at=1))
+        await asyncio.to_thread(log.disk.wait_for_sync)
+        log.node.services.direct_appends.when_settled("owner", lambda: ends.append(partition.high_watermark))
+        assert ends == []
+    await appending
+    assert ends == [2]
+
+
+async def test_append_after_another_writer_returns_the_end_offset(log):
     await log.client.produce("t", [NewRecord(b"other")], partition=0)
-    await log.append(b"c").wait()
-    assert log.direct.own_offsets(PARTITION) == range(4, 5)
+    assert await log.append(b"early", at=1) == Outdated(log.token, 2, 2, has_open_transaction=False)
+    assert (await log.append(b"a", at=2)).offset == 2
 
 
-async def test_open_transaction_large_batch_and_recreated_topic_need_a_transaction(log):
-    assert log.append(bytes(2_000_000)) is None
+async def test_large_batch_needs_a_transaction_and_an_open_one_blocks_the_append(log):
+    assert await log.append(bytes(2_000_000), at=1) is None
     other = await log.producer_of("other")
     await other.begin()
     await other.produce("t", [NewRecord(b"open")], partition=0)
-    assert log.append(b"a") is None
+    assert (await log.append(b"a", at=2)).has_open_transaction
     await other.abort()
+
+
+async def test_recreated_topic_with_the_expected_end_rejects_the_append(log):
     await log.client.delete_topic("t")
     await log.client.create_topic("t", partition_count=1)
-    await log.node.services.topics.open("t", 0)
-    assert log.append(b"a") is None
+    await log.client.produce("t", [NewRecord(b"of the new topic")], partition=0, acks=1)
+    outdated = await log.append(b"a", at=1)
+    assert (outdated.end_offset, outdated.log_token == log.token) == (1, False)
 
 
 async def test_append_that_the_disk_rejects_is_reported_as_not_written(log):
     with log.disk.fail("write_at", path_pattern="*topic=t-*.log", error=errno.ENOSPC, times=None):
-        assert await log.append(b"lost").wait() is False
-    own = log.direct.own_offsets(PARTITION)
-    assert (own.start, own.stop) == (1, 1)
-    assert await log.append(b"kept").wait()
+        assert await log.append(b"lost", at=1) is None
+    log.token = (await log.append(b"after a rollback", at=1)).log_token
+    assert isinstance(await log.append(b"kept", at=1), DirectlyAppended)
     assert await log.values(2) == [b"first", b"kept"]
 
 
 async def test_append_whose_sync_fails_has_an_unknown_outcome(log):
     log.disk.fail("sync_data", "sync", times=None)
     with pytest.raises(OutcomeUnknownError, match="sync"):
-        await log.append(b"a").wait()
-    assert log.append(b"b") is None
+        await log.append(b"a", at=1)
+    assert await log.append(b"b", at=1) is None

@@ -1,4 +1,4 @@
-"""A region on a broker that fails requests: each write is stored once or not at all."""
+"""A region that writes transactions to a broker that fails requests: each write is stored once or not at all."""
 
 import asyncio
 
@@ -14,6 +14,8 @@ from exactlog.wal import RegionTopicsError, Wal, WriteOutcomeUnknownError, regio
 from tests.contract.wal_backends import new_namespace
 from tests.support.patience import impatient
 from tests.support.waiting import async_wait_until
+
+pytestmark = pytest.mark.usefixtures("transactions_only")
 
 SETTINGS = ClientSettings(backoff_ms=20)
 

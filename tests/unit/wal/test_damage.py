@@ -14,6 +14,8 @@ from exactlog.core.wal.region_topics import RegionTopics
 from exactlog.wal import Wal
 from tests.contract.wal_backends import new_namespace
 
+pytestmark = pytest.mark.usefixtures("transactions_only")  # so that transaction markers are corrupted too
+
 REGION = 1
 ROUNDS_MAX = 4  # the most retries that an operator needs for one corrupt batch
 

@@ -76,10 +76,18 @@ def expected(first, last):
     return [(number, b"%d" % number) for number in range(first, last + 1)]
 
 
+CASES = [
+    *((point, "transaction") for point in POINTS),
+    *((point, "direct") for point in POINTS if point.startswith("storage.")),
+]
+
+
 @pytest.mark.sample(1)
 @pytest.mark.quick
-@pytest.mark.parametrize("point", POINTS)
-async def test_broker_killed_at_any_fault_point_loses_no_acknowledged_write(tmp_path, point):
+@pytest.mark.parametrize(("point", "way"), CASES)
+async def test_broker_killed_at_any_fault_point_loses_no_acknowledged_write(tmp_path, request, point, way):
+    if way == "transaction":
+        request.getfixturevalue("transactions_only")
     options = ("--set", f"commit.engine={POINTS[point]}")
     settings = ClientSettings()
     with ServedBroker(tmp_path / "data", log=tmp_path / "log", options=options) as broker:

@@ -19,7 +19,7 @@ EIGHT_DAYS_MS = 8 * 24 * 3_600_000
 
 
 @pytest.fixture(params=[0, 2], ids=["transaction.version=0", "transaction.version=2"])
-def broker(request, monkeypatch):
+def broker(request, monkeypatch, transactions_only):
     monkeypatch.setattr(transactional_producer, "transaction_version_of", lambda _: request.param)
     with Broker() as running:
         yield running

@@ -20,14 +20,14 @@ from exactlog.core.protocol.messages.api_versions import (
     FinalizedFeatureKey,
     SupportedFeatureKey,
 )
-from exactlog.core.protocol.messages.produce import APPEND_FEATURE, APPEND_FEATURE_LEVEL
+from exactlog.core.protocol.messages.produce import APPEND_FEATURE, APPEND_FEATURE_LEVEL, DIRECT_APPEND_LEVEL
 
 _CLIENT_SOFTWARE = re.compile(r"[a-zA-Z0-9](?:[a-zA-Z0-9\-.]*[a-zA-Z0-9])?")
 CLIENT_SOFTWARE_SINCE = 3
 NO_NODE_ID = -1
 
 SUPPORTED_FEATURES = (
-    SupportedFeatureKey(name=APPEND_FEATURE, min_version=APPEND_FEATURE_LEVEL, max_version=APPEND_FEATURE_LEVEL),
+    SupportedFeatureKey(name=APPEND_FEATURE, min_version=APPEND_FEATURE_LEVEL, max_version=DIRECT_APPEND_LEVEL),
 )
 """Optional features beyond the API versions. Each client chooses whether to use them."""
 

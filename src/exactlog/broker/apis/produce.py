@@ -4,6 +4,7 @@ Does: validates every record of each batch, stores the batch in the topic's code
 duplicate batch of an idempotent producer gets its original offsets (KIP-98). A transactional batch is appended once the
 coordinator has registered its partition. A conditional append (feature `exactlog.append`) is appended if its conditions
 hold, and is acknowledged when its delta version is published. A retry with the same txn_id gets the original result.
+A direct append (level 2 of that feature) is described in `broker/state/direct_appends.py`.
 Errors: UNKNOWN_TOPIC_OR_PARTITION, UNKNOWN_TOPIC_ID, TOPIC_AUTHORIZATION_FAILED, TRANSACTIONAL_ID_AUTHORIZATION_FAILED
 (for the whole request: the transactional id is missing or not allowed), INVALID_PRODUCER_ID_MAPPING (the producer id is
 not the transactional id's; or, for the whole request, transactional batches of several producers),
@@ -28,12 +29,14 @@ from msgspec import Struct
 from msgspec.structs import replace
 
 from exactlog.broker.handling.transactional_produce import (
+    check_direct_request,
     check_transactional_request,
     error_for_produce_version,
     transactional_producers,
     writer_of,
 )
 from exactlog.broker.request_context import RequestContext
+from exactlog.broker.state.direct_appends import DirectBatch, DirectResult
 from exactlog.broker.topics.partition_lookup import find_partition, open_partitions
 from exactlog.broker.topics.topic_registry import Stopped, Topic
 from exactlog.core.codec.compression import Compression
@@ -49,6 +52,7 @@ from exactlog.core.model.topic_name import INTERNAL_TOPICS, TRANSACTION_STATE
 from exactlog.core.protocol.messages.produce import (
     NO_DELTA_VERSION,
     BatchIndexAndErrorMessage,
+    DirectConditions,
     PartitionProduceData,
     PartitionProduceResponse,
     ProduceConditions,
@@ -333,6 +337,8 @@ class _PendingProduce(Struct, eq=False):
             raise KafkaError(ErrorCode.KAFKA_STORAGE_ERROR, shortage)
         if part.conditions is not None and acks == 0:
             raise KafkaError(ErrorCode.INVALID_REQUEST, "A conditional append needs a response, so acks cannot be 0.")
+        if part.direct is not None:
+            check_direct_request(self.request, part, self.context)
 
     def reject(self, error_code: ErrorCode) -> None:
         """Reject every partition with the same error."""
@@ -348,6 +354,8 @@ class _PendingProduce(Struct, eq=False):
         for write in writes:
             if write.data.conditions is not None:
                 write.append_conditional(_conditions_of(write.data.conditions), now_ms=self.now_ms)
+            elif write.data.direct is not None:
+                write.append_directly(write.data.direct, now_ms=self.now_ms)
             elif write.header.attributes & TRANSACTIONAL_BIT:
                 in_transaction.append(write)
             else:
@@ -472,6 +480,26 @@ class _PartitionAppend(Struct, eq=False):
                 self.produce.set_result(self, self.rejection(error, partition.storage_error or _NOT_COMMITTED))
 
         partition.when_published(when_published)
+
+    def append_directly(self, conditions: DirectConditions, *, now_ms: int) -> None:
+        """Execute a direct append, and record the result after the commit."""
+        broker, partition = self.produce.context.broker, self.partition
+        name, topic = self.produce.request.transactional_id, broker.topics.by_name(partition.topic_partition.topic)
+        if name is None or topic is None:
+            raise InvariantError("a direct append without a transactional id or a topic passed validation")
+
+        def on_result(result: DirectResult) -> None:
+            broker.first_sequences.end(self.sender)  # its writer has only one batch in flight
+            if result.rejection is None:
+                response = PartitionProduceResponse(
+                    index=self.data.index, base_offset=result.base_offset, log_start_offset=partition.log_start_offset
+                )
+            else:
+                response = self.rejection(result.rejection.error_code, result.rejection.message)
+            self.produce.set_result(self, replace(response, direct=result.outcome))
+
+        batch = DirectBatch(name, conditions, self.header, self.records, self.data.records or b"")
+        broker.direct_appends.append(topic, partition, batch, on_result, now_ms=now_ms)
 
     def append(self) -> None:
         """Append the transactional batch, even if the client has disconnected, as an acks=0 client may have."""

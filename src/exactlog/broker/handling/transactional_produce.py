@@ -15,8 +15,8 @@ from exactlog.broker.coordinator.transaction_writes import Writer
 from exactlog.broker.request_context import RequestContext
 from exactlog.core.model.authorization import Operation, ResourceType
 from exactlog.core.model.error_code import ErrorCode
-from exactlog.core.model.errors import InvariantError
-from exactlog.core.protocol.messages.produce import ProduceRequest
+from exactlog.core.model.errors import InvariantError, KafkaError
+from exactlog.core.protocol.messages.produce import PartitionProduceData, ProduceRequest
 from exactlog.core.record.batch_format import (
     ATTRIBUTES_POSITION,
     BATCH_OVERHEAD,
@@ -79,6 +79,18 @@ def check_transactional_request(
     if len(producers) > 1:
         return ErrorCode.INVALID_PRODUCER_ID_MAPPING
     return None
+
+
+def check_direct_request(request: ProduceRequest, part: PartitionProduceData, context: RequestContext) -> None:
+    """Raise `KafkaError` unless the client may use the transactional id, and the batch suits a direct append."""
+    transactional_id, records = request.transactional_id, part.records or b""
+    if transactional_id is None or not context.allows(_WRITE, _TRANSACTIONAL_ID, transactional_id):
+        message = "A direct append needs a transactional id that the client may write with."
+        raise KafkaError(ErrorCode.TRANSACTIONAL_ID_AUTHORIZATION_FAILED, message)
+    is_plain = len(records) < BATCH_OVERHEAD or not records[_FLAGS_POSITION]  # validation rejects a short batch
+    if not is_plain or request.acks == 0 or part.conditions is not None:
+        message = "A direct append needs acks, a batch that is neither compressed nor transactional, and no txn_id."
+        raise KafkaError(ErrorCode.INVALID_REQUEST, message)
 
 
 def writer_of(request: ProduceRequest, context: RequestContext, header: BatchHeader) -> Writer:

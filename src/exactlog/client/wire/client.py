@@ -15,6 +15,7 @@ from exactlog.client.wire.cluster import Cluster
 from exactlog.client.wire.connection import BrokerConnection
 from exactlog.client.wire.consumer import WireConsumer
 from exactlog.client.wire.coordinators import Coordinated, Coordinators
+from exactlog.client.wire.direct_writer import WireDirectWriter
 from exactlog.client.wire.group_admin import WireGroupAdmin
 from exactlog.client.wire.group_consumer import WireGroupConsumer
 from exactlog.client.wire.group_membership import GroupMembership
@@ -73,7 +74,7 @@ class WireClient:
         self.produce = producer.produce
         self.init_producer_id = producer.init_producer_id
         self.append = WireAppender(self._cluster, settings).append
-        consumer = WireConsumer(self._cluster, admin, settings)
+        self._consumer = consumer = WireConsumer(self._cluster, admin, settings)
         self.consume = consumer.consume
         self.consume_lists = consumer.consume_lists
         self.consume_at = consumer.consume_at
@@ -116,6 +117,18 @@ class WireClient:
             self._settings,
             transactional_id,
             timeout_ms=timeout_ms,
+        )
+
+    def direct_writer(self, transactional_id: str) -> WireDirectWriter:
+        """See `Client`."""
+        check_text("transactional_id", transactional_id)
+        return WireDirectWriter(
+            self._cluster,
+            self._settings,
+            transactional_id,
+            admin=self._admin,
+            consumer=self._consumer,
+            new_identity=self.init_producer_id,
         )
 
     def join_transaction(self, transaction: SharedTransaction) -> WireTransactionPart:

@@ -167,6 +167,10 @@ class PartitionCache:
             return False
         return next(self._index.offsets(key_id, after + 1, before), None) is None
 
+    def has_actions_after(self, key_id: str, offset: int) -> bool:
+        """Return whether the index may have an action of the journal after this offset."""
+        return next(self._index.offsets(key_id, offset + 1, self.end), None) is not None
+
     def locate(self, key_id: str, offsets: OffsetRange) -> IndexedRange | None:
         """Return the part of a range that is indexed, with the journal's offsets in it, or None if no part is."""
         start, end = max(offsets.start, self._index.start), min(offsets.end, self.end)

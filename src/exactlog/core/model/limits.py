@@ -95,6 +95,8 @@ TRANSACTIONS_PER_CHECK_MAX: Final = 1_000  # aborted or expired per event loop i
 # --- compaction ------------------------------------------------------------------------------------------------
 COMPACTION_KEYS_MAX: Final = 2_000_000  # per pass, at about 150 bytes each (300 MB); more keys need more passes
 
+WINDOW_KEYS_MAX: Final = 100_000  # keys of recent direct appends in all partitions; about 350 bytes each
+DIRECT_RECORDS_MAX: Final = 10_000  # in a direct append with key conditions, which may be renumbered on the event loop
 FIRST_SEQUENCES_MAX: Final = 10_000  # rejected first batches that may be retried; about 200 bytes each
 
 # --- catalog -------------------------------------------------------------------------------------------------

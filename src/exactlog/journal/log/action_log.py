@@ -2,7 +2,7 @@
 
 import asyncio
 from collections import defaultdict
-from collections.abc import AsyncIterator, Iterator
+from collections.abc import AsyncIterator, Collection, Iterator
 from contextlib import AsyncExitStack, suppress
 from typing import Final, Protocol
 
@@ -21,6 +21,7 @@ from exactlog.core.model.isolation_level import IsolationLevel
 from exactlog.core.record.control_record_format import decode_marker
 from exactlog.core.record.record_format import Record
 from exactlog.journal.log.closing import closing
+from exactlog.journal.log.open_transactions import OpenTransactions
 from exactlog.journal.log.watchdog import Watchdog
 from exactlog.journal.metrics import JournalMetrics, Spared
 from exactlog.journal.store_binding import store_ahead
@@ -56,6 +57,7 @@ class ActionLog:
         no_progress_ms: a read fails if no record arrives for this long.
         metrics: the counters to update.
         cache: the head cache, if there is one.
+        abandoned_after_ms: see `JournalSettings`.
     """
 
     def __init__(
@@ -66,7 +68,9 @@ class ActionLog:
         no_progress_ms: int,
         metrics: JournalMetrics,
         cache: OffsetCache | None = None,
+        abandoned_after_ms: int | None = None,
     ) -> None:
+        self.transactions = OpenTransactions(client, abandoned_after_ms=abandoned_after_ms)
         self._client = client
         self._clock = clock
         self._no_progress_ms = no_progress_ms
@@ -92,6 +96,13 @@ class ActionLog:
         if self._partition_counts[topic] != count:
             raise _repartitioned(topic, f"had {self._partition_counts[topic]} partitions and now has {count}")
         return TopicPartition(topic, partition_of_key(key.id.encode(), partition_count=count))
+
+    def is_in(self, key: JournalKey, topic_partition: TopicPartition) -> bool:
+        """Return whether a journal belongs to a partition that `partition_of` has returned."""
+        if key.topic != topic_partition.topic:
+            return False
+        count = self._partition_counts[key.topic]
+        return count == 1 or partition_of_key(key.id.encode(), partition_count=count) == topic_partition.partition
 
     async def write(self, key: JournalKey, topic_partition: TopicPartition, action: Action) -> ActionRecord:
         """Write an action and return it with its position.
@@ -133,6 +144,14 @@ class ActionLog:
             if records := await self._first_records(TopicPartition(topic, partition)):
                 return all(map(_has_action_header, records))
         return None
+
+    async def has_keys(self, topic_partition: TopicPartition, offsets: OffsetRange, key_ids: Collection[str]) -> bool:
+        """Return whether a range has a record of one of these journals, committed or not."""
+        keys = {key_id.encode() for key_id in key_ids}
+        if offsets.start >= offsets.end:
+            return False
+        async with closing(self._consume(topic_partition, offsets, wait_ms=self._no_progress_ms, is_raw=True)) as raw:
+            return any([found.record.key in keys async for found in raw])
 
     async def start(self, topic_partition: TopicPartition) -> int:
         """Return the log start offset."""
@@ -265,6 +284,7 @@ class ActionLog:
                 )
             # Poll the end offset, because a waiting fetch would delay the other readers on its connection.
             await asyncio.sleep(_MARKER_POLL_S)
+            await self.transactions.is_stable(topic_partition, offsets.end)  # aborts an abandoned transaction
             unread = OffsetRange(unread.end, max(unread.end, await self.end(topic_partition)))
 
     async def _check_partition_count(self, topic: str, partition_count: int) -> None:

@@ -77,6 +77,11 @@ class TopicGuard:
             topic.is_journal = True
         self._warn_of_retention(topic)
 
+    async def verify(self, name: str) -> None:
+        """Check a topic again now. Raises `StoreMismatch`."""
+        async with self._locks[name]:
+            await self._check(name, is_write=False)
+
     async def bind_store(self, name: str) -> None:
         """Record the id of a checked topic in the store. Call it before writing a snapshot. Raises `StoreMismatch`."""
         await check_topic_id(self._store, name, self._topics[name].info.topic_id, record=True)

@@ -76,6 +76,18 @@ class HeadCache:
         cache = await follower.wait_for(before)
         return cache is not None and cache.is_untouched(key_id, after=after, before=before)
 
+    def reached(self, topic_partition: TopicPartition) -> int:
+        """See `HeadSummaries.reached`."""
+        follower = self._follower(topic_partition)
+        follower.keep_alive()
+        return follower.end or 0
+
+    def has_actions_after(self, topic_partition: TopicPartition, key_id: str, offset: int) -> bool:
+        """See `HeadSummaries.has_actions_after`."""
+        follower = self._followers.get(topic_partition)
+        cache = None if follower is None else follower.cache
+        return cache is not None and cache.has_actions_after(key_id, offset)
+
     def settled(self, topic_partition: TopicPartition, key_id: str, summary: HeadSummary) -> None:
         """See `HeadSummaries.settled`."""
         follower = self._followers.get(topic_partition)
@@ -143,12 +155,16 @@ class _Follower:
             self._take_own(self.cache)
         return self.cache
 
+    def keep_alive(self) -> None:
+        """Restart the idle time after which the follower stops."""
+        self._requested_at = asyncio.get_running_loop().time()
+
     async def wait_for(self, end: int) -> PartitionCache | None:
         """Return the cache once it has reached `end`, or None if it stalls.
 
         A cache that is advancing is worth the wait, because every reader would otherwise scan the same records.
         """
-        self._requested_at = asyncio.get_running_loop().time()
+        self.keep_alive()
         if (reached := self.end) is None or reached < end:
             self._wanted = max(self._wanted, end)
             self._requested.set()

@@ -94,6 +94,12 @@ class HeadSummaries(Protocol):
     async def is_untouched(self, topic_partition: TopicPartition, key_id: str, *, after: int, before: int) -> bool:
         """Return True if the journal certainly has no action strictly between the two offsets."""
 
+    def reached(self, topic_partition: TopicPartition) -> int:
+        """Return the offset up to which the cache has read a partition, or 0. Start following it if necessary."""
+
+    def has_actions_after(self, topic_partition: TopicPartition, key_id: str, offset: int) -> bool:
+        """Return True if the cache has probably seen an action of the journal after this offset."""
+
     def settled(self, topic_partition: TopicPartition, key_id: str, summary: HeadSummary) -> None:
         """Replace a summary from this cache by its settled form."""
 
@@ -165,6 +171,28 @@ class ViewLoader:
                     hint="check that the topic's replicator is running, and read again",
                 )
             await asyncio.sleep(_DOUBT_PAUSE_S)
+
+    async def recent(self, key: JournalKey, topic_partition: TopicPartition) -> StateAtOffset | None:
+        """Return a journal's state as far as the store and the cache know it, without a request to the broker.
+
+        It is only good for a write that the broker rejects if the journal has changed after that offset, because the
+        store may be in the middle of a later purge.
+        """
+        stored = await self._stored(key, topic_partition)
+        before = _state(stored.head)
+        end = 0 if self._cache is None else self._cache.reached(topic_partition)
+        if self._cache is None or end <= stored.offset + 1:
+            return StateAtOffset(topic_partition, stored.offset, before)
+        if await self._cache.is_untouched(topic_partition, key.id, after=stored.offset, before=end):
+            return StateAtOffset(topic_partition, end - 1, before)
+        summary = await self._cached(stored, key, before, end=end)
+        if summary is None or summary.doubt_at(before) is not None:
+            return None
+        return StateAtOffset(topic_partition, summary.end - 1, summary.state_after(before))
+
+    def is_known_outdated(self, key: JournalKey, known: StateAtOffset) -> bool:
+        """Return True if the cache has probably seen a later action of the journal."""
+        return self._cache is not None and self._cache.has_actions_after(known.topic_partition, key.id, known.offset)
 
     async def state_at(self, key: JournalKey, known: StateAtOffset, *, end: int) -> JournalState | None:
         """Advance a known state over the actions before `end`. Raises the errors of `load`."""

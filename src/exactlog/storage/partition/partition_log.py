@@ -267,6 +267,15 @@ class PartitionLog:
         """Return whether the producer has a transaction open at this epoch, including pending writes."""
         return self._head.producers.has_open_transaction(producer_id, producer_epoch)
 
+    @property
+    def has_open_transactions(self) -> bool:
+        """Whether any transaction is open, including pending writes."""
+        return self._head.producers.first_undecided_offset is not None
+
+    def pending_producer(self, producer_id: ProducerId) -> ProducerEntry | None:
+        """Return a producer's state including pending writes, or None if the partition does not know it."""
+        return self._head.producers.get(producer_id)
+
     def open_transactions(self) -> list[ProducerEntry]:
         """Return the producers with an open transaction, including pending writes, oldest transaction first."""
         return self._head.producers.open_transactions()

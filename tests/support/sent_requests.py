@@ -1,0 +1,19 @@
+"""Records the requests that exactlog's clients send from this process."""
+
+import pytest
+
+from exactlog.client.wire.connection import WireConnection
+from exactlog.core.codec.message_schema import Message
+
+
+def recorded_requests(monkeypatch: pytest.MonkeyPatch) -> list[Message]:
+    """Return a list that receives every request from now on."""
+    requests: list[Message] = []
+    write = WireConnection._write
+
+    def record(connection: WireConnection, request: Message, *, version: int) -> int:
+        requests.append(request)
+        return write(connection, request, version=version)
+
+    monkeypatch.setattr(WireConnection, "_write", record)
+    return requests
