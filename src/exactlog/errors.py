@@ -14,6 +14,12 @@ from typing import TYPE_CHECKING
 from exactlog.lazy_exports import lazy_exports
 
 if TYPE_CHECKING:
+    from exactlog.backup.errors import (
+        BackupConflictError,
+        BackupUnavailableError,
+        BackupUrlError,
+        DirectoryNotEmptyError,
+    )
     from exactlog.client.adapters import ClientUrlError
     from exactlog.client.blocking_loop import ForkedError
     from exactlog.client.ports import AuthenticationError, LogTruncatedError
@@ -99,6 +105,9 @@ if TYPE_CHECKING:
 __all__ = [
     "AbortableError",
     "AuthenticationError",
+    "BackupConflictError",
+    "BackupUnavailableError",
+    "BackupUrlError",
     "BrokerNotRunningError",
     "ClientUrlError",
     "ConfigError",
@@ -107,6 +116,7 @@ __all__ = [
     "DataLossError",
     "DecodeError",
     "DirectoryLockedError",
+    "DirectoryNotEmptyError",
     "DriverMissingError",
     "EmptyBatchError",
     "EncodeError",

@@ -7,6 +7,7 @@ from uuid import UUID, uuid4
 from msgspec import Struct, field
 from msgspec.structs import force_setattr
 
+from exactlog.broker.backups import Backups
 from exactlog.broker.coordinator.groups import GroupCoordinator
 from exactlog.broker.coordinator.transactions import TransactionCoordinator
 from exactlog.broker.producer_ids import ProducerIds
@@ -146,6 +147,8 @@ class BrokerServices(Struct, frozen=True, kw_only=True):
     """The version ranges in the ApiVersions response."""
     cluster: Membership | None = None
     """None on a single node."""
+    backups: Backups | None = None
+    """None without `backup.url`, and on a follower."""
     first_sequences: FirstSequences = field(default_factory=FirstSequences)
     long_work: LongWork = field(default_factory=LongWork)
     new_topic_id: Callable[[], UUID] = random_topic_id

@@ -80,6 +80,8 @@ _BY_CODE: Final = {
     "other-replicator": ExitCode.CONFLICT,
     "store-mismatch": ExitCode.CONFLICT,
     "event-id-reused": ExitCode.CONFLICT,
+    "backup-conflict": ExitCode.CONFLICT,
+    "directory-not-empty": ExitCode.CONFLICT,
     "not-allowed": ExitCode.NOT_ALLOWED,
     "damage": ExitCode.DAMAGE,
     "malformed": ExitCode.DAMAGE,

@@ -29,6 +29,7 @@ COMMANDS: Final = {
     "group": ("exactlog.cli.commands.group", "List, describe, reset and delete consumer groups."),
     "txn": ("exactlog.cli.commands.txn", "Inspect transactions, find hanging ones and abort them."),
     "log": ("exactlog.cli.commands.log", "Read and maintain a data directory without a broker."),
+    "backup": ("exactlog.cli.commands.backup", "Create, list, verify and restore backups."),
     "wal": ("exactlog.cli.commands.wal", "Inspect and clean the regions of a write-ahead log."),
     "journal": ("exactlog.cli.commands.journal", "Append to, read and replicate event journals."),
     "pipeline": ("exactlog.cli.commands.pipeline", "Run Apache Spark jobs that export, analyze or copy a log."),

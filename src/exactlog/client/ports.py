@@ -260,6 +260,13 @@ class ConsumedRecord(msgspec.Struct, frozen=True):
         return self.place
 
 
+class StoredCut(msgspec.Struct, frozen=True):
+    """A cut of a broker's backup: its number, and when it was taken in milliseconds since 1970."""
+
+    cut: int
+    time_ms: int
+
+
 class Admin(Protocol):
     """Operations on topics and the cluster."""
 
@@ -310,6 +317,16 @@ class Admin(Protocol):
 
     async def describe_log_dirs(self) -> tuple[LogDirectory, ...]:
         """Return the log directories of all brokers."""
+
+    async def back_up(self, progress: Callable[[int, int], None] | None = None) -> StoredCut:
+        """Wait until everything that an exactlog broker has acknowledged is in its backup, and return that cut.
+
+        The deadline applies to each request, not to the upload. `progress` receives the uploaded bytes and the total.
+
+        Raises:
+            ConfigError: the broker has no `backup.url`.
+            UnavailableError: the cut failed. The message has the broker's reason.
+        """
 
     async def list_offsets(
         self,

@@ -24,7 +24,6 @@ from exactlog.core.model.limits import COMPACTION_KEYS_MAX, OPEN_FILES_MAX
 from exactlog.core.model.metrics import Registry
 from exactlog.core.model.topic_name import is_internal
 from exactlog.log.errors import InvalidArgumentError
-from exactlog.log.inline_background import InlineBackground
 from exactlog.log.partition_hold import DirectoryHolder, PartitionHold, holder_of
 from exactlog.log.table_location import DEFAULTS, TableIdentity, identify_table, read_catalog, to_path
 from exactlog.log.table_writer import Ownership, TableWriter
@@ -34,6 +33,7 @@ from exactlog.storage.engines.commit_journal_replay import JournaledTail, Replay
 from exactlog.storage.engines.files_engine import FilesEngine
 from exactlog.storage.fs.directory_lock import DirectoryLock
 from exactlog.storage.fs.filesystem import Filesystem, OsFilesystem
+from exactlog.storage.fs.inline_background import InlineBackground
 from exactlog.storage.fs.open_files import OpenFiles
 from exactlog.storage.fs.overlay_filesystem import OverlayFilesystem
 from exactlog.storage.maintenance.compaction import Compaction, CompactionRules

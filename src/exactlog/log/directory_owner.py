@@ -18,7 +18,6 @@ from exactlog.core.model.errors import NotFoundError
 from exactlog.core.model.limits import OPEN_FILES_MAX
 from exactlog.core.model.metrics import Registry
 from exactlog.log.errors import InvalidArgumentError
-from exactlog.log.inline_background import InlineBackground
 from exactlog.log.table_location import (
     DEFAULTS,
     CatalogSnapshot,
@@ -35,6 +34,7 @@ from exactlog.storage.engines.commit_journal_replay import replay_commit_journal
 from exactlog.storage.engines.files_engine import FilesEngine
 from exactlog.storage.fs.directory_lock import DirectoryLock
 from exactlog.storage.fs.filesystem import Filesystem, OsFilesystem
+from exactlog.storage.fs.inline_background import InlineBackground
 from exactlog.storage.fs.open_files import OpenFiles
 from exactlog.storage.partition.partition_log import PartitionLog
 from exactlog.storage.partition_store import NodeSettings, PartitionStore

@@ -56,6 +56,8 @@ from exactlog.storage.partition_store import NodeSettings, PartitionStore
 from exactlog.storage.settings import FlushMode
 
 if TYPE_CHECKING:
+    from exactlog.backup.continuous import ContinuousBackup
+    from exactlog.backup.object_store import ObjectStore
     from exactlog.http.server import HttpServer
 
 _logger = logging.getLogger(__name__)
@@ -164,10 +166,13 @@ class Node:
             raise InvariantError("a node can be started only once")
         http_server = _load_http_server() if self.config.has_http else None  # may fail, so before any file is written
         check_certificates(self.config)
+        backup_store = _open_backup_store(self.config)
         self._lock = self.lock_directory()
         try:
-            self._parts = _Parts(self, self._inherited)
+            self._parts = _Parts(self, self._inherited, backup_store)
             self.cluster_id = self._parts.services.cluster_id
+            if self._parts.backup is not None and self.membership is None:  # a leader must serve in any case
+                await self._parts.backup.check()
             if self._inherited is None:
                 await open_listeners(self.listeners, self._parts.server, self.config, self._parts.access)
             if not self.is_follower:
@@ -296,7 +301,7 @@ class Node:
 class _Parts:
     """The components of a started node, from the disk up to the socket."""
 
-    def __init__(self, node: Node, inherited: _Clients | None) -> None:
+    def __init__(self, node: Node, inherited: _Clients | None, backup_store: "ObjectStore | None") -> None:
         config = node.config
         self._node = node
         self._loop = asyncio.get_running_loop()
@@ -347,6 +352,7 @@ class _Parts:
             new_topic_id=random_topic_id,
         )
         self.export = self._make_export()
+        self.backup = self._make_backup(backup_store, leader_epoch)
         self.services = self._assemble_services(leader_epoch)
         self.dispatcher = Dispatcher(self.services, node.faults, node.handlers)
         handler = node.frame_handler(self.dispatcher)
@@ -402,6 +408,26 @@ class _Parts:
             mark=self.transactions.committed_offsets,
         )
 
+    def _make_backup(self, store: "ObjectStore | None", leader_epoch: int) -> "ContinuousBackup | None":
+        node = self._node
+        if store is None or node.is_follower:
+            return None
+        from exactlog.backup.continuous import ContinuousBackup  # noqa: PLC0415  a broker without backups starts faster
+
+        return ContinuousBackup(
+            store,
+            config=node.config,
+            filesystem=node.filesystem,
+            root=self._root,
+            catalog=self.catalog,
+            topics=self.topics,
+            transactions=self.transactions,
+            leader_epoch=leader_epoch,
+            timers=self.timers,
+            clock=node.clock,
+            metrics=node.metrics_registry,
+        )
+
     def start_coordinating(self) -> None:
         """Resume the work that the previous run left unfinished. Call this once the socket is open."""
         self.durability.start(
@@ -415,6 +441,8 @@ class _Parts:
         self.transactions.start()
         if self.export is not None:
             self.export.start()
+        if self.backup is not None:
+            self.backup.start()
 
     async def start_http(self, server_class: "type[HttpServer]") -> tuple[str, int]:
         """Start serving HTTP, and return the bound address."""
@@ -486,6 +514,7 @@ class _Parts:
             api_versions=ADVERTISED_VERSIONS,
             authorizer=self.access.authorizer or node.authorizer,
             cluster=node.membership,
+            backups=self.backup,
         )
 
     def _every(self, interval_ms: int, work: Callable[[], None]) -> None:
@@ -518,6 +547,8 @@ class _Parts:
             await self.export.close()
         await self.background.wait()
         await self.durability.finish()
+        if self.backup is not None and self._node.membership is None:  # in a cluster, the next leader continues
+            await self.backup.finish()
         self._close()
 
     def abort(self) -> None:
@@ -529,6 +560,8 @@ class _Parts:
         self._close()
 
     def _close(self) -> None:
+        if self.backup is not None:
+            self.backup.stop()
         self.timers.stop()
         self.upkeep.stop()
         self.scheduler.stop()
@@ -553,6 +586,15 @@ def _load_http_server() -> "type[HttpServer]":
             hint="Run `pip install '.[http]'` in a clone of exactlog.",
         ) from error
     return HttpServer
+
+
+def _open_backup_store(config: BrokerConfig) -> "ObjectStore | None":
+    """Check `backup.url`, without reading or writing there."""
+    if not config.backup_url:
+        return None
+    from exactlog.backup.location import open_store  # noqa: PLC0415  a broker without backups starts faster
+
+    return open_store(config.backup_url, data_dir=config.data_dir)
 
 
 def _open_catalog(config: BrokerConfig) -> Catalog:

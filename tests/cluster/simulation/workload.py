@@ -13,10 +13,10 @@ from exactlog.core.model.ids import TopicPartition
 from exactlog.core.model.metrics import Registry
 from exactlog.core.record.batch_builder import NewRecord, build_batch
 from exactlog.core.record.batch_format import decode_header
-from exactlog.log.inline_background import InlineBackground
 from exactlog.storage.deltalog.table_owner import find_owner
 from exactlog.storage.engines.commit_journal_replay import ReplayedCommitJournal
 from exactlog.storage.engines.port import SyncFailed
+from exactlog.storage.fs.inline_background import InlineBackground
 from exactlog.storage.fs.open_files import OpenFiles
 from exactlog.storage.partition_store import NodeSettings, PartitionStore
 from exactlog.storage.settings import FlushMode

@@ -5,6 +5,8 @@ log. A null topic list selects all topics. Partitions are opened if necessary, a
 cannot be opened. An in-memory broker reports the directory `memory` with unknown disk space. The directory is never
 cordoned.
 
+With exactlog's field `backup_ticket`, the request instead asks for a cut of the backup. That needs ALTER on CLUSTER.
+
 Errors: CLUSTER_AUTHORIZATION_FAILED, KAFKA_STORAGE_ERROR.
 """
 
@@ -20,6 +22,7 @@ from exactlog.core.model.authorization import CLUSTER_NAME, Operation, ResourceT
 from exactlog.core.model.error_code import ErrorCode
 from exactlog.core.model.ids import TopicPartition
 from exactlog.core.protocol.messages.describe_log_dirs import (
+    NO_TICKET,
     DescribeLogDirsPartition,
     DescribeLogDirsRequest,
     DescribeLogDirsResponse,
@@ -35,11 +38,20 @@ UNKNOWN_BYTES = -1
 def handle(
     request: DescribeLogDirsRequest, context: RequestContext
 ) -> DescribeLogDirsResponse | Coroutine[None, None, DescribeLogDirsResponse]:
+    if request.backup_ticket != NO_TICKET:
+        return _back_up(request.backup_ticket, context)
     if not context.allows(Operation.DESCRIBE, ResourceType.CLUSTER, CLUSTER_NAME):
         return DescribeLogDirsResponse(error_code=ErrorCode.CLUSTER_AUTHORIZATION_FAILED)
     requested = _requested(request, context)
     closed = closed_partitions(context.broker.topics, requested)
     return _respond_when_open(requested, context, closed) if closed else _respond(requested, context)
+
+
+async def _back_up(ticket: int, context: RequestContext) -> DescribeLogDirsResponse:
+    if not context.allows(Operation.ALTER, ResourceType.CLUSTER, CLUSTER_NAME):
+        return DescribeLogDirsResponse(error_code=ErrorCode.CLUSTER_AUTHORIZATION_FAILED)
+    backups = context.broker.backups
+    return DescribeLogDirsResponse(backup=None if backups is None else await backups.status(ticket))
 
 
 def _requested(request: DescribeLogDirsRequest, context: RequestContext) -> list[TopicPartition]:

@@ -98,6 +98,11 @@ def parse_as_of(text: str) -> AsOfVersion | AsOfTime:
     return AsOfTime(timestamp_ms)
 
 
+def parse_time(text: str, *, now_ms: TimestampMs) -> TimestampMs:
+    """Parse a time that needs no `@`, because its option takes nothing else. Raises `InvalidUsageError`."""
+    return _parse_time(text.removeprefix("@"), text, now_ms=now_ms)
+
+
 def _parse_time(time: str, text: str, *, now_ms: TimestampMs) -> TimestampMs:
     if time.startswith("-") and is_duration(time[1:]):
         return TimestampMs(max(0, now_ms - parse_duration_ms(time[1:])))

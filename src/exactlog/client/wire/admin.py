@@ -15,6 +15,7 @@ from exactlog.client.ports import (
     IsolationLevel,
     ListedOffset,
     LogDirectory,
+    StoredCut,
     TopicDescription,
     TopicListing,
 )
@@ -25,7 +26,7 @@ from exactlog.client.wire.leaders import ask_leaders
 from exactlog.client.wire.rejections import as_error_code, check, rejection, single_result
 from exactlog.client.wire.retries import retry
 from exactlog.core.model.error_code import ErrorCode
-from exactlog.core.model.errors import ExactlogError, KafkaError, NotFoundError
+from exactlog.core.model.errors import ConfigError, ExactlogError, KafkaError, NotFoundError, UnavailableError
 from exactlog.core.model.ids import ZERO_UUID, BrokerId, LeaderEpoch, Offset, TimestampMs, TopicPartition
 from exactlog.core.protocol.api_keys import ApiKey
 from exactlog.core.protocol.messages.create_partitions import (
@@ -54,6 +55,10 @@ from exactlog.core.protocol.messages.describe_configs import (
     DescribeConfigsResponse,
 )
 from exactlog.core.protocol.messages.describe_log_dirs import (
+    NEW_TICKET,
+    NO_CUT,
+    NO_TICKET,
+    BackupStatus,
     DescribeLogDirsRequest,
     DescribeLogDirsResponse,
     DescribeLogDirsResult,
@@ -75,6 +80,7 @@ from exactlog.core.protocol.messages.list_offsets import (
 Result = TypeVar("Result")
 
 _TOPIC_RESOURCE: Final = 2
+_BACKUP_SINCE: Final = 3
 _SET: Final = 0
 _DELETE: Final = 1
 _CONSUMER_REPLICA_ID: Final = -1
@@ -242,6 +248,31 @@ class WireAdmin:
             return tuple(found)
 
         return await self._retry("describe log directories", attempt)
+
+    async def back_up(self, progress: Callable[[int, int], None] | None = None) -> StoredCut:
+        """See `Admin`."""
+        status = BackupStatus(ticket=NEW_TICKET)
+
+        async def attempt() -> DescribeLogDirsResponse:
+            connection = await self._cluster.any_connection()
+            version = connection.versions.pick(ApiKey.DESCRIBE_LOG_DIRS)
+            request = DescribeLogDirsRequest(backup_ticket=status.ticket if version >= _BACKUP_SINCE else NO_TICKET)
+            response = await connection.request(request, DescribeLogDirsResponse, version=version)
+            check(response.error_code, "back up the broker")
+            return response
+
+        while status.cut == NO_CUT:
+            found = (await self._retry("back up the broker", attempt)).backup
+            if found is None:
+                raise ConfigError(
+                    "the broker makes no backups", hint="Start it with --set backup.url=URL, on every cluster member."
+                )
+            if found.error_message is not None:
+                raise UnavailableError(f"the broker's backup failed: {found.error_message}")
+            status = found
+            if progress is not None and status.total_bytes:
+                progress(status.uploaded_bytes, status.total_bytes)
+        return StoredCut(status.cut, status.time_ms)
 
     async def list_offsets(
         self,

@@ -51,6 +51,7 @@ class WireClient:
         self.create_partitions = admin.create_partitions
         self.alter_topic_configs = admin.alter_topic_configs
         self.describe_log_dirs = admin.describe_log_dirs
+        self.back_up = admin.back_up
         self.list_offsets = admin.list_offsets
         self.describe_histories = WireHistories(self._cluster, admin, settings).describe_histories
         self.known_leader_epoch = self._cluster.leader_epoch

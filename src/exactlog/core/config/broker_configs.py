@@ -155,6 +155,9 @@ class BrokerConfig(Struct, frozen=True, kw_only=True):
     socket_request_max_bytes: int = limits.FRAME_BYTES_MAX
     fetch_bytes_in_flight_max: int = limits.FETCH_BYTES_IN_FLIGHT_MAX
     open_files_max: int = limits.OPEN_FILES_MAX
+    backup_url: str = ""
+    backup_interval_ms: int = 10_000
+    backup_retention_ms: int = 7 * DAY_MS
     cluster_etcd: str = ""
     cluster_name: str = "default"
     cluster_listen: str = "127.0.0.1:9093"

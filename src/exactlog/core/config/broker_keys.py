@@ -538,6 +538,30 @@ _DECLARED_KEYS: Final = (
         documentation="The maximum number of open segment files.",
         acts=True,
     ),
+    # --- backup ---
+    ConfigKey(
+        name="backup.url",
+        type=ConfigType.STRING,
+        default="",
+        documentation="Where to back up continuously: file:///DIRECTORY or s3://BUCKET/PREFIX. If empty, nowhere.",
+        acts=True,
+    ),
+    ConfigKey(
+        name="backup.interval.ms",
+        type=ConfigType.LONG,
+        default=10_000,
+        valid=Between(100, 365 * DAY_MS),
+        documentation="The time between two cuts of the backup. A restore loses the writes after the last one.",
+        acts=True,
+    ),
+    ConfigKey(
+        name="backup.retention.ms",
+        type=ConfigType.LONG,
+        default=7 * DAY_MS,
+        valid=Between(-1),
+        documentation="How far back the backup can restore. -1 keeps all cuts. The newest one is always kept.",
+        acts=True,
+    ),
     # --- cluster ---
     ConfigKey(
         name="cluster.etcd",

@@ -340,6 +340,10 @@ class TransactionShard:
         """Describe the committed state of all transactional ids."""
         return [_describe(entry) for entry in self._committed.entries()]
 
+    def committed_entries(self) -> Iterable[TransactionEntry]:
+        """Return the committed entries of all transactional ids."""
+        return self._committed.entries()
+
     @property
     def id_count(self) -> int:
         """The number of transactional ids in the head state."""

@@ -142,6 +142,11 @@ class Catalog:
             row = self._connection.execute("SELECT value FROM settings WHERE name = ?", (name,)).fetchone()
         return None if row is None else str(row[0])
 
+    def settings(self) -> dict[str, str]:
+        """Return all node settings, including the users and ACLs."""
+        with self._locked():
+            return dict(self._connection.execute("SELECT name, value FROM settings").fetchall())
+
     def put(self, name: str, value: str) -> None:
         """Store a node setting durably."""
         with self._locked():

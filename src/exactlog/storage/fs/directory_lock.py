@@ -13,6 +13,8 @@ from exactlog.core.model.errors import ConfigError, DirectoryLockedError
 LOCK_NAME = "lock"
 MEMBER_FILE = "cluster/member.json"
 """Marks the data directory of a cluster member."""
+RESTORING_DIRECTORY = ".restoring"
+"""Exists until a restore into the directory is complete."""
 
 
 class DirectoryLock:
@@ -22,13 +24,14 @@ class DirectoryLock:
 
     Args:
         allow_member: whether the directory may belong to a cluster member. Only replicated changes may be made there.
+        is_restoring: whether the caller is a restore, which may replace an unfinished one.
 
     Raises:
         DirectoryLockedError: another process holds the lock. The error names that process.
-        ConfigError: the directory belongs to a cluster member.
+        ConfigError: the directory belongs to a cluster member, or holds an unfinished restore.
     """
 
-    def __init__(self, directory: str, *, allow_member: bool = False) -> None:
+    def __init__(self, directory: str, *, allow_member: bool = False, is_restoring: bool = False) -> None:
         self._descriptor = -1
         os.makedirs(directory, exist_ok=True)
         path = f"{directory}/{LOCK_NAME}"
@@ -44,6 +47,12 @@ class DirectoryLock:
             raise ConfigError(
                 f"data directory {directory} belongs to a cluster member, so only the cluster may change it",
                 hint="Serve it with cluster.etcd set, or make it a single node again with `exactlog cluster detach`.",
+            )
+        if not is_restoring and os.path.exists(f"{directory}/{RESTORING_DIRECTORY}"):
+            os.close(descriptor)
+            raise ConfigError(
+                f"data directory {directory} holds a restore that was interrupted",
+                hint="Empty the directory, and run `exactlog backup restore` again.",
             )
         self._descriptor = descriptor
         _held.add(self)

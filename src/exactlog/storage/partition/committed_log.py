@@ -300,6 +300,15 @@ class CommittedLog:
         return bool(self._removed)
 
     @property
+    def checkpoint_version(self) -> DeltaVersion | None:
+        """The version of the newest durable checkpoint, or None if there is none."""
+        return max(self._checkpointer.durable_versions, default=None)
+
+    def removed_after_checkpoint(self) -> list[str]:
+        """Return the removed segments that a recovery from the newest checkpoint may still read."""
+        return self._removed.removed_after(max(self._checkpointer.durable_versions, default=-1))
+
+    @property
     def expiry_limits(self) -> tuple[DeltaVersion, int]:
         """The first version that is not packed, and the offset below which the original records are deleted."""
         return self._checkpointer.first_unpacked, self._removed.gone_offset

@@ -84,6 +84,10 @@ class RemovedFiles:
         elif not self._waiting:
             self.gone_offset = max(self.gone_offset, removed.intact_start)
 
+    def removed_after(self, version: int) -> list[str]:
+        """Return the queued segments that a later version removed."""
+        return [name for removed in self._waiting if removed.version > version for name in removed.names]
+
     def due(self, *, now_ms: int, delay_ms: int) -> int | None:
         """Return the version that removed the oldest queued segments, or None if their delay has not passed."""
         if self._waiting and now_ms - self._waiting[0].removed_ms >= delay_ms:

@@ -4,12 +4,20 @@
 - v3: a top-level error code.
 - v4: total and usable disk space (KIP-827).
 - v5: cordoned directories, which accept no new partitions (KIP-1066).
+
+exactlog adds a tagged field (KIP-482) in each direction, which other implementations skip. `backup_ticket` asks for a
+cut of the broker's backup in place of the directories, and `backup` reports on that cut.
 """
 
-from typing import Annotated
+from typing import Annotated, Final
 
 from exactlog.core.codec.message_schema import Message, Structure
 from exactlog.core.codec.wire_types import Bool, Field, Int16, Int32, Int64, String
+from exactlog.core.protocol.messages.produce import FIRST_TAG_OF_OUR_OWN
+
+NO_TICKET: Final = -1
+NEW_TICKET: Final = 0
+NO_CUT: Final = -1
 
 
 class DescribableLogDirTopic(Structure):
@@ -25,6 +33,7 @@ class DescribeLogDirsRequest(Message):
     flexible = "2+"
 
     topics: tuple[DescribableLogDirTopic, ...] | None = ()
+    backup_ticket: Annotated[Int64, Field("3+", tag=FIRST_TAG_OF_OUR_OWN)] = NO_TICKET
 
 
 class DescribeLogDirsPartition(Structure):
@@ -48,6 +57,17 @@ class DescribeLogDirsResult(Structure):
     is_cordoned: Annotated[Bool, Field("5+", ignorable=True)] = False
 
 
+class BackupStatus(Structure):
+    """The state of a requested cut. While it has neither `cut` nor an error, ask again with `ticket`."""
+
+    ticket: Int64 = NO_TICKET
+    cut: Int64 = NO_CUT
+    time_ms: Int64 = 0
+    uploaded_bytes: Int64 = 0
+    total_bytes: Int64 = 0
+    error_message: String | None = None
+
+
 class DescribeLogDirsResponse(Message):
     api_key = 35
     versions = "0-5"
@@ -56,3 +76,4 @@ class DescribeLogDirsResponse(Message):
     throttle_time_ms: Int32 = 0
     error_code: Annotated[Int16, Field("3+", ignorable=True)] = 0
     results: tuple[DescribeLogDirsResult, ...] = ()
+    backup: Annotated[BackupStatus | None, Field("3+", tag=FIRST_TAG_OF_OUR_OWN)] = None

@@ -1,0 +1,22 @@
+"""Backups to a directory or an S3 bucket, and restores. See docs/backup.md.
+
+A running broker backs itself up if `backup.url` is set. These functions need no broker.
+"""
+
+from exactlog.backup.errors import BackupConflictError, BackupUnavailableError, BackupUrlError, DirectoryNotEmptyError
+from exactlog.backup.offline import create_backup
+from exactlog.backup.reader import CutSummary, list_cuts
+from exactlog.backup.restore import restore_backup
+from exactlog.backup.verify import verify_backup
+
+__all__ = [
+    "BackupConflictError",
+    "BackupUnavailableError",
+    "BackupUrlError",
+    "CutSummary",
+    "DirectoryNotEmptyError",
+    "create_backup",
+    "list_cuts",
+    "restore_backup",
+    "verify_backup",
+]

@@ -1,0 +1,307 @@
+"""Backs up a running broker: takes a cut on the event loop at each interval, and uploads it on a thread.
+
+Nothing in the write path waits for this module. A failed cut is logged and counted, and the next interval tries again.
+"""
+
+import asyncio
+import logging
+import threading
+from collections.abc import Callable, Mapping
+from concurrent.futures import Future
+from contextlib import suppress
+from functools import partial
+from typing import Final, TypeVar
+
+from exactlog.backup.cut import (
+    Cut,
+    CutOutdatedError,
+    cut_partition,
+    find_committing,
+    read_transactions,
+    warn_of_other_tables,
+)
+from exactlog.backup.errors import BackupUnavailableError
+from exactlog.backup.object_store import ObjectStore
+from exactlog.backup.writer import BackupWriter
+from exactlog.broker.coordinator.shards import LoadedShards
+from exactlog.broker.coordinator.transactions import TransactionCoordinator
+from exactlog.broker.timers import Timers
+from exactlog.broker.topics.topic_registry import NotOpenYet, Stopped, TopicRegistry
+from exactlog.core.backup.backup_format import StoredTopic
+from exactlog.core.config.broker_configs import BrokerConfig
+from exactlog.core.model.clock import Clock
+from exactlog.core.model.error_code import ErrorCode
+from exactlog.core.model.errors import DamageError, ExactlogError, UnavailableError
+from exactlog.core.model.ids import TopicPartition
+from exactlog.core.model.metrics import Registry
+from exactlog.core.model.topic_name import TRANSACTION_STATE
+from exactlog.core.protocol.messages.describe_log_dirs import BackupStatus
+from exactlog.core.transaction.entry import TransactionEntry
+from exactlog.core.transaction.shard import TransactionShard
+from exactlog.storage.catalog.catalog import Catalog
+from exactlog.storage.fs.filesystem import Filesystem
+from exactlog.storage.partition.partition_log import PartitionLog
+
+_logger = logging.getLogger(__name__)
+
+T = TypeVar("T")
+
+STARTUP_CHECK_S: Final = 3.0
+"""How long startup waits for the location. If it takes longer, the broker starts and the first cut checks it."""
+LAST_CUT_S: Final = 10.0
+"""How long shutdown waits for its cut."""
+
+_STATUS_WAIT_S: Final = 0.5
+_CUTS_PER_ATTEMPT_MAX: Final = 20
+_PRUNE_INTERVAL_MS_MAX: Final = 600_000
+_REPEAT_ERROR_MS: Final = 300_000
+_TICKETS_PER_EPOCH: Final = 2**32
+
+
+class ContinuousBackup:
+    """The backup of one started broker. Use it only on the event loop."""
+
+    def __init__(
+        self,
+        store: ObjectStore,
+        *,
+        config: BrokerConfig,
+        filesystem: Filesystem,
+        root: str,
+        catalog: Catalog,
+        topics: TopicRegistry,
+        transactions: TransactionCoordinator,
+        leader_epoch: int,
+        timers: Timers,
+        clock: Clock,
+        metrics: Registry,
+    ) -> None:
+        self._url = store.url
+        self._writer = BackupWriter(store, filesystem, catalog)
+        self._config = config
+        self._warn_of_other_tables = partial(warn_of_other_tables, filesystem, root, topics.names())
+        self._topics = topics
+        self._transactions = transactions
+        self._leader_epoch = leader_epoch
+        self._timers = timers
+        self._clock = clock
+        self._task: asyncio.Task[None] | None = None
+        self._opening: asyncio.Future[None] | None = None
+        self._is_due = asyncio.Event()
+        self._attempt_ended = asyncio.Event()
+        self._first_ticket = leader_epoch * _TICKETS_PER_EPOCH + 1
+        self._begun = self._ended = self._first_ticket - 1
+        """Attempts are numbered by their tickets, which include the epoch so that the next leader rejects them."""
+        self._stored = self._begun
+        self._error = ""
+        self._error_logged_ms = 0
+        self._progress = (0, 0)
+        self._started_ms = clock.now_ms()
+        self._current_ms: int | None = None
+        """Everything that was acknowledged before this time is in the backup."""
+        self._prune_due_ms = 0
+        self._cuts = metrics.counter("exactlog_backup_cuts_total", "Cuts that were stored in the backup.")
+        self._failures = metrics.counter("exactlog_backup_failures_total", "Cuts and prunings that failed.")
+        self._uploaded = metrics.counter("exactlog_backup_uploaded_bytes_total", "Bytes uploaded to the backup.")
+        metrics.gauge(
+            "exactlog_backup_age_seconds", "Time since the backup last held all acknowledged data.", read=self._age_s
+        )
+
+    async def check(self) -> None:
+        """Raise if the location is reachable but cannot be used, so that the mistake stops the startup."""
+        self._opening = _in_thread(self._writer.open)
+        await asyncio.wait([self._opening], timeout=STARTUP_CHECK_S)
+        if self._opening.done():
+            with suppress(BackupUnavailableError):  # the first cut logs it
+                self._opening.result()
+
+    def start(self) -> None:
+        """Take the first cut, and then one at each interval."""
+        self._is_due.set()
+        self._task = asyncio.ensure_future(self._run())
+
+    async def status(self, ticket: int) -> BackupStatus:
+        """See `Backups`."""
+        if not self._first_ticket <= ticket <= self._begun + 1:
+            ticket = self._begun + 1
+        await self._wait(ticket, timeout_s=_STATUS_WAIT_S)
+        newest = self._writer.newest
+        if self._stored >= ticket and newest is not None:
+            return BackupStatus(ticket=ticket, cut=newest.number, time_ms=newest.time_ms)
+        done, total = self._progress
+        error = self._error if self._ended >= ticket else None
+        return BackupStatus(ticket=ticket, uploaded_bytes=done, total_bytes=total, error_message=error)
+
+    async def finish(self) -> None:
+        """Take a last cut, after the last write. A bucket that is down delays shutdown by `LAST_CUT_S` at most."""
+        ticket = self._begun + 1
+        await self._wait(ticket, timeout_s=LAST_CUT_S)
+        if self._stored < ticket:
+            _logger.error("the newest writes are not in the backup at %s; the next startup adds them", self._url)
+
+    def stop(self) -> None:
+        """Abandon the upload. The stored cuts stay whole."""
+        self._writer.cancel()
+        for work in (self._task, self._opening):
+            if work is not None and not work.cancel() and not work.cancelled():
+                work.exception()  # it is no longer of interest
+
+    def _age_s(self) -> float:
+        newest = self._writer.newest
+        since_ms = self._current_ms or (self._started_ms if newest is None else newest.time_ms)
+        return max(0, self._clock.now_ms() - since_ms) / 1_000
+
+    async def _wait(self, ticket: int, *, timeout_s: float) -> None:
+        if ticket > self._begun:
+            self._is_due.set()
+        with suppress(TimeoutError):
+            async with asyncio.timeout(timeout_s):
+                while self._ended < ticket:
+                    await self._attempt_ended.wait()
+
+    async def _run(self) -> None:
+        if self._opening is not None:
+            await asyncio.wait([self._opening])  # if it failed, the first cut repeats it
+        self._warn_of_other_tables()
+        while True:
+            await self._is_due.wait()
+            self._is_due.clear()
+            self._timers.set(self, self._config.backup_interval_ms, self._is_due.set)
+            self._begun += 1
+            await self._prune_if_due()  # first, because it frees space and finds lost objects
+            try:
+                await self._store_cut()
+            except Exception as error:  # noqa: BLE001  it is logged, and the backup must never stop trying
+                self._report(error)
+            self._uploaded.value = self._writer.uploaded_bytes
+            self._ended, self._progress = self._begun, (0, 0)
+            self._attempt_ended.set()
+            self._attempt_ended = asyncio.Event()
+
+    async def _store_cut(self) -> None:
+        for attempts_left in reversed(range(_CUTS_PER_ATTEMPT_MAX)):
+            cut, before = await self._take_cut(), self._writer.newest
+            try:
+                manifest = await _in_thread(partial(self._writer.write, cut, self._note_progress))
+            except CutOutdatedError as error:
+                if attempts_left:
+                    continue
+                raise UnavailableError(
+                    f"files keep changing before they are copied: {error}",
+                    hint="Raise file.delete.delay.ms, and run `exactlog log verify` on the data directory.",
+                ) from error
+            self._cuts.inc(manifest is not before)
+            if self._error:
+                _logger.warning("the backup at %s works again", self._url)
+            self._stored, self._current_ms, self._error = self._begun, cut.time_ms, ""
+            return
+
+    def _note_progress(self, done: int, total: int) -> None:
+        self._progress = done, total
+
+    def _report(self, error: Exception) -> None:
+        self._failures.inc()
+        text, now_ms = f"{error}. {getattr(error, 'hint', '')}".strip(), self._clock.monotonic_ms()
+        if not self._error or now_ms - self._error_logged_ms >= _REPEAT_ERROR_MS:
+            self._error_logged_ms = now_ms
+            is_expected = isinstance(error, ExactlogError | OSError)
+            _logger.error("the backup failed and will be retried: %s", text, exc_info=None if is_expected else error)
+        self._error = text
+
+    async def _prune_if_due(self) -> None:
+        now_ms, retention_ms = self._clock.monotonic_ms(), self._config.backup_retention_ms
+        if now_ms < self._prune_due_ms:
+            return
+        before_ms = None if retention_ms < 0 else self._clock.now_ms() - retention_ms
+        interval_ms = _PRUNE_INTERVAL_MS_MAX if retention_ms < 0 else min(retention_ms // 4, _PRUNE_INTERVAL_MS_MAX)
+        self._prune_due_ms = now_ms + interval_ms
+        try:
+            await _in_thread(partial(self._writer.prune, before_ms=before_ms))
+        except Exception as error:
+            self._failures.inc()
+            is_expected = isinstance(error, ExactlogError | OSError)
+            _logger.error("cannot prune the backup: %s", error, exc_info=None if is_expected else error)
+
+    # --- the cut ---
+
+    async def _take_cut(self) -> Cut:
+        """Open all partitions and load the transaction coordinator, then note their state without suspending."""
+        while True:
+            for key in self._all_partitions():
+                if isinstance(self._topics.partition(*key), NotOpenYet):
+                    await self._topics.open(*key)
+            shards = await self._transactions.load_each()
+            if not any(isinstance(self._topics.partition(*key), NotOpenYet) for key in self._all_partitions()):
+                break
+        logs = {key: self._online(key) for key in self._all_partitions()}
+        entries = _committed_entries(shards, logs)
+        return Cut(
+            time_ms=self._clock.now_ms(),
+            leader_epoch=self._leader_epoch,
+            topics=tuple(
+                StoredTopic(
+                    name=each.name, topic_id=each.topic_id, partition_count=each.partition_count, config=each.overrides
+                )
+                for each in self._topics.topics()
+                if each.name != TRANSACTION_STATE
+            ),
+            partitions=tuple(
+                cut_partition(
+                    log.directory,
+                    log.table,
+                    log.segments,
+                    checkpoint=log.committed.checkpoint_version,
+                    removed=log.committed.removed_after_checkpoint(),
+                )
+                for key, log in logs.items()
+                if key.topic != TRANSACTION_STATE
+            ),
+            committing=find_committing(entries, {key: log.committed.producers for key, log in logs.items()}),
+            is_intact=lambda key: logs[key].failure is None,
+        )
+
+    def _all_partitions(self) -> list[TopicPartition]:
+        topics = self._topics.topics()
+        return [TopicPartition(topic.name, index) for topic in topics for index in range(topic.partition_count)]
+
+    def _online(self, key: TopicPartition) -> PartitionLog:
+        """Return an open partition. A cut without it would restore parts of transactions, so none is taken."""
+        found = self._topics.partition(*key)
+        if isinstance(found, PartitionLog) and found.failure is None:
+            return found
+        reason = found.reason if isinstance(found, Stopped) else getattr(found, "failure", "")
+        raise DamageError(
+            f"no complete cut is possible while {key} is offline: {reason}",
+            hint="Repair the partition or delete its topic. The stored cuts are kept.",
+        )
+
+
+def _committed_entries(
+    shards: LoadedShards[TransactionShard], logs: Mapping[TopicPartition, PartitionLog]
+) -> list[TransactionEntry]:
+    """Return the transaction coordinator's committed state. During shutdown, it must be read from the log."""
+    if ErrorCode.NOT_COORDINATOR in shards.missing.values():
+        if all(log.last_stable_offset == log.high_watermark for log in logs.values()):
+            return []
+        own = [log for key, log in logs.items() if key.topic == TRANSACTION_STATE]
+        return [entry for log in own for entry in read_transactions(log.segments, start_offset=log.log_start_offset)]
+    if shards.missing:
+        index, error = min(shards.missing.items())
+        raise UnavailableError(f"the transaction coordinator cannot load {TRANSACTION_STATE}-{index}: {error.name}")
+    return [entry for runner in shards.runners for entry in runner.machine.committed_entries()]
+
+
+def _in_thread(work: Callable[[], T]) -> "asyncio.Future[T]":
+    """Run a function on a daemon thread. An executor's thread would keep the process alive while a bucket hangs."""
+    done: Future[T] = Future()
+
+    def run() -> None:
+        if done.set_running_or_notify_cancel():
+            try:
+                done.set_result(work())
+            except Exception as error:  # noqa: BLE001  the awaiting caller receives it
+                done.set_exception(error)
+
+    result = asyncio.wrap_future(done)
+    threading.Thread(target=run, name="exactlog-backup", daemon=True).start()
+    return result

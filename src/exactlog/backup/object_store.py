@@ -1,0 +1,32 @@
+"""The interface to the directory or bucket that holds a backup."""
+
+from collections.abc import Sequence
+from typing import Protocol
+
+
+class ObjectStore(Protocol):
+    """Named, immutable objects. Calls block, are thread-safe, and raise `BackupUnavailableError` if they fail.
+
+    Attributes:
+        url: the location, for messages.
+    """
+
+    url: str
+
+    def create(self, name: str, content: bytes) -> bool:
+        """Store an object atomically and durably. Return False, and change nothing, if the name is taken."""
+
+    def read(self, name: str, span: range | None = None) -> bytes | None:
+        """Return an object or a byte range of it, or None if it is missing. A range ends where the object ends."""
+
+    def exists(self, name: str) -> bool:
+        """Return whether an object exists."""
+
+    def sizes(self, folder: str) -> dict[str, int]:
+        """Return the size of each object in a folder, by its name within the folder."""
+
+    def is_empty(self) -> bool:
+        """Return whether the location holds nothing."""
+
+    def delete(self, names: Sequence[str]) -> None:
+        """Delete objects durably. Missing ones are skipped."""

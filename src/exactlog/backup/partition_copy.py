@@ -1,0 +1,288 @@
+"""Keeps the backup's copy of one partition up to date.
+
+The broker keeps running and no file is pinned, so a bucket that is down costs no disk space. If retention, compaction
+or packing deletes a file first, the cut is outdated. What was uploaded stays known, so the next attempt is shorter.
+"""
+
+from collections.abc import Callable, Collection, Iterator
+from contextlib import suppress
+from itertools import takewhile
+from typing import Final
+
+import crc32c
+from msgspec import Struct
+
+from exactlog.backup.cut import CutOutdatedError, PartitionCut
+from exactlog.backup.uploader import Uploader
+from exactlog.core.backup.backup_format import CommitRun, Extent, StoredPartition, encode_commit_run, encode_document
+from exactlog.core.backup.planning import EXTENT_BYTES_MAX, count_kept
+from exactlog.core.deltalog.log_path import (
+    DELTA_LOG_DIRECTORY,
+    CheckpointName,
+    CommitName,
+    CompactedName,
+    SegmentFileKind,
+    parse_delta_log_name,
+    print_checkpoint_name,
+    print_commit_name,
+)
+from exactlog.core.model.errors import DamageError
+from exactlog.core.model.ids import DeltaVersion
+from exactlog.storage.deltalog.files import DeltaLogFiles
+from exactlog.storage.deltalog.pack_files import print_pack_name
+from exactlog.storage.fs.filesystem import Filesystem
+
+_RUN_VERSIONS_MAX: Final = 2_048
+_VERSION_WEIGHT: Final = EXTENT_BYTES_MAX // _RUN_VERSIONS_MAX
+"""Runs of commit files are merged like the extents of a file, as if each version had this size."""
+_INDEX_KINDS: Final = tuple(kind for kind in SegmentFileKind if kind is not SegmentFileKind.LOG)
+
+
+class PartitionCopy:
+    """The extents that hold one partition's files.
+
+    Attributes:
+        stored: the result of the last complete `update`, or the description in the newest cut.
+        extent: where that description is stored, or None if it must be written again.
+        size_bytes: the stored size of the files after the last complete `update`.
+    """
+
+    def __init__(self, stored: StoredPartition | None = None, extent: Extent | None = None) -> None:
+        self.stored, self.extent = stored, extent
+        self.size_bytes = 0
+        self._files = {} if stored is None else {name: list(extents) for name, extents in stored.files.items()}
+        self._runs = [] if stored is None else list(stored.commits)
+        self._cut: PartitionCut | None = None
+
+    def is_history_of(self, filesystem: Filesystem, cut: PartitionCut) -> bool | None:
+        """Return whether the partition continues the stored history, or None if its old versions have expired."""
+        stored = self.stored
+        if stored is None or stored.version > cut.version or stored.end_offset > cut.end_offset:
+            return stored is None
+        if stored.version == cut.version:
+            return stored.chain_crc == cut.chain_crc
+        try:
+            following, _ = DeltaLogFiles(filesystem, cut.directory).read_commit(DeltaVersion(stored.version + 1))
+        except DamageError:
+            return None
+        return following.commit.prev_crc == stored.chain_crc
+
+    def forget_tail(self) -> None:
+        """Forget the bytes after the stored version, because no checksum ties them to the partition's history."""
+        for tail in () if self.stored is None else self.stored.tail:
+            extents = self._files[tail.segment]
+            while _size(extents) > tail.start:
+                extents.pop()
+            for name in _index_names(tail.segment):
+                self._files.pop(name, None)
+
+    def forget_objects(self, names: Collection[str]) -> None:
+        """Make the next update upload again what these objects hold."""
+        if any(extent.object in names for extent in self.extents()):
+            for extents in self._files.values():
+                extents[:] = takewhile(lambda extent: extent.object not in names, extents)
+            self._runs = [run for run in self._runs if run.extent.object not in names]
+            self._cut = self.extent = None
+
+    def extents(self) -> Iterator[Extent]:
+        """Yield all known extents."""
+        if self.extent is not None:
+            yield self.extent
+        for extents in self._files.values():
+            yield from extents
+        yield from (run.extent for run in self._runs)
+
+    def missing_bytes(self, cut: PartitionCut) -> int:
+        """Return the size of the records that an update must upload."""
+        if cut == self._cut:
+            return 0
+        return sum(max(0, size - _size(self._files.get(name, []))) for name, size in cut.segments.items())
+
+    def update(
+        self, filesystem: Filesystem, cut: PartitionCut, uploader: Uploader, on_added: Callable[[], None]
+    ) -> None:
+        """Upload what the copy lacks.
+
+        Raises:
+            CutOutdatedError: a file was deleted first.
+            DamageError: bytes differ from those that were uploaded earlier.
+        """
+        if cut == self._cut:
+            return
+        self._cut = None
+        source = _Source(filesystem, cut.directory, uploader, on_added)
+        try:
+            wanted = self._copy_delta_log(source, cut) | self._copy_segments(source, cut)
+        except FileNotFoundError as error:
+            raise CutOutdatedError(f"{error.filename} is missing") from error
+        self._files = {name: extents for name, extents in self._files.items() if name in wanted}
+        stored = StoredPartition(
+            topic_id=cut.topic_id,
+            version=cut.version,
+            chain_crc=cut.chain_crc,
+            end_offset=cut.end_offset,
+            is_synced=cut.is_synced,
+            tail=cut.tail,
+            files={name: tuple(extents) for name, extents in self._files.items()},
+            commits=tuple(self._runs),
+        )
+        if stored != self.stored or self.extent is None:
+            self.extent, self.stored = uploader.add(encode_document(stored)), stored
+        self._cut, self.size_bytes = cut, sum(extent.size for extent in stored.extents())
+
+    def _copy_segments(self, source: "_Source", cut: PartitionCut) -> set[str]:
+        wanted = set()
+        vanished: FileNotFoundError | None = None
+        for name in (*cut.removed, *cut.segments):
+            try:
+                self._copy_file(source, name, cut.segments[name] if name in cut.segments else source.size(name))
+            except FileNotFoundError as error:  # continue, because the next cut needs most of the others
+                vanished = error
+            wanted.add(name)
+            for index in _index_names(name):
+                with suppress(FileNotFoundError):  # it has no rows yet
+                    self._copy_index(source, index)
+                    wanted.add(index)
+        if vanished is not None:
+            raise vanished
+        return wanted
+
+    def _copy_file(self, source: "_Source", name: str, size: int) -> None:
+        """Copy the first `size` bytes of a file that only grows."""
+        extents = self._files.setdefault(name, [])
+        kept = count_kept([extent.size for extent in extents], size - _size(extents))
+        position = _size(extents[:kept])
+        while position < size:
+            content = source.read(name, position, min(EXTENT_BYTES_MAX, size - position))
+            if _count_matching(extents[kept:], content) < len(extents) - kept:
+                raise DamageError(
+                    f"{source.directory}/{name} has changed after byte {position} since it was backed up",
+                    hint="Run `exactlog log verify` on the data directory. The stored cuts have the original bytes.",
+                )
+            extents[kept:] = [source.add(content)]
+            kept, position = kept + 1, position + len(content)
+
+    def _copy_index(self, source: "_Source", name: str) -> None:
+        """Copy an index. It usually grows, but is rewritten after a restart or a repair."""
+        extents = self._files.get(name, [])
+        if source.size(name) == _size(extents) and name in self._files:
+            return
+        content = source.read_all(name)
+        extents = self._files[name] = extents[: _count_matching(extents, content)]
+        kept = count_kept([extent.size for extent in extents], len(content) - _size(extents))
+        del extents[kept:]
+        for position in range(_size(extents), len(content), EXTENT_BYTES_MAX):
+            extents.append(source.add(content[position : position + EXTENT_BYTES_MAX]))
+
+    def _copy_delta_log(self, source: "_Source", cut: PartitionCut) -> set[str]:
+        listing = _list_delta_log(source, cut)
+        self._copy_commits(source, listing.loose_versions)
+        for name in listing.files:
+            self._copy_file(source, name, source.size(name))
+        return set(listing.files)
+
+    def _copy_commits(self, source: "_Source", versions: Collection[int]) -> None:
+        runs = [run for run in self._runs if all(version in versions for version in run.versions)]
+        added = len(versions) - sum(len(run.versions) for run in runs)
+        self._runs = runs[: count_kept([len(run.versions) * _VERSION_WEIGHT for run in runs], added * _VERSION_WEIGHT)]
+        for span in _spans(set(versions).difference(*(run.versions for run in self._runs))):
+            names = (f"{DELTA_LOG_DIRECTORY}/{print_commit_name(DeltaVersion(version))}" for version in span)
+            content = encode_commit_run([source.read_all(name) for name in names])
+            self._runs.append(CommitRun(span[0], span[-1], source.add(content)))
+        self._runs.sort(key=lambda run: run.first_version)
+
+
+class _Source(Struct, frozen=True):
+    """Reads the files of a partition's directory and uploads their bytes."""
+
+    filesystem: Filesystem
+    directory: str
+    uploader: Uploader
+    on_added: Callable[[], None]
+
+    def size(self, name: str) -> int:
+        return self.filesystem.file_size(f"{self.directory}/{name}")
+
+    def read_all(self, name: str) -> bytes:
+        return self.filesystem.read_file(f"{self.directory}/{name}")
+
+    def read(self, name: str, position: int, size: int) -> bytes:
+        content = self.filesystem.open(f"{self.directory}/{name}", read_only=True).read_at(size, position)
+        if len(content) < size:
+            raise CutOutdatedError(f"{self.directory}/{name} ends before byte {position + size}")
+        return content
+
+    def add(self, content: bytes) -> Extent:
+        extent = self.uploader.add(content)
+        self.on_added()
+        return extent
+
+
+class _DeltaLogListing(Struct, frozen=True):
+    """The part of `_delta_log` that a cut needs: the versions that are not packed, and the packs and checkpoints."""
+
+    loose_versions: Collection[int]
+    files: list[str]
+
+
+def _list_delta_log(source: _Source, cut: PartitionCut) -> _DeltaLogListing:
+    directory = f"{source.directory}/{DELTA_LOG_DIRECTORY}"
+    names = source.filesystem.list_names(directory)
+    parsed = [parse_delta_log_name(name) for name in names]
+    packs = [name for name in parsed if isinstance(name, CompactedName)]
+    # A listing is not atomic. During packing it can miss both the new pack and the commit files that were deleted.
+    if _pack_names(source.filesystem.list_names(directory)) != _pack_names(names):
+        raise CutOutdatedError(f"{directory} is being packed")
+    if any(pack.last_version > cut.version for pack in packs):
+        raise CutOutdatedError(f"version {cut.version} in {directory} has been packed with newer ones")
+    loose = {name.version for name in parsed if isinstance(name, CommitName) and name.version <= cut.version}
+    first_replayed = 0 if cut.checkpoint is None else cut.checkpoint + 1
+    replayed = set(range(first_replayed, cut.version + 1)) - loose
+    oldest_loose = min(loose, default=cut.version)
+    for pack in (pack for pack in packs if pack.last_version >= min(oldest_loose, first_replayed)):
+        packed = range(pack.first_version, pack.last_version + 1)
+        loose.difference_update(packed)
+        replayed.difference_update(packed)
+    if replayed:
+        raise CutOutdatedError(f"version {min(replayed)} is missing from {directory}")
+    # Of the older checkpoints, keep those from which a packed or vacuumed history starts. The rest only save time.
+    checkpoints = {name.version for name in parsed if isinstance(name, CheckpointName)}
+    needed = {version for version in checkpoints if version < first_replayed and version - 1 not in loose}
+    if cut.checkpoint is not None:
+        needed.add(DeltaVersion(cut.checkpoint))
+    files = (*map(print_checkpoint_name, sorted(needed)), *map(print_pack_name, packs))
+    return _DeltaLogListing(loose, [f"{DELTA_LOG_DIRECTORY}/{name}" for name in files])
+
+
+def _pack_names(names: list[str]) -> set[str]:
+    return {name for name in names if name.endswith(".compacted.json")}
+
+
+def _spans(versions: Collection[int]) -> Iterator[range]:
+    """Group versions into consecutive ranges of limited length."""
+    span = range(0)
+    for version in sorted(versions):
+        if span and (version != span.stop or len(span) == _RUN_VERSIONS_MAX):
+            yield span
+            span = range(0)
+        span = range(span.start if span else version, version + 1)
+    if span:
+        yield span
+
+
+def _index_names(segment: str) -> list[str]:
+    return [segment.removesuffix(SegmentFileKind.LOG) + kind for kind in _INDEX_KINDS]
+
+
+def _size(extents: list[Extent]) -> int:
+    return sum(extent.size for extent in extents)
+
+
+def _count_matching(extents: list[Extent], content: bytes) -> int:
+    """Return how many of the extents hold the start of `content`."""
+    view = memoryview(content)
+    for count, extent in enumerate(extents):
+        if len(view) < extent.size or crc32c.crc32c(view[: extent.size]) != extent.crc:
+            return count
+        view = view[extent.size :]
+    return len(extents)

@@ -1,0 +1,29 @@
+"""Deletes old cuts, and the objects that only they refer to. An object's age never decides."""
+
+from exactlog.backup.reader import BackupReader
+from exactlog.core.backup.backup_format import CUTS, DATA, print_cut_name
+from exactlog.core.backup.planning import find_unneeded
+
+_DELETED_PER_REQUEST = 500
+
+
+def prune(reader: BackupReader, *, before_ms: int) -> None:
+    """Keep the cut that a restore to `before_ms` would use and all newer ones, and delete the rest.
+
+    Manifests are deleted before data, so a crash leaves no cut without its objects.
+
+    Raises:
+        DamageError: a cut that is kept cannot be read, so its objects are unknown. Nothing was deleted.
+    """
+    numbers = reader.numbers()
+    first_kept = max(0, reader.count_until(numbers, before_ms) - 1)
+    # The second cut needs nothing that the first lacks, unless a stalled writer put the first into a pruned gap.
+    oldest = [reader.manifest(number) for number in numbers[first_kept : first_kept + 2]]
+    if not oldest:
+        return
+    needed = {extent.object for manifest in oldest for extent in reader.extents(manifest)}
+    unneeded = find_unneeded(reader.store.sizes(DATA), oldest_kept=oldest[0].number, needed=needed)
+    manifests = [f"{CUTS}/{print_cut_name(number)}" for number in numbers[:first_kept]]
+    for names in (manifests, [f"{DATA}/{name}" for name in unneeded]):
+        for start in range(0, len(names), _DELETED_PER_REQUEST):
+            reader.store.delete(names[start : start + _DELETED_PER_REQUEST])

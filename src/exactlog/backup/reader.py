@@ -1,0 +1,209 @@
+"""Finds the cuts of a backup and reads their contents, checking every checksum."""
+
+from bisect import bisect_right
+from collections.abc import Callable, Iterator, Sequence
+from contextlib import contextmanager
+from functools import partial
+from typing import TypeVar
+
+import crc32c
+from msgspec import Struct
+
+from exactlog.backup.location import Location, open_store
+from exactlog.backup.object_store import ObjectStore
+from exactlog.core.backup.backup_format import (
+    CUTS,
+    DATA,
+    LABEL_NAME,
+    CommitRun,
+    Extent,
+    Manifest,
+    NewerFormatError,
+    PartitionEntry,
+    StoredCatalog,
+    StoredPartition,
+    decode_commit_run,
+    decode_document,
+    decode_manifest,
+    parse_cut_name,
+    print_cut_name,
+)
+from exactlog.core.deltalog.timestamps import format_timestamp
+from exactlog.core.model.errors import DamageError, DecodeError, NotFoundError
+from exactlog.core.model.ids import TimestampMs
+
+T = TypeVar("T")
+
+_OTHER_CUTS = "Other cuts may be intact. `exactlog backup list` shows them, and --cut selects one."
+
+
+class CutSummary(Struct, frozen=True, kw_only=True):
+    """A moment that a backup can restore.
+
+    Attributes:
+        cut: its number, which rises by one.
+        time: when it was taken, in RFC 3339.
+        size_bytes: roughly the size of the restored directory.
+    """
+
+    cut: int
+    time: str
+    cluster_id: str
+    topics: int
+    partitions: int
+    size_bytes: int
+
+    @classmethod
+    def of(cls, manifest: Manifest) -> "CutSummary":
+        return cls(
+            cut=manifest.number,
+            time=format_timestamp(TimestampMs(manifest.time_ms)),
+            cluster_id=manifest.cluster_id,
+            topics=len({entry.topic for entry in manifest.partitions}),
+            partitions=len(manifest.partitions),
+            size_bytes=manifest.size_bytes,
+        )
+
+
+class CutPrunedError(NotFoundError):
+    """A cut does not exist, usually because it was pruned."""
+
+
+class BackupReader:
+    """Reads one backup. Its methods raise `DamageError` for a corrupt or missing object, and name the object."""
+
+    def __init__(self, store: ObjectStore) -> None:
+        self.store = store
+
+    def numbers(self) -> list[int]:
+        """List the numbers of the stored cuts in ascending order."""
+        return sorted(number for number in map(parse_cut_name, self.store.sizes(CUTS)) if number is not None)
+
+    def require_numbers(self) -> list[int]:
+        """Like `numbers`, but raise `NotFoundError` if there is no cut."""
+        numbers = self.numbers()
+        if numbers:
+            return numbers
+        if self.store.exists(LABEL_NAME):
+            raise NotFoundError(
+                f"the backup at {self.store.url} has no complete cut",
+                hint="Its first upload has not finished, or its manifests were deleted. Check the broker's log.",
+            )
+        raise NotFoundError(
+            f"{self.store.url} holds no exactlog backup",
+            hint="Pass the URL that was given to backup.url or to `exactlog backup create`.",
+        )
+
+    def choose(self, *, cut: int | None = None, time_ms: int | None = None) -> Manifest:
+        """Return the cut with this number, or the newest one that was taken by this time, or else the newest one.
+
+        Raises:
+            NotFoundError: there is no such cut.
+        """
+        numbers = self.require_numbers()
+        if cut is not None and cut not in numbers:
+            raise NotFoundError(f"{self.store.url} has no cut {cut}", hint=f"It has {numbers[0]} to {numbers[-1]}.")
+        if cut is not None or time_ms is None:
+            return self.manifest(numbers[-1] if cut is None else cut)
+        count = self.count_until(numbers, time_ms)
+        if not count:
+            oldest = CutSummary.of(self.manifest(numbers[0]))
+            raise NotFoundError(
+                f"{self.store.url} has no cut that is old enough", hint=f"Its oldest cut was taken at {oldest.time}."
+            )
+        if count < len(numbers) and numbers[count] != numbers[count - 1] + 1:
+            raise self.damage(f"{CUTS}/{print_cut_name(numbers[count - 1] + 1)}", "it is missing")
+        return self.manifest(numbers[count - 1])
+
+    def count_until(self, numbers: Sequence[int], time_ms: int) -> int:
+        """Return how many of the cuts were taken at or before a time."""
+        return bisect_right(numbers, time_ms, key=lambda number: self.manifest(number).time_ms)
+
+    def manifest(self, number: int) -> Manifest:
+        """Read a manifest. Raises `CutPrunedError` if it does not exist."""
+        name = f"{CUTS}/{print_cut_name(number)}"
+        content = self.store.read(name)
+        if content is None:
+            raise self._pruned(number)
+        return self._decode(name, partial(decode_manifest, content, number=number))
+
+    def catalog(self, manifest: Manifest) -> StoredCatalog:
+        return self._document(manifest.catalog, StoredCatalog)
+
+    def partition(self, entry: PartitionEntry) -> StoredPartition:
+        return self._document(entry.extent, StoredPartition)
+
+    def commits(self, run: CommitRun) -> dict[int, bytes]:
+        """Return the commit files of a run by version."""
+        return self._decode(f"{DATA}/{run.extent.object}", partial(decode_commit_run, self.read(run.extent), run))
+
+    def extents(self, manifest: Manifest) -> Iterator[Extent]:
+        """Yield every extent that a cut needs."""
+        yield manifest.catalog
+        for entry in manifest.partitions:
+            yield entry.extent
+            yield from self.partition(entry).extents()
+
+    def read(self, extent: Extent) -> bytes:
+        """Return the bytes of an extent."""
+        name, span = f"{DATA}/{extent.object}", range(extent.position, extent.position + extent.size)
+        content = self.store.read(name, span)
+        if content is None:
+            raise self.damage(name, "it is missing")
+        if len(content) != extent.size:
+            raise self.damage(name, f"it ends before byte {span.stop}")
+        if crc32c.crc32c(content) != extent.crc:
+            raise self.damage(name, f"the checksum of bytes {span.start} to {span.stop} does not match")
+        return content
+
+    @contextmanager
+    def reading(self, manifest: Manifest) -> Iterator[None]:
+        """Report a missing object as `CutPrunedError` if the whole cut has been pruned in the meantime."""
+        try:
+            yield
+        except DamageError as error:
+            if self.store.exists(f"{CUTS}/{print_cut_name(manifest.number)}"):
+                raise
+            raise self._pruned(manifest.number) from error
+
+    def damage(self, name: str, reason: str) -> DamageError:
+        """Build the error for an object."""
+        return DamageError(f"the backup at {self.store.url} is damaged: {name}: {reason}", hint=_OTHER_CUTS)
+
+    def _pruned(self, number: int) -> CutPrunedError:
+        return CutPrunedError(
+            f"cut {number} of {self.store.url} has been pruned",
+            hint="Read a newer cut, or raise backup.retention.ms.",
+        )
+
+    def _document(self, extent: Extent, kind: type[T]) -> T:
+        return self._decode(f"{DATA}/{extent.object}", partial(decode_document, self.read(extent), kind))
+
+    def _decode(self, name: str, decode: Callable[[], T]) -> T:
+        try:
+            return decode()
+        except NewerFormatError as error:
+            raise DamageError(
+                f"cannot read {self.store.url}/{name}: {error}", hint="Use the release of exactlog that wrote it."
+            ) from error
+        except DecodeError as error:
+            raise self.damage(name, str(error)) from error
+
+
+def list_cuts(location: Location, *, limit: int | None = None) -> list[CutSummary]:
+    """Return the cuts of a backup, oldest first. `limit` restricts them to the newest ones.
+
+    Raises:
+        NotFoundError: the location holds no backup.
+        DamageError: a manifest is corrupt.
+    """
+    reader = BackupReader(open_store(location))
+    found: list[CutSummary] = []
+    for number in reversed(reader.require_numbers()):
+        if limit is not None and len(found) >= limit:
+            break
+        try:
+            found.append(CutSummary.of(reader.manifest(number)))
+        except CutPrunedError:  # and so have all older ones
+            break
+    return found[::-1]

@@ -1,0 +1,152 @@
+"""Restores a cut into an empty directory.
+
+The files are written below `.restoring/` and moved into place when they are complete. While that folder exists, nothing
+else can lock the directory, so a broker never starts on half of a restore.
+"""
+
+import os
+import shutil
+from collections import deque
+from collections.abc import Callable, Iterator
+from concurrent.futures import Future, ThreadPoolExecutor
+from contextlib import suppress
+from functools import partial
+from pathlib import Path
+from typing import Final
+
+from exactlog.backup.cut import Progress
+from exactlog.backup.directory_store import LOST_AND_FOUND
+from exactlog.backup.errors import DirectoryNotEmptyError
+from exactlog.backup.location import Location, open_store
+from exactlog.backup.new_history import begin_new_history
+from exactlog.backup.reader import BackupReader, CutSummary
+from exactlog.core.backup.backup_format import CommitRun, Extent, Manifest, TailRange
+from exactlog.core.deltalog.log_path import DELTA_LOG_DIRECTORY, print_commit_name
+from exactlog.core.model.ids import DeltaVersion
+from exactlog.storage.fs.directory_lock import LOCK_NAME, RESTORING_DIRECTORY, DirectoryLock
+from exactlog.storage.fs.filesystem import OsFilesystem
+
+_DISK: Final = OsFilesystem()
+_THREADS: Final = 4
+_QUEUED_MAX: Final = 4 * _THREADS
+
+
+def restore_backup(
+    location: Location,
+    data_dir: str | os.PathLike[str],
+    *,
+    time_ms: int | None = None,
+    cut: int | None = None,
+    progress: Progress = lambda _done, _total: None,
+) -> CutSummary:
+    """Restore a backup into a new or empty directory, as a single node. After an error the directory is as before.
+
+    Args:
+        time_ms: restore the newest cut that was taken by this time, in milliseconds since 1970.
+        cut: restore the cut with this number. Without either, the newest cut is restored.
+        progress: receives the number of restored bytes and the total.
+
+    Raises:
+        DirectoryNotEmptyError: the directory has other files.
+        NotFoundError: the location holds no backup, or no such cut.
+        DamageError: an object of the cut is corrupt or missing.
+        BackupUrlError, BackupUnavailableError: the location cannot be read.
+        OSError: the directory cannot be written.
+    """
+    if time_ms is not None and cut is not None:
+        raise ValueError("pass time_ms or cut, but not both")
+    root = Path(data_dir).absolute()
+    reader = BackupReader(open_store(location, data_dir=root))
+    _require_empty(root)
+    manifest = reader.choose(cut=cut, time_ms=time_ms)
+    restore_cut(reader, manifest, root, progress)
+    return CutSummary.of(manifest)
+
+
+def restore_cut(reader: BackupReader, manifest: Manifest, root: Path, progress: Progress) -> None:
+    """Restore a cut into the directory `root`, which must be new or empty."""
+    created = [path for path in (root, *root.parents) if not path.exists()]
+    staging = root / RESTORING_DIRECTORY
+    with DirectoryLock(str(root), is_restoring=True):
+        _require_empty(root)  # again, because a broker may have been here before we got the lock
+        tree = _DISK.open_tree(str(root))
+        try:
+            shutil.rmtree(staging, ignore_errors=True)
+            staging.mkdir(mode=0o700)
+            with reader.reading(manifest):
+                catalog = reader.catalog(manifest)
+                tails = _download(reader, manifest, staging, progress)
+            begin_new_history(str(staging), manifest, catalog, tails)
+            tree.sync_all()
+        except BaseException:
+            shutil.rmtree(staging, ignore_errors=True)
+            with suppress(OSError):  # the first error is the one to report
+                (root / LOCK_NAME).unlink()
+                for path in created:
+                    path.rmdir()
+            raise
+        for path in list(staging.iterdir()):
+            path.rename(root / path.name)
+        _DISK.sync_directory(str(root))
+        staging.rmdir()
+        tree.sync_all()
+
+
+def _require_empty(root: Path) -> None:
+    """Accept a missing or empty directory, and what a killed restore leaves."""
+    if root.exists() and not root.is_dir():
+        raise DirectoryNotEmptyError(f"cannot restore into {root}: it is a file", hint="Pass a new or empty directory.")
+    names = {path.name for path in root.iterdir()} if root.exists() else set()
+    if found := names - {LOST_AND_FOUND, LOCK_NAME, RESTORING_DIRECTORY}:
+        raise DirectoryNotEmptyError(
+            f"cannot restore into {root}: it is not empty, but holds {min(found)}",
+            hint="Pass a new or empty directory. A restore never overwrites data.",
+        )
+
+
+def _download(
+    reader: BackupReader, manifest: Manifest, staging: Path, progress: Progress
+) -> dict[str, tuple[TailRange, ...]]:
+    """Write the files of all partitions, and return their tails by directory name."""
+    tails = {}
+
+    def tasks() -> Iterator[Callable[[], int]]:
+        for entry in manifest.partitions:
+            stored, directory = reader.partition(entry), staging / entry.directory
+            tails[entry.directory] = stored.tail
+            (directory / DELTA_LOG_DIRECTORY).mkdir(parents=True)
+            for name, extents in stored.files.items():
+                _DISK.open(str(directory / name), create=True)
+                position = 0
+                for extent in extents:
+                    yield partial(_write_extent, reader, extent, directory / name, position)
+                    position += extent.size
+            for run in stored.commits:
+                yield partial(_write_commits, reader, run, directory / DELTA_LOG_DIRECTORY)
+
+    done = 0
+    queued: deque[Future[int]] = deque()
+    with ThreadPoolExecutor(_THREADS, thread_name_prefix="exactlog-restore") as threads:
+        try:
+            for task in tasks():
+                queued.append(threads.submit(task))
+                if len(queued) >= _QUEUED_MAX:
+                    done += queued.popleft().result()
+                    progress(done, manifest.size_bytes)
+            while queued:
+                done += queued.popleft().result()
+                progress(done, manifest.size_bytes)
+        finally:
+            threads.shutdown(cancel_futures=True)
+    return tails
+
+
+def _write_extent(reader: BackupReader, extent: Extent, path: Path, position: int) -> int:
+    _DISK.open(str(path)).write_at((reader.read(extent),), position)
+    return extent.size
+
+
+def _write_commits(reader: BackupReader, run: CommitRun, directory: Path) -> int:
+    for version, document in reader.commits(run).items():
+        _DISK.open(f"{directory}/{print_commit_name(DeltaVersion(version))}", create=True).write_at((document,), 0)
+    return run.extent.size

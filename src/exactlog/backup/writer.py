@@ -1,0 +1,314 @@
+"""Appends cuts to a backup, and keeps other writers out.
+
+A cut's data objects are stored first, and its manifest is created last, under the next number and only if that is free.
+A crash between any two requests therefore leaves the earlier cuts whole.
+
+Each writer has a random id. It stores the id in the catalog before it signs a manifest with it, and it continues a
+backup only if the catalog knows the id in the newest manifest. That admits the next startup and the next leader of a
+cluster. It excludes a deposed leader, a restored directory, and a copy of the directory that has fallen behind.
+"""
+
+import logging
+import secrets
+import threading
+from collections.abc import Callable
+from typing import Final
+from uuid import UUID
+
+from msgspec.structs import replace
+
+from exactlog.backup.cut import Cut, CutOutdatedError, PartitionCut, Progress
+from exactlog.backup.errors import BackupConflictError, BackupUrlError
+from exactlog.backup.object_store import ObjectStore
+from exactlog.backup.partition_copy import PartitionCopy
+from exactlog.backup.pruning import prune
+from exactlog.backup.reader import BackupReader
+from exactlog.backup.uploader import Uploader
+from exactlog.core.backup.backup_format import (
+    CUTS,
+    DATA,
+    LABEL,
+    LABEL_NAME,
+    Extent,
+    Manifest,
+    PartitionEntry,
+    StoredCatalog,
+    encode_document,
+    encode_manifest,
+    print_cut_name,
+)
+from exactlog.core.backup.planning import find_unusable
+from exactlog.core.model.errors import DamageError
+from exactlog.storage.catalog.catalog import Catalog
+from exactlog.storage.fs.filesystem import Filesystem
+
+_logger = logging.getLogger(__name__)
+
+_WRITERS_SETTING: Final = "backup_writers."
+_WRITERS_REMEMBERED: Final = 16
+_LOCAL_SETTINGS: Final = ("format_version", "owner_epoch", "boot_", _WRITERS_SETTING)
+"""The prefixes of the catalog's settings that describe one directory, and so are not restored."""
+_TAKE_OVER: Final = (
+    "Use another URL. If this directory replaces the one that wrote the backup, stop both brokers and run "
+    "`exactlog backup create URL --data-dir DIR --take-over`."
+)
+
+
+class CancelledUploadError(Exception):
+    """The writer was cancelled."""
+
+
+class BackupWriter:
+    """Writes the cuts of one data directory. Calls block and must not overlap, except for `cancel`.
+
+    Attributes:
+        newest: the newest cut that the writer has seen or written.
+
+    Args:
+        takes_over: whether to continue a backup of the same cluster that another directory wrote.
+    """
+
+    def __init__(
+        self, store: ObjectStore, filesystem: Filesystem, catalog: Catalog, *, takes_over: bool = False
+    ) -> None:
+        self.newest: Manifest | None = None
+        self._store = store
+        self._reader = BackupReader(store)
+        self._filesystem = filesystem
+        self._catalog = catalog
+        self._takes_over = takes_over
+        self._cancelled = threading.Event()
+        self._uploader = Uploader(store, before_request=self._check_cancelled)
+        self._series = secrets.token_hex(8)
+        self._is_open = False
+        self._copies: dict[tuple[UUID, int], PartitionCopy] | None = None
+        """None until they have been loaded from the newest cut."""
+        self._stored_catalog: tuple[StoredCatalog, Extent] | None = None
+
+    @property
+    def uploaded_bytes(self) -> int:
+        """The bytes that this writer has uploaded or is about to. Any thread may read it."""
+        return self._uploader.added_bytes
+
+    def cancel(self) -> None:
+        """Make the running call, and all later ones, fail before their next write."""
+        self._cancelled.set()
+
+    def open(self) -> None:
+        """Find the newest cut, and check that this directory may continue the backup.
+
+        Raises:
+            BackupConflictError: it may not.
+            BackupUrlError: the store ignores conditional writes.
+            DamageError: the newest manifest is corrupt, so its writer is unknown.
+        """
+        self._is_open, self._copies, self._stored_catalog = False, None, None
+        self._uploader.discard()
+        numbers = self._reader.numbers()
+        if not numbers and not self._store.is_empty() and not self._store.exists(LABEL_NAME):
+            raise BackupConflictError(
+                f"{self._store.url} is not empty and holds no exactlog backup",
+                hint="Use a new or empty directory or prefix.",
+            )
+        self.newest = self._read_newest(numbers)
+        if self.newest is not None:
+            self._check_owner(self.newest)
+            self._series = self.newest.series
+        self._check_cancelled()
+        if self._store.create(LABEL_NAME, LABEL) and self._store.create(LABEL_NAME, LABEL):
+            raise BackupUrlError(
+                f"{self._store.url} ignores conditional writes, so two brokers could overwrite each other's backup",
+                hint="Use an S3 server that supports If-None-Match on PUT.",
+            )
+        self._uploader.number = numbers[-1] + 1 if numbers else 1
+        self._is_open = True
+
+    def write(self, cut: Cut, progress: Progress) -> Manifest:
+        """Store a cut and return its manifest, which is the previous one if nothing has changed.
+
+        Raises:
+            CutOutdatedError: the caller must take a new cut.
+            ExactlogError, OSError: the cut may not be stored. A later call continues the upload.
+        """
+        if not self._is_open or not self._is_newest_current():
+            self.open()
+        if self._copies is None:
+            self._copies = self._load_copies(cut)
+            self._forget_unusable(self._store.sizes(DATA))
+        known = self._copies
+        copies = self._copies = {_key(each): known.get(_key(each)) or PartitionCopy() for each in cut.partitions}
+        self._update_copies(cut, copies, progress)
+        manifest = self._describe(cut, copies)
+        newest = self.newest
+        if newest and replace(manifest, writer=newest.writer, number=newest.number, time_ms=newest.time_ms) == newest:
+            return newest
+        self._uploader.flush()
+        self._publish(manifest)
+        return manifest
+
+    def prune(self, *, before_ms: int | None) -> None:
+        """Delete the cuts that were superseded before a time, if one is given, and look for lost objects."""
+        if self._is_open and self.newest is not None and self._is_newest_current():
+            self._check_cancelled()
+            if before_ms is not None:
+                prune(self._reader, before_ms=before_ms)
+            self._uploader.flush()
+            self._forget_unusable(self._store.sizes(DATA))
+
+    # --- ownership ---
+
+    def _read_newest(self, numbers: list[int]) -> Manifest | None:
+        try:
+            return self._reader.manifest(numbers[-1]) if numbers else None
+        except DamageError as error:
+            hint = "Use another URL, or delete that manifest to continue from the cut before it."
+            raise DamageError(str(error), hint=hint) from error
+
+    def _check_owner(self, newest: Manifest) -> None:
+        cluster_id = self._catalog.get("cluster_id")
+        if newest.cluster_id != cluster_id:
+            raise BackupConflictError(
+                f"{self._store.url} holds a backup of cluster {newest.cluster_id}, but this is cluster {cluster_id}",
+                hint="Give each broker or cluster its own URL. To serve that backup, run `exactlog backup restore`.",
+            )
+        if not self._takes_over and newest.writer not in self._known_writers(newest.series):
+            raise BackupConflictError(f"another data directory writes the backup at {self._store.url}", hint=_TAKE_OVER)
+
+    def _known_writers(self, series: str) -> list[str]:
+        return (self._catalog.get(_WRITERS_SETTING + series) or "").split()
+
+    def _is_newest_current(self) -> bool:
+        """Return whether the newest cut is still the one that we know. Otherwise its objects may be gone."""
+        number = self._uploader.number
+        is_kept = self._store.exists(LABEL_NAME if self.newest is None else f"{CUTS}/{print_cut_name(number - 1)}")
+        return is_kept and not self._store.exists(f"{CUTS}/{print_cut_name(number)}")
+
+    def _publish(self, manifest: Manifest) -> None:
+        writers = self._known_writers(self._series)
+        if manifest.writer not in writers:
+            # An upload of a dead writer can still arrive, so remember several. Never forget the newest cut's.
+            newest = [] if self.newest is None else [self.newest.writer]
+            kept = dict.fromkeys([*writers[-_WRITERS_REMEMBERED:], *newest, manifest.writer])
+            self._catalog.put(_WRITERS_SETTING + self._series, " ".join(kept))
+        self._check_cancelled()
+        name, content = f"{CUTS}/{print_cut_name(manifest.number)}", encode_manifest(manifest)
+        # After a lost response, the client's retry finds our own manifest.
+        if not self._store.create(name, content) and self._store.read(name) != content:
+            self._is_open = False
+            raise CutOutdatedError(f"another writer has stored cut {manifest.number}")
+        self.newest = manifest
+        self._uploader.number += 1
+
+    def _check_cancelled(self) -> None:
+        if self._cancelled.is_set():
+            raise CancelledUploadError
+
+    # --- contents ---
+
+    def _load_copies(self, cut: Cut) -> dict[tuple[UUID, int], PartitionCopy]:
+        """Find out what the newest cut already holds."""
+        copies: dict[tuple[UUID, int], PartitionCopy] = {}
+        if self.newest is None:
+            return copies
+        present = {partition.topic_partition[:]: partition for partition in cut.partitions}
+        for entry in self.newest.partitions:
+            partition = present.get((entry.topic, entry.partition))
+            try:
+                stored = None if partition is None else self._reader.partition(entry)
+            except DamageError as error:
+                _logger.error("%s; %s is uploaded again", error, entry.directory)
+                continue
+            if partition is None or stored is None or stored.topic_id != partition.topic_id:
+                continue
+            copy = PartitionCopy(stored, entry.extent)
+            is_continued = copy.is_history_of(self._filesystem, partition)
+            if not cut.is_intact(partition.topic_partition):
+                raise CutOutdatedError(f"{partition.topic_partition} was deleted")
+            if is_continued:
+                copy.forget_tail()
+                copies[_key(partition)] = copy
+            elif is_continued is False and stored.is_synced and not self._takes_over:
+                raise BackupConflictError(
+                    f"the backup at {self._store.url} has data of {partition.topic_partition} that this data "
+                    "directory lacks, so the directory is an old copy",
+                    hint=_TAKE_OVER,
+                )
+        try:
+            self._stored_catalog = self._reader.catalog(self.newest), self.newest.catalog
+        except DamageError as error:
+            _logger.error("%s; the catalog is uploaded again", error)
+        return copies
+
+    def _forget_unusable(self, sizes: dict[str, int]) -> None:
+        copies = list((self._copies or {}).values())
+        catalog = [] if self._stored_catalog is None else [self._stored_catalog[1]]
+        missing, sparse = find_unusable([*catalog, *(each for copy in copies for each in copy.extents())], sizes)
+        if missing:
+            _logger.error(
+                "%d objects of the backup at %s are missing or truncated, such as %s/%s; the next cut replaces them",
+                len(missing),
+                self._store.url,
+                DATA,
+                min(missing),
+            )
+        unusable = missing | sparse
+        for copy in copies:
+            copy.forget_objects(unusable)
+        if any(extent.object in unusable for extent in catalog):
+            self._stored_catalog = None
+
+    def _update_copies(self, cut: Cut, copies: dict[tuple[UUID, int], PartitionCopy], progress: Progress) -> None:
+        report = self._reporter(sum(copies[_key(each)].missing_bytes(each) for each in cut.partitions), progress)
+        outdated: CutOutdatedError | None = None
+        for partition in cut.partitions:
+            self._check_cancelled()
+            copy = copies[_key(partition)]
+            before = copy.extent
+            try:
+                copy.update(self._filesystem, partition, self._uploader, report)
+            except CutOutdatedError as error:  # continue, because the next cut needs the other partitions too
+                outdated = error
+            except DamageError:
+                if cut.is_intact(partition.topic_partition):
+                    raise
+                before = None
+            if (before is None or copy.extent != before) and not cut.is_intact(partition.topic_partition):
+                copies[_key(partition)] = PartitionCopy()
+                outdated = CutOutdatedError(f"{partition.topic_partition} was deleted or went offline")
+        if outdated is not None:
+            raise outdated
+
+    def _reporter(self, total: int, progress: Progress) -> Callable[[], None]:
+        first = self.uploaded_bytes
+        return lambda: progress(min(total, self.uploaded_bytes - first), total)
+
+    def _describe(self, cut: Cut, copies: dict[tuple[UUID, int], PartitionCopy]) -> Manifest:
+        # The settings are read after the cut, so the producer ids that they reserve include all that the cut uses.
+        settings = {
+            name: text for name, text in self._catalog.settings().items() if not name.startswith(_LOCAL_SETTINGS)
+        }
+        catalog = StoredCatalog(topics=cut.topics, settings=settings)
+        if self._stored_catalog is None or self._stored_catalog[0] != catalog:
+            self._stored_catalog = catalog, self._uploader.add(encode_document(catalog))
+        entries, size_bytes = [], 0
+        for partition in cut.partitions:
+            copy, (topic, index) = copies[_key(partition)], partition.topic_partition
+            assert copy.extent is not None
+            committing = tuple(sorted(cut.committing.get(partition.topic_partition, ())))
+            entries.append(PartitionEntry(topic, index, copy.extent, committing))
+            size_bytes += copy.size_bytes
+        return Manifest(
+            series=self._series,
+            writer=self._uploader.writer,
+            number=self._uploader.number,
+            time_ms=cut.time_ms if self.newest is None else max(cut.time_ms, self.newest.time_ms + 1),
+            cluster_id=settings["cluster_id"],
+            leader_epoch=cut.leader_epoch,
+            size_bytes=size_bytes,
+            catalog=self._stored_catalog[1],
+            partitions=tuple(entries),
+        )
+
+
+def _key(partition: PartitionCut) -> tuple[UUID, int]:
+    return partition.topic_id, partition.topic_partition.partition

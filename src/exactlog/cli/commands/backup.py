@@ -1,0 +1,149 @@
+"""`exactlog backup`: creates, lists, verifies and restores backups."""
+
+import time
+from collections.abc import Iterator
+from contextlib import contextmanager
+from functools import partial
+from pathlib import Path
+from typing import Final
+
+import click
+import msgspec
+
+from exactlog.backup import CutSummary, create_backup, list_cuts, restore_backup, verify_backup
+from exactlog.backup.cut import Progress as ProgressCallback
+from exactlog.cli.arguments.positions import parse_time
+from exactlog.cli.client import run_with_client
+from exactlog.cli.errors import InvalidUsageError
+from exactlog.cli.formats.durations import parse_duration_ms
+from exactlog.cli.formats.output import Row, write_object, write_rows
+from exactlog.cli.progress import Progress
+from exactlog.cli.settings import Command, Group, Settings
+from exactlog.core.deltalog.timestamps import format_timestamp
+from exactlog.core.model.ids import TimestampMs
+
+_COLUMNS: Final = ("cut", "time", "topics", "partitions", "size_bytes")
+_LISTED_BY_DEFAULT: Final = 100
+
+_url = click.argument("url")
+_time = click.option(
+    "--time", "time_text", metavar="TIME", help="Use the newest cut at or before this time: RFC 3339, or -1h."
+)
+_cut = click.option("--cut", type=click.IntRange(min=1), metavar="N", help="Use the cut with this number.")
+
+
+@click.group(cls=Group)
+def backup() -> None:
+    """Create, list, verify and restore backups.
+
+    URL is a directory, file:///DIRECTORY or s3://BUCKET/PREFIX. A running broker backs itself up if backup.url is set.
+    """
+
+
+@backup.command(cls=Command)
+@click.pass_obj
+def now(settings: Settings, /) -> None:
+    """Wait until everything that a running broker has acknowledged is in its backup."""
+    with _progress(settings, "bytes") as progress:
+        stored = run_with_client(settings, lambda client: client.back_up(progress))
+    row = {"cut": stored.cut, "time": format_timestamp(TimestampMs(stored.time_ms))}
+    write_object(row, output=settings.output_of_list())
+
+
+@backup.command(cls=Command)
+@_url
+@click.option("--data-dir", required=True, type=click.Path(path_type=Path), help="Data directory to back up.")
+@click.option("--retention", metavar="DURATION", help="Prune the cuts that are older, such as 30d. Default: keep all.")
+@click.option("--take-over", is_flag=True, help="Continue a backup that another directory wrote, as after a restore.")
+@click.pass_obj
+def create(settings: Settings, /, *, url: str, data_dir: Path, retention: str | None, take_over: bool) -> None:
+    """Back up a stopped broker. Only what the backup lacks is uploaded."""
+    retention_ms = None if retention is None else parse_duration_ms(retention)
+    with _progress(settings, "bytes") as progress:
+        stored = create_backup(url, data_dir, take_over=take_over, retention_ms=retention_ms, progress=progress)
+    write_object(_row(stored), output=settings.output_of_list())
+
+
+@backup.command("list", cls=Command)
+@_url
+@click.option("--all", "lists_all", is_flag=True, help=f"List every cut, not only the newest {_LISTED_BY_DEFAULT}.")
+@click.pass_obj
+def list_(settings: Settings, /, *, url: str, lists_all: bool) -> None:
+    """List the cuts of a backup, which are the moments that it can restore."""
+    cuts = list_cuts(url, limit=None if lists_all else _LISTED_BY_DEFAULT + 1)
+    if not lists_all and len(cuts) > _LISTED_BY_DEFAULT:
+        settings.say(f"showing the newest {_LISTED_BY_DEFAULT} cuts; --all lists the older ones too")
+        del cuts[0]
+    write_rows(map(_row, cuts), columns=_COLUMNS, output=settings.output_of_list())
+
+
+@backup.command(cls=Command)
+@_url
+@_time
+@_cut
+@click.option(
+    "--work-dir",
+    type=click.Path(path_type=Path, exists=True, file_okay=False),
+    help="Directory with room for the restored copy. Default: the system's temporary directory.",
+)
+@click.pass_obj
+def verify(settings: Settings, /, *, url: str, time_text: str | None, cut: int | None, work_dir: Path | None) -> None:
+    """Restore a backup into a temporary directory and verify the result. Exits with 7 if the backup is damaged.
+
+    Without --time and --cut, the newest cut is restored, and the checksums of all older cuts are checked too.
+    """
+    time_ms = _parse_choice(time_text, cut)
+    with Progress.of(settings, "bytes") as restored, Progress.of(settings, "cuts") as checked:
+
+        def show_cuts(done: int, total: int) -> None:
+            restored.clear()
+            _update(checked, done, total)
+
+        result = verify_backup(
+            url,
+            time_ms=time_ms,
+            cut=cut,
+            work_dir=work_dir,
+            progress=partial(_update, restored),
+            cut_progress=show_cuts,
+        )
+    row = {**_row(result.restored), "records": result.records, "cuts_checked": result.cuts_checked, "damage": 0}
+    write_object(row, output=settings.output_of_list())
+
+
+@backup.command(cls=Command)
+@_url
+@click.option("--data-dir", required=True, type=click.Path(path_type=Path), help="New or empty data directory.")
+@_time
+@_cut
+@click.pass_obj
+def restore(settings: Settings, /, *, url: str, data_dir: Path, time_text: str | None, cut: int | None) -> None:
+    """Restore the newest cut of a backup, or an earlier one, as the data directory of a single node."""
+    time_ms = _parse_choice(time_text, cut)
+    with _progress(settings, "bytes") as progress:
+        restored = restore_backup(url, data_dir, time_ms=time_ms, cut=cut, progress=progress)
+    write_object({**_row(restored), "data_dir": str(data_dir.absolute())}, output=settings.output_of_list())
+
+
+def _parse_choice(time_text: str | None, cut: int | None) -> int | None:
+    """Return the time of `--time`, if it was given."""
+    if time_text is None:
+        return None
+    if cut is not None:
+        raise InvalidUsageError("--time and --cut cannot be used together", hint="Use only one of them.")
+    return parse_time(time_text, now_ms=TimestampMs(time.time_ns() // 1_000_000))
+
+
+@contextmanager
+def _progress(settings: Settings, unit: str) -> Iterator[ProgressCallback]:
+    with Progress.of(settings, unit) as bar:
+        yield partial(_update, bar)
+
+
+def _update(bar: Progress, done: int, total: int) -> None:
+    bar.total = total
+    bar.update(done)
+
+
+def _row(cut: CutSummary) -> Row:
+    return msgspec.structs.asdict(cut)

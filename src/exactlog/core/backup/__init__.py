@@ -1,0 +1,1 @@
+"""The format of a backup, and the rules for what to upload and what to delete."""

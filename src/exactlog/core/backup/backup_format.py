@@ -1,0 +1,239 @@
+"""The format of a backup: a set of immutable objects in a directory or a bucket.
+
+    exactlog-backup.json            marks the location as a backup
+    cuts/{number}                   the manifest of one cut: the broker's state at one moment
+    data/{number}-{writer}-{index}  bytes that were uploaded for that cut; later cuts refer to them too
+
+    manifest, big-endian
+    0   4  magic "exlb"
+    4   2  format version: 1
+    6   4  CRC-32C of the rest
+    10     a `Manifest` as JSON, compressed with Zstandard
+
+A manifest refers to a `StoredCatalog` and to one `StoredPartition` for each partition, and those refer to the contents
+of files. Every reference is an `Extent` with a checksum. See docs/formats/backup_format.md.
+"""
+
+import re
+import struct
+from collections.abc import Iterator, Mapping
+from typing import Annotated, Final, TypeVar
+from uuid import UUID
+
+import crc32c
+import msgspec
+from msgspec import Meta, Struct
+
+from exactlog.core.codec.compression import Compression, compress, decompress
+from exactlog.core.deltalog.log_path import DELTA_LOG_DIRECTORY, print_partition_directory_name
+from exactlog.core.model.errors import DecodeError
+
+T = TypeVar("T")
+
+FORMAT_VERSION: Final = 1
+LABEL_NAME: Final = "exactlog-backup.json"
+LABEL: Final = b'{"format":"exactlog-backup"}\n'
+CUTS: Final = "cuts"
+DATA: Final = "data"
+
+_MAGIC: Final = b"exlb"
+_HEADER: Final = struct.Struct(">4sHI")
+_DOCUMENT_BYTES_MAX: Final = 1024**3
+_CUT_NAME: Final = re.compile(r"[0-9]{20}")
+_DATA_NAME: Final = re.compile(r"^([0-9]{20})-[0-9a-f]{16}-[0-9]+\Z")
+
+_Count = Annotated[int, Meta(ge=0)]
+_TopicName = Annotated[str, Meta(pattern=r"^[A-Za-z0-9._-]+\Z")]
+_FileName = Annotated[str, Meta(pattern=rf"^({DELTA_LOG_DIRECTORY}/)?[0-9]{{20}}[0-9a-z.]+\Z")]
+
+
+class NewerFormatError(DecodeError):
+    """A later release wrote the manifest."""
+
+
+class Extent(Struct, frozen=True, array_like=True, gc=False):
+    """A byte range of a data object, and its CRC-32C."""
+
+    object: Annotated[str, Meta(pattern=_DATA_NAME.pattern)]
+    position: _Count
+    size: _Count
+    crc: int
+
+
+class CommitRun(Struct, frozen=True, array_like=True, gc=False):
+    """The commit files of consecutive versions, stored together because each is tiny."""
+
+    first_version: _Count
+    last_version: _Count
+    extent: Extent
+
+    @property
+    def versions(self) -> range:
+        return range(self.first_version, self.last_version + 1)
+
+
+class TailRange(Struct, frozen=True, array_like=True, gc=False):
+    """Committed bytes of one segment that no version covers yet. `end` is exclusive."""
+
+    segment: _FileName
+    start: _Count
+    end: _Count
+
+
+class StoredPartition(Struct, frozen=True, kw_only=True):
+    """The files of one partition.
+
+    Attributes:
+        version: the newest published version.
+        chain_crc: that version's checksum, which identifies the history up to it.
+        end_offset: the high watermark, including the tail.
+        is_synced: whether the flush mode was `commit`, so that no crash can take this data from the broker.
+        files: the extents of each file in order, by path in the partition's directory. Commit files are in `commits`.
+    """
+
+    topic_id: UUID
+    version: _Count
+    chain_crc: str
+    end_offset: _Count
+    is_synced: bool
+    tail: tuple[TailRange, ...]
+    files: dict[_FileName, tuple[Extent, ...]]
+    commits: tuple[CommitRun, ...]
+
+    def extents(self) -> Iterator[Extent]:
+        """Yield every extent that a restore of the partition reads."""
+        for extents in self.files.values():
+            yield from extents
+        for run in self.commits:
+            yield run.extent
+
+
+class StoredTopic(Struct, frozen=True, kw_only=True):
+    """A topic's catalog entry. `config` holds only its own overrides."""
+
+    name: _TopicName
+    topic_id: UUID
+    partition_count: _Count
+    config: Mapping[str, str]
+
+
+class StoredCatalog(Struct, frozen=True, kw_only=True):
+    """The topics, and the catalog's settings: ids, dynamic configuration, users and ACLs."""
+
+    topics: tuple[StoredTopic, ...]
+    settings: Mapping[str, str]
+
+
+class PartitionEntry(Struct, frozen=True, array_like=True, gc=False):
+    """A manifest's reference to a `StoredPartition`.
+
+    Attributes:
+        committing: the producers whose transaction is committed, but has no marker in this partition yet.
+    """
+
+    topic: _TopicName
+    partition: _Count
+    extent: Extent
+    committing: tuple[int, ...]
+
+    @property
+    def directory(self) -> str:
+        """The name of the partition's directory."""
+        return print_partition_directory_name(self.topic, self.partition)
+
+
+class Manifest(Struct, frozen=True, kw_only=True):
+    """One cut.
+
+    Attributes:
+        series: a random id that all cuts of one backup share.
+        writer: a random id of the process that wrote the cut.
+        time_ms: when the cut was taken. It rises with the number.
+        size_bytes: the stored size of all files of the cut.
+    """
+
+    series: str
+    writer: str
+    number: _Count
+    time_ms: _Count
+    cluster_id: str
+    leader_epoch: int
+    size_bytes: _Count
+    catalog: Extent
+    partitions: tuple[PartitionEntry, ...]
+
+
+def print_cut_name(number: int) -> str:
+    """Format the name of a manifest in `CUTS`."""
+    return f"{number:020d}"
+
+
+def parse_cut_name(name: str) -> int | None:
+    """Return the number in a manifest's name, or None for any other name."""
+    return int(name) if _CUT_NAME.fullmatch(name) else None
+
+
+def print_data_name(number: int, writer: str, index: int) -> str:
+    """Format the name of an object in `DATA` that is uploaded for cut `number`."""
+    return f"{number:020d}-{writer}-{index}"
+
+
+def parse_data_name(name: str) -> int | None:
+    """Return the number of the cut for which a data object was uploaded, or None for any other name."""
+    match = _DATA_NAME.match(name)
+    return None if match is None else int(match[1])
+
+
+def encode_manifest(manifest: Manifest) -> bytes:
+    body = encode_document(manifest)
+    return _HEADER.pack(_MAGIC, FORMAT_VERSION, crc32c.crc32c(body)) + body
+
+
+def decode_manifest(content: bytes, *, number: int) -> Manifest:
+    """Decode the manifest that is stored under `number`.
+
+    Raises:
+        DecodeError: it is corrupt, or has another number or a newer format.
+    """
+    if len(content) < _HEADER.size or not content.startswith(_MAGIC):
+        raise DecodeError("it does not start with the header of a manifest")
+    _, version, crc = _HEADER.unpack_from(content)
+    if version != FORMAT_VERSION:
+        raise NewerFormatError(f"it has format version {version}, but this release reads version {FORMAT_VERSION}")
+    body = content[_HEADER.size :]
+    if crc32c.crc32c(body) != crc:
+        raise DecodeError("its checksum does not match")
+    manifest = decode_document(body, Manifest)
+    if manifest.number != number:
+        raise DecodeError(f"it is the manifest of cut {manifest.number}")
+    return manifest
+
+
+def encode_document(document: Struct) -> bytes:
+    """Encode a `StoredPartition` or a `StoredCatalog`. Equal documents have equal bytes."""
+    return compress(Compression.ZSTD, msgspec.json.encode(document, order="deterministic"))
+
+
+def decode_document(content: bytes, kind: type[T]) -> T:
+    """Decode the result of `encode_document`. Raises `DecodeError`."""
+    try:
+        return msgspec.json.decode(_decompress(content), type=kind)
+    except msgspec.DecodeError as error:
+        raise DecodeError(f"it is not a valid {kind.__name__}: {error}") from error
+
+
+def encode_commit_run(documents: list[bytes]) -> bytes:
+    """Encode commit files as a MessagePack array of byte strings, compressed with Zstandard."""
+    return compress(Compression.ZSTD, msgspec.msgpack.encode(documents))
+
+
+def decode_commit_run(content: bytes, run: CommitRun) -> dict[int, bytes]:
+    """Return the commit files of a run by version. Raises `DecodeError`."""
+    try:
+        return dict(zip(run.versions, msgspec.msgpack.decode(_decompress(content), type=list[bytes]), strict=True))
+    except (msgspec.DecodeError, ValueError) as error:
+        raise DecodeError(f"it does not hold versions {run.first_version} to {run.last_version}: {error}") from error
+
+
+def _decompress(content: bytes) -> bytes:
+    return decompress(Compression.ZSTD, content, bytes_max=_DOCUMENT_BYTES_MAX)
