@@ -1,7 +1,6 @@
 """Helpers for the tests of backups."""
 
 import asyncio
-import time
 from pathlib import Path
 
 from exactlog.client import ClientSettings, connect
@@ -12,7 +11,6 @@ from exactlog.storage.verify.data_directory import verify_data_directory
 from exactlog.testing import Broker
 
 ONLY_ON_REQUEST = 24 * 3_600_000
-PATIENCE_S = 60
 
 
 def backed_up_broker(data_dir, url, **settings):
@@ -55,10 +53,3 @@ def contents(directory):
     """Return the bytes of every file below a directory, by relative path."""
     files = (path for path in Path(directory).rglob("*") if path.is_file())
     return {str(path.relative_to(directory)): path.read_bytes() for path in files}
-
-
-def wait_until(condition):
-    deadline = time.monotonic() + PATIENCE_S
-    while not condition():
-        assert time.monotonic() < deadline, "timed out waiting for the condition"
-        time.sleep(0.02)

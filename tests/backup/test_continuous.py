@@ -32,10 +32,10 @@ from tests.backup.support import (
     contents,
     delete_topic,
     values,
-    wait_until,
 )
 from tests.support.memory_peak import allocated_bytes
 from tests.support.raw_client import RawClient, Topic, batch_of
+from tests.support.waiting import wait_until
 from tests.support.watching import wait_published
 
 KIB = 1024

@@ -16,17 +16,18 @@ from exactlog.backup import (
 )
 from exactlog.core.deltalog.timestamps import parse_timestamp
 from exactlog.core.model.error_code import ErrorCode
+from exactlog.core.model.ids import ZERO_UUID
 from exactlog.core.protocol.messages.find_coordinator import FindCoordinatorRequest
 from exactlog.errors import ConfigError, DamageError, DirectoryLockedError, NotFoundError
-from exactlog.storage.catalog.catalog import Catalog
 from exactlog.storage.deltalog.table_reader import open_table
 from exactlog.storage.engines.files_engine import FilesEngine
 from exactlog.storage.engines.port import WriteFailed
 from exactlog.testing import Broker
-from tests.backup.support import assert_no_damage, back_up_now, backed_up_broker, contents, values, wait_until
-from tests.support.raw_client import RawClient, batch_of
+from tests.backup.support import assert_no_damage, back_up_now, backed_up_broker, contents, values
+from tests.support.raw_client import RawClient, Topic, batch_of
 from tests.support.raw_transactions import ABORT, WITHOUT_IMPLICIT_ADD, TransactionalProducer
 from tests.support.transactional_clients import committed_offset, consume
+from tests.support.waiting import wait_until
 from tests.support.watching import wait_published
 
 OK = ErrorCode.NONE
@@ -144,9 +145,11 @@ def test_producer_that_outlives_a_restore_cannot_commit_half_of_its_transaction(
 
 def test_restored_broker_writes_in_an_epoch_that_the_lost_history_cannot_have_reached(backup, tmp_path):
     restore_backup(backup, tmp_path / "restored")
-    catalog = Catalog(str(tmp_path / "restored" / "catalog.db"))
-    assert catalog.next_owner_epoch() > 1_000
-    catalog.close()
+    with Broker(tmp_path / "restored", config={"retention.ms": -1}) as broker, RawClient(broker.port) as raw:
+        raw.produce(Topic("orders", ZERO_UUID), batch_of(b"4"))
+    old, new = open_table(tmp_path / "restored" / "topic=orders-part=0").snapshot().leader_epochs
+    assert (old.start_offset, new.start_offset) == (0, 3)
+    assert new.epoch > old.epoch + 100
 
 
 def test_restore_to_a_time_uses_the_newest_cut_that_is_not_later(backup, tmp_path):

@@ -20,6 +20,7 @@ from exactlog.core.model.metrics import Registry
 from exactlog.core.record.control_record_format import TransactionMarker
 from exactlog.core.transaction.entry import EPOCH_MAX
 from exactlog.storage.catalog.catalog import CATALOG_NAME, Catalog, CatalogTopic, TopicState
+from exactlog.storage.catalog.owner_epoch import forked_epoch
 from exactlog.storage.engines.commit_journal_replay import JournaledTail, ReplayedCommitJournal
 from exactlog.storage.engines.files_engine import FilesEngine
 from exactlog.storage.engines.port import Stored
@@ -33,8 +34,8 @@ from exactlog.storage.settings import FlushMode
 
 _DEFAULTS: Final = BrokerConfig()
 _OPEN_FILES_MAX: Final = 64
-_PRODUCER_IDS_PER_EPOCH: Final = 2**20
-_PRODUCER_ID_GAP: Final = 2**30
+_PRODUCER_ID_GAPS: Final = range(2**30, 2**42)
+"""The gap is random, so that two restores of one cut do not assign the same ids either."""
 
 
 class _Clock:
@@ -88,14 +89,12 @@ def begin_new_history(
 
 def _write_catalog(root: str, manifest: Manifest, stored: StoredCatalog) -> int:
     """Write the catalog and return the first epoch of the new history."""
-    epoch = max(manifest.leader_epoch + 1000, int(time.time()) - 1_735_689_600) + secrets.randbelow(100_000)
+    epoch = forked_epoch(manifest.leader_epoch)
     with closing(Catalog(f"{root}/{CATALOG_NAME}")) as catalog:
         for name, text in stored.settings.items():
             catalog.put(name, text)
         catalog.put("owner_epoch", str(epoch))
-        # Two restores of one cut get different epochs, and so different producer ids.
-        used = catalog.reserve_producer_ids(_PRODUCER_ID_GAP).stop
-        catalog.reserve_producer_ids(max(0, epoch * _PRODUCER_IDS_PER_EPOCH - used))
+        catalog.reserve_producer_ids(secrets.choice(_PRODUCER_ID_GAPS))
         security = catalog.security_state()
         if security is not None:
             catalog.set_security_state(security)  # which also sets the catalog's format and permissions

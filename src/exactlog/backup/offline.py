@@ -109,7 +109,7 @@ def _cut_directory(filesystem: Filesystem, root: str, catalog: Catalog) -> Cut:
     warn_of_other_tables(filesystem, root, {topic.name for topic in topics})
     return Cut(
         time_ms=time.time_ns() // 1_000_000,
-        leader_epoch=catalog.next_owner_epoch() - 1,
+        leader_epoch=int(catalog.get("owner_epoch") or 0),
         topics=tuple(
             StoredTopic(
                 name=each.name, topic_id=each.topic_id, partition_count=each.partition_count, config=each.config
