@@ -73,7 +73,7 @@ def test_healthy_machine_and_broker_give_one_row_per_check(run, tmp_path):
     assert ran.code == 0
     assert {row["verdict"] for row in found.values()} <= {"ok", "warn"}
     assert {"python", "data directory", "free space", "filesystem", "fsync", "clock", "open files"} <= found.keys()
-    assert "exactlog.append 1" in found["protocol"]["message"]
+    assert "exactlog.append 2" in found["protocol"]["message"]
     assert "APIs" in found["protocol"]["message"]
     assert found["cluster"]["message"].startswith("cluster ")
     assert list(tmp_path.iterdir()) == []
