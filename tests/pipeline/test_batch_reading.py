@@ -14,7 +14,6 @@ from pyspark.sql import functions as F  # noqa: N812  as everybody calls it
 from exactlog.core.codec.compression import Compression
 from exactlog.core.model.ids import TopicPartition
 from exactlog.pipeline import explain
-from exactlog.pipeline.read.batch_reader import _KEEPS_FILTERS_WITH_SCAN
 from exactlog.pipeline.schema import COLUMN_NAMES
 from exactlog.storage.fs.filesystem import OsFilesystem
 from exactlog.storage.maintenance.vacuum import vacuum
@@ -154,62 +153,9 @@ def test_schema_selects_its_columns(spark, log, schema):
     assert sorted(map(repr, rows_of(frame))) == sorted(map(repr, expected))
 
 
-PREDICATES = [
-    ("topic = 'orders' AND partition = 1", lambda row: row["topic"] == "orders" and row["partition"] == 1),
-    ("topic IN ('payments', 'nothing')", lambda row: row["topic"] == "payments"),
-    ("partition IN (1, 7)", lambda row: row["partition"] == 1),
-    ("offset >= 20 AND offset < 61", lambda row: 20 <= row["offset"] < 61),
-    ("offset = 33", lambda row: row["offset"] == 33),
-    ("offset IN (3, 33, 66)", lambda row: row["offset"] in {3, 33, 66}),
-    ("offset > 20 OR partition = 1", lambda row: row["offset"] > 20 or row["partition"] == 1),
-    ("NOT (offset = 33)", lambda row: row["offset"] != 33),
-    ("offset > 1000000", lambda _: False),
-    ("delta_version BETWEEN 5 AND 15", lambda row: 5 <= row["delta_version"] <= 15),
-    ("delta_version = 12", lambda row: row["delta_version"] == 12),
-    ("delta_version < 0", lambda _: False),
-    ("row_seq = 4", lambda row: row["row_seq"] == 4),
-    ("offset > 40 AND row_seq % 2 = 0", lambda row: row["offset"] > 40 and row["row_seq"] % 2 == 0),
-    ("key IS NULL AND offset > 10", lambda row: row["key"] is None and row["offset"] > 10),
-    ("transactional AND partition > 0", lambda row: row["transactional"] and row["partition"] > 0),
-]
-
-
-@pytest.mark.parametrize(("condition", "holds"), PREDICATES, ids=[condition for condition, _ in PREDICATES])
-def test_filter_returns_the_matching_rows(spark, log, condition, holds):
-    expected = [row for row in naive_rows(log) if holds(row)]
-
-    assert rows_of(read(spark, log, pushDown=True).where(condition)) == expected
-    assert rows_of(read(spark, log, pushDown=True, maxBytesPerPartition="1k").where(condition)) == expected
-    assert rows_of(read(spark, log).where(condition)) == expected
-
-
-@pytest.mark.parametrize("compare", ["=", "<", "<=", ">", ">="])
-def test_timestamp_filter_returns_the_matching_rows(spark, log, compare):
-    rows = naive_rows(log)
-    moment = sorted(row["timestamp"] for row in rows if row["timestamp"])[len(rows) // 2]
-    holds = {"=": "__eq__", "<": "__lt__", "<=": "__le__", ">": "__gt__", ">=": "__ge__"}[compare]
-
-    found = rows_of(read(spark, log, pushDown=True).where(f"timestamp {compare} timestamp_millis({moment})"))
-
-    assert found == [row for row in rows if row["timestamp"] is not None and getattr(row["timestamp"], holds)(moment)]
-    assert found
-
-
-@pytest.mark.skipif(not _KEEPS_FILTERS_WITH_SCAN, reason="this Spark version ignores pushDown")
-def test_pushed_filter_is_removed_from_the_plan(spark, log):
-    schema = "topic string, partition int, offset bigint"
-    condition = "topic = 'payments' AND partition = 0 AND offset BETWEEN 20 AND 22"
-    one = read(spark, log, schema=schema, pushDown=True).where(condition)
-
-    plan = one._jdf.queryExecution().executedPlan().toString()
-    assert "Filter (" not in plan, plan
-    assert one.rdd.getNumPartitions() == 1
-    assert read(spark, log, schema=schema, pushDown=True).where("topic = 'nothing'").count() == 0
-
-
-@pytest.mark.parametrize("push_down", [False, pytest.param(True, marks=pytest.mark.quick)])
-def test_filter_of_one_query_does_not_narrow_other_queries_of_the_frame(spark, log, push_down, caplog):
-    frame = read(spark, log, schema="topic string, partition int, offset bigint", pushDown=push_down)
+@pytest.mark.quick
+def test_filter_of_one_query_does_not_narrow_other_queries_of_the_frame(spark, log, caplog):
+    frame = read(spark, log, schema="topic string, partition int, offset bigint", pushDown=True)
     whole = naive_rows(log)
     orders, low = frame.where("topic = 'orders'"), frame.where("offset < 30")
     low.explain()
@@ -219,7 +165,7 @@ def test_filter_of_one_query_does_not_narrow_other_queries_of_the_frame(spark, l
     assert low.count() == sum(row["offset"] < 30 for row in whole)
     both = sum(row["topic"] == "orders" for row in whole) + sum(row["offset"] < 30 for row in whole)
     assert orders.union(low).count() == both
-    assert ("pushDown" in caplog.text) == (push_down and not _KEEPS_FILTERS_WITH_SCAN)
+    assert "pushDown" in caplog.text
 
 
 @pytest.mark.quick
@@ -332,7 +278,7 @@ def test_row_seq_from_a_broker_counts_filtered_rows_too(spark, tmp_path):
         whole = naive_rows(tmp_path)
         unversioned = {"delta_version": None, "origin_id": None}
         reader = spark.read.format("exactlog").option("bootstrap", broker.bootstrap_servers)
-        reader = reader.option("maxBytesPerPartition", "1").option("pushDown", "true")
+        reader = reader.option("maxBytesPerPartition", "1")
 
         found = rows_of(reader.load().where("offset >= 9 AND offset < 22 AND partition = 1"))
 

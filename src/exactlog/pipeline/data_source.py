@@ -42,9 +42,9 @@ class ExactlogDataSource(DataSource):
             return default_schema(parse_read_options(self.options, is_stream=None))
 
     def reader(self, schema: "StructType") -> DataSourceReader:
-        from exactlog.pipeline.read.batch_reader import open_batch_reader  # noqa: PLC0415  imported on demand
+        from exactlog.pipeline.read.batch_reader import BatchReader  # noqa: PLC0415  imported on demand
 
-        return open_batch_reader(schema, self.options, frame_id=self._frame_id)
+        return BatchReader(schema, self.options, frame_id=self._frame_id)
 
     def streamReader(self, schema: "StructType") -> DataSourceStreamReader:  # noqa: N802  Spark's name
         if has_admission_control():

@@ -4,26 +4,22 @@ Planning runs in a Python process on the driver, and `read` runs in the workers.
 version of each partition, so all tasks see one state of it.
 """
 
-from collections.abc import Iterable, Iterator, Mapping, Sequence
-from contextlib import suppress
+from collections.abc import Iterator, Mapping, Sequence
 from functools import partial
 from pathlib import Path
 from typing import TYPE_CHECKING, Final
 
-import pyspark
 from msgspec.structs import replace
 from pyspark.sql.datasource import DataSourceReader, InputPartition
 
-from exactlog.core.model.errors import VersionExpiredError
 from exactlog.core.model.ids import TopicPartition
-from exactlog.pipeline.errors import InvalidOptionError, preserve_hints
+from exactlog.pipeline.errors import preserve_hints
 from exactlog.pipeline.read.bounds import bounded_extents, check_start
 from exactlog.pipeline.read.broker_source import BrokerSource
 from exactlog.pipeline.read.lost_records import GuardedSource
-from exactlog.pipeline.read.narrowing import Interval, Narrowing
 from exactlog.pipeline.read.path_source import PathSource
 from exactlog.pipeline.read.pinned_extents import pinned_extents
-from exactlog.pipeline.read.planning import narrow, plan_tasks
+from exactlog.pipeline.read.planning import plan_tasks
 from exactlog.pipeline.read.read_options import parse_read_options
 from exactlog.pipeline.read.row_layout import RowLayout
 from exactlog.pipeline.read.source import Extent, Slice
@@ -32,37 +28,9 @@ from exactlog.pipeline.worker_warnings import warn_from_worker
 
 if TYPE_CHECKING:
     import pyarrow as pa
-    from pyspark.sql.datasource import Filter
     from pyspark.sql.types import StructType
 
 ROW_COLUMN: Final = "row_seq"
-
-_KEEPS_FILTERS_WITH_SCAN: Final = hasattr(DataSourceReader, "pushLimit")
-"""Spark 4.2 caches the plan for one scan's filters with the DataFrame, so every other scan of it would lose rows.
-
-Spark versions with limit pushdown (SPARK-58551) keep that plan with the scan.
-"""
-
-
-def open_batch_reader(
-    schema: "StructType", options: Mapping[str, str], *, frame_id: str | None = None
-) -> "BatchReader":
-    """Create the reader. It pushes filters down only if `pushDown` is set and this Spark version does so safely."""
-    reader = BatchReader(schema, options, frame_id=frame_id)
-    if not reader.options.push_down:
-        return reader
-    if not hasattr(DataSourceReader, "pushFilters"):
-        with preserve_hints():
-            raise InvalidOptionError(
-                f"pushDown needs filter pushdown, which Spark {pyspark.__version__} lacks", hint="Remove the option."
-            )
-    if not _KEEPS_FILTERS_WITH_SCAN:
-        warn_from_worker(
-            f"pushDown is ignored on Spark {pyspark.__version__}, which would apply one query's filters to later "
-            "queries of the same DataFrame. Narrow the read with topics, startingVersion or a partition's path."
-        )
-        return reader
-    return NarrowedBatchReader(schema, options, frame_id=frame_id)
 
 
 class TaskPieces(InputPartition):
@@ -94,7 +62,10 @@ class BatchReader(DataSourceReader):
             parsed = replace(parsed, path=str(Path(parsed.path).absolute()))
         self._columns = self._layout.log_names
         self.options = parsed
-        self._narrowing = Narrowing()
+        if parsed.push_down:
+            warn_from_worker(
+                "pushDown has no effect. Narrow the read with topics, startingVersion or a partition's path."
+            )
 
     def partitions(self) -> list[InputPartition]:
         """Plan one or more tasks for each partition that has rows."""
@@ -149,63 +120,7 @@ class BatchReader(DataSourceReader):
         load = partial(self._extents, source)
         extents = load() if self._frame_id is None else pinned_extents(self._frame_id, load)
         for topic_partition, extent in extents.items():
-            if not self._narrowing.admits(topic_partition):
-                continue
-            whole = Slice(
-                topic_partition.topic,
-                topic_partition.partition,
-                extent.start_offset,
-                extent.end_offset,
-                version=extent.version,
-                size_bytes=extent.size_bytes,
-            )
-            piece = self._narrowed(source, whole)
-            if piece.start_offset == piece.end_offset:
-                continue
-            if self._counts_rows:
-                before = replace(whole, end_offset=piece.start_offset)
-                is_first = before.start_offset == before.end_offset
-                piece = replace(piece, first_row=0 if is_first else self._guarded(source).count_rows(before))
-            yield piece
-
-    def _narrowed(self, source: BrokerSource | PathSource, piece: Slice) -> Slice:
-        narrowing = self._narrowing
-        piece = narrow(piece, start_offset=narrowing.offsets.low, end_offset=narrowing.offsets.high + 1)
-        if not isinstance(source, PathSource):
-            return piece
-        added = _added_by(source, piece, narrowing.versions)
-        piece = narrow(piece, start_offset=added.low, end_offset=added.high + 1)
-        if narrowing.not_before_ms is not None and piece.start_offset < piece.end_offset:
-            start = source.skip_older(piece, narrowing.not_before_ms)
-            piece = narrow(piece, start_offset=start, end_offset=piece.end_offset)
-        return piece
-
-
-class NarrowedBatchReader(BatchReader):
-    """A reader that uses pushed-down filters to read less (`pushDown`)."""
-
-    def pushFilters(self, filters: "list[Filter]") -> "Iterable[Filter]":  # noqa: N802  Spark's name
-        """Narrow the read, and return the filters that Spark must still apply."""
-        from exactlog.pipeline.read.predicates import push_predicates  # noqa: PLC0415  needs Spark 4.1
-
-        pushed = push_predicates(filters)
-        self._narrowing, left = pushed.narrowing, pushed.left
-        if not self._can_skip_rows:
-            self._narrowing = replace(self._narrowing, offsets=Interval(high=self._narrowing.offsets.high))
-            left = tuple(each for each in filters if each in left or getattr(each, "attribute", None) == ("offset",))
-        return left
-
-
-def _added_by(source: PathSource, piece: Slice, versions: Interval) -> Interval:
-    """Return the offsets that a range of versions added. A bound whose version has expired is left open."""
-    topic_partition, newest = TopicPartition(piece.topic, piece.partition), piece.version or 0
-    if versions.low > newest or versions.high < 0:
-        return Interval(low=piece.end_offset)
-    low, high = piece.start_offset, piece.end_offset - 1
-    with suppress(VersionExpiredError):
-        if versions.low > 0:
-            low = source.first_added(topic_partition, versions.low)
-    with suppress(VersionExpiredError):
-        if versions.high < newest:
-            high = source.first_added(topic_partition, versions.high + 1) - 1
-    return Interval(low, high)
+            start, end = extent.start_offset, extent.end_offset
+            if start < end:
+                first_row = 0 if self._counts_rows else None
+                yield Slice(*topic_partition, start, end, extent.version, first_row, extent.size_bytes)

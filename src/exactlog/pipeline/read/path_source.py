@@ -135,14 +135,6 @@ class PathSource:
                 yield VisibleBatch(header, records, batch.start_offset, batch.end_offset, version, origin_id)
                 reached.offset = header.next_offset
 
-    def skip_older(self, piece: Slice, timestamp_ms: int) -> int:
-        """Return the offset of the first batch with a record at or after a time, or the slice's end."""
-        with _naming(piece):
-            table, version = self._locate(piece)
-            return table.first_offset_at_or_after(
-                timestamp_ms, piece.start_offset, piece.end_offset, as_of_version=version
-            )
-
     def first_added(self, topic_partition: TopicPartition, version: int) -> int:
         """Return the first offset that this version or a later one added.
 

@@ -111,7 +111,7 @@ class ReadOptions(Struct, frozen=True, kw_only=True):
         isolation: whether records of open and aborted transactions are excluded.
         include_control: whether transaction markers are returned as rows.
         bytes_per_partition_max: the approximate amount of the log for one task.
-        push_down: whether filters narrow the read. It is ignored on Spark 4.2.
+        push_down: whether `pushDown` was set. The option is accepted and has no effect.
         tasks_min: the number of tasks to plan at least, if there are enough offsets.
         offsets_per_task_max: the offset limit of a task, or None.
         starting_offsets: where a read from a broker starts. None means earliest.
@@ -256,8 +256,6 @@ def parse_read_options(options: Mapping[str, str], *, is_stream: bool | None = F
         bytes_per_trigger_max=_parse(given, "maxBytesPerTrigger", _parse_size),
     )
     _check_source(given)
-    if parsed.push_down and parsed.value_schema is not None:  # A filter on a field could narrow the log's column.
-        raise InvalidOptionError("pushDown cannot be combined with valueSchema", hint="Remove pushDown.")
     _check_versions(parsed)
     _check_offsets(parsed, is_batch=is_stream is False)
     return parsed

@@ -29,7 +29,6 @@ MASTER_DEFAULT: Final = "local[*]"
 LOG_LEVEL: Final = "spark.log.level"
 """Without this setting a session logs nothing. A failed job reaches the program as an exception."""
 
-FILTER_PUSHDOWN: Final = "spark.sql.python.filterPushdown.enabled"
 _FOLDER_OF_STREAMS: Final = "streaming_job"
 """The subdirectory in which Spark 4.2's stream planner looks for the files of `--py-files`."""
 _QUERY_LOGGER: Final = "SQLQueryContextLogger"
@@ -46,7 +45,6 @@ SETTINGS: Final[Mapping[str, str]] = {
     "spark.ui.enabled": "false",
     "spark.ui.showConsoleProgress": "false",
     "spark.sql.session.timeZone": "UTC",
-    FILTER_PUSHDOWN: "true",
     "spark.sql.execution.arrow.pyspark.enabled": "true",
 }
 """The default settings of a session. The caller's settings override them."""
@@ -127,7 +125,7 @@ def is_running() -> bool:
 
 
 def register(spark: "SparkSession") -> None:
-    """Register `format("exactlog")` and enable filter pushdown in a session that `session` did not create.
+    """Register `format("exactlog")` in a session that `session` did not create.
 
     The session may be a Spark Connect client. The server's Python then needs exactlog too.
 
@@ -142,7 +140,6 @@ def register(spark: "SparkSession") -> None:
         _prefer_installed_pyspark(spark.sparkContext)
         _include_in_streams()
     spark.dataSource.register(ExactlogDataSource)
-    spark.conf.set(FILTER_PUSHDOWN, "true")
 
 
 def _is_submitted() -> bool:

@@ -171,31 +171,6 @@ def test_first_added_returns_the_first_offset_of_a_version(logs, seed):
         assert source.first_added(ORDERS, version) == min(added, default=commit["end_offset"])
 
 
-@pytest.mark.parametrize("seed", SEEDS)
-def test_skip_older_never_skips_a_matching_row(logs, seed):
-    dice = random.Random(seed)
-    source = PathSource(ReadOptions(path=str(logs[seed]), isolation=IsolationLevel.READ_UNCOMMITTED))
-    piece = slices_of(source)[0]
-    rows = NaiveTable(logs[seed] / "topic=orders-part=0").rows(committed=False)
-    times = sorted(row["timestamp"] or 0 for row in rows)
-    for moment in (0, *dice.sample(times, 20), times[-1] + 1):
-        start = source.skip_older(piece, moment)
-
-        first = next((row["offset"] for row in rows if (row["timestamp"] or 0) >= moment), piece.end_offset)
-        assert piece.start_offset <= start <= first
-
-
-def test_checkpoint_statistics_do_not_cover_later_batches(tmp_path):
-    with DataDirectory(OsFilesystem(), root=str(tmp_path), checkpoint_interval=3) as disk:
-        partition = disk.make()
-        disk.commit(partition, *(batch_of(b"old", timestamp_ms=1_000) for _ in range(3)))
-        disk.commit(partition, batch_of(b"young", timestamp_ms=5_000))
-    source = PathSource(ReadOptions(path=str(tmp_path)))
-    (piece,) = slices_of(source)
-
-    assert [source.skip_older(piece, moment) for moment in (500, 1_000, 3_000, 5_000, 6_000)] == [0, 0, 3, 3, 4]
-
-
 def test_compacted_batch_has_one_row_per_record_for_any_columns(tmp_path):
     content = b"".join(
         encode_record(offset_delta=delta, timestamp_delta=0, key=None, value=b"x", headers=()) for delta in (1, 4)
