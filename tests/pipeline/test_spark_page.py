@@ -1,4 +1,4 @@
-"""Runs the examples of `docs/spark.md` in order, as one program against a broker."""
+"""Runs the examples of the Spark pages in order, each as one program against a broker."""
 
 import os
 import shlex
@@ -21,9 +21,9 @@ STARTS_BROKER = "exactlog serve"
 PROGRAM_SECONDS = 300
 
 
-def pieces():
+def pieces(name="spark.md"):
     """Return the code blocks of the page that this test runs."""
-    page = (PROJECT / "docs" / "spark.md").read_text(encoding="utf-8")
+    page = (PROJECT / "docs" / name).read_text(encoding="utf-8")
     return [block for block in blocks(page) if block.reason_not_to_run.startswith(HERE)]
 
 
@@ -41,7 +41,7 @@ def program(page):
     """Join the code blocks into one Python program."""
     parts = ["from tests.pipeline.test_spark_page import run_commands"]
     for block in page:
-        parts += [f"# docs/spark.md:{block.line}"]
+        parts += [f"# line {block.line} of the page"]
         parts += [block.text if block.language == "python" else f"run_commands({block.text!r})"]
     return "\n".join(parts)
 
@@ -74,3 +74,14 @@ def test_documented_examples_run(tmp_path):
     assert '"is_stopped":false' in done.stdout
     assert "\tat " not in done.stdout + done.stderr
     assert "batch 0: 3 rows" in done.stderr
+
+
+def test_examples_of_typed_values_print_what_the_page_shows(tmp_path):
+    with skip_without_peer():
+        require_tools("java")
+    with Broker(data_dir=tmp_path / "data") as broker:
+        done = run_page(pieces("typed-values.md"), tmp_path, broker)
+
+    assert done.returncode == 0, done.stderr
+    shown = [block.text for block in blocks((PROJECT / "docs/typed-values.md").read_text()) if block.language == "text"]
+    assert [text in done.stdout for text in shown] == [True, True], done.stdout

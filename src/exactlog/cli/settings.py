@@ -27,6 +27,7 @@ class Settings:
         bootstrap: one or more HOST:PORT addresses, separated by commas.
         output: None if no format was requested.
         is_raw: whether `-o raw` asks for record values only.
+        is_csv: whether `-o csv` was given.
         timeout_ms: the limit for one operation on a broker, or None for the command's default.
         quiet: whether to print only errors on standard error.
         verbose: how many times -v was given.
@@ -42,6 +43,7 @@ class Settings:
     quiet: bool = False
     verbose: int = 0
     is_raw: bool = False
+    is_csv: bool = False
     timeout_ms: int | None = None
     has_bootstrap: bool = False
     command_config: str | None = None
@@ -105,10 +107,11 @@ def global_options(*, is_root: bool) -> list[click.Option]:
         ),
         click.Option(
             ["-o", "--output"],
-            type=click.Choice(["table", "json", "jsonl", "raw"]),
+            type=click.Choice(["table", "json", "jsonl", "csv", "raw"]),
             callback=_store_output,
             expose_value=False,
-            help="Output format. Default: table on a terminal, otherwise JSON. raw prints only record values.",
+            help="Output format. Default: table on a terminal, otherwise JSON. raw prints only record values, and "
+            "csv is for pipeline sql.",
         ),
         click.Option(
             ["--json", "output"],
@@ -160,12 +163,18 @@ class Command(click.Command):
         settings = ctx.ensure_object(Settings)
         if settings.is_raw and not isinstance(self, RecordCommand):
             raise InvalidUsageError("-o raw works only with consume and log read", hint="Use -o table, json or jsonl.")
+        if settings.is_csv and not isinstance(self, QueryCommand):
+            raise InvalidUsageError("-o csv works only with pipeline sql", hint="Use -o table, json or jsonl.")
         settings.start_logging()
         return super().invoke(ctx)
 
 
 class RecordCommand(Command):
     """A command that prints records, and so supports `-o raw`."""
+
+
+class QueryCommand(Command):
+    """A command that prints the result of a query, and so supports `-o csv`."""
 
 
 class Group(click.Group):
@@ -254,10 +263,11 @@ def _store_timeout(context: click.Context, parameter: click.Parameter, value: st
 
 
 def _store_output(context: click.Context, parameter: click.Parameter, value: str | None) -> None:
-    """Store the format. With raw values, errors are text, as they are with a table."""
+    """Store the format. With raw values or CSV, errors are text, as they are with a table."""
     if value:
-        context.ensure_object(Settings).is_raw = value == "raw"
-        _store(context, parameter, "table" if value == "raw" else value)
+        settings = context.ensure_object(Settings)
+        settings.is_raw, settings.is_csv = value == "raw", value == "csv"
+        _store(context, parameter, "table" if settings.is_raw or settings.is_csv else value)
 
 
 def _store(context: click.Context, parameter: click.Parameter, value: object) -> None:

@@ -85,6 +85,15 @@ def ddl_of(columns: Sequence[Column]) -> str:
     return ", ".join(f"`{column.name}` {column.spark_type}" for column in columns)
 
 
+def spark_type(column: Column) -> "DataType":
+    """Return a column's type without parsing DDL, which needs a JVM."""
+    from pyspark.sql import types as t  # noqa: PLC0415  optional dependency
+
+    header = t.StructType().add("name", t.StringType()).add("value", t.BinaryType())
+    scalars = (t.BinaryType(), t.StringType(), t.IntegerType(), t.LongType(), t.TimestampType(), t.BooleanType())
+    return next(each for each in (*scalars, t.ArrayType(header)) if each.simpleString() == column.spark_type)
+
+
 def check_schema(schema: "StructType", columns: Sequence[Column] = COLUMNS) -> tuple[str, ...]:
     """Validate a schema and return its column names in order.
 

@@ -1,25 +1,35 @@
 """`exactlog pipeline sql`: query topics as typed tables."""
 
+import logging
 import math
 import re
-from collections.abc import Mapping, Sequence
+import sys
+from base64 import b64encode
+from collections.abc import Iterable, Mapping, Sequence
 from datetime import date, time
 from decimal import Decimal
-from typing import Final
+from typing import TYPE_CHECKING, Final
 
 import click
 
+from exactlog.cli.arguments.value_options import value_format_options
 from exactlog.cli.client import run_with_client
 from exactlog.cli.commands.pipeline import Job, as_of_option, as_of_options, job_options, running
 from exactlog.cli.errors import InvalidUsageError
-from exactlog.cli.formats.output import write_rows
+from exactlog.cli.formats.output import encode_json, is_terminal, write_bytes, write_line, write_rows
 from exactlog.cli.formats.records import encode_bytes
-from exactlog.cli.settings import Command, Settings
+from exactlog.cli.settings import QueryCommand, Settings
+
+if TYPE_CHECKING:
+    from exactlog.pipeline.typed.value_format import ValueFormatArguments
+
+_log = logging.getLogger("exactlog.pipeline")
 
 _OF_TOPIC: Final = re.compile(r"([A-Za-z0-9._-]+)=(.*)", re.DOTALL)
+_NEEDS_QUOTES: Final = re.compile(r'[",\r\n]|^$|^\s|\s$')
 
 
-@click.command(cls=Command)
+@click.command(cls=QueryCommand)
 @click.argument("query")
 @as_of_option
 @click.option(
@@ -32,15 +42,31 @@ _OF_TOPIC: Final = re.compile(r"([A-Za-z0-9._-]+)=(.*)", re.DOTALL)
 @click.option("--raw", is_flag=True, help="Infer nothing: a topic without --schema has its values as bytes.")
 @click.pass_obj
 @job_options
-def sql(settings: Settings, /, *, job: Job, query: str, as_of: str | None, schemas: tuple[str, ...], raw: bool) -> None:
+@value_format_options
+def sql(
+    settings: Settings,
+    /,
+    *,
+    job: Job,
+    query: str,
+    as_of: str | None,
+    schemas: tuple[str, ...],
+    raw: bool,
+    value_format: "ValueFormatArguments",
+) -> None:
     """Run a Spark SQL QUERY, in which each topic is a table with the fields of its JSON values as columns.
 
     A table has the topic's name, with _ for each . and -. Values that do not fit are in the column _corrupt_record.
+    With -o csv, the result is printed as CSV.
     """
     from exactlog.pipeline.errors import explain  # noqa: PLC0415  keeps startup fast
-    from exactlog.pipeline.jobs.tables import create_views, list_topics, view_names  # noqa: PLC0415
+    from exactlog.pipeline.jobs.tables import create_views, describe_corrupt, list_topics, view_names  # noqa: PLC0415
     from exactlog.pipeline.read.read_options import options_of_log  # noqa: PLC0415
+    from exactlog.pipeline.typed.value_format import ValueFormat  # noqa: PLC0415
 
+    stated = ValueFormat(**value_format)
+    if raw and not schemas and not stated.is_default:
+        raise InvalidUsageError("--raw decodes no value, so it cannot be combined with options for decoding values")
     if job.path is None:
         run_with_client(settings, lambda client: client.describe_cluster())  # Report a missing broker immediately.
     past = as_of_options(as_of)
@@ -48,19 +74,24 @@ def sql(settings: Settings, /, *, job: Job, query: str, as_of: str | None, schem
     value_schemas = _schemas_by_topic(schemas, views, raw=raw)
     used = _mentioned(query, views)
     with running(settings, job) as (spark, _):
-        if used:
-            options = options_of_log(job.path, job.bootstrap, ()) | past
-            create_views(spark, options | {"subscribe": ",".join(used), "includeHeaders": "true"}, used, value_schemas)
+        options = options_of_log(job.path, job.bootstrap, ()) | past | stated.options()
+        options |= {"subscribe": ",".join(used), "includeHeaders": "true", "warnOnCorrupt": "false"}
+        typed = create_views(spark, options, used, value_schemas) if used else {}
         try:
             result = spark.sql(query)
             columns = _distinct(result.columns)
             rows = result.toDF(*columns).toArrow().to_pylist(maps_as_pydicts="strict")
+            warnings = [describe_corrupt(spark, used[topic], ddl, stated) for topic, ddl in typed.items()]
         except Exception as error:
             cause = explain(error)
             if "TABLE_OR_VIEW_NOT_FOUND" in str(error):
                 cause.hint = f"The tables are: {', '.join(views.values())}." if views else "There are no topics."
             raise cause from error
-    if columns:
+    for warning in filter(None, warnings):
+        _log.warning("%s", warning)
+    if columns and settings.is_csv:
+        _write_csv([columns, *(row.values() for row in rows)])
+    elif columns:
         printable = ({name: plain_value(value) for name, value in row.items()} for row in rows)
         write_rows(printable, columns=columns, output=settings.output_of_list())
 
@@ -83,6 +114,32 @@ def plain_value(value: object) -> object:
             return value.isoformat().replace("+00:00", "Z")
         case _:
             return value if value is None or isinstance(value, int | float) else str(value)
+
+
+def csv_cell(value: object) -> str:
+    """Format a value as a CSV field. NULL is empty, and an empty string is a pair of quotes."""
+    match value:
+        case None:
+            return ""
+        case bytes():
+            text = b64encode(value).decode()
+        case Decimal():
+            text = f"{value:f}"
+        case _:
+            plain = plain_value(value)
+            text = plain if isinstance(plain, str) else encode_json(plain)
+    return '"' + text.replace('"', '""') + '"' if _NEEDS_QUOTES.search(text) else text
+
+
+def _write_csv(rows: Iterable[Iterable[object]]) -> None:
+    """Print CSV in UTF-8. Control characters are escaped only on a terminal, so a file gets the true text."""
+    is_shown = is_terminal(sys.stdout)
+    for row in rows:
+        line = ",".join(map(csv_cell, row))
+        if is_shown:
+            write_line(line)
+        else:
+            write_bytes(f"{line}\n".encode())
 
 
 def _name(key: object) -> str:

@@ -1,19 +1,23 @@
 """The columns of an export: those of the log, optionally with the value parsed as JSON, and the date."""
 
 from collections.abc import Iterator
+from functools import cached_property
 from typing import TYPE_CHECKING, Final
 
 from msgspec import Struct
 
-from exactlog.pipeline.export.tasks import DATE
-from exactlog.pipeline.schema import COLUMNS, arrow_schema
-from exactlog.pipeline.typed.value_schema import CORRUPT, DDL_HINT, quote
+from exactlog.pipeline.export.column_names import DATE, FLAT_NAMES, flat_name
+from exactlog.pipeline.schema import COLUMNS, arrow_schema, spark_type
+from exactlog.pipeline.typed.value_format import PLAIN, ValueFormat
+from exactlog.pipeline.typed.value_schema import CORRUPT, DDL_HINT, DELETED
 from exactlog.pipeline.typed.value_schema import ValueSchemaError as ValueSchemaError  # noqa: PLC0414  its released import path
 
 if TYPE_CHECKING:
     import pyarrow as pa
-    from pyspark.sql import Column, DataFrame, SparkSession
+    from pyspark.sql import SparkSession
     from pyspark.sql.types import DataType, StructType
+
+    from exactlog.pipeline.typed.records import RecordDecoder
 
 LEFT_OUT: Final = frozenset({"row_seq", "control"})
 """Not exported: `row_seq` restarts with each run, and `control` is always false because markers are left out."""
@@ -21,80 +25,139 @@ LEFT_OUT: Final = frozenset({"row_seq", "control"})
 _UNSUPPORTED: Final = ("interval", "void", "variant", "char(", "varchar(")
 
 
-class ExportColumns(Struct, frozen=True):
-    """The columns of an export.
+class ExportColumns(Struct, frozen=True, dict=True):
+    """The columns of an export, and how its tasks build them. Spark pickles it for the workers.
 
     Attributes:
         read_schema: the columns read from the log, for Arrow.
         read_type: the same columns, for Spark.
-        written_type: the columns written, including `date` if files are partitioned by it.
+        written_type: the columns written, including the date if files are partitioned by it.
         value_type: the type that values are parsed into. None keeps them as bytes.
+        value_format: how the values are written.
+        is_flat: whether the fields are top-level columns. Otherwise they are in the struct `value`.
+        is_inferred: whether `value_type` was inferred.
     """
 
     read_schema: "pa.Schema"
     read_type: "StructType"
     written_type: "StructType"
     value_type: "StructType | None"
+    value_format: ValueFormat = PLAIN
+    is_flat: bool = False
+    is_inferred: bool = False
 
     @property
     def partition_by(self) -> list[str]:
-        return [DATE] if DATE in self.written_type.fieldNames() else []
+        return [self.name_of(DATE)] if self.name_of(DATE) in self.written_type.fieldNames() else []
 
+    @cached_property
+    def arrow_schema(self) -> "pa.Schema":
+        """The written columns, for Arrow."""
+        return arrow_schema(self.written_type)
 
-def export_columns(spark: "SparkSession", value_type: "StructType | None", *, is_by_date: bool) -> ExportColumns:
-    """Build the columns of an export.
+    def name_of(self, name: str) -> str:
+        """Return the written name of a column of the log, or of `DATE`."""
+        return flat_name(name) if self.is_flat else name
 
-    Args:
-        spark: the session that parses the log's types.
-        value_type: the type of the JSON values. None keeps values as bytes.
-        is_by_date: whether to add the `date` column.
-    """
-    from pyspark.sql.types import BinaryType, DateType, StructField, StructType  # noqa: PLC0415  optional dependency
+    def build(self, rows: "pa.RecordBatch") -> "pa.RecordBatch":
+        """Turn rows of `read_schema` into the written columns without the date, one row for each."""
+        import pyarrow as pa  # noqa: PLC0415  optional dependency
 
-    ddl = ", ".join(f"`{column.name}` {column.spark_type}" for column in COLUMNS if column.name not in LEFT_OUT)
-    read_type = _parse(spark, ddl)
-    fields = []
-    for field in read_type.fields:
-        if field.name == "value" and value_type is not None:
-            fields += [StructField("value", value_type), StructField(CORRUPT, BinaryType())]
+        if self.value_type is None:
+            return rows
+        columns = {self.name_of(name): rows.column(name) for name in rows.schema.names if name != "value"}
+        typed = self._decoder.decode(rows.column("value"))
+        if self.is_flat:
+            columns |= zip(self.value_type.names, typed.columns, strict=True)
         else:
-            fields.append(field)
-    if is_by_date:
-        fields.append(StructField(DATE, DateType()))
-    return ExportColumns(arrow_schema(read_type), read_type, StructType(fields), value_type)
+            fields, is_null = list(self.arrow_schema.field("value").type), rows.column("value").is_null()
+            columns["value"] = pa.StructArray.from_arrays(typed.columns, fields=fields, mask=is_null)
+        columns |= {CORRUPT: typed.corrupt, DELETED: typed.is_deleted}
+        schema = pa.schema([field for field in self.arrow_schema if field.name != self.name_of(DATE)])
+        return pa.RecordBatch.from_arrays([columns[field.name].cast(field.type) for field in schema], schema=schema)
+
+    def convert(self, rows: "pa.Table | pa.RecordBatch") -> "pa.Table | pa.RecordBatch":
+        """Convert the rows of a stored file to the written columns without the date.
+
+        Raises:
+            DigitsLostError: a stored number does not fit its wider type.
+        """
+        import pyarrow as pa  # noqa: PLC0415  optional dependency
+
+        from exactlog.pipeline.export.evolution import convert_rows  # noqa: PLC0415  needs Arrow
+
+        return convert_rows(rows, pa.schema([field for field in self.arrow_schema if field.name != self.name_of(DATE)]))
+
+    def is_corrupt(self, rows: "pa.Table | pa.RecordBatch") -> "pa.Array | pa.ChunkedArray":
+        """Mark the written rows whose value did not fit the schema."""
+        import pyarrow as pa  # noqa: PLC0415  optional dependency
+
+        return rows.column(CORRUPT).is_valid() if CORRUPT in rows.schema.names else pa.repeat(False, len(rows))  # noqa: FBT003
+
+    def is_deleted(self, rows: "pa.Table | pa.RecordBatch") -> "pa.Array | pa.ChunkedArray":
+        """Mark the written rows that delete their key. Such a row deletes it even if it is also corrupt."""
+        import pyarrow.compute as pc  # noqa: PLC0415  optional dependency
+
+        if DELETED in rows.schema.names:
+            return rows.column(DELETED)
+        return pc.and_not(rows.column("value").is_null(), self.is_corrupt(rows))
+
+    def corrupt_example(self, rows: "pa.Table | pa.RecordBatch") -> str | None:
+        """Show the first corrupt value of the written rows, and say why it does not fit. Return None if none is."""
+        if self.value_type is None or rows.column(CORRUPT).null_count == rows.num_rows:
+            return None
+        return self._decoder.explain(rows.column(CORRUPT).drop_null()[0].as_py())
+
+    @cached_property
+    def _decoder(self) -> "RecordDecoder":
+        from exactlog.pipeline.typed.records import RecordDecoder  # noqa: PLC0415  needs Arrow
+
+        assert self.value_type is not None, "else there is nothing to decode"
+        return RecordDecoder(arrow_schema(self.value_type), self.value_format, is_inferred=self.is_inferred)
 
 
-def parse_json_values(rows: "DataFrame", columns: ExportColumns) -> "DataFrame":
-    """Parse the values as JSON in Spark's PERMISSIVE mode.
+def export_columns(
+    value_type: "StructType | None",
+    *,
+    is_by_date: bool,
+    value_format: ValueFormat = PLAIN,
+    is_flat: bool = False,
+    is_inferred: bool = False,
+) -> ExportColumns:
+    """Build the columns of an export. The arguments are those of `ExportColumns`.
 
-    Fields that do not parse become NULL, and `_corrupt_record` then holds the whole value. A NULL value stays NULL and
-    is not corrupt. Top-level numbers and booleans are parsed as text and then cast, so that they may be quoted.
+    Raises:
+        ValueSchemaError: a field has an unsupported type, or the name of another column.
     """
-    from pyspark.sql import functions as f  # noqa: PLC0415  optional dependency
-    from pyspark.sql.types import StringType, StructField, StructType  # noqa: PLC0415
+    from pyspark.sql.types import BinaryType, BooleanType, DateType, StructField, StructType  # noqa: PLC0415  optional
 
-    from exactlog.pipeline.typed.repair import quoted_pattern  # noqa: PLC0415  needs Arrow
+    read_type = StructType([StructField(each.name, spark_type(each)) for each in COLUMNS if each.name not in LEFT_OUT])
+    fields = [*read_type.fields, *([StructField(DATE, DateType())] if is_by_date else [])]
+    if value_type is None:
+        return ExportColumns(arrow_schema(read_type), read_type, StructType(fields), None)
+    marks = [StructField(CORRUPT, BinaryType())]
+    if is_flat or value_format.unwrap is not None:  # Otherwise a NULL in `value` marks a tombstone.
+        marks.append(StructField(DELETED, BooleanType()))
+    index = read_type.names.index("value")
+    if is_flat:
+        _reject_reserved_names(value_type)
+        del fields[index]
+        fields = [*value_type, *marks, *(StructField(flat_name(field.name), field.dataType) for field in fields)]
+    else:
+        fields[index : index + 1] = [StructField("value", value_type), *marks]
+    columns = ExportColumns(
+        arrow_schema(read_type), read_type, StructType(fields), value_type, value_format, is_flat, is_inferred
+    )
+    _ = columns._decoder  # noqa: SLF001  This rejects unsupported types before any task starts.
+    return columns
 
-    assert columns.value_type is not None, "else there is nothing to parse"
-    fields = columns.value_type.fields
-    patterns = {field.name: quoted_pattern(field.type) for field in arrow_schema(columns.value_type)}
-    as_parsed = [StructField(field.name, StringType()) if patterns[field.name] else field for field in fields]
-    parsed_type = StructType([*as_parsed, StructField(CORRUPT, StringType())])
-    options = {"mode": "PERMISSIVE", "columnNameOfCorruptRecord": CORRUPT}
-    parsed = rows.withColumn("parsed", f.from_json(f.col("value").cast("string"), parsed_type, options))
-    members: list[Column] = []
-    problems = [f.col("parsed").isNull(), f.col(f"parsed.{CORRUPT}").isNotNull()]
-    for field in fields:
-        member = text = f.col(f"parsed.{quote(field.name)}")
-        if patterns[field.name]:
-            member = f.when(text.rlike(f"^(?:{patterns[field.name]})\\z"), text.try_cast(field.dataType))
-            problems.append((text != "") & member.isNull())
-        members.append(member.alias(field.name))
-    value = f.when(f.col("value").isNotNull() & f.col("parsed").isNotNull(), f.struct(*members))
-    corrupt = f.when(f.array_contains(f.array(*problems), True), f.col("value"))  # noqa: FBT003  an element
-    by_name = {"value": value.alias("value"), CORRUPT: corrupt.alias(CORRUPT)}
-    names = [name for name in columns.written_type.fieldNames() if name != DATE]
-    return parsed.select(*(by_name.get(name, f.col(name)) for name in names))
+
+def _reject_reserved_names(value_type: "StructType") -> None:
+    if taken := next((name for name in value_type.names if name.lower() in FLAT_NAMES), None):
+        raise ValueSchemaError(
+            f"the field {taken} has the name of a column that a flat table adds",
+            hint="Export without flatten, or give the schema as DDL without that field.",
+        )
 
 
 def parse_value_type(spark: "SparkSession", schema: str) -> "StructType":

@@ -10,7 +10,7 @@ import tempfile
 from collections.abc import Callable, Iterator, Mapping, Sequence
 from contextlib import contextmanager
 from pathlib import Path
-from typing import TYPE_CHECKING, Final
+from typing import TYPE_CHECKING, Final, Unpack
 from urllib.parse import unquote
 
 import msgspec
@@ -38,6 +38,7 @@ from exactlog.pipeline.export.plan import BYTES_PER_WAVE_DEFAULT, ExportedUpTo
 from exactlog.pipeline.export.tasks import DATE, WrittenFile, sync_path
 from exactlog.pipeline.read.kafka_connector import Connector
 from exactlog.pipeline.spark.spark_requirements import require_lakehouse
+from exactlog.pipeline.typed.value_format import ValueFormat, ValueFormatArguments
 
 if TYPE_CHECKING:
     from deltalake import DeltaTable, Schema
@@ -79,6 +80,7 @@ def export_delta(
     upsert: bool = False,
     progress: Progress = lambda _: None,
     is_stopping: Callable[[], bool] = lambda: False,
+    **value_format: Unpack[ValueFormatArguments],
 ) -> ExportReport:
     """Append the committed records that a Delta table lacks. Create the table if it does not exist.
 
@@ -106,6 +108,8 @@ def export_delta(
         upsert: whether to keep only the latest row of each topic and key. A record without a value deletes its key.
         progress: called with one line for each commit.
         is_stopping: polled between commits. Earlier commits remain.
+        value_format: `date_format`, `timestamp_format`, `time_zone`, `decimal_comma`, `nulls` and `unwrap`, which say
+            how the values are written. With any of them, `schema` defaults to `infer`.
 
     Raises:
         SparkMissingError: the Delta library is not installed.
@@ -119,7 +123,14 @@ def export_delta(
     require_lakehouse()
     moment = {"version": version_as_of, "timestamp": timestamp_as_of}
     settings = ExportSettings(
-        options=read_options_of(topics, path=path, bootstrap=bootstrap, task_bytes=bytes_per_task, **moment),
+        options=read_options_of(
+            topics,
+            path=path,
+            bootstrap=bootstrap,
+            task_bytes=bytes_per_task,
+            value_format=ValueFormat(**value_format),
+            **moment,
+        ),
         connector=connector,
         schema=schema,
         is_by_date=partition_by_date,
@@ -144,6 +155,8 @@ def delta_target(target: str | Path, *, upsert: bool = False) -> ExportTarget:
 
 class _Table:
     """An `ExportTarget` that is a Delta table."""
+
+    can_widen = False
 
     def __init__(self, path: Path, *, is_upsert: bool = False) -> None:
         self._path = path

@@ -22,7 +22,7 @@ from exactlog.core.model.ids import TopicPartition
 from exactlog.pipeline.capabilities import parallelism
 from exactlog.pipeline.connection import Connection
 from exactlog.pipeline.errors import InvalidOptionError, explain
-from exactlog.pipeline.export.columns import ExportColumns, export_columns, parse_json_values, parse_value_type
+from exactlog.pipeline.export.columns import ExportColumns, export_columns, parse_value_type
 from exactlog.pipeline.export.plan import (
     BYTES_PER_WAVE_DEFAULT,
     ExportedUpTo,
@@ -39,7 +39,8 @@ from exactlog.pipeline.read.path_source import PathSource
 from exactlog.pipeline.read.read_options import ReadOptions, options_of_log, parse_read_options
 from exactlog.pipeline.read.source import Extent, Slice
 from exactlog.pipeline.read.source_factory import open_source
-from exactlog.pipeline.typed.value_schema import CORRUPT, ValueSchemaError, is_inferred
+from exactlog.pipeline.typed.value_format import PLAIN, ValueFormat
+from exactlog.pipeline.typed.value_schema import INFER, ValueSchemaError, corrupt_message, is_inferred
 from exactlog.storage.catalog.catalog import CATALOG_NAME
 
 if TYPE_CHECKING:
@@ -47,7 +48,7 @@ if TYPE_CHECKING:
     from pyspark.sql.types import StructType
 
     from exactlog.pipeline.read.broker_source import BrokerSource
-    from exactlog.pipeline.typed.infer import Shape
+    from exactlog.pipeline.typed.shapes import Fields
 
 _log = logging.getLogger("exactlog.pipeline")
 
@@ -105,6 +106,7 @@ class ExportSettings(Struct, frozen=True, kw_only=True):
         options: the read options.
         connector: the source that reads the log.
         schema: the type of the JSON values, as Spark DDL or `infer`. None keeps values as bytes.
+        is_flat: whether the fields of the values are top-level columns.
         is_by_date: whether files are partitioned by the day of the timestamp.
         bytes_per_wave_max: the amount of the log in one commit.
         fail_on_data_loss: whether to fail if records were deleted before they were exported.
@@ -115,6 +117,7 @@ class ExportSettings(Struct, frozen=True, kw_only=True):
     options: ReadOptions
     connector: Connector = "exactlog"
     schema: str | None = None
+    is_flat: bool = False
     is_by_date: bool = True
     bytes_per_wave_max: int = BYTES_PER_WAVE_DEFAULT
     fail_on_data_loss: bool = True
@@ -175,6 +178,9 @@ class ExportReport(Struct, frozen=True):
 class ExportTarget(Protocol):
     """A destination that makes files and export progress visible atomically."""
 
+    can_widen: bool
+    """Whether `open` rewrites the stored files when a number gets a wider type."""
+
     def stored_type(self) -> "StructType | None":
         """Return the columns that earlier runs wrote, or None if there are none. This creates nothing."""
 
@@ -224,9 +230,11 @@ def read_options_of(
     task_bytes: int | None,
     version: str | int | None = None,
     timestamp: str | int | None = None,
+    value_format: ValueFormat = PLAIN,
 ) -> ReadOptions:
     """Build the read options of an export, validated like those of `spark.read`."""
     log = options_of_log(None if path is None else str(path).removeprefix("file://"), bootstrap, topics)
+    log |= value_format.options()
     named = {"versionAsOf": version, "timestampAsOf": timestamp, "maxBytesPerPartition": task_bytes}
     return parse_read_options(log | {name: str(value) for name, value in named.items() if value is not None})
 
@@ -291,10 +299,12 @@ def run_export(
         raise InvalidOptionError("an export up to a past version or time cannot follow the log", hint="Remove one.")
     if not 0 <= settings.interval_s < math.inf:
         raise InvalidOptionError(f"the interval must be a number of seconds, not {settings.interval_s!r}")
+    if settings.schema is None and (settings.is_flat or not settings.options.value_format.is_default):
+        settings = replace(settings, schema=INFER)
     try:
         is_given = settings.schema is not None and not is_inferred(settings.schema)
         value_type = parse_value_type(spark, settings.schema or "") if is_given else None
-        columns = export_columns(spark, value_type, is_by_date=settings.is_by_date)
+        columns = _columns_of(settings, value_type)
         with closing(open_source(settings.options, columns.read_schema.names)) as source, closing(target):
             source.extents()  # Fail on an unreadable source before creating the target.
             return _Export(spark, source, target, settings, columns, progress=progress).run(is_stopping)
@@ -302,6 +312,16 @@ def run_export(
         raise
     except Exception as error:
         raise explain(error) from error
+
+
+def _columns_of(settings: ExportSettings, value_type: "StructType | None") -> ExportColumns:
+    return export_columns(
+        value_type,
+        is_by_date=settings.is_by_date,
+        value_format=settings.options.value_format,
+        is_flat=settings.is_flat,
+        is_inferred=is_inferred(settings.schema),
+    )
 
 
 class _Export:
@@ -328,7 +348,7 @@ class _Export:
         self._exported: dict[tuple[str, int], int | None] = {}  # The offset of each partition, as this run last saw it.
         self._first_offsets: dict[tuple[str, int], int] = {}
         self._scanned: dict[tuple[str, int], int] = {}  # The values before these offsets have no field to infer.
-        self._scanned_fields: dict[str, Shape] = {}  # What those values hold, such as an empty array.
+        self._scanned_fields: Fields = {}  # What those values hold, such as an empty array.
         self._parts: dict[TopicPartition, LogPart] = {}  # All that this run has planned.
         self._lost: dict[tuple[str, int, int], LostRange] = {}
         self._rows: Counter[TopicPartition] = Counter()
@@ -350,12 +370,12 @@ class _Export:
 
     def _open_first(self) -> None:
         """Open the target. With an inferred schema, a new target stays closed until there are values."""
-        from exactlog.pipeline.export.evolution import covers, value_type_of, with_new_fields  # noqa: PLC0415
+        from exactlog.pipeline.export.evolution import in_stored_order, value_type_of  # noqa: PLC0415
 
         stored = self._target.stored_type()
         kept, wanted = None if stored is None else value_type_of(stored), self._columns.value_type
         if not is_inferred(self._settings.schema):
-            self._open(with_new_fields(kept, wanted) if kept and wanted and covers(wanted, kept) else wanted)
+            self._open(in_stored_order(wanted, kept) if kept and wanted else wanted)
         elif kept is not None:
             self._open(kept)
         elif stored is not None:
@@ -365,9 +385,9 @@ class _Export:
             )
 
     def _open(self, value_type: "StructType | None") -> None:
-        self._columns = export_columns(self._spark, value_type, is_by_date=self._settings.is_by_date)
-        self._target.open(self._columns)
-        self._is_open = True
+        columns = _columns_of(self._settings, value_type)
+        self._target.open(columns)
+        self._columns, self._is_open = columns, True
 
     def _run_pass(self, is_stopping: Callable[[], bool], *, is_first: bool) -> bool:
         """Run a pass, and return False if it was stopped. Plan again if records are deleted under its tasks."""
@@ -415,22 +435,29 @@ class _Export:
         return True
 
     def _add_inferred_fields(self, slices: Sequence[Slice]) -> None:
-        """Read all values of the slices, so that no field is dropped, and add the new fields to the target."""
-        from exactlog.pipeline.export.evolution import with_new_fields  # noqa: PLC0415  only inference needs these
-        from exactlog.pipeline.read.inference import scan_fields  # noqa: PLC0415
-        from exactlog.pipeline.typed.infer import fields_ddl, merge  # noqa: PLC0415
+        """Read all values of the slices, so that no field or digit is dropped, and widen the target to hold them."""
+        from exactlog.pipeline.export.evolution import DigitsLostError, evolved  # noqa: PLC0415  only inference needs these
+        from exactlog.pipeline.read.inference import advise, scan_fields  # noqa: PLC0415
+        from exactlog.pipeline.typed.shapes import merge  # noqa: PLC0415
 
-        known = self._columns.value_type
+        known, options = self._columns.value_type, self._settings.options
         fields, self._scanned_fields = self._scanned_fields, {}
-        merge(fields, scan_fields(self._spark, self._settings.options, self._tasks(slices)))
-        ddl = fields_ddl(fields, unknown=None)
-        if ddl:
-            found = parse_value_type(self._spark, ddl)
-            wider = found if known is None else with_new_fields(known, found)
-            if wider != known:
+        merge(fields, scan_fields(self._spark, options, self._tasks(slices)))
+        can_widen = self._target.can_widen
+        while (wider := evolved(known, fields, can_widen=can_widen)) != known:
+            assert wider is not None, "no field is dropped"
+            try:
                 self._open(wider)
-                self._progress(f"the values now have the type {wider.simpleString()}")
-        elif known is None:
+            except DigitsLostError as error:  # The stored numbers need more digits than the new ones.
+                merge(fields, error.fields if self._settings.is_flat else error.fields["value"])
+                can_widen = evolved(known, fields, can_widen=True) != wider
+                continue
+            self._progress(f"the values now have the type {wider.simpleString()}")
+            added = {name: shape for name, shape in fields.items() if known is None or name not in known.names}
+            for line in advise(added, options, slices):
+                _log.warning("%s", line)
+            return
+        if known is None:
             self._scanned_fields = fields
 
     def _not_scanned(self, part: LogPart, slices: Sequence[Slice]) -> list[Slice]:
@@ -501,7 +528,8 @@ class _Export:
         self._bytes += sum(file.size_bytes for file in files)
         if corrupt := sum(file.corrupt_count for file in files):
             self._corrupt += corrupt
-            _log.warning("%d value(s) do not fit the schema; they are in the column %s", corrupt, CORRUPT)
+            example = next(file.corrupt_example for file in files if file.corrupt_count)
+            _log.warning("%s", corrupt_message(corrupt, example or ""))
         for topic_partition, upto in work.reached.items():
             self._reached[topic_partition] = upto.offset
         for file in files:
@@ -517,17 +545,13 @@ class _Export:
         settings, columns = self._settings, self._columns
         tasks = self._tasks(slices)
         read = partial(read_slices, tasks=tasks, options=settings.options, schema=columns.read_schema)
-        write = partial(write_rows, root=str(self._target.root()), is_by_date=settings.is_by_date)
+        write = partial(write_rows, root=str(self._target.root()), is_by_date=settings.is_by_date, columns=columns)
         indexes = self._spark.range(0, len(tasks), 1, len(tasks))
-        if columns.value_type is None and settings.connector == "exactlog":
-            results = indexes.mapInArrow(partial(write_slices, read=read, write=write), WRITTEN)
+        if settings.connector == KAFKA:
+            rows = rows_between(self._spark, settings.options, slices).select(*columns.read_type.fieldNames())
+            results = rows.mapInArrow(write, WRITTEN)
         else:
-            if settings.connector == KAFKA:
-                rows = rows_between(self._spark, settings.options, slices).select(*columns.read_type.fieldNames())
-            else:
-                rows = indexes.mapInArrow(read, columns.read_type)
-            parsed = rows if columns.value_type is None else parse_json_values(rows, columns)
-            results = parsed.mapInArrow(write, WRITTEN)
+            results = indexes.mapInArrow(partial(write_slices, read=read, write=write), WRITTEN)
         return [decode_written(row["written"]) for row in results.collect()]
 
     def _report(self, *, is_stopped: bool) -> ExportReport:

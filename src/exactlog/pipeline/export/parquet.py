@@ -24,7 +24,7 @@ import shutil
 import uuid
 from collections.abc import Callable, Mapping, Sequence
 from pathlib import Path
-from typing import TYPE_CHECKING, Final
+from typing import TYPE_CHECKING, Final, Unpack
 
 import msgspec
 from msgspec import Struct
@@ -49,6 +49,7 @@ from exactlog.pipeline.export.driver import (
 from exactlog.pipeline.export.plan import BYTES_PER_WAVE_DEFAULT, ExportedUpTo
 from exactlog.pipeline.export.tasks import WrittenFile, sync_path
 from exactlog.pipeline.read.kafka_connector import Connector
+from exactlog.pipeline.typed.value_format import ValueFormat, ValueFormatArguments
 from exactlog.storage.fs.directory_lock import DirectoryLock
 
 if TYPE_CHECKING:
@@ -102,6 +103,7 @@ def export_parquet(
     interval_s: float = INTERVAL_S_DEFAULT,
     progress: Progress = lambda _: None,
     is_stopping: Callable[[], bool] = lambda: False,
+    **value_format: Unpack[ValueFormatArguments],
 ) -> ExportReport:
     """Append the committed records that a directory of Parquet files lacks.
 
@@ -115,7 +117,14 @@ def export_parquet(
     """
     moment = {"version": version_as_of, "timestamp": timestamp_as_of}
     settings = ExportSettings(
-        options=read_options_of(topics, path=path, bootstrap=bootstrap, task_bytes=bytes_per_task, **moment),
+        options=read_options_of(
+            topics,
+            path=path,
+            bootstrap=bootstrap,
+            task_bytes=bytes_per_task,
+            value_format=ValueFormat(**value_format),
+            **moment,
+        ),
         connector=connector,
         schema=schema,
         is_by_date=partition_by_date,
@@ -134,6 +143,8 @@ def parquet_target(target: str | Path) -> ExportTarget:
 
 class _Directory:
     """An `ExportTarget` that is a directory of Parquet files."""
+
+    can_widen = False
 
     def __init__(self, path: Path) -> None:
         self._path = path

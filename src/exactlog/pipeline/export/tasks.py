@@ -9,7 +9,6 @@ import uuid
 from collections import Counter
 from collections.abc import Callable, Iterable, Iterator, Sequence
 from contextlib import closing
-from datetime import datetime
 from pathlib import Path
 from typing import TYPE_CHECKING, Any, Final
 
@@ -17,6 +16,9 @@ import msgspec
 from msgspec import Struct
 
 from exactlog.pipeline.errors import preserve_hints
+from exactlog.pipeline.export.column_names import DATE as DATE  # noqa: PLC0414  the targets import it from here
+from exactlog.pipeline.export.columns import ExportColumns
+from exactlog.pipeline.export.statistics import ColumnStatistics
 from exactlog.pipeline.read.arrow_rows import read_rows
 from exactlog.pipeline.read.read_options import ReadOptions
 from exactlog.pipeline.read.source import Slice
@@ -26,9 +28,6 @@ from exactlog.storage.fs.sync import sync_descriptor
 if TYPE_CHECKING:
     import pyarrow as pa
     import pyarrow.parquet as pq
-
-DATE: Final = "date"
-"""The partition column: the UTC day of the timestamp."""
 
 NO_DATE: Final = "__HIVE_DEFAULT_PARTITION__"
 """The directory name for a NULL date in Hive, Spark and Delta."""
@@ -40,8 +39,6 @@ ROW_GROUP_BYTES: Final = 32 * 1024 * 1024
 OPEN_FILES_MAX: Final = 64
 """The number of dates that a task keeps open. Beyond it, a date can get several files."""
 
-_MEASURED: Final = ("topic", "partition", "offset", "timestamp", "delta_version")
-
 
 class WrittenFile(Struct, frozen=True):
     """A file that a task wrote.
@@ -52,6 +49,7 @@ class WrittenFile(Struct, frozen=True):
         stats: column statistics in Delta Lake's format.
         row_counts: the number of rows from each partition, keyed by `topic/number`.
         corrupt_count: the number of rows with a `_corrupt_record`.
+        corrupt_example: one of those values, and why it does not fit.
     """
 
     path: str
@@ -62,6 +60,7 @@ class WrittenFile(Struct, frozen=True):
     stats: dict[str, Any]
     row_counts: dict[str, int]
     corrupt_count: int = 0
+    corrupt_example: str | None = None
 
 
 def write_slices(
@@ -89,15 +88,20 @@ def read_slices(
                 yield from read_rows(source, tasks[index], schema)
 
 
-def write_rows(rows: "Iterable[pa.RecordBatch]", *, root: str, is_by_date: bool) -> "Iterator[pa.RecordBatch]":
+def write_rows(
+    rows: "Iterable[pa.RecordBatch]", *, root: str, is_by_date: bool, columns: ExportColumns | None = None
+) -> "Iterator[pa.RecordBatch]":
     """Write rows to files under `root` and yield their descriptions. This is a `mapInArrow` function."""
     import pyarrow as pa  # noqa: PLC0415  optional dependency
 
     files = _DatedFiles(Path(root), is_by_date=is_by_date)
+    example = None
     try:
         for batch in rows:
-            files.write(_in_utc(batch))
-        written = files.close()
+            built = batch if columns is None else columns.build(batch)
+            example = example or (None if columns is None else columns.corrupt_example(built))
+            files.write(_in_utc(built))
+        written = [msgspec.structs.replace(file, corrupt_example=example) for file in files.close()]
     except BaseException:
         files.discard()
         raise
@@ -169,7 +173,7 @@ class _OpenFile:
         self._gathered: list[pa.RecordBatch] = []
         self._gathered_bytes = 0
         self._writer: pq.ParquetWriter | None = None
-        self._bounds = _ColumnBounds()
+        self._bounds = ColumnStatistics()
         self._row_counts: Counter[str] = Counter()
         self._corrupt_count = 0
 
@@ -214,38 +218,6 @@ class _OpenFile:
         self._row_counts.update({f"{row['topic']}/{row['partition']}": row["count_all"] for row in counts})
 
 
-class _ColumnBounds:
-    """The minimum and maximum of the columns by which queries skip files."""
-
-    def __init__(self) -> None:
-        self.row_count = 0
-        self._least: dict[str, Any] = {}
-        self._largest: dict[str, Any] = {}
-        self._nulls: Counter[str] = Counter()
-
-    def add(self, rows: "pa.Table") -> None:
-        import pyarrow.compute as pc  # noqa: PLC0415  optional dependency
-
-        self.row_count += rows.num_rows
-        for name in _MEASURED:
-            if name not in rows.column_names:
-                continue
-            column = rows.column(name)
-            self._nulls[name] += column.null_count
-            bounds = pc.min_max(column).as_py()
-            if bounds["min"] is not None:
-                self._least[name] = min(bounds["min"], self._least.get(name, bounds["min"]))
-                self._largest[name] = max(bounds["max"], self._largest.get(name, bounds["max"]))
-
-    def as_delta_stats(self) -> dict[str, Any]:
-        return {
-            "numRecords": self.row_count,
-            "minValues": {name: _as_stat(value) for name, value in self._least.items()},
-            "maxValues": {name: _as_stat(value) for name, value in self._largest.items()},
-            "nullCount": dict(self._nulls),
-        }
-
-
 def _in_utc(rows: "pa.RecordBatch") -> "pa.RecordBatch":
     """Convert timestamps to UTC. Spark passes them in the session's time zone."""
     import pyarrow as pa  # noqa: PLC0415  optional dependency
@@ -266,11 +238,6 @@ def _by_date(rows: "pa.RecordBatch") -> "Iterator[tuple[str | None, pa.RecordBat
     for date in pc.unique(dates).to_pylist():
         mask = pc.is_null(dates) if date is None else pc.fill_null(pc.equal(dates, date), fill_value=False)
         yield (None if date is None else date.isoformat(), rows.filter(mask))
-
-
-def _as_stat(value: int | str | datetime) -> int | str:
-    """Format a value for Delta statistics. Times have milliseconds, the precision of a record."""
-    return value if isinstance(value, int | str) else f"{value:%Y-%m-%dT%H:%M:%S}.{value.microsecond // 1000:03d}Z"
 
 
 def decode_written(text: str) -> WrittenFile:

@@ -1,11 +1,12 @@
 """Exposes a log to Spark SQL: a temporary view for each topic, and a profile of each partition."""
 
+import logging
 import re
 from collections.abc import Collection, Iterable, Mapping, Sequence
 from contextlib import closing
 from functools import partial
 from pathlib import Path
-from typing import TYPE_CHECKING, Final
+from typing import TYPE_CHECKING, Final, Unpack
 
 from msgspec.structs import replace
 
@@ -19,13 +20,27 @@ from exactlog.pipeline.read.planning import plan_tasks
 from exactlog.pipeline.read.read_options import ReadOptions, options_of_log, parse_read_options
 from exactlog.pipeline.read.source import Slice
 from exactlog.pipeline.read.source_factory import open_source
-from exactlog.pipeline.typed.value_schema import is_inferred, log_column_name, split_fields
+from exactlog.pipeline.schema import arrow_schema
+from exactlog.pipeline.typed.value_format import OPTION_NAMES, ValueFormat, ValueFormatArguments
+from exactlog.pipeline.typed.value_schema import (
+    CORRUPT,
+    INFER,
+    corrupt_message,
+    is_inferred,
+    log_column_name,
+    quote,
+    split_fields,
+)
 
 if TYPE_CHECKING:
     from pyspark.sql import DataFrame, SparkSession
 
+_log = logging.getLogger("exactlog.pipeline")
+
 _UNSUPPORTED: Final = re.compile(r"[^A-Za-z0-9_]")
-_SET_FOR_EACH_VIEW: Final = frozenset({"topics", "subscribe", "subscribepattern", "assign", "valueschema"})
+_SET_FOR_EACH_VIEW: Final = frozenset(
+    {"topics", "subscribe", "subscribepattern", "assign", "valueschema", *map(str.lower, OPTION_NAMES)}
+)
 _EXTENTS_DDL: Final = (
     "topic string, partition int, version bigint, log_start_offset bigint, last_stable_offset bigint, "
     "end_offset bigint, bytes bigint"
@@ -41,6 +56,7 @@ def register_tables(
     prefix: str = "",
     options: Mapping[str, str] | None = None,
     value_schema: str | Mapping[str, str] | None = None,
+    **value_format: Unpack[ValueFormatArguments],
 ) -> dict[str, str]:
     """Register a temporary view for each topic, and return the view names by topic.
 
@@ -60,12 +76,14 @@ def register_tables(
         options: more read options, such as `{"timestampAsOf": "2026-11-27T10:00:00Z"}`.
         value_schema: the option `valueSchema` for all topics, or for each topic by name. `infer` reads all values once,
             and leaves a topic without JSON objects untyped.
+        value_format: `date_format`, `timestamp_format`, `time_zone`, `decimal_comma`, `nulls` and `unwrap`, which say
+            how the values are written. With any of them, `value_schema` defaults to `infer`.
 
     Raises:
         InvalidOptionError: the arguments are invalid.
         ExactlogError: the log cannot be read.
     """
-    given = _options(path, bootstrap, topics, options)
+    given = _options(path, bootstrap, topics, options) | ValueFormat(**value_format).options()
     names = view_names(list_topics(given), prefix=prefix)
     create_views(spark, given, names, value_schema)
     return names
@@ -83,9 +101,12 @@ def create_views(
     options: Mapping[str, str],
     names: Mapping[str, str],
     value_schema: str | Mapping[str, str] | None,
-) -> None:
-    """Create a view for each topic in `names`, as `register_tables` documents."""
+) -> dict[str, str]:
+    """Create a view for each topic in `names`, as `register_tables` documents. Return the DDL of the typed ones."""
     parsed = parse_read_options(options)
+    if value_schema is None and parsed.value_schema is None and not parsed.value_format.is_default:
+        value_schema = INFER
+    schemas = {}
     with closing(open_source(parsed)) as source:
         extents = source.extents()
     shared = {name: value for name, value in options.items() if name.lower() not in _SET_FOR_EACH_VIEW}
@@ -101,20 +122,40 @@ def create_views(
             if is_inferred(schema):
                 schema = _infer(spark, parsed, pieces)
             own = {"subscribe" if parsed.has_kafka_columns else "topics": topic}
-            rows = spark.read.format("exactlog").options(**shared, **own, **({"valueSchema": schema} if schema else {}))
+            if schema:
+                schemas[topic] = schema
+                own |= {"valueSchema": schema, **parsed.value_format.options()}
+            rows = spark.read.format("exactlog").options(**shared, **own)
             rows.load().where(_is_below(pieces, split_fields(schema) if schema else ())).createOrReplaceTempView(name)
     except Exception as error:
         raise explain(error) from error
+    return schemas
+
+
+def describe_corrupt(spark: "SparkSession", view: str, ddl: str, value_format: ValueFormat) -> str | None:
+    """Read a typed view, and say how many of its values are corrupt and why one is. Return None if none is."""
+    from exactlog.pipeline.typed.records import RecordDecoder  # noqa: PLC0415  needs Arrow
+
+    rows = spark.table(view)
+    ((count, example),) = rows.selectExpr(f"count({CORRUPT})", f"first({CORRUPT}, true)").collect()
+    if not count:
+        return None
+    schema = arrow_schema(rows.select(*map(quote, split_fields(ddl))).schema)
+    decoder = RecordDecoder(schema, value_format, is_inferred=False)
+    return corrupt_message(count, decoder.explain(bytes(example)), where=f"table {view}")
 
 
 def _infer(spark: "SparkSession", options: ReadOptions, pieces: Sequence[Slice]) -> str:
-    from exactlog.pipeline.read.inference import scan_fields  # noqa: PLC0415  only inference needs these
-    from exactlog.pipeline.typed.infer import fields_ddl  # noqa: PLC0415
+    from exactlog.pipeline.read.inference import advise, scan_fields  # noqa: PLC0415  only inference needs these
+    from exactlog.pipeline.typed.shapes import fields_ddl  # noqa: PLC0415
 
     with closing(open_source(options)) as source:
         guarded = GuardedSource(source, fail_on_data_loss=options.fail_on_data_loss)
         tasks = plan_tasks(guarded, pieces, bytes_max=options.bytes_per_partition_max)
-    return fields_ddl(scan_fields(spark, options, tasks), unknown="string")
+    fields = scan_fields(spark, options, tasks)
+    for line in advise(fields, options, pieces):
+        _log.warning("%s", line)
+    return fields_ddl(fields, unknown="string")
 
 
 def view_names(topics: Iterable[str], *, prefix: str = "") -> dict[str, str]:

@@ -32,6 +32,7 @@ from exactlog.pipeline.read.kafka_options import (
     parse_offsets,
     parse_times,
 )
+from exactlog.pipeline.typed.value_format import OPTION_NAMES, PLAIN, ValueFormat, parse_nulls
 
 T = TypeVar("T")
 
@@ -82,6 +83,8 @@ READ_OPTION_NAMES: Final = (
     "includeHeaders",
     "failOnDataLoss",
     "valueSchema",
+    *OPTION_NAMES,
+    "warnOnCorrupt",
 )
 _TRIGGER_DELAY_MS_DEFAULT: Final = 15 * 60_000
 _DURATION: Final = re.compile(r"([0-9]{1,15})(ms|s|m|min|h|d|)")
@@ -101,6 +104,8 @@ class ReadOptions(Struct, frozen=True, kw_only=True):
         has_kafka_columns: whether the rows have the columns of Spark's Kafka source.
         include_headers: whether the default columns include `headers`.
         value_schema: the type of the JSON values, as DDL or `infer`. None keeps them as bytes.
+        value_format: how the JSON values are written.
+        warns_on_corrupt: whether a task logs how many of its values did not fit.
         fail_on_data_loss: see `lost_records`.
         version_as_of: the delta version at which each partition is read.
         timestamp_as_of_ms: the time at which each partition is read, in milliseconds since the epoch.
@@ -133,6 +138,8 @@ class ReadOptions(Struct, frozen=True, kw_only=True):
     has_kafka_columns: bool = False
     include_headers: bool = True
     value_schema: str | None = None
+    value_format: ValueFormat = PLAIN
+    warns_on_corrupt: bool = True
     fail_on_data_loss: bool = True
     version_as_of: int | None = None
     timestamp_as_of_ms: int | None = None
@@ -234,6 +241,8 @@ def parse_read_options(options: Mapping[str, str], *, is_stream: bool | None = F
         has_kafka_columns=has_kafka_columns,
         include_headers=_parse_or(given, "includeHeaders", _parse_boolean, default=not has_kafka_columns),
         value_schema=_parse(given, "valueSchema", _parse_text),
+        value_format=_parse_value_format(given),
+        warns_on_corrupt=_parse_or(given, "warnOnCorrupt", _parse_boolean, default=True),
         fail_on_data_loss=_parse_or(given, "failOnDataLoss", _parse_boolean, default=True),
         version_as_of=_parse(given, "versionAsOf", _parse_number),
         timestamp_as_of_ms=_parse(given, "timestampAsOf", _parse_time),
@@ -373,6 +382,17 @@ def _parse(given: Mapping[str, str], name: str, parse: Callable[[str, str], T]) 
 def _parse_or(given: Mapping[str, str], name: str, parse: Callable[[str, str], T], default: T) -> T:
     found = _parse(given, name, parse)
     return default if found is None else found
+
+
+def _parse_value_format(given: Mapping[str, str]) -> ValueFormat:
+    return ValueFormat(
+        date_format=_parse(given, "dateFormat", _parse_text),
+        timestamp_format=_parse(given, "timestampFormat", _parse_text),
+        time_zone=_parse(given, "timeZone", _parse_text),
+        decimal_comma=_parse_or(given, "decimalComma", _parse_boolean, default=False),
+        nulls=_parse_or(given, "nullValue", parse_nulls, ()),
+        unwrap=_parse(given, "unwrap", _parse_text),
+    )
 
 
 def _parse_bound(given: Mapping[str, str], names: tuple[str, str, str]) -> Bound | None:

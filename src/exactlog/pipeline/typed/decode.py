@@ -1,33 +1,42 @@
-"""Decodes JSON values into typed Arrow columns.
+"""Decodes JSON values into typed Arrow columns. Reads, views and exports all use this decoder.
 
-The rules are those of Spark's PERMISSIVE mode: a missing field is NULL, an unknown field is dropped, and a field of the
-wrong type is NULL and marks the value as corrupt. In addition, a top-level number or boolean may be quoted, because the
-cells of a CSV file are text. An empty string is then NULL.
+A missing field is NULL and an unknown field is dropped. A field that does not fit its type (see `cells`) is NULL and
+marks the value as corrupt.
 
-Arrow parses everything that it can. The few values around one that it rejects are rewritten by `repair` and parsed
-again, so Arrow converts every value and the result of a row does not depend on its neighbors.
+Arrow converts what it certainly reads as `cells` does. Python converts the other distinct cells of a column, and the
+few values around one that Arrow rejects. So the result of a row does not depend on its neighbors.
 """
 
 import re
+from collections.abc import Iterator, Sequence
+from contextlib import suppress
 from typing import Final, NamedTuple
 
 import numpy as np
 import pyarrow as pa
 import pyarrow.compute as pc
 
+from exactlog.pipeline.typed.cells import MISFITS, CellRules, Converter
 from exactlog.pipeline.typed.json_objects import (
+    Json,
     Number,
     by_halves,
+    leaves,
     load_object,
     parse_objects,
+    reject_inexact_doubles,
     reject_large_scales,
     select_objects,
 )
-from exactlog.pipeline.typed.repair import quoted_pattern, repair
-from exactlog.pipeline.typed.value_schema import ValueSchemaError
+from exactlog.pipeline.typed.value_format import PLAIN, ValueFormat
 
 _SHORT_INTEGER: Final = re.compile(r"-?[0-9]{1,18}")
 _DECIMAL256_DIGITS: Final = 76
+_UNDERFLOW: Final = r"[eE]-[0-9]{3,}[\s,\]}]|\.0{200}"
+_MINUS_ZERO: Final = r"-0[\s,\]}]"
+_DAY: Final = r"[1-8][0-9]{3}-[0-9]{2}-[0-9]{2}"
+_TIME: Final = _DAY + r"[T ]([01][0-9]|2[0-3]):[0-5][0-9]:[0-5][0-9](\.[0-9]{1,6})?"
+_ZONE: Final = r"(Z|[-+][01][0-9]:[0-5][0-9])"
 
 
 class Decoded(NamedTuple):
@@ -36,31 +45,33 @@ class Decoded(NamedTuple):
     columns: list[pa.Array]
     is_corrupt: pa.Array
 
-    def corrupt_values(self, values: pa.Array) -> pa.Array:
-        """Build `_corrupt_record` from the decoded values."""
-        return pc.if_else(self.is_corrupt, values, None)
-
 
 class ValueDecoder:
-    """Decodes binary values into the fields of a schema. Raises `ValueSchemaError` for an unsupported type."""
+    """Decodes binary values into the fields of a schema. Raises `ValueSchemaError` for an unsupported type.
 
-    def __init__(self, schema: pa.Schema) -> None:
+    Args:
+        is_exact: see `CellRules`.
+    """
+
+    def __init__(self, schema: pa.Schema, value_format: ValueFormat = PLAIN, *, is_exact: bool = False) -> None:
         self._schema = schema
-        self._standard = pa.schema([(field.name, _parsed_type(field.type, field.name)) for field in schema])
-        self._observed = dict(zip(self._standard.names, self._standard.types, strict=True))
+        self._rules = CellRules(value_format, is_exact=is_exact)
+        self._converters = [self._rules.converter(field.type, field.name) for field in schema]
+        self._nulls = pa.array(value_format.nulls, pa.string())
+        self._has_map = any(map(pa.types.is_map, _leaf_types(pa.struct(schema))))  # Arrow's reader has no maps.
+        self._parsed: pa.DataType | None = None
 
     def decode(self, values: pa.Array) -> Decoded:
         """Return one row for each value. A NULL value has NULL fields and is not corrupt."""
         mask, objects = select_objects(values)
-        ranges = list(by_halves(objects, self._parse_as_observed))
+        ranges = [(objects, None)] if self._has_map else list(by_halves(objects, self._with_arrow))
         if len(objects) == len(values) and len(ranges) == 1 and ranges[0][1] is not None:
             return ranges[0][1]
         parts = [decoded for _, decoded in ranges if decoded is not None]
         is_parsed = np.repeat([decoded is not None for _, decoded in ranges], [len(some) for some, _ in ranges])
         rejected = [value for some, decoded in ranges if decoded is None for value in some.to_pylist()]
-        parts += self._parse_repaired(rejected)
-        # The parts hold the parsed rows, then the repaired ones, then one row for all values that are not objects.
-        parts.append(self._corrupt_rows(1))
+        # The parts hold the rows from Arrow, then those from Python, then one row for all values that are not objects.
+        parts.append(self._with_python([*rejected, b""]))
         rows = np.flatnonzero(mask.to_numpy(zero_copy_only=False))
         indexes = np.full(len(values), len(rows))
         indexes[rows[np.argsort(~is_parsed.astype(bool), kind="stable")]] = np.arange(len(rows))
@@ -68,84 +79,139 @@ class ValueDecoder:
         is_corrupt = pa.concat_arrays([part.is_corrupt for part in parts]).take(indexes)
         return Decoded(columns, pc.and_(is_corrupt, values.is_valid()))
 
-    def _parse_as_observed(self, objects: pa.Array) -> Decoded:
-        """Parse values on the assumption that they quote the same fields as the first of them."""
-        reject_large_scales(objects, self._schema)
-        first = load_object(objects[0].as_py()) or {}
-        for field in self._schema:
-            value = first.get(field.name)
-            if type(value) is str and quoted_pattern(field.type) is not None:
-                self._observed[field.name] = pa.string()
-            elif isinstance(value, Number) and field.type == pa.string() and _SHORT_INTEGER.fullmatch(value):
-                self._observed[field.name] = pa.int64()
-            elif value is not None:
-                self._observed[field.name] = self._standard.field(field.name).type
-        return self._parse(objects, pa.schema(self._observed.items()))
+    def misfits(self, found: "dict[str, Json]") -> Iterator[pa.Field]:
+        """Yield the fields of one object that do not fit their types."""
+        for field, convert in zip(self._schema, self._converters, strict=True):
+            if _convert_cells(convert, [found.get(field.name)])[1][0]:
+                yield field
 
-    def _parse_repaired(self, values: list[bytes]) -> list[Decoded]:
-        repairs = [repair(value, self._schema) for value in values]
-        texts = pa.array([text for text, _ in repairs], pa.binary())
-        has_mismatch = pa.array([is_corrupt for _, is_corrupt in repairs], pa.bool_())
-        parts, start = [], 0
-        for some, decoded in by_halves(texts, lambda objects: self._parse(objects, self._standard), rows_min=1):
-            is_corrupt = has_mismatch.slice(start, len(some))
-            parts.append(self._corrupt_rows(1) if decoded is None else Decoded(decoded.columns, is_corrupt))
-            start += len(some)
-        return parts
-
-    def _parse(self, objects: pa.Array, parsed_schema: pa.Schema) -> Decoded:
-        table = parse_objects(objects, parsed_schema, unknown="ignore")
-        is_corrupt = pa.repeat(False, len(objects))  # noqa: FBT003  a value of the array
+    def _with_python(self, values: list[bytes]) -> Decoded:
+        objects = [load_object(value) for value in values]
+        is_corrupt = np.array([found is None for found in objects])
         columns = []
-        for field, chunks in zip(self._schema, table.columns, strict=True):
-            column = chunks.combine_chunks()
-            if column.type == pa.string() and (pattern := quoted_pattern(field.type)) is not None:
-                fits = pc.match_substring_regex(column, f"^(?:{pattern})$")
-                is_corrupt = pc.or_(is_corrupt, pc.and_not(pc.not_equal(column, ""), fits).fill_null(fill_value=False))
-                column = pc.if_else(fits, column, None)
-            columns.append(_convert(column, field.type))
-        return Decoded(columns, is_corrupt)
+        for field, convert in zip(self._schema, self._converters, strict=True):
+            cells, is_misfit = _convert_cells(convert, [found.get(field.name) if found else None for found in objects])
+            columns.append(pa.array(cells, field.type))
+            is_corrupt |= is_misfit
+        return Decoded(columns, pa.array(is_corrupt))
 
-    def _corrupt_rows(self, count: int) -> Decoded:
-        return Decoded([pa.nulls(count, field.type) for field in self._schema], pa.repeat(True, count))  # noqa: FBT003
+    def _with_arrow(self, objects: pa.Array) -> Decoded:
+        """Parse values on the assumption that they quote the same fields as the first. Raises `pa.ArrowInvalid`."""
+        self._parsed = _parsed_type(pa.struct(self._schema), load_object(objects[0].as_py()), self._parsed)
+        schema = pa.schema(self._parsed)
+        reject_large_scales(objects, schema)
+        parsed = [chunks.combine_chunks() for chunks in parse_objects(objects, schema, unknown="ignore").columns]
+        doubles = [leaf for column in parsed for leaf in leaves(column) if leaf.type == pa.float64()]
+        if self._rules.is_exact:
+            reject_inexact_doubles(objects, doubles)
+        elif doubles and pc.match_substring_regex(objects, _UNDERFLOW).true_count:
+            raise pa.ArrowInvalid("a number may be too small for its type")
+        pairs = zip(_leaf_types(self._parsed), _leaf_types(pa.struct(self._schema)), strict=True)
+        if (pa.int64(), pa.string()) in pairs and pc.match_substring_regex(objects, _MINUS_ZERO).true_count:
+            raise pa.ArrowInvalid("an integer that is read as text would lose its sign")
+        is_corrupt = np.zeros(len(objects), bool)
+        columns = [self._convert(raw, field.type, is_corrupt) for raw, field in zip(parsed, self._schema, strict=True)]
+        return Decoded(columns, pa.array(is_corrupt))
+
+    def _convert(self, column: pa.Array, data_type: pa.DataType, is_corrupt: np.ndarray | None = None) -> pa.Array:
+        """Convert a parsed column to its final type. Mark misfits in `is_corrupt`, or else raise `pa.ArrowInvalid`."""
+        types = pa.types
+        if types.is_struct(data_type):
+            fields = [self._convert(part, field.type) for part, field in zip(column.flatten(), data_type, strict=True)]
+            return pa.StructArray.from_arrays(fields, fields=list(data_type), mask=column.is_null())
+        if types.is_list(data_type):
+            items = self._convert(column.values, data_type.value_type)
+            return pa.ListArray.from_arrays(column.offsets, items, type=data_type, mask=column.is_null())
+        if column.type == pa.string() and len(self._nulls):
+            column = pc.if_else(pc.is_in(column, self._nulls), None, column)
+        if column.type == pa.float64():
+            converted = column.cast(data_type)
+            if pc.is_inf(converted).true_count or pc.equal(converted, 0).true_count > pc.equal(column, 0).true_count:
+                raise pa.ArrowInvalid("a number is out of the range of its type")
+            return converted
+        if data_type in {column.type, pa.string()} or types.is_decimal(column.type):
+            return column.cast(data_type)
+        plain = self._cast_plain_text(column, data_type)
+        if plain.null_count == column.null_count:
+            return plain
+        rest = pc.if_else(plain.is_valid(), None, column).dictionary_encode()
+        texts = [cell if isinstance(cell, str) else Number(cell) for cell in rest.dictionary.to_pylist()]
+        cells, is_misfit = _convert_cells(self._rules.converter(data_type, ""), texts)
+        if is_misfit.any():
+            if is_corrupt is None:
+                raise pa.ArrowInvalid("a nested value does not fit its type")
+            is_corrupt |= pa.array(is_misfit).take(rest.indices).fill_null(False).to_numpy(zero_copy_only=False)  # noqa: FBT003
+        return pc.coalesce(plain, pa.array(cells, data_type).take(rest.indices))
+
+    def _cast_plain_text(self, column: pa.Array, data_type: pa.DataType) -> pa.Array:
+        """Convert the cells that are in the type's plainest notation. The others are NULL."""
+        converted = pa.nulls(len(column), data_type)
+        for pattern, step in _plain_notations(data_type, self._rules.format) if column.type == pa.string() else ():
+            if converted.null_count > column.null_count:
+                is_plain = pc.match_substring_regex(column, f"^({pattern})$")
+                with suppress(pa.ArrowInvalid):  # such as February 30; Python then finds the misfit
+                    converted = pc.coalesce(converted, pc.if_else(is_plain, column, None).cast(step).cast(data_type))
+        return converted
 
 
-def _parsed_type(data_type: pa.DataType, name: str) -> pa.DataType:
-    """Return the type in which Arrow's reader parses a field. It has no dates or maps."""
+def _plain_notations(data_type: pa.DataType, value_format: ValueFormat) -> Iterator[tuple[str, pa.DataType]]:
+    """Yield the patterns of text that Arrow may cast, each with the type to cast it to first."""
     types = pa.types
+    if types.is_integer(data_type):
+        yield _SHORT_INTEGER.pattern, data_type
+    elif types.is_floating(data_type) and not value_format.decimal_comma:
+        yield r"-?[0-9]{1,7}(\.[0-9]{1,8})?", pa.float64()
+    elif types.is_decimal(data_type) and not value_format.decimal_comma and data_type.precision > data_type.scale:
+        fraction = rf"(\.[0-9]{{1,{data_type.scale}}})?" if data_type.scale else ""
+        yield f"-?[0-9]{{1,{data_type.precision - data_type.scale}}}{fraction}", data_type
+    elif value_format.date_format is None and value_format.timestamp_format is None:
+        if types.is_date(data_type):
+            yield _DAY, data_type
+        elif types.is_timestamp(data_type):
+            yield _TIME + _ZONE, pa.timestamp("us", "UTC")
+            if data_type.tz is None or value_format.time_zone is None:
+                yield _TIME, pa.timestamp("us")
+
+
+def _convert_cells(convert: Converter, values: "Sequence[Json]") -> tuple[list[object], np.ndarray]:
+    """Return the cells, with None for each misfit, and a mask of the misfits."""
+    cells: list[object] = []
+    is_misfit = np.zeros(len(values), bool)
+    for value in values:
+        try:
+            cells.append(convert(value))
+        except MISFITS:
+            is_misfit[len(cells)] = True
+            cells.append(None)
+    return cells, is_misfit
+
+
+def _parsed_type(data_type: pa.DataType, example: Json, previous: pa.DataType | None) -> pa.DataType:
+    """Return the type in which Arrow's reader parses values like the example. Without one, keep the previous type."""
+    types = pa.types
+    if example is None and previous is not None:
+        return previous
     if types.is_struct(data_type):
-        return pa.struct([(field.name, _parsed_type(field.type, f"{name}.{field.name}")) for field in data_type])
-    if types.is_map(data_type) and data_type.key_type == pa.string():
-        return pa.list_(pa.struct([("key", pa.string()), ("value", _parsed_type(data_type.item_type, name))]))
+        members = example if isinstance(example, dict) else {}
+        before = {field.name: field.type for field in previous or ()}
+        return pa.struct([(f.name, _parsed_type(f.type, members.get(f.name), before.get(f.name))) for f in data_type])
     if types.is_list(data_type):
-        return pa.list_(_parsed_type(data_type.value_type, name))
-    if types.is_date(data_type):
-        return pa.timestamp("us")
+        first = example[0] if isinstance(example, list) and example else None
+        return pa.list_(_parsed_type(data_type.value_type, first, None if previous is None else previous.value_type))
+    if types.is_string(data_type) or types.is_temporal(data_type):
+        return pa.int64() if isinstance(example, Number) and _SHORT_INTEGER.fullmatch(example) else pa.string()
+    if type(example) is str or types.is_binary(data_type):
+        return pa.string()
     if types.is_decimal(data_type):
         # The reader checks no precision, and wraps around when scaling overflows. The cast to the final type checks it.
         return pa.decimal256(_DECIMAL256_DIGITS, data_type.scale)
-    if quoted_pattern(data_type) is not None or types.is_string(data_type) or types.is_timestamp(data_type):
-        return data_type
-    raise ValueSchemaError(
-        f"field {name} of the value schema has the unsupported type {data_type}",
-        hint="Read it as STRING and convert it in Spark. The keys of a MAP must be strings.",
-    )
+    return pa.float64() if types.is_floating(data_type) else data_type
 
 
-def _convert(column: pa.Array, data_type: pa.DataType) -> pa.Array:
-    """Convert a parsed column to its final type."""
-    if column.type == data_type and not pa.types.is_nested(data_type):
-        return column
-    if pa.types.is_struct(data_type):
-        fields = [_convert(child, field.type) for child, field in zip(column.flatten(), data_type, strict=True)]
-        return pa.StructArray.from_arrays(fields, fields=list(data_type), mask=column.is_null())
-    if pa.types.is_map(data_type):
-        keys, items = column.values.flatten()
-        if keys.null_count:
-            raise pa.ArrowInvalid("an array stands in place of an object")
-        items = _convert(items, data_type.item_type)
-        return pa.MapArray.from_arrays(column.offsets, keys, items, type=data_type, mask=column.is_null())
-    if pa.types.is_list(data_type):
-        items = _convert(column.values, data_type.value_type)
-        return pa.ListArray.from_arrays(column.offsets, items, type=data_type, mask=column.is_null())
-    return column.cast(data_type)
+def _leaf_types(data_type: pa.DataType) -> Iterator[pa.DataType]:
+    """Yield the scalar and map types inside a type, in order."""
+    if pa.types.is_struct(data_type) or pa.types.is_list(data_type):
+        for index in range(data_type.num_fields):
+            yield from _leaf_types(data_type.field(index).type)
+    else:
+        yield data_type

@@ -1,127 +1,186 @@
-"""Infers the type of JSON values.
+"""Infers the shapes of the fields of JSON values.
 
-A JSON string is always STRING, whatever it looks like. Integers and fractions together are DOUBLE, and any other mix of
-types is STRING. Arrow checks whole arrays against the type found so far, and Python reads only the values around one
-that does not fit. Arrow's own inference is not used, because it turns text into timestamps and overflows the stack on
-deeply nested values.
+A JSON string is STRING whatever it looks like, unless the value format says how to read it or the record declares its
+type. Arrow checks whole arrays against the shapes found so far, and Python reads only the values around one that does
+not fit. Arrow's own inference is not used, because it turns text into timestamps and overflows the stack on deeply
+nested values.
 """
 
-from typing import Final, TypeAlias
+import re
+from datetime import time
+from typing import Final
 
+import numpy as np
 import pyarrow as pa
+import pyarrow.compute as pc
+from msgspec.structs import replace
 
+from exactlog.pipeline.typed.cells import CellRules, has_nanoseconds, iso_time
 from exactlog.pipeline.typed.json_objects import (
     Json,
     Number,
     by_halves,
+    leaves,
     load_object,
     parse_objects,
+    reject_inexact_doubles,
     reject_large_scales,
     select_objects,
 )
-from exactlog.pipeline.typed.value_schema import CORRUPT, ValueSchemaError, quote
+from exactlog.pipeline.typed.shapes import (
+    ANY_DOUBLE,
+    DECIMAL_DIGITS_MAX,
+    Fields,
+    MapOf,
+    Numbers,
+    Shape,
+    is_column_name,
+    merge,
+    shape_of_number,
+)
+from exactlog.pipeline.typed.value_format import PLAIN, ValueFormat
 
-Shape: TypeAlias = "dict[str, Shape] | list[Shape] | str | None"
-"""An inferred type: the fields of a struct, a list with the element's type, a scalar's DDL, or None if only NULL."""
-
-FIELDS_MAX: Final = 10_000
-"""The limit on the fields of one object. It stops objects whose keys are data from using up the memory."""
 DEPTH_MAX: Final = 16
 """Anything nested more deeply is STRING, and holds its JSON text."""
 
-_WIDE_INTEGER: Final = "decimal(38,0)"
-_NUMBERS: Final = ("bigint", _WIDE_INTEGER, "double")
-_ARROW_TYPES: Final = {
-    None: pa.null(),
-    "boolean": pa.bool_(),
-    "bigint": pa.int64(),
-    _WIDE_INTEGER: pa.decimal256(38, 0),
-    "double": pa.float64(),
-    "string": pa.string(),
-}
-_DIGITS_MAX: Final = 38
+_CODE: Final = re.compile(r"\s*(\+|-?0[0-9])|.*[eE](?![-+][0-9]{1,2}\s*$)")
+"""Text such as 007, +4930 or 12E4 is more likely a code than a number."""
+_EXACT_POWER_OF_TEN_MAX: Final = 22
+_DOUBLE_DIGITS: Final = 17
 
 
-def widen(fields: "dict[str, Shape]", values: pa.Array) -> None:
-    """Widen `fields` in place so that they cover the binary values that are JSON objects."""
-
-    def check(objects: pa.Array) -> pa.Table:
-        schema = pa.schema(_arrow_type(fields))
-        reject_large_scales(objects, schema)
-        return parse_objects(objects, schema, unknown="error")
-
-    for some, table in by_halves(select_objects(values)[1], check):
-        if table is None:
-            for found in filter(None, map(load_object, some.to_pylist())):
-                merge(fields, _shape_of(found, depth=0))
-
-
-def merge(known: Shape, other: Shape) -> Shape:
-    """Return a type that covers both. A struct in `known` is widened in place."""
-    if isinstance(known, dict) and isinstance(other, dict):
-        for name, shape in other.items():
-            known[name] = merge(known.get(name), shape)
-        if len(known) > FIELDS_MAX:
-            raise ValueSchemaError(
-                f"cannot infer the value schema: an object has more than {FIELDS_MAX:,} different fields",
-                hint="Give the schema as DDL, with MAP<STRING, ...> for that object.",
-            )
-        return known
-    if isinstance(known, list) and isinstance(other, list):
-        return [merge(known[0], other[0])]
-    if known is None or other is None or known == other:
-        return other if known is None else known
-    return max(str(known), str(other), key=_NUMBERS.index) if known in _NUMBERS and other in _NUMBERS else "string"
-
-
-def fields_ddl(fields: "dict[str, Shape]", *, unknown: str | None) -> str:
-    """Print the fields as Spark DDL, which is empty if there are none.
+def widen(
+    fields: Fields, values: pa.Array, value_format: ValueFormat = PLAIN, *, declared: "Fields | None" = None
+) -> None:
+    """Widen `fields` in place so that they cover the binary values that are JSON objects.
 
     Args:
-        unknown: the type of a field that was only seen as NULL or empty. None leaves such a field out.
-
-    Raises:
-        ValueSchemaError: two names differ only in case.
+        declared: the shapes that these values state for some of their fields.
     """
-    types = {name: _ddl(shape, unknown) for name, shape in fields.items() if name not in {"", CORRUPT}}
-    spellings: dict[str, str] = {}
-    for name in types:
-        if spellings.setdefault(name.lower(), name) != name:
-            raise ValueSchemaError(
-                f"cannot infer the value schema: the fields {spellings[name.lower()]} and {name} differ only in case",
-                hint="Give the schema as DDL, with one of them.",
-            )
-    return ", ".join(f"{quote(name)} {text}" for name, text in types.items() if text)
+    rules, stated = CellRules(value_format), declared or {}
+    found: Fields = {} if stated else fields
+    maps = [name for name, shape in stated.items() if _has_map(shape)]  # Their keys are data, not field names.
+
+    def check(objects: pa.Array) -> Shape:
+        schema = pa.schema(_arrow_type(found))
+        reject_large_scales(objects, schema)
+        table = parse_objects(objects, schema, unknown="error")
+        columns = {name: table[name].combine_chunks() for name in schema.names}
+        doubles = [leaf for column in columns.values() for leaf in leaves(column) if leaf.type == pa.float64()]
+        reject_inexact_doubles(objects, doubles)
+        return merge(found, {name: measure(column, found[name]) for name, column in columns.items()})
+
+    for some, checked in by_halves(select_objects(values)[1], check):
+        if checked is None:
+            for members in filter(None, map(load_object, some.to_pylist())):
+                merge(found, _shape_of(members | dict.fromkeys(maps), rules, depth=0))
+    if stated:
+        merge(fields, found | stated)
 
 
-def _ddl(shape: Shape, unknown: str | None) -> str | None:
-    if isinstance(shape, dict):
-        members = fields_ddl(shape, unknown=unknown)
-        return f"struct<{members}>" if members else unknown
-    if isinstance(shape, list):
-        element = _ddl(shape[0], unknown)
-        return element and f"array<{element}>"
-    return shape or unknown
+def measure(column: pa.Array, known: Shape = None) -> Shape:
+    """Summarize the numbers in a column. Its other parts get the shape None.
+
+    Args:
+        known: what is already known. A scale up to the known one is not measured.
+    """
+    types = pa.types
+    if types.is_struct(column.type):
+        members = known if isinstance(known, dict) else {}
+        parts = zip(column.type, column.flatten(), strict=True)
+        return {field.name: measure(part, members.get(field.name)) for field, part in parts}
+    if types.is_map(column.type):
+        return MapOf(measure(column.items))
+    if types.is_list(column.type):
+        return [measure(column.flatten(), known[0] if isinstance(known, list) else None)]
+    if not (types.is_integer(column.type) or types.is_floating(column.type) or types.is_decimal(column.type)):
+        return None
+    shape: Shape = None
+    samples = [bound for bound in pc.min_max(column).as_py().values() if bound is not None]
+    if types.is_floating(column.type):
+        if not pc.all(pc.is_finite(column), min_count=0).as_py():
+            return ANY_DOUBLE
+        samples += _beyond_scale(column.drop_null().to_numpy(), known.scale if isinstance(known, Numbers) else 0)
+    for sample in samples:
+        shape = merge(shape, shape_of_number(str(sample)))
+    if types.is_decimal(column.type) and isinstance(shape, Numbers):
+        return replace(shape, scale=column.type.scale, is_bigint=False, is_double=False)
+    return shape
 
 
-def _shape_of(value: Json, *, depth: int) -> Shape:
+def number_in_text(text: str, rules: CellRules) -> str | None:
+    """Return the number that a string spells, in the syntax of `Decimal`, or None."""
+    try:
+        return None if _CODE.match(text) else rules.number_text(text)
+    except ValueError:
+        return None
+
+
+def time_shape(text: str, rules: CellRules) -> str | None:
+    """Return the type of the date or time that a string spells, or None."""
+    text = text.strip()
+    found = rules.by_pattern(text) or (iso_time(text) if text[4:5] == "-" else None)
+    if found is None or has_nanoseconds(text):
+        return None
+    if found.tzinfo is None and ":" not in text and found.time() == time():
+        return "date"
+    return "timestamp_ntz" if found.tzinfo is None and rules.format.time_zone is None else "timestamp"
+
+
+def _beyond_scale(doubles: np.ndarray, scale: int) -> list[float]:
+    """Return the doubles that may have more than `scale` digits after the point."""
+    with np.errstate(all="ignore"):
+        doubles = doubles[_DOUBLE_DIGITS - 1 - np.floor(np.log10(np.abs(doubles)) - 1e-9) > scale]
+        if scale <= _EXACT_POWER_OF_TEN_MAX:
+            doubles = doubles[np.round(doubles, scale) != doubles]
+    return list(np.unique(doubles).tolist())
+
+
+def _shape_of(value: Json, rules: CellRules, *, depth: int) -> Shape:
     if isinstance(value, dict) and depth < DEPTH_MAX:
-        # A name with a lone surrogate cannot be a column's name.
-        names = (name for name in value if name.encode(errors="replace").decode() == name)
-        return {name: _shape_of(value[name], depth=depth + 1) for name in names}
+        return {name: _shape_of(value[name], rules, depth=depth + 1) for name in value if is_column_name(name)}
     if isinstance(value, list) and depth < DEPTH_MAX:
         element: Shape = None
         for item in value:
-            element = merge(element, _shape_of(item, depth=depth + 1))
+            element = merge(element, _shape_of(item, rules, depth=depth + 1))
         return [element]
     if isinstance(value, Number):
-        if not value.is_integer or len(value.removeprefix("-")) > _DIGITS_MAX:
-            return "double"
-        return "bigint" if -(2**63) <= int(value) < 2**63 else _WIDE_INTEGER
+        return shape_of_number(value)
+    if isinstance(value, str):
+        return _shape_of_string(value, rules)
     return None if value is None else "boolean" if isinstance(value, bool) else "string"
 
 
+def _shape_of_string(text: str, rules: CellRules) -> Shape:
+    """Read a string as a number only with a decimal comma, and as a time only with a pattern."""
+    stated = rules.format
+    has_pattern = stated.date_format is not None or stated.timestamp_format is not None
+    if text in stated.nulls:
+        return None
+    if not text.strip() and (stated.decimal_comma or has_pattern):
+        return None
+    if has_pattern and (shape := time_shape(text, rules)):
+        return shape
+    number = number_in_text(text, rules) if stated.decimal_comma else None
+    return "string" if number is None else shape_of_number(number)
+
+
 def _arrow_type(shape: Shape) -> pa.DataType:
+    """Return a type in which Arrow accepts only values that the shape covers, apart from the size of numbers."""
     if isinstance(shape, dict):
         return pa.struct([(name, _arrow_type(member)) for name, member in shape.items()])
-    return pa.list_(_arrow_type(shape[0])) if isinstance(shape, list) else _ARROW_TYPES[shape]
+    if isinstance(shape, list):
+        return pa.list_(_arrow_type(shape[0]))
+    if not isinstance(shape, Numbers):
+        return pa.string() if shape == "string" else pa.bool_() if shape == "boolean" else pa.null()
+    if shape.has_others:
+        return pa.string()
+    if shape.is_bigint:
+        return pa.int64()
+    is_decimal = not shape.is_double and shape.scale <= DECIMAL_DIGITS_MAX
+    return pa.decimal256(2 * DECIMAL_DIGITS_MAX, shape.scale) if is_decimal else pa.float64()
+
+
+def _has_map(shape: Shape) -> bool:
+    members = shape.values() if isinstance(shape, dict) else shape if isinstance(shape, list) else ()
+    return isinstance(shape, MapOf) or any(map(_has_map, members))

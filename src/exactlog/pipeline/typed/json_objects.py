@@ -7,7 +7,9 @@ gives at least one row, and equal counts prove that each gives exactly one.
 """
 
 import json
-from collections.abc import Callable, Iterator
+import re
+from collections.abc import Callable, Iterator, Sequence
+from decimal import Decimal, InvalidOperation
 from typing import Final, Literal, TypeAlias, TypeVar
 
 import numpy as np
@@ -17,12 +19,20 @@ import pyarrow.json
 
 Result = TypeVar("Result")
 
-ROWS_IN_PYTHON_MAX: Final = 8
-"""A range that Arrow rejects is halved until it has this many values. Only those are then parsed in Python."""
+ROWS_IN_PYTHON_MAX: Final = 128
+"""A range that Arrow rejects is halved until it has at most this many values, which Python then parses."""
 
 _WHITESPACE: Final = " \t\r\n"
-# An exponent of -40 or less, 38 digits after the point, or an escape that hides such a number in a string.
-_LARGE_SCALE: Final = r'[0-9.][eE]-0*([4-9]|[1-9][0-9]+)[0-9]["\s,\]}]|\.[0-9]{38}|\\u00(2[dDeE]|3[0-9]|[46]5)'
+# An exponent of 40 or more in size, 38 digits after the point, 39 digits, or an escape that hides such a number.
+_LARGE_SCALE: Final = (
+    r'[:,\["\s][-+]?[0-9.]+[eE][-+]?0*([4-9]|[1-9][0-9]+)[0-9]["\s,\]}]|\.[0-9]{38}|[0-9]{39}'
+    r"|\\u00(2[bBdDeE]|3[0-9]|[46]5)"
+)
+# A double keeps any 15 digits, unless the exponent is near its limits.
+_LONG_NUMBER: Final = r"[:,\[\s](-?(?:[0-9.]{16,}(?:[eE][-+]?[0-9]+)?|[0-9.]+[eE][-+]?[0-9]{3,}))"
+_find_long_numbers: Final = re.compile(_LONG_NUMBER).findall
+DOUBLE_INTEGER_MAX: Final = 2**53
+"""A double holds every integer up to this size."""
 
 
 class Number(str):
@@ -65,7 +75,7 @@ def parse_objects(objects: pa.Array, schema: pa.Schema, *, unknown: Literal["ign
 
 
 def reject_large_scales(objects: pa.Array, schema: pa.Schema) -> None:
-    """Raise `pa.ArrowInvalid` if a decimal field could get a number with a scale above 76.
+    """Raise `pa.ArrowInvalid` if a decimal field could get a number with more than 76 digits or a scale above 76.
 
     Arrow's reader uses the scale as an unchecked index into its powers of ten, so `1e-2000000000` crashes the process.
     """
@@ -74,9 +84,41 @@ def reject_large_scales(objects: pa.Array, schema: pa.Schema) -> None:
         raise pa.ArrowInvalid("a number has too many digits after the point")
 
 
-def by_halves(
-    objects: pa.Array, attempt: Callable[[pa.Array], Result], *, rows_min: int = ROWS_IN_PYTHON_MAX
-) -> Iterator[tuple[pa.Array, Result | None]]:
+def is_exact_double(text: str) -> bool:
+    """Return whether the double nearest to a number prints as that number. Raises `ValueError` for other text."""
+    number = float(text)
+    if text.lstrip("+-").isdigit():
+        return abs(number) < DOUBLE_INTEGER_MAX
+    try:
+        return repr(number) == text or Decimal(repr(number)) == Decimal(text)
+    except InvalidOperation:  # an exponent that even Decimal cannot hold
+        return False
+
+
+def reject_inexact_doubles(objects: pa.Array, doubles: Sequence[pa.Array]) -> None:
+    """Raise `pa.ArrowInvalid` if one of the columns that were parsed from the objects may have lost digits."""
+    if not doubles:
+        return
+    suspects = objects.filter(pc.match_substring_regex(objects, _LONG_NUMBER)).cast(pa.string())
+    # Digits inside a string match too, and need not be a number.
+    texts = {text for text in _find_long_numbers("".join(suspects.to_pylist())) if text.count(".") < 2}
+    inexact = [float(text) for text in texts if text.lstrip("-.")[:1].isdigit() and not is_exact_double(text)]
+    if inexact and any(pc.is_in(column, pa.array(inexact)).true_count for column in doubles):
+        raise pa.ArrowInvalid("a number has more digits than a double")
+
+
+def leaves(column: pa.Array) -> Iterator[pa.Array]:
+    """Yield the scalar columns inside a column, or the column itself."""
+    if pa.types.is_struct(column.type):
+        for member in column.flatten():
+            yield from leaves(member)
+    elif pa.types.is_nested(column.type):
+        yield from leaves(column.values)
+    else:
+        yield column
+
+
+def by_halves(objects: pa.Array, attempt: Callable[[pa.Array], Result]) -> Iterator[tuple[pa.Array, Result | None]]:
     """Yield consecutive ranges with the result of `attempt`, or with None for a small range that it rejects."""
     if not len(objects):
         return
@@ -84,12 +126,12 @@ def by_halves(
         result = attempt(objects)
     except pa.ArrowInvalid:
         result = None
-    if result is not None or len(objects) <= rows_min:
+    if result is not None or len(objects) <= ROWS_IN_PYTHON_MAX:
         yield objects, result
         return
     middle = len(objects) // 2
-    yield from by_halves(objects[:middle], attempt, rows_min=rows_min)
-    yield from by_halves(objects[middle:], attempt, rows_min=rows_min)
+    yield from by_halves(objects[:middle], attempt)
+    yield from by_halves(objects[middle:], attempt)
 
 
 def load_object(value: bytes) -> "dict[str, Json] | None":

@@ -12,6 +12,8 @@ from exactlog.core.model.errors import ExactlogError
 INFER: Final = "infer"
 CORRUPT: Final = "_corrupt_record"
 """The column that holds a value that does not parse. This is Spark's default name for it."""
+DELETED: Final = "_deleted"
+"""The column that marks a tombstone, or a change event that deletes a row."""
 
 DDL_HINT: Final = 'Write it as "id BIGINT, name STRING, tags ARRAY<STRING>", or as "infer".'
 
@@ -46,6 +48,12 @@ def split_fields(ddl: str) -> dict[str, str]:
             )
         fields[name] = match["type"]
     return fields
+
+
+def corrupt_message(count: int, example: str, *, where: str | None = None) -> str:
+    """Word the warning about corrupt values. `example` comes from `RecordDecoder.explain`."""
+    values = f"{count} value(s)" if where is None else f"{count} value(s) in {where}"
+    return f"{values} do not fit the schema and are kept in the column {CORRUPT}, for example {example}"
 
 
 def quote(name: str) -> str:

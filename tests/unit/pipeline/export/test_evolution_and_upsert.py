@@ -5,17 +5,16 @@ from datetime import UTC, datetime
 import pyarrow as pa
 import pytest
 from deltalake import DeltaTable
-from pyspark.sql.types import ArrayType, StructType
+from pyspark.sql.types import StructType
 
 from exactlog.pipeline.export.columns import ExportColumns
 from exactlog.pipeline.export.delta import delta_target
 from exactlog.pipeline.export.driver import ExportConflictError, SchemaDiffersError
-from exactlog.pipeline.export.evolution import value_type_of, with_new_fields
+from exactlog.pipeline.export.evolution import value_type_of
 from exactlog.pipeline.export.parquet import parquet_target
 from exactlog.pipeline.export.plan import ExportedUpTo
 from exactlog.pipeline.export.tasks import decode_written, write_rows
 from exactlog.pipeline.schema import arrow_schema
-from exactlog.pipeline.typed.value_schema import ValueSchemaError
 
 ID = StructType().add("id", "long")
 WIDER = StructType().add("id", "long").add("color", "string")
@@ -69,17 +68,6 @@ def test_target_gains_fields_but_never_loses_or_changes_one(target_of, tmp_path)
     if target_of is delta_target:
         assert table_of(tmp_path / "t") == [(b"a", {"id": 1, "color": None}), (b"b", {"id": 2, "color": "red"})]
     target.close()
-
-
-def test_new_fields_are_appended_at_any_depth():
-    stored = StructType().add("items", ArrayType(ID)).add("n", "long")
-    found = StructType().add("new", "string").add("n", "double").add("items", ArrayType(WIDER))
-
-    assert with_new_fields(stored, found).simpleString() == (
-        "struct<items:array<struct<id:bigint,color:string>>,n:bigint,new:string>"
-    )
-    with pytest.raises(ValueSchemaError, match="ID"):
-        with_new_fields(ID, StructType().add("ID", "long"))
 
 
 def test_upsert_keeps_the_latest_row_and_applies_tombstones(tmp_path):

@@ -1,6 +1,7 @@
 """JSON values become typed columns, with one row for each value."""
 
 import json
+import random
 from datetime import UTC, date, datetime
 from decimal import Decimal
 
@@ -10,6 +11,7 @@ from hypothesis import given, settings
 from hypothesis import strategies as st
 from pyspark.sql.types import BinaryType, LongType, StringType, StructType
 
+from exactlog.pipeline.errors import InvalidOptionError
 from exactlog.pipeline.read.batch_reader import BatchReader
 from exactlog.pipeline.read.limited_stream_reader import StreamReader
 from exactlog.pipeline.read.read_options import parse_read_options
@@ -17,8 +19,10 @@ from exactlog.pipeline.read.row_layout import default_schema
 from exactlog.pipeline.typed import decode
 from exactlog.pipeline.typed.decode import ValueDecoder
 from exactlog.pipeline.typed.encode import UnencodableTypeError, check_encodable, encode_rows
-from exactlog.pipeline.typed.infer import fields_ddl, widen
+from exactlog.pipeline.typed.infer import widen
 from exactlog.pipeline.typed.json_objects import ROWS_IN_PYTHON_MAX
+from exactlog.pipeline.typed.shapes import fields_ddl
+from exactlog.pipeline.typed.value_format import ValueFormat
 from exactlog.pipeline.typed.value_schema import ValueSchemaError, split_fields
 from tests.unit.pipeline.read.test_stream_reader import Log
 
@@ -42,9 +46,9 @@ MALFORMED = [
 ]
 
 
-def decoded(schema, values):
+def decoded(schema, values, *, is_exact=False, **value_format):
     """Return a tuple for each value: its fields, then whether it is corrupt."""
-    found = ValueDecoder(schema).decode(pa.array(values, pa.binary()))
+    found = ValueDecoder(schema, ValueFormat(**value_format), is_exact=is_exact).decode(pa.array(values, pa.binary()))
     assert [column.type for column in found.columns] == schema.types
     return list(zip(*(column.to_pylist() for column in (*found.columns, found.is_corrupt)), strict=True))
 
@@ -58,19 +62,19 @@ def test_malformed_values_never_shift_rows(items):
 
 
 def test_one_malformed_value_sends_only_its_neighbors_to_python(monkeypatch):
-    repaired, repair = [], decode.repair
-    monkeypatch.setattr(decode, "repair", lambda value, schema: repaired.append(value) or repair(value, schema))
+    parsed, load = [], decode.load_object
+    monkeypatch.setattr(decode, "load_object", lambda value: parsed.append(value) or load(value))
     values = [b'{"id": %d}' % number for number in range(10_000)]
     values[6_001] = b'{"id": oops}'
 
     rows = decoded(ID, values)
 
     assert rows == [(None, True) if number == 6_001 else (number, False) for number in range(10_000)]
-    assert 0 < len(repaired) <= ROWS_IN_PYTHON_MAX
+    assert ROWS_IN_PYTHON_MAX / 2 < len(parsed) < 2 * ROWS_IN_PYTHON_MAX  # Each range also shows its first value.
 
 
-def test_text_cells_are_decoded_without_python(monkeypatch):
-    monkeypatch.setattr(decode, "repair", lambda *_: pytest.fail("a value was repaired"))
+def test_text_cells_do_not_send_their_rows_to_python(monkeypatch):
+    monkeypatch.setattr(ValueDecoder, "_with_python", lambda *_: pytest.fail("Python parsed a row"))
     values = [b'{"id": "%s"}' % cell for cell in (b"NA", b"7", b"", b"-08")]
 
     assert decoded(ID, values) == [(None, True), (7, False), (None, False), (-8, False)]
@@ -100,15 +104,44 @@ UTC_TIME = pa.timestamp("us", "UTC")
         (pa.string(), "1.10", "1.10"),
         (pa.string(), '{"a": [1.0, "é", null]}', '{"a":[1.0,"é",null]}'),
         (pa.string(), '"\\ud800"', CORRUPT),
-        (pa.decimal128(5, 2), "1.555", Decimal("1.56")),
+        (pa.decimal128(5, 2), "1.555", CORRUPT),
+        (pa.decimal128(5, 2), "1.5500", Decimal("1.55")),
+        (pa.decimal128(12, 2), '"12,50"', CORRUPT),
+        (pa.decimal128(12, 2), '"1.234,56"', CORRUPT),
+        (pa.decimal128(12, 2), '"1,234"', CORRUPT),
+        (pa.decimal128(12, 2), '"1_0"', CORRUPT),
+        (pa.decimal128(12, 2), "NaN", CORRUPT),
+        (pa.decimal128(12, 2), "1e300", CORRUPT),
+        (pa.decimal128(12, 2), "1" + "0" * 300, CORRUPT),
+        (pa.int32(), '" +7.0 "', 7),
+        (pa.int32(), "1e3", 1000),
+        (pa.int32(), "1e999999999", CORRUPT),
+        (pa.float64(), "1e400", CORRUPT),
+        (pa.float64(), "1e-400", CORRUPT),
+        (pa.float32(), "1e39", CORRUPT),
+        (pa.float32(), '"1e-60"', CORRUPT),
+        (pa.float32(), "1e-60", CORRUPT),
+        (pa.binary(), '"/w=="', b"\xff"),
+        (pa.binary(), '""', b""),
+        (pa.binary(), '"not base64"', CORRUPT),
+        (pa.date32(), '"20240115"', date(2024, 1, 15)),
+        (pa.date32(), '"2024-01-15T00:00:00+02:00"', date(2024, 1, 15)),
+        (pa.date32(), '"2024-01-15T23:00:00-05:00"', CORRUPT),
+        (pa.date32(), '"2024"', CORRUPT),
+        (UTC_TIME, "1705312800000", CORRUPT),
+        (UTC_TIME, '"2024-01-15T10.5"', CORRUPT),
+        (UTC_TIME, '"2024-01-15 10:00:00"', datetime(2024, 1, 15, 10, tzinfo=UTC)),
+        (pa.struct([("a", pa.int32())]), '{"a": "1"}', {"a": 1}),
+        (pa.struct([("a", pa.date32())]), '{"a": "soon"}', CORRUPT),
+        (pa.map_(pa.string(), pa.int32()), '[{"key": "a", "value": 1}]', CORRUPT),
         (pa.decimal128(5, 2), '"1.5"', Decimal("1.50")),
         (pa.decimal128(5, 2), "9999", CORRUPT),
         (pa.decimal128(38, 18), "4933848887325716871822276", CORRUPT),
         (pa.decimal128(38, 0), "9" * 38, Decimal("9" * 38)),
         (pa.list_(pa.decimal128(5, 2)), "[1, 9999]", CORRUPT),
-        (pa.decimal128(5, 2), "1e-2000000000", Decimal(0)),
-        (pa.decimal128(5, 2), '"1\\u0065-2000000000"', Decimal(0)),
-        (pa.decimal128(38, 38), "0." + "3" * 99, Decimal("0." + "3" * 38)),
+        (pa.decimal128(5, 2), "1e-2000000000", CORRUPT),
+        (pa.decimal128(5, 2), '"1\\u0065-2000000000"', CORRUPT),
+        (pa.decimal128(38, 38), "0." + "3" * 99, CORRUPT),
         (pa.date32(), "1710101012345", CORRUPT),
         (UTC_TIME, '"1701011200000"', CORRUPT),
         (pa.date32(), '"2024-02-29"', date(2024, 2, 29)),
@@ -132,9 +165,99 @@ def test_field_has_the_same_result_beside_a_malformed_value(data_type, text, exp
     assert decoded(schema, [b"{,}", value]) == [(None, None, True), row]
 
 
+COMMA = {"decimal_comma": True}
+BERLIN = {"time_zone": "Europe/Berlin"}
+
+
+@pytest.mark.parametrize(
+    ("stated", "data_type", "text", "expected"),
+    [
+        (COMMA, pa.decimal128(12, 2), '"12,50"', Decimal("12.50")),
+        (COMMA, pa.decimal128(12, 2), '"-1.234,56"', Decimal("-1234.56")),
+        (COMMA, pa.decimal128(12, 2), '"1 234"', Decimal(1234)),
+        (COMMA, pa.decimal128(12, 2), '"12.50"', CORRUPT),
+        (COMMA, pa.float64(), '"1.234"', 1234.0),
+        (COMMA, pa.float64(), '"0.234"', CORRUPT),
+        (COMMA, pa.float64(), "1.234", 1.234),
+        ({"nulls": ["NA", "-999"]}, pa.int32(), '"-999"', None),
+        ({"nulls": ["NA"]}, pa.list_(pa.string()), '["NA", "a"]', [None, "a"]),
+        ({"date_format": "dd/MM/yyyy"}, pa.date32(), '"1/02/2024"', date(2024, 2, 1)),
+        ({"date_format": "%m/%d/%Y"}, pa.date32(), '"01/02/2024"', date(2024, 1, 2)),
+        ({"date_format": "MM/dd/yyyy"}, pa.date32(), '"13/02/2024"', CORRUPT),
+        ({"date_format": "dd.MM.yyyy"}, pa.date32(), '"2024-01-02"', date(2024, 1, 2)),
+        ({"date_format": "yyyyMMdd"}, pa.date32(), '"2024111"', CORRUPT),
+        ({"date_format": "yyyyMMdd"}, UTC_TIME, "20240115", datetime(2024, 1, 15, tzinfo=UTC)),
+        ({"timestamp_format": "epoch-millis"}, UTC_TIME, "1705312800000", datetime(2024, 1, 15, 10, tzinfo=UTC)),
+        ({"timestamp_format": "M/d/yy h:mm a"}, UTC_TIME, '"1/2/24 3:04 PM"', datetime(2024, 1, 2, 15, 4, tzinfo=UTC)),
+        (BERLIN, UTC_TIME, '"2024-01-15 10:00:00"', datetime(2024, 1, 15, 9, tzinfo=UTC)),
+        (BERLIN, UTC_TIME, '"2024-10-27 02:30:00"', CORRUPT),
+        ({"is_exact": True}, pa.float64(), "0.30000000000000004", 0.1 + 0.2),
+        ({"is_exact": True}, pa.float64(), "12345678901234567.89", CORRUPT),
+        ({"is_exact": True}, pa.list_(pa.float64()), "[9007199254740993]", CORRUPT),
+        ({"is_exact": True}, UTC_TIME, '"2024-01-01T00:00:00.000001999Z"', CORRUPT),
+    ],
+)
+def test_stated_format_gives_the_true_value_or_marks_the_row(stated, data_type, text, expected):
+    schema, value = pa.schema([("x", data_type)]), b'{"x": %s}' % text.encode()
+    row = (None, True) if expected is CORRUPT else (expected, False)
+
+    assert decoded(schema, [value], **stated) == [row]
+    assert decoded(schema, [b"{,}", value], **stated)[1] == row
+
+
+@pytest.mark.parametrize(
+    "stated",
+    [
+        {"date_format": "dd.mm.yyyy"},
+        {"date_format": "dd.MM."},
+        {"date_format": "%Q"},
+        {"timestamp_format": "yyyy-MM-dd hh:mm"},
+        {"timestamp_format": "epoch"},
+        {"time_zone": "Berlin"},
+        {"nulls": "NA"},
+        {"unwrap": "maxwell"},
+    ],
+)
+def test_format_that_would_misread_values_is_rejected(stated):
+    with pytest.raises(InvalidOptionError):
+        ValueFormat(**stated)
+
+
+def random_cell(dice):
+    """Return the JSON of a number, a time or an oddity. Many of them are just outside what a type can hold."""
+
+    def digits():
+        return str(dice.randrange(10 ** dice.choice([0, 1, 2, 5, 9, 16, 19, 21])))
+
+    if dice.random() < 0.5:
+        number = dice.choice(["", "-"]) + digits() + dice.choice(["", f".{digits()}"])
+        number += dice.choice(["", "", f"e{dice.choice([2, -2, 38, 39, -46, 309, -330])}"])
+        return dice.choice([number, f'"{number}"'])
+    day = f"{dice.choice(['0000', '0001', '2024', '9999'])}-{dice.choice(['01-01', '02-30', '12-31'])}"
+    clock = dice.choice(["T00:00:00", " 23:59:59.5", "T24:00:00", "T10:00:60", "T10:00:00.1234567"])
+    times = [day, day + clock, day + clock + dice.choice(["Z", "-01:30", "+14:00"])]
+    odd = ['""', '" "', '"NA"', "null", "true", '"true"', '"NaN"', "NaN", "[]", "{}", '"1,5"', '"AQ=="', "-0"]
+    return dice.choice([*map(json.dumps, times * 5), *odd])
+
+
+NUMBERS = [pa.int16(), pa.int64(), pa.float32(), pa.float64(), pa.decimal128(20, 4)]
+
+
+@pytest.mark.parametrize("data_type", [*NUMBERS, pa.string(), pa.bool_(), pa.date32(), UTC_TIME, pa.timestamp("us")])
+@pytest.mark.parametrize("count", [20, pytest.param(400, marks=pytest.mark.slow)])
+def test_arrow_and_python_decode_every_cell_alike(data_type, count):
+    dice, schema = random.Random(f"{data_type} {count}"), pa.schema([("x", data_type)])
+    for _ in range(count):
+        value, is_exact = b'{"x": %s}' % random_cell(dice).encode(), dice.random() < 0.5
+
+        by_python = decoded(schema, [b"{,}", value], is_exact=is_exact)[1:]
+
+        assert repr(decoded(schema, [value], is_exact=is_exact)) == repr(by_python), value
+
+
 def test_unsupported_type_is_rejected():
     with pytest.raises(ValueSchemaError, match=r"a\.b"):
-        ValueDecoder(pa.schema([("a", pa.struct([("b", pa.binary())]))]))
+        ValueDecoder(pa.schema([("a", pa.struct([("b", pa.duration("us"))]))]))
 
 
 def test_ddl_is_split_at_top_level_commas():
@@ -160,12 +283,40 @@ def test_inference_sees_every_value_and_keeps_text_as_text():
     assert "`none` string" in fields_ddl(fields, unknown="string")
 
 
-def test_inference_widens_a_wide_integer_for_a_tiny_fraction():
+@pytest.mark.parametrize(
+    ("usual", "rare", "expected"),
+    [
+        ("10", "10.5", "double"),
+        ("0.5", "0.30000000000000004", "double"),
+        ("0.125", "12345678901234567.89", "decimal(38,3)"),
+        ("9007199254740993", "0.5", "decimal(38,1)"),
+        ("0.5", "9007199254740993", "decimal(38,1)"),
+        ("0.1234567890123456789", "1e-25", "decimal(38,25)"),
+        ("1e300", "0.1234567890123456789", "string"),
+        ("18446744073709551616", "1e-2000000000", "string"),
+        ("1", "1" * 39, "string"),
+        ("1.5", "1e400", "string"),
+        ("1.5", "NaN", "double"),
+    ],
+)
+@pytest.mark.parametrize("index", [0, 300, 599])
+def test_inferred_type_keeps_every_digit(usual, rare, expected, index):
+    values, fields = [b'{"n": [%s]}' % usual.encode()] * 600, {}
+    values[index] = b'{"n": [%s]}' % rare.encode()
+
+    widen(fields, pa.array(values))
+
+    assert fields_ddl(fields, unknown=None) == f"`n` array<{expected}>"
+
+
+def test_inference_reads_text_by_the_stated_format():
+    values = [b'{"price": "1.234,50", "day": "31.12.2024", "zip": "01067", "n": 1}'] * 100
+    values[77] = b'{"price": "NA", "day": "", "zip": "10115", "n": "NA"}'
     fields = {}
 
-    widen(fields, pa.array([b'{"n": 18446744073709551616}'] * 20 + [b'{"n": 1e-2000000000}']))
+    widen(fields, pa.array(values), ValueFormat(decimal_comma=True, date_format="dd.MM.yyyy", nulls=["NA"]))
 
-    assert fields == {"n": "double"}
+    assert fields_ddl(fields, unknown=None) == "`price` double, `day` date, `zip` string, `n` bigint"
 
 
 def test_typed_read_renames_a_log_column_that_a_field_hides(tmp_path):

@@ -1,0 +1,45 @@
+"""The options that say how dates, numbers and nulls are written, shared by `pipeline load`, `sql` and `export`."""
+
+from collections.abc import Callable
+from functools import wraps
+from typing import TYPE_CHECKING, Any, Final
+
+import click
+
+if TYPE_CHECKING:
+    from exactlog.pipeline.typed.value_format import ValueFormatArguments
+
+_NAMES: Final = ("date_format", "timestamp_format", "time_zone", "decimal_comma", "nulls", "unwrap")
+_NOTATION_OPTIONS: Final = (
+    click.option("--date-format", metavar="PATTERN", help="Pattern of dates, such as dd.MM.yyyy. Default: ISO 8601."),
+    click.option(
+        "--timestamp-format",
+        metavar="PATTERN",
+        help="Pattern of times, such as 'dd.MM.yyyy HH:mm', or epoch-seconds, -millis, -micros or -nanos.",
+    ),
+    click.option("--time-zone", metavar="ZONE", help="Zone of times that have none, such as Europe/Berlin."),
+    click.option("--decimal-comma", is_flag=True, help="Read text such as 1.234,56 as a number."),
+    click.option(
+        "--null", "nulls", metavar="TEXT", multiple=True, help="Text that means NULL, such as NA; repeatable."
+    ),
+)
+_UNWRAP_OPTION: Final = click.option(
+    "--unwrap", type=click.Choice(["debezium"]), help="Read each value as a change event, and decode its row."
+)
+
+
+def value_format_options(command: Callable[..., object], *, unwraps: bool = True) -> Callable[..., object]:
+    """Add the options to a command, and pass them as the checked `ValueFormatArguments` named `value_format`."""
+
+    @wraps(command)
+    def with_format(*arguments: object, **own: Any) -> object:  # noqa: ANN401  click passes the options untyped
+        from exactlog.pipeline.typed.value_format import ValueFormat  # noqa: PLC0415  keeps startup fast
+
+        stated: ValueFormatArguments = {name: own.pop(name) for name in _NAMES if name in own}  # type: ignore[assignment]
+        ValueFormat(**stated)  # Reject a bad pattern before Spark starts.
+        return command(*arguments, value_format=stated, **own)
+
+    described: Callable[..., object] = with_format
+    for option in reversed((*_NOTATION_OPTIONS, *((_UNWRAP_OPTION,) if unwraps else ()))):
+        described = option(described)
+    return described

@@ -1,0 +1,29 @@
+"""The names of the log's columns in a flat table, where the fields of the value take the plain names.
+
+They never depend on the fields, because a table gains fields later and its columns cannot be renamed.
+"""
+
+from collections.abc import Collection
+from typing import Final
+
+from exactlog.pipeline.schema import COLUMN_NAMES
+from exactlog.pipeline.typed.value_schema import CORRUPT, DELETED
+
+DATE: Final = "date"
+"""The partition column: the UTC day of the timestamp."""
+
+_FLAT_DATE: Final = "record_date"
+"""It has no leading underscore, because readers of Parquet directories skip such directories."""
+
+
+def flat_name(name: str) -> str:
+    """Return the name that a log column or `DATE` has in a flat table."""
+    return _FLAT_DATE if name == DATE else f"_{name}"
+
+
+FLAT_NAMES: Final = frozenset({CORRUPT, DELETED, *map(flat_name, (*COLUMN_NAMES, DATE))}) - {"_value"}
+"""The columns of a flat table that are not fields of the value."""
+
+
+def is_flat(column_names: Collection[str]) -> bool:
+    return flat_name("offset") in column_names

@@ -1,0 +1,235 @@
+"""The rules by which one JSON value becomes a cell of a type. Arrow's faster paths must agree with them.
+
+A cell gets the value that the JSON states, or the conversion fails. Only two types round: FLOAT and DOUBLE take the
+nearest binary number, and TIMESTAMP drops digits below a microsecond.
+"""
+
+import json
+import math
+import re
+import struct
+from base64 import b64decode
+from collections.abc import Callable
+from contextlib import suppress
+from datetime import UTC, date, datetime, time, timedelta
+from decimal import Context, Decimal, Inexact, InvalidOperation
+from typing import Final, TypeAlias
+from zoneinfo import ZoneInfo
+
+import pyarrow as pa
+
+from exactlog.pipeline.typed.json_objects import Json, Number, is_exact_double
+from exactlog.pipeline.typed.value_format import EPOCH_UNITS, ValueFormat, strptime_format
+from exactlog.pipeline.typed.value_schema import ValueSchemaError
+
+Converter: TypeAlias = Callable[[Json], object]
+
+MISFITS: Final = (ValueError, ArithmeticError, RecursionError)
+"""What a converter raises for a value that does not fit its type."""
+
+EPOCH: Final = datetime(1970, 1, 1, tzinfo=UTC)
+
+_POINT_NUMBER: Final = re.compile(r"[-+]?(?:[0-9]+\.?[0-9]*|\.[0-9]+)(?:[eE][-+]?[0-9]+)?")
+_GROUPING: Final = ". '\xa0\u202f"
+_COMMA_NUMBER: Final = re.compile(
+    rf"[-+]?(?:(?:[0-9]+|[1-9][0-9]{{0,2}}(?:[{_GROUPING}][0-9]{{3}})+)(?:,[0-9]+)?|,[0-9]+)(?:[eE][-+]?[0-9]+)?"
+)
+_TO_POINT: Final = str.maketrans(",", ".", _GROUPING)
+_NON_FINITE: Final = re.compile(r"NaN|nan|[-+]?(?:Infinity|inf)")
+# Python accepts more: it would read the epoch time 1701011200000 as a day in 1701, and 10.5 hours as 10:00:00.5.
+_ISO_TIME: Final = re.compile(
+    r"\d{4}-?\d\d-?\d\d(?:[T ]\d\d(?::?\d\d(?::?\d\d(?:[.,]\d+)?)?)? ?(?:Z|[-+]\d\d(?::?\d\d)?)?)?", re.ASCII
+)
+_INTEGER: Final = re.compile(r"-?[0-9]{1,19}")
+_INTEGER_DIGITS_MAX: Final = 19
+_ADJACENT_NUMBERS: Final = re.compile(r"%[YymdHIMS]%[YymdHIMS]")
+_FRACTION_BELOW_MICROS: Final = re.compile(r"[.,][0-9]{6}0*[1-9]")
+
+
+class CellRules:
+    """Builds the converters of one format.
+
+    Args:
+        is_exact: whether a DOUBLE or TIMESTAMP that would lose digits is a misfit. An inferred schema sets it, because
+            the user did not choose those types.
+    """
+
+    def __init__(self, value_format: ValueFormat, *, is_exact: bool = False) -> None:
+        self.format = value_format
+        self.is_exact = is_exact
+        self._nulls = frozenset(value_format.nulls)
+        self._zone = UTC if value_format.time_zone is None else ZoneInfo(value_format.time_zone)
+        self._epoch_unit = EPOCH_UNITS.get(value_format.timestamp_format or "")
+        patterns = (None if self._epoch_unit else value_format.timestamp_format, value_format.date_format)
+        self._patterns = [strptime_format(pattern) for pattern in patterns if pattern is not None]
+
+    def converter(self, data_type: pa.DataType, name: str) -> Converter:
+        """Return the function that converts a value for `pa.array`. Raises `ValueSchemaError` for other types."""
+        convert, nulls = self._of_type(data_type, name), self._nulls
+        keeps_blank = data_type in {pa.string(), pa.binary()}
+
+        def unless_null(value: Json) -> object:
+            if value is None or (type(value) is str and (value in nulls or not (keeps_blank or value.strip()))):
+                return None
+            return convert(value)
+
+        return unless_null
+
+    def number_text(self, value: Json) -> str:
+        """Return a number or a quoted number in the syntax of `Decimal`. Raises `ValueError`."""
+        if isinstance(value, Number):
+            return value
+        text = _text(value).strip().replace("\u2212", "-")
+        if not (_COMMA_NUMBER if self.format.decimal_comma else _POINT_NUMBER).fullmatch(text):
+            raise ValueError(value)
+        return text.translate(_TO_POINT) if self.format.decimal_comma else text
+
+    def by_pattern(self, text: str) -> datetime | None:
+        """Parse a date or time by the stated patterns. Return None if none matches."""
+        for pattern in self._patterns:
+            with suppress(ValueError):
+                found = datetime.strptime(text, pattern)  # noqa: DTZ007  the caller applies the zone
+                # Without separators, 2024111 could be in January or November.
+                if not _ADJACENT_NUMBERS.search(pattern) or len(text) >= len(found.strftime(pattern.split("%f")[0])):
+                    return found
+        return None
+
+    def _of_type(self, data_type: pa.DataType, name: str) -> Converter:
+        types = pa.types
+        if types.is_struct(data_type):
+            members = {field.name: self.converter(field.type, f"{name}.{field.name}") for field in data_type}
+            return lambda value: {key: convert(_object(value).get(key)) for key, convert in members.items()}
+        if types.is_map(data_type) and data_type.key_type == pa.string():
+            item = self.converter(data_type.item_type, name)
+            return lambda value: [(_string(key), item(member)) for key, member in _object(value).items()]
+        if types.is_list(data_type):
+            element = self.converter(data_type.value_type, name)
+            return lambda value: [element(member) for member in _array(value)]
+        scalars: list[tuple[Callable[[pa.DataType], bool], Converter]] = [
+            (types.is_string, _string),
+            (types.is_boolean, _boolean),
+            (types.is_binary, lambda value: b64decode(_text(value), validate=True)),
+            (types.is_signed_integer, lambda value: self._integer(value, data_type.bit_width)),
+            (types.is_floating, lambda value: self._float(value, is_single=data_type == pa.float32())),
+            (types.is_decimal, lambda value: self._decimal(value, data_type)),
+            (types.is_date, self._date),
+            (types.is_timestamp, lambda value: self._timestamp(value, has_zone=data_type.tz is not None)),
+        ]
+        for is_kind, convert in scalars:
+            if is_kind(data_type):
+                return convert
+        raise ValueSchemaError(
+            f"field {name} of the value schema has the unsupported type {data_type}",
+            hint="Read it as STRING and convert it in Spark. The keys of a MAP must be strings.",
+        )
+
+    def _integer(self, value: Json, bits: int) -> int:
+        number = Decimal(self.number_text(value))
+        if not number.is_finite() or number.adjusted() >= _INTEGER_DIGITS_MAX:
+            raise ValueError(value)
+        whole = int(number)
+        if whole != number or not -(1 << (bits - 1)) <= whole < 1 << (bits - 1):
+            raise ValueError(value)
+        return whole
+
+    def _float(self, value: Json, *, is_single: bool) -> float:
+        if isinstance(value, str) and _NON_FINITE.fullmatch(value):
+            return float(value)
+        text = self.number_text(value)
+        number = float(text)
+        stored = struct.unpack("<f", struct.pack("<f", number))[0] if is_single else number
+        if math.isinf(stored) or (not stored and Decimal(text)) or (self.is_exact and not is_exact_double(text)):
+            raise ValueError(value)
+        return number
+
+    def _decimal(self, value: Json, data_type: pa.DataType) -> Decimal:
+        context = Context(prec=data_type.precision, traps=[Inexact, InvalidOperation])
+        number = Decimal(self.number_text(value)).quantize(Decimal(1).scaleb(-data_type.scale), context=context)
+        if number.is_nan():
+            raise ValueError(value)
+        return number
+
+    def _date(self, value: Json) -> date:
+        found = self._written_time(value)
+        if found.time() != time():
+            raise ValueError(value)
+        return found.date()
+
+    def _timestamp(self, value: Json, *, has_zone: bool) -> datetime:
+        if self._epoch_unit and isinstance(value, str) and _INTEGER.fullmatch(value):
+            found = EPOCH + timedelta(microseconds=int(value) * self._epoch_unit // 1000)
+        elif isinstance(value, Number) and not self._patterns:
+            if self.format.unwrap is not None:  # The unit of Debezium's integers depends on the source column.
+                raise ValueError(value)
+            found = EPOCH + timedelta(seconds=int(value))  # Spark reads an integer as seconds.
+        else:
+            found = self._written_time(value)
+        if found.tzinfo is None and has_zone:
+            found = found.replace(tzinfo=self._zone)
+            if found.utcoffset() != found.replace(fold=1).utcoffset():  # A clock change repeats or skips this time.
+                raise ValueError(value)
+        if found.tzinfo is None:
+            return found
+        return found.astimezone(UTC).replace(tzinfo=UTC if has_zone else None)
+
+    def _written_time(self, value: Json) -> datetime:
+        if not isinstance(value, str):
+            raise ValueError(value)  # noqa: TRY004  a misfit
+        text = value.strip()
+        found = self.by_pattern(text) or iso_time(text)
+        if found is None or (self.is_exact and has_nanoseconds(text)):
+            raise ValueError(value)
+        return found
+
+
+def iso_time(text: str) -> datetime | None:
+    """Parse an ISO 8601 date or time. Return None for any other text."""
+    text = text.upper().replace("UTC", "Z")
+    try:
+        return datetime.fromisoformat(text) if _ISO_TIME.fullmatch(text) else None
+    except ValueError:
+        return None
+
+
+def has_nanoseconds(text: str) -> bool:
+    """Return whether a time has digits that Spark's microseconds cannot hold."""
+    return _FRACTION_BELOW_MICROS.search(text) is not None
+
+
+def dump(value: Json) -> str:
+    """Return the compact JSON text of a value, with its numbers as they were written."""
+    if isinstance(value, dict):
+        return "{" + ",".join(f"{dump(name)}:{dump(member)}" for name, member in value.items()) + "}"
+    if isinstance(value, list):
+        return f"[{','.join(map(dump, value))}]"
+    return value if isinstance(value, Number) else json.dumps(value, ensure_ascii=False)
+
+
+def _string(value: Json) -> str:
+    text = value if isinstance(value, str) else dump(value)
+    text.encode()  # This rejects a lone surrogate.
+    return text
+
+
+def _boolean(value: Json) -> bool:
+    if isinstance(value, bool):
+        return value
+    return bool(("false", "true").index(_text(value).strip().lower()))
+
+
+def _text(value: Json) -> str:
+    if type(value) is not str:
+        raise ValueError(value)
+    return value
+
+
+def _object(value: Json) -> "dict[str, Json]":
+    if type(value) is not dict:
+        raise ValueError(value)
+    return value
+
+
+def _array(value: Json) -> "list[Json]":
+    if type(value) is not list:
+        raise ValueError(value)
+    return value

@@ -1,0 +1,137 @@
+"""The user's statements about how values are written: date patterns, a decimal comma, null markers and an envelope."""
+
+import json
+import re
+from collections.abc import Sequence
+from datetime import UTC, datetime
+from typing import Final, TypedDict
+from zoneinfo import ZoneInfo
+
+from msgspec import Struct
+
+from exactlog.pipeline.errors import InvalidOptionError
+
+DEBEZIUM: Final = "debezium"
+
+EPOCH_UNITS: Final = {"epoch-seconds": 10**9, "epoch-millis": 10**6, "epoch-micros": 10**3, "epoch-nanos": 1}
+"""The timestamp formats that count from 1970, and the nanoseconds in a unit of each."""
+
+OPTION_NAMES: Final = ("dateFormat", "timestampFormat", "timeZone", "decimalComma", "nullValue", "unwrap")
+
+_TOKEN: Final = re.compile(r"'([^']*)'|([A-Za-z])\2*")
+_DIRECTIVES: Final = {
+    "yyyy|YYYY|uuuu": "%Y",
+    "yy|YY": "%y",
+    "MM?": "%m",
+    "MMM": "%b",
+    "MMMM": "%B",
+    "dd?|DD": "%d",
+    "HH?": "%H",
+    "hh?": "%I",
+    "a": "%p",
+    "mm?": "%M",
+    "ss?": "%S",
+    "S{1,6}": "%f",
+    "X{1,3}|x{1,3}|Z": "%z",
+    "E{1,3}": "%a",
+    "EEEE": "%A",
+    "T": "T",
+}
+_PATTERN_HINT: Final = (
+    "Write it as dd.MM.yyyy or MM/dd/yyyy HH:mm:ss. MM is the month, mm the minute, and hh needs a for AM or PM."
+)
+_PROBE: Final = datetime(2031, 12, 23, 17, tzinfo=UTC)
+
+
+class ValueFormatArguments(TypedDict, total=False):
+    """The attributes of `ValueFormat` as keyword arguments."""
+
+    date_format: str | None
+    timestamp_format: str | None
+    time_zone: str | None
+    decimal_comma: bool
+    nulls: Sequence[str]
+    unwrap: str | None
+
+
+class ValueFormat(Struct, frozen=True, kw_only=True, omit_defaults=True):
+    """How values are written. Creating one raises `InvalidOptionError` if an attribute is invalid.
+
+    Attributes:
+        date_format: the pattern of dates, in the letters of Spark or of `strptime`. ISO 8601 is always read.
+        timestamp_format: the pattern of times, or a key of `EPOCH_UNITS`.
+        time_zone: the IANA zone of times that have none. None means UTC.
+        decimal_comma: whether a quoted number has a comma before its fraction, as in `1.234,56`.
+        nulls: the strings that mean NULL.
+        unwrap: `debezium` if each value is a change event, whose row is to be decoded.
+    """
+
+    date_format: str | None = None
+    timestamp_format: str | None = None
+    time_zone: str | None = None
+    decimal_comma: bool = False
+    nulls: Sequence[str] = ()
+    unwrap: str | None = None
+
+    def __post_init__(self) -> None:
+        if isinstance(self.nulls, str):
+            raise InvalidOptionError(f"nulls must be a list, not the string {self.nulls!r}")
+        if self.unwrap not in {None, DEBEZIUM}:
+            raise InvalidOptionError(f"unwrap must be {DEBEZIUM}, not {self.unwrap!r}")
+        if self.date_format is not None:
+            strptime_format(self.date_format)
+        if self.timestamp_format is not None and self.timestamp_format not in EPOCH_UNITS:
+            strptime_format(self.timestamp_format)
+        try:
+            _ = self.time_zone is None or ZoneInfo(self.time_zone)
+        except (KeyError, ValueError, OSError):
+            raise InvalidOptionError(
+                f"{self.time_zone!r} is not a known time zone", hint="Give a name such as Europe/Berlin."
+            ) from None
+
+    @property
+    def is_default(self) -> bool:
+        return not self.options()
+
+    def options(self) -> dict[str, str]:
+        """Return the read options that state this format."""
+        comma, nulls = "true" if self.decimal_comma else None, json.dumps(list(self.nulls)) if self.nulls else None
+        texts = (self.date_format, self.timestamp_format, self.time_zone, comma, nulls, self.unwrap)
+        return {name: text for name, text in zip(OPTION_NAMES, texts, strict=True) if text is not None}
+
+
+PLAIN: Final = ValueFormat()
+
+
+def parse_nulls(name: str, text: str) -> tuple[str, ...]:
+    """Parse the option `nullValue`, which is one marker or a JSON array of them."""
+    if not text.startswith('["'):
+        return (text,)
+    try:
+        markers = json.loads(text)
+    except ValueError:
+        markers = [None]
+    if not all(isinstance(marker, str) for marker in markers):
+        raise InvalidOptionError(f"{name} {text} is not a JSON array of strings")
+    return tuple(markers)
+
+
+def strptime_format(pattern: str) -> str:
+    """Translate a date or time pattern for `strptime`. Raise `InvalidOptionError` unless it identifies a day."""
+
+    def translate(token: re.Match[str]) -> str:
+        if token[1] is not None:
+            return token[1] or "'"
+        for letters, directive in _DIRECTIVES.items():
+            if re.fullmatch(letters, token[0]):
+                return directive
+        raise InvalidOptionError(f"the pattern {pattern!r} has the unknown part {token[0]}", hint=_PATTERN_HINT)
+
+    found = pattern if "%" in pattern else _TOKEN.sub(translate, pattern)
+    try:
+        parsed = datetime.strptime(_PROBE.strftime(found), found)  # noqa: DTZ007  only the day and hour are compared
+    except (ValueError, re.error):
+        parsed = None
+    if parsed is None or parsed.date() != _PROBE.date() or parsed.hour not in {0, _PROBE.hour} or "%Z" in found:
+        raise InvalidOptionError(f"the pattern {pattern!r} does not identify one day and hour", hint=_PATTERN_HINT)
+    return found
