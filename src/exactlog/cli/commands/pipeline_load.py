@@ -1,11 +1,14 @@
-"""`exactlog pipeline load`: write a CSV, JSON or Parquet file to a topic exactly once."""
+"""`exactlog pipeline load`: write CSV, JSON or Parquet files to a topic exactly once."""
 
-from pathlib import Path
+from functools import partial
+from pathlib import Path, PurePosixPath
+from typing import TYPE_CHECKING
 
 import click
 import msgspec
 
 from exactlog.cli.arguments.input_options import checked_input
+from exactlog.cli.arguments.value_options import value_format_options
 from exactlog.cli.client import run_with_client
 from exactlog.cli.commands.pipeline import connection_of
 from exactlog.cli.errors import InvalidUsageError
@@ -13,6 +16,11 @@ from exactlog.cli.formats.output import write_object
 from exactlog.cli.progress import Progress
 from exactlog.cli.settings import Command, Settings
 from exactlog.core.codec.compression import Compression
+from exactlog.core.text.decoding import InputError
+
+if TYPE_CHECKING:
+    from exactlog.cli.formats.input import InputOptions
+    from exactlog.pipeline.typed.value_format import ValueFormat, ValueFormatArguments
 
 _SUFFIXES = {
     ".csv": "csv",
@@ -22,28 +30,27 @@ _SUFFIXES = {
     ".ndjson": "jsonl",
     ".parquet": "parquet",
 }
+_DECODE_LATER = "Pass that option to pipeline sql or export, with --schema."
 
 
 @click.command(cls=Command)
-@click.argument("file", type=click.Path(exists=True, dir_okay=False, path_type=Path))
+@click.argument("sources", metavar="SOURCE...", nargs=-1, required=True)
 @click.argument("topic")
 @click.option(
     "--format",
     "file_format",
     type=click.Choice(["csv", "json", "jsonl", "parquet"]),
-    help="Format of the file. Default: by its extension.",
+    help="Format of the files. Default: by their extensions.",
 )
 @click.option("--key-field", metavar="NAME", help="JSON field or column that holds the key.")
-@click.option(
-    "--null", "nulls", metavar="TEXT", multiple=True, help="CSV cell that means null, such as NA; repeatable."
-)
 @click.option("--infer-numbers", is_flag=True, help="Write the CSV columns that hold only numbers as JSON numbers.")
+@click.option("--infer-types", is_flag=True, help="Like --infer-numbers, and also find booleans, dates and times.")
 @click.option("--encoding", metavar="NAME", help="Text encoding, such as windows-1252. Default: UTF-8 or UTF-16.")
 @click.option("--separator", metavar="CHARACTER", help="CSV field separator. Default: detected.")
 @click.option(
     "--skip-lines", type=click.IntRange(0), metavar="N", help="Lines above the CSV header. Default: detected."
 )
-@click.option("--new", "is_new", is_flag=True, help="Load the file although another with its name was loaded before.")
+@click.option("--new", "is_new", is_flag=True, help="Load a file although another with its name was loaded before.")
 @click.option(
     "-z",
     "--compression",
@@ -55,19 +62,21 @@ _SUFFIXES = {
     "--transaction-timeout-ms",
     type=click.IntRange(1),
     metavar="MS",
-    help="Time limit of the load. Default: 15 minutes.",
+    help="Time limit for one file. Default: 15 minutes.",
 )
 @click.pass_obj
+@partial(value_format_options, unwraps=False)
 def load(
     settings: Settings,
     /,
     *,
-    file: Path,
+    sources: tuple[str, ...],
     topic: str,
     file_format: str | None,
     key_field: str | None,
-    nulls: tuple[str, ...],
+    value_format: "ValueFormatArguments",
     infer_numbers: bool,
+    infer_types: bool,
     encoding: str | None,
     separator: str | None,
     skip_lines: int | None,
@@ -75,22 +84,99 @@ def load(
     compression: str,
     transaction_timeout_ms: int | None,
 ) -> None:
-    """Write each row of a CSV, JSON or Parquet FILE to TOPIC as a JSON value, exactly once.
+    """Write each row of CSV, JSON or Parquet files to TOPIC as a JSON value, exactly once.
 
-    The file is one transaction. Repeat the command after a failure or a kill: it writes nothing if the file is already
-    loaded. It does not start Spark.
+    A SOURCE is a file, a directory or a pattern such as 'logs/**/*.csv.gz', on this machine or at s3://BUCKET/KEY. Each
+    file is one transaction. Repeat the command after a failure or a kill: it skips the files that are already loaded.
+    It does not start Spark.
     """
     from exactlog.pipeline.spark.spark_requirements import require_arrow  # noqa: PLC0415  keeps startup fast
 
     require_arrow()
     from exactlog.cli.commands.pipeline_load_file import FileOptions, open_file  # noqa: PLC0415  needs Arrow
-    from exactlog.pipeline.jobs.load import load_records  # noqa: PLC0415
+    from exactlog.cli.commands.pipeline_load_sources import find_files  # noqa: PLC0415
+    from exactlog.pipeline.jobs.load import LoadReport, load_records  # noqa: PLC0415
+    from exactlog.pipeline.typed.value_format import ValueFormat  # noqa: PLC0415
 
-    file_format = file_format or _SUFFIXES.get(file.suffix.lower())
+    stated = ValueFormat(**value_format)
+    if Path(topic.lower().removesuffix(".gz")).suffix in _SUFFIXES and Path(topic).is_file():
+        raise InvalidUsageError(f"the last argument, {topic}, is a file", hint="Name the topic after the files.")
+    files = find_files(sources)
+    formats = [file_format or _format_of(file.name) for file in files]
+    _check_notation(stated, formats, infers=infer_numbers or infer_types)
+    names = {file.name for file in files}
+    texts = {name: _text_options(name, encoding, separator, skip_lines) for name in formats}
+    run_with_client(settings, lambda client: client.describe_cluster())  # Report a missing broker immediately.
+    records = skipped = 0
+    advice: dict[str, None] = {}
+    for done, (file, name) in enumerate(zip(files, formats, strict=True)):
+        options = FileOptions(texts[name], key_field, stated, infer_numbers, infer_types)
+        say = partial(_say_of_file, settings, file.name) if len(files) > 1 else settings.say
+        try:
+            with open_file(file, options, say=say) as opened, Progress.of(settings, "records") as progress:
+                report = load_records(
+                    opened.rows(progress),
+                    connection=connection_of(settings),
+                    topic=topic,
+                    name=file.name,
+                    contents=opened.fingerprint(),
+                    aliases=file.aliases - names,
+                    is_new=is_new,
+                    compression=Compression[compression.upper()],
+                    transaction_timeout_ms=transaction_timeout_ms,
+                )
+        except (InputError, InvalidUsageError) as error:
+            if len(files) == 1:
+                raise
+            hint = f"{error.hint} The {done} file(s) before it are loaded, and a repeated command skips them.".strip()
+            raise InvalidUsageError(f"{file.name}: {error}", hint=hint) from error
+        records, skipped = records + report.records, skipped + report.is_skipped
+        if report.is_skipped:
+            settings.say(f"{file.name} is already loaded into {topic}; nothing was written")
+        else:
+            advice |= dict.fromkeys(opened.advice())
+            if len(files) > 1:
+                say(f"loaded {report.records} record(s)")
+    has_text_numbers = "csv" in formats and not (infer_numbers or infer_types or stated.decimal_comma)
+    _say_advice(settings, list(advice), has_text_numbers=has_text_numbers and skipped < len(files))
+    total = LoadReport(topic, records, is_skipped=skipped == len(files), files=len(files), skipped_files=skipped)
+    write_object(msgspec.to_builtins(total), output=settings.output_of_list())
+
+
+def _check_notation(stated: "ValueFormat", formats: list[str], *, infers: bool) -> None:
+    if (stated.timestamp_format or "").startswith("epoch-"):
+        raise InvalidUsageError("load cannot tell which numbers are times", hint=_DECODE_LATER)
+    if set(formats) != {"csv"} and (infers or not stated.is_default):
+        raise InvalidUsageError(
+            "the options for types, dates, numbers and nulls require --format csv", hint=_DECODE_LATER
+        )
+
+
+def _say_advice(settings: Settings, advice: list[str], *, has_text_numbers: bool) -> None:
+    if has_text_numbers:
+        settings.say(
+            "numbers were written as text; give --schema to pipeline sql and export, or load with --infer-types"
+        )
+    for line in advice:
+        settings.say(line)
+    if advice:
+        settings.say("pipeline sql and export take these options too, with --schema, so no second load is needed")
+
+
+def _format_of(name: str) -> str:
+    file_format = _SUFFIXES.get(PurePosixPath(name).suffix.lower())
     if file_format is None:
-        raise InvalidUsageError(f"the name {file.name} does not show the file's format", hint="Pass --format.")
-    if file_format != "csv" and (nulls or infer_numbers):
-        raise InvalidUsageError("--null and --infer-numbers require --format csv")
+        raise InvalidUsageError(
+            f"the name {name} does not show the file's format",
+            hint="Pass --format, or select the other files with a pattern such as '*.csv'.",
+        )
+    return file_format
+
+
+def _text_options(
+    file_format: str, encoding: str | None, separator: str | None, skip_lines: int | None
+) -> "InputOptions | None":
+    """Check the options for a format, and return how to read its text. Return None for Parquet."""
     if file_format == "parquet" and encoding is not None:
         raise InvalidUsageError("--encoding cannot be used with a Parquet file")
     text = checked_input(
@@ -99,21 +185,8 @@ def load(
         separator,
         skip_lines,
     )
-    options = FileOptions(None if file_format == "parquet" else text, key_field, tuple(sorted(nulls)), infer_numbers)
-    with open_file(file, options, say=settings.say) as source, Progress.of(settings, "records") as progress:
-        run_with_client(settings, lambda client: client.describe_cluster())  # Report a missing broker immediately.
-        report = load_records(
-            source.rows(progress),
-            connection=connection_of(settings),
-            topic=topic,
-            name=file.name,
-            contents=source.fingerprint(),
-            is_new=is_new,
-            compression=Compression[compression.upper()],
-            transaction_timeout_ms=transaction_timeout_ms,
-        )
-    if report.is_skipped:
-        settings.say(f"{file.name} is already loaded into {topic}; nothing was written")
-    elif file_format == "csv" and not infer_numbers:
-        settings.say("all cells were written as text; to query numbers, give --schema to pipeline sql and export")
-    write_object(msgspec.to_builtins(report), output=settings.output_of_list())
+    return None if file_format == "parquet" else text
+
+
+def _say_of_file(settings: Settings, name: str, line: str) -> None:
+    settings.say(f"{name}: {line}")

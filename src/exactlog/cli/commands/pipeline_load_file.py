@@ -1,18 +1,17 @@
-"""Reads the file of `exactlog pipeline load` as Arrow batches of records. Text is read as `produce` reads it."""
+"""Reads one file of `exactlog pipeline load` as Arrow batches of records. Text is read as `produce` reads it."""
 
 import asyncio
 import hashlib
 import os
-import re
 from collections.abc import Callable, Iterator
 from contextlib import contextmanager
-from pathlib import Path
 from typing import BinaryIO, Final
 
 import msgspec
 import pyarrow as pa
 import pyarrow.parquet as pq
 
+from exactlog.cli.commands.pipeline_load_sources import SourceFile, open_local
 from exactlog.cli.commands.produce import RecordOptions
 from exactlog.cli.errors import InvalidUsageError
 from exactlog.cli.formats.input import InputOptions, InputReader, Item
@@ -20,10 +19,12 @@ from exactlog.cli.formats.records import ProducibleRecord
 from exactlog.cli.progress import Progress
 from exactlog.core.codec.compression import Compression
 from exactlog.core.model.ids import NO_TIMESTAMP
+from exactlog.pipeline.typed.csv_cells import CsvTypes
 from exactlog.pipeline.typed.encode import encode_rows
+from exactlog.pipeline.typed.types_header_format import HEADER_NAME, declare, header_column, types_of
+from exactlog.pipeline.typed.value_format import PLAIN, ValueFormat
 
 _PARQUET_ROWS: Final = 4_096
-_NUMBER: Final = re.compile(r"-?(0|[1-9][0-9]*)(\.[0-9]+)?([eE][-+]?[0-9]{1,2})?")  # JSON's syntax, so 007 is text
 _RECORDS: Final = pa.schema(
     [
         ("key", pa.binary()),
@@ -34,6 +35,7 @@ _RECORDS: Final = pa.schema(
     ]
 )
 _cells_of: Final = msgspec.json.Decoder(dict[str, str]).decode
+_members_of: Final = msgspec.json.Decoder(dict[str, msgspec.Raw]).decode
 
 
 class FileOptions(msgspec.Struct, frozen=True):
@@ -41,41 +43,59 @@ class FileOptions(msgspec.Struct, frozen=True):
 
     Attributes:
         text: how to read a text file. None for Parquet.
-        nulls: the CSV cells that become null.
+        value_format: how the CSV cells are written.
         infers_numbers: whether a CSV column that holds only numbers, nulls and empty cells is written as numbers.
+        infers_types: whether the same also holds for booleans, dates and times.
     """
 
     text: InputOptions | None
     key_field: str | None = None
-    nulls: tuple[str, ...] = ()
+    value_format: ValueFormat = PLAIN
     infers_numbers: bool = False
+    infers_types: bool = False
+
+    def identity(self) -> str:
+        """Describe the options. Brokers store a hash of this, so the text for given options must never change."""
+        notation = self.value_format.options()
+        notation.pop("nullValue", None)
+        nulls = tuple(sorted(self.value_format.nulls))
+        always = {"text": self.text, "key_field": self.key_field, "nulls": nulls, "infers_numbers": self.infers_numbers}
+        return ascii(msgspec.to_builtins(always | notation | ({"infers_types": True} if self.infers_types else {})))
 
 
 @contextmanager
-def open_file(path: Path, options: FileOptions, *, say: Callable[[str], None]) -> Iterator["LoadedFile"]:
-    """Open a regular file. Raises `InvalidUsageError` for a pipe, which cannot be read twice."""
-    if not path.is_file():
-        raise InvalidUsageError(f"{path} is not a regular file", hint="Write a pipe with `exactlog produce`.")
-    with path.open("rb", buffering=0) as stream:
-        yield LoadedFile(stream, options, say=say)
+def open_file(source: SourceFile, options: FileOptions, *, say: Callable[[str], None]) -> Iterator["LoadedFile"]:
+    with open_local(source.location) as stream:
+        yield LoadedFile(stream, source, options, say=say)
 
 
 class LoadedFile:
     """An open file, which must not change until its last row has been read."""
 
-    def __init__(self, stream: BinaryIO, options: FileOptions, *, say: Callable[[str], None]) -> None:
+    def __init__(
+        self, stream: BinaryIO, source: SourceFile, options: FileOptions, *, say: Callable[[str], None]
+    ) -> None:
         self._stream = stream
+        self._name = source.location.url
+        self._folder_columns = source.folder_columns
         self._options = options
         self._say = say
         self._state = self._current_state()
+        self._types = CsvTypes(
+            options.value_format, infers_numbers=options.infers_numbers, infers_types=options.infers_types
+        )
 
     def fingerprint(self) -> str:
         """Identify the file's bytes and the options."""
         self._stream.seek(0)
-        digest = hashlib.sha256(ascii(msgspec.to_builtins(self._options)).encode())
+        digest = hashlib.sha256(self._options.identity().encode())
         while chunk := self._stream.read(1 << 20):
             digest.update(chunk)
         return digest.hexdigest()
+
+    def advice(self) -> list[str]:
+        """Name the options that would turn text columns into numbers or dates. Call this after `rows`."""
+        return list(self._types.advice())
 
     def rows(self, progress: Progress) -> Iterator[pa.RecordBatch]:
         """Yield the records. Raises `InputError` or `InvalidUsageError`."""
@@ -83,7 +103,7 @@ class LoadedFile:
         yield from self._parquet_rows(progress) if text is None else self._text_rows(text, progress)
         if self._current_state() != self._state:
             raise InvalidUsageError(
-                f"{self._stream.name} changed while it was being loaded; nothing was committed",
+                f"{self._name} changed while it was being loaded; nothing was committed",
                 hint="Load it again when it is complete.",
             )
 
@@ -95,33 +115,46 @@ class LoadedFile:
         key_field, count = self._options.key_field, 0
         try:
             parquet = pq.ParquetFile(self._stream)
-            names = parquet.schema_arrow.names
+            added = {
+                name: text for name, text in self._folder_columns.items() if name not in parquet.schema_arrow.names
+            }
+            names = [*parquet.schema_arrow.names, *added]
             if len(set(names)) < len(names):
-                raise InvalidUsageError(f"{self._stream.name} has two columns with one name", hint="Rename one.")
+                raise InvalidUsageError(f"{self._name} has two columns with one name", hint="Rename one.")
             if key_field is not None and key_field not in names:
                 raise InvalidUsageError(
-                    f"{self._stream.name} has no column {key_field!r} to use as the key",
+                    f"{self._name} has no column {key_field!r} to use as the key",
                     hint=f"Its columns are: {', '.join(names)}.",
                 )
             progress.total = parquet.metadata.num_rows
             for batch in parquet.iter_batches(_PARQUET_ROWS):
-                yield encode_rows(batch, key_column=key_field)
+                columns = [
+                    *batch.columns,
+                    *(pa.repeat(pa.scalar(text, pa.string()), len(batch)) for text in added.values()),
+                ]
+                rows = pa.RecordBatch.from_arrays(columns, names=names)
+                headers = header_column(declare(types_of(rows)), len(rows))
+                yield encode_rows(rows, key_column=key_field).append_column("headers", headers)
                 count += batch.num_rows
                 progress.update(count)
         except (pa.ArrowException, OSError) as error:
             raise InvalidUsageError(
-                f"{self._stream.name} cannot be read as Parquet: {str(error).strip()}",
+                f"{self._name} cannot be read as Parquet: {str(error).strip()}",
                 hint="Check that the file is complete, or pass another --format.",
             ) from error
 
     def _text_rows(self, text: InputOptions, progress: Progress) -> Iterator[pa.RecordBatch]:
         options, count = self._options, 0
-        text_columns = self._text_columns(text) if options.infers_numbers else None
+        for items in self._items(text, lambda _: None) if text.format == "csv" else ():
+            self._types.observe([(line, _cells_of(row)) for line, row in items])
+            if not self._types.is_typed:  # The first rows are enough for the advice.
+                break
+        declaration = self._types.declaration()
         converter = RecordOptions(
             topic="",
             partition=None,
             key=None,
-            headers=(),
+            headers=() if declaration is None else ((HEADER_NAME, declaration),),
             compression=Compression.NONE,
             is_json=False,
             has_json_values=text.format != "csv",
@@ -129,30 +162,19 @@ class LoadedFile:
         )
         progress.total = self._state[0]
         for items in self._items(text, self._say):
-            if options.nulls or text_columns is not None:
-                items[:] = [(line, self._typed(row, text_columns)) for line, row in items]
+            if options.value_format.nulls or self._types.is_typed:
+                items[:] = [(line, self._types.convert(_cells_of(row))) for line, row in items]
+            if self._folder_columns:
+                items[:] = [(line, self._with_folder_columns(row)) for line, row in items]
             yield _batch_of([record for line, item in items if (record := converter.record_of(item, number=line))])
             count += len(items)
             progress.update(count, done=self._stream.tell())
 
-    def _text_columns(self, text: InputOptions) -> set[str]:
-        """Read the whole file, and return the columns that have a cell other than a number."""
-        names: set[str] = set()
-        harmless = {"", *self._options.nulls}
-        for items in self._items(text, lambda _: None):
-            rows = [_cells_of(row) for _, row in items]
-            for name in rows[0].keys() - names:
-                if not all(map(_NUMBER.fullmatch, {row[name] for row in rows} - harmless)):
-                    names.add(name)
-        return names
-
-    def _typed(self, row: bytes, text_columns: set[str] | None) -> bytes:
-        cells: dict[str, object] = {}
-        for name, cell in _cells_of(row).items():
-            is_number = text_columns is not None and name not in text_columns
-            is_null = cell in self._options.nulls or (is_number and not cell)
-            cells[name] = None if is_null else msgspec.Raw(cell) if is_number else cell
-        return msgspec.json.encode(cells)
+    def _with_folder_columns(self, row: bytes) -> bytes:
+        if not row.startswith(b"{"):
+            return row
+        members = _members_of(row)
+        return msgspec.json.encode(members | {k: v for k, v in self._folder_columns.items() if k not in members})
 
     def _items(self, text: InputOptions, say: Callable[[str], None]) -> Iterator[list[Item]]:
         self._stream.seek(0)

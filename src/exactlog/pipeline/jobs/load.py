@@ -5,18 +5,20 @@ under a name that is derived from the topic and the file's name, and holds the f
 """
 
 import hashlib
-from collections.abc import Iterable
+from collections.abc import Collection, Iterable
 from itertools import chain
 from typing import TYPE_CHECKING
 
 from msgspec import Struct
 from msgspec.structs import replace
 
+from exactlog.client.ports import Client
 from exactlog.core.codec.compression import Compression
 from exactlog.pipeline.connection import Connection
 from exactlog.pipeline.write.batch_input import fingerprint
-from exactlog.pipeline.write.batch_record import InputChangedError
-from exactlog.pipeline.write.sink_transaction import begin
+from exactlog.pipeline.write.batch_record import InputChangedError, parse_records
+from exactlog.pipeline.write.client_thread import ClientThread
+from exactlog.pipeline.write.sink_transaction import CONTACT_SETTINGS, begin
 from exactlog.pipeline.write.task_writer import write_alone
 from exactlog.pipeline.write.write_options import SINK_PREFIX, parse_write_options
 
@@ -29,12 +31,16 @@ class LoadReport(Struct, frozen=True):
 
     Attributes:
         records: the number of records written now.
-        is_skipped: whether the same contents had already been loaded.
+        is_skipped: whether every file had already been loaded.
+        files: the number of files that were found.
+        skipped_files: how many of them had already been loaded.
     """
 
     topic: str
     records: int
     is_skipped: bool
+    files: int = 1
+    skipped_files: int = 0
 
 
 def load_records(
@@ -44,6 +50,7 @@ def load_records(
     topic: str,
     name: str,
     contents: str,
+    aliases: Collection[str] = (),
     is_new: bool = False,
     compression: Compression = Compression.NONE,
     transaction_timeout_ms: int | None = None,
@@ -54,13 +61,14 @@ def load_records(
         rows: batches with columns from `write_options.COLUMN_TYPES`. An error while reading them aborts the load.
         name: the file's name.
         contents: any text that identifies the file's contents and how they are read.
+        aliases: other names of the same file. It is skipped if these contents were loaded under one of them.
         is_new: whether to load contents that differ from those loaded under this name.
 
     Raises:
         InputChangedError: other contents were loaded under this name, and `is_new` is not set.
         ExactlogError: see `begin`, `write_rows` and `commit`.
     """
-    app_id = f"load-{topic}-{hashlib.sha256(name.encode(errors='surrogateescape')).hexdigest()[:16]}"
+    app_id = _app_id(topic, name)
     named = {"topic": topic, "txnAppId": app_id, "txnVersion": "0", "compression": compression.name}
     if transaction_timeout_ms is not None:
         named["transactionTimeoutMs"] = str(transaction_timeout_ms)
@@ -70,9 +78,10 @@ def load_records(
     # This aborts the transaction of a killed load, and only then reads the record.
     transaction = begin(options, SINK_PREFIX + app_id)
     recorded = transaction.recorded.get(topic)
+    is_loaded = recorded is not None and fingerprint(contents) in recorded.inputs.values()
+    if is_loaded or (aliases and fingerprint(contents) in _loaded_as(connection, topic, aliases)):
+        return LoadReport(topic, 0, is_skipped=True, skipped_files=1)
     if recorded is not None:
-        if fingerprint(contents) in recorded.inputs.values():
-            return LoadReport(topic, 0, is_skipped=True)
         if not is_new:
             raise InputChangedError(
                 f"a file named {name} was already loaded into topic {topic}, with other contents or options; nothing "
@@ -83,3 +92,19 @@ def load_records(
     batches = chain([] if first is None else [first], batches)
     outcome = write_alone(options, transaction, batches, batch_input=fingerprint(contents))
     return LoadReport(topic, sum(written.count for written in outcome.written), is_skipped=False)
+
+
+def _app_id(topic: str, name: str) -> str:
+    return f"load-{topic}-{hashlib.sha256(name.encode(errors='surrogateescape')).hexdigest()[:16]}"
+
+
+def _loaded_as(connection: Connection, topic: str, names: Collection[str]) -> set[str]:
+    """Return the fingerprints of the contents that were loaded under any of the names."""
+
+    async def work(client: Client) -> set[str]:
+        groups = (SINK_PREFIX + _app_id(topic, name) for name in names)
+        records = [parse_records(await client.list_committed_offsets(group)).get(topic) for group in groups]
+        return {each for recorded in records if recorded is not None for each in recorded.inputs.values()}
+
+    with ClientThread(connection, CONTACT_SETTINGS) as thread:
+        return thread.run(work)

@@ -1,5 +1,6 @@
 """`exactlog pipeline load`, which needs no JVM."""
 
+import gzip
 import json
 import os
 import signal
@@ -12,7 +13,10 @@ import pyarrow as pa
 import pyarrow.parquet as pq
 import pytest
 
+from exactlog.cli.commands.pipeline_load_file import FileOptions
+from exactlog.cli.formats.input import InputOptions
 from exactlog.cli.main import main
+from exactlog.pipeline.typed.value_format import ValueFormat
 from exactlog.testing import Broker
 from tests.support.written_topics import committed_in, committed_values
 
@@ -43,6 +47,7 @@ def load(broker, topic, capsys):
     def run(file, *options):
         code = main(["-b", broker.bootstrap_servers, "pipeline", "load", str(file), topic, "--json", *options])
         printed = capsys.readouterr()
+        run.messages = printed.err
         return json.loads(printed.err.splitlines()[-1])["error"] if code else json.loads(printed.out)
 
     return run
@@ -119,6 +124,102 @@ def test_bad_line_late_in_the_file_commits_nothing(broker, topic, load, tmp_path
     assert committed_values(broker.bootstrap_servers, topic) == []
     file.write_text(good)
     assert load(file)["records"] == 100
+
+
+def test_stated_notation_turns_whole_columns_into_numbers_and_dates(broker, topic, load, tmp_path):
+    file = tmp_path / "a.csv"
+    file.write_text("price;day;at;n;zip\n1.234,50;31.12.2024;31.12.2024 10:00;1;01067\nNA;;2025-01-01 00:30;x;10115\n")
+    notation = ["--date-format", "dd.MM.yyyy", "--timestamp-format", "dd.MM.yyyy HH:mm", "--time-zone", "Europe/Berlin"]
+
+    load(file, "--decimal-comma", "--null", "NA", *notation)
+
+    first, second = (each.record for each in committed_in(broker.bootstrap_servers, topic)[0])
+    assert first.value == b'{"price":1234.50,"day":"2024-12-31","at":"2024-12-31T09:00:00Z","n":"1","zip":"01067"}'
+    assert second.value == b'{"price":null,"day":null,"at":"2024-12-31T23:30:00Z","n":"x","zip":"10115"}'
+    assert list(first.headers) == [("exactlog.types", b'{"day":"date","at":"timestamp"}')]
+    assert "column n stays text, because line 3 has 'x'" in load.messages
+
+
+def test_columns_that_need_an_option_are_named(load, tmp_path):
+    file = tmp_path / "a.csv"
+    file.write_text("price;day;either;n;name\n12,50;12/31/2024;01/02/2024;NA;NA\n3;01/02/2024;02/01/2024;7;Ann\n")
+
+    load(file, "--infer-numbers")
+
+    advice = {line.split()[1]: line.partition(", pass ")[2] for line in load.messages.splitlines() if "column" in line}
+    assert advice == {
+        "price": "--decimal-comma",
+        "day": "--date-format 'MM/dd/yyyy'",
+        "either": "--date-format 'dd/MM/yyyy' or --date-format 'MM/dd/yyyy'",
+        "n": "--null 'NA'",
+    }
+
+
+def write_tree(root, files):
+    for name, text in files.items():
+        (root / name).parent.mkdir(parents=True, exist_ok=True)
+        (root / name).write_bytes(gzip.compress(text.encode()) if name.endswith(".gz") else text.encode())
+
+
+def test_each_file_is_loaded_once_from_any_directory_level(broker, topic, load, tmp_path):
+    write_tree(tmp_path, {"a/x.jsonl": "1", "b/x.jsonl.gz": "2", "b/_SUCCESS": "", "b/.x.crc": "?", ".tmp/x.json": "9"})
+
+    assert load(tmp_path / "a" / "x.jsonl")["records"] == 1
+    assert load(tmp_path) == {"topic": topic, "records": 1, "is_skipped": False, "files": 2, "skipped_files": 1}
+    write_tree(tmp_path, {"c/d/x.jsonl": "3"})
+    assert load(tmp_path / "**" / "*.jsonl")["records"] == 1
+    assert [load(tmp_path / source)["is_skipped"] for source in ("b", "?/x.*", "c/d/x.jsonl")] == [True] * 3
+    assert committed_values(broker.bootstrap_servers, topic) == [b"1", b"2", b"3"]
+
+
+def test_equal_files_in_one_directory_tree_are_both_loaded(broker, topic, load, tmp_path):
+    write_tree(tmp_path, {"a.jsonl": "1", "copy/a.jsonl": "1"})
+
+    assert [load(tmp_path)["records"] for _ in range(2)] == [2, 0]
+    assert committed_values(broker.bootstrap_servers, topic) == [b"1", b"1"]
+
+
+def test_bad_file_in_a_directory_is_named_and_the_load_resumes_there(broker, topic, load, tmp_path):
+    write_tree(tmp_path, {"1.jsonl": "1", "2.jsonl.gz": "2", "3.jsonl": "3"})
+    whole = (tmp_path / "2.jsonl.gz").read_bytes()
+    (tmp_path / "2.jsonl.gz").write_bytes(whole[:-4])
+
+    assert "2.jsonl" in load(tmp_path)["message"]
+    (tmp_path / "2.jsonl.gz").write_bytes(whole)
+
+    assert load(tmp_path)["records"] == 2
+    assert committed_values(broker.bootstrap_servers, topic) == [b"1", b"2", b"3"]
+
+
+def test_partition_directories_become_fields(broker, topic, load, tmp_path):
+    write_tree(tmp_path, {"city=S%C3%A8te/part.csv": "id\n1\n"})
+    pq.write_to_dataset(pa.table({"id": [2], "city": pa.nulls(1, pa.string())}), tmp_path, partition_cols=["city"])
+
+    load(tmp_path)
+
+    values = committed_values(broker.bootstrap_servers, topic)
+    assert list(map(json.loads, values)) == [{"id": "1", "city": "Sète"}, {"id": 2, "city": None}]
+
+
+@pytest.mark.parametrize("source", ["missing.csv", "*.tsv", "empty", "mixed", "delta", "dbfs:/a.csv"])
+def test_source_that_names_no_loadable_files_writes_nothing(broker, topic, load, tmp_path, monkeypatch, *, source):
+    write_tree(
+        tmp_path, {"mixed/a.csv": "a\n1", "mixed/notes.txt": "", "delta/_delta_log/0.json": "", "delta/a.json": "1"}
+    )
+    (tmp_path / "empty").mkdir()
+    monkeypatch.chdir(tmp_path)
+
+    assert load(source)["code"] in {"usage", "invalid-option"}
+    assert main(["-b", broker.bootstrap_servers, "topic", "describe", topic]) != 0, "the topic was created"
+
+
+def test_options_of_the_released_version_keep_their_fingerprint():
+    options = FileOptions(InputOptions("csv"), "id", ValueFormat(nulls=["NA", "-"]), infers_numbers=True)
+
+    assert options.identity() == (
+        "{'text': {'format': 'csv', 'encoding': None, 'separator': None, 'skip_lines': None}, 'key_field': 'id', "
+        "'nulls': ('-', 'NA'), 'infers_numbers': True}"
+    )
 
 
 def test_pipe_is_rejected(load, tmp_path):

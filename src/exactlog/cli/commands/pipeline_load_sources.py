@@ -1,0 +1,170 @@
+"""Finds the files of `exactlog pipeline load` in directories, patterns and buckets, and opens each as a local file."""
+
+import gzip
+import posixpath
+import re
+import shutil
+import tempfile
+import zlib
+from collections.abc import Iterator, Sequence
+from contextlib import ExitStack, contextmanager
+from fnmatch import fnmatchcase
+from pathlib import Path
+from typing import BinaryIO, Final
+from urllib.parse import unquote
+
+from msgspec import Struct
+from msgspec.structs import replace
+from pyarrow.fs import FileType
+
+from exactlog.cli.errors import InvalidUsageError
+from exactlog.pipeline.locations import Location, parse_location
+
+_WILDCARD: Final = re.compile(r"[*?\[]")
+_GZIP_MAGIC: Final = b"\x1f\x8b"
+_NULL_FOLDER: Final = "__HIVE_DEFAULT_PARTITION__"
+_COPY_BYTES: Final = 8 * 1024 * 1024
+_ALIAS_DEPTH_MAX: Final = 8
+
+
+class SourceFile(Struct, frozen=True):
+    """A file to load.
+
+    Attributes:
+        name: its path below the directory or the fixed part of the pattern, without `.gz`. Loads are recorded under it.
+    """
+
+    location: Location
+    name: str
+
+    @property
+    def aliases(self) -> set[str]:
+        """The names under which a load from another directory level would have recorded the file."""
+        *folders, last = self.location.path.strip("/").split("/")
+        starts = range(max(0, len(folders) - _ALIAS_DEPTH_MAX), len(folders) + 1)
+        names = {"/".join([*folders[start:], each]) for start in starts for each in (last, _without_gz(last))}
+        return names - {self.name}
+
+    @property
+    def folder_columns(self) -> dict[str, str | None]:
+        """The values that Hive and Spark keep in directory names, such as `country=DE`, and leave out of the file."""
+        pairs = (folder.split("=", 1) for folder in self.name.split("/")[:-1] if "=" in folder[1:])
+        return {unquote(name): None if text == _NULL_FOLDER else unquote(text) for name, text in pairs}
+
+
+def find_files(addresses: Sequence[str]) -> list[SourceFile]:
+    """List the files that the addresses name, each once, in the order of their paths.
+
+    Raises:
+        InvalidUsageError: an address names no file, a pipe, or the directory of a table.
+        InvalidOptionError, StorageError: an address is unsupported or cannot be read.
+    """
+    roots = []
+    files: dict[str, Location] = {}
+    for address in addresses:
+        location = parse_location(address, what="source")
+        if location.is_local:
+            location = replace(location, path=posixpath.normpath(location.path))
+        root, found = _expand(location)
+        if not found:
+            raise InvalidUsageError(
+                f"{address} names no file", hint="Names that start with . or _ are skipped in directories and patterns."
+            )
+        roots.append(root)
+        files |= {each.url: each for each in found}
+    if len({each.is_local for each in files.values()}) > 1:
+        raise InvalidUsageError("local files and objects of a bucket cannot be loaded together", hint="Run two loads.")
+    common = posixpath.commonpath(roots)
+    return [
+        SourceFile(each, _without_gz(each.path.removeprefix(common).lstrip("/"))) for _, each in sorted(files.items())
+    ]
+
+
+@contextmanager
+def open_local(location: Location) -> Iterator[BinaryIO]:
+    """Open a file for several reads. An object or a gzip file is first copied or unpacked to a temporary file."""
+    with ExitStack() as files:
+        with location.errors("read"):
+            stream: BinaryIO
+            if location.is_local:
+                stream = files.enter_context(Path(location.path).open("rb", buffering=0))
+            else:
+                stream = files.enter_context(tempfile.TemporaryFile())
+                _download(location, stream)
+            stream.seek(0)
+            if stream.read(len(_GZIP_MAGIC)) == _GZIP_MAGIC:
+                packed, stream = stream, files.enter_context(tempfile.TemporaryFile())
+                _unpack(packed, stream, location)
+            stream.flush()
+        # The readers use the descriptor, so no buffer may lie between it and the position.
+        yield files.enter_context(open(stream.fileno(), "rb", buffering=0, closefd=False))
+
+
+def _download(location: Location, copy: BinaryIO) -> None:
+    before = location.info()
+    with location.filesystem().open_input_stream(location.path, compression=None) as source:
+        shutil.copyfileobj(source, copy, _COPY_BYTES)
+    after = location.info()
+    if (after.size, after.mtime_ns) != (before.size, before.mtime_ns):
+        raise InvalidUsageError(f"{location} was replaced while it was being read", hint="Load it again.")
+
+
+def _unpack(packed: BinaryIO, copy: BinaryIO, location: Location) -> None:
+    packed.seek(0)
+    try:
+        with gzip.GzipFile(fileobj=packed, mode="rb") as unpacked:
+            shutil.copyfileobj(unpacked, copy, _COPY_BYTES)
+    except (EOFError, zlib.error, gzip.BadGzipFile) as error:
+        raise InvalidUsageError(
+            f"{location} is not a complete gzip file: {error}", hint="Load it again when it is complete."
+        ) from error
+
+
+def _expand(location: Location) -> tuple[str, list[Location]]:
+    """Return the directory below which files are named, and the files."""
+    kind = location.info().type
+    if kind == FileType.File:
+        return posixpath.dirname(location.path), [location]
+    if kind == FileType.Unknown:
+        raise InvalidUsageError(f"{location} is not a regular file", hint="Write a pipe with `exactlog produce`.")
+    if kind == FileType.Directory:
+        return location.path, list(_matches(location, []))
+    parts = location.path.split("/")
+    fixed = next((index for index, part in enumerate(parts) if index and _WILDCARD.search(part)), None)
+    if fixed is None:
+        raise InvalidUsageError(f"{location} does not exist")
+    root = replace(location, path="/".join(parts[:fixed]) or "/")
+    return root.path, list(_matches(root, parts[fixed:]))
+
+
+def _matches(folder: Location, patterns: Sequence[str]) -> Iterator[Location]:
+    """Yield the files that match one pattern for each level, and all files in directories that match."""
+    entries = folder.list_entries()
+    _reject_table(folder, {entry.base_name for entry in entries})
+    pattern, *rest = patterns or ["*"]
+    if pattern == "**" and rest:
+        yield from _matches(folder, rest)
+        rest = list(patterns)
+    for entry in entries:
+        name = entry.base_name
+        is_hidden = name.startswith((".", "_")) and name[0] != pattern[0] and (entry.is_file or "=" not in name)
+        if is_hidden or not fnmatchcase(name, pattern):
+            continue
+        if entry.type == FileType.Directory:
+            yield from _matches(folder.child(name), rest)
+        elif entry.is_file and not rest:
+            yield folder.child(name)
+
+
+def _reject_table(folder: Location, names: set[str]) -> None:
+    """Reject a Delta or Iceberg table, whose directory also holds the files of deleted and uncommitted rows."""
+    metadata = folder.child("metadata").list_files(recursive=False) if {"metadata", "data"} <= names else []
+    if "_delta_log" in names or any(each.path.endswith(".metadata.json") for each in metadata):
+        raise InvalidUsageError(
+            f"{folder} is a Delta or Iceberg table, whose files may include deleted rows",
+            hint="Read it with Spark, and write it with write_exactly_once.",
+        )
+
+
+def _without_gz(name: str) -> str:
+    return name[: -len(".gz")] if name.lower().endswith(".gz") else name

@@ -1,0 +1,114 @@
+"""Finds the types of CSV columns, and turns their cells into JSON numbers, booleans and ISO 8601 times.
+
+A column gets a type only if all its cells fit it. Otherwise it stays text, so no cell is ever lost.
+"""
+
+import re
+from collections.abc import Iterator, Sequence
+from decimal import Decimal
+from functools import lru_cache
+from typing import Final
+
+import msgspec
+import pyarrow as pa
+
+from exactlog.pipeline.typed.advice import advise_columns, shortened
+from exactlog.pipeline.typed.cells import MISFITS, CellRules
+from exactlog.pipeline.typed.infer import number_in_text, time_shape
+from exactlog.pipeline.typed.shapes import merge
+from exactlog.pipeline.typed.types_header_format import declare
+from exactlog.pipeline.typed.value_format import ValueFormat
+
+_JSON_NUMBER: Final = re.compile(r"-?(0|[1-9][0-9]*)(\.[0-9]+)?([eE][-+]?[0-9]{1,2})?")  # so 007 is text
+_NUMBER: Final = "double"
+_TEXT: Final = "string"
+_TIME_TYPES: Final = {"date": pa.date32(), "timestamp": pa.timestamp("us", "UTC"), "timestamp_ntz": pa.timestamp("us")}
+_SAMPLED_CELLS: Final = 1_000
+
+
+class CsvTypes:
+    """The types of one file's columns. Pass all rows to `observe` before the first call of `convert`."""
+
+    def __init__(self, value_format: ValueFormat, *, infers_numbers: bool, infers_types: bool) -> None:
+        self._format = value_format
+        self._rules = CellRules(value_format)
+        self._has_numbers = infers_numbers or infers_types or value_format.decimal_comma
+        self._has_booleans = infers_types
+        self._has_times = infers_types or bool(
+            value_format.date_format or value_format.timestamp_format or value_format.time_zone
+        )
+        self._times = {kind: self._rules.converter(data_type, kind) for kind, data_type in _TIME_TYPES.items()}
+        self._iso_text = lru_cache(maxsize=4_096)(self._as_iso)
+        self._kinds: dict[str, str] = {}
+        self._misfits: dict[str, tuple[int, str]] = {}  # The line and cell that turned a column into text.
+        self._samples: dict[str, set[str]] = {}
+
+    @property
+    def is_typed(self) -> bool:
+        """Return whether a column may get a type, which needs a first pass over the file."""
+        return self._has_numbers or self._has_times
+
+    def observe(self, rows: Sequence[tuple[int, dict[str, str]]]) -> None:
+        """Narrow the types by rows, which come with their line numbers."""
+        for name in rows[0][1]:
+            sample = self._samples.setdefault(name, set())
+            if self._kinds.get(name) == _TEXT and len(sample) >= _SAMPLED_CELLS:
+                continue
+            lines = {row[name]: line for line, row in reversed(rows)}
+            sample.update(list(lines)[len(sample) - _SAMPLED_CELLS :] if len(sample) < _SAMPLED_CELLS else ())
+            for cell, line in sorted(lines.items(), key=lambda item: item[1]):
+                known = self._kinds.get(name)
+                if known == _TEXT:
+                    break
+                if cell.strip() and cell not in self._format.nulls:
+                    self._kinds[name] = kind = str(merge(known, self._kind_of(cell)))
+                    if kind == _TEXT and known is not None:
+                        self._misfits[name] = (line, cell)
+                        sample.add(cell)
+
+    def convert(self, row: dict[str, str]) -> bytes:
+        """Return a row as a JSON object."""
+        return msgspec.json.encode({name: self._cell(name, cell) for name, cell in row.items()})
+
+    def declaration(self) -> bytes | None:
+        """Return the value of the header `exactlog.types` for the file's rows."""
+        return declare({name: kind for name, kind in self._kinds.items() if kind in _TIME_TYPES})
+
+    def advice(self) -> Iterator[str]:
+        """Yield a line for each column that stayed text although it looks like numbers or dates."""
+        for name, cells in self._samples.items():
+            lines = list(advise_columns({name: cells}, self._format)) if self._kinds.get(name) == _TEXT else []
+            if not lines and name in self._misfits:
+                line, cell = self._misfits[name]
+                lines = [f"column {name} stays text, because line {line} has {shortened(repr(cell))}"]
+            yield from lines
+
+    def _kind_of(self, cell: str) -> str:
+        if self._has_times and (kind := time_shape(cell, self._rules)):
+            try:
+                self._iso_text(cell, kind)
+            except MISFITS:  # such as a time that a clock change repeats
+                return _TEXT
+            return kind
+        if self._has_numbers and self._number(cell) is not None:
+            return _NUMBER
+        return "boolean" if self._has_booleans and cell.strip().lower() in {"true", "false"} else _TEXT
+
+    def _cell(self, name: str, cell: str) -> object:
+        kind = self._kinds.get(name, _NUMBER if self._has_numbers else _TEXT)  # Without a kind, all cells are empty.
+        if cell in self._format.nulls or (kind != _TEXT and not cell.strip()):
+            return None
+        if kind == _TEXT:
+            return cell
+        if kind == _NUMBER:
+            return msgspec.Raw(self._number(cell) or "")
+        return cell.strip().lower() == "true" if kind == "boolean" else self._iso_text(cell, kind)
+
+    def _number(self, cell: str) -> str | None:
+        if not self._format.decimal_comma and _JSON_NUMBER.fullmatch(cell):
+            return cell
+        text = number_in_text(cell, self._rules)
+        return None if text is None else text if _JSON_NUMBER.fullmatch(text) else str(Decimal(text))
+
+    def _as_iso(self, cell: str, kind: str) -> str:
+        return str(self._times[kind](cell)).replace(" ", "T").replace("+00:00", "Z")
