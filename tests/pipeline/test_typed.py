@@ -179,7 +179,7 @@ def test_following_export_waits_for_a_value_to_infer_from(spark, broker, tmp_pat
 
     assert (stopped.rows, stopped.lag, stopped.target_version) == (0, 2, None)
     assert scanned == [(0, 2), (2, 3), (3, 4)]
-    assert caplog.text.count("JSON object") == 1
+    assert caplog.text.count("waits for a value") == 1
     assert (report.rows, report.lag, report.corrupt) == (4, 0, 1)
     assert exported(arguments["target"])[2:] == [{"id": None}, {"id": 1}]
     assert exported(arguments["target"], "_corrupt_record") == [b"text", None, None, None]
