@@ -35,11 +35,34 @@ def run_steps(spark, bootstrap, folder):
     results["written"] = [write_exactly_once(rows, **batch) for _ in range(2)]
     sink = exactly_once_sink(**where, topic="streamed", txn_app_id="b", key_column="id")
     results["sink"] = [finish(stream().foreachBatch(sink), name) for name in ("first", "first", "lost checkpoint")]
+    results["unidentified"] = run_beside_another_query(spark, bootstrap, folder, finish)
     plain = stream().format("exactlog").options(**where, topic="plain", txnAppId="c", valueFormat="json")
     results["plain"] = finish(plain, "plain")
     results["limit"] = finish(stream(maxOffsetsPerTrigger=9).format("noop"), "limit")
     results["exported"] = export_delta(spark, **where, topics=["orders"], target=folder / "lake", schema="infer").rows
     (folder / "results.json").write_text(json.dumps(results))
+
+
+def run_beside_another_query(spark, bootstrap, folder, finish):
+    """Replay a micro-batch, and then lose the checkpoint, while Spark Connect cannot say which query is calling."""
+    files = folder / "files"
+    files.mkdir()
+    (files / "a.txt").write_text("a\n")
+    lines = spark.readStream.text(str(files))
+    other = lines.writeStream.format("noop").trigger(processingTime="1 hour").start()
+    arguments = {"bootstrap": bootstrap, "topic": "lines", "txn_app_id": "d"}
+
+    def write(batch, number):
+        write_exactly_once(batch, **arguments, txn_version=number)
+
+    codes = [finish(lines.writeStream.foreachBatch(write), "lines")]
+    for commit in (folder / "lines" / "commits").iterdir():
+        commit.unlink()
+    codes.append(finish(lines.writeStream.foreachBatch(exactly_once_sink(**arguments)), "lines"))
+    (files / "b.txt").write_text("b\n")
+    codes.append(finish(lines.writeStream.foreachBatch(write), "lost lines"))
+    other.stop()
+    return codes
 
 
 def main(bootstrap, folder, port=None):

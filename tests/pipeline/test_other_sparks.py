@@ -42,12 +42,14 @@ def check_steps(python, folder, *arguments, **environment):
             "read": [1, 2, 3],
             "written": [True, False],
             "sink": [None, None, "two-queries"],
+            "unidentified": [None, None, "input-changed" if arguments else "two-queries"],
             "plain": None,
             "limit": "invalid-option" if results["version"].startswith(("4.0.", "4.1.")) else None,
             "exported": 3,
         }, done.stderr
         for topic in ("written", "streamed", "plain"):
             assert committed_values(broker.bootstrap_servers, topic) == VALUES
+        assert committed_values(broker.bootstrap_servers, "lines") == [b"a"]
 
 
 def test_pipeline_works_through_spark_connect(tmp_path):

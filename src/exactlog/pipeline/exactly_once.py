@@ -10,6 +10,7 @@ column decides first, then the hash of the key (as in Kafka's clients), then the
 """
 
 import logging
+import sys
 from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 from functools import partial
 from typing import TYPE_CHECKING, Any, Final
@@ -22,7 +23,7 @@ from exactlog.core.model.errors import ExactlogError
 from exactlog.pipeline.capabilities import is_connect, parallelism
 from exactlog.pipeline.connection import Connection, connection_to
 from exactlog.pipeline.errors import InvalidOptionError, explain
-from exactlog.pipeline.write.batch_input import fingerprint, input_of_query
+from exactlog.pipeline.write.batch_input import fingerprint, input_of_query, input_of_rows
 from exactlog.pipeline.write.batch_record import (
     BatchId,
     Recorded,
@@ -68,6 +69,7 @@ def write_exactly_once(
     tasks_max: int | None = None,
     value_format: str | None = None,
     key_column: str | None = None,
+    trust_replay: bool = False,
 ) -> bool:
     """Write a DataFrame in one transaction, at most once for each version and target topic.
 
@@ -85,16 +87,20 @@ def write_exactly_once(
             are fewer.
         value_format: `json` encodes each row, with any columns, as a JSON value.
         key_column: the column whose text is the key. It implies `value_format="json"`.
+        trust_replay: whether to skip the newest recorded micro-batch even if its input cannot be compared.
 
     Returns:
         True if the batch was written now. False if it was skipped because it had already been written.
 
     Raises:
-        InputChangedError: a streaming query replanned a written micro-batch over other input.
+        InputChangedError: a streaming query replanned a written micro-batch over other, or unknown, input.
         ExactlogError: any other failure, as `explain` reports it.
     """
-    writer = _Writer(bootstrap, topic, txn_app_id, transaction_timeout_ms, compression, value_format, key_column)
-    return writer.write(df, txn_version, order_by=order_by, tasks_max=tasks_max, is_micro_batch=False)
+    writer = _Writer(
+        bootstrap, topic, txn_app_id, transaction_timeout_ms, compression, value_format, key_column, trust_replay
+    )
+    is_micro_batch = _is_in_connect_callback()
+    return writer.write(df, txn_version, order_by=order_by, tasks_max=tasks_max, is_micro_batch=is_micro_batch)
 
 
 def exactly_once_sink(
@@ -108,6 +114,7 @@ def exactly_once_sink(
     tasks_max: int | None = None,
     value_format: str | None = None,
     key_column: str | None = None,
+    trust_replay: bool = False,
 ) -> "Callable[[DataFrame, int], None]":
     """Return a function for `writeStream.foreachBatch` that calls `write_exactly_once` for each micro-batch.
 
@@ -115,7 +122,9 @@ def exactly_once_sink(
         InvalidOptionError: an argument is invalid. The columns are checked with the first micro-batch.
     """
     _check_arguments(txn_app_id, order_by, tasks_max)
-    writer = _Writer(bootstrap, topic, txn_app_id, transaction_timeout_ms, compression, value_format, key_column)
+    writer = _Writer(
+        bootstrap, topic, txn_app_id, transaction_timeout_ms, compression, value_format, key_column, trust_replay
+    )
     parse_write_options(writer.options(0))
     return partial(_write_micro_batch, writer=writer, order_by=tuple(order_by), tasks_max=tasks_max)
 
@@ -130,6 +139,7 @@ class _Writer(Struct, frozen=True):
     compression: str
     value_format: str | None
     key_column: str | None
+    trust_replay: bool
 
     def options(self, version: int) -> dict[str, str]:
         named = {
@@ -140,6 +150,7 @@ class _Writer(Struct, frozen=True):
             "compression": self.compression,
             "valueFormat": self.value_format,
             "keyColumn": self.key_column,
+            "txnTrustReplay": "true" if self.trust_replay else None,
         }
         return connection_to(self.bootstrap).options() | {
             name: text for name, text in named.items() if text is not None
@@ -157,7 +168,7 @@ class _Writer(Struct, frozen=True):
         check_attempt(attempt_number=0, is_speculative=speculation.lower() == "true")
         counts, records = _look_up(options)
         try:
-            batch, identity = _identify(spark, version, is_micro_batch=is_micro_batch)
+            batch, identity = _identify(df, version, is_micro_batch=is_micro_batch)
             if _skip_if_written(df, options, batch, records):
                 return False
             sort_keys = order_by
@@ -182,13 +193,22 @@ def _write_micro_batch(
     writer.write(df, batch_id, order_by=order_by, tasks_max=tasks_max, is_micro_batch=True)
 
 
-def _identify(spark: "SparkSession", version: int, *, is_micro_batch: bool) -> tuple[BatchId, dict[str, str]]:
+def _is_in_connect_callback() -> bool:
+    """Return whether this process is the one in which a Spark Connect server runs a `foreachBatch` function."""
+    return getattr(getattr(sys.modules["__main__"], "__spec__", None), "name", "").endswith(".foreach_batch_worker")
+
+
+def _identify(df: "DataFrame", version: int, *, is_micro_batch: bool) -> tuple[BatchId, dict[str, str]]:
     """Return the batch's identity, and the options that pass it on to the tasks."""
+    spark = df.sparkSession
     if is_connect(spark):
+        if not is_micro_batch:
+            return BatchId(version, None), {}
         # Spark Connect does not say which query is calling, nor where its checkpoint is.
-        active = spark.streams.active if is_micro_batch else []
+        active, rows = spark.streams.active, input_of_rows(df)
         query = str(active[0].id) if len(active) == 1 else None
-        return BatchId(version, query, is_micro_batch), {} if query is None else {"txnQuery": query}
+        named = {"txnInput": rows} | ({} if query is None else {"txnQuery": query})
+        return BatchId(version, query, is_micro_batch, fingerprint(rows)), named
     _register_in_thread(spark)
     query = spark.sparkContext.getLocalProperty(QUERY_PROPERTY)
     is_micro_batch = spark.sparkContext.getLocalProperty(BATCH_PROPERTY) == str(version)

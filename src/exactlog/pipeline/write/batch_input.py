@@ -13,7 +13,7 @@ from typing import TYPE_CHECKING, Any, Final
 from urllib.parse import unquote, urlsplit
 
 if TYPE_CHECKING:
-    from pyspark.sql import SparkSession
+    from pyspark.sql import DataFrame, SparkSession
 
 _HEADER_LINES: Final = 2  # The format version, then the batch's timestamp and settings.
 
@@ -72,6 +72,16 @@ def input_of_query(spark: "SparkSession", query_id: str, batch_id: int) -> str |
             stream.close()
 
     return input_in_checkpoint(read, batch_id)
+
+
+def input_of_rows(df: "DataFrame") -> str:
+    """Describe a micro-batch by its rows, in any order, if its checkpoint is out of reach. This computes the rows."""
+    from pyspark.sql import functions as sf  # noqa: PLC0415  optional dependency
+
+    times = "yyyy-MM-dd HH:mm:ss.SSSSSS"
+    text = sf.to_json(sf.struct("*"), {"timeZone": "UTC", "timestampFormat": times, "timestampNTZFormat": times})
+    count, hashes = df.select(sf.count("*"), sf.sum(sf.xxhash64(text).cast("decimal(38,0)"))).collect()[0]
+    return f"{count} rows with the hashes {hashes}"
 
 
 def _source_input(read: Callable[[str], str | None], name: str, text: str) -> object:

@@ -19,6 +19,14 @@ INPUTS_MAX: Final = 64
 """How many input fingerprints a record keeps. They must fit the broker's 4,096 bytes of offset metadata."""
 
 _FORMAT_VERSION: Final = 2
+_OLDER_CHECKPOINT_HINT: Final = (
+    "The checkpoint was probably deleted, or is older than the output. Restore the newest checkpoint, or use a new "
+    "txnAppId, which writes the rows after this checkpoint again."
+)
+_UNVERIFIED_HINT: Final = (
+    "If the query only crashed, and its checkpoint was neither deleted nor restored, restart it once with the option "
+    "txnTrustReplay=true or with trust_replay=True. Otherwise use a new txnAppId."
+)
 
 
 class TwoQueriesError(ExactlogError):
@@ -113,8 +121,9 @@ def is_recorded(options: WriteOptions, batch: BatchId, recorded: Recorded | None
 def check_input(options: WriteOptions, batch: BatchId, records: Mapping[str, Recorded], skipped: set[str]) -> None:
     """Reject a batch whose number was written over other input, because skipping it would drop rows.
 
-    After a crash Spark replays only the newest batch, with its original input. So that batch is skipped even without a
-    fingerprint. An older micro-batch means that the checkpoint went back, and its fingerprint must match.
+    A micro-batch is skipped only if its fingerprint matches. Its number proves nothing, because a deleted or restored
+    checkpoint uses the same numbers for new rows. `trusts_replay` exempts the newest one, which Spark replays after a
+    crash.
 
     Args:
         options: the options of the write.
@@ -123,7 +132,7 @@ def check_input(options: WriteOptions, batch: BatchId, records: Mapping[str, Rec
         skipped: the topics whose rows are skipped because their record covers the batch.
 
     Raises:
-        InputChangedError: the input differs, or an older micro-batch cannot be verified.
+        InputChangedError: the input differs, or that of a micro-batch cannot be verified.
     """
     if batch.version is None:
         return
@@ -131,20 +140,23 @@ def check_input(options: WriteOptions, batch: BatchId, records: Mapping[str, Rec
         # All topics of one query share its input. Other jobs may use one number for unrelated frames.
         if topic not in skipped and not (batch.is_micro_batch and recorded.query == batch.query):
             continue
-        earlier = recorded.inputs.get(batch.version)
+        earlier, hint = recorded.inputs.get(batch.version), _OLDER_CHECKPOINT_HINT
         if earlier is not None and batch.input is not None:
             if earlier == batch.input:
                 continue
             problem = "its input was different"
-        elif topic in skipped and batch.is_micro_batch and batch.version < recorded.version:
+        elif topic in skipped and batch.is_micro_batch:
             problem = "the sink cannot verify that its input was the same"
+            if batch.version == recorded.version:
+                if options.trusts_replay:
+                    continue
+                hint = _UNVERIFIED_HINT
         else:
             continue
         raise InputChangedError(
             f"txnAppId {options.txn_app_id} has already written batch {batch.version} to topic {topic} (the newest is "
             f"{recorded.version}), and {problem}; nothing was written now",
-            hint="The checkpoint is probably older than the output. Restore the newest checkpoint, or use a new "
-            "txnAppId, which writes the rows after this checkpoint again.",
+            hint=hint,
         )
 
 

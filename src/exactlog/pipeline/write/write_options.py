@@ -47,6 +47,7 @@ WRITE_OPTION_NAMES: Final = (
     "valueFormat",
     "keyColumn",
     "txnQuery",
+    "txnTrustReplay",
     *_KAFKA_NAMES,
 )
 
@@ -86,6 +87,7 @@ class WriteOptions(Struct, frozen=True, kw_only=True):
         txn_input: any text that identifies the batch's input, so that a reused number is detected.
         transaction_timeout_ms: how long a batch's transaction may stay open.
         txn_query: the id of the streaming query, for Spark Connect, whose tasks do not know it.
+        trusts_replay: whether the newest recorded micro-batch is skipped even if its input cannot be compared.
         is_typed: whether each row is encoded as a JSON value.
         key_column: the column of a typed row that is also its key.
         has_kafka_rules: whether the rules of Spark's Kafka sink apply.
@@ -100,6 +102,7 @@ class WriteOptions(Struct, frozen=True, kw_only=True):
     transaction_timeout_ms: int = TRANSACTION_TIMEOUT_MS_DEFAULT
     compression: Compression = Compression.NONE
     txn_query: str | None = None
+    trusts_replay: bool = False
     is_typed: bool = False
     key_column: str | None = None
     has_kafka_rules: bool = False
@@ -143,6 +146,8 @@ def parse_write_options(options: Mapping[str, str], *, is_stream: bool = False) 
         raise InvalidOptionError(f"compression must be one of {', '.join(_CODECS)}, not {codec!r}")
     if given.get("valueFormat", "json").lower() != "json":
         raise InvalidOptionError(f"valueFormat must be json, not {given['valueFormat']!r}")
+    if (trust := given.get("txnTrustReplay", "false").lower()) not in {"true", "false"}:
+        raise InvalidOptionError(f"txnTrustReplay must be true or false, not {trust!r}")
     return WriteOptions(
         bootstrap=bootstrap,
         client_properties=properties,
@@ -153,6 +158,7 @@ def parse_write_options(options: Mapping[str, str], *, is_stream: bool = False) 
         transaction_timeout_ms=TRANSACTION_TIMEOUT_MS_DEFAULT if timeout_ms is None else timeout_ms,
         compression=_CODECS[codec],
         txn_query=given.get("txnQuery"),
+        trusts_replay=trust == "true",
         is_typed="valueFormat" in given or "keyColumn" in given,
         key_column=given.get("keyColumn"),
         has_kafka_rules=has_kafka_rules,

@@ -3,6 +3,7 @@
 import pytest
 from hypothesis import given
 from hypothesis import strategies as st
+from msgspec.structs import replace
 
 from exactlog.client.groups import CommittedOffset
 from exactlog.core.model.ids import TopicPartition
@@ -21,6 +22,7 @@ from exactlog.pipeline.write.batch_record import (
 from exactlog.pipeline.write.write_options import WriteOptions
 
 OPTIONS = WriteOptions(bootstrap="a:1", topic="t", txn_app_id="copy")
+TRUSTING = replace(OPTIONS, trusts_replay=True)
 RELEASED_QUERY = "cab41cba-47ff-4b8a-9632-175e40bbf7fd"
 RELEASED_OFFSET = CommittedOffset(2, -1, '{"query":"cab41cba-47ff-4b8a-9632-175e40bbf7fd"}')
 """The offset that release 8c57efa committed for the second micro-batch of a query."""
@@ -57,15 +59,24 @@ def test_offset_set_by_an_operator_counts_by_its_number(metadata):
     assert parsed(0, metadata) == {}
 
 
-def test_record_of_the_first_release_skips_a_replay_and_rejects_an_older_batch():
+def test_record_of_the_first_release_skips_only_a_trusted_replay():
     records = parse_records({TopicPartition("t", 0): RELEASED_OFFSET})
     older, replayed, new = (BatchId(version, RELEASED_QUERY, True, "abc") for version in range(3))
 
     assert is_recorded(OPTIONS, replayed, records["t"])
-    check_input(OPTIONS, replayed, records, {"t"})
+    check_input(TRUSTING, replayed, records, {"t"})
     assert not is_recorded(OPTIONS, new, records["t"])
+    for options, batch in ((OPTIONS, replayed), (OPTIONS, older), (TRUSTING, older)):
+        with pytest.raises(InputChangedError):
+            check_input(options, batch, records, {"t"})
+
+
+@pytest.mark.parametrize("query", [None, "q"])
+@pytest.mark.parametrize(("written", "replayed"), [({}, None), ({}, "a"), ({0: "a"}, None), ({0: "a"}, "b")])
+def test_micro_batch_is_not_skipped_unless_its_input_is_known_to_match(query, written, replayed):
     with pytest.raises(InputChangedError):
-        check_input(OPTIONS, older, records, {"t"})
+        check_input(OPTIONS, BatchId(0, query, True, replayed), {"t": Recorded(0, query, written)}, {"t"})
+    check_input(OPTIONS, BatchId(0, query, True, "a"), {"t": Recorded(0, query, {0: "a"})}, {"t"})
 
 
 def test_record_keeps_the_newest_inputs_within_the_metadata_limit():
