@@ -97,7 +97,17 @@ if TYPE_CHECKING:
     from exactlog.pipeline.errors import InvalidOptionError
     from exactlog.pipeline.event_journal.checkpoint import OtherQueryError
     from exactlog.pipeline.event_journal.tasks import OtherReplicatorError
+    from exactlog.pipeline.export.delta_log import DeltaError
+    from exactlog.pipeline.export.files import FilesMissingError
+    from exactlog.pipeline.export.iceberg_catalog import IcebergError
     from exactlog.pipeline.export.plan import LogReplacedError, RecordsLostError
+    from exactlog.pipeline.export.target import (
+        ExportConflictError,
+        SchemaDiffersError,
+        TargetError,
+        TargetRestoredError,
+    )
+    from exactlog.pipeline.locations import StorageError
     from exactlog.pipeline.read.stream_offsets import OtherLogError
     from exactlog.testing.broker import BrokerNotRunningError
     from exactlog.testing.loop_thread import StalledError, StandsStillError
@@ -115,6 +125,7 @@ __all__ = [
     "DamageError",
     "DataLossError",
     "DecodeError",
+    "DeltaError",
     "DirectoryLockedError",
     "DirectoryNotEmptyError",
     "DriverMissingError",
@@ -123,12 +134,15 @@ __all__ = [
     "EntryTooLargeError",
     "EventIdReused",
     "ExactlogError",
+    "ExportConflictError",
     "FatalError",
     "Fenced",
     "FencedError",
+    "FilesMissingError",
     "ForkedError",
     "ForkedJournalError",
     "HeadLost",
+    "IcebergError",
     "InvalidArgumentError",
     "InvalidBoundsError",
     "InvalidOptionError",
@@ -165,16 +179,20 @@ __all__ = [
     "Repartitioned",
     "Retriable",
     "RetriableError",
+    "SchemaDiffersError",
     "SequenceConflictError",
     "SnapshotMissing",
     "StalledError",
     "StandsStillError",
+    "StorageError",
     "StoreMismatch",
     "StoreRejectedError",
     "StoreSchemaError",
     "StoreUrlError",
     "TableDroppedError",
     "TableNotFoundError",
+    "TargetError",
+    "TargetRestoredError",
     "TransactionEndedError",
     "TransactionError",
     "TransactionFailedError",
@@ -275,7 +293,17 @@ __getattr__ = lazy_exports(
         "exactlog.pipeline.errors": ["InvalidOptionError"],
         "exactlog.pipeline.event_journal.checkpoint": ["OtherQueryError"],
         "exactlog.pipeline.event_journal.tasks": ["OtherReplicatorError"],
+        "exactlog.pipeline.export.delta_log": ["DeltaError"],
+        "exactlog.pipeline.export.files": ["FilesMissingError"],
+        "exactlog.pipeline.export.iceberg_catalog": ["IcebergError"],
         "exactlog.pipeline.export.plan": ["LogReplacedError", "RecordsLostError"],
+        "exactlog.pipeline.export.target": [
+            "ExportConflictError",
+            "SchemaDiffersError",
+            "TargetError",
+            "TargetRestoredError",
+        ],
+        "exactlog.pipeline.locations": ["StorageError"],
         "exactlog.pipeline.read.stream_offsets": ["OtherLogError"],
         "exactlog.testing.broker": ["BrokerNotRunningError"],
         "exactlog.testing.loop_thread": ["StalledError", "StandsStillError"],

@@ -7,6 +7,7 @@ from typing import Any
 import pytest
 
 from tests.peers.gate import skip_without_peer
+from tests.peers.s3_server import S3Server, running_s3_server
 from tests.peers.toolchain import require_tools
 
 
@@ -22,6 +23,12 @@ def spark(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Any]:
         yield running
     finally:
         running.stop()
+
+
+@pytest.fixture(scope="session")
+def s3() -> Iterator[S3Server]:
+    with running_s3_server() as server:
+        yield server
 
 
 @pytest.fixture

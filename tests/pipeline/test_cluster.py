@@ -14,8 +14,10 @@ from exactlog.testing import Broker
 from tests.peers.gate import skip_without_peer
 from tests.peers.spark_cluster import SparkCluster, python_without, spark_home
 from tests.peers.toolchain import PROJECT
+from tests.support.export_targets import Delta, Iceberg
 from tests.support.generated_logs import write_log
 from tests.support.naive_reader import naive_rows
+from tests.support.transactions import BrokerWriter
 from tests.support.waiting import wait_until
 from tests.support.written_topics import committed_in
 
@@ -201,3 +203,47 @@ def test_worker_without_the_package_reports_package_missing(cluster, log, tmp_pa
     assert "module exactlog" in fault["message"]
     assert "--py-files" in fault["hint"]
     assert "\tat " not in done.stderr
+
+
+BUCKET_JOB = """
+import sys
+from exactlog.pipeline import FilesMissingError, export_delta, export_iceberg, session
+
+spark, where = session(), {"bootstrap": sys.argv[1], "bytes_per_task": 1}
+export_delta(spark, target=f"{sys.argv[2]}/delta", **where)
+export_iceberg(spark, target=f"{sys.argv[2]}/iceberg", **where)
+try:
+    export_delta(spark, target="/proc/self/cwd/lake", **where)
+except FilesMissingError:
+    sys.exit(0)
+sys.exit("the export to a directory that only the driver has succeeded")
+"""
+
+
+def test_workers_without_a_shared_disk_export_to_a_bucket(cluster, wheel, s3, tmp_path, monkeypatch):
+    """The workers started without `AWS_*` variables, and each executor has a working directory of its own."""
+    s3.export(monkeypatch)
+    monkeypatch.setenv("XDG_DATA_HOME", str(tmp_path / "home"))
+    lake, home = f"s3://{s3.create_bucket()}/lake", spark_home()
+    (tmp_path / "job.py").write_text(BUCKET_JOB)
+    python = python_without("exactlog", tmp_path / "machine")
+    given = ["--master", cluster.url, "--py-files", wheel, "--executor-memory", "512m"]
+    given += ["--conf", "spark.executorEnv.AWS_EC2_METADATA_DISABLED=true"]
+    with Broker() as broker:
+        broker.create_topic("orders", partitions=4)
+        for number in range(4):
+            BrokerWriter(broker, "orders", partition=number).plain(b"%d" % number)
+        done = subprocess.run(
+            [home / "bin" / "spark-submit", *given, "job.py", broker.bootstrap_servers, lake],
+            cwd=tmp_path,
+            env={**os.environ, "SPARK_HOME": str(home), "PYSPARK_PYTHON": str(python), "SPARK_LOCAL_IP": "127.0.0.1"},
+            capture_output=True,
+            text=True,
+            timeout=2 * JOB_SECONDS,
+            check=False,
+        )
+
+    assert done.returncode == 0, done.stdout + done.stderr
+    for table in (Delta(f"{lake}/delta"), Iceberg(f"{lake}/iceberg")):
+        assert sorted(table.rows()["value"].to_pylist()) == [b"0", b"1", b"2", b"3"]
+    assert DeltaTable(tmp_path / "lake").version() == 0

@@ -4,21 +4,18 @@ import json
 import threading
 
 import confluent_kafka
-import pyarrow.dataset as ds
 import pytest
 from confluent_kafka.admin import AdminClient
-from deltalake import DeltaTable
 
 from exactlog.core.model.errors import DamageError, DirectoryLockedError, NotFoundError, UnavailableError
 from exactlog.core.model.ids import TopicPartition
-from exactlog.pipeline import export_delta, export_parquet
-from exactlog.pipeline.export import delta as delta_export
-from exactlog.pipeline.export import parquet as parquet_export
+from exactlog.pipeline import export_parquet
 from exactlog.pipeline.export.columns import ValueSchemaError
 from exactlog.pipeline.export.driver import ExportConflictError, SchemaDiffersError
 from exactlog.pipeline.export.plan import RecordsLostError
 from exactlog.pipeline.read.read_options import InvalidOptionError
 from exactlog.testing import Broker
+from tests.support.export_targets import TARGETS, Parquet, new_kind
 from tests.support.generated_logs import write_log
 from tests.support.naive_reader import NaiveTable, naive_rows
 from tests.support.transactions import BrokerWriter
@@ -29,38 +26,18 @@ PLACES = (TopicPartition("orders", 0), TopicPartition("orders", 1))
 LEFT_OUT = {"control", "row_seq"}
 
 
-class Delta:
-    """Exports to a Delta table, and reads it with delta-rs."""
-
-    run = staticmethod(export_delta)
-    target_class = delta_export._Table
-    in_steps_of = "bytes_per_commit"
-
-    @staticmethod
-    def table(target):
-        return DeltaTable(target).to_pyarrow_table()
+every_target = pytest.mark.parametrize("kind", TARGETS, indirect=True)
 
 
-class Parquet:
-    """Exports to a Parquet directory, and reads it as an ordinary Arrow dataset."""
-
-    run = staticmethod(export_parquet)
-    target_class = parquet_export._Directory
-    in_steps_of = "bytes_per_batch"
-
-    @staticmethod
-    def table(target):
-        return ds.dataset(target, format="parquet", partitioning="hive").to_table()
-
-
-@pytest.fixture(params=[Delta, Parquet], ids=["delta", "parquet"])
-def kind(request):
-    return request.param
+@pytest.fixture(params=["delta", "iceberg", "parquet"])
+def kind(request, tmp_path, monkeypatch):
+    """A local target. The tests marked `every_target` also run in a bucket."""
+    return new_kind(request, tmp_path, monkeypatch)
 
 
 @pytest.fixture
-def target(tmp_path):
-    return tmp_path / "exported"
+def target(kind):
+    return kind.address
 
 
 @pytest.fixture(scope="module")
@@ -83,9 +60,9 @@ def writers(broker):
     return [BrokerWriter(broker, "orders", partition=number) for number in (0, 1)]
 
 
-def exported(kind, target):
+def exported(kind):
     """Return the exported rows in the naive reader's format, sorted by topic, partition and offset."""
-    found = kind.table(target).to_pylist()
+    found = kind.rows().to_pylist()
     for row in found:
         row.pop("date", None)
         row.pop("batch", None)
@@ -98,19 +75,20 @@ def expected(rows):
     return [{name: value for name, value in row.items() if name not in LEFT_OUT} for row in rows]
 
 
-def values(kind, target):
+def values(kind):
     """Return the exported values, sorted by partition and offset."""
-    found = kind.table(target).to_pylist()
+    found = kind.rows().to_pylist()
     return [row["value"] for row in sorted(found, key=lambda row: (row["partition"], row["offset"]))]
 
 
 # --- exported rows ----------------------------------------------------------------------------------------------------
 
 
+@every_target
 def test_exported_columns_match_the_naive_reader(spark, kind, log, target):
     report = kind.run(spark, target=target, path=log)
 
-    assert exported(kind, target) == expected(naive_rows(log))
+    assert exported(kind) == expected(naive_rows(log))
     assert report.rows == len(naive_rows(log)) == sum(part.rows for part in report.partitions)
     assert (report.lag, report.is_stopped, report.batches) == (0, False, 1)
     assert {part.version for part in report.partitions} == {
@@ -126,13 +104,13 @@ def test_export_as_of_a_version_advances_to_that_version(spark, kind, log, targe
     for version in steps:
         report = kind.run(spark, target=target, path=table.directory, version_as_of=version)
         rows = table.rows(version=version)
-        assert exported(kind, target) == expected(rows)
+        assert exported(kind) == expected(rows)
         assert report.rows == len(rows) - reached
         reached = len(rows)
 
     assert kind.run(spark, target=target, path=table.directory, version_as_of=1).rows == 0  # already exported
     kind.run(spark, target=target, path=table.directory)
-    assert exported(kind, target) == expected(table.rows())
+    assert exported(kind) == expected(table.rows())
 
 
 def test_export_as_of_a_time_uses_the_version_of_that_time(spark, kind, log, target):
@@ -143,9 +121,10 @@ def test_export_as_of_a_time_uses_the_version_of_that_time(spark, kind, log, tar
 
     tables = [NaiveTable(log / f"topic=orders-part={number}") for number in (0, 1)]
     rows = [row for each in tables for row in each.rows(version=each.version_at(moment))]
-    assert exported(kind, target) == expected(rows)
+    assert exported(kind) == expected(rows)
 
 
+@every_target
 def test_second_run_adds_no_rows_and_no_version(spark, kind, log, target):
     first = kind.run(spark, target=target, path=log)
     second = kind.run(spark, target=target, path=log)
@@ -154,21 +133,23 @@ def test_second_run_adds_no_rows_and_no_version(spark, kind, log, target):
     assert second.target_version == first.target_version
 
 
-@pytest.mark.quick
+@pytest.mark.parametrize(
+    "kind", [*(pytest.param(name, marks=pytest.mark.quick) for name in ("delta", "parquet")), "iceberg"], indirect=True
+)
 def test_open_transaction_is_exported_after_it_commits(spark, kind, broker, writers, target):
     zero, one = writers
     zero.write(1, b"a")
     zero.plain(b"b")
     one.plain(b"c")
     kind.run(spark, target=target, path=broker.data_dir)
-    assert values(kind, target) == [b"c"]
+    assert values(kind) == [b"c"]
 
     zero.commit(1)
     zero.write(2, b"never")
     zero.abort(2)
     zero.plain(b"d")
     kind.run(spark, target=target, path=broker.data_dir)
-    assert values(kind, target) == [b"a", b"b", b"d", b"c"]
+    assert values(kind) == [b"a", b"b", b"d", b"c"]
 
 
 def test_broker_export_equals_directory_export_except_for_versions(spark, kind, broker, writers, target):
@@ -180,11 +161,11 @@ def test_broker_export_equals_directory_export_except_for_versions(spark, kind, 
 
     kind.run(spark, target=target, bootstrap=broker.bootstrap_servers)
     rows = expected(naive_rows(broker.data_dir, ["orders"]))
-    assert exported(kind, target) == [row | {"delta_version": None, "origin_id": None} for row in rows]
+    assert exported(kind) == [row | {"delta_version": None, "origin_id": None} for row in rows]
 
     one.commit(2)
     report = kind.run(spark, target=target, path=broker.data_dir)  # both sources report the same topic ids
-    assert (report.rows, values(kind, target)) == (1, [b"a", b"b", b"c", b"open"])
+    assert (report.rows, values(kind)) == (1, [b"a", b"b", b"c", b"open"])
 
 
 def test_recreated_topic_is_exported_from_its_start(spark, kind, broker, writers, target):
@@ -197,7 +178,7 @@ def test_recreated_topic_is_exported_from_its_start(spark, kind, broker, writers
 
     kind.run(spark, target=target, path=broker.data_dir)
 
-    assert sorted(values(kind, target)) == [b"new", b"old", b"older"]
+    assert sorted(values(kind)) == [b"new", b"old", b"older"]
 
 
 def test_only_requested_topics_are_exported(spark, kind, broker, writers, target):
@@ -206,12 +187,13 @@ def test_only_requested_topics_are_exported(spark, kind, broker, writers, target
     BrokerWriter(broker, "payments").plain(b"b")
 
     kind.run(spark, target=target, path=broker.data_dir, topics=["payments"])
-    assert values(kind, target) == [b"b"]
+    assert values(kind) == [b"b"]
     kind.run(spark, target=target, path=broker.data_dir)
-    assert sorted(values(kind, target)) == [b"a", b"b"]
+    assert sorted(values(kind)) == [b"a", b"b"]
 
 
-def test_spark_reads_the_same_rows_from_the_files(spark, log, target):
+def test_spark_reads_the_same_rows_from_the_files(spark, log, tmp_path):
+    target = tmp_path / "exported"
     export_parquet(spark, target=target, path=log)
 
     found = spark.read.parquet(str(target))
@@ -230,7 +212,7 @@ def test_json_values_are_parsed_and_corrupt_ones_are_kept(spark, kind, broker, w
 
     kind.run(spark, target=target, path=broker.data_dir, schema="id BIGINT, name STRING NOT NULL, tags ARRAY<STRING>")
 
-    found = sorted(kind.table(target).to_pylist(), key=lambda row: row["offset"])
+    found = sorted(kind.rows().to_pylist(), key=lambda row: row["offset"])
     nothing = {"id": None, "name": None, "tags": None}
     assert [row["value"] for row in found[:3]] == [{"id": 7, "name": "é", "tags": ["x"]}, None, nothing]
     assert [row["_corrupt_record"] for row in found] == [None, None, None, *odd]
@@ -257,18 +239,20 @@ def test_invalid_value_schema_is_rejected(spark, kind, log, target, *, schema, t
 # --- small commits, kills and concurrent runs -------------------------------------------------------------------------
 
 
+@every_target
 def test_small_commits_export_the_same_rows(spark, kind, log, target):
     told = []
     report = kind.run(
         spark, target=target, path=log, bytes_per_task=500, progress=told.append, **{kind.in_steps_of: 2_000}
     )
 
-    assert exported(kind, target) == expected(naive_rows(log))
+    assert exported(kind) == expected(naive_rows(log))
     assert report.batches > 2
     assert len(told) == report.batches + 1
     assert f"{report.rows} rows" in told[-1]
 
 
+@every_target
 def test_stopped_run_keeps_its_commits_and_the_next_resumes(spark, kind, log, target):
     steps = []
 
@@ -278,7 +262,7 @@ def test_stopped_run_keeps_its_commits_and_the_next_resumes(spark, kind, log, ta
 
     small = {kind.in_steps_of: 2_000, "bytes_per_task": 500}
     first = kind.run(spark, target=target, path=log, is_stopping=is_stopping, **small)
-    found = exported(kind, target)
+    found = exported(kind)
     assert first.is_stopped
     assert first.batches == 2
     assert first.lag > 0
@@ -286,9 +270,10 @@ def test_stopped_run_keeps_its_commits_and_the_next_resumes(spark, kind, log, ta
 
     second = kind.run(spark, target=target, path=log)
     assert first.rows + second.rows == len(naive_rows(log))
-    assert exported(kind, target) == expected(naive_rows(log))
+    assert exported(kind) == expected(naive_rows(log))
 
 
+@every_target
 def test_run_killed_before_its_commit_adds_no_duplicates(spark, kind, log, target, monkeypatch):
     class Died(BaseException):
         pass
@@ -297,20 +282,21 @@ def test_run_killed_before_its_commit_adds_no_duplicates(spark, kind, log, targe
         raise Died
 
     with monkeypatch.context() as patch:
-        patch.setattr(kind.target_class, "commit", die)
-        patch.setattr(kind.target_class, "close", lambda self: getattr(self, "_lock", None) and self._lock.release())
+        patch.setattr(type(kind.target()), "commit", die)
+        patch.setattr(type(kind.target()), "close", lambda self: getattr(self, "_lock", None) and self._lock.release())
         with pytest.raises(Died):
             kind.run(spark, target=target, path=log)
-    assert list(target.rglob("*.parquet")) != []
+    assert kind.data_files() != []
 
     kind.run(spark, target=target, path=log)
-    assert exported(kind, target) == expected(naive_rows(log))
+    assert exported(kind) == expected(naive_rows(log))
 
 
+@every_target
 def test_concurrent_exports_add_no_duplicates(spark, kind, log, target, *, monkeypatch):
     kind.run(spark, target=target, path=log, version_as_of=1)
     both_have_written = threading.Barrier(2, timeout=60)
-    commit = kind.target_class.commit
+    commit = type(kind.target()).commit
     outcomes = []
 
     def commit_together(self, files, reached, *, before):
@@ -327,8 +313,8 @@ def test_concurrent_exports_add_no_duplicates(spark, kind, log, target, *, monke
             outcomes.append(error)
 
     with monkeypatch.context() as patch:
-        if kind is Delta:  # a Parquet target is protected by a lock instead
-            patch.setattr(kind.target_class, "commit", commit_together)
+        if not isinstance(kind, Parquet):  # a Parquet target is protected by a lock instead
+            patch.setattr(type(kind.target()), "commit", commit_together)
         programs = [threading.Thread(target=export) for _ in range(2)]
         for each in programs:
             each.start()
@@ -336,9 +322,9 @@ def test_concurrent_exports_add_no_duplicates(spark, kind, log, target, *, monke
             each.join()
 
     assert sum(isinstance(outcome, int) for outcome in outcomes) >= 1, outcomes
-    if kind is Delta:
+    if not isinstance(kind, Parquet):
         assert sorted(type(outcome).__name__ for outcome in outcomes) == ["ExportConflictError", "int"]
-    assert exported(kind, target) == expected(naive_rows(log))
+    assert exported(kind) == expected(naive_rows(log))
 
 
 # --- bad input --------------------------------------------------------------------------------------------------------
@@ -355,14 +341,14 @@ def test_deleted_unexported_records_are_reported(spark, kind, broker, writers, t
     with pytest.raises(RecordsLostError, match=r"topic orders, partition 0\b.* 2 to 2\b"):
         kind.run(spark, target=target, path=broker.data_dir)
     kind.run(spark, target=target, path=broker.data_dir, fail_on_data_loss=False)
-    assert values(kind, target) == [b"a", b"b", b"d"]
+    assert values(kind) == [b"a", b"b", b"d"]
 
 
 def test_corrupt_segment_fails_the_run_and_names_the_offset(spark, kind, tmp_path, target):
     write_log(tmp_path / "log", seed=6, places=PLACES[:1], removes=False)
     table = NaiveTable(tmp_path / "log" / "topic=orders-part=0")
     kind.run(spark, target=target, path=tmp_path / "log", version_as_of=5)
-    before = exported(kind, target)
+    before = exported(kind)
     for segment in sorted(table.directory.glob("*.log"))[1:]:
         content = bytearray(segment.read_bytes())
         content[-20] ^= 1
@@ -370,7 +356,7 @@ def test_corrupt_segment_fails_the_run_and_names_the_offset(spark, kind, tmp_pat
 
     with pytest.raises(DamageError, match=r"orders.*0.*offset.*version"):
         kind.run(spark, target=target, path=tmp_path / "log")
-    assert exported(kind, target) == before
+    assert exported(kind) == before
 
 
 @pytest.mark.parametrize(

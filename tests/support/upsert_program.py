@@ -6,9 +6,11 @@ import os
 import signal
 import sys
 import threading
+from pathlib import Path
 
 from exactlog.pipeline import export_delta, session
-from exactlog.pipeline.export import upsert
+from exactlog.pipeline.export import delta_log
+from exactlog.pipeline.export.upsert import Upserts
 
 
 def kill():
@@ -21,24 +23,28 @@ def kill_at_next_file(root, known):
     kill()
 
 
-def arm(moment):
-    merge, numbers = upsert.merge_files, itertools.count(1)
+def arm(moment, root):
+    merge, commit, numbers = Upserts.merge, delta_log.DeltaLog.commit, itertools.count(1)
 
-    def merge_or_die(table, root, files, properties):
-        if next(numbers) == 1:
-            merge(table, root, files, properties)
-            return
-        if moment == "during":
-            threading.Thread(target=kill_at_next_file, args=(root, set(root.rglob("*.parquet*")))).start()
-        if moment != "before":
-            merge(table, root, files, properties)
+    def commit_and_die(*arguments):
+        if moment == "after":
+            commit(*arguments)
         kill()
 
-    upsert.merge_files = merge_or_die
+    def merge_or_die(*arguments):
+        if next(numbers) == 2:
+            if moment == "before":
+                kill()
+            if moment == "during":
+                threading.Thread(target=kill_at_next_file, args=(root, set(root.rglob("*.parquet*")))).start()
+            delta_log.DeltaLog.commit = commit_and_die
+        return merge(*arguments)
+
+    Upserts.merge = merge_or_die
 
 
 if __name__ == "__main__":
     order = json.loads(sys.argv[1])
     if order["kill"]:
-        arm(order["kill"])
+        arm(order["kill"], Path(order["arguments"]["target"]))
     export_delta(session("local[2]"), **order["arguments"], schema="infer", upsert=True)

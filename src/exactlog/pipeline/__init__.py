@@ -24,13 +24,25 @@ if TYPE_CHECKING:
     from exactlog.pipeline.event_journal.verify import verify_store
     from exactlog.pipeline.exactly_once import exactly_once_sink, write_exactly_once
     from exactlog.pipeline.export.delta import export_delta
+    from exactlog.pipeline.export.delta_log import DeltaError
+    from exactlog.pipeline.export.files import FilesMissingError
+    from exactlog.pipeline.export.iceberg import export_iceberg
+    from exactlog.pipeline.export.iceberg_catalog import IcebergError
     from exactlog.pipeline.export.parquet import export_parquet
     from exactlog.pipeline.export.plan import LogReplacedError, RecordsLostError
+    from exactlog.pipeline.export.target import (
+        ExportConflictError,
+        SchemaDiffersError,
+        TargetError,
+        TargetRestoredError,
+    )
+    from exactlog.pipeline.export.topic_tables import export_topics
     from exactlog.pipeline.jobs.clean_wal import clean_regions
     from exactlog.pipeline.jobs.compact_log import compact_log
     from exactlog.pipeline.jobs.tables import profile, register_tables
     from exactlog.pipeline.jobs.topic_copy import copy_topics
     from exactlog.pipeline.jobs.verify_log import verify_log
+    from exactlog.pipeline.locations import StorageError
     from exactlog.pipeline.read.stream_offsets import OtherLogError
     from exactlog.pipeline.spark.spark_session import register, session
 
@@ -38,7 +50,11 @@ __all__ = [
     "ConfigError",
     "Connection",
     "DecodeError",
+    "DeltaError",
     "ExactlogDataSource",
+    "ExportConflictError",
+    "FilesMissingError",
+    "IcebergError",
     "InvalidOptionError",
     "LogReplacedError",
     "NewerSchemaError",
@@ -48,7 +64,11 @@ __all__ = [
     "OtherReplicatorError",
     "RecordsLostError",
     "ReplicationSettings",
+    "SchemaDiffersError",
+    "StorageError",
     "StoreUrlError",
+    "TargetError",
+    "TargetRestoredError",
     "UnavailableError",
     "clean_regions",
     "compact_log",
@@ -57,8 +77,10 @@ __all__ = [
     "exactly_once_sink",
     "explain",
     "export_delta",
+    "export_iceberg",
     "export_journals",
     "export_parquet",
+    "export_topics",
     "profile",
     "purge_expired",
     "register",
@@ -88,13 +110,25 @@ __getattr__ = lazy_exports(
         "exactlog.pipeline.event_journal.verify": ["verify_store"],
         "exactlog.pipeline.exactly_once": ["exactly_once_sink", "write_exactly_once"],
         "exactlog.pipeline.export.delta": ["export_delta"],
+        "exactlog.pipeline.export.delta_log": ["DeltaError"],
+        "exactlog.pipeline.export.files": ["FilesMissingError"],
+        "exactlog.pipeline.export.iceberg": ["export_iceberg"],
+        "exactlog.pipeline.export.iceberg_catalog": ["IcebergError"],
         "exactlog.pipeline.export.parquet": ["export_parquet"],
         "exactlog.pipeline.export.plan": ["LogReplacedError", "RecordsLostError"],
+        "exactlog.pipeline.export.target": [
+            "ExportConflictError",
+            "SchemaDiffersError",
+            "TargetError",
+            "TargetRestoredError",
+        ],
+        "exactlog.pipeline.export.topic_tables": ["export_topics"],
         "exactlog.pipeline.jobs.clean_wal": ["clean_regions"],
         "exactlog.pipeline.jobs.compact_log": ["compact_log"],
         "exactlog.pipeline.jobs.tables": ["profile", "register_tables"],
         "exactlog.pipeline.jobs.topic_copy": ["copy_topics"],
         "exactlog.pipeline.jobs.verify_log": ["verify_log"],
+        "exactlog.pipeline.locations": ["StorageError"],
         "exactlog.pipeline.read.stream_offsets": ["OtherLogError"],
         "exactlog.pipeline.spark.spark_session": ["register", "session"],
     },

@@ -2,7 +2,7 @@
 
 from collections.abc import Callable, Iterator, Mapping
 from contextlib import contextmanager
-from functools import partial, wraps
+from functools import wraps
 from tempfile import TemporaryDirectory
 from typing import TYPE_CHECKING, Final
 
@@ -44,6 +44,7 @@ _TABLE_COLUMNS = (
 _JOB_MODULES: Final = {
     "replicate-journal": "exactlog.cli.commands.pipeline_journal",
     "compact": "exactlog.cli.commands.pipeline_maintenance",
+    "export": "exactlog.cli.commands.pipeline_export",
     "export-journals": "exactlog.cli.commands.pipeline_maintenance",
     "load": "exactlog.cli.commands.pipeline_load",
     "sql": "exactlog.cli.commands.pipeline_sql",
@@ -51,7 +52,6 @@ _JOB_MODULES: Final = {
     "verify": "exactlog.cli.commands.pipeline_maintenance",
 }
 """The jobs that other modules define. They are imported on demand."""
-_EXPORT_COLUMNS = ("topic", "partition", "from_offset", "to_offset", "version", "rows", "lag")
 
 
 class Job(Struct, frozen=True, kw_only=True):
@@ -143,80 +143,6 @@ as_of_option = click.option(
 @click.group(cls=JobGroup)
 def pipeline() -> None:
     """Load files, and run Apache Spark jobs that query, export, copy, verify or compact logs and event journals."""
-
-
-@pipeline.command()
-@as_of_option
-@connector_option
-@click.option("--target", metavar="DIR", required=True, help="Directory of the Delta table or Parquet files.")
-@click.option("--format", "kind", type=click.Choice(["delta", "parquet"]), default="delta", show_default=True)
-@click.option(
-    "--schema",
-    metavar="DDL|infer",
-    help="Parse values as JSON of this type, such as 'id BIGINT, name STRING'. New fields are added to the target.",
-)
-@click.option("-f", "--follow", is_flag=True, help="Keep exporting new records until SIGTERM or Ctrl-C.")
-@click.option(
-    "--interval",
-    metavar="SECONDS",
-    type=click.FloatRange(min=0),
-    default=5.0,
-    show_default=True,
-    help="Pause between the passes of --follow.",
-)
-@click.option("--upsert", is_flag=True, help="Keep only the latest row of each key, and apply tombstones. Delta only.")
-@click.option("--no-date", is_flag=True, help="Do not partition the files by date.")
-@click.option("--allow-loss", is_flag=True, help="Continue if records were deleted before they were exported.")
-@click.pass_obj
-@job_options
-def export(
-    settings: Settings,
-    /,
-    *,
-    job: Job,
-    as_of: str | None,
-    connector: "Connector",
-    target: str,
-    kind: str,
-    schema: str | None,
-    follow: bool,
-    interval: float,
-    upsert: bool,
-    no_date: bool,
-    allow_loss: bool,
-) -> None:
-    """Export new committed records to a Delta table or a directory of Parquet files.
-
-    Each record is exported once, even if the job is killed or repeated. The first SIGTERM or Ctrl-C stops the job after
-    the current commit, and the second stops it immediately.
-    """
-    from exactlog.pipeline import export_delta, export_parquet  # noqa: PLC0415  keeps startup fast
-
-    version, timestamp_ms = _version_and_time(as_of)
-    if upsert and kind != "delta":
-        raise click.UsageError("--upsert needs --format delta, because Parquet files cannot be updated")
-    if follow and as_of is not None:
-        raise click.UsageError("--follow cannot be combined with --as-of")
-    with running(settings, job) as (spark, stop):
-        run: Callable[..., object] = partial(export_delta, upsert=upsert) if kind == "delta" else export_parquet
-        report = run(
-            spark,
-            target=target,
-            path=job.path,
-            bootstrap=job.bootstrap,
-            topics=job.topics,
-            connector=connector,
-            schema=schema,
-            partition_by_date=not no_date,
-            version_as_of=version,
-            timestamp_as_of=timestamp_ms,
-            fail_on_data_loss=not allow_loss,
-            follow=follow,
-            interval_s=interval,
-            progress=settings.say,
-            is_stopping=stop.is_requested,
-        )
-    write_report(settings, report, rows_of="partitions", columns=_EXPORT_COLUMNS)
 
 
 @pipeline.command()
@@ -343,11 +269,11 @@ def write_report(settings: Settings, report: object, *, rows_of: str, columns: t
 
 def as_of_options(text: str | None) -> dict[str, str]:
     """Convert `--as-of` to the options of a read."""
-    named = zip(("versionAsOf", "timestampAsOf"), _version_and_time(text), strict=True)
+    named = zip(("versionAsOf", "timestampAsOf"), version_and_time(text), strict=True)
     return {name: str(value) for name, value in named if value is not None}
 
 
-def _version_and_time(text: str | None) -> tuple[int | None, int | None]:
+def version_and_time(text: str | None) -> tuple[int | None, int | None]:
     """Parse `--as-of` into either a version or a time in milliseconds."""
     if text is None:
         return None, None

@@ -31,12 +31,13 @@ from exactlog.pipeline.event_journal.store_scan import (
     reachable_url,
     replicated_topics,
 )
+from exactlog.pipeline.export.column_names import DATE
 from exactlog.pipeline.export.columns import ExportColumns
 from exactlog.pipeline.export.delta import delta_target
-from exactlog.pipeline.export.driver import ExportTarget
+from exactlog.pipeline.export.files import FileLayout, WrittenFile, discard_files, write_files
 from exactlog.pipeline.export.parquet import parquet_target
 from exactlog.pipeline.export.plan import ExportedUpTo, LogReplacedError
-from exactlog.pipeline.export.tasks import DATE, WrittenFile, decode_written, write_rows
+from exactlog.pipeline.export.target import ExportTarget
 from exactlog.pipeline.jobs.runner import Progress, run_in_waves, wait_for
 from exactlog.pipeline.schema import arrow_schema
 
@@ -131,7 +132,7 @@ def export_journals(
     Args:
         spark: a session, such as that of `exactlog.pipeline.session()`.
         store: the store's URL: `sqlite:///FILE`, which all tasks must be able to open, or `cassandra://...`.
-        target: the table's directory, on a file system that all machines have mounted.
+        target: a directory that all machines have mounted, or `s3://BUCKET/PREFIX` for Delta.
         kind: `delta` or `parquet`.
         topics: the topics to export. The default is all replicated topics.
         partition_by_date: whether to partition the files by `date`, the UTC day of the timestamp.
@@ -198,8 +199,7 @@ class _Run:
             store=self._store,
             part=part,
             schema=self._columns.read_schema,
-            root=str(self._target.root()),
-            is_by_date=bool(self._columns.partition_by),
+            layout=self._target.layout(),
         )
         files: list[WrittenFile] = []
         done = 0
@@ -214,7 +214,7 @@ class _Run:
                 f"{name}: key range {done} of {len(self._key_ranges)}: {rows} events in {len(files)} files so far"
             )
         if done < len(self._key_ranges):
-            self._discard(files)
+            discard_files(self._target.layout().root, files)
             return False
         self._target.commit(
             files,
@@ -242,10 +242,6 @@ class _Run:
                 for partition, (start, end) in sorted(part.offsets.items())
             ),
         )
-
-    def _discard(self, files: Sequence[WrittenFile]) -> None:
-        for file in files:
-            (self._target.root() / file.path).unlink(missing_ok=True)
 
 
 # --- These functions run in the driver --------------------------------------------------------------------------------
@@ -289,10 +285,9 @@ def _columns(*, is_by_date: bool) -> ExportColumns:
 
 
 def _write_key_range(
-    key_range: KeyRange, *, store: str, part: _Part, schema: "pa.Schema", root: str, is_by_date: bool
+    key_range: KeyRange, *, store: str, part: _Part, schema: "pa.Schema", layout: FileLayout
 ) -> list[WrittenFile]:
-    written = write_rows(_batches(key_range, store, part, schema), root=root, is_by_date=is_by_date)
-    return [decode_written(result) for batch in written for result in batch.column(0).to_pylist()]
+    return write_files(_batches(key_range, store, part, schema), layout)
 
 
 def _batches(key_range: KeyRange, store: str, part: _Part, schema: "pa.Schema") -> Iterator["pa.RecordBatch"]:

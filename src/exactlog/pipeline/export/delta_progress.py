@@ -10,49 +10,45 @@ RESTORE reverts a table's files but not its transaction identifiers. So the iden
 after the last RESTORE. Otherwise the progress is that of the version that was restored. Older releases wrote no base.
 """
 
-import json
 from collections.abc import Mapping
-from pathlib import Path
 from typing import TYPE_CHECKING, Final
 
-from exactlog.core.model.errors import ExactlogError
+from exactlog.pipeline.export.delta_log import LOG, commit_info, open_table
 from exactlog.pipeline.export.plan import ExportedUpTo
+from exactlog.pipeline.export.target import TargetRestoredError
+from exactlog.pipeline.locations import Location
 
 if TYPE_CHECKING:
     from deltalake import DeltaTable
-    from deltalake.transaction import Transaction
 
 VERSION_ID: Final = "exactlog-export"
 OFFSET_ID: Final = "exactlog-export-offset"
 BASE_ID: Final = "exactlog-export-base"
+UPSERT_ID: Final = "exactlog-export-upsert"
+"""In every commit of an upsert, so that the two kinds of export never share a table. It is the base of `MARKS_ID`."""
+MARKS_ID: Final = "exactlog-export-marks"
+_CHECKED_ID: Final = "exactlog-export-checked"
+_RESTORE_ID: Final = "exactlog-export-restore"
+"""The last RESTORE up to the checked version, or -1. Without it, each run would read the table's whole log."""
 
 
-class TargetRestoredError(ExactlogError):
-    """A Delta table was restored, and the export cannot determine which rows it lacks."""
-
-    code = "target-restored"
-
-
-def progress_transactions(reached: Mapping[tuple[str, int], ExportedUpTo], *, base: int) -> "list[Transaction]":
+def progress_transactions(reached: Mapping[tuple[str, int], ExportedUpTo], *, base: int) -> dict[str, int]:
     """Build the transaction identifiers of a commit that is based on version `base` of the table."""
-    from deltalake.transaction import Transaction  # noqa: PLC0415  optional dependency
-
-    transactions = []
+    transactions: dict[str, int] = {}
     for (topic_id, partition), progress in reached.items():
         values = {OFFSET_ID: progress.offset, VERSION_ID: progress.version, BASE_ID: base}
-        transactions += [
-            Transaction(f"{name}/{topic_id}/{partition}", value) for name, value in values.items() if value is not None
-        ]
+        transactions |= {f"{name}/{topic_id}/{partition}": value for name, value in values.items() if value is not None}
     return transactions
 
 
 class DeltaProgress:
     """Reads the export progress from one Delta table."""
 
-    def __init__(self, path: Path) -> None:
-        self._path = path
-        self._restores: set[int] = set()
-        self._scanned_version = -1
+    def __init__(self, location: Location) -> None:
+        self._location = location
+        self._identifiers: dict[tuple[object, int], dict[str, int | None]] = {}  # By table id and version.
+        self._restores: dict[int, bool] = {}
+        self._listed_versions: dict[int, list[int]] = {}
         self._snapshots: dict[int, DeltaTable] = {}
         self._restored_versions: dict[int, int] = {}
 
@@ -63,43 +59,76 @@ class DeltaProgress:
             TargetRestoredError: a RESTORE makes the progress unknown.
         """
         key = f"{topic_id}/{partition}"
-        offset = table.transaction_version(f"{OFFSET_ID}/{key}")
-        if offset is None:
-            return None
-        progress = ExportedUpTo(offset, table.transaction_version(f"{VERSION_ID}/{key}"))
-        restore = self._last_restore(table)
-        base = table.transaction_version(f"{BASE_ID}/{key}")
-        if restore is None or (base is not None and base >= restore):
-            return progress
-        if self._at(restore).transaction_version(f"{OFFSET_ID}/{key}") == offset:
-            return self.exported(self._at(self._restored_version(restore)), topic_id, partition)
+        table = self._in_effect(table, f"{OFFSET_ID}/{key}", base_name=f"{BASE_ID}/{key}")
+        offset = self.identifier(table, f"{OFFSET_ID}/{key}")
+        return None if offset is None else ExportedUpTo(offset, self.identifier(table, f"{VERSION_ID}/{key}"))
+
+    def marks_id(self, table: "DeltaTable") -> int:
+        """Return the id of the marks that belong to the rows of an upsert table. Raises `TargetRestoredError`."""
+        return self.identifier(self._in_effect(table, MARKS_ID, base_name=UPSERT_ID), MARKS_ID) or 0
+
+    def identifier(self, table: "DeltaTable", name: str) -> int | None:
+        """Return the value of a transaction identifier. It is cached, because delta-rs reads the log for each."""
+        known = self._identifiers.setdefault((table.metadata().id, table.version()), {})
+        if name not in known:
+            known[name] = table.transaction_version(name)
+        return known[name]
+
+    def last_restore(self, table: "DeltaTable") -> int | None:
+        """Return the version of the snapshot's last RESTORE that is still in the log."""
+        version, checked = table.version(), self.identifier(table, _CHECKED_ID)
+        if checked is None:
+            candidates = self._versions_up_to(version)
+        else:
+            candidates = [self.identifier(table, _RESTORE_ID) or -1, *range(checked + 1, version + 1)]
+        return next((each for each in reversed(candidates) if each > 0 and self._is_restore(each)), None)
+
+    def bookkeeping(self, table: "DeltaTable") -> dict[str, int]:
+        """Return the transaction identifiers that every commit on this snapshot holds."""
+        return {_CHECKED_ID: table.version(), _RESTORE_ID: self.last_restore(table) or -1}
+
+    def note_commit(self, table: "DeltaTable", base: int, transactions: Mapping[str, int]) -> None:
+        """Carry the cached identifiers over to the version that this process has committed after `base`."""
+        table_id = table.metadata().id
+        self._identifiers = {(table_id, base + 1): {**self._identifiers.get((table_id, base), {}), **transactions}}
+        self._restores[base + 1] = False
+
+    def _in_effect(self, table: "DeltaTable", name: str, *, base_name: str) -> "DeltaTable":
+        """Return the snapshot in which an identifier has the value that describes the rows of `table`."""
+        value = self.identifier(table, name)
+        restore = None if value is None else self.last_restore(table)
+        if restore is None:
+            return table
+        base = self.identifier(table, base_name)
+        if base is not None and base >= restore:
+            return table
+        if self.identifier(self._at(restore), name) == value:
+            return self._in_effect(self._at(self._restored_version(restore)), name, base_name=base_name)
         if base is None:
-            return progress  # An older release has exported since the RESTORE.
+            return table  # An older release has exported since the RESTORE.
         raise self._unknown(restore, "an export that had not seen it committed afterwards")
 
-    def _last_restore(self, table: "DeltaTable") -> int | None:
-        version = table.version()
-        if version > self._scanned_version:
-            log = self._path / "_delta_log"
-            # A following export must not list the whole log after each commit.
-            newer = (log / f"{number:020d}.json" for number in range(self._scanned_version + 1, version + 1))
-            for path in log.glob("*.json") if self._scanned_version < 0 else filter(Path.exists, newer):
-                if path.stem.isdecimal() and int(path.stem) <= version and _is_restore(path):
-                    self._restores.add(int(path.stem))
-            self._scanned_version = version
-        return max((restore for restore in self._restores if restore <= version), default=None)
+    def _versions_up_to(self, version: int) -> list[int]:
+        if version not in self._listed_versions:
+            stems = (file.base_name.removesuffix(".json") for file in self._location.child(LOG).list_entries())
+            self._listed_versions[version] = [int(stem) for stem in stems if stem.isdecimal() and int(stem) <= version]
+        return self._listed_versions[version]
+
+    def _is_restore(self, version: int) -> bool:
+        if version not in self._restores:
+            self._restores[version] = (commit_info(self._location, version) or {}).get("operation") == "RESTORE"
+        return self._restores[version]
 
     def _restored_version(self, restore: int) -> int:
         """Find the newest earlier version with the same files. This works for a RESTORE by version or by time."""
-        from deltalake import DeltaTable  # noqa: PLC0415  optional dependency
-        from deltalake.exceptions import DeltaError  # noqa: PLC0415
+        from deltalake.exceptions import DeltaError  # noqa: PLC0415  optional dependency
 
         if restore not in self._restored_versions:
             files = set(self._at(restore).file_uris())
             matches = (
                 version
                 for version in reversed(range(restore))
-                if set(DeltaTable(self._path, version=version).file_uris()) == files
+                if set(open_table(self._location, version).file_uris()) == files
             )
             try:
                 self._restored_versions[restore] = next(matches)
@@ -108,27 +137,17 @@ class DeltaProgress:
         return self._restored_versions[restore]
 
     def _at(self, version: int) -> "DeltaTable":
-        from deltalake import DeltaTable  # noqa: PLC0415  optional dependency
-        from deltalake.exceptions import DeltaError  # noqa: PLC0415
+        from deltalake.exceptions import DeltaError  # noqa: PLC0415  optional dependency
 
         if version not in self._snapshots:
             try:
-                self._snapshots[version] = DeltaTable(self._path, version=version)
+                self._snapshots[version] = open_table(self._location, version)
             except DeltaError as error:
                 raise self._unknown(version, "that version can no longer be read") from error
         return self._snapshots[version]
 
     def _unknown(self, restore: int, reason: str) -> TargetRestoredError:
         return TargetRestoredError(
-            f"cannot determine which rows {self._path} lacks: it was restored in version {restore}, and {reason}",
+            f"cannot determine which rows {self._location} lacks: it was restored in version {restore}, and {reason}",
             hint="Restore the table again while no export runs, or export into a new directory.",
         )
-
-
-def _is_restore(commit: Path) -> bool:
-    """Read the commit file itself, because `DeltaTable.history` misnumbers versions when its snapshot is stale."""
-    with commit.open("rb") as lines:
-        for line in lines:
-            if b'"commitInfo"' in line and (info := json.loads(line).get("commitInfo")):
-                return bool(info.get("operation") == "RESTORE")
-    return False

@@ -7,22 +7,20 @@ import logging
 import math
 import time
 from collections import Counter
-from collections.abc import Callable, Mapping, Sequence
-from contextlib import closing
+from collections.abc import Callable, Iterator, Mapping, Sequence
+from contextlib import closing, contextmanager
 from functools import partial
-from pathlib import Path
-from typing import TYPE_CHECKING, Final, Protocol
+from typing import TYPE_CHECKING, Final
 
 from msgspec import Struct
 from msgspec.structs import replace
 
-from exactlog.core.deltalog.log_path import parse_partition_directory_name
 from exactlog.core.model.errors import ExactlogError, OffsetOutOfRangeError, UnavailableError
 from exactlog.core.model.ids import TopicPartition
 from exactlog.pipeline.capabilities import parallelism
-from exactlog.pipeline.connection import Connection
 from exactlog.pipeline.errors import InvalidOptionError, explain
 from exactlog.pipeline.export.columns import ExportColumns, export_columns, parse_value_type
+from exactlog.pipeline.export.files import FilesMissingError, WrittenFile
 from exactlog.pipeline.export.plan import (
     BYTES_PER_WAVE_DEFAULT,
     ExportedUpTo,
@@ -32,16 +30,17 @@ from exactlog.pipeline.export.plan import (
     pack_into_tasks,
     remaining_part,
 )
-from exactlog.pipeline.export.tasks import WRITTEN, WrittenFile, decode_written, read_slices, write_rows, write_slices
+from exactlog.pipeline.export.target import ExportConflictError as ExportConflictError  # noqa: PLC0414  a released path
+from exactlog.pipeline.export.target import ExportTarget, SchemaDiffersError
+from exactlog.pipeline.export.target import TargetError as TargetError  # noqa: PLC0414
+from exactlog.pipeline.export.tasks import WRITTEN, decode_written, read_slices, write_rows, write_slices
 from exactlog.pipeline.read.kafka_connector import KAFKA, Connector, require_broker, rows_between
 from exactlog.pipeline.read.lost_records import LostRange
 from exactlog.pipeline.read.path_source import PathSource
-from exactlog.pipeline.read.read_options import ReadOptions, options_of_log, parse_read_options
+from exactlog.pipeline.read.read_options import ReadOptions
 from exactlog.pipeline.read.source import Extent, Slice
 from exactlog.pipeline.read.source_factory import open_source
-from exactlog.pipeline.typed.value_format import PLAIN, ValueFormat
 from exactlog.pipeline.typed.value_schema import INFER, ValueSchemaError, corrupt_message, is_inferred
-from exactlog.storage.catalog.catalog import CATALOG_NAME
 
 if TYPE_CHECKING:
     from pyspark.sql import SparkSession
@@ -61,52 +60,15 @@ Progress = Callable[[str], None]
 """A callback that receives one line of progress at a time."""
 
 
-class TargetError(ExactlogError):
-    """The target directory is inside a log, cannot be created, or contains unrelated files."""
-
-    code = "invalid-target"
-
-
-class SchemaDiffersError(ExactlogError):
-    """Earlier runs exported different columns to the same target."""
-
-    code = "schema-differs"
-
-
-class ExportConflictError(ExactlogError):
-    """A concurrent export to the same target committed first. Nothing was written twice."""
-
-    code = "export-conflict"
-    retryable = True
-
-
-def conflict_at(path: Path) -> ExportConflictError:
-    return ExportConflictError(
-        f"another export has written to {path} in the meantime; nothing of this step was added",
-        hint="Run the export again. It resumes where the other one ended.",
-    )
-
-
-def require_only_new_fields(path: Path, stored: "StructType", wanted: "StructType") -> None:
-    """Raise `SchemaDiffersError` unless the columns are the stored ones, possibly with new fields."""
-    from exactlog.pipeline.export.evolution import differing_columns  # noqa: PLC0415  needs pyspark
-
-    if differing := differing_columns(stored, wanted):
-        raise SchemaDiffersError(
-            f"the target {path} differs from what is exported in {', '.join(differing)}",
-            hint="The schema may add fields, but not drop one or change its type. Keep the fields and partitioning of "
-            "the earlier runs, or export into another directory.",
-        )
-
-
 class ExportSettings(Struct, frozen=True, kw_only=True):
-    """What to export, and in which form.
+    """What to export, and in which form. Creating it raises `InvalidOptionError` if the attributes conflict.
 
     Attributes:
         options: the read options.
         connector: the source that reads the log.
         schema: the type of the JSON values, as Spark DDL or `infer`. None keeps values as bytes.
         is_flat: whether the fields of the values are top-level columns.
+        is_upsert: whether the target keeps only the latest row of each key.
         is_by_date: whether files are partitioned by the day of the timestamp.
         bytes_per_wave_max: the amount of the log in one commit.
         fail_on_data_loss: whether to fail if records were deleted before they were exported.
@@ -118,11 +80,23 @@ class ExportSettings(Struct, frozen=True, kw_only=True):
     connector: Connector = "exactlog"
     schema: str | None = None
     is_flat: bool = False
+    is_upsert: bool = False
     is_by_date: bool = True
     bytes_per_wave_max: int = BYTES_PER_WAVE_DEFAULT
     fail_on_data_loss: bool = True
     follow: bool = False
     interval_s: float = INTERVAL_S_DEFAULT
+
+    def __post_init__(self) -> None:
+        require_broker(self.options, self.connector)
+        if self.bytes_per_wave_max < 1:
+            raise InvalidOptionError(
+                f"the bytes per commit must be a positive integer, not {self.bytes_per_wave_max!r}"
+            )
+        if self.follow and not self.is_newest:
+            raise InvalidOptionError("an export up to a past version or time cannot follow the log", hint="Remove one.")
+        if not 0 <= self.interval_s < math.inf:
+            raise InvalidOptionError(f"the interval must be a number of seconds, not {self.interval_s!r}")
 
     @property
     def is_newest(self) -> bool:
@@ -175,103 +149,6 @@ class ExportReport(Struct, frozen=True):
     lost: tuple[LostRange, ...] = ()
 
 
-class ExportTarget(Protocol):
-    """A destination that makes files and export progress visible atomically."""
-
-    can_widen: bool
-    """Whether `open` rewrites the stored files when a number gets a wider type."""
-
-    def stored_type(self) -> "StructType | None":
-        """Return the columns that earlier runs wrote, or None if there are none. This creates nothing."""
-
-    def open(self, columns: ExportColumns) -> None:
-        """Create the target if necessary, recover from a killed run, and add new fields. It may be called again.
-
-        Raises:
-            SchemaDiffersError: the columns differ from the stored ones by more than new fields.
-        """
-
-    def exported(self, topic_id: str, partition: int) -> ExportedUpTo | None:
-        """Return how far a partition has been exported, or None if it never was."""
-
-    def root(self) -> Path:
-        """Return the directory in which tasks write the files of the next commit."""
-
-    def commit(
-        self,
-        files: Sequence[WrittenFile],
-        reached: Mapping[tuple[str, int], ExportedUpTo],
-        *,
-        before: Mapping[tuple[str, int], int | None],
-    ) -> None:
-        """Add files to the target and record the progress of each (topic id, partition), atomically.
-
-        Args:
-            files: the files that the tasks wrote.
-            reached: the progress including these files.
-            before: the offsets from which the files were planned. None means that nothing had been exported.
-
-        Raises:
-            ExportConflictError: another run committed first. The target is unchanged.
-        """
-
-    def version(self) -> int | None:
-        """Return the version or batch number that readers currently see."""
-
-    def close(self) -> None:
-        """Release the target."""
-
-
-def read_options_of(
-    topics: Sequence[str],
-    *,
-    path: str | Path | None,
-    bootstrap: str | Connection | None,
-    task_bytes: int | None,
-    version: str | int | None = None,
-    timestamp: str | int | None = None,
-    value_format: ValueFormat = PLAIN,
-) -> ReadOptions:
-    """Build the read options of an export, validated like those of `spark.read`."""
-    log = options_of_log(None if path is None else str(path).removeprefix("file://"), bootstrap, topics)
-    log |= value_format.options()
-    named = {"versionAsOf": version, "timestampAsOf": timestamp, "maxBytesPerPartition": task_bytes}
-    return parse_read_options(log | {name: str(value) for name, value in named.items() if value is not None})
-
-
-def local_target(target: str | Path) -> Path:
-    """Resolve a target to an absolute local path.
-
-    Raises:
-        InvalidOptionError: it is not a local path.
-        TargetError: it is inside a log.
-    """
-    text = str(target).removeprefix("file://")
-    if "://" in text or not text:
-        raise InvalidOptionError(
-            f"target {text!r} is not a directory that this machine can open",
-            hint="Give a local path, or one on a file system that all machines have mounted.",
-        )
-    path = Path(text).absolute()
-    for each in (path, *path.parents):
-        if (each / CATALOG_NAME).is_file() or parse_partition_directory_name(each.name) is not None:
-            raise TargetError(
-                f"target {path} is part of the log in {each}",
-                hint="Export into a directory outside the data directory.",
-            )
-    return path
-
-
-def make_directory(path: Path) -> None:
-    """Create a directory and its parents. Raise `TargetError` on failure."""
-    try:
-        path.mkdir(parents=True, exist_ok=True)
-    except OSError as error:
-        raise TargetError(
-            f"cannot create target {path}: {error.strerror}", hint="Export into a directory that can be written to."
-        ) from error
-
-
 def run_export(
     spark: "SparkSession",
     target: ExportTarget,
@@ -290,15 +167,21 @@ def run_export(
         ExactlogError: the source, the target or Spark failed. Earlier waves stay committed, and nothing of the failed
             wave is visible.
     """
-    require_broker(settings.options, settings.connector)
-    if settings.bytes_per_wave_max < 1:
-        raise InvalidOptionError(
-            f"the bytes per commit must be a positive integer, not {settings.bytes_per_wave_max!r}"
-        )
-    if settings.follow and not settings.is_newest:
-        raise InvalidOptionError("an export up to a past version or time cannot follow the log", hint="Remove one.")
-    if not 0 <= settings.interval_s < math.inf:
-        raise InvalidOptionError(f"the interval must be a number of seconds, not {settings.interval_s!r}")
+    with open_export(spark, target, settings, progress) as export:
+        is_stopped = not export.run_pass(is_stopping)
+        while settings.follow and not is_stopped:
+            try:
+                is_stopped = not (pause(settings.interval_s, is_stopping) and export.run_pass(is_stopping))
+            except UnavailableError as error:
+                _log.warning("the export waits for the broker: %s", error)
+        return export.report(is_stopped=is_stopped)
+
+
+@contextmanager
+def open_export(
+    spark: "SparkSession", target: ExportTarget, settings: ExportSettings, progress: Progress
+) -> Iterator["Export"]:
+    """Open the source and the target of a run, and close both afterwards. Every error becomes an `ExactlogError`."""
     if settings.schema is None and (settings.is_flat or not settings.options.value_format.is_default):
         settings = replace(settings, schema=INFER)
     try:
@@ -307,11 +190,19 @@ def run_export(
         columns = _columns_of(settings, value_type)
         with closing(open_source(settings.options, columns.read_schema.names)) as source, closing(target):
             source.extents()  # Fail on an unreadable source before creating the target.
-            return _Export(spark, source, target, settings, columns, progress=progress).run(is_stopping)
+            yield Export(spark, source, target, settings, columns, progress=progress)
     except ExactlogError:
         raise
     except Exception as error:
         raise explain(error) from error
+
+
+def pause(seconds: float, is_stopping: Callable[[], bool]) -> bool:
+    """Wait between two passes. Return False as soon as a stop is requested."""
+    resume_at = time.monotonic() + seconds
+    while not (is_stopped := is_stopping()) and time.monotonic() < resume_at:
+        time.sleep(_STOP_POLL_S)
+    return not is_stopped
 
 
 def _columns_of(settings: ExportSettings, value_type: "StructType | None") -> ExportColumns:
@@ -324,7 +215,7 @@ def _columns_of(settings: ExportSettings, value_type: "StructType | None") -> Ex
     )
 
 
-class _Export:
+class Export:
     """One run. A pass exports everything up to the current end of the log, and a following run repeats it."""
 
     def __init__(
@@ -344,7 +235,7 @@ class _Export:
         self._columns = columns
         self._progress = progress
         self._cores = parallelism(spark)
-        self._is_open = False
+        self._has_started = self._is_open = False
         self._exported: dict[tuple[str, int], int | None] = {}  # The offset of each partition, as this run last saw it.
         self._first_offsets: dict[tuple[str, int], int] = {}
         self._scanned: dict[tuple[str, int], int] = {}  # The values before these offsets have no field to infer.
@@ -355,18 +246,18 @@ class _Export:
         self._reached: dict[TopicPartition, int] = {}
         self._waves = self._files = self._bytes = self._corrupt = 0
 
-    def run(self, is_stopping: Callable[[], bool]) -> ExportReport:
-        self._open_first()
-        is_stopped = not self._run_pass(is_stopping, is_first=True)
-        while self._settings.follow and not is_stopped:
-            resume_at = time.monotonic() + self._settings.interval_s
-            while not (is_stopped := is_stopping()) and time.monotonic() < resume_at:
-                time.sleep(_STOP_POLL_S)
+    def run_pass(self, is_stopping: Callable[[], bool]) -> bool:
+        """Export everything up to the current end of the log. Return False if a stop request interrupted that."""
+        is_first, self._has_started = not self._has_started, True
+        if is_first:
+            self._open_first()
+        is_complete = self._run_pass(is_stopping, is_first=is_first)
+        if is_complete and self._settings.follow and self._is_open:
             try:
-                is_stopped = is_stopped or not self._run_pass(is_stopping, is_first=False)
-            except UnavailableError as error:
-                _log.warning("the export waits for the broker: %s", error)
-        return self._report(is_stopped=is_stopped)
+                self._target.maintain()
+            except ExactlogError as error:  # No row is at risk, and the next pass tries again.
+                _log.warning("the export could not compact or clean up its table: %s", error)
+        return is_complete
 
     def _open_first(self) -> None:
         """Open the target. With an inferred schema, a new target stays closed until there are values."""
@@ -390,7 +281,7 @@ class _Export:
         self._columns, self._is_open = columns, True
 
     def _run_pass(self, is_stopping: Callable[[], bool], *, is_first: bool) -> bool:
-        """Run a pass, and return False if it was stopped. Plan again if records are deleted under its tasks."""
+        """Run a pass, and return False if it was stopped. Plan again if records or files vanish under it."""
         replans = 0
         while True:
             try:
@@ -401,7 +292,8 @@ class _Export:
                 if isinstance(cause, UnavailableError) and cause is not error:
                     raise cause from error
                 may_skip = isinstance(cause, OffsetOutOfRangeError) and not self._settings.fail_on_data_loss
-                if not may_skip or replans > _REPLANS_MAX:
+                is_vacuumed = isinstance(cause, FilesMissingError) and cause.retryable
+                if not (may_skip or is_vacuumed) or replans > _REPLANS_MAX:
                     raise
 
     def _export_parts(self, parts: Sequence[LogPart], is_stopping: Callable[[], bool], *, is_first: bool) -> bool:
@@ -529,7 +421,10 @@ class _Export:
         if corrupt := sum(file.corrupt_count for file in files):
             self._corrupt += corrupt
             example = next(file.corrupt_example for file in files if file.corrupt_count)
-            _log.warning("%s", corrupt_message(corrupt, example or ""))
+            if self._settings.is_upsert:
+                _log.warning("%d value(s) do not fit the schema and replace no good row, such as %s", corrupt, example)
+            else:
+                _log.warning("%s", corrupt_message(corrupt, example or ""))
         for topic_partition, upto in work.reached.items():
             self._reached[topic_partition] = upto.offset
         for file in files:
@@ -545,7 +440,7 @@ class _Export:
         settings, columns = self._settings, self._columns
         tasks = self._tasks(slices)
         read = partial(read_slices, tasks=tasks, options=settings.options, schema=columns.read_schema)
-        write = partial(write_rows, root=str(self._target.root()), is_by_date=settings.is_by_date, columns=columns)
+        write = partial(write_rows, layout=self._target.layout(), columns=columns)
         indexes = self._spark.range(0, len(tasks), 1, len(tasks))
         if settings.connector == KAFKA:
             rows = rows_between(self._spark, settings.options, slices).select(*columns.read_type.fieldNames())
@@ -554,9 +449,10 @@ class _Export:
             results = indexes.mapInArrow(partial(write_slices, read=read, write=write), WRITTEN)
         return [decode_written(row["written"]) for row in results.collect()]
 
-    def _report(self, *, is_stopped: bool) -> ExportReport:
+    def report(self, *, is_stopped: bool, rereads_log: bool = True) -> ExportReport:
+        """Report the run so far. Without `rereads_log`, the lag is that of the last plan, and nothing can fail."""
         # A following run reports its last poll, because it may have been stopped while the broker was away.
-        now = self._source.extents() if self._settings.is_newest and not self._settings.follow else {}
+        now = self._source.extents() if rereads_log and self._settings.is_newest and not self._settings.follow else {}
         exported = tuple(self._report_part(part, now.get(name)) for name, part in sorted(self._parts.items()))
         return ExportReport(
             rows=self._rows.total(),

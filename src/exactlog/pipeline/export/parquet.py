@@ -28,28 +28,29 @@ from typing import TYPE_CHECKING, Final, Unpack
 
 import msgspec
 from msgspec import Struct
+from msgspec.structs import replace
 
 from exactlog.core.model.errors import DamageError
 from exactlog.pipeline.connection import Connection
+from exactlog.pipeline.errors import InvalidOptionError
+from exactlog.pipeline.export.arguments import export_settings
 from exactlog.pipeline.export.columns import ExportColumns
-from exactlog.pipeline.export.driver import (
-    INTERVAL_S_DEFAULT,
-    ExportReport,
-    ExportSettings,
+from exactlog.pipeline.export.driver import INTERVAL_S_DEFAULT, ExportReport, Progress, run_export
+from exactlog.pipeline.export.files import FileLayout, WrittenFile, require_visible, sync_files, sync_path
+from exactlog.pipeline.export.partitioning import log_names, partition_columns
+from exactlog.pipeline.export.plan import BYTES_PER_WAVE_DEFAULT, ExportedUpTo
+from exactlog.pipeline.export.target import (
     ExportTarget,
-    Progress,
     TargetError,
     conflict_at,
-    local_target,
     make_directory,
-    read_options_of,
     require_only_new_fields,
-    run_export,
+    require_same_partitions,
+    target_location,
 )
-from exactlog.pipeline.export.plan import BYTES_PER_WAVE_DEFAULT, ExportedUpTo
-from exactlog.pipeline.export.tasks import WrittenFile, sync_path
+from exactlog.pipeline.locations import Location
 from exactlog.pipeline.read.kafka_connector import Connector
-from exactlog.pipeline.typed.value_format import ValueFormat, ValueFormatArguments
+from exactlog.pipeline.typed.value_format import ValueFormatArguments
 from exactlog.storage.fs.directory_lock import DirectoryLock
 
 if TYPE_CHECKING:
@@ -61,6 +62,8 @@ BATCH: Final = "batch"
 _STAGING: Final = "staging-"
 _READY: Final = "ready-"
 _LAYOUT: Final = 1
+_LAYOUT_PARTITIONED: Final = 2
+"""The layout of a manifest with `partition_by`, which an older release would ignore."""
 
 
 class _Reached(Struct, frozen=True):
@@ -82,6 +85,7 @@ class _Manifest(Struct, frozen=True):
     schema: str
     is_by_date: bool
     reached: tuple[_Reached, ...]
+    partition_by: tuple[str, ...] = ()
 
 
 def export_parquet(
@@ -93,6 +97,8 @@ def export_parquet(
     topics: Sequence[str] = (),
     connector: Connector = "exactlog",
     schema: str | None = None,
+    flatten: bool = False,
+    partition_by: Sequence[str] = (),
     partition_by_date: bool = True,
     version_as_of: int | None = None,
     timestamp_as_of: str | int | None = None,
@@ -115,30 +121,42 @@ def export_parquet(
         SchemaDiffersError: earlier runs used another schema.
         DamageError: a manifest is corrupt or its files are missing. See `export_delta` for other errors.
     """
-    moment = {"version": version_as_of, "timestamp": timestamp_as_of}
-    settings = ExportSettings(
-        options=read_options_of(
-            topics,
-            path=path,
-            bootstrap=bootstrap,
-            task_bytes=bytes_per_task,
-            value_format=ValueFormat(**value_format),
-            **moment,
-        ),
+    settings = export_settings(
+        path=path,
+        bootstrap=bootstrap,
+        topics=topics,
         connector=connector,
         schema=schema,
-        is_by_date=partition_by_date,
-        bytes_per_wave_max=bytes_per_batch,
+        flatten=flatten,
+        partition_by=partition_by,
+        partition_by_date=partition_by_date,
+        version_as_of=version_as_of,
+        timestamp_as_of=timestamp_as_of,
         fail_on_data_loss=fail_on_data_loss,
+        bytes_per_task=bytes_per_task,
         follow=follow,
         interval_s=interval_s,
+        bytes_per_commit=bytes_per_batch,
+        **value_format,
     )
-    return run_export(spark, parquet_target(target), settings, progress=progress, is_stopping=is_stopping)
+    directory = parquet_target(target, partition_by=partition_by)
+    return run_export(spark, directory, settings, progress=progress, is_stopping=is_stopping)
 
 
-def parquet_target(target: str | Path) -> ExportTarget:
+def parquet_target(target: str | Path, *, partition_by: Sequence[str] = ()) -> ExportTarget:
     """Return a directory as an export target, without opening it. Raises `InvalidOptionError` or `TargetError`."""
-    return _Directory(local_target(target))
+    location = target_location(target)
+    if not location.is_local:
+        raise InvalidOptionError(
+            f"Parquet files cannot be exported to {location}, because a bucket has no atomic rename",
+            hint="Export a Delta or Iceberg table instead.",
+        )
+    if hidden := next((name for name in partition_by if name.startswith(("_", ".")) or name == BATCH), None):
+        raise InvalidOptionError(
+            f"Parquet files cannot be partitioned by {hidden}, because readers would skip or misread its directories",
+            hint="Choose another column, or export a Delta or Iceberg table.",
+        )
+    return _Directory(Path(location.path), partition_by)
 
 
 class _Directory:
@@ -146,8 +164,10 @@ class _Directory:
 
     can_widen = False
 
-    def __init__(self, path: Path) -> None:
+    def __init__(self, path: Path, partition_by: Sequence[str] = ()) -> None:
         self._path = path
+        self._partition_by = partition_by
+        self._layout = FileLayout(Location(str(path)))
         self._state = path / STATE
         self._lock: DirectoryLock | None = None
         self._last: _Manifest | None = None
@@ -161,6 +181,8 @@ class _Directory:
         return None if last is None else _columns_of(last)
 
     def open(self, columns: ExportColumns) -> None:
+        partition_by = partition_columns(columns, self._partition_by)
+        self._layout = FileLayout(self._layout.root, "hive", partition_by, log_names(columns))
         if not self._state.is_dir() and self._path.exists() and any(self._path.iterdir()):
             raise TargetError(
                 f"target {self._path} has files in it that no export wrote",
@@ -172,14 +194,16 @@ class _Directory:
         self._is_by_date = bool(columns.partition_by)
         self._recover()
         if self._last is not None:
-            require_only_new_fields(self._path, _columns_of(self._last), columns.written_type)
+            require_only_new_fields(self._path, _columns_of(self._last), columns.written_type, can_widen=False)
+            dated = columns.partition_by if self._last.is_by_date else []
+            require_same_partitions(self._path, self._last.partition_by or dated, partition_by)
         self._begin()
 
     def exported(self, topic_id: str, partition: int) -> ExportedUpTo | None:
         return self._reached.get((topic_id, partition))
 
-    def root(self) -> Path:
-        return self._state / self._staging
+    def layout(self) -> FileLayout:
+        return replace(self._layout, root=Location(str(self._root())))
 
     def commit(
         self,
@@ -191,12 +215,11 @@ class _Directory:
         known = {key: self._reached[key].offset if key in self._reached else None for key in before}
         if known != dict(before):
             raise conflict_at(self._path)
-        state = self._reached | {
-            key: ExportedUpTo(upto.offset, upto.version if upto.version is not None else _version(self._reached, key))
-            for key, upto in reached.items()
-        }
+        require_visible(self.layout().root, files)
+        state = self._reached | {key: upto.after(self._reached.get(key)) for key, upto in reached.items()}
         manifest = _Manifest(
-            layout=_LAYOUT,
+            layout=_LAYOUT_PARTITIONED if self._partition_by else _LAYOUT,
+            partition_by=tuple(self._partition_by),
             batch=0 if self._last is None else self._last.batch + 1,
             ready=f"{_READY}{uuid.uuid4().hex}",
             rows=sum(file.row_count for file in files),
@@ -213,36 +236,40 @@ class _Directory:
         self._last, self._reached = manifest, state
         self._begin()
 
+    def maintain(self) -> None:
+        """Do nothing, because a batch cannot be replaced atomically."""
+
     def version(self) -> int | None:
         return None if self._last is None else self._last.batch
 
     def close(self) -> None:
         if self._lock is not None:
             if self._staging:
-                shutil.rmtree(self.root(), ignore_errors=True)
+                shutil.rmtree(self._root(), ignore_errors=True)
             self._lock.release()
+
+    def _root(self) -> Path:
+        return self._state / self._staging
 
     def _begin(self) -> None:
         """Create a new staging directory, so that leftover tasks of an earlier batch cannot write into it."""
         if self._staging:
-            shutil.rmtree(self.root(), ignore_errors=True)
+            shutil.rmtree(self._root(), ignore_errors=True)
         self._staging = f"{_STAGING}{uuid.uuid4().hex}"
-        self.root().mkdir()
+        self._root().mkdir()
 
     def _gather(self, files: Sequence[WrittenFile], ready: Path) -> None:
         """Move the reported files from staging into the ready directory."""
         ready.mkdir()
         for file in files:
             final = ready / file.path
-            final.parent.mkdir(exist_ok=True)
-            (self.root() / file.path).rename(final)
-        for directory in {ready, *((ready / file.path).parent for file in files)}:
-            sync_path(directory)
-        sync_path(self._state)
+            final.parent.mkdir(parents=True, exist_ok=True)
+            (self._root() / file.path).rename(final)
+        sync_files(Location(str(self._state)), [ready.name, *(f"{ready.name}/{file.path}" for file in files)])
 
     def _publish(self, manifest: _Manifest) -> None:
         """Link the manifest to its name. This commits the batch."""
-        temporary = self.root() / "manifest.json"
+        temporary = self._root() / "manifest.json"
         temporary.write_bytes(msgspec.json.encode(manifest) + b"\n")
         sync_path(temporary)
         try:
@@ -292,7 +319,7 @@ class _Directory:
             raise DamageError(
                 f"{path} is not a valid export manifest: {error}", hint="Export into another directory."
             ) from error
-        if manifest.layout != _LAYOUT or manifest.batch != number:
+        if manifest.layout not in {_LAYOUT, _LAYOUT_PARTITIONED} or manifest.batch != number:
             raise DamageError(f"{path} is a manifest of another layout or batch", hint="Export into another directory.")
         return manifest
 
@@ -305,7 +332,3 @@ def _columns_of(manifest: _Manifest) -> "StructType":
 
 def _manifest_path(state: Path, batch: int) -> Path:
     return state / f"{batch}.json"
-
-
-def _version(reached: Mapping[tuple[str, int], ExportedUpTo], key: tuple[str, int]) -> int | None:
-    return reached[key].version if key in reached else None

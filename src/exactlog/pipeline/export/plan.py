@@ -12,6 +12,7 @@ from collections.abc import Iterator, Mapping, Sequence
 from itertools import groupby
 
 from msgspec import Struct
+from msgspec.structs import replace
 
 from exactlog.core.model.errors import DataLossError, LogChangedError
 from exactlog.core.model.ids import TopicPartition
@@ -46,6 +47,10 @@ class ExportedUpTo(Struct, frozen=True):
 
     offset: int
     version: int | None = None
+
+    def after(self, previous: "ExportedUpTo | None") -> "ExportedUpTo":
+        """Return the progress to store in place of `previous`, whose version remains if this one has none."""
+        return self if previous is None or self.version is not None else replace(self, version=previous.version)
 
 
 class LogPart(Struct, frozen=True):

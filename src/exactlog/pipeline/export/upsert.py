@@ -1,69 +1,134 @@
-"""Applies exported records to a Delta table that holds the latest row of each key.
+"""Applies new records to a Delta table that holds the latest row of each key.
 
-Within a partition, the higher offset is the later record. A key appears in several partitions only if the partition
-count or the partitioner changed, and the timestamp then decides. A record without a key replaces nothing, so it is
-always added.
+The table's files are small and sorted by key, and a merge rewrites only those in which a row changes. `upsert_order`
+defines the latest record. A record without a key replaces nothing, so it is always added.
 """
 
-from collections.abc import Sequence
-from datetime import date
-from pathlib import Path
-from typing import TYPE_CHECKING, Final
+from collections.abc import Iterator, Sequence
+from concurrent.futures import ThreadPoolExecutor
+from functools import partial
+from typing import Final
 
 import numpy as np
 import pyarrow as pa
-import pyarrow.parquet as pq
+import pyarrow.compute as pc
 
-from exactlog.pipeline.export.tasks import DATE, WrittenFile
+from exactlog.pipeline.export.delta_files import Rewrite, rows_per_file
+from exactlog.pipeline.export.delta_log import StoredFile
+from exactlog.pipeline.export.files import FileLayout, LogNames
+from exactlog.pipeline.export.key_search import ROW, KeySearch
+from exactlog.pipeline.export.upsert_marks import Marks
+from exactlog.pipeline.export.upsert_order import KEY, RANKS, latest_records, ranks_of
 from exactlog.pipeline.typed.value_schema import CORRUPT
 
-if TYPE_CHECKING:
-    from deltalake import DeltaTable
-    from deltalake.transaction import CommitProperties
-
-_IS_LATER: Final = "(s.`partition` = t.`partition` OR coalesce(s.`timestamp` >= t.`timestamp`, true))"
-_INDEX: Final = "index"
+_THREADS: Final = 4
 
 
-def merge_files(table: "DeltaTable", root: Path, files: Sequence[WrittenFile], properties: "CommitProperties") -> None:
-    """Merge the rows of the files into the table in one commit. Delta makes no commit if no row changes."""
-    is_by_date = bool(table.metadata().partition_columns)
-    rows = latest_rows(pa.concat_tables(_read(root, file, is_by_date=is_by_date) for file in files))
-    is_tombstone = "(s.`value` IS NULL" + (f" AND s.{CORRUPT} IS NULL)" if CORRUPT in rows.column_names else ")")
-    (
-        table.merge(
-            rows,
-            "s.`topic` = t.`topic` AND s.`key` = t.`key`",
-            source_alias="s",
-            target_alias="t",
-            commit_properties=properties,
+class Upserts:
+    """Prepares the merges into one table.
+
+    Attributes:
+        marks: the table's marks.
+    """
+
+    def __init__(self, layout: FileLayout) -> None:
+        self.marks = Marks(layout.root)
+        self._names = layout.names
+        self._search = KeySearch(layout.root, layout.names.key)
+
+    def merge(
+        self, new: pa.Table, files: Sequence[StoredFile], marks_id: int, rewrite: Rewrite
+    ) -> tuple[list[StoredFile], int]:
+        """Write the files and marks that apply new records. Return the replaced files and the id of the new marks.
+
+        Args:
+            new: the records, with the table's columns.
+            files: the table's files.
+            marks_id: the table's marks.
+            rewrite: receives the new files.
+        """
+        names, is_keyless = self._names, new[self._names.key].is_null()
+        keyless, keyed = new.filter(is_keyless), new.filter(pc.invert(is_keyless))
+        keys = pc.unique(keyed[names.key]).cast(pa.binary()).sort()
+        stored = self._stored_ranks(files, keys, rewrite)
+        known = pa.concat_tables([stored.select(RANKS.names), *self.marks.find(marks_id, keys)])
+        latest = latest_records(
+            _ranks(keyed, names, is_deleted=_is_deleted(keyed, rewrite)), keyed[names.offset], known
         )
-        .when_matched_delete(f"{_IS_LATER} AND {is_tombstone}")
-        .when_matched_update_all(_IS_LATER)
-        .when_not_matched_insert_all(f"NOT {is_tombstone}")
-        .execute()
+        winners = keyed.take(latest.rows).combine_chunks()
+        is_deleted = _is_deleted(winners, rewrite)
+        is_pending = ~is_deleted
+
+        numbered = latest.ranks.select(KEY).append_column("winner", pa.array(np.arange(winners.num_rows)))
+        replaced = stored.join(numbered, KEY, join_type="inner")
+        replaced = replaced.group_by("file", use_threads=False).aggregate([(ROW, "list"), ("winner", "list")])
+        changes = []
+        for number, rows, members in zip(
+            replaced["file"], replaced[f"{ROW}_list"], replaced["winner_list"], strict=True
+        ):
+            # A row stays in its file unless its partition changes, because that keeps the files' key ranges narrow.
+            file, staying = files[number.as_py()], np.unique(members.values.to_numpy())
+            staying = staying[is_pending[staying] & _is_in_partition(winners, staying, file, rewrite)]
+            is_pending[staying] = False
+            changes.append((file, rows.values.to_numpy(), staying))
+
+        write = partial(rewrite.write_clustered, rows_per_file=rows_per_file(files, int(is_pending.sum())))
+        with ThreadPoolExecutor(_THREADS) as pool:
+            list(pool.map(write, [_changed(rewrite.read(file), gone, winners, kept) for file, gone, kept in changes]))
+        write([winners.filter(is_pending), keyless.filter(~_is_deleted(keyless, rewrite))])
+        hidden = latest.ranks.filter(pc.or_(latest.is_outranked, pa.array(is_deleted)))
+        return [file for file, _, _ in changes], self.marks.add(marks_id, hidden)
+
+    def _stored_ranks(self, files: Sequence[StoredFile], keys: pa.Array, rewrite: Rewrite) -> pa.Table:
+        """Return the ranks of the table's rows with these keys, and the file number and position of each."""
+        names = self._names
+        columns = (names.key, names.topic, names.partition, names.timestamp, CORRUPT)
+        found = self._search.find([file.path for file in files], keys, columns)
+        parts = [pa.schema([*RANKS, ("file", pa.int64()), (ROW, pa.int64())]).empty_table()]
+        for number, file in enumerate(files):
+            if (rows := found.get(file.path)) is not None:
+                ranks = _ranks(
+                    rewrite.with_partition_values(rows, file), names, is_deleted=np.zeros(len(rows), np.bool_)
+                )
+                parts.append(ranks.append_column("file", pa.repeat(number, len(rows))).append_column(ROW, rows[ROW]))
+        return pa.concat_tables(parts)
+
+
+def _ranks(rows: pa.Table, names: LogNames, *, is_deleted: "np.typing.NDArray[np.bool_]") -> pa.Table:
+    """Rank rows. A delete event is good even if its old row is corrupt, because only its key matters."""
+    is_readable = np.asarray(rows[CORRUPT].is_null(), np.bool_) if CORRUPT in rows.column_names else True
+    return ranks_of(
+        topic=rows[names.topic],
+        key=rows[names.key],
+        is_good=pa.array(is_deleted | is_readable, pa.bool_()),
+        timestamp=rows[names.timestamp],
+        partition=rows[names.partition],
     )
 
 
-def latest_rows(rows: pa.Table) -> pa.Table:
-    """Keep the latest row of each topic and key, and all rows without a key."""
-    order = rows.select(["topic", "key", "partition", "offset", "timestamp"])
-    order = order.append_column(_INDEX, pa.array(np.arange(rows.num_rows)))
-    keyed = order.filter(order["key"].is_valid())
-    keyed = _last_of_each(keyed, ["topic", "key", "partition"], by=["offset"])
-    keyed = _last_of_each(keyed, ["topic", "key"], by=["timestamp", "partition"])
-    keyless = order.filter(order["key"].is_null())
-    return rows.take(np.sort(np.concatenate([keyed[_INDEX].to_numpy(), keyless[_INDEX].to_numpy()])))
+def _is_deleted(rows: pa.Table, rewrite: Rewrite) -> "np.typing.NDArray[np.bool_]":
+    return np.asarray(rewrite.columns.is_deleted(rows), dtype=np.bool_)
 
 
-def _last_of_each(rows: pa.Table, group: list[str], *, by: list[str]) -> pa.Table:
-    ordered = rows.sort_by([(name, "ascending") for name in by])
-    ranked = ordered.append_column("rank", pa.array(np.arange(rows.num_rows)))
-    return ordered.take(ranked.group_by(group).aggregate([("rank", "max")])["rank_max"])
+def _is_in_partition(
+    rows: pa.Table, numbers: "np.typing.NDArray[np.int64]", file: StoredFile, rewrite: Rewrite
+) -> "np.typing.NDArray[np.bool_]":
+    matches = np.ones(len(numbers), dtype=np.bool_)
+    for name, text in file.partition_values.items():
+        value = pa.repeat(rewrite.partition_value(name, text), 1)
+        matches &= np.asarray(pc.is_in(rows[name].take(numbers), value), dtype=np.bool_)  # It also matches NULL.
+    return matches
 
 
-def _read(root: Path, file: WrittenFile, *, is_by_date: bool) -> pa.Table:
-    with pq.ParquetFile(root / file.path) as parquet:
-        rows = parquet.read()
-    day = pa.scalar(file.date and date.fromisoformat(file.date), pa.date32())
-    return rows.append_column(DATE, pa.repeat(day, rows.num_rows)) if is_by_date else rows
+def _changed(
+    rows: Iterator[pa.Table],
+    positions: "np.typing.NDArray[np.int64]",
+    winners: pa.Table,
+    staying: "np.typing.NDArray[np.int64]",
+) -> Iterator[pa.Table]:
+    """Yield a file's rows without those at the positions, and then the winners that stay in the file."""
+    start = 0
+    for part in rows:
+        yield part.filter(~np.isin(np.arange(start, start + part.num_rows), positions))
+        start += part.num_rows
+    yield winners.take(staying)

@@ -6,6 +6,7 @@ import shutil
 import socket
 import subprocess
 from collections.abc import Iterable
+from importlib.util import find_spec
 from pathlib import Path
 from typing import Final
 
@@ -88,6 +89,15 @@ def require_lakehouse() -> None:
             "the Delta library is not installed: deltalake is needed",
             hint="Run pip install '.[spark,lakehouse]' in a clone of exactlog.",
         ) from error
+
+
+def require_iceberg() -> None:
+    """Raise `SparkMissingError` unless the Iceberg library is installed."""
+    if find_spec("pyiceberg") is None or find_spec("sqlalchemy") is None:
+        raise SparkMissingError(
+            "the Iceberg library is not installed: pyiceberg and SQLAlchemy are needed",
+            hint="Run pip install '.[spark,iceberg]' in a clone of exactlog.",
+        )
 
 
 def require_java() -> None:

@@ -7,13 +7,14 @@ import signal
 import subprocess
 import sys
 import tarfile
-import textwrap
+from concurrent.futures import ThreadPoolExecutor
+from functools import partial
 from pathlib import Path
 
 import pyarrow as pa
-import pyarrow.dataset as ds
 import pytest
 from deltalake import DeltaTable
+from deltalake.exceptions import CommitFailedError
 from hypothesis import given, settings
 from hypothesis import strategies as st
 from pyspark.sql.types import BinaryType, DateType, IntegerType, LongType, StringType, StructType, TimestampType
@@ -23,10 +24,14 @@ from exactlog.pipeline.export import delta as delta_export
 from exactlog.pipeline.export import parquet as parquet_export
 from exactlog.pipeline.export.columns import ExportColumns
 from exactlog.pipeline.export.delta_progress import DeltaProgress
-from exactlog.pipeline.export.driver import ExportConflictError, SchemaDiffersError, TargetError, local_target
+from exactlog.pipeline.export.driver import ExportConflictError, SchemaDiffersError, TargetError
+from exactlog.pipeline.export.files import write_files
+from exactlog.pipeline.export.iceberg import iceberg_target
 from exactlog.pipeline.export.plan import ExportedUpTo
-from exactlog.pipeline.export.tasks import decode_written, write_rows
+from exactlog.pipeline.export.target import target_location
+from exactlog.pipeline.locations import parse_location
 from exactlog.pipeline.read.read_options import InvalidOptionError
+from tests.support import export_targets
 
 PLAIN = (
     StructType()
@@ -58,8 +63,7 @@ def write(target, first, count):
         ],
         schema=ARROW,
     )
-    told = write_rows([batch] if count else [], root=str(target.root()), is_by_date=True)
-    return [decode_written(text) for each in told for text in each.column("written").to_pylist()]
+    return write_files([batch], target.layout())
 
 
 def upto(offset, version=1):
@@ -74,65 +78,61 @@ def commit(target, files, reached, *, before=...):
     target.commit(files, reached, before=before)
 
 
-class Delta:
-    """A Delta table as a target."""
+class Targets:
+    """Opens targets of one kind, and reads their offsets."""
+
+    def __init__(self, kind):
+        self._kind = kind
 
     def target(self, path, columns=COLUMNS):
-        target = delta_export._Table(path)
-        target.open(columns)
-        return target
+        return export_targets.Exporter(self._kind(path).target(), columns).target
 
     def offsets(self, path):
-        return sorted(DeltaTable(path).to_pyarrow_table()["offset"].to_pylist())
+        rows = self._kind(path).rows()
+        return sorted(rows["offset"].to_pylist()) if rows.num_rows else []
 
 
-class Parquet:
-    """A directory of Parquet files as a target."""
-
-    def target(self, path, columns=COLUMNS):
-        target = parquet_export._Directory(path)
-        target.open(columns)
-        return target
-
-    def offsets(self, path):
-        found = ds.dataset(path, format="parquet", partitioning="hive")
-        return sorted(found.to_table(columns=["offset"])["offset"].to_pylist()) if found.files else []
-
-
-@pytest.fixture(params=[Delta(), Parquet()], ids=["delta", "parquet"])
-def kind(request):
-    return request.param
+Delta, Iceberg, Parquet = (
+    partial(Targets, kind) for kind in (export_targets.Delta, export_targets.Iceberg, export_targets.Parquet)
+)
+local_targets = pytest.mark.parametrize("kind", ["delta", "iceberg", "parquet"], indirect=True)
+tables = pytest.mark.parametrize("kind", export_targets.TABLES, indirect=True)
 
 
 @pytest.fixture
-def path(tmp_path):
-    return tmp_path / "target"
+def targets(kind):
+    return Targets(type(kind))
 
 
-def test_new_target_has_no_rows_and_no_progress(kind, path):
-    target = kind.target(path)
+@pytest.fixture
+def path(request, tmp_path):
+    return request.getfixturevalue("kind").address if "kind" in request.fixturenames else tmp_path / "target"
+
+
+def test_new_target_has_no_rows_and_no_progress(targets, path):
+    target = targets.target(path)
 
     assert target.exported("id", 0) is None
-    assert kind.offsets(path) == []
+    assert targets.offsets(path) == []
     target.close()
 
 
-def test_rows_and_progress_persist_for_the_next_run(kind, path):
-    target = kind.target(path)
+def test_rows_and_progress_persist_for_the_next_run(targets, path):
+    target = targets.target(path)
     commit(target, write(target, 0, 3), upto(3, 7))
     target.close()
 
-    again = kind.target(path)
+    again = targets.target(path)
     assert again.exported("id", 0) == ExportedUpTo(3, 7)
     assert again.exported("id", 1) is None
     assert again.exported("other", 0) is None
     commit(again, write(again, 3, 2), upto(5, 9))
     again.close()
-    assert kind.offsets(path) == [0, 1, 2, 3, 4]
+    assert targets.offsets(path) == [0, 1, 2, 3, 4]
 
 
-def test_commit_without_a_version_keeps_the_previous_one(kind, path):
-    target = kind.target(path)
+def test_commit_without_a_version_keeps_the_previous_one(targets, path):
+    target = targets.target(path)
     commit(target, write(target, 0, 1), upto(1, 7))
     commit(target, write(target, 1, 1), upto(2, None))
 
@@ -140,100 +140,104 @@ def test_commit_without_a_version_keeps_the_previous_one(kind, path):
     target.close()
 
 
-def test_commit_without_rows_records_its_progress(kind, path):
+def test_commit_without_rows_records_its_progress(targets, path):
     """This happens when all records in the range were aborted."""
-    target = kind.target(path)
+    target = targets.target(path)
     commit(target, [], upto(4, 2))
     target.close()
 
-    again = kind.target(path)
+    again = targets.target(path)
     assert again.exported("id", 0) == ExportedUpTo(4, 2)
-    assert kind.offsets(path) == []
+    assert targets.offsets(path) == []
     again.close()
 
 
-def test_uncommitted_files_are_invisible(kind, path):
-    target = kind.target(path)
+def test_uncommitted_files_are_invisible(targets, path):
+    target = targets.target(path)
     commit(target, write(target, 0, 2), upto(2))
     write(target, 2, 5)
 
-    assert kind.offsets(path) == [0, 1]
+    assert targets.offsets(path) == [0, 1]
     target.close()
-    again = kind.target(path)
+    again = targets.target(path)
     assert again.exported("id", 0) == ExportedUpTo(2, 1)
-    assert kind.offsets(path) == [0, 1]
+    assert targets.offsets(path) == [0, 1]
     again.close()
 
 
-def test_files_of_an_abandoned_attempt_are_not_committed(kind, path):
+def test_files_of_an_abandoned_attempt_are_not_committed(targets, path):
     """A task of a lost executor runs again elsewhere, possibly while the first attempt is still writing."""
-    target = kind.target(path)
+    target = targets.target(path)
     write(target, 0, 3)
     commit(target, write(target, 0, 3), upto(3))
     target.close()
 
-    assert kind.offsets(path) == [0, 1, 2]
+    assert targets.offsets(path) == [0, 1, 2]
 
 
-def test_changed_columns_are_rejected(kind, path):
-    kind.target(path).close()
+def test_changed_columns_are_rejected(kind, targets, path):
+    targets.target(path).close()
     other = ExportColumns(ARROW, PLAIN, StructType([*COLUMNS.written_type.fields]).add("extra", BinaryType()), None)
-    if isinstance(kind, Parquet):  # a Parquet target records its columns at the first commit
-        target = kind.target(path)
+    if isinstance(kind, export_targets.Parquet):  # a Parquet target records its columns at the first commit
+        target = targets.target(path)
         commit(target, write(target, 0, 1), upto(1))
         target.close()
 
     with pytest.raises(SchemaDiffersError):
-        kind.target(path, other)
+        targets.target(path, other)
     with pytest.raises(SchemaDiffersError):
-        kind.target(path, ExportColumns(ARROW, PLAIN, PLAIN, None))
+        targets.target(path, ExportColumns(ARROW, PLAIN, PLAIN, None))
 
 
-def test_directory_with_unrelated_files_is_rejected(kind, path):
+@local_targets
+def test_directory_with_unrelated_files_is_rejected(targets, path):
     path.mkdir()
     (path / "thesis.txt").write_text("important")
 
     with pytest.raises(TargetError, match=path.name):
-        kind.target(path)
+        targets.target(path)
     assert [each.name for each in path.iterdir()] == ["thesis.txt"]
 
 
-def test_uncreatable_directory_is_rejected(kind, tmp_path):
+@local_targets
+def test_uncreatable_directory_is_rejected(targets, tmp_path):
     (tmp_path / "file").write_text("")
 
     with pytest.raises(TargetError, match="create"):
-        kind.target(tmp_path / "file" / "target")
+        targets.target(tmp_path / "file" / "target")
 
 
 # --- concurrent exports -----------------------------------------------------------------------------------------------
 
 
-def test_second_of_two_concurrent_exports_changes_nothing(path):
-    first, second = Delta().target(path), Delta().target(path)
+@tables
+def test_second_of_two_concurrent_exports_changes_nothing(kind, targets, path):
+    first, second = targets.target(path), targets.target(path)
     files = write(second, 0, 3)
     commit(first, write(first, 0, 3), upto(3))
 
     with pytest.raises(ExportConflictError):
         commit(second, files, upto(3))
 
-    assert Delta().offsets(path) == [0, 1, 2]
-    assert not any((path / file.path).exists() for file in files)
+    assert targets.offsets(path) == [0, 1, 2]
+    assert len(kind.data_files()) == 1
 
 
-def test_conflict_is_detected_after_many_other_commits(path):
-    first, second = Delta().target(path), Delta().target(path)
+@tables
+def test_conflict_is_detected_after_many_other_commits(targets, path):
+    first, second = targets.target(path), targets.target(path)
     commit(first, write(first, 0, 3), upto(3))
     for offset in range(5):
         commit(first, [], {("other", 0): ExportedUpTo(offset)})
 
     with pytest.raises(ExportConflictError):
         commit(second, write(second, 0, 3), upto(3))
-    assert Delta().offsets(path) == [0, 1, 2]
+    assert targets.offsets(path) == [0, 1, 2]
 
 
-def test_run_overtaken_between_commits_fails(kind, path):
+def test_run_overtaken_between_commits_fails(targets, path):
     """A run plans all its waves first, so progress that it sees later may come from another run."""
-    target = kind.target(path)
+    target = targets.target(path)
     commit(target, write(target, 0, 3), upto(3))
 
     files = write(target, 3, 2)
@@ -241,17 +245,18 @@ def test_run_overtaken_between_commits_fails(kind, path):
     with pytest.raises(ExportConflictError):
         commit(target, files, upto(5), before={("id", 0): 3})
 
-    assert kind.offsets(path) == list(range(7))
+    assert targets.offsets(path) == list(range(7))
     target.close()
 
 
-def test_exports_of_different_topics_may_share_a_table(path):
-    first, second = Delta().target(path), Delta().target(path)
+@tables
+def test_exports_of_different_topics_may_share_a_table(targets, path):
+    first, second = targets.target(path), targets.target(path)
     commit(first, write(first, 0, 3), upto(3))
     commit(second, write(second, 10, 2), {("other", 0): ExportedUpTo(2)})
 
-    assert Delta().offsets(path) == [0, 1, 2, 10, 11]
-    assert Delta().target(path).exported("id", 0) == ExportedUpTo(3, 1)
+    assert targets.offsets(path) == [0, 1, 2, 10, 11]
+    assert targets.target(path).exported("id", 0) == ExportedUpTo(3, 1)
 
 
 def test_concurrent_parquet_export_is_rejected(path):
@@ -286,74 +291,94 @@ def test_manifest_name_detects_a_conflict_without_the_lock(path, monkeypatch):
     assert Parquet().offsets(path) == [0, 1, 2]
 
 
-def test_concurrent_creation_yields_one_table(path):
-    script = textwrap.dedent(
-        """
-        import sys
-        from pathlib import Path
-        from tests.unit.pipeline.export.test_targets import Delta
-        Delta().target(Path(sys.argv[1]))
-        """
-    )
-    running = [subprocess.Popen([sys.executable, "-c", script, path]) for _ in range(2)]
+@pytest.mark.slow
+@tables
+def test_concurrent_creation_yields_one_table(kind, targets, path):
+    with ThreadPoolExecutor(4) as pool:
+        opened = list(pool.map(targets.target, [path] * 4))
 
-    assert [each.wait(60) for each in running] == [0, 0]
-    assert [each.name for each in (path / "_delta_log").iterdir()] == ["00000000000000000000.json"]
-    assert [each.name for each in path.iterdir()] == ["_delta_log"]
+    assert [target.version() for target in opened] == [0] * 4
+    commit(opened[0], write(opened[0], 0, 3), upto(3))
+    with pytest.raises(ExportConflictError):
+        commit(opened[1], write(opened[1], 0, 3), upto(3))
+    assert targets.offsets(path) == [0, 1, 2]
+    assert not [each for each in kind.location.list_entries() if each.base_name.startswith(".")]
+
+
+@pytest.mark.parametrize("kind", ["delta", export_targets.TABLES[2]], indirect=True)
+def test_delta_commit_whose_response_is_lost_counts_once(targets, path, monkeypatch):
+    target, send = targets.target(path), DeltaTable.create_write_transaction
+
+    def unanswered(*arguments, **options):
+        send(*arguments, **options)
+        raise CommitFailedError("the version exists")
+
+    monkeypatch.setattr(DeltaTable, "create_write_transaction", unanswered)
+    commit(target, write(target, 0, 3), upto(3))
+
+    assert (targets.offsets(path), target.version()) == ([0, 1, 2], 1)
 
 
 # --- killed between any two steps ------------------------------------------------------------------------------------
 
 KILLED = """
 import os, signal, sys
-from pathlib import Path
-from tests.unit.pipeline.export.test_targets import Delta, Parquet, commit, upto, write
+from tests.support.export_targets import KINDS
+from tests.unit.pipeline.export.test_targets import Targets, commit, upto, write
 
-kind, path, at = {"Delta": Delta, "Parquet": Parquet}[sys.argv[1]], Path(sys.argv[2]), int(sys.argv[3])
-target = kind().target(path)
+path, at = sys.argv[2], int(sys.argv[3])
+target = Targets(KINDS[sys.argv[1]]).target(path)
 commit(target, write(target, 0, 2), upto(2))
 seen = 0
 
-def dying(event, arguments):
+def step():
     global seen
-    if event in {"open", "os.rename", "os.link", "os.remove", "os.mkdir", "os.rmdir", "os.listdir", "os.scandir"}:
-        seen += 1
-        if seen == at:
-            os.kill(os.getpid(), signal.SIGKILL)
+    seen += 1
+    if seen == at:
+        os.kill(os.getpid(), signal.SIGKILL)
 
-if kind is Delta:  # what delta-rs does itself is not heard of: before it and after it
-    sys.addaudithook(dying)
-files = write(target, 2, 3)
-sys.addaudithook(dying)
-commit(target, files, upto(5))
+def on_file_event(event, arguments):
+    if event in {"open", "os.rename", "os.link", "os.remove", "os.mkdir", "os.rmdir", "os.listdir", "os.scandir"}:
+        step()
+
+# The libraries and S3 clients raise no audit events, so their calls are steps too.
+CALLS = {"write_files", "require_visible", "create_write_transaction", "_write_metadata", "commit_table"}
+
+def on_call(frame, event, argument):
+    if event in {"call", "return"} and frame.f_code.co_name in CALLS:
+        step()
+
+if "://" not in path:
+    sys.addaudithook(on_file_event)
+sys.setprofile(on_call)
+commit(target, write(target, 2, 3), upto(5))
 seen = -1_000_000
 target.close()
 """
 
 
 @pytest.mark.slow
-@pytest.mark.parametrize("name", ["Delta", "Parquet"])
-def test_run_killed_at_any_step_is_atomic_and_the_next_completes_it(name, tmp_path):
-    kind = {"Delta": Delta, "Parquet": Parquet}[name]()
+@pytest.mark.timeout(1800)
+def test_run_killed_at_any_step_is_atomic_and_the_next_completes_it(kind, targets):
     outcomes = []
     for at in range(1, 100):
-        path = tmp_path / f"killed-{at}"
+        path, name = f"{kind.address}-{at}", type(kind).__name__.lower()
         died = subprocess.run([sys.executable, "-c", KILLED, name, path, str(at)], check=False).returncode
 
-        before = kind.offsets(path)
-        target = kind.target(path)  # the next run
+        before = targets.offsets(path)
+        target = targets.target(path)  # the next run
         reached = target.exported("id", 0)
         assert reached in {ExportedUpTo(2, 1), ExportedUpTo(5, 1)}
-        assert kind.offsets(path) == list(range(reached.offset))
+        assert targets.offsets(path) == list(range(reached.offset))
         assert before in ([0, 1], list(range(reached.offset)))  # a reader saw only whole commits
         if reached.offset == 2:
             commit(target, write(target, 2, 3), upto(5))
         target.close()
-        assert kind.offsets(path) == [0, 1, 2, 3, 4]
-        outcomes.append(reached.offset)
+        assert targets.offsets(path) == [0, 1, 2, 3, 4]
         if died == 0:
             break
         assert died == -signal.SIGKILL
+        outcomes.append(reached.offset)
     assert died == 0
     assert {2, 5} <= set(outcomes)
 
@@ -426,17 +451,21 @@ def test_target_inside_a_log_is_rejected(tmp_path):
 
     for target in (tmp_path, tmp_path / "export", tmp_path / "topic=a-part=0"):
         with pytest.raises(TargetError, match="part of the log"):
-            local_target(target)
+            target_location(target)
     with pytest.raises(TargetError):
-        local_target("/somewhere/topic=a-part=0")
+        target_location("/somewhere/topic=a-part=0")
 
 
-def test_target_must_be_a_local_directory(tmp_path):
-    assert local_target(f"file://{tmp_path}/x") == tmp_path / "x"
-    assert local_target("x").is_absolute()
-    for text in ("s3://bucket/x", "", "hdfs://host/x"):
+@pytest.mark.parametrize("address", ["", "dbfs:/x", "hdfs://host/x"])
+def test_unsupported_address_is_rejected(address):
+    for make in (delta_export.delta_target, parquet_export.parquet_target, iceberg_target):
         with pytest.raises(InvalidOptionError):
-            local_target(text)
+            make(address)
+
+
+def test_parquet_target_must_be_local():
+    with pytest.raises(InvalidOptionError):
+        parquet_export.parquet_target("s3://bucket/x")
 
 
 def test_foreign_delta_log_is_rejected(path):
@@ -531,6 +560,6 @@ def test_table_of_the_first_release_resumes_at_its_offset_also_after_a_restore(t
     actions = map(json.loads, (path / "_delta_log" / f"{1:020d}.json").read_text().splitlines())
     topic_id = next(action["txn"]["appId"] for action in actions if "txn" in action).split("/")[1]
 
-    assert DeltaProgress(path).exported(DeltaTable(path), topic_id, 0).offset == 6
+    assert DeltaProgress(parse_location(path)).exported(DeltaTable(path), topic_id, 0).offset == 6
     DeltaTable(path).restore(1)
-    assert DeltaProgress(path).exported(DeltaTable(path), topic_id, 0).offset == 3
+    assert DeltaProgress(parse_location(path)).exported(DeltaTable(path), topic_id, 0).offset == 3

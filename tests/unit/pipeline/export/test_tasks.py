@@ -8,9 +8,13 @@ import pyarrow.parquet as pq
 import pytest
 from hypothesis import given
 from hypothesis import strategies as st
+from pyspark.sql.types import StructType
 
-from exactlog.pipeline.export import tasks as export_files
-from exactlog.pipeline.export.tasks import NO_DATE, decode_written, write_rows
+from exactlog.pipeline.export import files as export_files
+from exactlog.pipeline.export.columns import ExportColumns
+from exactlog.pipeline.export.files import NULL_FOLDER, FileLayout, LogNames
+from exactlog.pipeline.export.tasks import decode_written, write_rows
+from exactlog.pipeline.locations import parse_location
 
 UTC = dt.UTC
 SCHEMA = pa.schema(
@@ -35,9 +39,18 @@ def row(offset, *, day=1, partition=0, version=1):
     return ("orders", partition, offset, timestamp, version, b"v%d" % offset)
 
 
-def written(batches, root, *, is_by_date=True):
-    told = list(write_rows(batches, root=str(root), is_by_date=is_by_date))
-    return [decode_written(text) for batch in told for text in batch.column("written").to_pylist()]
+def results(batches, root, *, is_by_date=True):
+    layout = FileLayout(parse_location(root), "delta", ("date",), LogNames(date="date"))
+    columns = ExportColumns(SCHEMA, StructType(), StructType(), None)
+    return write_rows(batches, layout=layout if is_by_date else FileLayout(layout.root), columns=columns)
+
+
+def written(batches, root, **options):
+    return [decode_written(text) for batch in results(batches, root, **options) for text in batch[0].to_pylist()]
+
+
+def day_of(file):
+    return file.partition_values.get("date")
 
 
 def test_rows_are_split_into_files_by_utc_day(tmp_path):
@@ -45,7 +58,7 @@ def test_rows_are_split_into_files_by_utc_day(tmp_path):
 
     files = written([rows(row(1), row(2, day=2), late)], tmp_path)
 
-    assert {file.date: file.row_count for file in files} == {"2026-11-01": 2, "2026-11-02": 1}
+    assert {day_of(file): file.row_count for file in files} == {"2026-11-01": 2, "2026-11-02": 1}
     assert {file.path.split("/")[0] for file in files} == {"date=2026-11-01", "date=2026-11-02"}
 
 
@@ -58,22 +71,22 @@ def test_times_in_another_zone_are_written_in_utc(tmp_path):
 
     (file,) = written([elsewhere], tmp_path)
 
-    assert file.date == "2026-11-01"
+    assert day_of(file) == "2026-11-01"
     assert pq.read_schema(tmp_path / file.path).field("timestamp").type == pa.timestamp("us", "UTC")
 
 
 def test_rows_without_a_timestamp_get_their_own_file(tmp_path):
     files = written([rows(row(1), row(2, day=None))], tmp_path)
 
-    found = {file.date: file for file in files}
-    assert found[None].path.startswith(f"date={NO_DATE}/")
+    found = {day_of(file): file for file in files}
+    assert found[None].path.startswith(f"date={NULL_FOLDER}/")
     assert pq.read_table(tmp_path / found[None].path, partitioning=None)["offset"].to_pylist() == [2]
 
 
 def test_unpartitioned_export_writes_one_file(tmp_path):
     (file,) = written([rows(row(1)), rows(row(2, day=2))], tmp_path, is_by_date=False)
 
-    assert (file.date, file.row_count, "/" in file.path) == (None, 2, False)
+    assert (day_of(file), file.row_count, "/" in file.path) == (None, 2, False)
     assert pq.read_schema(tmp_path / file.path).equals(SCHEMA)
 
 
@@ -104,7 +117,9 @@ def test_task_attempts_use_distinct_file_names(tmp_path):
     assert first[0].path != second[0].path
 
 
-def test_failed_attempt_leaves_no_files(tmp_path):
+def test_failed_attempt_leaves_no_files(tmp_path, monkeypatch):
+    monkeypatch.setattr(export_files, "ROW_GROUP_BYTES", 1)
+
     def failing():
         yield rows(row(1), row(2, day=2))
         raise OSError("the log cannot be read")
@@ -116,7 +131,7 @@ def test_failed_attempt_leaves_no_files(tmp_path):
 
 
 def test_reported_file_is_kept_when_the_attempt_is_abandoned(tmp_path):
-    told = write_rows(iter([rows(row(1))]), root=str(tmp_path), is_by_date=True)
+    told = results(iter([rows(row(1))]), tmp_path)
     next(told)
     assert len(list(tmp_path.rglob("*.parquet"))) == 1  # the driver now owns the file
 
@@ -139,7 +154,7 @@ def test_every_row_is_in_exactly_one_file_of_its_day(tmp_path_factory, offsets, 
         table = pq.ParquetFile(root / file.path).read()
         assert table.num_rows == file.row_count == sum(file.row_counts.values())
         days = {time and time.date().isoformat() for time in table["timestamp"].to_pylist()}
-        assert days == {file.date}
+        assert days == {day_of(file)}
         offsets_read = table["offset"].to_pylist()
         assert file.stats["minValues"]["offset"] == min(offsets_read)
         assert file.stats["maxValues"]["offset"] == max(offsets_read)

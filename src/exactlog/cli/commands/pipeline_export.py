@@ -1,0 +1,145 @@
+"""`exactlog pipeline export`: topics as Delta Lake tables, Iceberg tables or Parquet files."""
+
+from collections.abc import Callable
+from functools import partial
+from typing import TYPE_CHECKING, Any, Final
+
+import click
+
+from exactlog.cli.arguments.value_options import value_format_options
+from exactlog.cli.commands.pipeline import (
+    Job,
+    as_of_option,
+    connector_option,
+    job_options,
+    running,
+    version_and_time,
+    write_report,
+)
+from exactlog.cli.exit_codes import ExitCode
+from exactlog.cli.settings import Command, Settings
+
+if TYPE_CHECKING:
+    from exactlog.pipeline.export.arguments import ExportArguments
+    from exactlog.pipeline.export.topic_tables import TableKind
+    from exactlog.pipeline.read.kafka_connector import Connector
+    from exactlog.pipeline.typed.value_format import ValueFormatArguments
+
+_PARTITION_COLUMNS: Final = ("topic", "partition", "from_offset", "to_offset", "version", "rows", "lag")
+_TABLE_COLUMNS: Final = ("topic", "target", "rows", "corrupt", "lag", "error")
+
+
+@click.command(cls=Command)
+@as_of_option
+@connector_option
+@click.option(
+    "--target",
+    metavar="DIR|URL",
+    required=True,
+    help="Directory or s3://BUCKET/PREFIX of the table. With --catalog, also NAMESPACE.TABLE.",
+)
+@click.option(
+    "--format", "kind", type=click.Choice(["delta", "iceberg", "parquet"]), default="delta", show_default=True
+)
+@click.option(
+    "--catalog", metavar="NAME|URL", help="Iceberg catalog, as named in pyiceberg's settings. Default: a SQLite file."
+)
+@click.option(
+    "--topic-pattern", metavar="REGEX", help="Export each topic whose whole name matches to the table TARGET/TOPIC."
+)
+@click.option(
+    "--schema",
+    metavar="DDL|infer",
+    help="Parse values as JSON of this type, such as 'id BIGINT, name STRING'. New fields are added to the target.",
+)
+@click.option("--flatten", is_flag=True, help="Make the fields of the values top-level columns.")
+@value_format_options
+@click.option(
+    "--partition-by",
+    metavar="COLUMN",
+    multiple=True,
+    help="Top-level column to partition by; repeatable. Default: date.",
+)
+@click.option("--no-date", is_flag=True, help="Do not partition the files by date.")
+@click.option("-f", "--follow", is_flag=True, help="Keep exporting new records until SIGTERM or Ctrl-C.")
+@click.option(
+    "--interval",
+    metavar="SECONDS",
+    type=click.FloatRange(min=0),
+    help="Pause between the passes of --follow. Default: 5, or 60 for Iceberg.",
+)
+@click.option("--upsert", is_flag=True, help="Keep only the latest row of each key, and apply tombstones. Delta only.")
+@click.option("--allow-loss", is_flag=True, help="Continue if records were deleted before they were exported.")
+@click.pass_obj
+@job_options
+def export(
+    settings: Settings,
+    /,
+    *,
+    job: Job,
+    as_of: str | None,
+    connector: "Connector",
+    target: str,
+    kind: "TableKind",
+    catalog: str | None,
+    topic_pattern: str | None,
+    schema: str | None,
+    flatten: bool,
+    value_format: "ValueFormatArguments",
+    partition_by: tuple[str, ...],
+    no_date: bool,
+    follow: bool,
+    interval: float | None,
+    upsert: bool,
+    allow_loss: bool,
+) -> int:
+    """Export new committed records to a Delta table, an Iceberg table or a directory of Parquet files.
+
+    Each record is exported once, even if the job is killed or repeated. The first SIGTERM or Ctrl-C stops the job after
+    the current commit, and the second stops it immediately.
+    """
+    from exactlog import pipeline  # noqa: PLC0415  keeps startup fast
+    from exactlog.pipeline.locations import parse_location  # noqa: PLC0415
+
+    version, timestamp_ms = version_and_time(as_of)
+    if upsert and kind != "delta":
+        raise click.UsageError("--upsert needs --format delta, because the export cannot update the other formats")
+    if catalog is not None and kind != "iceberg":
+        raise click.UsageError("--catalog needs --format iceberg")
+    if follow and as_of is not None:
+        raise click.UsageError("--follow cannot be combined with --as-of")
+    if topic_pattern is not None and job.topics:
+        raise click.UsageError("--topic-pattern cannot be combined with --topic")
+    parse_location(target, what="target")  # Reject an unsupported address before Spark starts.
+    arguments: ExportArguments = {
+        "path": job.path,
+        "bootstrap": job.bootstrap,
+        "connector": connector,
+        "schema": schema,
+        "flatten": flatten,
+        "partition_by": partition_by,
+        "partition_by_date": not no_date,
+        "version_as_of": version,
+        "timestamp_as_of": timestamp_ms,
+        "fail_on_data_loss": not allow_loss,
+        "follow": follow,
+    }
+    if interval is not None:
+        arguments["interval_s"] = interval
+    run: Callable[..., Any]
+    if topic_pattern is not None:
+        run = partial(pipeline.export_topics, pattern=topic_pattern, kind=kind, catalog=catalog, upsert=upsert)
+    elif kind == "delta":
+        run = partial(pipeline.export_delta, topics=job.topics, upsert=upsert)
+    elif kind == "iceberg":
+        run = partial(pipeline.export_iceberg, topics=job.topics, catalog=catalog)
+    else:
+        run = partial(pipeline.export_parquet, topics=job.topics)
+    given: dict[str, Any] = {**arguments, **value_format, "target": target, "progress": settings.say}
+    with running(settings, job) as (spark, stop):
+        report: Any = run(spark, is_stopping=stop.is_requested, **given)
+    if topic_pattern is None:
+        write_report(settings, report, rows_of="partitions", columns=_PARTITION_COLUMNS)
+        return ExitCode.OK
+    write_report(settings, report, rows_of="tables", columns=_TABLE_COLUMNS)
+    return ExitCode.PARTLY_DONE if report.failed else ExitCode.OK

@@ -1,0 +1,75 @@
+"""Turns the keyword arguments that all exports share into their settings. `export_delta` documents them."""
+
+from collections.abc import Sequence
+from pathlib import Path
+from typing import Final, Unpack
+
+from exactlog.pipeline.connection import Connection
+from exactlog.pipeline.export.column_names import DATE, flat_name
+from exactlog.pipeline.export.driver import INTERVAL_S_DEFAULT, ExportSettings
+from exactlog.pipeline.export.partitioning import column_list
+from exactlog.pipeline.export.plan import BYTES_PER_WAVE_DEFAULT
+from exactlog.pipeline.read.kafka_connector import Connector
+from exactlog.pipeline.read.read_options import options_of_log, parse_read_options
+from exactlog.pipeline.typed.value_format import ValueFormat, ValueFormatArguments
+
+UPSERT_BYTES_MAX: Final = 256 * 1024 * 1024
+"""The amount of the log in one merge at most, because the driver holds its rows."""
+
+
+class ExportArguments(ValueFormatArguments, total=False):
+    """The arguments of `export_settings`, except the topics."""
+
+    path: str | Path | None
+    bootstrap: str | Connection | None
+    connector: Connector
+    schema: str | None
+    flatten: bool
+    partition_by: Sequence[str]
+    partition_by_date: bool
+    version_as_of: int | None
+    timestamp_as_of: str | int | None
+    fail_on_data_loss: bool
+    bytes_per_task: int | None
+    bytes_per_commit: int
+    follow: bool
+    interval_s: float
+
+
+def export_settings(
+    *,
+    path: str | Path | None = None,
+    bootstrap: str | Connection | None = None,
+    topics: Sequence[str] = (),
+    connector: Connector = "exactlog",
+    schema: str | None = None,
+    flatten: bool = False,
+    partition_by: Sequence[str] = (),
+    partition_by_date: bool = True,
+    version_as_of: int | None = None,
+    timestamp_as_of: str | int | None = None,
+    fail_on_data_loss: bool = True,
+    bytes_per_task: int | None = None,
+    bytes_per_commit: int = BYTES_PER_WAVE_DEFAULT,
+    follow: bool = False,
+    interval_s: float = INTERVAL_S_DEFAULT,
+    upsert: bool = False,
+    **value_format: Unpack[ValueFormatArguments],
+) -> ExportSettings:
+    """Validate the arguments as far as possible without Spark. Raises `InvalidOptionError`."""
+    log = options_of_log(None if path is None else str(path).removeprefix("file://"), bootstrap, topics)
+    named = {"versionAsOf": version_as_of, "timestampAsOf": timestamp_as_of, "maxBytesPerPartition": bytes_per_task}
+    given = {name: str(value) for name, value in named.items() if value is not None}
+    columns = column_list(partition_by)
+    return ExportSettings(
+        options=parse_read_options(log | given | ValueFormat(**value_format).options()),
+        connector=connector,
+        schema=schema,
+        is_flat=flatten,
+        is_upsert=upsert,
+        is_by_date=(flat_name(DATE) if flatten else DATE) in columns if columns else partition_by_date,
+        bytes_per_wave_max=min(bytes_per_commit, UPSERT_BYTES_MAX) if upsert else bytes_per_commit,
+        fail_on_data_loss=fail_on_data_loss,
+        follow=follow,
+        interval_s=interval_s,
+    )

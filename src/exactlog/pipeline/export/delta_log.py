@@ -1,0 +1,286 @@
+"""A Delta table's log, on a local disk or in a bucket: snapshots, and commits that are never rebased.
+
+A commit takes the version after the snapshot on which it was prepared, or it fails. The caller then loads the new
+snapshot and checks again. So no commit builds on a version that the export has not seen, whoever else writes.
+"""
+
+import json
+import tempfile
+import time
+import uuid
+from collections.abc import Mapping, Sequence
+from pathlib import Path
+from typing import TYPE_CHECKING, Any, Final
+from urllib.parse import unquote
+
+import msgspec
+from msgspec import Struct
+
+from exactlog.core.model.errors import ExactlogError
+from exactlog.pipeline.export.files import WrittenFile, sync_files, sync_path
+from exactlog.pipeline.export.target import TargetError, make_directory, unknown_outcome
+from exactlog.pipeline.locations import Location, StorageError
+
+if TYPE_CHECKING:
+    from deltalake import DeltaTable, Field, Schema
+    from deltalake.transaction import AddAction, RemoveAction
+
+LOG: Final = "_delta_log"
+_COMMIT_ID: Final = "exactlogCommitId"
+
+
+class DeltaError(ExactlogError):
+    """The Delta library reported an error. The message includes the library's own."""
+
+    code = "delta-failed"
+
+
+class StoredFile(Struct, frozen=True):
+    """A data file of a snapshot.
+
+    Attributes:
+        path: relative to the table, without URL escapes.
+        row_count: None if the file has no statistics.
+        partition_values: the text of each partition column. None stands for NULL.
+    """
+
+    path: str
+    size_bytes: int
+    row_count: int | None
+    modified_ms: int
+    partition_values: dict[str, str | None]
+
+
+class Change(Struct, frozen=True, kw_only=True):
+    """The contents of one commit.
+
+    Attributes:
+        transactions: the value of each transaction identifier.
+        is_data_change: False if the rows only move between files. Streaming readers then skip the commit.
+        new_schema: if given, the commit replaces the schema and all files.
+        new_fields: if given, the commit only adds these columns, or their new nested fields.
+    """
+
+    added: Sequence[WrittenFile] = ()
+    removed: Sequence[StoredFile] = ()
+    transactions: Mapping[str, int] = {}
+    is_data_change: bool = True
+    new_schema: "Schema | None" = None
+    new_fields: "Sequence[Field]" = ()
+
+
+class DeltaLog:
+    """The log of one table, and the snapshot that was loaded last."""
+
+    def __init__(self, location: Location) -> None:
+        self.location = location
+        self._table: DeltaTable | None = None
+
+    @property
+    def table(self) -> "DeltaTable":
+        assert self._table is not None, "a snapshot has been loaded"
+        return self._table
+
+    def exists(self) -> bool:
+        """Return whether the log has a file. It is empty while another run creates the table, or died doing so."""
+        log = self.location.child(LOG)
+        if self.location.is_local:
+            return any(Path(log.path).glob("*"))
+        return log.child("_last_checkpoint").info().is_file or bool(log.list_entries())
+
+    def load(self) -> None:
+        """Load the newest snapshot. Raises `TargetError`, or `StorageError` if a bucket cannot be reached."""
+        from deltalake.exceptions import DeltaError as LibraryError  # noqa: PLC0415  optional dependency
+
+        try:
+            self._table = open_table(self.location)
+        except LibraryError as error:
+            raise TargetError(f"target {self.location} is not a Delta table: {first_line(error)}") from error
+
+    def create(self, schema: "Schema", partition_by: Sequence[str]) -> None:
+        """Write version 0, unless another run was first."""
+        from deltalake.exceptions import DeltaError as LibraryError  # noqa: PLC0415  optional dependency
+
+        if self.location.is_local:
+            self._create_on_disk(schema, partition_by)
+            return
+        try:
+            with self.location.errors("create"):
+                _create(self.location, schema, partition_by)
+        except LibraryError as error:
+            if not self.exists():
+                raise TargetError(f"cannot create target {self.location}: {first_line(error)}") from error
+
+    def files(self) -> list[StoredFile]:
+        """List the data files of the snapshot."""
+        import pyarrow as pa  # noqa: PLC0415  optional dependency
+        import pyarrow.compute as pc  # noqa: PLC0415
+
+        actions = pa.table(self.table.get_add_actions(flatten=False))
+        if not actions.num_rows:
+            return []
+        names = self.table.metadata().partition_columns
+        texts = [pc.struct_field(actions["partition"], [name]).cast(pa.string()).to_pylist() for name in names]
+        columns = (actions[name].to_pylist() for name in ("path", "size_bytes", "num_records", "modification_time"))
+        return [
+            StoredFile(unquote(path), size, rows, modified, dict(zip(names, values, strict=True)))
+            for path, size, rows, modified, *values in zip(*columns, *texts, strict=True)
+        ]
+
+    def has_plain_files(self) -> bool:
+        """Return whether each file can be read on its own, without deletion vectors or a mapping of column names."""
+        protocol, settings = self.table.protocol(), self.table.metadata().configuration
+        is_mapped = settings.get("delta.columnMapping.mode", "none") != "none"
+        return not is_mapped and "deletionVectors" not in (protocol.reader_features or ())
+
+    def has_newer_version(self) -> bool:
+        return commit_file(self.location, self.table.version() + 1).info().is_file is True
+
+    def commit(self, change: Change) -> bool:
+        """Commit durably as the next version, and advance the snapshot. Return False if another writer took it.
+
+        Raises:
+            DeltaError: the library rejected the commit. The table is unchanged.
+            OutcomeUnknownError: the commit may or may not have happened, so its files must be kept.
+        """
+        from deltalake.exceptions import DeltaError as LibraryError  # noqa: PLC0415  optional dependency
+        from deltalake.transaction import CommitProperties, Transaction  # noqa: PLC0415
+
+        table, commit_id = self.table, uuid.uuid4().hex
+        version = table.version() + 1
+        properties = CommitProperties(
+            custom_metadata={_COMMIT_ID: commit_id},
+            max_commit_retries=0,
+            app_transactions=[Transaction(name, value) for name, value in change.transactions.items()],
+        )
+        try:
+            if change.new_fields:
+                table.alter.add_columns(list(change.new_fields), commit_properties=properties)
+            else:
+                table.create_write_transaction(
+                    _actions(change),
+                    "append" if change.new_schema is None else "overwrite",
+                    change.new_schema or table.schema(),
+                    partition_by=table.metadata().partition_columns,
+                    commit_properties=properties,
+                )
+        except (LibraryError, OSError) as error:
+            # A commit can succeed although its response is lost, or although the checkpoint after it fails.
+            if self._id_of_commit(version, error) != commit_id:
+                return False
+        with self.location.errors("sync"):
+            sync_files(self.location, [f"{LOG}/{commit_name(version)}"])  # delta-rs syncs nothing.
+        with self.location.errors("read"):
+            table.update_incremental()
+        return True
+
+    def _id_of_commit(self, version: int, error: Exception) -> str | None:
+        """Return the id in the commit of a version, or None if another program wrote it."""
+        try:
+            info = commit_info(self.location, version)
+        except StorageError:
+            raise unknown_outcome(self.location, first_line(error)) from error
+        if info is not None:
+            return info.get(_COMMIT_ID)
+        if self.location.is_local:
+            raise DeltaError(f"the commit to {self.location} failed: {first_line(error)}") from error
+        raise unknown_outcome(self.location, first_line(error)) from error  # The request may still be on its way.
+
+    def _create_on_disk(self, schema: "Schema", partition_by: Sequence[str]) -> None:
+        """Write version 0 in a temporary directory, and link it into the log once it is durable."""
+        path = Path(self.location.path)
+        make_directory(path / LOG)
+        with tempfile.TemporaryDirectory(prefix=".creating-", dir=path) as temporary:
+            _create(Location(temporary), schema, partition_by)
+            made = Path(temporary) / LOG / commit_name(0)
+            sync_path(made)
+            try:
+                (path / LOG / made.name).hardlink_to(made)
+            except FileExistsError:
+                return
+        for directory in (path / LOG, path, path.parent):
+            sync_path(directory)
+
+
+def open_table(location: Location, version: int | None = None) -> "DeltaTable":
+    from deltalake import DeltaTable  # noqa: PLC0415  optional dependency
+
+    with location.errors("read"):
+        return DeltaTable(location.url, version=version, storage_options=storage_options(location))
+
+
+def storage_options(location: Location) -> dict[str, str] | None:
+    """Return the settings with which delta-rs reaches a location."""
+    s3 = location.s3
+    if s3 is None:
+        return None
+    named = {
+        "AWS_ENDPOINT_URL": s3.endpoint,
+        "AWS_ALLOW_HTTP": "true" if (s3.endpoint or "").startswith("http:") else None,
+        "AWS_REGION": s3.region,
+        "AWS_ACCESS_KEY_ID": s3.access_key,
+        "AWS_SECRET_ACCESS_KEY": s3.secret_key,
+        "AWS_SESSION_TOKEN": s3.session_token,
+    }
+    return {name: value for name, value in named.items() if value is not None}
+
+
+def commit_info(location: Location, version: int) -> dict[str, Any] | None:
+    """Read the `commitInfo` of a version, or return None if its file is missing.
+
+    `DeltaTable.history` is no substitute, because it misnumbers versions when its snapshot is stale.
+    """
+    content = commit_file(location, version).read()
+    if content is None:
+        return None
+    actions = (json.loads(line) for line in content.splitlines() if b'"commitInfo"' in line)
+    return next((action["commitInfo"] for action in actions if action.get("commitInfo")), {})
+
+
+def commit_file(location: Location, version: int) -> Location:
+    return location.child(f"{LOG}/{commit_name(version)}")
+
+
+def commit_name(version: int) -> str:
+    return f"{version:020d}.json"
+
+
+def first_line(error: BaseException) -> str:
+    return str(error).partition("\n")[0]
+
+
+def _create(location: Location, schema: "Schema", partition_by: Sequence[str]) -> None:
+    from deltalake.transaction import (  # noqa: PLC0415  optional dependency
+        CommitProperties,
+        create_table_with_add_actions,
+    )
+
+    create_table_with_add_actions(
+        location.url,
+        schema,
+        [],
+        partition_by=list(partition_by),
+        storage_options=storage_options(location),
+        commit_properties=CommitProperties(max_commit_retries=0),
+    )
+
+
+def _actions(change: Change) -> "list[AddAction | RemoveAction]":
+    from deltalake.transaction import AddAction, RemoveAction  # noqa: PLC0415  optional dependency
+
+    now_ms, is_change = time.time_ns() // 1_000_000, change.is_data_change
+    added = [
+        AddAction(
+            path=file.path,
+            size=file.size_bytes,
+            partition_values=file.partition_values,
+            modification_time=file.modified_ms,
+            data_change=is_change,
+            stats=msgspec.json.encode(file.stats).decode(),
+        )
+        for file in change.added
+    ]
+    removed = [
+        RemoveAction(file.path, is_change, now_ms, file.size_bytes, file.partition_values) for file in change.removed
+    ]
+    return [*added, *removed]

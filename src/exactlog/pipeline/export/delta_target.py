@@ -1,0 +1,264 @@
+"""A Delta table as the target of an export.
+
+Tasks write the Parquet files and delta-rs writes the commit, so no jar is needed. The commit contains both the files
+and the export's progress (see `delta_progress`). Each attempt to commit loads the newest snapshot and checks that the
+progress is still the one from which the files were planned.
+"""
+
+import json
+import logging
+import time
+from collections.abc import Callable, Mapping, Sequence
+from functools import partial
+from pathlib import Path
+from typing import Final
+
+import pyarrow as pa
+from deltalake import Schema
+from deltalake.exceptions import DeltaError as LibraryError
+from msgspec.structs import replace
+from pyspark.sql.types import StructType
+
+from exactlog.pipeline.export import delta_files
+from exactlog.pipeline.export.columns import ExportColumns, ValueSchemaError
+from exactlog.pipeline.export.delta_files import Rewrite
+from exactlog.pipeline.export.delta_log import Change, DeltaError, DeltaLog, StoredFile, first_line
+from exactlog.pipeline.export.delta_progress import MARKS_ID, UPSERT_ID, DeltaProgress, progress_transactions
+from exactlog.pipeline.export.evolution import convert_rows, covers, needs_rewrite
+from exactlog.pipeline.export.files import FileLayout, FilesMissingError, WrittenFile, discard_files, require_visible
+from exactlog.pipeline.export.key_search import open_parquet
+from exactlog.pipeline.export.partitioning import log_names, partition_columns
+from exactlog.pipeline.export.plan import ExportedUpTo
+from exactlog.pipeline.export.target import (
+    ExportConflictError,
+    SchemaDiffersError,
+    TargetError,
+    commit_attempts,
+    conflict_at,
+    make_directory,
+    require_empty,
+    require_only_new_fields,
+    require_same_partitions,
+)
+from exactlog.pipeline.export.upsert import Upserts
+from exactlog.pipeline.locations import Location, StorageError
+
+_log = logging.getLogger("exactlog.pipeline")
+
+_STAGING: Final = "_exactlog/staging"
+_VACUUM_INTERVAL_S_MAX: Final = 3600
+_ABANDONED_S: Final = 24 * 3600
+"""The age at which a staged file or a mark cannot belong to a commit in progress."""
+
+
+class DeltaTarget:
+    """An `ExportTarget` that is a Delta table."""
+
+    can_widen = True
+
+    def __init__(self, location: Location, *, is_upsert: bool = False, partition_by: Sequence[str] = ()) -> None:
+        self._location = location
+        self._is_upsert = is_upsert
+        self._partition_by = partition_by
+        self._log = DeltaLog(location)
+        self._progress = DeltaProgress(location)
+        self._layout = FileLayout(location)
+        self._upserts = Upserts(self._layout)
+        self._columns: ExportColumns | None = None
+        self._compacted_version: int | None = None
+        self._vacuumed_at: float | None = None
+
+    def stored_type(self) -> StructType | None:
+        if not self._log.exists():
+            return None
+        self._log.load()
+        return self._stored_type()
+
+    def open(self, columns: ExportColumns) -> None:
+        schema, partition_by = _delta_schema(columns), partition_columns(columns, self._partition_by)
+        if not self._log.exists():
+            require_empty(self._location, kind="a Delta table")
+            self._log.create(schema, partition_by)
+        self._columns = columns
+        self._layout = FileLayout(self._location, "delta", partition_by, log_names(columns))
+        self._upserts = Upserts(self._layout)
+        self._transact(self._change_of_schema)
+        if self._is_upsert:
+            self._vacuum_upsert_state()
+            if self._location.is_local:
+                make_directory(Path(self.layout().root.path))
+
+    def exported(self, topic_id: str, partition: int) -> ExportedUpTo | None:
+        return self._progress.exported(self._log.table, topic_id, partition)
+
+    def layout(self) -> FileLayout:
+        if not self._is_upsert:
+            return self._layout
+        return FileLayout(self._location.child(_STAGING), "staging", self._layout.partition_by, self._layout.names)
+
+    def commit(
+        self,
+        files: Sequence[WrittenFile],
+        reached: Mapping[tuple[str, int], ExportedUpTo],
+        *,
+        before: Mapping[tuple[str, int], int | None],
+    ) -> None:
+        root, planned_version = self.layout().root, self._log.table.version()
+        restore = self._progress.last_restore(self._log.table)
+
+        def prepare(rewrite: Rewrite) -> Change:
+            self._require_unchanged(before, restore)
+            try:
+                require_visible(root, files)
+            except FilesMissingError as error:
+                error.retryable = self._log.table.version() > planned_version  # That may have been a VACUUM.
+                raise
+            transactions = progress_transactions(reached, base=self._log.table.version())
+            if self._is_upsert:
+                return self._merge(files, transactions, rewrite)
+            return Change(added=files, transactions=transactions)
+
+        try:
+            self._transact(prepare)
+        except (ExportConflictError, SchemaDiffersError, FilesMissingError, DeltaError):
+            discard_files(root, files)
+            raise
+        if self._is_upsert:
+            discard_files(root, files)
+
+    def maintain(self) -> None:
+        if self._compacted_version != self._log.table.version():
+            if delta_files.files_to_merge(self._log.files(), is_upsert=self._is_upsert):
+                self._transact(self._compaction)
+            self._compacted_version = self._log.table.version()
+        interval_s = min(_VACUUM_INTERVAL_S_MAX, delta_files.retention_s(self._log))
+        if self._vacuumed_at is None or time.monotonic() - self._vacuumed_at >= interval_s:
+            self._vacuumed_at = time.monotonic()
+            self._log.load()
+            try:
+                delta_files.vacuum(self._log)
+            except LibraryError as error:
+                raise DeltaError(f"the vacuum of {self._location} failed: {first_line(error)}") from error
+            if self._is_upsert:
+                self._vacuum_upsert_state()
+
+    def version(self) -> int | None:
+        return self._log.table.version()
+
+    def close(self) -> None:
+        """Release nothing, because a Delta table needs no lock."""
+
+    @property
+    def _wanted(self) -> ExportColumns:
+        assert self._columns is not None, "the target is open"
+        return self._columns
+
+    def _stored_type(self) -> StructType:
+        return StructType.fromJson(json.loads(self._log.table.schema().to_json()))
+
+    def _transact(self, prepare: Callable[[Rewrite], Change | None]) -> None:
+        """Prepare a change on the newest snapshot and commit it. Start again if another writer commits first."""
+        for _ in commit_attempts(self._location):
+            self._log.load()
+            rewrite = Rewrite(self._layout, self._wanted)
+            try:
+                change = prepare(rewrite)
+            except BaseException as error:
+                rewrite.discard()
+                if isinstance(error, StorageError) and self._log.has_newer_version():
+                    continue  # An OPTIMIZE and a VACUUM may have deleted a file of the snapshot.
+                raise
+            if change is None:
+                return
+            base, transactions = self._log.table.version(), self._progress.bookkeeping(self._log.table)
+            change = replace(change, transactions={**change.transactions, **transactions})
+            if self._log.commit(change):
+                self._progress.note_commit(self._log.table, base, change.transactions)
+                return
+            rewrite.discard()
+
+    def _require_unchanged(self, before: Mapping[tuple[str, int], int | None], restore: int | None) -> None:
+        """Check that the snapshot accepts files that were planned on an earlier one."""
+        if self._progress.last_restore(self._log.table) != restore:
+            raise DeltaError(
+                f"the table {self._location} was restored while the export ran; nothing of this step was added",
+                hint="Run the export again. It exports the rows that the table lacks.",
+            )
+        self._require_same_mode()
+        stored, wanted = self._stored_type(), self._wanted.written_type
+        known = {key: None if (done := self.exported(*key)) is None else done.offset for key in before}
+        if known != dict(before) or not covers(stored, wanted) or (self._is_upsert and not covers(wanted, stored)):
+            raise conflict_at(self._location)
+
+    def _require_same_mode(self) -> None:
+        was_upsert = self._progress.identifier(self._log.table, UPSERT_ID) is not None
+        if was_upsert != self._is_upsert and (was_upsert or self._log.table.file_uris()):
+            raise SchemaDiffersError(
+                f"{self._location} was exported {'with' if was_upsert else 'without'} upsert, unlike this run",
+                hint="Export as the earlier runs did, or into another directory.",
+            )
+
+    def _require_plain_files(self) -> None:
+        if not self._log.has_plain_files():
+            raise TargetError(
+                f"cannot rewrite the files of {self._location}, because it uses deletion vectors or column mapping",
+                hint="Remove that feature with Delta's ALTER TABLE DROP FEATURE, or export into another directory.",
+            )
+
+    def _change_of_schema(self, rewrite: Rewrite) -> Change | None:
+        """Prepare the commit that gives the table the wanted columns. Earlier rows have NULL in a new field."""
+        self._require_same_mode()
+        stored, wanted = self._stored_type(), self._wanted.written_type
+        require_only_new_fields(self._location, stored, wanted, can_widen=True)
+        require_same_partitions(self._location, self._log.table.metadata().partition_columns, self._layout.partition_by)
+        if needs_rewrite(stored, wanted):
+            self._require_plain_files()
+            _log.warning("a column of %s gets a wider type, so the driver rewrites the table", self._location)
+            for file in self._log.files():
+                rewrite.write(rewrite.read(file))
+            return Change(added=rewrite.added, new_schema=_delta_schema(self._wanted))
+        if covers(stored, wanted):
+            return None
+        new = {name for name in wanted.names if not covers(stored, StructType([wanted[name]]))}
+        return Change(new_fields=[field for field in _delta_schema(self._wanted).fields if field.name in new])
+
+    def _merge(self, staged: Sequence[WrittenFile], transactions: Mapping[str, int], rewrite: Rewrite) -> Change:
+        marks_id = self._progress.marks_id(self._log.table)
+        removed: Sequence[StoredFile] = ()
+        if staged:
+            self._require_plain_files()
+            new = pa.concat_tables(map(self._read_staged, staged))
+            removed, marks_id = self._upserts.merge(new, self._log.files(), marks_id, rewrite)
+        own = {UPSERT_ID: self._log.table.version(), MARKS_ID: marks_id}
+        return Change(added=rewrite.added, removed=removed, transactions={**transactions, **own})
+
+    def _read_staged(self, file: WrittenFile) -> pa.Table:
+        with open_parquet(self.layout().root.child(file.path)) as parquet:
+            return convert_rows(parquet.read(), self._wanted.arrow_schema)
+
+    def _compaction(self, rewrite: Rewrite) -> Change | None:
+        stored, wanted = self._stored_type(), self._wanted.written_type
+        if not self._log.has_plain_files() or not covers(wanted, stored) or not covers(stored, wanted):
+            return None  # The export could not write all that the files hold.
+        files = self._log.files()
+        groups = delta_files.files_to_merge(files, is_upsert=self._is_upsert)
+        clustered = partial(rewrite.write_clustered, rows_per_file=delta_files.rows_per_file(files))
+        for group in groups:
+            (clustered if self._is_upsert else rewrite.write)(rows for file in group for rows in rewrite.read(file))
+        removed = [file for group in groups for file in group]
+        return Change(added=rewrite.added, removed=removed, is_data_change=False) if groups else None
+
+    def _vacuum_upsert_state(self) -> None:
+        now, staging = time.time(), self._location.child(_STAGING)
+        kept_s = max(_ABANDONED_S, delta_files.retention_s(self._log))
+        self._upserts.marks.vacuum(self._progress.marks_id(self._log.table), before_s=now - kept_s)
+        for file in staging.list_files():
+            if file.mtime_ns < (now - _ABANDONED_S) * 1e9:
+                staging.child(file.base_name).delete()
+
+
+def _delta_schema(columns: ExportColumns) -> Schema:
+    try:
+        return Schema.from_json(columns.written_type.json())
+    except Exception as error:
+        raise ValueSchemaError(f"Delta has no type for a column of the export: {first_line(error)}") from error

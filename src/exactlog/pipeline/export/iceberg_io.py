@@ -1,0 +1,64 @@
+"""The file access of pyiceberg in an export. It uses the `AWS_*` variables, and syncs local metadata files."""
+
+import os
+from collections.abc import Mapping
+from io import BufferedWriter, FileIO
+from pathlib import Path
+from typing import Any
+
+from msgspec.structs import replace
+from pyiceberg.io.pyarrow import PyArrowFile, PyArrowFileIO
+
+from exactlog.pipeline.export.files import sync_path
+from exactlog.pipeline.locations import Location, S3Settings, parse_location, s3_settings
+
+_PROPERTIES = {
+    "endpoint": ("s3.endpoint",),
+    "region": ("s3.region", "client.region"),
+    "access_key": ("s3.access-key-id", "client.access-key-id"),
+    "secret_key": ("s3.secret-access-key", "client.secret-access-key"),
+    "session_token": ("s3.session-token", "client.session-token"),
+}
+"""pyiceberg's names for the attributes of `S3Settings`."""
+
+
+class ExportFileIO(PyArrowFileIO):
+    """A `py-io-impl`. A catalog must never point to a metadata file that a power failure can lose."""
+
+    def __init__(self, properties: Mapping[str, Any]) -> None:
+        settings = _with_properties(s3_settings(os.environ), properties)
+        named = {names[0]: getattr(settings, attribute) for attribute, names in _PROPERTIES.items()}
+        super().__init__({**properties, **{name: value for name, value in named.items() if value is not None}})
+
+    def new_output(self, location: str) -> PyArrowFile:
+        scheme, netloc, path = self.parse_location(location, self.properties)
+        if scheme != "file":
+            return super().new_output(location)
+        return _LocalFile(location, path, self.fs_by_scheme(scheme, netloc))
+
+
+def location_of(url: str, properties: Mapping[str, Any]) -> Location:
+    """Resolve a table's location with its catalog's S3 settings. Iceberg does not escape the paths in its URLs."""
+    location = parse_location(url.removeprefix("file://").removeprefix("file:"), what="table's location")
+    return location if location.s3 is None else replace(location, s3=_with_properties(location.s3, properties))
+
+
+def _with_properties(settings: S3Settings, properties: Mapping[str, Any]) -> S3Settings:
+    """Override the settings with a catalog's own. Keys and their token are replaced together."""
+    given = {key: properties[name] for key, names in _PROPERTIES.items() for name in names[::-1] if name in properties}
+    return replace(settings, **({"session_token": None} if "access_key" in given else {}) | given)
+
+
+class _LocalFile(PyArrowFile):
+    def create(self, overwrite: bool = False) -> BufferedWriter:  # noqa: FBT001, FBT002  the library's signature
+        Path(self._path).parent.mkdir(parents=True, exist_ok=True)
+        return _SyncedWriter(FileIO(self._path, "w" if overwrite else "x"))
+
+
+class _SyncedWriter(BufferedWriter):
+    def close(self) -> None:
+        if not self.closed:
+            path = Path(self.name)
+            super().close()
+            for each in (path, path.parent, path.parent.parent):
+                sync_path(each)

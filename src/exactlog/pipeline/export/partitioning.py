@@ -1,0 +1,95 @@
+"""The partition columns of an export: which columns qualify, and which values a partition cannot hold."""
+
+from collections.abc import Sequence
+from typing import TYPE_CHECKING, Final
+
+from exactlog.core.config.definition import nearest_name
+from exactlog.pipeline.errors import InvalidOptionError
+from exactlog.pipeline.export.columns import ExportColumns
+from exactlog.pipeline.export.files import FOLDER_BYTES_MAX, NULL_FOLDER, FileLayout, LogNames, hive_folder
+from exactlog.pipeline.typed.value_schema import CORRUPT
+
+if TYPE_CHECKING:
+    import pyarrow as pa
+
+_TYPES: Final = ("string", "tinyint", "smallint", "int", "bigint", "boolean", "date")
+
+
+def log_names(columns: ExportColumns) -> LogNames:
+    key, topic, partition, offset, timestamp, date = map(columns.name_of, LogNames.__struct_fields__)
+    return LogNames(key, topic, partition, offset, timestamp, date if date in columns.written_type.names else None)
+
+
+def column_list(partition_by: Sequence[str]) -> tuple[str, ...]:
+    """Validate the argument `partition_by` as far as possible without the columns. Raises `InvalidOptionError`."""
+    if isinstance(partition_by, str):
+        raise InvalidOptionError(
+            f"partition_by must be a list of columns, not {partition_by!r}", hint=f"Pass [{partition_by!r}]."
+        )
+    if len(set(partition_by)) < len(partition_by):
+        raise InvalidOptionError(f"a partition column is named twice in {', '.join(partition_by)}")
+    return tuple(partition_by)
+
+
+def partition_columns(columns: ExportColumns, wanted: Sequence[str]) -> tuple[str, ...]:
+    """Return the wanted partition columns, or else the date column if there is one.
+
+    Raises:
+        InvalidOptionError: a column does not exist, or has a type that cannot partition a table.
+    """
+    types = {field.name: field.dataType.simpleString() for field in columns.written_type}
+    for name in wanted:
+        if name not in types:
+            raise InvalidOptionError(
+                f"cannot partition by {name}: the table's columns are {', '.join(types)}",
+                hint=_hint_for_unknown(name, columns),
+            )
+        if types[name] not in _TYPES:
+            raise InvalidOptionError(
+                f"cannot partition by {name}, which has the type {types[name]}",
+                hint="Choose a string, integer, boolean or date column with few distinct values.",
+            )
+    return tuple(wanted or columns.partition_by)
+
+
+def mark_unfit_values(
+    rows: "pa.RecordBatch", raw_values: "pa.Array", columns: ExportColumns, layout: FileLayout
+) -> "pa.RecordBatch":
+    """Mark a row as corrupt if readers would not get its partition value back. The cell becomes NULL.
+
+    Delta and Hive read an empty partition value as NULL, and a Hive value must also be a directory name.
+    """
+    import pyarrow as pa  # noqa: PLC0415  optional dependency
+    import pyarrow.compute as pc  # noqa: PLC0415
+
+    if layout.style == "iceberg" or CORRUPT not in rows.schema.names:
+        return rows
+    for name in layout.partition_by:
+        if name not in rows.schema.names or not pa.types.is_string(rows.schema.field(name).type):
+            continue
+        cells = rows.column(name)
+        unfit = [text for text in pc.unique(cells).drop_null().to_pylist() if not _fits(name, text, layout)]
+        if unfit:
+            is_unfit = pc.is_in(cells, pa.array(unfit, cells.type))
+            is_marked = pc.and_not(is_unfit, columns.is_deleted(rows))  # A delete needs no partition.
+            rows = _with_column(rows, name, pc.if_else(is_unfit, pa.scalar(None, cells.type), cells))
+            rows = _with_column(rows, CORRUPT, pc.if_else(is_marked, raw_values, rows.column(CORRUPT)))
+    return rows
+
+
+def _fits(column: str, text: str, layout: FileLayout) -> bool:
+    if text in {"", NULL_FOLDER}:
+        return False
+    return layout.style != "hive" or len(hive_folder(column, text).encode()) <= FOLDER_BYTES_MAX
+
+
+def _with_column(rows: "pa.RecordBatch", name: str, cells: "pa.Array") -> "pa.RecordBatch":
+    field = rows.schema.field(name)
+    return rows.set_column(rows.schema.get_field_index(name), field, cells.cast(field.type))
+
+
+def _hint_for_unknown(name: str, columns: ExportColumns) -> str:
+    if columns.value_type is None or name.removeprefix("value.") in columns.value_type.names:
+        return "To partition by a field of the values, give a schema and pass --flatten or flatten=True."
+    nearest = nearest_name(name, columns.written_type.names)
+    return f"Did you mean {nearest}?" if nearest else "Name a top-level column."

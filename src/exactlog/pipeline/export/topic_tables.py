@@ -1,0 +1,247 @@
+"""Keeps one table for each topic whose name matches a pattern.
+
+One job serves the topics in turn. A topic that fails is reported and tried again later, while the others continue.
+"""
+
+import fnmatch
+import logging
+import re
+import time
+from collections.abc import Callable, Sequence
+from contextlib import ExitStack
+from pathlib import Path
+from typing import TYPE_CHECKING, Final, Literal, TypeAlias, Unpack
+
+from msgspec import Struct
+from msgspec.structs import replace
+
+from exactlog.core.model.errors import ExactlogError, NotFoundError, UnavailableError
+from exactlog.pipeline.errors import InvalidOptionError, SparkGoneError, explain
+from exactlog.pipeline.export.arguments import ExportArguments, export_settings
+from exactlog.pipeline.export.delta import delta_target
+from exactlog.pipeline.export.driver import (
+    Export,
+    ExportSettings,
+    Progress,
+    open_export,
+    pause,
+)
+from exactlog.pipeline.export.iceberg import ICEBERG_INTERVAL_S_DEFAULT, iceberg_target
+from exactlog.pipeline.export.iceberg_catalog import table_name
+from exactlog.pipeline.export.parquet import parquet_target
+from exactlog.pipeline.export.target import ExportTarget, target_location
+from exactlog.pipeline.export.topic_names import topic_names
+
+if TYPE_CHECKING:
+    from pyspark.sql import SparkSession
+
+_log = logging.getLogger("exactlog.pipeline")
+
+TableKind: TypeAlias = Literal["delta", "iceberg", "parquet"]
+
+_RETRY_S_MIN: Final = 1.0
+_RETRY_S_MAX: Final = 300.0
+
+
+class TopicTable(Struct, frozen=True):
+    """What a run did for one topic.
+
+    Attributes:
+        rows, corrupt, lag: as in `ExportReport`.
+        error: the message of the error that its last attempt ended with, or None.
+        code: the code of that error.
+    """
+
+    topic: str
+    target: str
+    rows: int = 0
+    corrupt: int = 0
+    lag: int = 0
+    error: str | None = None
+    code: str | None = None
+
+
+class TopicTablesReport(Struct, frozen=True):
+    """What a run did for all topics. `failed` counts the tables that have an error."""
+
+    rows: int
+    corrupt: int
+    failed: int
+    is_stopped: bool
+    tables: tuple[TopicTable, ...]
+
+
+def export_topics(
+    spark: "SparkSession",
+    *,
+    pattern: str,
+    target: str | Path,
+    kind: TableKind = "delta",
+    catalog: str | None = None,
+    upsert: bool = False,
+    progress: Progress = lambda _: None,
+    is_stopping: Callable[[], bool] = lambda: False,
+    **arguments: Unpack[ExportArguments],
+) -> TopicTablesReport:
+    """Export each matching topic to a table of its own. With `follow`, also export the topics that are created later.
+
+    A topic's failure is logged and listed in the report, not raised. The other arguments are those of `export_delta`
+    and `export_iceberg`, and apply to every table.
+
+    Args:
+        pattern: a regular expression that must match the whole name of a topic.
+        target: the directory or `s3://` prefix under which each table is named like its topic. With a catalog, it can
+            also be a namespace.
+        kind: `delta`, `iceberg` or `parquet`.
+
+    Raises:
+        InvalidOptionError, TargetError, SparkMissingError: the arguments are invalid.
+        NotFoundError: no topic matches, and the run does not follow the log.
+        ExactlogError: the topics cannot be listed, or Spark has exited.
+    """
+    if kind == "iceberg":
+        arguments.setdefault("interval_s", ICEBERG_INTERVAL_S_DEFAULT)
+    settings = export_settings(upsert=upsert, **arguments)
+    lake = _Lake(target, kind, catalog, upsert, arguments.get("partition_by", ()))
+    lake.target_of("topic")  # This checks the arguments, and opens nothing.
+    matcher = _compiled(pattern)
+    names = topic_names(settings.options)
+    if not any(map(matcher.fullmatch, names)):
+        _report_no_match(pattern, names, is_following=settings.follow)
+    jobs: dict[str, _TopicJob] = {}
+    is_stopped = False
+    with ExitStack() as cleanup:
+        while not is_stopped:
+            for topic in filter(matcher.fullmatch, names):
+                if topic not in jobs:
+                    jobs[topic] = _TopicJob(spark, topic, lake, settings, progress)
+                    cleanup.callback(jobs[topic].close)
+                is_stopped = is_stopped or is_stopping() or not jobs[topic].run_pass(is_stopping)
+            if not settings.follow:
+                break
+            is_stopped = is_stopped or not pause(settings.interval_s, is_stopping)
+            names = names if is_stopped else _listed_again(settings)
+            for deleted in jobs.keys() - set(names):
+                jobs[deleted].close()
+    tables = tuple(job.outcome for _, job in sorted(jobs.items()))
+    return TopicTablesReport(
+        rows=sum(table.rows for table in tables),
+        corrupt=sum(table.corrupt for table in tables),
+        failed=sum(table.error is not None for table in tables),
+        is_stopped=is_stopped,
+        tables=tables,
+    )
+
+
+class _Lake(Struct, frozen=True):
+    """Where the tables are, and of which kind. Only the job's arguments decide it, never a setting of a topic."""
+
+    root: str | Path
+    kind: TableKind
+    catalog: str | None
+    is_upsert: bool
+    partition_by: Sequence[str]
+
+    def address_of(self, topic: str) -> str:
+        if self.catalog is not None and isinstance(self.root, str) and "/" not in self.root:
+            return f"{self.root}.{table_name(topic)}"
+        return target_location(self.root).child(topic).url
+
+    def target_of(self, topic: str) -> ExportTarget:
+        if self.is_upsert and self.kind != "delta":
+            raise InvalidOptionError("only a Delta table can be exported with upsert")
+        if self.catalog is not None and self.kind != "iceberg":
+            raise InvalidOptionError("only an Iceberg table has a catalog")
+        match self.kind:
+            case "delta":
+                return delta_target(self.address_of(topic), upsert=self.is_upsert, partition_by=self.partition_by)
+            case "iceberg":
+                return iceberg_target(self.address_of(topic), catalog=self.catalog, partition_by=self.partition_by)
+            case "parquet":
+                return parquet_target(self.address_of(topic), partition_by=self.partition_by)
+        raise InvalidOptionError(f"kind must be delta, iceberg or parquet, not {self.kind!r}")
+
+
+class _TopicJob:
+    """The export of one topic. It is closed after a failure, and opened again after a pause that doubles.
+
+    Attributes:
+        outcome: the totals of the exports that have been closed.
+    """
+
+    def __init__(
+        self, spark: "SparkSession", topic: str, lake: _Lake, settings: ExportSettings, progress: Progress
+    ) -> None:
+        self.outcome = TopicTable(topic, lake.address_of(topic))
+        self._spark = spark
+        self._lake = lake
+        self._settings = replace(settings, options=replace(settings.options, topics=(topic,)))
+        self._progress = progress
+        self._resources = ExitStack()
+        self._export: Export | None = None
+        self._retry_s = _RETRY_S_MIN
+        self._retry_at = 0.0
+
+    def run_pass(self, is_stopping: Callable[[], bool]) -> bool:
+        """Export the topic's new records. Return False if a stop request interrupted that."""
+        if time.monotonic() < self._retry_at:
+            return True
+        topic = self.outcome.topic
+        try:
+            if self._export is None:
+                target = self._lake.target_of(topic)
+                self._export = self._resources.enter_context(
+                    open_export(self._spark, target, self._settings, lambda line: self._progress(f"{topic}: {line}"))
+                )
+            is_complete = self._export.run_pass(is_stopping)
+        except Exception as raised:
+            error = explain(raised)
+            if isinstance(error, SparkGoneError):
+                raise error from raised
+            self._fail(error)
+            return True
+        self.outcome, self._retry_s = replace(self.outcome, error=None, code=None), _RETRY_S_MIN
+        if not self._settings.follow:
+            self.close()
+        return is_complete
+
+    def close(self) -> None:
+        if self._export is not None:
+            done, self._export = self._export.report(is_stopped=False, rereads_log=False), None
+            rows, corrupt = self.outcome.rows + done.rows, self.outcome.corrupt + done.corrupt
+            self.outcome = replace(self.outcome, rows=rows, corrupt=corrupt, lag=done.lag)
+        self._resources.close()
+
+    def _fail(self, error: ExactlogError) -> None:
+        self.close()
+        self.outcome = replace(self.outcome, error=str(error), code=error.code)
+        again = f"; the next attempt is in {self._retry_s:.0f} s" if self._settings.follow else ""
+        _log.error("the export of topic %s failed%s: %s. %s", self.outcome.topic, again, error, error.hint)
+        self._retry_at, self._retry_s = time.monotonic() + self._retry_s, min(2 * self._retry_s, _RETRY_S_MAX)
+
+
+def _compiled(pattern: str) -> re.Pattern[str]:
+    try:
+        return re.compile(pattern)
+    except (re.error, TypeError) as error:
+        raise InvalidOptionError(
+            f"the topic pattern {pattern!r} is not a regular expression: {error}", hint="Write .* for any text."
+        ) from error
+
+
+def _report_no_match(pattern: str, names: Sequence[str], *, is_following: bool) -> None:
+    """Raise `NotFoundError`, unless a following run can wait for a topic and the pattern is not meant as a wildcard."""
+    problem = f"no topic matches the regular expression {pattern}"
+    if meant := [name for name in names if fnmatch.fnmatchcase(name, pattern)]:
+        raise NotFoundError(problem, hint=f"To match {meant[0]}, write .* for any text and . for any character.")
+    if not is_following:
+        raise NotFoundError(problem, hint="The pattern must match a topic's whole name.")
+    _log.warning("%s yet", problem)
+
+
+def _listed_again(settings: ExportSettings) -> list[str]:
+    try:
+        return topic_names(settings.options)
+    except UnavailableError as error:
+        _log.warning("the export waits for the broker: %s", error)
+        return []

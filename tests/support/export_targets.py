@@ -1,0 +1,136 @@
+"""The kinds of export targets with an independent reader for each, and exports into them that need no JVM."""
+
+from collections.abc import Mapping, Sequence
+from contextlib import closing
+from pathlib import Path
+from typing import Any, NamedTuple
+
+import pyarrow as pa
+import pyarrow.dataset as ds
+import pytest
+from deltalake import DeltaTable
+
+from exactlog.pipeline import export_delta, export_iceberg, export_parquet
+from exactlog.pipeline.export.columns import ExportColumns
+from exactlog.pipeline.export.delta import delta_target
+from exactlog.pipeline.export.delta_log import storage_options
+from exactlog.pipeline.export.driver import ExportTarget
+from exactlog.pipeline.export.files import WrittenFile
+from exactlog.pipeline.export.iceberg import iceberg_target
+from exactlog.pipeline.export.iceberg_catalog import open_catalog, table_address
+from exactlog.pipeline.export.parquet import parquet_target
+from exactlog.pipeline.export.plan import ExportedUpTo
+from exactlog.pipeline.export.tasks import decode_written, write_rows
+from exactlog.pipeline.locations import parse_location
+
+DAY_MS = 24 * 3600 * 1000
+
+
+class Kind:
+    """A target's address, with the functions that write and read it."""
+
+    in_steps_of = "bytes_per_commit"
+
+    def __init__(self, address: str | Path) -> None:
+        self.address = address
+        self.location = parse_location(address)
+
+    def data_files(self) -> list[str]:
+        """List the Parquet files under the address, committed or not."""
+        return [each.path for each in self.location.list_files() if each.extension == "parquet"]
+
+
+class Delta(Kind):
+    run = staticmethod(export_delta)
+
+    def target(self, **options: Any) -> ExportTarget:
+        return delta_target(self.address, **options)
+
+    def table(self) -> DeltaTable:
+        return DeltaTable(self.location.url, storage_options=storage_options(self.location))
+
+    def rows(self) -> pa.Table:
+        return self.table().to_pyarrow_table()
+
+
+class Iceberg(Kind):
+    run = staticmethod(export_iceberg)
+
+    def target(self, **options: Any) -> ExportTarget:
+        return iceberg_target(self.address, **options)
+
+    def table(self) -> Any:
+        address = table_address(self.address, None)
+        with closing(open_catalog(address)) as catalog:
+            return catalog.load_table(address.identifier)
+
+    def rows(self) -> pa.Table:
+        return self.table().scan().to_arrow()
+
+
+class Parquet(Kind):
+    run = staticmethod(export_parquet)
+    in_steps_of = "bytes_per_batch"
+
+    def target(self, **options: Any) -> ExportTarget:
+        return parquet_target(self.address, **options)
+
+    def rows(self) -> pa.Table:
+        return ds.dataset(self.address, format="parquet", partitioning="hive").to_table()
+
+
+KINDS = {"delta": Delta, "iceberg": Iceberg, "parquet": Parquet}
+TABLES = ["delta", "iceberg", *(pytest.param(f"{name}-s3", marks=pytest.mark.slow) for name in ("delta", "iceberg"))]
+TARGETS = [*TABLES, "parquet"]
+
+
+def new_kind(request: pytest.FixtureRequest, tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Kind:
+    """Return a target that does not exist yet, for a fixture whose parameter is one of `TARGETS`."""
+    name, _, where = request.param.partition("-")
+    if not where:
+        return KINDS[name](tmp_path / "target")
+    server = request.getfixturevalue("s3")
+    server.export(monkeypatch)
+    monkeypatch.setenv("XDG_DATA_HOME", str(tmp_path / "home"))
+    return KINDS[name](f"s3://{server.create_bucket()}/lake/target")
+
+
+class Record(NamedTuple):
+    key: bytes | None
+    value: bytes | None
+    time_ms: int = 0
+
+
+class Exporter:
+    """Writes and commits records of the topic `t`, as the driver and its tasks do."""
+
+    def __init__(self, target: ExportTarget, columns: ExportColumns) -> None:
+        self.target, self.columns = target, columns
+        try:
+            target.open(columns)
+        except BaseException:
+            target.close()
+            raise
+
+    def offset(self, partition: int = 0) -> int:
+        done = self.target.exported("id", partition)
+        return 0 if done is None else done.offset
+
+    def commit(self, *records: Record, partition: int = 0) -> None:
+        self.commit_parts({partition: records})
+
+    def commit_parts(self, parts: Mapping[int, Sequence[Record]]) -> None:
+        known = {("id", number): self.target.exported("id", number) for number in parts}
+        reached = {("id", number): ExportedUpTo(self.offset(number) + len(each)) for number, each in parts.items()}
+        files = [file for number, records in parts.items() for file in self.write(records, number)]
+        self.target.commit(files, reached, before={key: done and done.offset for key, done in known.items()})
+
+    def write(self, records: Sequence[Record], partition: int = 0) -> list[WrittenFile]:
+        rows = [
+            {"key": key, "value": value, "topic": "t", "partition": partition, "offset": offset}
+            | {"timestamp": time_ms * 1000, "headers": [{"name": "h", "value": b"v"}]}
+            for offset, (key, value, time_ms) in enumerate(records, self.offset(partition))
+        ]
+        batch = pa.RecordBatch.from_pylist(rows, schema=self.columns.read_schema)
+        results = write_rows([batch], layout=self.target.layout(), columns=self.columns)
+        return [decode_written(text) for result in results for text in result.column(0).to_pylist()]

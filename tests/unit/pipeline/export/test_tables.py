@@ -1,0 +1,162 @@
+"""Partition columns, wider types, invisible files and maintenance, for every kind of target."""
+
+import json
+import os
+from contextlib import closing
+
+import duckdb
+import pytest
+from deltalake import DeltaTable, write_deltalake
+from msgspec.structs import replace
+from pyspark.sql.types import StructType
+
+from exactlog.errors import ExportConflictError, FilesMissingError, InvalidOptionError, SchemaDiffersError
+from exactlog.pipeline.export.columns import export_columns
+from exactlog.pipeline.export.files import write_files
+from exactlog.pipeline.export.plan import ExportedUpTo
+from tests.support.export_targets import TABLES, Delta, Exporter, Iceberg, Parquet, Record
+
+SHOPS = ["plain", "a/b c%41=é#?", "a_b_c_41____", "..", None]
+
+
+def columns_of(n="long", *, is_flat=True, **more):
+    fields = StructType().add("n", n).add("shop", "string").add("is_open", "boolean").add("day", "date")
+    for name, data_type in more.items():
+        fields.add(name, data_type)
+    return export_columns(fields, is_by_date=False, is_flat=is_flat)
+
+
+def record(n, **fields):
+    return Record(b"%d" % n, json.dumps({"n": n, **fields}).encode())
+
+
+def cells(kind, *names):
+    return [tuple(row[name] for name in names) for row in kind.rows().sort_by("_offset").to_pylist()]
+
+
+def test_partition_values_are_read_back_exactly(kind):
+    with closing(kind.target(partition_by=["shop"])) as target:
+        Exporter(target, columns_of()).commit(*(record(n, shop=shop) for n, shop in enumerate(SHOPS * 2)))
+
+    assert cells(kind, "n", "shop") == list(enumerate(SHOPS * 2))
+    assert len(kind.data_files()) == len(SHOPS)
+    with pytest.raises(SchemaDiffersError):
+        Exporter(kind.target(partition_by=["n"]), columns_of())
+
+
+@pytest.mark.parametrize("kind", TABLES, indirect=True)
+def test_table_is_partitioned_by_several_columns_of_any_type(kind):
+    with closing(kind.target(partition_by=["is_open", "day", "n"])) as target:
+        Exporter(target, columns_of()).commit(record(-1, is_open=True, day="2026-02-03"), record(2))
+
+    assert [(n, is_open, str(day)) for n, is_open, day in cells(kind, "n", "is_open", "day")] == [
+        (-1, True, "2026-02-03"),
+        (2, None, "None"),
+    ]
+
+
+def test_empty_partition_value_is_kept_or_marked_as_corrupt(kind):
+    with closing(kind.target(partition_by=["shop"])) as target:
+        Exporter(target, columns_of()).commit(record(0, shop=""), record(1, shop="a"))
+
+    first = ("", None) if isinstance(kind, Iceberg) else (None, record(0, shop="").value)
+    assert cells(kind, "shop", "_corrupt_record") == [first, ("a", None)]
+
+
+@pytest.mark.parametrize(
+    ("name", "is_flat", "hint"), [("shop", False, "flatten"), ("shops", True, "shop"), ("key", False, "string")]
+)
+def test_unfit_partition_column_creates_no_target(tmp_path, name, is_flat, hint):
+    for each in (Delta, Iceberg, Parquet):
+        with pytest.raises(InvalidOptionError) as raised:
+            Exporter(each(tmp_path / "t").target(partition_by=[name]), columns_of(is_flat=is_flat))
+        assert hint in raised.value.hint
+    assert list(tmp_path.iterdir()) == []
+
+
+def test_target_gains_nested_fields_but_never_loses_or_changes_one(kind):
+    narrow, wide = columns_of(is_flat=False), columns_of(is_flat=False, color="string")
+    with closing(kind.target()) as target:
+        assert target.stored_type() is None
+        Exporter(target, narrow).commit(record(1))
+
+        Exporter(target, wide).commit(record(2, color="red"))
+
+        assert target.stored_type() == wide.written_type
+    for other in (narrow, columns_of("string", is_flat=False, color="string")):
+        with pytest.raises(SchemaDiffersError):
+            Exporter(kind.target(), other)
+    if not isinstance(kind, Parquet):
+        assert [value["color"] for value in kind.rows().sort_by("offset")["value"].to_pylist()] == [None, "red"]
+
+
+@pytest.mark.parametrize("kind", TABLES, indirect=True)
+def test_wider_type_rewrites_the_table_and_keeps_its_progress(kind):
+    with closing(kind.target(partition_by=["shop"])) as old, closing(kind.target(partition_by=["shop"])) as new:
+        narrow = Exporter(old, columns_of())
+        narrow.commit(record(10, shop="a"), record(11))
+
+        Exporter(new, columns_of("double", more="string")).commit(Record(None, b'{"n": 10.5, "more": "x"}'))
+
+        with pytest.raises(ExportConflictError):
+            narrow.commit(record(12), partition=1)
+    assert cells(kind, "n", "shop", "more") == [(10.0, "a", None), (11.0, None, None), (10.5, None, "x")]
+
+
+def test_file_that_the_driver_cannot_see_is_not_committed(kind):
+    with closing(kind.target()) as target:
+        export = Exporter(target, columns_of())
+        export.commit(record(0))
+        for change in ({"path": "elsewhere.parquet"}, {"size_bytes": 1}):
+            (file,) = export.write([record(1)])
+            with pytest.raises(FilesMissingError):
+                target.commit([replace(file, **change)], {("id", 0): ExportedUpTo(2)}, before={("id", 0): 1})
+
+        assert (export.offset(), cells(kind, "n")) == (1, [(0,)])
+
+
+def test_task_does_not_create_a_target_that_its_machine_lacks(tmp_path):
+    layout = Delta(tmp_path / "unmounted").target().layout()
+
+    with pytest.raises(FilesMissingError):
+        write_files([], layout)
+    assert list(tmp_path.iterdir()) == []
+
+
+def test_duckdb_reads_the_partitioned_parquet_files(tmp_path):
+    with closing(Parquet(tmp_path).target(partition_by=["shop"])) as target:
+        Exporter(target, columns_of()).commit(*(record(n, shop=shop) for n, shop in enumerate(SHOPS)))
+
+    with duckdb.connect() as database:
+        found = database.execute("SELECT n, shop FROM read_parquet(?) ORDER BY n", [f"{tmp_path}/batch=*/*/*.parquet"])
+        assert found.fetchall() == list(enumerate(SHOPS))
+
+
+@pytest.mark.parametrize("is_upsert", [False, pytest.param(True, marks=pytest.mark.slow)])
+@pytest.mark.parametrize("kind", [TABLES[0], TABLES[2]], indirect=True)
+def test_following_delta_export_compacts_and_vacuums_its_table(kind, is_upsert):
+    export = Exporter(kind.target(upsert=is_upsert), columns_of())
+    kind.table().alter.set_table_properties({"delta.deletedFileRetentionDuration": "interval 0 seconds"})
+    for n in range(10):
+        export.commit(record(n))
+    (in_flight,) = export.write([record(10)])
+
+    export.target.maintain()
+    export.target.commit([in_flight], {("id", 0): ExportedUpTo(11)}, before={("id", 0): 10})
+
+    assert cells(kind, "n") == [(n,) for n in range(11)]
+    assert len(kind.data_files()) == len(kind.table().file_uris()) == 2
+
+
+def test_vacuum_deletes_the_files_of_killed_runs_but_no_other_table(tmp_path):
+    export = Exporter(Delta(tmp_path).target(), columns_of())
+    export.commit(record(0))
+    (left,) = export.write([record(1)])
+    write_deltalake(tmp_path / "inner", Delta(tmp_path).rows())
+    for path in tmp_path.rglob("*.parquet"):
+        os.utime(path, (0, 0))
+
+    export.target.maintain()
+
+    assert not (tmp_path / left.path).exists()
+    assert DeltaTable(tmp_path / "inner").to_pyarrow_table().num_rows == Delta(tmp_path).rows().num_rows == 1
