@@ -173,7 +173,7 @@ class SqliteJournalStore:
 
     async def pointer(self, topic_partition: TopicPartition) -> PointerRow | None:
         """See `EventualJournal.pointer`."""
-        return await self._reader.run(lambda connection: tables.select_pointer(connection, topic_partition))
+        return await self._reader.look_up(lambda connection: tables.select_pointer(connection, topic_partition))
 
     async def pointers(self, topic: str) -> Mapping[int, PointerRow]:
         """See `EventualJournal.pointers`."""
@@ -181,7 +181,7 @@ class SqliteJournalStore:
 
     async def head(self, key: JournalKey) -> HeadRow | None:
         """See `EventualJournal.head`."""
-        return await self._reader.run(lambda connection: tables.select_head(connection, key))
+        return await self._reader.look_up(lambda connection: tables.select_head(connection, key))
 
     async def rows(self, key: JournalKey, head: HeadRow, seq_range: SeqRange) -> AsyncIterator[EventRow]:
         """See `EventualJournal.rows`."""

@@ -85,6 +85,21 @@ class SqliteThread:
             self._queue.put(job)
             return await asyncio.wrap_future(job.future)
 
+    async def look_up(self, work: Callable[[sqlite3.Connection], _T]) -> _T:
+        """Read one row by its primary key, on the event loop if the connection is free. Raises as `run`.
+
+        Such a read takes microseconds and in WAL mode waits for no writer, while switching threads takes far longer.
+        """
+        if not self._is_closed and self._in_use.acquire(blocking=False):
+            try:
+                if self._connection is not None:
+                    return work(self._connection)
+            except sqlite3.Error as error:
+                raise self._translate(error) from error
+            finally:
+                self._in_use.release()
+        return await self.run(work)
+
     async def close(self) -> None:
         """Finish the queued jobs and close the connection."""
         self._is_closed = True
