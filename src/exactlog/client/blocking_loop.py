@@ -1,10 +1,11 @@
 """An event loop in a background thread, and helpers that give async objects a blocking API."""
 
 import asyncio
+import inspect
 import os
 import threading
 from collections.abc import AsyncIterator, Callable, Coroutine, Generator, Iterator
-from concurrent.futures import Future
+from concurrent.futures import CancelledError, Future
 from contextlib import AbstractAsyncContextManager, contextmanager
 from functools import wraps
 from typing import Any, Concatenate, Final, Generic, ParamSpec, TypeVar
@@ -81,15 +82,27 @@ class BlockingLoop:
 
     def wait(self, work: Coroutine[Any, Any, Result]) -> Result:
         """Run a coroutine and return its result. If the caller is interrupted, cancel it and wait until it ends."""
-        future: Future[Result] | None = None
+        # A plain lock wakes the caller much faster than a concurrent future would.
+        done, finished = threading.Lock(), list[asyncio.Future[Result]]()
+        done.acquire()
+
+        def finish(task: asyncio.Future[Result]) -> None:
+            finished.append(task)
+            done.release()
+
         try:
-            future = self.submit(work)
-            return future.result()
+            self.call_soon(lambda: self._loop.create_task(work).add_done_callback(finish))
+            done.acquire()
         except BaseException:
-            is_interrupted = future is None or not future.done()  # it may have started during `submit`
-            if is_interrupted and not self.is_inherited and not self._is_closed:
+            if self.is_inherited or self._is_closed:
+                if inspect.getcoroutinestate(work) == inspect.CORO_CREATED:
+                    work.close()
+            elif not finished:  # it may have started during `call_soon`
                 asyncio.run_coroutine_threadsafe(_cancel(work), self._loop).result()
             raise
+        if finished[0].cancelled():
+            raise CancelledError
+        return finished.pop().result()
 
     def iterate(
         self, items: AsyncIterator[Item], *, items_at_a_time: int = ITEMS_AT_A_TIME

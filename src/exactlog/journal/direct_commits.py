@@ -25,7 +25,15 @@ from exactlog.core.model.ids import TopicPartition
 from exactlog.core.protocol.messages.produce import NO_LOG_TOKEN, NO_NUMBER, DirectConditions, KeyCondition
 from exactlog.journal.log.brokers import EmbeddedBrokers
 from exactlog.journal.parts import Parts
-from exactlog.journal.pending_appends import ConflictFoundError, Numbered, PendingAppend, Validated, number, validate
+from exactlog.journal.pending_appends import (
+    ConflictFoundError,
+    Numbered,
+    PendingAppend,
+    Validated,
+    check,
+    number,
+    validate,
+)
 from exactlog.journal.read.view import StateAtOffset
 
 _ATTEMPTS_MAX: Final = 6
@@ -97,10 +105,9 @@ class DirectCommitter:
 
     async def _partition_of(self, appends: _Appends) -> TopicPartition | None:
         """Return the one partition of the journals, or None if they are in several."""
-        first = next(iter(appends))
-        topic_partition = await self._parts.log.partition_of(first)
-        is_shared = all(self._parts.log.is_in(key, topic_partition) for key in appends)
-        return topic_partition if is_shared else None
+        log = self._parts.log
+        found = {log.known_partition_of(key) or await log.partition_of(key) for key in appends}
+        return found.pop() if len(found) == 1 else None
 
     async def _number(self, appends: _Appends, topic_partition: TopicPartition, since: int) -> list[Numbered]:
         """Number and validate the appends. A rejection counts only if the states that caused it are up to date."""
@@ -117,7 +124,7 @@ class DirectCommitter:
         numbered = []
         for key, pending in appends.items():
             one = number(self._appender, key, pending, await self._state(key, topic_partition, since))
-            validate(one, one.known.state, range(len(one.appends)), 0)  # the result does not depend on the offsets
+            check(one)
             numbered.append(one)
         return numbered
 

@@ -75,6 +75,13 @@ def number(appender: Appender, key: JournalKey, pending: Sequence[PendingAppend]
     return Numbered(key, known, tuple(pending), tuple(appends))
 
 
+def check(one: Numbered) -> None:
+    """Raise as `validate` does, unless the appends would take effect in the journal's known state."""
+    state, first = one.known.state, one.appends[0]
+    if len(one.appends) > 1 or not first.expect.holds(state) or first.range.first < next_free_seq_nr(state):
+        validate(one, state, range(len(one.appends)), 0)  # the result does not depend on the offsets
+
+
 def validate(one: Numbered, before: JournalState | None, offsets: Sequence[int], now_ms: int) -> Validated:
     """Evaluate a journal's appends against its state just before them. Raise unless all of them take effect."""
     topic_partition = one.known.topic_partition

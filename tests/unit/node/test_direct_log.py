@@ -7,11 +7,13 @@ import pytest
 
 from exactlog.client import NewRecord, OutcomeUnknownError, TopicPartition, connect
 from exactlog.client.direct_appends import DirectlyAppended, Outdated
+from exactlog.client.ports import LATEST
 from exactlog.core.protocol.messages.produce import DirectConditions
 from exactlog.node.config import load_config
 from exactlog.node.direct_log import DirectLog
 from exactlog.node.node import Node
 from exactlog.testing import FailingFilesystem
+from tests.support.waiting import async_wait_until
 
 PARTITION = TopicPartition("t", 0)
 
@@ -76,15 +78,18 @@ async def test_producer_that_was_fenced_cannot_append(log):
     assert log.node.services.topics.open_partition(*PARTITION).next_offset == 1
 
 
-async def test_successor_is_notified_only_after_the_pending_append_is_committed(log):
-    partition, ends = log.node.services.topics.open_partition(*PARTITION), []
+async def test_successor_reads_an_append_that_was_pending_when_it_took_the_id(log):
+    async def take_over():
+        await log.producer_of("owner")
+        return (await log.client.list_offsets({PARTITION: LATEST}))[PARTITION].offset
+
+    shard = log.node.services.transactions.find("owner").machine
     with log.disk.syncs_held():
         appending = asyncio.ensure_future(log.append(b"a", at=1))
         await asyncio.to_thread(log.disk.wait_for_sync)
-        log.node.services.direct_appends.when_settled("owner", lambda: ends.append(partition.high_watermark))
-        assert ends == []
-    await appending
-    assert ends == [2]
+        taking = asyncio.ensure_future(take_over())
+        await async_wait_until(lambda: not shard.is_settled("owner"))
+    assert ((await appending).offset, await taking) == (1, 2)
 
 
 async def test_append_after_another_writer_returns_the_end_offset(log):

@@ -18,7 +18,6 @@ from exactlog.broker.handling.error_versions import error_for_version
 from exactlog.broker.handling.limit_rejections import log_transaction_rejection
 from exactlog.broker.rejection_log import log_rejection
 from exactlog.broker.request_context import RequestContext
-from exactlog.broker.state.direct_appends import SuccessorWaiter
 from exactlog.core.model.authorization import CLUSTER_NAME, Operation, ResourceType
 from exactlog.core.model.decisions import Decision, Waiter
 from exactlog.core.model.error_code import ErrorCode
@@ -72,7 +71,7 @@ def _submit(transactional_id: str, request: InitProducerIdRequest, context: Requ
         _log_cause(init_request, error, context)
         return _reject(error_for_version(context.api_version, error, fenced_since=FENCED_SINCE))
 
-    waiter = SuccessorWaiter(context.broker.direct_appends, transactional_id, RequestWaiter(context, respond, reject))
+    waiter = RequestWaiter(context, respond, reject)
     return submit_to_shard(context.broker.transactions, transactional_id, decide, waiter)
 
 

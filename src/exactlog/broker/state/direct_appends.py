@@ -1,7 +1,8 @@
 """Direct appends: one non-transactional batch that is as safe as a transaction, with one request and one sync.
 
 A batch is atomic by itself. The broker checks the writer's transactional id and conditions in the same step in which it
-appends, so neither a successor nor another writer can come in between.
+appends, so neither a successor nor another writer can come in between. A successor also reads every append that was
+accepted before it took the id, because a group commit takes the pending writes of all partitions.
 """
 
 import secrets
@@ -17,7 +18,6 @@ from exactlog.core.codec.wire_types import Buffer
 from exactlog.core.journal.errors import JournalInputError
 from exactlog.core.journal.renumbering import renumbered
 from exactlog.core.log.key_windows import KeyWindows, Window
-from exactlog.core.model.decisions import Waiter
 from exactlog.core.model.error_code import NO_ERROR, ErrorCode
 from exactlog.core.model.errors import DecodeError
 from exactlog.core.model.ids import ProducerId
@@ -82,13 +82,11 @@ class DirectAppends:
         self._keys = KeyWindows()
         self._windows: WeakKeyDictionary[PartitionLog, tuple[Window, int]] = WeakKeyDictionary()
         """Each partition's window, and the partition count of its topic when the window was created."""
-        self._uncommitted: dict[str, list[PartitionLog]] = {}
-        """For each transactional id, the partitions of its direct appends that are still pending."""
 
     def append(self, topic: Topic, partition: PartitionLog, batch: DirectBatch, then: OnResult, *, now_ms: int) -> None:
         """Append a batch if its conditions hold. Call `then` when all writes that decided the result are committed."""
         window = self._window(topic, partition)
-        base_offset, conditions, name = window.end, batch.conditions, batch.transactional_id
+        base_offset, conditions = window.end, batch.conditions
         shifts = self._evaluate(window, partition, batch, now_ms)
         if isinstance(shifts, AppendRejected):
             rejection: AppendRejected | None = shifts
@@ -99,7 +97,6 @@ class DirectAppends:
             if conditions.keys:
                 self._keys.add(window, conditions.keys, shifts, end=partition.next_offset)
             window.reach(partition.next_offset)
-            self._uncommitted.setdefault(name, []).append(partition)
             outcome = DirectOutcome(
                 log_token=window.token, window_start=window.start, end_offset=window.end, shifts=tuple(shifts)
             )
@@ -118,10 +115,6 @@ class DirectAppends:
             )
 
         def on_committed(error: ErrorCode) -> None:
-            if rejection is None:
-                self._uncommitted[name].remove(partition)
-                if not self._uncommitted[name]:
-                    del self._uncommitted[name]
             if error is NO_ERROR:
                 then(DirectResult(base_offset, rejection, outcome))
                 return
@@ -131,14 +124,6 @@ class DirectAppends:
             then(DirectResult(NO_OFFSET, AppendRejected(code, partition.storage_error or error.name), None))
 
         partition.when_committed(on_committed)
-
-    def when_settled(self, transactional_id: str, callback: Callable[[], None]) -> None:
-        """Call back when the id has no pending direct append, so that a successor reads all of its predecessor's."""
-        pending = self._uncommitted.get(transactional_id)
-        if pending:
-            pending[0].when_committed(lambda _: self.when_settled(transactional_id, callback))
-        else:
-            callback()
 
     def _window(self, topic: Topic, partition: PartitionLog) -> Window:
         window, partition_count = self._windows.get(partition, (None, 0))
@@ -185,22 +170,6 @@ class DirectAppends:
             and runner.machine.is_idle_under(name, ProducerId(conditions.producer_id), conditions.producer_epoch)
             and now_ms - entry.last_update_ms < self._id_expiration_ms // 2
         )
-
-
-class SuccessorWaiter(Struct, eq=False):
-    """Holds back the response to InitProducerId until the direct appends of the previous producer are committed."""
-
-    _appends: DirectAppends
-    _transactional_id: str
-    _waiter: Waiter
-
-    def respond(self, outcome: Struct) -> None:
-        """See `Waiter`."""
-        self._appends.when_settled(self._transactional_id, lambda: self._waiter.respond(outcome))
-
-    def fail(self, error_code: ErrorCode) -> None:
-        """See `Waiter`."""
-        self._waiter.fail(error_code)
 
 
 def _append(

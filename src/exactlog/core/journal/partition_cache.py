@@ -109,6 +109,11 @@ class PartitionCache:
         return max(self._end, self._pointer + 1)
 
     @property
+    def pointer(self) -> int:
+        """The last offset that the store is known to have replicated."""
+        return self._pointer
+
+    @property
     def steps(self) -> int:
         """The number of steps held for all journals."""
         return self._steps
@@ -169,7 +174,8 @@ class PartitionCache:
 
     def has_actions_after(self, key_id: str, offset: int) -> bool:
         """Return whether the index may have an action of the journal after this offset."""
-        return next(self._index.offsets(key_id, offset + 1, self.end), None) is not None
+        end = self.end
+        return offset + 1 < end and next(self._index.offsets(key_id, offset + 1, end), None) is not None
 
     def locate(self, key_id: str, offsets: OffsetRange) -> IndexedRange | None:
         """Return the part of a range that is indexed, with the journal's offsets in it, or None if no part is."""

@@ -97,12 +97,12 @@ class ActionLog:
             raise _repartitioned(topic, f"had {self._partition_counts[topic]} partitions and now has {count}")
         return TopicPartition(topic, partition_of_key(key.id.encode(), partition_count=count))
 
-    def is_in(self, key: JournalKey, topic_partition: TopicPartition) -> bool:
-        """Return whether a journal belongs to a partition that `partition_of` has returned."""
-        if key.topic != topic_partition.topic:
-            return False
-        count = self._partition_counts[key.topic]
-        return count == 1 or partition_of_key(key.id.encode(), partition_count=count) == topic_partition.partition
+    def known_partition_of(self, key: JournalKey) -> TopicPartition | None:
+        """Return a journal's partition if its topic has been used here. Added partitions are not detected."""
+        count = self._partition_counts.get(key.topic)
+        if count is None:
+            return None
+        return TopicPartition(key.topic, 0 if count == 1 else partition_of_key(key.id.encode(), partition_count=count))
 
     async def write(self, key: JournalKey, topic_partition: TopicPartition, action: Action) -> ActionRecord:
         """Write an action and return it with its position.

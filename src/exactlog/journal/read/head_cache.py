@@ -76,17 +76,11 @@ class HeadCache:
         cache = await follower.wait_for(before)
         return cache is not None and cache.is_untouched(key_id, after=after, before=before)
 
-    def reached(self, topic_partition: TopicPartition) -> int:
-        """See `HeadSummaries.reached`."""
+    def cached(self, topic_partition: TopicPartition) -> PartitionCache | None:
+        """See `HeadSummaries.cached`."""
         follower = self._follower(topic_partition)
         follower.keep_alive()
-        return follower.end or 0
-
-    def has_actions_after(self, topic_partition: TopicPartition, key_id: str, offset: int) -> bool:
-        """See `HeadSummaries.has_actions_after`."""
-        follower = self._followers.get(topic_partition)
-        cache = None if follower is None else follower.cache
-        return cache is not None and cache.has_actions_after(key_id, offset)
+        return follower.cache
 
     def settled(self, topic_partition: TopicPartition, key_id: str, summary: HeadSummary) -> None:
         """See `HeadSummaries.settled`."""

@@ -19,6 +19,7 @@ from exactlog.core.journal.errors import Retriable
 from exactlog.core.journal.head_summary import HeadSummary, add_action, empty_summary, settle
 from exactlog.core.journal.keys import JournalKey
 from exactlog.core.journal.new_actions import Writer
+from exactlog.core.journal.partition_cache import PartitionCache
 from exactlog.core.journal.read_plan import OffsetRange, stored_offset, unreplicated_range
 from exactlog.core.journal.rows import HeadRow
 from exactlog.core.journal.state import JournalState
@@ -94,11 +95,8 @@ class HeadSummaries(Protocol):
     async def is_untouched(self, topic_partition: TopicPartition, key_id: str, *, after: int, before: int) -> bool:
         """Return True if the journal certainly has no action strictly between the two offsets."""
 
-    def reached(self, topic_partition: TopicPartition) -> int:
-        """Return the offset up to which the cache has read a partition, or 0. Start following it if necessary."""
-
-    def has_actions_after(self, topic_partition: TopicPartition, key_id: str, offset: int) -> bool:
-        """Return True if the cache has probably seen an action of the journal after this offset."""
+    def cached(self, topic_partition: TopicPartition) -> PartitionCache | None:
+        """Return a partition's cache as far as it has got, without waiting. Start following the partition."""
 
     def settled(self, topic_partition: TopicPartition, key_id: str, summary: HeadSummary) -> None:
         """Replace a summary from this cache by its settled form."""
@@ -178,21 +176,24 @@ class ViewLoader:
         It is only good for a write that the broker rejects if the journal has changed after that offset, because the
         store may be in the middle of a later purge.
         """
-        stored = await self._stored(key, topic_partition)
-        before = _state(stored.head)
-        end = 0 if self._cache is None else self._cache.reached(topic_partition)
-        if self._cache is None or end <= stored.offset + 1:
-            return StateAtOffset(topic_partition, stored.offset, before)
-        if await self._cache.is_untouched(topic_partition, key.id, after=stored.offset, before=end):
-            return StateAtOffset(topic_partition, end - 1, before)
-        summary = await self._cached(stored, key, before, end=end)
+        cache = None if self._cache is None else self._cache.cached(topic_partition)
+        if cache is None:
+            stored = await self._stored(key, topic_partition)
+            return StateAtOffset(topic_partition, stored.offset, _state(stored.head))
+        pointer = cache.pointer  # the store's pointer a moment ago, which is as good as a new one and saves a query
+        head = await self._store.head(key)
+        offset, before, end = stored_offset(topic_partition, pointer=pointer, head=head), _state(head), cache.end
+        if end <= offset + 1 or cache.is_untouched(key.id, after=offset, before=end):
+            return StateAtOffset(topic_partition, max(offset, end - 1), before)
+        summary = await self._cached(StoredState(topic_partition, offset, head, pointer), key, before, end=end)
         if summary is None or summary.doubt_at(before) is not None:
             return None
         return StateAtOffset(topic_partition, summary.end - 1, summary.state_after(before))
 
     def is_known_outdated(self, key: JournalKey, known: StateAtOffset) -> bool:
         """Return True if the cache has probably seen a later action of the journal."""
-        return self._cache is not None and self._cache.has_actions_after(known.topic_partition, key.id, known.offset)
+        cache = None if self._cache is None else self._cache.cached(known.topic_partition)
+        return cache is not None and cache.has_actions_after(key.id, known.offset)
 
     async def state_at(self, key: JournalKey, known: StateAtOffset, *, end: int) -> JournalState | None:
         """Advance a known state over the actions before `end`. Raises the errors of `load`."""
