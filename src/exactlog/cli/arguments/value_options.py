@@ -9,7 +9,7 @@ import click
 if TYPE_CHECKING:
     from exactlog.pipeline.typed.value_format import ValueFormatArguments
 
-_NAMES: Final = ("date_format", "timestamp_format", "time_zone", "decimal_comma", "nulls", "unwrap")
+_NAMES: Final = ("date_format", "timestamp_format", "time_zone", "decimal_comma", "thousands_comma", "nulls", "unwrap")
 _NOTATION_OPTIONS: Final = (
     click.option("--date-format", metavar="PATTERN", help="Pattern of dates, such as dd.MM.yyyy. Default: ISO 8601."),
     click.option(
@@ -19,6 +19,7 @@ _NOTATION_OPTIONS: Final = (
     ),
     click.option("--time-zone", metavar="ZONE", help="Zone of times that have none, such as Europe/Berlin."),
     click.option("--decimal-comma", is_flag=True, help="Read text such as 1.234,56 as a number."),
+    click.option("--thousands-comma", is_flag=True, help="Read text such as 1,234.56 as a number."),
     click.option(
         "--null", "nulls", metavar="TEXT", multiple=True, help="Text that means NULL, such as NA; repeatable."
     ),

@@ -137,7 +137,7 @@ def load(
             advice |= dict.fromkeys(opened.advice())
             if len(files) > 1:
                 say(f"loaded {report.records} record(s)")
-    has_text_numbers = "csv" in formats and not (infer_numbers or infer_types or stated.decimal_comma)
+    has_text_numbers = "csv" in formats and not (infer_numbers or infer_types or stated.has_comma)
     _say_advice(settings, list(advice), has_text_numbers=has_text_numbers and skipped < len(files))
     total = LoadReport(topic, records, is_skipped=skipped == len(files), files=len(files), skipped_files=skipped)
     write_object(msgspec.to_builtins(total), output=settings.output_of_list())

@@ -12,13 +12,15 @@ from exactlog.pipeline.typed.value_schema import CORRUPT, DELETED
 DATE: Final = "date"
 """The partition column: the UTC day of the timestamp."""
 
-_FLAT_DATE: Final = "record_date"
-"""It has no leading underscore, because readers of Parquet directories skip such directories."""
+_IRREGULAR: Final = {
+    DATE: "record_date",  # Readers of Parquet directories skip a directory that starts with an underscore.
+    "partition": "_log_partition",  # Iceberg reserves `_partition`.
+}
 
 
 def flat_name(name: str) -> str:
     """Return the name that a log column or `DATE` has in a flat table."""
-    return _FLAT_DATE if name == DATE else f"_{name}"
+    return _IRREGULAR.get(name, f"_{name}")
 
 
 FLAT_NAMES: Final = frozenset({CORRUPT, DELETED, *map(flat_name, (*COLUMN_NAMES, DATE))}) - {"_value"}

@@ -6,6 +6,8 @@ from datetime import UTC, date, datetime, timedelta
 from decimal import Decimal
 from typing import TYPE_CHECKING, Any, Final
 
+from exactlog.pipeline.export.column_names import flat_name
+
 if TYPE_CHECKING:
     import pyarrow as pa
 
@@ -13,7 +15,8 @@ COLUMNS_MAX: Final = 32
 """How many leading scalar columns are measured, as in Delta Lake. The position in the log is always measured."""
 TEXT_LENGTH_MAX: Final = 64
 
-_POSITION: Final = frozenset({"topic", "partition", "offset", "timestamp", "delta_version"})
+_POSITION: Final = ("topic", "partition", "offset", "timestamp", "delta_version")
+_ALWAYS_MEASURED: Final = frozenset({*_POSITION, *map(flat_name, _POSITION)})
 _DOUBLE_DIGITS: Final = 15
 _LAST_CHARACTER: Final = "\U0010ffff"
 
@@ -37,7 +40,7 @@ class ColumnStatistics:
         scalars = [field for field in rows.schema if types.is_boolean(field.type) or any(k(field.type) for k in kinds)]
         for index, field in enumerate(scalars):
             name, column = field.name, rows.column(field.name)
-            if index >= COLUMNS_MAX and name.lstrip("_") not in _POSITION:
+            if index >= COLUMNS_MAX and name not in _ALWAYS_MEASURED:
                 continue
             self._nulls[name] += column.null_count
             least, largest = pc.min_max(column).as_py().values()

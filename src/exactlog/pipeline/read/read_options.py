@@ -390,6 +390,7 @@ def _parse_value_format(given: Mapping[str, str]) -> ValueFormat:
         timestamp_format=_parse(given, "timestampFormat", _parse_text),
         time_zone=_parse(given, "timeZone", _parse_text),
         decimal_comma=_parse_or(given, "decimalComma", _parse_boolean, default=False),
+        thousands_comma=_parse_or(given, "thousandsComma", _parse_boolean, default=False),
         nulls=_parse_or(given, "nullValue", parse_nulls, ()),
         unwrap=_parse(given, "unwrap", _parse_text),
     )

@@ -1,7 +1,7 @@
 """The columns of one read, and how a task builds them.
 
-With `valueSchema`, the columns are the fields of the value, then `_corrupt_record`, then `_deleted` if change events
-are unwrapped, then the log's columns without `value`.
+With `valueSchema`, the columns are the fields of the value, then `_corrupt_record`, then `_is_deleted` if change
+events are unwrapped, then the log's columns without `value`.
 """
 
 from collections.abc import Collection, Iterator, Sequence

@@ -4,14 +4,13 @@ import re
 from collections.abc import Collection, Iterable, Iterator, Mapping
 from typing import Final
 
+from exactlog.pipeline.typed.cells import COMMA_NUMBER, GROUPED_NUMBER, POINT_NUMBER
 from exactlog.pipeline.typed.value_format import ValueFormat
 
 EXAMPLE_LENGTH_MAX: Final = 200
 
 _NULL_MARKERS: Final = frozenset({"na", "n/a", "#n/a", "nan", "null", "none", "nil", "\\n", "-", "--", "?", "."})
-_POINT_NUMBER: Final = re.compile(r"[-+]?[0-9]+(\.[0-9]+)?([eE][-+]?[0-9]+)?")
-_COMMA_NUMBER: Final = re.compile(r"[-+]?([0-9]+|[1-9][0-9]{0,2}([. '\xa0\u202f][0-9]{3})+)(,[0-9]+)?")
-_GROUPED_NUMBER: Final = re.compile(r"[-+]?[1-9][0-9]{0,2}(,[0-9]{3})+(\.[0-9]+)?")
+_AMOUNT: Final = re.compile(r"-?[$€£¥] ?-?[0-9][0-9.,]*|-?[0-9][0-9.,]*\s?[$€£¥%]")
 _ISO_DAY: Final = re.compile(r"[0-9]{4}-[0-9]{2}-[0-9]{2}([T ].*)?")
 _DAY: Final = re.compile(
     r"([0-9]{1,2}|[0-9]{4})([-./ ])([0-9]{1,2}|[A-Za-z]{3})\2([0-9]{4}|[0-9]{1,2})( [0-9]{1,2}:[0-9]{2}(:[0-9]{2})?)?"
@@ -30,9 +29,7 @@ def advise_columns(columns: Mapping[str, Collection[str]], value_format: ValueFo
         if advice is not None:
             example = max(rest, key=lambda text: "," in text)
             yield f"column {name} has text such as {example!r}; {advice}"
-        is_typed = advice or any(
-            _all_match(pattern, rest) for pattern in (_POINT_NUMBER, _COMMA_NUMBER, _ISO_DAY, _DAY)
-        )
+        is_typed = advice or any(_all_match(pattern, rest) for pattern in (POINT_NUMBER, COMMA_NUMBER, _ISO_DAY, _DAY))
         if markers and is_typed:
             yield f"column {name} has the text {markers[0]!r}; {_advise_null(markers[0])}"
 
@@ -58,11 +55,17 @@ def _advise_null(marker: str) -> str:
 
 
 def _advise_notation(texts: list[str], value_format: ValueFormat) -> str | None:
-    if _all_match(_POINT_NUMBER, texts) or _all_match(_ISO_DAY, texts):
+    if _all_match(POINT_NUMBER, texts) or _all_match(_ISO_DAY, texts):
         return None
-    if _all_match(_COMMA_NUMBER, texts) and any("," in text for text in texts) and not value_format.decimal_comma:
-        doubt = "" if any("," in t and not _GROUPED_NUMBER.fullmatch(t) for t in texts) else ", not a thousands mark"
-        return f"if the comma starts a fraction{doubt}, pass --decimal-comma"
+    if any("," in text for text in texts) and not value_format.has_comma:
+        fits = {
+            "--decimal-comma": _all_match(COMMA_NUMBER, texts),
+            "--thousands-comma": all(GROUPED_NUMBER.fullmatch(text) or POINT_NUMBER.fullmatch(text) for text in texts),
+        }
+        if any(fits.values()):
+            return f"if that is a number, pass {' or '.join(flag for flag, is_fit in fits.items() if is_fit)}"
+    if _all_match(_AMOUNT, texts):
+        return "a number with a currency or percent sign is text, so remove the sign to compute with it"
     days = [match for text in texts if (match := _DAY.fullmatch(text))]
     if not days or len(days) < len(texts):
         return None

@@ -29,11 +29,12 @@ MISFITS: Final = (ValueError, ArithmeticError, RecursionError)
 
 EPOCH: Final = datetime(1970, 1, 1, tzinfo=UTC)
 
-_POINT_NUMBER: Final = re.compile(r"[-+]?(?:[0-9]+\.?[0-9]*|\.[0-9]+)(?:[eE][-+]?[0-9]+)?")
+POINT_NUMBER: Final = re.compile(r"[-+]?(?:[0-9]+\.?[0-9]*|\.[0-9]+)(?:[eE][-+]?[0-9]+)?")
 _GROUPING: Final = ". '\xa0\u202f"
-_COMMA_NUMBER: Final = re.compile(
+COMMA_NUMBER: Final = re.compile(
     rf"[-+]?(?:(?:[0-9]+|[1-9][0-9]{{0,2}}(?:[{_GROUPING}][0-9]{{3}})+)(?:,[0-9]+)?|,[0-9]+)(?:[eE][-+]?[0-9]+)?"
 )
+GROUPED_NUMBER: Final = re.compile(r"[-+]?[1-9][0-9]{0,2}(?:,[0-9]{3})+(?:\.[0-9]+)?")
 _TO_POINT: Final = str.maketrans(",", ".", _GROUPING)
 _NON_FINITE: Final = re.compile(r"NaN|nan|[-+]?(?:Infinity|inf)")
 # Python accepts more: it would read the epoch time 1701011200000 as a day in 1701, and 10.5 hours as 10:00:00.5.
@@ -80,7 +81,9 @@ class CellRules:
         if isinstance(value, Number):
             return value
         text = _text(value).strip().replace("\u2212", "-")
-        if not (_COMMA_NUMBER if self.format.decimal_comma else _POINT_NUMBER).fullmatch(text):
+        if self.format.thousands_comma and GROUPED_NUMBER.fullmatch(text):
+            return text.replace(",", "")
+        if not (COMMA_NUMBER if self.format.decimal_comma else POINT_NUMBER).fullmatch(text):
             raise ValueError(value)
         return text.translate(_TO_POINT) if self.format.decimal_comma else text
 

@@ -32,7 +32,7 @@ class CsvTypes:
     def __init__(self, value_format: ValueFormat, *, infers_numbers: bool, infers_types: bool) -> None:
         self._format = value_format
         self._rules = CellRules(value_format)
-        self._has_numbers = infers_numbers or infers_types or value_format.decimal_comma
+        self._has_numbers = infers_numbers or infers_types or value_format.has_comma
         self._has_booleans = infers_types
         self._has_times = infers_types or bool(
             value_format.date_format or value_format.timestamp_format or value_format.time_zone
@@ -62,7 +62,7 @@ class CsvTypes:
                     break
                 if cell.strip() and cell not in self._format.nulls:
                     self._kinds[name] = kind = str(merge(known, self._kind_of(cell)))
-                    if kind == _TEXT and known is not None:
+                    if kind == _TEXT:
                         self._misfits[name] = (line, cell)
                         sample.add(cell)
 
@@ -78,10 +78,14 @@ class CsvTypes:
         """Yield a line for each column that stayed text although it looks like numbers or dates."""
         for name, cells in self._samples.items():
             lines = list(advise_columns({name: cells}, self._format)) if self._kinds.get(name) == _TEXT else []
-            if not lines and name in self._misfits:
+            if not lines and name in self._misfits and self._is_mostly_typed(cells):
                 line, cell = self._misfits[name]
                 lines = [f"column {name} stays text, because line {line} has {shortened(repr(cell))}"]
             yield from lines
+
+    def _is_mostly_typed(self, cells: set[str]) -> bool:
+        kinds = [self._kind_of(cell) for cell in cells if cell.strip() and cell not in self._format.nulls]
+        return 2 * kinds.count(_TEXT) <= len(kinds)
 
     def _kind_of(self, cell: str) -> str:
         if self._has_times and (kind := time_shape(cell, self._rules)):

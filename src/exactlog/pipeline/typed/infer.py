@@ -152,16 +152,16 @@ def _shape_of(value: Json, rules: CellRules, *, depth: int) -> Shape:
 
 
 def _shape_of_string(text: str, rules: CellRules) -> Shape:
-    """Read a string as a number only with a decimal comma, and as a time only with a pattern."""
+    """Read a string as a number only if a comma's meaning is stated, and as a time only with a pattern."""
     stated = rules.format
     has_pattern = stated.date_format is not None or stated.timestamp_format is not None
     if text in stated.nulls:
         return None
-    if not text.strip() and (stated.decimal_comma or has_pattern):
+    if not text.strip() and (stated.has_comma or has_pattern):
         return None
     if has_pattern and (shape := time_shape(text, rules)):
         return shape
-    number = number_in_text(text, rules) if stated.decimal_comma else None
+    number = number_in_text(text, rules) if stated.has_comma else None
     return "string" if number is None else shape_of_number(number)
 
 

@@ -16,7 +16,15 @@ DEBEZIUM: Final = "debezium"
 EPOCH_UNITS: Final = {"epoch-seconds": 10**9, "epoch-millis": 10**6, "epoch-micros": 10**3, "epoch-nanos": 1}
 """The timestamp formats that count from 1970, and the nanoseconds in a unit of each."""
 
-OPTION_NAMES: Final = ("dateFormat", "timestampFormat", "timeZone", "decimalComma", "nullValue", "unwrap")
+OPTION_NAMES: Final = (
+    "dateFormat",
+    "timestampFormat",
+    "timeZone",
+    "decimalComma",
+    "thousandsComma",
+    "nullValue",
+    "unwrap",
+)
 
 _TOKEN: Final = re.compile(r"'([^']*)'|([A-Za-z])\2*")
 _DIRECTIVES: Final = {
@@ -50,6 +58,7 @@ class ValueFormatArguments(TypedDict, total=False):
     timestamp_format: str | None
     time_zone: str | None
     decimal_comma: bool
+    thousands_comma: bool
     nulls: Sequence[str]
     unwrap: str | None
 
@@ -62,6 +71,7 @@ class ValueFormat(Struct, frozen=True, kw_only=True, omit_defaults=True):
         timestamp_format: the pattern of times, or a key of `EPOCH_UNITS`.
         time_zone: the IANA zone of times that have none. None means UTC.
         decimal_comma: whether a quoted number has a comma before its fraction, as in `1.234,56`.
+        thousands_comma: whether a quoted number has commas between thousands, as in `1,234.56`.
         nulls: the strings that mean NULL.
         unwrap: `debezium` if each value is a change event, whose row is to be decoded.
     """
@@ -70,12 +80,15 @@ class ValueFormat(Struct, frozen=True, kw_only=True, omit_defaults=True):
     timestamp_format: str | None = None
     time_zone: str | None = None
     decimal_comma: bool = False
+    thousands_comma: bool = False
     nulls: Sequence[str] = ()
     unwrap: str | None = None
 
     def __post_init__(self) -> None:
         if isinstance(self.nulls, str):
             raise InvalidOptionError(f"nulls must be a list, not the string {self.nulls!r}")
+        if self.decimal_comma and self.thousands_comma:
+            raise InvalidOptionError("a comma cannot mark both fractions and thousands", hint="Remove one option.")
         if self.unwrap not in {None, DEBEZIUM}:
             raise InvalidOptionError(f"unwrap must be {DEBEZIUM}, not {self.unwrap!r}")
         if self.date_format is not None:
@@ -93,10 +106,16 @@ class ValueFormat(Struct, frozen=True, kw_only=True, omit_defaults=True):
     def is_default(self) -> bool:
         return not self.options()
 
+    @property
+    def has_comma(self) -> bool:
+        """Return whether the meaning of a comma in a number was stated, which implies that numbers are quoted."""
+        return self.decimal_comma or self.thousands_comma
+
     def options(self) -> dict[str, str]:
         """Return the read options that state this format."""
-        comma, nulls = "true" if self.decimal_comma else None, json.dumps(list(self.nulls)) if self.nulls else None
-        texts = (self.date_format, self.timestamp_format, self.time_zone, comma, nulls, self.unwrap)
+        commas = ("true" if is_stated else None for is_stated in (self.decimal_comma, self.thousands_comma))
+        nulls = json.dumps(list(self.nulls)) if self.nulls else None
+        texts = (self.date_format, self.timestamp_format, self.time_zone, *commas, nulls, self.unwrap)
         return {name: text for name, text in zip(OPTION_NAMES, texts, strict=True) if text is not None}
 
 

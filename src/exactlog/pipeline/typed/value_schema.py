@@ -12,8 +12,8 @@ from exactlog.core.model.errors import ExactlogError
 INFER: Final = "infer"
 CORRUPT: Final = "_corrupt_record"
 """The column that holds a value that does not parse. This is Spark's default name for it."""
-DELETED: Final = "_deleted"
-"""The column that marks a tombstone, or a change event that deletes a row."""
+DELETED: Final = "_is_deleted"
+"""The column that marks a tombstone, or a change event that deletes a row. Iceberg reserves `_deleted`."""
 
 DDL_HINT: Final = 'Write it as "id BIGINT, name STRING, tags ARRAY<STRING>", or as "infer".'
 

@@ -16,8 +16,10 @@ import pytest
 from exactlog.cli.commands.pipeline_load_file import FileOptions
 from exactlog.cli.formats.input import InputOptions
 from exactlog.cli.main import main
+from exactlog.pipeline.locations import parse_location
 from exactlog.pipeline.typed.value_format import ValueFormat
 from exactlog.testing import Broker
+from tests.peers.s3_server import running_s3_server
 from tests.support.written_topics import committed_in, committed_values
 
 KILLED_BEFORE_COMMIT = """
@@ -142,7 +144,10 @@ def test_stated_notation_turns_whole_columns_into_numbers_and_dates(broker, topi
 
 def test_columns_that_need_an_option_are_named(load, tmp_path):
     file = tmp_path / "a.csv"
-    file.write_text("price;day;either;n;name\n12,50;12/31/2024;01/02/2024;NA;NA\n3;01/02/2024;02/01/2024;7;Ann\n")
+    file.write_text(
+        "price;day;either;n;name;sum;rate\n12,50;12/31/2024;01/02/2024;NA;NA;1,234;#DIV/0!\n"
+        "3;01/02/2024;02/01/2024;7;Ann;5;2\n"
+    )
 
     load(file, "--infer-numbers")
 
@@ -152,7 +157,10 @@ def test_columns_that_need_an_option_are_named(load, tmp_path):
         "day": "--date-format 'MM/dd/yyyy'",
         "either": "--date-format 'dd/MM/yyyy' or --date-format 'MM/dd/yyyy'",
         "n": "--null 'NA'",
+        "sum": "--decimal-comma or --thousands-comma",
+        "rate": "",
     }
+    assert "rate stays text, because line 2 has '#DIV/0!'" in load.messages
 
 
 def write_tree(root, files):
@@ -238,3 +246,20 @@ def test_killed_load_is_written_once_when_repeated(broker, topic, load, tmp_path
 
     assert (killed.returncode, load(file)["records"]) == (-signal.SIGKILL, 2)
     assert committed_values(broker.bootstrap_servers, topic) == [b"1", b"2"]
+
+
+@pytest.mark.slow
+def test_objects_of_a_bucket_are_loaded_once(broker, topic, load, monkeypatch):
+    with running_s3_server() as server:
+        server.export(monkeypatch)
+        prefix = parse_location(f"s3://{server.create_bucket()}/in")
+        objects = {"a b.csv": b"id\n1\n", "day=2/b.csv.gz": gzip.compress(b"id\n2\n"), "_SUCCESS": b""}
+        for name, content in objects.items():
+            with prefix.filesystem().open_output_stream(prefix.child(name).path, compression=None) as stream:
+                stream.write(content)
+
+        assert load(f"{prefix}/*.csv")["records"] == 1
+        assert [load(source)["records"] for source in (f"{prefix}/", prefix.child("day=2/b.csv.gz"))] == [1, 0]
+        assert [load(source)["code"] for source in (f"{prefix}/none.csv", "s3://no-such-bucket/a.csv")] == ["usage"] * 2
+
+    assert committed_values(broker.bootstrap_servers, topic) == [b'{"id":"1"}', b'{"id":"2","day":"2"}']

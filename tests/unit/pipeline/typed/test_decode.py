@@ -4,6 +4,7 @@ import json
 import random
 from datetime import UTC, date, datetime
 from decimal import Decimal
+from unittest import mock
 
 import pyarrow as pa
 import pytest
@@ -16,7 +17,7 @@ from exactlog.pipeline.read.batch_reader import BatchReader
 from exactlog.pipeline.read.limited_stream_reader import StreamReader
 from exactlog.pipeline.read.read_options import parse_read_options
 from exactlog.pipeline.read.row_layout import default_schema
-from exactlog.pipeline.typed import decode
+from exactlog.pipeline.typed import decode, json_objects
 from exactlog.pipeline.typed.decode import ValueDecoder
 from exactlog.pipeline.typed.encode import UnencodableTypeError, check_encodable, encode_rows
 from exactlog.pipeline.typed.infer import widen
@@ -58,7 +59,10 @@ def decoded(schema, values, *, is_exact=False, **value_format):
 def test_malformed_values_never_shift_rows(items):
     values = [b' {\n "id": %d}\r\n' % item if isinstance(item, int) else item for item in items]
 
-    assert decoded(ID, values) == [(None, True) if isinstance(item, bytes) else (item, False) for item in items]
+    with mock.patch.object(json_objects, "ROWS_IN_PYTHON_MAX", 4):
+        rows = decoded(ID, values)
+
+    assert rows == [(None, True) if isinstance(item, bytes) else (item, False) for item in items]
 
 
 def test_one_malformed_value_sends_only_its_neighbors_to_python(monkeypatch):
@@ -179,6 +183,8 @@ BERLIN = {"time_zone": "Europe/Berlin"}
         (COMMA, pa.float64(), '"1.234"', 1234.0),
         (COMMA, pa.float64(), '"0.234"', CORRUPT),
         (COMMA, pa.float64(), "1.234", 1.234),
+        ({"thousands_comma": True}, pa.decimal128(12, 2), '"1,234.50"', Decimal("1234.5")),
+        ({"thousands_comma": True}, pa.decimal128(12, 2), '"12,50"', CORRUPT),
         ({"nulls": ["NA", "-999"]}, pa.int32(), '"-999"', None),
         ({"nulls": ["NA"]}, pa.list_(pa.string()), '["NA", "a"]', [None, "a"]),
         ({"date_format": "dd/MM/yyyy"}, pa.date32(), '"1/02/2024"', date(2024, 2, 1)),
@@ -215,6 +221,7 @@ def test_stated_format_gives_the_true_value_or_marks_the_row(stated, data_type, 
         {"timestamp_format": "epoch"},
         {"time_zone": "Berlin"},
         {"nulls": "NA"},
+        {"decimal_comma": True, "thousands_comma": True},
         {"unwrap": "maxwell"},
     ],
 )
