@@ -1,7 +1,8 @@
 """Benchmark the Spark data source against Spark's own sources: rows per second, micro-batch latency and memory.
 
 It uses one session, one broker and a topic with two partitions. Each read is repeated after one warm-up run. --markdown
-writes the results to bench/RESULTS.md. --typed runs the section on typed reads instead, in under four minutes.
+writes the results to bench/RESULTS.md. --typed runs the section on typed reads instead, in under four minutes, and
+--export the one on typed exports, in under two.
 """
 
 import argparse
@@ -17,6 +18,7 @@ from collections.abc import Callable
 from pathlib import Path
 from typing import TYPE_CHECKING, Final
 
+from bench.pipeline_export import DELTA_CONFIG, measure_export
 from bench.pipeline_typed import measure_typed
 from bench.quantiles import last_quantile
 from bench.report import Table, cell, describe_machine, put_table
@@ -50,13 +52,17 @@ def main() -> int:
     parser.add_argument(
         "--records", type=int, metavar="N", help=f"records to read (default {RECORDS:,}, or {TYPED_RECORDS:,} typed)"
     )
-    parser.add_argument("--typed", action="store_true", help="compare valueSchema with from_json")
+    section = parser.add_mutually_exclusive_group()
+    section.add_argument("--typed", action="store_true", help="compare valueSchema with from_json")
+    section.add_argument(
+        "--export", action="store_true", help="compare a typed export with from_json and Delta's writer"
+    )
     parser.add_argument("--markdown", action="store_true", help=f"write the table into {PAGE.relative_to(PROJECT)}")
     arguments = parser.parse_args()
     jars = sorted((PROJECT / ".cache" / "spark-jars").glob("*.jar"))
     arguments.records = arguments.records or (TYPED_RECORDS if arguments.typed else RECORDS)
     try:
-        loadgen = None if arguments.typed else build_go_program(PROJECT / "bench" / "loadgen")
+        loadgen = None if arguments.typed or arguments.export else build_go_program(PROJECT / "bench" / "loadgen")
     except PeerMissingError as missing:
         print(f"bench: {missing}", file=sys.stderr)
         return 1
@@ -73,16 +79,21 @@ def main() -> int:
     table = markdown(measured)
     print(table)
     if arguments.markdown:
-        name = Table.PIPELINE_TYPED if arguments.typed else Table.PIPELINE
+        name = (
+            Table.PIPELINE_TYPED if arguments.typed else Table.PIPELINE_EXPORT if arguments.export else Table.PIPELINE
+        )
         put_table(PAGE, table, table=name, machine=machine, repetitions=arguments.repeat)
     return 0
 
 
 def measure_typed_section(folder: Path, jars: list[Path], arguments: argparse.Namespace) -> Rows:
+    config = FULL_JIT | (DELTA_CONFIG if arguments.export else {})
     with (
         ServedBroker(folder / "data", log=folder / "broker.log", options=["--flush-mode", "none"]) as broker,
-        session(f"local[{os.cpu_count()}]", app_name="bench", config=FULL_JIT, jars=jars) as spark,
+        session(f"local[{os.cpu_count()}]", app_name="bench", config=config, jars=jars) as spark,
     ):
+        if arguments.export:
+            return measure_export(spark, broker, records=arguments.records, repeat=arguments.repeat, folder=folder)
         return measure_typed(spark, broker, records=arguments.records, repeat=arguments.repeat)
 
 

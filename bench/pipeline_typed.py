@@ -35,21 +35,17 @@ _DISTINCT_FLIGHTS: Final = 50_000
 
 def measure_typed(spark: "SparkSession", broker: ServedBroker, *, records: int, repeat: int) -> dict[str, list[float]]:
     """Measure both sources on `records` rows, and ours also on a tenth of them."""
-    flights = read_flights(fetch_archive(PROJECT / ".cache" / "nycflights13"), count=min(records, _DISTINCT_FLIGHTS))
-    fields = list(msgspec.json.decode(flights[0].value))
-    few = records // FACTOR
-    for topic, count in (("few", few), ("many", records)):
-        _fill(broker, topic, flights, count)
+    fields, few = fill_topics(broker, records), records // FACTOR
 
     def run(source: str, topic: str) -> tuple[float, tuple[int, ...]]:
         return _time_query(spark, source, broker.address, topic, fields)
 
     small = [run("exactlog", "few")[0] for _ in range(repeat + 1)][1:]
-    small_peak = _task_peak_mb()
+    small_peak = task_peak_mb()
     ours, theirs, peaks = [], [], []
     for _ in range(repeat + 1):
         our_seconds, our_sums = run("exactlog", "many")
-        peaks.append(_task_peak_mb())  # Read it now, because Spark stops idle workers after a minute.
+        peaks.append(task_peak_mb())  # Read it now, because Spark stops idle workers after a minute.
         their_seconds, their_sums = run("kafka", "many")
         if our_sums != their_sums or our_sums[0] != records:
             raise RuntimeError(f"the sources disagree on {records:,} records: {our_sums} and {their_sums}")
@@ -68,6 +64,18 @@ def measure_typed(spark: "SparkSession", broker: ServedBroker, *, records: int, 
     }
 
 
+def fill_topics(broker: ServedBroker, records: int) -> list[str]:
+    """Write `records` flights to the topic `many` and a tenth of them to `few`. Return the names of their fields."""
+    flights = read_flights(fetch_archive(PROJECT / ".cache" / "nycflights13"), count=min(records, _DISTINCT_FLIGHTS))
+    for topic, count in (("few", records // FACTOR), ("many", records)):
+        _fill(broker, topic, flights, count)
+    return list(msgspec.json.decode(flights[0].value))
+
+
+def schema_of(fields: Sequence[str]) -> str:
+    return ", ".join(f"{name} {'STRING' if name in TEXT_COLUMNS else 'INT'}" for name in fields)
+
+
 def _fill(broker: ServedBroker, topic: str, flights: Sequence[Flight], count: int) -> None:
     create_topic(broker, topic, partitions=os.cpu_count() or 1)
     table = pa.table({"key": [flight.key for flight in flights], "value": [flight.value for flight in flights]})
@@ -80,7 +88,7 @@ def _time_query(
     spark: "SparkSession", source: str, address: str, topic: str, fields: Sequence[str]
 ) -> tuple[float, tuple[int, ...]]:
     """Return the seconds from `load` to the result, and the result."""
-    schema = ", ".join(f"{name} {'STRING' if name in TEXT_COLUMNS else 'INT'}" for name in fields)
+    schema = schema_of(fields)
     options = {"kafka.bootstrap.servers": address, "kafka.isolation.level": "read_committed", "subscribe": topic}
     began = time.monotonic()
     reader = spark.read.format(source).options(**options)
@@ -93,12 +101,12 @@ def _time_query(
     return time.monotonic() - began, tuple(result)
 
 
-def _task_peak_mb(pid: int | None = None) -> float:
+def task_peak_mb(pid: int | None = None) -> float:
     """Return the highest resident memory that any Python worker below a process has had."""
     process, peaks = Path(f"/proc/{pid or os.getpid()}"), [0.0]
     with suppress(OSError):  # The process has exited.
         if b"pyspark.daemon" in (process / "cmdline").read_bytes():
             peaks += (int(kib) * 1024 / 1e6 for kib in re.findall(r"VmHWM:\s*(\d+)", (process / "status").read_text()))
         children = subprocess.run(["pgrep", "-P", process.name], capture_output=True, text=True, check=False).stdout
-        peaks += (_task_peak_mb(int(child)) for child in children.split())
+        peaks += (task_peak_mb(int(child)) for child in children.split())
     return max(peaks)

@@ -27,6 +27,7 @@ class Table(StrEnum):
     REQUESTS = "make bench-broker ARGS='--only requests --markdown'"
     TRANSACTIONS = "make bench-transactions ARGS=--markdown"
     PIPELINE = "make bench-pipeline ARGS=--markdown"
+    PIPELINE_EXPORT = "make bench-pipeline ARGS='--export --markdown'"
     PIPELINE_TYPED = "make bench-pipeline ARGS='--typed --markdown'"
     WAL = "make bench-wal ARGS=--markdown"
     JOURNAL = "make bench-journal ARGS=--markdown"
