@@ -106,22 +106,23 @@ class Ending:
             await asyncio.to_thread(self.story.append, "ended")
 
 
-def interrupt_handing_over(monkeypatch, *, is_handed_over):
-    """Raise one interrupt during submission, either before or after the loop has received the coroutine."""
-    hand_over = asyncio.run_coroutine_threadsafe
+def interrupt_next_wait(monkeypatch, loop, *, is_handed_over=True, happened=lambda: None):
+    """Raise one interrupt, either before the loop has received the coroutine or after that and `happened`."""
+    hand_over = loop.call_soon
 
-    def interrupted(work, loop):
-        monkeypatch.setattr(asyncio, "run_coroutine_threadsafe", hand_over)
+    def interrupted(start):
+        monkeypatch.setattr(loop, "call_soon", hand_over)
         if is_handed_over:
-            hand_over(work, loop)
+            hand_over(start)
+            happened()
         raise KeyboardInterrupt
 
-    monkeypatch.setattr(asyncio, "run_coroutine_threadsafe", interrupted)
+    monkeypatch.setattr(loop, "call_soon", interrupted)
 
 
 def test_interrupt_just_after_submission_waits_for_cleanup(loop, monkeypatch):
     work = Ending()
-    interrupt_handing_over(monkeypatch, is_handed_over=True)
+    interrupt_next_wait(monkeypatch, loop, is_handed_over=True)
     with pytest.raises(KeyboardInterrupt):
         loop.wait(work.run())
     assert work.story == ["ending", "ended"]
@@ -130,38 +131,16 @@ def test_interrupt_just_after_submission_waits_for_cleanup(loop, monkeypatch):
 
 def test_interrupt_just_before_submission_starts_no_task(loop, monkeypatch):
     work = Ending()
-    interrupt_handing_over(monkeypatch, is_handed_over=False)
+    interrupt_next_wait(monkeypatch, loop, is_handed_over=False)
     with pytest.raises(KeyboardInterrupt):
         loop.wait(work.run())
     assert not work.begun.is_set()
     assert loop.wait(others()) == 0
 
 
-class InterruptedFuture:
-    """A future whose `result` waits for `happened` to return, and then raises an interrupt."""
-
-    def __init__(self, future, happened):
-        self._future, self._happened = future, happened
-        self.done = future.done
-
-    def result(self):
-        self._happened(self._future)
-        raise KeyboardInterrupt
-
-
-def interrupt_waiting(monkeypatch, loop, happened):
-    submit = loop.submit
-
-    def interrupted(work):
-        monkeypatch.setattr(loop, "submit", submit)
-        return InterruptedFuture(submit(work), happened)
-
-    monkeypatch.setattr(loop, "submit", interrupted)
-
-
 def test_interrupt_while_the_coroutine_runs_waits_for_cleanup(loop, monkeypatch):
     work = Ending()
-    interrupt_waiting(monkeypatch, loop, lambda _: work.begun.wait(10))
+    interrupt_next_wait(monkeypatch, loop, happened=lambda: work.begun.wait(10))
     with pytest.raises(KeyboardInterrupt):
         loop.wait(work.run())
     assert work.story == ["ending", "ended"]
@@ -183,7 +162,7 @@ class Block:
 
 def test_context_entered_just_before_an_interrupt_is_exited(loop, monkeypatch):
     block = Block()
-    interrupt_waiting(monkeypatch, loop, lambda future: future.result(10))
+    interrupt_next_wait(monkeypatch, loop, happened=lambda: loop.wait(others()))
     with pytest.raises(KeyboardInterrupt), loop.within(block):
         pytest.fail("the body must not run")
     assert block.left == [KeyboardInterrupt]
