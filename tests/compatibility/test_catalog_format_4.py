@@ -19,9 +19,9 @@ from tests.support.raw_client import offsets_and_values
 from tests.support.waiting import wait_until
 
 
-@pytest.fixture
-def member(tmp_path):
-    with tarfile.open(Path(__file__).with_name("catalog_4.tar.gz")) as archive:
+@pytest.fixture(params=["catalog_4.tar.gz", "catalog_4_accounts.tar.gz"])
+def member(request, tmp_path):
+    with tarfile.open(Path(__file__).with_name(request.param)) as archive:
         for entry in archive:
             path = tmp_path / entry.name
             (path if entry.isdir() else path.parent).mkdir(parents=True, exist_ok=True)

@@ -1,6 +1,7 @@
 """Writes a sample of every stored format into an archive: `python write_fixture.py format_1.tar.gz`.
 
-`format_1.tar.gz` was written by commit 8c57efa and must never be regenerated. A new format version gets a new archive.
+`format_1.tar.gz` was written by commit 8c57efa, and `format_2.tar.gz` by commit af7164c. Neither must ever be
+regenerated. A new format version gets a new archive.
 """
 
 import json

@@ -1,7 +1,11 @@
-"""Writes `catalog_4.tar.gz`. It was run once, when format 4 of the catalog was introduced."""
+"""Writes a member with users and ACLs: `python -m tests.compatibility.write_secured_member_fixture ARCHIVE`.
 
+`catalog_4.tar.gz` was written when format 4 of the catalog was introduced. `catalog_4_accounts.tar.gz` was written by
+commit af7164c, and has account ids. Neither must ever be regenerated.
+"""
+
+import sys
 import tarfile
-from pathlib import Path
 
 from exactlog.testing import Cluster, Security
 from tests.cluster.support import new_producer, numbered, produce
@@ -16,7 +20,7 @@ if __name__ == "__main__":
             admin.delete_user("bob")
             admin.add_acls(acl("carol", "READ", "TOPIC", "orders"))
         cluster.kill(2)
-        with tarfile.open(Path(__file__).with_name("catalog_4.tar.gz"), "w:gz") as archive:
+        with tarfile.open(sys.argv[1], "w:gz") as archive:
             archive.add(
                 cluster.data_dir(2),
                 "member",

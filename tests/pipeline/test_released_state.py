@@ -6,15 +6,19 @@ import pytest
 from confluent_kafka import Producer
 from deltalake import DeltaTable
 
-from exactlog.pipeline import export_delta, export_parquet
+from exactlog.pipeline import export_delta, export_parquet, write_exactly_once
 from exactlog.testing import Broker
+from tests.http.support import committed_values
 from tests.peers import PROJECT
 
 pytestmark = pytest.mark.peer
 
+FIXTURES = PROJECT / "tests" / "compatibility"
 
-def test_released_checkpoint_and_exports_resume(spark, tmp_path):
-    shutil.unpack_archive(PROJECT / "tests" / "compatibility" / "spark_1.tar.gz", tmp_path, filter="data")
+
+@pytest.mark.parametrize("archive", ["spark_1.tar.gz", "spark_2.tar.gz"])
+def test_released_checkpoint_and_exports_resume(spark, tmp_path, archive):
+    shutil.unpack_archive(FIXTURES / archive, tmp_path, filter="data")
     streamed = []
     with Broker(data_dir=tmp_path / "data") as broker:
         producer = Producer({"bootstrap.servers": broker.bootstrap_servers})
@@ -33,3 +37,20 @@ def test_released_checkpoint_and_exports_resume(spark, tmp_path):
     assert streamed == [(1, 1)]
     for table in (DeltaTable(tmp_path / "delta").to_pyarrow_table(), files):
         assert table.sort_by("offset")["value"].to_pylist() == expected
+
+
+def test_released_upsert_and_sink_resume(spark, tmp_path):
+    shutil.unpack_archive(FIXTURES / "spark_2.tar.gz", tmp_path, filter="data")
+    with Broker(data_dir=tmp_path / "data") as broker:
+        producer = Producer({"bootstrap.servers": broker.bootstrap_servers})
+        producer.produce("orders", b'{"id": 2}', key="a")
+        assert producer.flush(60) == 0
+        where = {"bootstrap": broker.bootstrap_servers}
+
+        export_delta(spark, **where, topics=["orders"], target=tmp_path / "upsert", schema="id BIGINT", upsert=True)
+        for version, value in ((1, "first"), (2, "second")):
+            totals = spark.sql(f"SELECT '{value}' AS value")
+            write_exactly_once(totals, **where, topic="totals", txn_app_id="nightly", txn_version=version)
+
+        assert committed_values(broker.bootstrap_servers, "totals") == ["first", "second"]
+    assert DeltaTable(tmp_path / "upsert").to_pyarrow_table()["value"].to_pylist() == [{"id": 2}]
