@@ -27,19 +27,25 @@ def render(page: str) -> str:
     introduction, marker, _ = page.partition(MARKER)
     if not marker:
         raise ValueError(f"{PAGE.name} lacks the line {MARKER}")
-    context = click.Context(cli)
     blocks = [introduction + marker]
-    for name in cli.list_commands(context):
-        command = cli.get_command(context, name)
-        assert command is not None
+    for name, command in _children(cli):
         blocks += [f"## {name}", "\n".join(_entry(path, leaf) for path, leaf in _leaves(name, command))]
     return "\n\n".join(blocks) + "\n"
+
+
+def _children(group: click.Group) -> Iterator[tuple[str, click.Command]]:
+    """Yield the commands that the group's help lists, including those that are imported on demand."""
+    context = click.Context(group)
+    for name in group.list_commands(context):
+        command = group.get_command(context, name)
+        assert command is not None
+        yield name, command
 
 
 def _leaves(path: str, command: click.Command) -> Iterator[tuple[str, click.Command]]:
     """Yield each runnable command under `command`, with its full name."""
     if isinstance(command, click.Group):
-        for name, child in command.commands.items():
+        for name, child in _children(command):
             yield from _leaves(f"{path} {name}", child)
     elif not command.hidden:
         yield path, command

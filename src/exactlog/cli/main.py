@@ -80,7 +80,7 @@ def main(arguments: Sequence[str] | None = None) -> int:
         _report(error, settings)
         return exit_code_of(error)
     except click.UsageError as error:
-        if settings.output_of_list() == "table" and error.ctx is not None:
+        if settings.prints_errors_as_text() and error.ctx is not None:
             click.echo(error.ctx.get_usage(), err=True)
         _report(InvalidUsageError(error.format_message(), hint=_help_hint(error)), settings)
         return ExitCode.USAGE
@@ -121,8 +121,7 @@ def _explain(error: Exception, settings: Settings) -> ExactlogError:
 
 
 def _report(error: ExactlogError, settings: Settings) -> None:
-    as_text = settings.output_of_list() == "table"
-    click.echo(error_text(error) if as_text else error_line(error), err=True)
+    click.echo(error_text(error) if settings.prints_errors_as_text() else error_line(error), err=True)
 
 
 def _help_hint(error: click.UsageError) -> str:

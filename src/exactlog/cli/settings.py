@@ -59,6 +59,10 @@ class Settings:
         """Return the format for a stream. The default is a table on a terminal and JSON lines elsewhere."""
         return self.output or ("table" if is_terminal(sys.stdout) else "jsonl")
 
+    def prints_errors_as_text(self) -> bool:
+        """Return whether errors are text instead of JSON. By default they are if either stream is a terminal."""
+        return self.output_of_list() == "table" or (self.output is None and is_terminal(sys.stderr))
+
     def start_logging(self) -> None:
         """Log to standard error at level WARNING, or INFO with -v, or DEBUG with -vv."""
         from exactlog.cli.formats.log_lines import log_to_stderr  # noqa: PLC0415  keeps startup fast

@@ -232,6 +232,14 @@ def test_output_defaults_to_a_table_on_a_terminal(monkeypatch):
     assert (settings.output_of_list(), settings.output_of_records()) == ("table", "table")
 
 
+@pytest.mark.parametrize(("options", "start"), [([], "exactlog: "), (["-o", "json"], '{"error":')])
+def test_error_on_a_terminal_is_text_when_only_standard_output_is_redirected(monkeypatch, capsys, options, start):
+    monkeypatch.setattr(sys.stderr, "isatty", lambda: True)
+
+    assert main_module.main([*options, "topic", "list", "-b", "nope://x"]) == 2
+    assert capsys.readouterr().err.startswith(start)
+
+
 def test_output_without_a_terminal_is_json_for_lists_and_jsonl_for_records():
     settings = Settings()
 

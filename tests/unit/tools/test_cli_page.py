@@ -11,6 +11,10 @@ def test_page_is_current():
     assert cli_page.render(page) == page, "run python -m tools.cli_page"
 
 
+def test_reference_lists_commands_that_are_imported_on_demand():
+    assert "\n- `pipeline load " in cli_page.render(cli_page.MARKER)
+
+
 def test_reference_lists_own_options_but_not_global_or_hidden_ones():
     lines = cli_page.render(cli_page.MARKER).splitlines()
 
