@@ -186,7 +186,7 @@ def test_produce_in_parts_keeps_the_order_of_batches_results_and_requests(limite
             return ProduceRequest(transactional_id=transactional_id, acks=acks, topic_data=topic_data), 12
 
         first = request((one, [(0, 0), (1, 0), (2, 0)]), (two, [(1, 0), (0, 0), (1, 1), (1, 2)]))
-        raw.send(*first, has_responded=acks != 0)
+        raw.send(*first, expects_response=acks != 0)
         raw.send(replace(request((two, [(1, 3)]))[0], acks=-1), 12)
 
         def results():

@@ -5,7 +5,6 @@ from itertools import pairwise
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
-from exactlog.core.journal.action_fold import apply_actions
 from exactlog.core.journal.batch_optimizer import optimize_actions
 from exactlog.core.journal.head_summary import add_action, empty_summary, join, settle, summarize
 from exactlog.core.journal.key_journal import plan_batches
@@ -20,6 +19,7 @@ from tests.support.event_journals import (
     naive,
     plausible_histories,
 )
+from tests.support.naive_journal import apply_actions
 
 any_history = st.one_of(histories(), plausible_histories())
 states = st.one_of(

@@ -9,7 +9,6 @@ from hypothesis import settings
 from hypothesis import strategies as st
 from hypothesis.stateful import RuleBasedStateMachine, invariant, precondition, rule
 
-from exactlog.core.journal.action_fold import apply_actions
 from exactlog.core.journal.append_outcome import Appended, ExpectationFailed, append_outcome
 from exactlog.core.journal.batch_optimizer import optimize_actions
 from exactlog.core.journal.errors import Retriable
@@ -40,6 +39,7 @@ from tests.support.event_journals import (
     purge,
     seq,
 )
+from tests.support.naive_journal import apply_actions
 
 KEYS = [JournalKey("orders", "a"), JournalKey("orders", "b")]
 keys = st.sampled_from(KEYS)

@@ -1,7 +1,9 @@
 """A naive model of an event journal that applies each action once, in log order."""
 
 from dataclasses import dataclass, field
+from functools import reduce
 
+from exactlog.core.journal.action_fold import apply_action
 from exactlog.core.journal.actions import Append, Delete, Mark, Purge
 from exactlog.core.journal.event_payload_format import decode_payload
 from exactlog.core.journal.expiry import expiry_of
@@ -79,3 +81,8 @@ def is_expected(journal, expect):
         and expect.seq_nr in {None, journal.last}
         and expect.record_id in {None, journal.life}
     )
+
+
+def apply_actions(state, records):
+    """Return the state that the real fold computes from these actions."""
+    return reduce(apply_action, records, state)

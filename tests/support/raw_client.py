@@ -72,17 +72,17 @@ class RawClient:
         self.send(request, version)
         return self.receive()
 
-    def send(self, request, version, *, has_responded=True):
+    def send(self, request, version, *, expects_response=True):
         """Send a request. `receive` returns the responses in request order."""
-        self.send_all((request, version), has_responded=has_responded)
+        self.send_all((request, version), expects_response=expects_response)
 
-    def send_all(self, *requests, has_responded=True):
+    def send_all(self, *requests, expects_response=True):
         """Send (request, version) pairs in a single write, before reading any response."""
-        self.send_bytes(b"".join(self._frame(request, version, has_responded) for request, version in requests))
+        self.send_bytes(b"".join(self._frame(request, version, expects_response) for request, version in requests))
 
-    def _frame(self, request, version, has_responded):
+    def _frame(self, request, version, expects_response):
         correlation_id = next(self._correlation_ids)
-        if has_responded:
+        if expects_response:
             self._asked.append((request.api_key, version, correlation_id))
         return frame(encode_request(request, version, correlation_id))
 

@@ -29,11 +29,6 @@ class ProducerIds:
         """Whether `take_now` would return None."""
         return not self._blocks
 
-    @property
-    def is_refilling(self) -> bool:
-        """Whether a block is being reserved."""
-        return self._refilling is not None
-
     def take_now(self) -> ProducerId | None:
         """Return a new producer id without waiting, or None if no reserved id is left (see `fill`).
 

@@ -157,7 +157,7 @@ class Peer:
         version = self.version_of(request, version)
         client = self._connected()
         try:
-            client.send(fitting(request, version), version, has_responded=False)
+            client.send(fitting(request, version), version, expects_response=False)
             client.ask(ApiVersionsRequest(), 0)
             form = "goes on"
         except (ConnectionClosed, BrokenPipeError, ConnectionResetError):

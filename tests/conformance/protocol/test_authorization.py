@@ -101,7 +101,7 @@ def test_produce_does_not_reveal_whether_a_topic_exists(raw, deny):
 def test_unauthorized_produce_with_acks_0_closes_the_connection(raw, topic, deny):
     deny(Operation.WRITE, TOPIC, topic.name)
 
-    raw.send(produce_request(topic, BATCH, acks=0), BY_NAME, has_responded=False)
+    raw.send(produce_request(topic, BATCH, acks=0), BY_NAME, expects_response=False)
 
     assert raw.is_closed()
 

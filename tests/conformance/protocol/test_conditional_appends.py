@@ -189,7 +189,7 @@ def test_acks_1_gets_the_same_response(raw, topic):
 def test_acks_0_with_conditions_closes_the_connection(connect, raw, topic):
     lost = connect()
     request = produce_request(topic, batch_of(b"a"), acks=0, conditions=conditions_of(b"a", expected_version=CREATION))
-    lost.send(request, BY_NAME, has_responded=False)
+    lost.send(request, BY_NAME, expects_response=False)
 
     assert lost.is_closed()
     assert raw.fetch(topic, 0).high_watermark == 0

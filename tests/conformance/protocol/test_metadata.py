@@ -8,7 +8,7 @@ from exactlog.core.model.error_code import ErrorCode
 from exactlog.core.model.ids import ZERO_UUID
 from exactlog.core.protocol.messages.describe_cluster import DescribeClusterRequest
 from exactlog.core.protocol.messages.metadata import MetadataRequest, MetadataRequestTopic
-from tests.support.raw_client import batch_of
+from tests.support.raw_client import BY_ID, Topic, batch_of
 
 EVERY_VERSION = range(14)
 NOT_ASKED = -(2**31)
@@ -179,3 +179,13 @@ def test_describe_cluster_accepts_only_the_broker_endpoint_type(raw):
     errors = [raw.ask(DescribeClusterRequest(endpoint_type=kind), 1).error_code for kind in (1, 2, 3)]
 
     assert errors == [0, ErrorCode.MISMATCHED_ENDPOINT_TYPE, ErrorCode.UNSUPPORTED_ENDPOINT_TYPE]
+
+
+def test_metadata_returns_topic_ids_that_fetch_accepts(raw, topic):
+    """franz-go #1312: a broker that served Fetch version 13 returned zero topic ids."""
+    asked = tuple(MetadataRequestTopic(name=name) for name in (topic.name, f"auto-{uuid.uuid4().hex}"))
+
+    ids = [found.topic_id for found in raw.ask(MetadataRequest(topics=asked), 12).topics]
+
+    assert ZERO_UUID not in ids
+    assert [raw.fetch(Topic("", topic_id), 0, version=BY_ID).error_code for topic_id in ids] == [0, 0]

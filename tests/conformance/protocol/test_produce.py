@@ -41,7 +41,7 @@ def test_acknowledged_batch_can_be_read(raw, topic, acks):
 
 
 def test_acks_0_gets_no_response_and_the_next_request_does(raw, topic):
-    raw.send(produce_request(topic, batch_of(b"unacknowledged"), acks=0), BY_NAME, has_responded=False)
+    raw.send(produce_request(topic, batch_of(b"unacknowledged"), acks=0), BY_NAME, expects_response=False)
 
     (described,) = raw.ask(metadata_of(topic), 12).topics
 
@@ -54,7 +54,7 @@ def test_acks_0_does_not_shift_the_responses_of_other_requests(raw, topic):
     loud = produce_request(topic, batch_of(b"loud"))
 
     for _ in range(3):
-        raw.send(silent, BY_NAME, has_responded=False)
+        raw.send(silent, BY_NAME, expects_response=False)
         raw.send(loud, BY_NAME)
 
     responses = [raw.receive().responses[0].partition_responses[0].base_offset for _ in range(3)]
@@ -64,7 +64,7 @@ def test_acks_0_does_not_shift_the_responses_of_other_requests(raw, topic):
 def test_error_with_acks_0_closes_the_connection(connect, topic):
     lost = connect()
     lost.send(
-        produce_request(Topic("no-such-topic", topic.topic_id), batch_of(b"a"), acks=0), BY_NAME, has_responded=False
+        produce_request(Topic("no-such-topic", topic.topic_id), batch_of(b"a"), acks=0), BY_NAME, expects_response=False
     )
 
     assert lost.is_closed()
@@ -72,7 +72,7 @@ def test_error_with_acks_0_closes_the_connection(connect, topic):
 
 def test_sequence_error_with_acks_0_closes_the_connection(connect, raw, topic):
     lost = connect()
-    lost.send(produce_request(topic, sequenced(7001, 5, b"a"), acks=0), BY_NAME, has_responded=False)
+    lost.send(produce_request(topic, sequenced(7001, 5, b"a"), acks=0), BY_NAME, expects_response=False)
 
     assert lost.is_closed()
     assert raw.fetch(topic, 0).high_watermark == 0
@@ -82,7 +82,7 @@ def test_sequence_error_with_acks_0_keeps_the_earlier_batch(connect, raw, topic)
     lost = connect()
     good = produce_request(topic, sequenced(7002, 0, b"a"), acks=0)
     gap = produce_request(topic, sequenced(7002, 2, b"c"), acks=0)
-    lost.send_all((good, BY_NAME), (gap, BY_NAME), has_responded=False)
+    lost.send_all((good, BY_NAME), (gap, BY_NAME), expects_response=False)
 
     assert lost.is_closed()
     assert offsets_and_values(raw.fetch(topic, 0, max_wait_ms=10_000).records) == [(0, b"a")]
@@ -298,3 +298,14 @@ def test_transactional_batch_without_a_transactional_id_fails_the_whole_request(
     errors = [part.error_code for of_topic in response.responses for part in of_topic.partition_responses]
     assert errors == [ErrorCode.TRANSACTIONAL_ID_AUTHORIZATION_FAILED] * 2
     assert base_offsets(raw.fetch(other, 0).records) == []
+
+
+TEN = batch_of(*(b"v%d" % index for index in range(10)))
+
+
+def test_request_after_an_acks_0_produce_gets_a_response(raw, topic):
+    """franz-go d990b5f8: acks=0 blocked the connection."""
+    raw.send(produce_request(topic, TEN, acks=0), BY_NAME, expects_response=False)
+
+    assert raw.ask(MetadataRequest(topics=()), 12).brokers
+    assert len(offsets_and_values(raw.fetch(topic, 0, max_wait_ms=10_000).records)) == 10  # waits for the commit

@@ -44,7 +44,7 @@ class Parked:
             for number in range(count)
         ]
         self.pauses_before = self.pauses
-        sending = Thread(target=lambda: self.raw.send_all(*requests, has_responded=acks != 0))
+        sending = Thread(target=lambda: self.raw.send_all(*requests, expects_response=acks != 0))
         sending.start()
         return sending
 

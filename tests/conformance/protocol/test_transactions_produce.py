@@ -126,7 +126,7 @@ def test_each_partition_gets_its_own_result(raw):
 
 
 def test_write_with_acks_0_is_part_of_the_transaction(raw, topic, producer):
-    raw.send(producer.request((topic, 0, b"quiet"), acks=0), 12, has_responded=False)
+    raw.send(producer.request((topic, 0, b"quiet"), acks=0), 12, expects_response=False)
     assert producer.produce((topic, 0, b"loud")) == [ErrorCode.NONE]
     assert producer.end(COMMIT) is ErrorCode.NONE
     producer.produce((topic, 0, b"next"))
@@ -137,7 +137,7 @@ def test_write_with_acks_0_is_part_of_the_transaction(raw, topic, producer):
 def test_rejected_write_with_acks_0_closes_the_connection(connect, topic, producer):
     quiet = connect()
     producer.become(producer.producer_id, producer.epoch + 1)
-    quiet.send(producer.request((topic, 0, b"quiet"), acks=0), 12, has_responded=False)
+    quiet.send(producer.request((topic, 0, b"quiet"), acks=0), 12, expects_response=False)
 
     assert quiet.is_closed()
 

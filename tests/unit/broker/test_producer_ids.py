@@ -70,7 +70,7 @@ async def test_next_block_is_prefetched_before_the_current_one_runs_out(catalog)
         assert catalog.blocks == 1
 
         assert producer_ids.take_now() == 7
-        while catalog.blocks == 1 or producer_ids.is_refilling:  # noqa: ASYNC110  no event to await
+        while catalog.blocks == 1 or producer_ids._refilling:  # noqa: ASYNC110  no event to await
             await asyncio.sleep(0)
 
         assert [producer_ids.take_now() for _ in range(5)] == [8, 9, 10, 11, 12]

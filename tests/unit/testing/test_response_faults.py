@@ -312,7 +312,7 @@ def test_dropped_request_is_not_executed(broker, raw, topic):
 def test_fault_on_a_request_without_a_response_closes_the_connection(broker, raw, topic, order, end):
     error = [] if order == "drop_answer" else [ErrorCode.INVALID_RECORD]
     with getattr(broker.faults, order)("Produce", *error), RawClient(broker.port) as unlucky:
-        unlucky.send(produce_request(topic, batch_of(b"v"), acks=0), 9, has_responded=False)
+        unlucky.send(produce_request(topic, batch_of(b"v"), acks=0), 9, expects_response=False)
         assert unlucky.is_closed()
 
     wait_until(lambda: end_of(raw, topic) == end)  # with acks=0, the connection closes before the records are committed

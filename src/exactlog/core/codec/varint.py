@@ -7,7 +7,6 @@ five bytes and 32 bits.
 from typing import Final
 
 from exactlog.core.codec.wire_types import Buffer
-from exactlog.core.model.errors import DecodeError
 
 UVARINT_MAX: Final = 2**32 - 1
 SINGLE_BYTES: Final = tuple(bytes((value,)) for value in range(0x80))
@@ -24,20 +23,6 @@ def encode_uvarint(value: int) -> bytes:
         value >>= 7
     encoded.append(value)
     return bytes(encoded)
-
-
-def decode_uvarint(buffer: Buffer, offset: int) -> tuple[int, int]:
-    """Return the varint at `offset` and the offset after it.
-
-    Raises:
-        DecodeError: the varint is truncated or longer than 32 bits.
-    """
-    try:
-        return _read_uvarint(buffer, offset)
-    except IndexError as error:
-        raise DecodeError("A varint is truncated") from error
-    except OverflowError as error:
-        raise DecodeError("A varint is longer than 32 bits") from error
 
 
 def continue_uvarint(buffer: Buffer, offset: int, first: int) -> tuple[int, int]:

@@ -37,23 +37,6 @@ def decode_varint(buffer: Buffer, position: int = 0) -> tuple[int, int]:
     return _decode(buffer, position, bits=32)
 
 
-def decode_varlong(buffer: Buffer, position: int = 0) -> tuple[int, int]:
-    """Return an int64 and the position after it.
-
-    Raises:
-        DecodeError: the value is longer than 64 bits.
-        IndexError: the value is truncated.
-    """
-    raw = buffer[position]
-    if raw < 0x80:
-        return (raw >> 1) ^ -(raw & 1), position + 1
-    second = buffer[position + 1]
-    if second < 0x80:
-        raw = raw & 0x7F | second << 7
-        return (raw >> 1) ^ -(raw & 1), position + 2
-    return _decode(buffer, position, bits=64)
-
-
 def _encode(value: int, *, bits: int) -> bytes:
     raw = (value << 1) ^ (value >> (bits - 1))
     if raw >> bits:

@@ -1,6 +1,5 @@
 """Applies actions one at a time. This is the reference that the optimized folds are tested against."""
 
-from collections.abc import Iterable
 from uuid import UUID
 
 from exactlog.core.journal import state as states
@@ -24,13 +23,6 @@ def apply_action(state: JournalState | None, record: ActionRecord) -> JournalSta
             return states.delete(state, to=to, record_id=incarnation_started_by(record))
         case Purge():
             return None
-
-
-def apply_actions(state: JournalState | None, records: Iterable[ActionRecord]) -> JournalState | None:
-    """Return a journal's state after these actions, which must be in log order."""
-    for record in records:
-        state = apply_action(state, record)
-    return state
 
 
 def incarnation_started_by(record: ActionRecord) -> UUID:

@@ -69,9 +69,6 @@ class Gauge:
     def inc(self, amount: float = 1) -> None:
         self._value += amount
 
-    def dec(self, amount: float = 1) -> None:
-        self._value -= amount
-
 
 class Histogram:
     """The distribution of observed values over fixed buckets."""
@@ -111,11 +108,6 @@ class Registry:
         self._gauges: dict[tuple[str, str], Gauge] = {}
         self._histograms: dict[tuple[str, str], Histogram] = {}
         self._labels: dict[str, Mapping[str, str]] = {}  # by the text that the keys above use
-
-    @property
-    def families(self) -> Mapping[str, MetricFamily]:
-        """Every name in use, with its kind and description."""
-        return self._families
 
     def counter(self, name: str, description: str, labels: Mapping[str, str] = _NO_LABELS) -> Counter:
         """Get or create the counter with this name and these labels."""

@@ -47,21 +47,6 @@ class _Row(Struct, frozen=True):
         return max(index for index, cell in enumerate(self.cells, 1) if cell.strip())
 
 
-def detect_layout(text: str, *, separator: str | None = None, skip_lines: int | None = None) -> CsvLayout | None:
-    """Find the separator and the header in the first lines of a file. Return None if all of them are blank.
-
-    Args:
-        text: complete lines from `TextDecoder`.
-        separator: overrides the detected separator.
-        skip_lines: overrides the detected number of lines above the header.
-
-    Raises:
-        InputError: the header repeats a name or looks like data.
-    """
-    found = _find_table(text, separator, skip_lines)
-    return None if found is None else _layout_of(*found, is_header_stated=skip_lines is not None)
-
-
 class CsvReader:
     """Turns chunks of text from `TextDecoder` into rows. Every cell stays text.
 

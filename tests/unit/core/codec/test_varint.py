@@ -4,8 +4,7 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from exactlog.core.codec.varint import UVARINT_MAX, decode_uvarint, encode_uvarint, skip_tagged_fields
-from exactlog.core.model.errors import DecodeError
+from exactlog.core.codec.varint import UVARINT_MAX, _read_uvarint, encode_uvarint, skip_tagged_fields
 
 EXAMPLES = {
     0: b"\x00",
@@ -22,26 +21,26 @@ EXAMPLES = {
 @pytest.mark.parametrize(("value", "encoded"), EXAMPLES.items())
 def test_varint_has_seven_bits_per_byte_with_low_bits_first(value, encoded):
     assert encode_uvarint(value) == encoded
-    assert decode_uvarint(encoded, 0) == (value, len(encoded))
+    assert _read_uvarint(encoded, 0) == (value, len(encoded))
 
 
 @given(st.integers(0, UVARINT_MAX), st.binary(max_size=3), st.binary(max_size=3))
 def test_varint_is_decoded_at_an_offset(value, before, behind):
     encoded = encode_uvarint(value)
 
-    assert decode_uvarint(before + encoded + behind, len(before)) == (value, len(before) + len(encoded))
+    assert _read_uvarint(before + encoded + behind, len(before)) == (value, len(before) + len(encoded))
 
 
 @pytest.mark.parametrize("encoded", [b"", b"\x80", b"\xff\xff\xff\xff"])
-def test_truncated_varint_raises_decode_error(encoded):
-    with pytest.raises(DecodeError, match="truncated"):
-        decode_uvarint(encoded, 0)
+def test_truncated_varint_raises_index_error(encoded):
+    with pytest.raises(IndexError):
+        _read_uvarint(encoded, 0)
 
 
 @pytest.mark.parametrize("encoded", [b"\xff\xff\xff\xff\x10", b"\x80\x80\x80\x80\x80\x00"])
-def test_varint_over_32_bits_raises_decode_error(encoded):
-    with pytest.raises(DecodeError, match="32 bits"):
-        decode_uvarint(encoded, 0)
+def test_varint_over_32_bits_raises_overflow_error(encoded):
+    with pytest.raises(OverflowError):
+        _read_uvarint(encoded, 0)
 
 
 def test_unknown_tagged_fields_are_skipped():

@@ -1,12 +1,11 @@
 import pytest
-from hypothesis import example, given
+from hypothesis import given
 from hypothesis import strategies as st
 
-from exactlog.core.codec.zigzag import decode_varint, decode_varlong, encode_varint, encode_varlong
+from exactlog.core.codec.zigzag import decode_varint, encode_varint, encode_varlong
 from exactlog.core.model.errors import DecodeError
 
 INT32 = st.integers(-(2**31), 2**31 - 1)
-INT64 = st.integers(-(2**63), 2**63 - 1)
 
 # From org.apache.kafka.common.utils.ByteUtilsTest.
 KNOWN_VARINTS = [
@@ -41,7 +40,6 @@ def test_varint_bytes_match_kafkas(value, encoded):
 @pytest.mark.parametrize(("value", "encoded"), KNOWN_VARLONGS)
 def test_varlong_bytes_match_kafkas(value, encoded):
     assert encode_varlong(value).hex() == encoded
-    assert decode_varlong(bytes.fromhex(encoded)) == (value, len(encoded) // 2)
 
 
 @given(INT32, st.binary(max_size=3), st.binary(max_size=3))
@@ -51,14 +49,6 @@ def test_varint_round_trips_in_the_middle_of_a_buffer(value, before, after):
     decoded = decode_varint(memoryview(before + encoded + after), len(before))
 
     assert decoded == (value, len(before) + len(encoded))
-
-
-@given(INT64)
-@example(2**63 - 1)
-def test_varlong_round_trips(value):
-    encoded = encode_varlong(value)
-
-    assert decode_varlong(encoded) == (value, len(encoded))
 
 
 @given(INT32)
@@ -75,23 +65,13 @@ def test_out_of_range_value_is_not_encoded(encode, value):
         encode(value)
 
 
-@pytest.mark.parametrize(
-    ("decode", "encoded"),
-    [
-        (decode_varint, "ffffffff1f"),
-        (decode_varint, "ffffffffff"),
-        (decode_varint, "808080808000"),
-        (decode_varlong, "ffffffffffffffffff03"),
-        (decode_varlong, "ffffffffffffffffffff01"),
-    ],
-)
-def test_overlong_encoding_raises_decode_error(decode, encoded):
+@pytest.mark.parametrize("encoded", ["ffffffff1f", "ffffffffff", "808080808000"])
+def test_overlong_encoding_raises_decode_error(encoded):
     with pytest.raises(DecodeError, match="longer than"):
-        decode(bytes.fromhex(encoded))
+        decode_varint(bytes.fromhex(encoded))
 
 
-@pytest.mark.parametrize("decode", [decode_varint, decode_varlong])
 @pytest.mark.parametrize("encoded", ["", "80", "ff", "8080", "80808080"])
-def test_truncated_encoding_raises_index_error(decode, encoded):
+def test_truncated_encoding_raises_index_error(encoded):
     with pytest.raises(IndexError):
-        decode(bytes.fromhex(encoded))
+        decode_varint(bytes.fromhex(encoded))

@@ -4,7 +4,6 @@ from datetime import date
 
 import pytest
 
-from exactlog.core.journal.action_fold import apply_actions
 from exactlog.core.journal.actions import Delete, Purge
 from exactlog.core.journal.append_outcome import (
     Appended,
@@ -26,6 +25,7 @@ from exactlog.core.journal.rows import DueJournal
 from exactlog.core.journal.state import JournalState
 from exactlog.core.model.errors import InvariantError
 from tests.support.event_journals import KEY, append, life_at, mark, record, seq
+from tests.support.naive_journal import apply_actions
 
 JOURNAL = JournalState(5, 2, record_id=life_at(1))
 

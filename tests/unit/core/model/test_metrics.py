@@ -4,7 +4,7 @@ import pytest
 
 from exactlog.core.model import metrics
 from exactlog.core.model.errors import InvariantError
-from exactlog.core.model.metrics import MetricFamily, MetricKind, Registry
+from exactlog.core.model.metrics import Registry
 
 
 def test_counter_accumulates_and_appears_in_the_snapshot():
@@ -26,12 +26,11 @@ def test_same_name_and_labels_give_the_same_instrument():
     }
 
 
-def test_gauge_can_be_set_incremented_and_decremented():
+def test_gauge_can_be_set_and_incremented():
     gauge = Registry().gauge("open", "Open now.")
     gauge.set(10)
     gauge.inc(5)
-    gauge.dec()
-    assert gauge.value == 14
+    assert gauge.value == 15
 
 
 def test_gauge_reads_from_the_most_recently_registered_callback():
@@ -64,12 +63,6 @@ def test_label_values_are_escaped():
     registry = Registry()
     registry.counter("odd_total", "Odd.", {"what": 'a"b\\c\nd'}).inc()
     assert registry.snapshot() == {r'odd_total{what="a\"b\\c\nd"}': 1}
-
-
-def test_families_expose_kind_and_description():
-    registry = Registry()
-    registry.gauge("open", "Open now.")
-    assert registry.families == {"open": MetricFamily("open", MetricKind.GAUGE, "Open now.")}
 
 
 @pytest.mark.parametrize(

@@ -3,7 +3,7 @@ import json
 import pytest
 
 from exactlog.core.text import decoding
-from exactlog.core.text.csv_rows import CsvLayout, CsvReader, detect_layout
+from exactlog.core.text.csv_rows import CsvLayout, CsvReader
 from exactlog.core.text.decoding import InputError, LineSplitter, TextDecoder, decode_text
 from exactlog.core.text.json_values import Arrays, JsonSplitter
 
@@ -120,8 +120,12 @@ def test_csv_variants_give_the_clean_rows(text, size):
 
 
 def test_csv_titles_with_separators_are_skipped():
-    assert detect_layout("Payments, March\nBy: Zoë\n\n" + SEMICOLONS) == CsvLayout(";", 4, tuple(ROWS[0]), False)
-    assert detect_layout("Payments, March\n\nname,sum\na,1\nb,2\n").header_line == 3
+    def layout_of(text):
+        feed(reader := CsvReader(), text)
+        return reader.layout
+
+    assert layout_of("Payments, March\nBy: Zoë\n\n" + SEMICOLONS) == CsvLayout(";", 4, tuple(ROWS[0]), False)
+    assert layout_of("Payments, March\n\nname,sum\na,1\nb,2\n").header_line == 3
 
 
 @pytest.mark.parametrize(

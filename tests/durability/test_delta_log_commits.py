@@ -1,4 +1,4 @@
-"""Publicly reported faults of other delta logs, replayed against this one. Each test names its source.
+"""Commits to the delta log under crashes and conflicts. Each test names the public report of a fault in another log.
 
 Faults in recovery, packing, vacuum, retries and conflicts are covered by the tests of those features.
 """

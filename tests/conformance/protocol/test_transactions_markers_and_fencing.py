@@ -1,4 +1,4 @@
-"""Publicly reported faults of other transaction coordinators. Each test names its source and the original fault."""
+"""Late requests, markers, timeouts and fencing. Each test names the public report of a fault in another broker."""
 
 import errno
 import itertools
@@ -18,6 +18,7 @@ from tests.support.isolated_reader import COMMITTED, read_on, values
 from tests.support.raw_client import ConnectionClosed, RawClient, sequenced
 from tests.support.raw_groups import fetch_offset
 from tests.support.raw_transactions import ABORT, COMMIT, TransactionalProducer, describe, write_marker
+from tests.support.waiting import wait_until
 
 pytestmark = pytest.mark.both_engines
 
@@ -75,9 +76,7 @@ def begun(raw, transactional_id="mine", **fields):
 
 def until(raw, *states, transactional_id="mine"):
     """Wait until a transaction is in one of `states`."""
-    while (state := describe(raw, transactional_id).transaction_state) not in states:
-        pass
-    return state
+    return wait_until(lambda: describe(raw, transactional_id).transaction_state, accept=states.__contains__)
 
 
 def until_over(raw, transactional_id="mine"):
@@ -220,8 +219,7 @@ def test_crash_between_marker_and_completion_is_completed_after_the_restart(tmp_
             producer.produce((topic, 0, b"value"))
             with armed(step, OSError(errno.EIO, "ordered")) as order:
                 assert producer.end(COMMIT) is NONE
-                while not order.has_fired:
-                    pass
+                wait_until(lambda: order.has_fired)
             raw.fetch(topic, 0)
         broker.kill()
         broker.restart()

@@ -1,4 +1,4 @@
-"""Publicly reported compaction faults of other brokers. Each test names its source.
+"""Transactions and tombstones in a compacted topic. Each test names the public report of a fault in another broker.
 
 A broker writes a compacted topic and stops. The topic is compacted as by `exactlog log compact`, and a new broker
 serves the result.
