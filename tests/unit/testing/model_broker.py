@@ -128,7 +128,7 @@ class ModelBroker:
         match call:
             case InitProducer():
                 return self.init(call)
-            case AddPartitions(producer=producer, place=place):
+            case AddPartitions(producer=producer, topic_partition=place):
                 return Response(self.add(producer, place))
             case AddOffsets(producer=producer):
                 return Response(self.add(producer, OFFSETS))
@@ -142,7 +142,7 @@ class ModelBroker:
                 return self.fetch(call)
             case FetchOffsets():
                 return self.fetch_offsets(call)
-            case FindEnd(place=place, is_committed=is_committed):
+            case FindEnd(topic_partition=place, is_committed=is_committed):
                 log = self.logs[place]
                 return EndFound(NONE, self.stable(log) if is_committed else self.high(log))
 
