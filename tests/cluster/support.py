@@ -56,7 +56,7 @@ def replicated_files(directory: Path):
     return {
         str(path.relative_to(directory)): hashlib.sha256(path.read_bytes()).hexdigest()
         for path in directory.rglob("*")
-        if path.is_file() and path.relative_to(directory).parts[0] not in ("cluster", "lock", "startup.stamp")
+        if path.is_file() and path.relative_to(directory).parts[0] not in ("cluster", "lock")
     }
 
 

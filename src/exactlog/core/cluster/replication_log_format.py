@@ -16,7 +16,7 @@ from exactlog.core.model.errors import DamageError, DecodeError
 
 FORMAT_VERSION: Final = 1
 SALT_BYTES: Final = 8
-PRIVATE_NAMES: Final = frozenset({"cluster", "lock", "startup.stamp"})
+PRIVATE_NAMES: Final = frozenset({"cluster", "lock"})
 """The names in a data directory that belong to one member, and are never replicated."""
 
 _MAGIC: Final = b"XLRL"
