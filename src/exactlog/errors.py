@@ -26,6 +26,7 @@ if TYPE_CHECKING:
     from exactlog.client.transactions import ProducerFencedError, TransactionFailedError, TransactionStateError
     from exactlog.core.journal.conflict import Conflict
     from exactlog.core.journal.errors import (
+        CursorMismatch,
         EventIdReused,
         Fenced,
         ForkedJournalError,
@@ -67,6 +68,7 @@ if TYPE_CHECKING:
         RegionClosedError,
         RegionDataLostError,
         RegionFenced,
+        RegionLogChangedError,
         RegionMetaLostError,
         RegionNotFoundError,
         RegionReadOnlyError,
@@ -109,6 +111,7 @@ if TYPE_CHECKING:
     )
     from exactlog.pipeline.locations import StorageError
     from exactlog.pipeline.read.stream_offsets import OtherLogError
+    from exactlog.pipeline.write.target_positions import TargetChangedError
     from exactlog.testing.broker import BrokerNotRunningError
     from exactlog.testing.loop_thread import StalledError, StandsStillError
 
@@ -122,6 +125,7 @@ __all__ = [
     "ClientUrlError",
     "ConfigError",
     "Conflict",
+    "CursorMismatch",
     "DamageError",
     "DataLossError",
     "DecodeError",
@@ -171,6 +175,7 @@ __all__ = [
     "RegionClosedError",
     "RegionDataLostError",
     "RegionFenced",
+    "RegionLogChangedError",
     "RegionMetaLostError",
     "RegionNotFoundError",
     "RegionReadOnlyError",
@@ -191,6 +196,7 @@ __all__ = [
     "StoreUrlError",
     "TableDroppedError",
     "TableNotFoundError",
+    "TargetChangedError",
     "TargetError",
     "TargetRestoredError",
     "TransactionEndedError",
@@ -228,6 +234,7 @@ __getattr__ = lazy_exports(
             "Retriable",
             "SnapshotMissing",
             "StoreMismatch",
+            "CursorMismatch",
             "UnreplicatedRecordsLost",
         ],
         "exactlog.core.model.errors": [
@@ -256,6 +263,7 @@ __getattr__ = lazy_exports(
             "MarkOutOfRangeError",
             "RegionClosedError",
             "RegionDataLostError",
+            "RegionLogChangedError",
             "RegionFenced",
             "RegionMetaLostError",
             "RegionNotFoundError",
@@ -305,6 +313,7 @@ __getattr__ = lazy_exports(
         ],
         "exactlog.pipeline.locations": ["StorageError"],
         "exactlog.pipeline.read.stream_offsets": ["OtherLogError"],
+        "exactlog.pipeline.write.target_positions": ["TargetChangedError"],
         "exactlog.testing.broker": ["BrokerNotRunningError"],
         "exactlog.testing.loop_thread": ["StalledError", "StandsStillError"],
     },

@@ -1,6 +1,8 @@
 """`transactions:run`: atomicity, idempotency keys, and retries through crashes."""
 
+import json
 import random
+import re
 import time
 from concurrent.futures import ThreadPoolExecutor
 from http.client import HTTPException
@@ -9,6 +11,7 @@ from threading import Event
 import pytest
 
 from demo.served_broker import ServedBroker
+from exactlog.client import NewRecord
 from exactlog.core.model.error_code import ErrorCode
 from exactlog.http.operations import idempotency_keys
 from exactlog.http.operations.idempotency_keys import KEYS_TOPIC
@@ -46,7 +49,21 @@ def test_receipt_has_the_documented_format(http):
     receipts = {each["key"]: each["value"] for each in http.read(KEYS_TOPIC).json["records"]}
 
     digest = "7eda6bb7a161c80dd91f4c0bf1a67e8d1fb401927872ac7d96175d4c8c48bbb5"  # stored receipts depend on this value
-    assert receipts["order-17"] == '{"request":"' + digest + '","positions":[[0,0]],"format_version":1}'
+    start, topic_ids = receipts["order-17"].split(',"topic_ids":')
+    assert start == '{"request":"' + digest + '","positions":[[0,0]],"format_version":2'
+    assert re.fullmatch(r'\["[0-9a-f-]{36}"\]}', topic_ids)
+
+
+def test_receipt_of_format_1_is_replayed(broker, http, topic):
+    first = http.run(writing(topic, "paid"), topic)
+    (stored,) = [json.loads(each["value"]) for each in http.read(KEYS_TOPIC).json["records"] if each["key"] == topic]
+    old = json.dumps({"request": stored["request"], "positions": stored["positions"], "format_version": 1})
+    with_client(
+        broker.bootstrap_servers, lambda client: client.produce(KEYS_TOPIC, [NewRecord(old.encode(), b"old-key")])
+    )
+
+    assert http.run(writing(topic, "paid"), "old-key").json["records"] == first.json["records"]
+    assert http.values(topic) == ["paid"]
 
 
 def test_failed_transaction_commits_nothing_and_does_not_use_up_its_key(http, topic):

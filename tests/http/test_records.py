@@ -1,6 +1,7 @@
 """Appends, reads, versions and streams."""
 
 import json
+import re
 from concurrent.futures import ThreadPoolExecutor
 from threading import Barrier
 
@@ -244,7 +245,7 @@ def test_stream_sends_committed_records_and_resumes_after_the_last_event(broker,
         assert http.request("DELETE", f"topics/{topic}").status == 204
         last = next_event(stream)
 
-    assert [(each["id"], each["data"]["value"]) for each in (first, second)] == [
+    assert [(each["id"].partition("@")[0], each["data"]["value"]) for each in (first, second)] == [
         ("0", "line\n\ndata: two"),
         ("3", "live"),
     ]
@@ -260,7 +261,7 @@ def test_shutdown_ends_streams_and_a_restart_keeps_the_url():
         http.append("t", "kept")
         with http.open("GET", "topics/t/partitions/0/stream?from=end") as stream:
             broker.restart()
-            assert stream.read() == b"id: 0\n\n"
+            assert re.fullmatch(rb"id: 0@[0-9a-f]{32}\.0\n\n", stream.read())
         broker.kill()
         broker.restart()
 

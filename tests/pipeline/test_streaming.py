@@ -292,7 +292,7 @@ def test_checkpoint_of_a_directory_stream_records_versions(spark, stream, tmp_pa
     assert [len(batch) for batch in run] == [5, 5, 2]
     position = kept_offset(tmp_path / "checkpoint")["partitions"]["orders"]["0"]
     newest = spark.read.format("exactlog").option("path", str(root)).load().agg(F.max("delta_version")).first()[0]
-    assert position == {"version": newest, "offset": 12, "rows": 12}
+    assert position == {"version": newest, "offset": 12, "rows": 12, "epoch": 0}
     later = stream("path", "orders", path=str(root), startingVersion=str(newest), checkpoint=tmp_path / "later")
     assert [row[2] for batch in later for row in batch] == [10, 11]
 

@@ -368,8 +368,13 @@ class GroupAdmin(Protocol):
     async def delete_group(self, group_id: str) -> None:
         """Delete a group and its offsets. Raise `NotFoundError`, or `KafkaError` with NON_EMPTY_GROUP."""
 
-    async def list_committed_offsets(self, group_id: str) -> dict[TopicPartition, CommittedOffset]:
-        """Return a group's committed offsets. The result is empty if the group does not exist."""
+    async def list_committed_offsets(
+        self, group_id: str, *, is_stable: bool = False
+    ) -> dict[TopicPartition, CommittedOffset]:
+        """Return a group's committed offsets. The result is empty if the group does not exist.
+
+        With `is_stable`, wait until no transaction has pending offsets of the group (KIP-447).
+        """
 
     async def commit_offsets(self, group_id: str, offsets: Mapping[TopicPartition, Offset]) -> None:
         """Set the offsets of an empty or new group. Raise `KafkaError` with NON_EMPTY_GROUP if it has members."""

@@ -12,7 +12,7 @@ from msgspec.structs import asdict
 from starlette.responses import Response
 
 from exactlog.core.model.authorization import Operation
-from exactlog.http import following, models
+from exactlog.http import event_ids, following, models
 from exactlog.http.exchange import Exchange, convert, json_response
 from exactlog.http.limits import FOLLOWER_LAG_WAIT_S, WAIT_S_MAX
 from exactlog.http.operations import appends, cluster, groups, reads, topics, transactions, versions
@@ -36,7 +36,10 @@ HEADER_PARAMETERS: Final[Mapping[str, Any]] = {
     "If-Match": Annotated[
         str, Meta(pattern=r'^(\*|v?[0-9]{1,18}|"v?[0-9]{1,18}")$', description='The expected version, as in "v17".')
     ],
-    "Last-Event-ID": Annotated[int, Meta(ge=-1, le=2**62, description="Resume after this offset; overrides `from`.")],
+    "Last-Event-ID": Annotated[
+        str,
+        Meta(pattern=event_ids.EVENT_ID_PATTERN, description="Resume after this event or offset; overrides `from`."),
+    ],
 }
 
 _PARTITION: Final = "/topics/{topic}/partitions/{partition}"
@@ -238,13 +241,18 @@ def _parse_time(text: str) -> int:
 
 @_endpoint("GET", f"{_PARTITION}/stream", EVENT_STREAM, query=models.StreamQuery, headers=("Last-Event-ID",))
 async def stream_records(
-    exchange: Exchange, *, topic: str, partition: int, query: models.StreamQuery, last_event_id: int | None
+    exchange: Exchange, *, topic: str, partition: int, query: models.StreamQuery, last_event_id: str | None
 ) -> None:
-    """Follow a partition as server-sent events. Each event has a record as its data and the offset as its id."""
+    """Follow a partition as server-sent events. Each event has a record as its data, and an id to resume with."""
     log = await exchange.caller.log(topic, partition, Operation.READ)
-    start = reads.resolve_start(log, query.start if last_event_id is None else str(last_event_id + 1), query.isolation)
+    if last_event_id is None:
+        position = event_ids.history_of(log).begin(reads.resolve_start(log, query.start, query.isolation))
+    else:
+        position = event_ids.parse_event_id(last_event_id)
+        start = reads.resolve_start(log, str(event_ids.resume_offset(log, position)), query.isolation)
+        position = event_ids.history_of(log).advance(position, start)
     with exchange.server.waits.slot():
-        await exchange.unless_disconnected(following.stream(exchange, log, start, query.isolation))
+        await exchange.unless_disconnected(following.stream(exchange, log, position, query.isolation))
 
 
 @_endpoint("GET", f"{_PARTITION}/versions", models.VersionList, query=models.VersionsQuery)

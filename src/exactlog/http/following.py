@@ -5,9 +5,12 @@ from functools import partial
 from typing import Final
 
 import msgspec
+from msgspec.structs import replace
 
+from exactlog.core.log.positions import ReadPosition
 from exactlog.core.model.authorization import Operation, ResourceType
 from exactlog.core.model.errors import ExactlogError, VersionUnknownError
+from exactlog.http.event_ids import print_event_id, resume_offset
 from exactlog.http.exchange import Exchange
 from exactlog.http.models import Isolation
 from exactlog.http.operations.reads import Page, check_online, publish, read_page, readable_end
@@ -51,18 +54,18 @@ async def poll(
             await waits.changed(log, deadline - now())
 
 
-async def stream(exchange: Exchange, log: PartitionLog, start: int, isolation: Isolation) -> None:
-    """Send one event per record, with its offset as the id, until the server stops or the read fails.
+async def stream(exchange: Exchange, log: PartitionLog, start: ReadPosition, isolation: Isolation) -> None:
+    """Send one event per record, with an id that resumes after it, until the server stops or the read fails.
 
     The stream has no queue. It reads the next page only when the socket has accepted the previous ones, so a slow
     client falls behind in the log instead of using memory.
     """
     waits, send = exchange.server.waits, exchange.send
     read = partial(read_page, log, isolation=isolation, limit=_EVENTS_PER_WRITE_MAX, bytes_max=_BYTES_PER_WRITE_MAX)
-    page = await read(start)  # can still fail with a status
+    page = await read(resume_offset(log, start))  # can still fail with a status
     await send({"type": "http.response.start", "status": 200, "headers": _STREAM_HEADERS})
     # An id without data sets the position to resume from, even if the client reconnects before the first record.
-    content, last = b"id: %d\n\n" % (start - 1) + _events(log, page), b""
+    content, last = b"id: %b\n\n" % print_event_id(start).encode() + _events(log, page, start), b""
     try:
         while not waits.is_stopping and exchange.scope["method"] != "HEAD":
             await send({"type": "http.response.body", "body": content or b":\n\n", "more_body": True})
@@ -70,9 +73,12 @@ async def stream(exchange: Exchange, log: PartitionLog, start: int, isolation: I
                 await waits.changed(log, _HEARTBEAT_S)
             else:
                 await asyncio.sleep(0)
-            page = await read(page.next_offset)
+            offset = page.next_offset
+            if offset < max(log.log_start_offset, log.table.removed_tombstones_end):
+                offset = resume_offset(log, replace(start, offset=offset, epoch=None))
+            page = await read(offset)
             _check_may_read(exchange, log)
-            content = _events(log, page)
+            content = _events(log, page, start)
     except (ExactlogError, OSError) as error:
         last = b"event: error\ndata: %b\n\n" % msgspec.json.encode(as_problem(error).problem)
     await send({"type": "http.response.body", "body": last})
@@ -83,6 +89,12 @@ def _check_may_read(exchange: Exchange, log: PartitionLog) -> None:
     exchange.caller.require(Operation.READ, ResourceType.TOPIC, log.topic_partition.topic)
 
 
-def _events(log: PartitionLog, page: Page) -> bytes:
-    records = (json_record(log.topic_partition, each.record, each.batch) for each in page.found)
-    return b"".join(b"id: %d\ndata: %b\n\n" % (record.offset, msgspec.json.encode(record)) for record in records)
+def _events(log: PartitionLog, page: Page, start: ReadPosition) -> bytes:
+    events = []
+    for each in page.found:
+        offset = each.record.offset + 1
+        compacted_end = start.compacted_end if start.compacted_end > offset else 0
+        event_id = print_event_id(ReadPosition(offset, start.topic_id, each.batch.leader_epoch, compacted_end))
+        data = msgspec.json.encode(json_record(log.topic_partition, each.record, each.batch))
+        events.append(b"id: %b\ndata: %b\n\n" % (event_id.encode(), data))
+    return b"".join(events)

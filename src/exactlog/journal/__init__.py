@@ -20,6 +20,7 @@ if TYPE_CHECKING:
     from exactlog.core.journal.append_outcome import Appended
     from exactlog.core.journal.conflict import Conflict
     from exactlog.core.journal.errors import (
+        CursorMismatch,
         EventIdReused,
         Fenced,
         ForkedJournalError,
@@ -58,6 +59,7 @@ __all__ = [
     "NO_STREAM",
     "Appended",
     "Conflict",
+    "CursorMismatch",
     "DriverMissingError",
     "Envelope",
     "EventCodec",
@@ -115,6 +117,7 @@ __getattr__ = lazy_exports(
             "Retriable",
             "SnapshotMissing",
             "StoreMismatch",
+            "CursorMismatch",
             "UnreplicatedRecordsLost",
         ],
         "exactlog.core.journal.expectation": ["ANY", "EXISTS", "Expectation", "NO_STREAM"],

@@ -252,6 +252,7 @@ class Appender:
         assert isinstance(append, Append)
         if end <= known.offset:
             raise self._views.topics.rewound(known.topic_partition, known.offset, end + 1)
+        await self._views.topics.confirm(known.topic_partition, end + 1)
         if await self._views.is_untouched(key, known, end=end):
             before = known.state
         else:

@@ -306,7 +306,7 @@ class Journal:
             payload=payload,
             metadata=metadata_text,
         )
-        await parts.views.topics.bind_store(self.key.topic)
+        await parts.views.topics.bind_store(view.topic_partition, view.end)
         await parts.store.save_snapshot(self.key, row)
         return number
 

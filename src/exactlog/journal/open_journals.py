@@ -109,7 +109,8 @@ class OpenJournals:
 
         Raises:
             JournalInputError: the topic has several partitions, or the position is invalid or not in this topic.
-            HeadLost: the first records of the topic were deleted.
+            CursorMismatch: the topic was recreated or restored since the cursor was taken.
+            HeadLost: records that the subscription needs were deleted.
         """
         subscription = Subscription(self.parts, topic, from_position=from_position, after=after, types=types, tags=tags)
         async for event in subscription.events(is_followed=follow):
@@ -128,7 +129,7 @@ class OpenJournals:
 
         Raises:
             NotFoundError: the topic does not exist.
-            StoreMismatch: the store has replicated past the end of the topic. Only a new store resolves that.
+            StoreMismatch: the store holds records that the log has lost. Only a new store resolves that.
         """
         parts = self.parts
         return await accept_log(parts.client, parts.store, topic, now_ms=parts.clock.now_ms())

@@ -2,30 +2,34 @@
 
 A store's pointers are offsets in one particular topic. Against a topic that was recreated, or a log that was restored
 from an older backup, the same offsets name other records, and readers and replicators would skip those records as
-already replicated. Two checks prevent that: the store records the id of each topic that it is filled from, and no
-pointer may be at or past the end of its partition.
+already replicated. `store_positions` has the check; this module runs it against a broker.
 """
 
 from uuid import UUID
 
 from msgspec import Struct
+from msgspec.structs import replace
 
-from exactlog.client.ports import EARLIEST, LATEST, Client
+from exactlog.client.ports import Client
 from exactlog.core.journal.errors import StoreMismatch
 from exactlog.core.model.error_code import ErrorCode
 from exactlog.core.model.errors import KafkaError, NotFoundError
 from exactlog.core.model.ids import TopicPartition
-from exactlog.journal.store_ports import IdentifiedStore, JournalStore
-from exactlog.journal.stores.event_journal_store_format import TOPIC_ID_SETTING
+from exactlog.journal.store_ports import JournalStore
+from exactlog.journal.store_positions import Histories, StorePositions
 
 
 class TopicInfo(Struct, frozen=True):
-    """A topic's identity and configuration. `topic_id` is None on brokers without topic ids."""
+    """A topic's identity and configuration. `topic_id` is None on brokers without topic ids.
+
+    `histories` is set only by `checked_topic`.
+    """
 
     name: str
     topic_id: UUID | None
     partition_count: int
     configs: dict[str, str | None]
+    histories: Histories = {}
 
 
 class LostOffsets(Struct, frozen=True):
@@ -51,66 +55,38 @@ async def describe(client: Client, topic: str) -> TopicInfo:
     return TopicInfo(topic, found.topic_id, len(found.partitions), configs)
 
 
-async def check_topic_id(store: object, topic: str, topic_id: UUID | str | None, *, record: bool) -> None:
-    """Compare a topic's id with the one that the store has recorded.
-
-    Args:
-        store: any store. One that is not an `IdentifiedStore` is not checked.
-        topic: the topic's name.
-        topic_id: its id now, or None if the broker has no topic ids.
-        record: record the id if the store has none yet. Pass True before writing anything of this topic to the store.
-
-    Raises:
-        StoreMismatch: the store was filled from another topic of this name.
-    """
-    if topic_id is None or not isinstance(store, IdentifiedStore):
-        return
-    key = TOPIC_ID_SETTING.format(topic=topic)
-    recorded = await store.setting(key)
-    if recorded is None and record:
-        recorded = await store.put_setting(key, str(topic_id))
-    if recorded not in {None, str(topic_id)}:
-        raise StoreMismatch(
-            f"the store was filled from topic {topic} with id {recorded}, but in this log the topic has id {topic_id}",
-            hint="use the original log, or a new store; if the topic is a copy with identical offsets, run "
-            f"`exactlog journal accept-log {topic} --store URL --yes`",
-        )
-
-
-async def check_pointers(client: Client, store: JournalStore, topic: TopicInfo) -> None:
-    """Raise `StoreMismatch` if the store has replicated offsets that the topic does not have."""
-    # Pointers are read before end offsets, so a running replicator cannot make a pointer appear to be past the end.
-    pointers = await store.pointers(topic.name)
-    existing = [TopicPartition(topic.name, partition) for partition in pointers if partition < topic.partition_count]
-    listed = await client.list_offsets(dict.fromkeys(existing, LATEST)) if existing else {}
-    ends = {topic_partition.partition: found.offset or 0 for topic_partition, found in listed.items()}
-    for partition, pointer in sorted(pointers.items()):
-        if pointer.offset >= ends.get(partition, 0):
-            raise store_ahead(TopicPartition(topic.name, partition), pointer.offset, ends.get(partition, 0))
+async def _histories(client: Client, topic: TopicInfo) -> Histories:
+    found = await client.describe_histories([TopicPartition(topic.name, each) for each in range(topic.partition_count)])
+    return {topic_partition.partition: history for topic_partition, history in found.items()}
 
 
 async def checked_topic(client: Client, store: JournalStore, topic: str, *, record: bool = False) -> TopicInfo | None:
-    """Look up a topic and run both checks. Return None if neither the log nor the store has the topic.
+    """Look up a topic and check the store against it. Return None if neither the log nor the store has the topic.
+
+    Args:
+        client: a client of the log.
+        store: the store.
+        topic: the topic's name.
+        record: record the topic's id and epochs. Pass True before writing anything of a new epoch to the store.
 
     Raises:
         StoreMismatch: the store does not belong to this log.
     """
-    has_pointers = bool(await store.pointers(topic))  # read first: the topic may be created and replicated meanwhile
+    positions = await StorePositions.read(store, topic)
     try:
         found = await describe(client, topic)
+        histories = await _histories(client, found)
     except NotFoundError:
-        if has_pointers:
+        if positions.pointer_ends:
             raise StoreMismatch(
                 f"the store holds journals of topic {topic}, but the log has no such topic",
                 hint="use the log that the store was filled from, or a new store",
             ) from None
         return None
-    await check_topic_id(store, topic, found.topic_id, record=False)
-    if has_pointers:
-        await check_pointers(client, store, found)
+    positions.check(histories)
     if record:
-        await check_topic_id(store, topic, found.topic_id, record=True)
-    return found
+        await positions.record(store, histories)
+    return replace(found, histories=histories)
 
 
 async def accept_log(client: Client, store: JournalStore, topic: str, *, now_ms: int) -> list[LostOffsets]:
@@ -118,22 +94,21 @@ async def accept_log(client: Client, store: JournalStore, topic: str, *, now_ms:
 
     Raises:
         NotFoundError: the topic does not exist.
-        StoreMismatch: a pointer is past the end of its partition. Nothing is changed.
+        StoreMismatch: the store holds records that the log has lost. Nothing is changed.
     """
-    found = await describe(client, topic)
-    await check_pointers(client, store, found)
-    if found.topic_id is not None and isinstance(store, IdentifiedStore):
-        await store.put_setting(TOPIC_ID_SETTING.format(topic=topic), str(found.topic_id), replace=True)
-    partitions = [TopicPartition(topic, partition) for partition in range(found.partition_count)]
-    starts = await client.list_offsets(dict.fromkeys(partitions, EARLIEST))
+    positions = await StorePositions.read(store, topic)
+    histories = await _histories(client, await describe(client, topic))
+    is_copy = positions.topic_id not in {None, histories[0].topic_id}  # a copy has its own id and epochs
+    (replace(positions, topic_id=None, epochs={}) if is_copy else positions).check(histories)
+    await positions.record(store, histories, is_copy=is_copy)
     lost = []
-    for topic_partition in partitions:
-        stored = store.topic(topic).partition(topic_partition.partition)
-        pointer, start = await stored.pointer(), starts[topic_partition].offset or 0
+    for partition, history in sorted(histories.items()):
+        stored = store.topic(topic).partition(partition)
+        pointer, start = await stored.pointer(), max(history.start_offset, history.compacted_end)
         first = 0 if pointer is None else pointer.offset + 1
         if first < start:
             await (stored.create_pointer if pointer is None else stored.move_pointer)(start - 1, now_ms=now_ms)
-            lost.append(LostOffsets(topic_partition.partition, first, start - 1))
+            lost.append(LostOffsets(partition, first, start - 1))
     return lost
 
 

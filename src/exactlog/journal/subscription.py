@@ -6,21 +6,30 @@ from collections.abc import AsyncIterator, Collection
 from typing import Final
 
 from msgspec import Struct
+from msgspec.structs import replace
 
-from exactlog.client.ports import Client
-from exactlog.core.journal.actions import ActionRecord
-from exactlog.core.journal.errors import HeadLost, JournalInputError
+from exactlog.client.ports import Client, IsolationLevel
+from exactlog.core.journal.actions import ActionRecord, Append
+from exactlog.core.journal.errors import CursorMismatch, HeadLost, JournalInputError
 from exactlog.core.journal.event_journal_format import decode_action
 from exactlog.core.journal.event_rows import rows_of
 from exactlog.core.journal.validation import check_integer, names_of
+from exactlog.core.log.positions import (
+    ORIGIN_PATTERN,
+    PartitionHistory,
+    ReadPosition,
+    check_continuity,
+    parse_origin,
+    print_origin,
+)
 from exactlog.core.model.errors import OffsetOutOfRangeError
-from exactlog.core.model.ids import TopicPartition
+from exactlog.core.model.ids import Offset, TopicPartition
 from exactlog.journal.event_record import EventRecord, event_record_of
 from exactlog.journal.log.closing import closing
 from exactlog.journal.parts import Parts
-from exactlog.journal.subscription_states import SubscriptionStates, committed_records
+from exactlog.journal.subscription_states import SubscriptionStates
 
-_CURSOR: Final = re.compile(r"([0-9]{1,19}):([0-9]{1,19})")
+_CURSOR: Final = re.compile(r"([0-9]{1,19}):([0-9]{1,19})(" + ORIGIN_PATTERN + ")")
 _TOPIC_POLL_S: Final = 0.5
 
 
@@ -31,16 +40,18 @@ class SubscribedEvent(Struct, frozen=True):
         position: the offset of its append, which all events of that append share. To resume, use `cursor`.
         key_id: the id of its journal.
         record: the event.
+        log_cursor: the cursor as a subscription sets it.
     """
 
     position: int
     key_id: str
     record: EventRecord
+    log_cursor: str = ""
 
     @property
     def cursor(self) -> str:
-        """A text that identifies this event in its topic. `subscribe(after=cursor)` resumes with the next event."""
-        return f"{self.position}:{self.record.seq_nr}"
+        """A text that identifies this event and its log. `subscribe(after=cursor)` resumes with the next event."""
+        return self.log_cursor or f"{self.position}:{self.record.seq_nr}"
 
 
 class Subscription:
@@ -65,6 +76,7 @@ class Subscription:
         self._topic_partition = TopicPartition(topic, 0)
         self._from_position = check_integer(from_position, what="from_position")
         self._after_seq_nr = 0  # events up to this number are skipped in the append at `_from_position`
+        self._cursor: ReadPosition | None = None  # after the append that the cursor names
         if after is not None:
             cursor = _CURSOR.fullmatch(str(after))
             if cursor is None or from_position:
@@ -73,6 +85,7 @@ class Subscription:
                     hint="pass the cursor of a SubscribedEvent as `after`, and omit from_position",
                 )
             self._from_position, self._after_seq_nr = int(cursor[1]), int(cursor[2])
+            self._cursor = parse_origin(cursor[3], offset=self._from_position + bool(self._after_seq_nr))
         self._types = tuple(types)
         self._tags = frozenset(names_of(tags, what="tags"))
 
@@ -80,13 +93,14 @@ class Subscription:
         """Yield the events up to the current end of the topic, or forever if `is_followed`.
 
         Raises:
-            JournalInputError: the topic has several partitions, or ends before the cursor.
-            HeadLost: the first records of the topic were deleted.
+            JournalInputError: the topic has several partitions.
+            CursorMismatch: the topic was recreated or restored since the cursor was taken.
+            HeadLost: records that the subscription needs were deleted.
             DecodeError: an action at or after the position cannot be decoded.
         """
         parts, topic_partition = self._parts, self._topic_partition
-        if self._after_seq_nr:
-            await self._check_cursor()
+        if self._cursor is not None and not await parts.views.topics.exists(self._topic):
+            self._check_position(PartitionHistory(topic_id=None, start_offset=0, end_offset=0))
         while not await parts.views.topics.exists(self._topic):
             if not is_followed:
                 return
@@ -98,11 +112,11 @@ class Subscription:
                 hint="subscribe to a topic with one partition",
             )
         end = await (parts.log.stable_end if is_followed else parts.log.end)(topic_partition)
-        if log_start := await parts.log.start(topic_partition):
-            raise self._trimmed(log_start)
+        history = (await parts.client.describe_histories([topic_partition]))[topic_partition]
+        self._check_position(history)
         async with parts.brokers() as client:  # a separate client, because its fetches block the connection
             try:
-                async with closing(self._events(client, end, is_followed=is_followed)) as events:
+                async with closing(self._events(client, history, end, is_followed=is_followed)) as events:
                     async for event in events:
                         yield event
             except OffsetOutOfRangeError as error:
@@ -111,31 +125,41 @@ class Subscription:
     def _trimmed(self, log_start: int) -> HeadLost:
         return HeadLost(
             f"cannot subscribe to topic {self._topic}: records before offset {log_start} were deleted",
-            hint="a subscription needs the whole topic; keep retention.ms and retention.bytes at -1",
+            hint="keep retention.ms and retention.bytes at -1; to continue without these records, use a store that has "
+            f"them and pass from_position={log_start}",
         )
 
-    async def _check_cursor(self) -> None:
-        """Reject a cursor past the end of the topic, because it would skip all events until the topic reaches it."""
-        parts = self._parts
-        end = await parts.log.end(self._topic_partition) if await parts.views.topics.exists(self._topic) else 0
-        if self._from_position >= end:
-            raise JournalInputError(
-                f"cannot resume topic {self._topic} after an event at offset {self._from_position}: its end offset is "
-                f"{end}",
-                hint="the cursor belongs to another topic or log, or the topic was recreated; subscribe from the start",
+    def _check_position(self, history: PartitionHistory) -> None:
+        if self._cursor is not None and (change := check_continuity(self._cursor, history)) is not None:
+            raise CursorMismatch(
+                f"cannot resume the subscription to topic {self._topic}: {change.reason}",
+                hint="rebuild what was derived from the events by subscribing from the start, or accept the loss with "
+                f"from_position={change.resume.offset}",
             )
+        if self._from_position < history.intact_from:
+            raise self._trimmed(max(history.start_offset, history.compacted_end))
 
-    async def _events(self, client: Client, end: int, *, is_followed: bool) -> AsyncIterator[SubscribedEvent]:
-        states = SubscriptionStates(self._parts, client, self._topic_partition, end=end)
-        start = min(self._from_position, end)
-        async with closing(
-            committed_records(client, self._topic_partition, start, None if is_followed else end)
-        ) as records:
-            async for record in records:
-                action = decode_action(self._topic_partition, record) if record.offset >= self._from_position else None
+    async def _events(
+        self, client: Client, history: PartitionHistory, end: int, *, is_followed: bool
+    ) -> AsyncIterator[SubscribedEvent]:
+        topic_partition = self._topic_partition
+        states = SubscriptionStates(self._parts, client, topic_partition, end=end, intact_from=history.intact_from)
+        records = client.consume(
+            {topic_partition: Offset(max(history.start_offset, min(self._from_position, end)))},
+            ends=None if is_followed else {topic_partition: Offset(end)},
+            isolation=IsolationLevel.READ_COMMITTED,
+        )
+        origins: dict[int, str] = {}  # by leader epoch
+        async with closing(records):
+            async for found in records:
+                record, epoch = found.record, found.batch.leader_epoch
+                action = decode_action(topic_partition, record) if record.offset >= self._from_position else None
                 if action is not None and (first := await states.apply(action)) is not None:
+                    if epoch not in origins:
+                        known = epoch if history.epochs and epoch >= 0 else None
+                        origins[epoch] = print_origin(ReadPosition(record.offset, history.topic_id, known))
                     for event in self._wanted_events(action, first):
-                        yield event
+                        yield replace(event, log_cursor=_cursor_after(action, event.record.seq_nr) + origins[epoch])
 
     def _wanted_events(self, append: ActionRecord, first_seq_nr: int) -> list[SubscribedEvent]:
         if append.offset == self._from_position:
@@ -147,3 +171,9 @@ class Subscription:
             for event in (event_record_of(row, self._parts.codec),)
             if not self._types or isinstance(event.event, self._types)
         ]
+
+
+def _cursor_after(append: ActionRecord, seq_nr: int) -> str:
+    """Return `OFFSET:SEQ_NR`. The cursor of an append's last event names the next offset, so the append may expire."""
+    assert isinstance(append.action, Append)
+    return f"{append.offset + 1}:0" if seq_nr == append.action.range.last else f"{append.offset}:{seq_nr}"

@@ -22,7 +22,7 @@ from exactlog.core.journal.actions import ActionRecord, Append, Delete, Purge
 from exactlog.core.journal.event_journal_format import decode_action
 from exactlog.core.journal.rows import HeadRow
 from exactlog.core.journal.state import JournalState, next_free_seq_nr
-from exactlog.core.model.errors import DecodeError, ExactlogError
+from exactlog.core.model.errors import DecodeError, ExactlogError, OffsetOutOfRangeError
 from exactlog.core.model.ids import Offset, TopicPartition
 from exactlog.core.record.record_format import Record
 from exactlog.journal.log.closing import closing
@@ -56,13 +56,17 @@ class SubscriptionStates:
         client: the client for reading the topic.
         topic_partition: the topic's only partition.
         end: the end of the topic when the subscription started. Purges before it hide the events that they removed.
+        intact_from: the first offset from which the topic has all its records. A replay is possible only if it is 0.
     """
 
-    def __init__(self, parts: Parts, client: Client, topic_partition: TopicPartition, *, end: int) -> None:
+    def __init__(
+        self, parts: Parts, client: Client, topic_partition: TopicPartition, *, end: int, intact_from: int = 0
+    ) -> None:
         self._parts = parts
         self._client = client
         self._topic_partition = topic_partition
         self._end = end
+        self._intact_from = intact_from
         self._states: dict[str, JournalState] = {}
         self._is_replayed = False  # after a replay, a journal without a state does not exist
         self._purged_at: dict[str, int] = {}  # each journal's last purge before `end` that is known to take effect
@@ -94,7 +98,7 @@ class SubscriptionStates:
     async def _look_up(self, record: ActionRecord, append: Append) -> _Outcome | None:
         """Return the outcome of an append, or None if that takes a replay."""
         self._lookup_cost += LOOKUP_COST
-        if self._lookup_cost > record.offset:
+        if self._lookup_cost > record.offset and not self._intact_from:
             return None
         try:
             outcome = await self._from_store(record, append)
@@ -149,6 +153,8 @@ class SubscriptionStates:
 
     async def _replay(self, offset: int) -> None:
         """Compute the states before `offset`, and find the purges that take effect between it and `end`."""
+        if self._intact_from:
+            raise OffsetOutOfRangeError(str(self._topic_partition), oldest=self._intact_from)
         self._states = {}
         async for record in self._actions(0, offset):
             _apply(self._states, record)

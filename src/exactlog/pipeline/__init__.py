@@ -45,6 +45,7 @@ if TYPE_CHECKING:
     from exactlog.pipeline.locations import StorageError
     from exactlog.pipeline.read.stream_offsets import OtherLogError
     from exactlog.pipeline.spark.spark_session import register, session
+    from exactlog.pipeline.write.target_positions import TargetChangedError
 
 __all__ = [
     "ConfigError",
@@ -67,6 +68,7 @@ __all__ = [
     "SchemaDiffersError",
     "StorageError",
     "StoreUrlError",
+    "TargetChangedError",
     "TargetError",
     "TargetRestoredError",
     "UnavailableError",
@@ -130,6 +132,7 @@ __getattr__ = lazy_exports(
         "exactlog.pipeline.jobs.verify_log": ["verify_log"],
         "exactlog.pipeline.locations": ["StorageError"],
         "exactlog.pipeline.read.stream_offsets": ["OtherLogError"],
+        "exactlog.pipeline.write.target_positions": ["TargetChangedError"],
         "exactlog.pipeline.spark.spark_session": ["register", "session"],
     },
 )

@@ -32,10 +32,12 @@ from exactlog.pipeline.write.batch_record import (
     is_recorded,
     parse_records,
 )
+from exactlog.pipeline.write.checkpoint_files import checkpoint_of_query
 from exactlog.pipeline.write.client_thread import ClientThread
 from exactlog.pipeline.write.partitioner import partitions_of_keys
 from exactlog.pipeline.write.record_input import check_input_schema, record_columns
 from exactlog.pipeline.write.sink_transaction import BATCH_PROPERTY, CONTACT_SETTINGS, QUERY_PROPERTY
+from exactlog.pipeline.write.target_positions import TargetPositions
 from exactlog.pipeline.write.task_writer import check_attempt
 from exactlog.pipeline.write.write_options import (
     TRANSACTION_TIMEOUT_MS_DEFAULT,
@@ -94,6 +96,7 @@ def write_exactly_once(
 
     Raises:
         InputChangedError: a streaming query replanned a written micro-batch over other, or unknown, input.
+        TargetChangedError: the target of a streaming query has lost earlier batches.
         ExactlogError: any other failure, as `explain` reports it.
     """
     writer = _Writer(
@@ -169,6 +172,9 @@ class _Writer(Struct, frozen=True):
         counts, records = _look_up(options)
         try:
             batch, identity = _identify(df, version, is_micro_batch=is_micro_batch)
+            target = _target_of(spark, options, batch)
+            if target is not None:
+                target.check()
             if _skip_if_written(df, options, batch, records):
                 return False
             sort_keys = order_by
@@ -179,6 +185,8 @@ class _Writer(Struct, frozen=True):
                 owned = owned.sortWithinPartitions(*sort_keys).drop(*(sort_keys if options.is_typed else ()))
             plain = replace(self, value_format=None, key_column=None).options(version)
             owned.write.format(_FORMAT).mode("append").options(**plain, **identity).save()
+            if target is not None:
+                target.record()
         except ExactlogError as error:
             explain(error)  # Attaches the hint, so that it survives the way out of `foreachBatch`.
             raise
@@ -215,6 +223,12 @@ def _identify(df: "DataFrame", version: int, *, is_micro_batch: bool) -> tuple[B
     description = input_of_query(spark, query, version) if query and is_micro_batch else None
     batch = BatchId(version, query, is_micro_batch, fingerprint(description))
     return batch, {} if description is None else {"txnInput": description}
+
+
+def _target_of(spark: "SparkSession", options: WriteOptions, batch: BatchId) -> TargetPositions | None:
+    """Return the positions in the checkpoint of the query that writes a batch, if there is one within reach."""
+    files = None if batch.query is None or is_connect(spark) else checkpoint_of_query(spark, batch.query)
+    return None if files is None else TargetPositions(files, options)
 
 
 def _encoded(df: "DataFrame", options: WriteOptions, order_by: Sequence[str]) -> tuple["DataFrame", list[str]]:

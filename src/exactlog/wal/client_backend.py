@@ -13,6 +13,7 @@ from exactlog.client.transactions import (
     ProducerFencedError,
     TransactionalProducer,
 )
+from exactlog.core.log.positions import PartitionHistory
 from exactlog.core.model.error_code import ErrorCode
 from exactlog.core.model.errors import ExactlogError, KafkaError, OffsetOutOfRangeError, UnavailableError
 from exactlog.core.model.ids import Offset, TopicPartition
@@ -95,6 +96,11 @@ class ClientBackend:
         ]
         start = (await self._client.list_offsets({topic_partition: EARLIEST}))[topic_partition].offset
         return TopicBounds(start or 0, stable.offset or 0, end or 0)
+
+    async def history(self, topic: str) -> PartitionHistory:
+        """See `HistoryReader`."""
+        topic_partition = TopicPartition(topic, 0)
+        return (await self._client.describe_histories([topic_partition]))[topic_partition]
 
     async def read(self, topic: str, start: int, end: int) -> AsyncGenerator[StoredRecord, None]:
         """See `WalBackend`."""

@@ -5,6 +5,7 @@ from typing import Protocol, Self, TypeVar, runtime_checkable
 
 from msgspec import Struct
 
+from exactlog.core.log.positions import PartitionHistory
 from exactlog.core.model.errors import ExactlogError, FencedError, OutcomeUnknownError, UnavailableError
 from exactlog.core.record.record_format import Record
 
@@ -138,6 +139,23 @@ class ListReader(Protocol):
 
     def read_lists(self, topic: str, start: int, end: int) -> AsyncGenerator[Sequence[Record], None]:
         """Yield the records of `WalBackend.read` in lists that are not empty. Raises as `read`."""
+
+
+@runtime_checkable
+class HistoryReader(Protocol):
+    """An optional addition to `WalBackend`, to notice a recreated topic and to ignore deleted markers."""
+
+    async def history(self, topic: str) -> PartitionHistory:
+        """Return a topic's history."""
+
+
+async def history_of(backend: WalBackend, topic: str) -> PartitionHistory:
+    """Return a topic's history, or as much of it as its offset range tells."""
+    if isinstance(backend, HistoryReader):
+        return await backend.history(topic)
+    bounds = await backend.bounds(topic)
+    start = bounds.start
+    return PartitionHistory(topic_id=None, start_offset=start, end_offset=bounds.end, deleted_records_end=start)
 
 
 class PayloadCodec(Protocol[Payload]):

@@ -20,7 +20,7 @@ from exactlog.core.wal.recovery import Recovery, newest_snapshot_error, plan_rec
 from exactlog.core.wal.region_meta import RegionMeta
 from exactlog.core.wal.region_snapshot_format import RegionSnapshot, decode_meta_key, decode_snapshot
 from exactlog.core.wal.region_topics import META_TOPIC_CONFIGS, TOPIC_CONFIGS, RegionTopics, endangering_settings
-from exactlog.wal.ports import DamagedRecordsError, LogWriter, StoredRecord, TopicBounds, WalBackend
+from exactlog.wal.ports import DamagedRecordsError, LogWriter, StoredRecord, TopicBounds, WalBackend, history_of
 from exactlog.wal.readable_records import readable_records, reject_unless_skipped
 
 _log = logging.getLogger(__name__)
@@ -192,7 +192,8 @@ class RegionOpening:
     async def _recover(self, snapshot: RegionSnapshot | None) -> tuple[Recovery, bool]:
         topic, options = self._topics.data, self._options
         bounds = await self._bounds(topic)
-        plan = plan_recovery(snapshot, log_start=bounds.start, log_end=bounds.end)
+        history = await history_of(self._backend, topic)
+        plan = plan_recovery(snapshot, log_start=bounds.start, log_end=bounds.end, history=history)
         recovery = Recovery(self._topics.region, snapshot, plan=plan, log_start=bounds.start)
         is_changed = bool(options.skip_offsets - recovery.meta.skipped_offsets)
         recovery.meta.skipped_offsets |= {offset for offset in options.skip_offsets if offset < bounds.end}
@@ -210,7 +211,7 @@ class RegionOpening:
         except OffsetOutOfRangeError as error:
             raise trimmed(self._topics.region, error) from error
         if options.is_loss_accepted:
-            is_changed |= bool(recovery.lost) or plan.is_replaced
+            is_changed |= bool(recovery.lost) or plan.missing_from is not None
             self._findings += (
                 f"accepted: region {self._topics.region}, table {table}: entries {first} to {last} are lost"
                 for table, (first, last) in sorted(recovery.lost.items())
@@ -219,6 +220,7 @@ class RegionOpening:
         else:
             recovery.check_nothing_is_lost()
         recovery.meta.replay_trim(bounds.start)
+        recovery.meta.topic_id = history.topic_id
         return recovery, is_changed
 
     async def _bounds(self, topic: str) -> TopicBounds:

@@ -13,7 +13,14 @@ from exactlog.core.wal.region_snapshot_format import encode_meta_key, encode_sna
 from exactlog.core.wal.region_topics import RegionTopics
 from exactlog.core.wal.write_batches import AssignedGroup, WriteBatch, assign_sequences
 from exactlog.wal.direct_appender import ChecksLog
-from exactlog.wal.ports import AppendUnsettledError, LogWriter, WalBackend, WriterFencedError, WriterRenewedError
+from exactlog.wal.ports import (
+    AppendUnsettledError,
+    LogWriter,
+    WalBackend,
+    WriterFencedError,
+    WriterRenewedError,
+    history_of,
+)
 
 _log = logging.getLogger(__name__)
 
@@ -91,8 +98,15 @@ class RegionWriter:
                 await self._settle()
 
     async def verify_log(self) -> None:
-        """Raise `RegionTopicsError` if the data topic ends before the entries that are known here."""
-        self._check_is_same_log((await self._backend.bounds(self._topics.data)).end)
+        """Raise `RegionTopicsError`, now and for every later write, if the data topic lacks what was written to it."""
+        change = self._meta.check_log(await history_of(self._backend, self._topics.data), self._meta.high_watermark)
+        if change is not None and change.kind.is_other_log:
+            self.failure = RegionTopicsError(
+                f"region {self._topics.region}: topic {self._topics.data} has changed: {change.reason}",
+                region=self._topics.region,
+                hint="open the region again to see which entries are lost",
+            )
+            raise self.failure
 
     async def close(self) -> None:
         """Release the writer after the current append."""
@@ -157,6 +171,7 @@ class RegionWriter:
             elif offsets is not None:
                 self._meta_end = offsets[0] + 1
         if self._must_check_owner:
+            await self.verify_log()
             known_ends = {self._topics.data: self._meta.high_watermark, self._topics.meta: self._meta_end}
             for topic, known_end in known_ends.items():
                 if await self._has_changed(topic, known_end):
@@ -167,9 +182,9 @@ class RegionWriter:
     async def _has_changed(self, topic: str, known_end: int) -> bool:
         """Return whether another owner has committed or deleted records at or after `known_end`."""
         bounds = await self._backend.bounds(topic)
-        if bounds.start > known_end:
+        if bounds.start > known_end and (await history_of(self._backend, topic)).complete_from > known_end:
             return True
-        async with aclosing(self._backend.read(topic, known_end, bounds.stable_end)) as records:
+        async with aclosing(self._backend.read(topic, max(known_end, bounds.start), bounds.stable_end)) as records:
             return await anext(records, None) is not None
 
     async def _query_outcome(self) -> list[int] | None:

@@ -132,7 +132,7 @@ async def test_pointer_past_log_end_is_rejected_and_cannot_be_accepted(journals,
     await store.topic(topic).partition(0).create_pointer(40, now_ms=0)
 
     for call in (journals[topic, "a"].append([1]), journals.accept_log(topic)):
-        with pytest.raises(StoreMismatch, match="40"):
+        with pytest.raises(StoreMismatch, match="reached offset 41"):
             await call
 
 

@@ -135,10 +135,14 @@ class WireGroupAdmin:
 
         await self._retry(what, attempt)
 
-    async def list_committed_offsets(self, group_id: str) -> dict[TopicPartition, CommittedOffset]:
+    async def list_committed_offsets(
+        self, group_id: str, *, is_stable: bool = False
+    ) -> dict[TopicPartition, CommittedOffset]:
         """See `GroupAdmin`."""
         what = f"list the offsets of group {group_id}"
-        return await self._retry(what, lambda: committed_offsets(self._coordinators, group_id, what=what))
+        return await self._retry(
+            what, lambda: committed_offsets(self._coordinators, group_id, what=what, is_stable=is_stable)
+        )
 
     async def commit_offsets(self, group_id: str, offsets: Mapping[TopicPartition, Offset]) -> None:
         """See `GroupAdmin`."""

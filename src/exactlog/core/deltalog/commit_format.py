@@ -104,7 +104,7 @@ class DeltaCommit(JsonObject, frozen=True, kw_only=True, gc=False):
         prev_crc: the checksum of the previous version's logical fields, or `00000000` in version 0.
         metadata: the table metadata, if this version sets it.
         deleted_records_end: set if this version moves the log start, and the offsets from here to the new log start
-            held only transaction markers.
+            held only transaction markers and aborted records.
         removed_tombstones_end: the offset after the last tombstone that this version's compaction removes, if any.
     """
 

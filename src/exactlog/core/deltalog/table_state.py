@@ -123,7 +123,7 @@ class TableState:
         leader_epochs: the epoch history in ascending order.
         metadata: the table's identity and configuration, or None before version 0.
         chain_crc: the `prev_crc` that the next version must have.
-        deleted_records_end: the deleted offsets from here to the log start held only transaction markers.
+        deleted_records_end: the deleted offsets from here to the log start held only markers and aborted records.
         removed_tombstones_end: the offset after the last tombstone that compaction has removed, or 0.
     """
 
@@ -230,7 +230,7 @@ class TableState:
         if commit.log_start_offset > self.log_start_offset:
             trim_epochs(self.leader_epochs, log_start_offset=commit.log_start_offset)
             records_end = commit.log_start_offset if commit.deleted_records_end is UNSET else commit.deleted_records_end
-            if records_end > self.log_start_offset:  # otherwise this version deletes nothing but markers
+            if records_end > self.log_start_offset:  # otherwise this version deletes no committed record
                 self.deleted_records_end = records_end
             self.log_start_offset = commit.log_start_offset
         if commit.removed_tombstones_end is not UNSET:

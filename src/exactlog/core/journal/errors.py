@@ -16,6 +16,12 @@ class JournalInputError(JournalError):
     code = "journal-input"
 
 
+class CursorMismatch(JournalInputError, LogChangedError):  # noqa: N818  named like the other errors of this API
+    """A subscription's cursor belongs to another log, or to records that the log has lost."""
+
+    code = JournalInputError.code
+
+
 class Fenced(JournalError, FencedError):  # noqa: N818  public name
     """A newer writer uses the same transactional id. The transaction was not committed."""
 

@@ -65,8 +65,8 @@ class PartitionHistory(Struct, frozen=True, kw_only=True):
         start_offset: the log start offset.
         end_offset: the high watermark.
         epochs: the leader epochs of the remaining offsets in ascending order. Empty if the broker does not report them.
-        deleted_records_end: the offsets from here to `start_offset` held only transaction markers. None if no offset
-            is known to be such.
+        deleted_records_end: the offsets from here to `start_offset` held only transaction markers and aborted
+            records. None if the broker does not report it.
         removed_tombstones_end: the offset after the last tombstone that compaction has removed, or 0.
         compacted_end: the offset up to which the partition has been compacted, or 0.
     """
@@ -85,6 +85,11 @@ class PartitionHistory(Struct, frozen=True, kw_only=True):
         return (
             self.start_offset if self.deleted_records_end is None else min(self.start_offset, self.deleted_records_end)
         )
+
+    @property
+    def intact_from(self) -> int:
+        """The first offset from which neither trimming nor compaction has removed a record."""
+        return max(self.complete_from, self.compacted_end)
 
     def begin(self, offset: int) -> ReadPosition:
         """Return the position of a reader that starts at an offset."""

@@ -119,6 +119,10 @@ class RegionDataLostError(WalError, DataLossError):
         self.log_start = log_start
 
 
+class RegionLogChangedError(RegionDataLostError, LogChangedError):
+    """The data topic was recreated or truncated, so it lacks records that the region had written."""
+
+
 class RegionTopicsError(WalError, LogChangedError):
     """A region's topic has several partitions, or was recreated while the region was open."""
 

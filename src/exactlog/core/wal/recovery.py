@@ -1,9 +1,11 @@
 """Recovers a region's metadata from a snapshot and the records after it, and detects lost entries."""
 
 from msgspec import Struct
+from msgspec.structs import replace
 
+from exactlog.core.log.positions import PartitionHistory
 from exactlog.core.wal.entry_scan import split_log_record
-from exactlog.core.wal.errors import RegionDataLostError, UnreadableRecordError
+from exactlog.core.wal.errors import RegionDataLostError, RegionLogChangedError, UnreadableRecordError
 from exactlog.core.wal.region_meta import RegionMeta, known_losses, recovery_start
 from exactlog.core.wal.region_snapshot_format import RegionSnapshot
 
@@ -14,22 +16,31 @@ class RecoveryPlan(Struct, frozen=True):
     Attributes:
         start: the first offset to read.
         missing_from: the first required offset that is missing, or None.
-        is_replaced: the log ends before the snapshot's position, so it was recreated or truncated.
+        is_replaced: the log was recreated or truncated, so it lacks records that the snapshot reflects.
+        reason: how that was noticed.
     """
 
     start: int
     missing_from: int | None = None
     is_replaced: bool = False
+    reason: str = ""
 
 
-def plan_recovery(snapshot: RegionSnapshot | None, *, log_start: int, log_end: int) -> RecoveryPlan:
-    """Decide where to start reading the data topic after this snapshot."""
-    wanted = recovery_start(snapshot)
-    if wanted is None:
-        return RecoveryPlan(log_start)
-    if wanted > log_end:
-        return RecoveryPlan(log_start, missing_from=log_end, is_replaced=True)
-    return RecoveryPlan(max(wanted, log_start), missing_from=wanted if wanted < log_start else None)
+def plan_recovery(
+    snapshot: RegionSnapshot | None, *, log_start: int, log_end: int, history: PartitionHistory | None = None
+) -> RecoveryPlan:
+    """Decide where to start reading the data topic after this snapshot. Without a history, only offsets are checked."""
+    history = history or PartitionHistory(
+        topic_id=None, start_offset=log_start, end_offset=log_end, deleted_records_end=log_start
+    )
+    # A clean-up writes a snapshot before it deletes anything, so a region without one needs every record.
+    wanted = 0 if snapshot is None else recovery_start(snapshot)
+    offset = log_start if wanted is None else wanted
+    meta = RegionMeta(0) if snapshot is None else RegionMeta.of_snapshot(0, snapshot)
+    change = meta.check_log(replace(history, start_offset=log_start), offset)
+    if change is not None and change.kind.is_other_log:
+        return RecoveryPlan(log_start, missing_from=log_end, is_replaced=True, reason=change.reason)
+    return RecoveryPlan(max(offset, log_start), missing_from=None if change is None else offset)
 
 
 class Recovery:
@@ -80,11 +91,12 @@ class Recovery:
             return
         lost_offsets = [self._offset_of(table, first) for table, (first, _) in self.lost.items()]
         first = min(lost_offsets if missing_from is None else [missing_from, *lost_offsets])
-        last = self.meta.high_watermark - 1 if self._plan.is_replaced else (self._gap_end or self._log_start) - 1
+        last = (self._gap_end or self._log_start) - 1
+        missing = f"the records from offset {first} to {last} are missing, and no clean-up of the region deleted them"
         ranges = "; ".join(f"table {table}: {low}..{high}" for table, (low, high) in sorted(self.lost.items()))
-        raise RegionDataLostError(
-            f"region {self.meta.region}: the records from offset {first} to {last} are missing, and no "
-            f"clean-up of the region deleted them; lost sequences: {ranges or 'none known'}",
+        error = RegionLogChangedError if self._plan.is_replaced else RegionDataLostError
+        raise error(
+            f"region {self.meta.region}: {self._plan.reason or missing}; lost sequences: {ranges or 'none known'}",
             region=self.meta.region,
             lost=dict(self.lost),
             first_offset=first,

@@ -9,7 +9,9 @@ twice.
 from collections.abc import Mapping
 
 from msgspec import Struct
+from msgspec.structs import replace
 
+from exactlog.core.log.positions import LogChange, PartitionHistory, ReadPosition, check_position
 from exactlog.core.wal.errors import TableNotFoundError
 from exactlog.core.wal.limits import SNAPSHOT_RUNS_MAX
 from exactlog.core.wal.region_snapshot_format import RegionSnapshot, TableSnapshot
@@ -32,6 +34,7 @@ class RegionMeta:
         tables: all tables by id, including dropped ones.
         high_watermark: the offset after the last processed record of the data topic.
         skipped_offsets: the offsets of unreadable records that an operator has chosen to skip.
+        topic_id: the id of the data topic, or None if it is unknown.
     """
 
     def __init__(self, region: int) -> None:
@@ -39,6 +42,7 @@ class RegionMeta:
         self.tables: dict[int, TableMeta] = {}
         self.high_watermark = 0
         self.skipped_offsets: set[int] = set()
+        self.topic_id: str | None = None
 
     @classmethod
     def of_snapshot(cls, region: int, snapshot: RegionSnapshot) -> "RegionMeta":
@@ -46,6 +50,7 @@ class RegionMeta:
         meta = cls(region)
         meta.tables = {table.table: _table_of(table) for table in snapshot.tables}
         meta.skipped_offsets = set(snapshot.skipped_offsets)
+        meta.topic_id = snapshot.topic_id
         meta.high_watermark = (
             snapshot.high_watermark
             if snapshot.high_watermark is not None
@@ -82,6 +87,17 @@ class RegionMeta:
         pin = self.pin()
         return self.high_watermark if pin is None else pin.offset
 
+    def check_log(self, history: PartitionHistory, offset: int) -> LogChange | None:
+        """Check an offset of this region against its data topic.
+
+        The position needs no epoch, because a restore rolls the snapshots back together with the entries.
+        """
+        is_after_entry = any(table.current_high_watermark == offset > 0 for table in self.tables.values())
+        if history.deleted_records_end is None and is_after_entry and offset == history.start_offset - 1:
+            offset += 1  # This broker does not say what it deleted, but a commit marker follows every write.
+        # Each entry has its own key, so the region writes no tombstones.
+        return check_position(ReadPosition(offset, self.topic_id), replace(history, removed_tombstones_end=0))
+
     def snapshot(self, *, runs_max: int = SNAPSHOT_RUNS_MAX) -> RegionSnapshot:
         """Return a snapshot. Above `runs_max` runs, use HoraeDB's smaller form, from which recovery reads more."""
         is_whole = sum(table.seq_offset_mapping.run_count for table in self.tables.values()) <= runs_max
@@ -89,6 +105,7 @@ class RegionMeta:
             tables=tuple(_snapshot_of(self.tables[table], is_whole=is_whole) for table in sorted(self.tables)),
             high_watermark=self.high_watermark if is_whole else None,
             skipped_offsets=tuple(sorted(self.skipped_offsets)),
+            topic_id=self.topic_id,
         )
 
     # --- updates ---------------------------------------------------------------------------------------------

@@ -13,6 +13,7 @@
         repeated TableMetaData entries = 2;
         optional int64 high_watermark = 101;            // recovery starts here; absent in HoraeDB's form
         repeated int64 skipped_offsets = 102 [packed];  // records that an operator has chosen to skip
+        optional string topic_id = 103;                 // the id of the data topic that the offsets belong to
       }
       message TableMetaData {
         uint64 table_id = 1;
@@ -54,6 +55,7 @@ _INT64_MAX: Final = 2**63 - 1
 _ENTRIES: Final = 2
 _HIGH_WATERMARK: Final = 101
 _SKIPPED_OFFSETS: Final = 102
+_TOPIC_ID: Final = 103
 _RUNS: Final = 101
 _IS_DROPPED: Final = 102
 
@@ -76,6 +78,7 @@ class RegionSnapshot(Struct, frozen=True):
     tables: tuple[TableSnapshot, ...]
     high_watermark: int | None = None
     skipped_offsets: tuple[int, ...] = ()
+    topic_id: str | None = None
 
 
 def encode_meta_key(region: int) -> bytes:
@@ -104,6 +107,8 @@ def encode_snapshot(snapshot: RegionSnapshot) -> bytes:
         parts.append(_key(_HIGH_WATERMARK, _VARINT) + _varint(snapshot.high_watermark))
     if snapshot.skipped_offsets:
         parts.append(_bytes_field(_SKIPPED_OFFSETS, b"".join(map(_varint, snapshot.skipped_offsets))))
+    if snapshot.topic_id is not None:
+        parts.append(_bytes_field(_TOPIC_ID, snapshot.topic_id.encode()))
     return b"".join(parts)
 
 
@@ -151,6 +156,7 @@ def decode_snapshot(data: bytes) -> RegionSnapshot:
     tables: list[TableSnapshot] = []
     high_watermark: int | None = None
     skipped: tuple[int, ...] = ()
+    topic_id: str | None = None
     for field, value in _fields(data[1:]):
         match field, value:
             case (2, bytes()):
@@ -159,11 +165,13 @@ def decode_snapshot(data: bytes) -> RegionSnapshot:
                 high_watermark = _signed(value)
             case (102, bytes()):
                 skipped = tuple(map(_signed, _varints(value)))
+            case (103, bytes()):
+                topic_id = value.decode(errors="replace")
             case _:
                 pass  # a field from a later version
     if len({table.table for table in tables}) != len(tables):
         raise DecodeError("the snapshot lists a table twice")
-    return RegionSnapshot(tuple(sorted(tables, key=lambda table: table.table)), high_watermark, skipped)
+    return RegionSnapshot(tuple(sorted(tables, key=lambda table: table.table)), high_watermark, skipped, topic_id)
 
 
 def _decode_table(data: bytes) -> TableSnapshot:

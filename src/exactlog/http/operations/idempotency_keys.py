@@ -25,7 +25,8 @@ from exactlog.http.problems import unavailable
 from exactlog.storage.partition.partition_log import PartitionLog
 
 KEYS_TOPIC: Final = "__http_idempotency_keys"
-_FORMAT_VERSION: Final = 1
+_FORMAT_VERSION: Final = 2
+"""Format 1 has no `topic_ids`."""
 _TOPIC_CONFIG: Final = {
     "cleanup.policy": "delete",  # keys would never expire under a broker default of compact
     "retention.ms": str(IDEMPOTENCY_KEY_RETENTION_MS),
@@ -42,11 +43,13 @@ class Receipt(msgspec.Struct, frozen=True):
     Attributes:
         request: the SHA-256 of the request's records and offsets, in hex.
         positions: the partition and offset of each record, in request order.
+        topic_ids: the id of each topic, in the order in which the request first names it.
     """
 
     request: str
     positions: list[tuple[int, int]]
     format_version: int = _FORMAT_VERSION
+    topic_ids: list[str] = []
 
 
 class KeyIndex:
@@ -113,7 +116,7 @@ def valid_receipt(caller: Caller, found: Found) -> Receipt | None:
         receipt = msgspec.json.decode(found.record.value or b"", type=Receipt)
     except msgspec.DecodeError as error:
         raise DamageError(f"{where} is malformed: {error}", hint="Only the broker may write to this topic.") from error
-    if receipt.format_version != _FORMAT_VERSION:
+    if not 1 <= receipt.format_version <= _FORMAT_VERSION:
         raise DamageError(f"{where} has format version {receipt.format_version}", hint="Upgrade exactlog.")
     return receipt
 

@@ -6,7 +6,7 @@ Every attempt begins with InitProducerId, which ends any transaction that the id
 A request with a key looks up the key's newest receipt (see `idempotency_keys`):
 
     none, aborted or expired   run a new attempt
-    committed                  return the stored result, or 422 if the request differs
+    committed                  return the stored result; 422 if the request differs, 409 if its topic was recreated
     open                       fence the abandoned attempt, wait for its marker, and look again
 
 An attempt sends EndTxn only after its receipt is acknowledged. An attempt without a visible receipt can therefore never
@@ -27,6 +27,7 @@ from msgspec import Struct
 
 from exactlog.client.transactions import ONGOING, OutcomeUnknownError, TransactionalProducer
 from exactlog.client.wire.record_distributor import stamp
+from exactlog.core.log.positions import PartitionHistory, ReadPosition, check_continuity
 from exactlog.core.model.authorization import ANONYMOUS, Operation
 from exactlog.core.model.errors import ExactlogError
 from exactlog.core.model.ids import Offset, TopicPartition
@@ -84,6 +85,7 @@ class TransactionRunner:
         if receipt.request != fingerprint:
             detail = f"idempotency key {key!r} was already used for a different request; nothing was written"
             raise ProblemError(422, "payload-differs", detail, hint="Use a new key for a new request.")
+        _check_same_topics(caller, records, receipt)
         return _result(records, receipt.positions, replayed=True)
 
     async def recover(self, caller: Caller) -> None:
@@ -147,7 +149,7 @@ class TransactionRunner:
         key_and_fingerprint: tuple[str, str] | None,
     ) -> list[tuple[int, int]]:
         """Run one transaction, and return the partition and offset of each record."""
-        batches = _batches(caller, records)
+        batches, topic_ids = _batches(caller, records), list(_topic_ids(caller, records).values())
         groups: defaultdict[str, dict[TopicPartition, Offset]] = defaultdict(dict)
         for offset in offsets:
             caller.topic(offset.topic, Operation.READ, offset.partition)
@@ -163,7 +165,7 @@ class TransactionRunner:
                         await producer.send_offsets(group, group_offsets)
                     if key_and_fingerprint is not None:
                         key, fingerprint = key_and_fingerprint
-                        record = receipt_record(key, Receipt(fingerprint, positions))
+                        record = receipt_record(key, Receipt(fingerprint, positions, topic_ids=topic_ids))
                         now_ms = caller.services.clock.now_ms()
                         await producer.produce(KEYS_TOPIC, [stamp(record, now_ms=now_ms)], partition=0)
                 except ExactlogError as error:
@@ -190,6 +192,21 @@ def _batches(caller: Caller, records: Sequence[TopicRecord]) -> dict[TopicPartit
             given = records[index].partition
             batches[TopicPartition(name, by_key if given is None else given)].append(index)
     return batches
+
+
+def _topic_ids(caller: Caller, records: Sequence[TopicRecord]) -> dict[str, str]:
+    """Return the current id of each topic, in the order in which the records first name it."""
+    names = dict.fromkeys(each.topic for each in records)
+    return {name: str(writable_topic(caller, name).topic_id) for name in names}
+
+
+def _check_same_topics(caller: Caller, records: Sequence[TopicRecord], receipt: Receipt) -> None:
+    """Reject a replay whose records were deleted with their topic. A restore rolls the receipt back with them."""
+    for (name, topic_id), written_id in zip(_topic_ids(caller, records).items(), receipt.topic_ids, strict=False):
+        history = PartitionHistory(topic_id=topic_id, start_offset=0, end_offset=0)
+        if (change := check_continuity(ReadPosition(0, written_id), history)) is not None:
+            detail = f"this request was committed, but its records in topic {name} no longer exist: {change.reason}"
+            raise ProblemError(409, "log-changed", detail, hint="Use a new idempotency key to write them again.")
 
 
 async def _produce(

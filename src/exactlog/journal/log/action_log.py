@@ -2,7 +2,7 @@
 
 import asyncio
 from collections import defaultdict
-from collections.abc import AsyncIterator, Collection, Iterator
+from collections.abc import AsyncIterator, Callable, Collection, Iterator
 from contextlib import AsyncExitStack, suppress
 from typing import Final, Protocol
 
@@ -154,8 +154,8 @@ class ActionLog:
             return any([found.record.key in keys async for found in raw])
 
     async def start(self, topic_partition: TopicPartition) -> int:
-        """Return the log start offset."""
-        return int((await self._client.list_offsets({topic_partition: EARLIEST}))[topic_partition].offset or 0)
+        """Return the first offset from which no record is missing. It can be below the log start, or above it."""
+        return (await self._client.describe_histories([topic_partition]))[topic_partition].intact_from
 
     async def actions(
         self, topic_partition: TopicPartition, offsets: OffsetRange, key_id: str
@@ -314,7 +314,8 @@ class ActionLog:
         self._partition_counts[topic] = partition_count
 
     async def _first_records(self, topic_partition: TopicPartition) -> list[Record]:
-        end, start = await self.stable_end(topic_partition), await self.start(topic_partition)
+        end = await self.stable_end(topic_partition)
+        start = (await self._client.list_offsets({topic_partition: EARLIEST}))[topic_partition].offset or 0
         try:
             offsets = OffsetRange(start, min(end, start + _SAMPLED_RECORDS))
             return [record async for record in self.records(topic_partition, offsets)]
@@ -330,13 +331,16 @@ class ActionLog:
         is_raw: bool = False,
     ) -> AsyncIterator[ConsumedRecord]:
         """Stream the records of a range. With `is_raw`, uncommitted records and transaction markers are included."""
-        records = self._client.consume(
-            {topic_partition: Offset(offsets.start)},
-            ends={topic_partition: Offset(offsets.end)},
-            isolation=IsolationLevel.READ_UNCOMMITTED if is_raw else IsolationLevel.READ_COMMITTED,
-            include_control=is_raw,
-        )
-        return self._watched(records, topic_partition, offsets, wait_ms=wait_ms)
+
+        def read(start: int) -> AsyncIterator[ConsumedRecord]:
+            return self._client.consume(
+                {topic_partition: Offset(start)},
+                ends={topic_partition: Offset(offsets.end)},
+                isolation=IsolationLevel.READ_UNCOMMITTED if is_raw else IsolationLevel.READ_COMMITTED,
+                include_control=is_raw,
+            )
+
+        return self._watched(read(offsets.start), topic_partition, offsets, wait_ms=wait_ms, read_from=read)
 
     async def _watched(
         self,
@@ -345,8 +349,12 @@ class ActionLog:
         offsets: OffsetRange,
         *,
         wait_ms: int,
+        read_from: Callable[[int], AsyncIterator[ConsumedRecord]] | None = None,
     ) -> AsyncIterator[ConsumedRecord]:
-        """Yield the records of a range, and raise `_StalledError` if none arrives for `wait_ms`."""
+        """Yield the records of a range, and raise `_StalledError` if none arrives for `wait_ms`.
+
+        If only markers were deleted from the start of the range, `read_from` continues at the log start.
+        """
         watchdog = Watchdog(wait_ms)
         async with closing(records), AsyncExitStack() as stack:
             stack.callback(watchdog.close)
@@ -364,6 +372,9 @@ class ActionLog:
                     ) from None
                 except OffsetOutOfRangeError as error:
                     if error.oldest > offsets.start:
+                        if read_from is not None and await self.start(topic_partition) <= offsets.start:
+                            records, read_from = await stack.enter_async_context(closing(read_from(error.oldest))), None
+                            continue
                         raise head_lost(topic_partition, offsets.start, error.oldest) from error
                     raise store_ahead(topic_partition, offsets.start - 1, await self.end(topic_partition)) from error
                 except UnavailableError as error:

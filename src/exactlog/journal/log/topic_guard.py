@@ -2,25 +2,32 @@
 
 import asyncio
 import logging
+import math
 import time
 from collections import defaultdict
+from collections.abc import Mapping
 from typing import Final
+
+from msgspec.structs import replace
 
 from exactlog.client.ports import Client
 from exactlog.client.replication import check_replicas, check_replication_factor
 from exactlog.core.journal.errors import JournalInputError, StoreMismatch
+from exactlog.core.journal.read_plan import head_lost
+from exactlog.core.log.positions import FORK_STEP_MIN, check_continuity
 from exactlog.core.model.error_code import ErrorCode
-from exactlog.core.model.errors import KafkaError
+from exactlog.core.model.errors import KafkaError, NotFoundError
 from exactlog.core.model.ids import TopicPartition
 from exactlog.journal.log.action_log import ActionLog
-from exactlog.journal.store_binding import TopicInfo, check_topic_id, checked_topic, describe, store_ahead
+from exactlog.journal.store_binding import TopicInfo, checked_topic, store_ahead
 from exactlog.journal.store_ports import JournalStore
+from exactlog.journal.store_positions import mismatch, record_snapshot_end
 
 _log = logging.getLogger(__name__)
 
 NEVER_EXPIRE: Final = {"cleanup.policy": "delete", "retention.ms": "-1", "retention.bytes": "-1"}
 _RECHECK_S: Final = 60.0
-"""How long a check is trusted. A topic can be recreated while the program runs."""
+"""How long a check is trusted while the leader stays the same. A topic can be recreated while the program runs."""
 
 
 class _Topic:
@@ -28,6 +35,8 @@ class _Topic:
 
     Attributes:
         is_journal: whether its first records are all actions. None while it is empty and no write was requested.
+        seen: the highest offset that this process has seen of each partition, under the epochs in `info`.
+        is_recorded: whether the store has recorded the epochs in `info`.
     """
 
     def __init__(self, info: TopicInfo, *, is_journal: bool | None) -> None:
@@ -35,6 +44,8 @@ class _Topic:
         self.is_journal = is_journal
         self.checked_at = time.monotonic()
         self.has_warned = False
+        self.seen: dict[int, int] = {}
+        self.is_recorded = False
 
     @property
     def is_compacted(self) -> bool:
@@ -42,7 +53,7 @@ class _Topic:
 
 
 class TopicGuard:
-    """Checks each topic on first use, and again every minute while it is in use."""
+    """Checks each topic on first use, when a partition has a new leader epoch, and every minute while it is in use."""
 
     def __init__(self, client: Client, log: ActionLog, store: JournalStore, *, replication_factor: int | None) -> None:
         self._client = client
@@ -77,14 +88,48 @@ class TopicGuard:
             topic.is_journal = True
         self._warn_of_retention(topic)
 
+    async def bind_store(self, topic_partition: TopicPartition, end: int) -> None:
+        """Record that the store will hold a snapshot of the log up to `end`. Raises `StoreMismatch`."""
+        topic = self._topics[topic_partition.topic]
+        if not topic.is_recorded:
+            info = topic.info
+            await checked_topic(self._client, self._store, topic_partition.topic, record=True)
+            topic.is_recorded = topic.info is info
+        await record_snapshot_end(self._store, topic_partition, end)
+
+    async def confirm(self, topic_partition: TopicPartition, end: int) -> None:
+        """Verify that an offset that the broker has just returned belongs to the checked log.
+
+        This sends no request unless the leader may have changed. Raises `StoreMismatch`.
+        """
+        self._reject_replaced(topic_partition.topic)
+        if not self.seen(topic_partition, end):
+            async with self._locks[topic_partition.topic]:
+                if not self.seen(topic_partition, end):  # otherwise a concurrent call has checked the new leader
+                    await self._check(topic_partition.topic, is_write=False)
+                    self.seen(topic_partition, end)
+
+    def seen(self, topic_partition: TopicPartition, end: int) -> bool:
+        """Note that a partition has reached an offset. Return False if its leader may not be the checked one."""
+        topic = self._topics[topic_partition.topic]
+        history = topic.info.histories.get(topic_partition.partition)
+        if history is not None and history.epochs:
+            if history.epochs[-1].epoch != self._client.known_leader_epoch(topic_partition):
+                return False
+            topic.seen[topic_partition.partition] = max(end, topic.seen.get(topic_partition.partition, 0))
+        return True
+
     async def verify(self, name: str) -> None:
-        """Check a topic again now. Raises `StoreMismatch`."""
+        """Check now that a topic continues the log that this process and the store read. Raises `StoreMismatch`."""
         async with self._locks[name]:
             await self._check(name, is_write=False)
 
-    async def bind_store(self, name: str) -> None:
-        """Record the id of a checked topic in the store. Call it before writing a snapshot. Raises `StoreMismatch`."""
-        await check_topic_id(self._store, name, self._topics[name].info.topic_id, record=True)
+    def check_intact(self, topic_partition: TopicPartition, offset: int) -> None:
+        """Raise `HeadLost` if compaction may have removed actions from an offset on."""
+        topic = self._topics[topic_partition.topic]
+        history = topic.info.histories.get(topic_partition.partition)
+        if topic.is_journal and history is not None and offset < history.compacted_end:
+            raise head_lost(topic_partition, offset, history.compacted_end)
 
     def allows_marks(self, name: str) -> bool:
         """Return whether a read may write a mark. A mark has no value, so to other consumers it is a tombstone."""
@@ -96,20 +141,30 @@ class TopicGuard:
         return self._replaced.setdefault(topic_partition.topic, store_ahead(topic_partition, offset, end))
 
     async def _checked(self, name: str, *, is_write: bool) -> _Topic | None:
-        if name in self._replaced:
-            raise self._replaced[name].with_traceback(None)
+        self._reject_replaced(name)
         if not self._is_fresh(name):
             async with self._locks[name]:
                 if not self._is_fresh(name):
                     await self._check(name, is_write=is_write)
         return self._topics.get(name)
 
+    def _reject_replaced(self, name: str) -> None:
+        if name in self._replaced:
+            raise self._replaced[name].with_traceback(None)
+
     def _is_fresh(self, name: str) -> bool:
         return name in self._topics and time.monotonic() - self._topics[name].checked_at < _RECHECK_S
 
     async def _check(self, name: str, *, is_write: bool) -> None:
-        info = await checked_topic(self._client, self._store, name)
+        self._reject_replaced(name)
         topic = self._topics.get(name)
+        seen = {} if topic is None else dict(topic.seen)  # copied first, so that it cannot be ahead of the histories
+        try:
+            info = await checked_topic(self._client, self._store, name)
+        except StoreMismatch:
+            if topic is not None:
+                topic.checked_at = -math.inf  # so that reads of the store alone fail too
+            raise
         if topic is not None:
             if info is None or info.topic_id != topic.info.topic_id:
                 error = StoreMismatch(
@@ -120,20 +175,33 @@ class TopicGuard:
                 if info is not None or topic.info.topic_id is None:
                     self._replaced[name] = error
                 raise error
-            topic.info, topic.checked_at = info, time.monotonic()
+            self._check_seen(topic.info, seen, info)
+            topic.info, topic.checked_at, topic.is_recorded = info, time.monotonic(), False
             return
         if info is not None:
             topic = _Topic(info, is_journal=await self._log.holds_actions(name, info.partition_count))
             await check_replicas(self._client, name)
         elif is_write:
             await create_topic(self._client, name, replication_factor=self._replication_factor)
-            topic = _Topic(await describe(self._client, name), is_journal=True)
-            await check_topic_id(self._store, name, topic.info.topic_id, record=False)
+            if (info := await checked_topic(self._client, self._store, name)) is None:
+                raise NotFoundError(f"topic {name} was deleted immediately after it was created")
+            topic = _Topic(info, is_journal=True)
         else:
             return
         self._topics[name] = topic
         if topic.is_journal:
             self._warn_of_retention(topic)
+
+    def _check_seen(self, before: TopicInfo, seen: Mapping[int, int], now: TopicInfo) -> None:
+        """Reject a log that lacks records which this process has seen, because its caches still reflect them."""
+        for partition, old in before.histories.items():
+            position = old.begin(max(old.end_offset, seen.get(partition, 0)))
+            new = now.histories.get(partition, replace(old, end_offset=0))
+            # Apache Kafka can raise an epoch without telling a producer, whose offsets then seem to be of the old one.
+            if new.epochs and old.epochs and new.epochs[-1].epoch - old.epochs[-1].epoch in range(1, FORK_STEP_MIN):
+                position = replace(position, epoch=None)
+            if (change := check_continuity(position, new)) is not None:
+                raise self._replaced.setdefault(now.name, mismatch(TopicPartition(now.name, partition), change))
 
     def _warn_of_retention(self, topic: _Topic) -> None:
         if not topic.has_warned:

@@ -276,6 +276,8 @@ class ViewLoader:
         marking, reading_store = asyncio.create_task(mark()), asyncio.create_task(read_store())
         await all_of((marking, reading_store))
         end, stored = marking.result(), reading_store.result()
+        await self.topics.confirm(topic_partition, end)
+        self.topics.check_intact(topic_partition, stored.offset + 1)
         # The store can be past the barrier because the replicator was fast, but never past the end of the log.
         if stored.offset >= end and stored.offset >= (log_end := await self._log.end(topic_partition)):
             raise self.topics.rewound(topic_partition, stored.offset, log_end)

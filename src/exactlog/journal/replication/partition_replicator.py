@@ -36,7 +36,7 @@ class PartitionReader(Protocol):
     """Reads the records of a partition that a replicator was not given."""
 
     async def start(self, topic_partition: TopicPartition) -> int:
-        """Return the log start offset."""
+        """Return the first offset from which no record is missing."""
 
     def records(self, topic_partition: TopicPartition, offsets: OffsetRange) -> AsyncIterator[Record]:
         """Yield the committed records of an offset range. Raises `HeadLost` and `Retriable`."""

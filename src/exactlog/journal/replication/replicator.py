@@ -275,8 +275,7 @@ class _TopicReplicator:
         shared = self._shared
         no_progress_ms = shared.settings.no_progress_ms
         self._log = ActionLog(client, shared.clock, no_progress_ms=no_progress_ms, metrics=JournalMetrics())
-        if await checked_topic(client, shared.store, self._topic, record=True) is None:
-            raise NotFoundError(f"topic {self._topic} no longer exists")
+        epochs = await self._bind_store(client)
         group = await self._group()
         self.failures.pop(self._topic, None)
         consumer = client.join_group(
@@ -290,6 +289,9 @@ class _TopicReplicator:
         )
         async with consumer:
             async for found in consumer.records():
+                if found.batch.leader_epoch > epochs.get(found.topic_partition.partition, -1):
+                    epochs[found.topic_partition.partition] = found.batch.leader_epoch  # if the broker lists no epochs
+                    epochs |= await self._bind_store(client)
                 self._unapplied[found.place].append(found.record)
                 self._fetch.add(found.record)
                 self._poll.add(found.record)
@@ -297,6 +299,13 @@ class _TopicReplicator:
                 if is_full or self._poll.value_bytes >= self._settings.poll_bytes_max:
                     await self._apply()
         raise _EndedError("the group consumer stopped unexpectedly")
+
+    async def _bind_store(self, client: Client) -> dict[int, int]:
+        """Check the store against the log, record the log's epochs in it, and return each partition's newest one."""
+        found = await checked_topic(client, self._shared.store, self._topic, record=True)
+        if found is None:
+            raise NotFoundError(f"topic {self._topic} no longer exists")
+        return {partition: each.epochs[-1].epoch for partition, each in found.histories.items() if each.epochs}
 
     async def _after_fetch(self) -> None:
         """Apply the rest of a fetch, before any rebalance. After a small fetch, let more records accumulate."""

@@ -25,6 +25,8 @@ from exactlog.core.model.ids import ZERO_UUID
 
 STORE_ID_SETTING: Final = "exactlog-store-id"
 TOPIC_ID_SETTING: Final = "exactlog-topic-id:{topic}"
+EPOCHS_SETTING: Final = "exactlog-epochs:{topic}"
+SNAPSHOT_ENDS_SETTING: Final = "exactlog-snapshot-ends:{topic}"
 CLOCK_SETTING: Final = "exactlog-clock:{scope}"
 WRITER_SETTING: Final = "exactlog-writer:{topic}:{partition}"
 

@@ -26,7 +26,7 @@ from exactlog.journal.replication.partition_replicator import PartitionReader, P
 from exactlog.journal.replication.quarantine import QuarantinedRecord, SkippedRecord
 from exactlog.journal.replication.replication_metrics import ReplicationMetrics
 from exactlog.journal.settings import JournalSettings
-from exactlog.journal.store_binding import check_topic_id
+from exactlog.journal.store_positions import StorePositions
 from exactlog.node.clock import SystemClock
 from exactlog.pipeline.errors import explain, preserve_hints
 from exactlog.pipeline.event_journal.checkpoint import JournalCheckpoint
@@ -186,9 +186,9 @@ class JournalDriver:
         }
         self._quarantined = {}
         self._pointers = self._opened.loop.wait(self._read_pointers())
+        stored = self._opened.loop.wait(self._read_store_positions())
         state = self._poll_until_consistent()
-        for name, identity in state.topics.items():
-            self._opened.loop.wait(check_topic_id(self._opened.store, name, identity.id, record=True))
+        self._opened.loop.wait(self._bind_store(stored, state))
         for topic_partition in state.extents:
             self._pointers.setdefault(topic_partition, None)
         behind = [
@@ -205,6 +205,15 @@ class JournalDriver:
             for partition, pointer in (await self._opened.store.pointers(name)).items():
                 found[TopicPartition(name, partition)] = pointer.offset
         return found
+
+    async def _read_store_positions(self) -> list[StorePositions]:
+        return [await StorePositions.read(self._opened.store, name) for name in self._names]
+
+    async def _bind_store(self, stored: Sequence[StorePositions], state: LogState) -> None:
+        """Check the store against a later poll of the log, and record the log's epochs in it."""
+        for positions in stored:
+            positions.check(state.histories_of(positions.topic))
+            await positions.record(self._opened.store, state.histories_of(positions.topic))
 
     def _poll_until_consistent(self) -> LogState:
         polls_left = POLLS_MAX if self._options.path is not None else 1
@@ -273,9 +282,11 @@ class JournalDriver:
         if self.is_held:
             raise StoppedBeforeBatch
         with preserve_hints():
+            stored = self._opened.loop.wait(self._read_store_positions())
             state = self._topics.poll()
             self._extents = state.extents
             self._check(state)
+            self._opened.loop.wait(self._bind_store(stored, state))
             ends = self._checkpoint.ends_of(batch_id)
             partitions = {
                 topic_partition: self._assignment(topic_partition, end)

@@ -20,7 +20,7 @@ from exactlog.core.journal.keys import JournalKey
 from exactlog.core.journal.rows import DueJournal, HeadRow
 from exactlog.core.model.ids import TopicPartition
 from exactlog.journal import Journals, JournalSettings
-from exactlog.journal.store_binding import check_topic_id, describe
+from exactlog.journal.store_binding import checked_topic, describe
 from exactlog.journal.store_ports import JournalStore
 from exactlog.node.clock import SystemClock
 from exactlog.pipeline.connection import Connection, connection_to
@@ -207,7 +207,7 @@ async def require_same_topic(store: JournalStore, client: Client, topic: str) ->
                 f"{topic_partition} ends at offset {end}, and is replicated up to offset {offset}: it is another log",
                 hint="The topic was recreated or restored from an older copy. Replicate it into a new store.",
             )
-    await check_topic_id(store, topic, found.topic_id, record=False)
+    await checked_topic(client, store, topic)
     return count
 
 

@@ -10,6 +10,7 @@ from msgspec.structs import replace
 
 from exactlog.core.journal.errors import Repartitioned
 from exactlog.core.journal.read_plan import OffsetRange, head_lost
+from exactlog.core.log.positions import PartitionHistory
 from exactlog.core.model.ids import TopicPartition
 from exactlog.core.record.record_format import Record
 from exactlog.pipeline.event_journal.checkpoint import START_AGAIN, OtherQueryError, TopicIdentity
@@ -29,10 +30,15 @@ if TYPE_CHECKING:
 
 
 class LogState(Struct, frozen=True):
-    """The extents and topic identities from one poll of a log."""
+    """The extents, topic identities and histories from one poll of a log."""
 
     extents: Mapping[TopicPartition, Extent]
     topics: Mapping[str, TopicIdentity]
+    histories: Mapping[TopicPartition, PartitionHistory]
+
+    def histories_of(self, topic: str) -> dict[int, PartitionHistory]:
+        """Return the histories of one topic, by partition number."""
+        return {name.partition: history for name, history in self.histories.items() if name.topic == topic}
 
 
 class JournalTopics:
@@ -65,7 +71,10 @@ class JournalTopics:
         extents = self._source.extents()
         counts = Counter(topic_partition.topic for topic_partition in extents)
         ids = self._source.topic_ids
-        return LogState(extents, {name: TopicIdentity(ids.get(name), count) for name, count in counts.items()})
+        histories = self._source.histories(extents)
+        # For the checks, an extent starts where no action is missing. Deleted markers are no loss, but compaction is.
+        complete = {name: replace(each, start_offset=histories[name].intact_from) for name, each in extents.items()}
+        return LogState(complete, {name: TopicIdentity(ids.get(name), n) for name, n in counts.items()}, histories)
 
     def close(self) -> None:
         if self._source is not None:
@@ -80,11 +89,14 @@ class DirectoryLog:
         self._source = PathSource(options, COLUMNS)
 
     async def start(self, topic_partition: TopicPartition) -> int:
-        return self._source.extents()[topic_partition].start_offset
+        self._source.extents()
+        return self._source.histories([topic_partition])[topic_partition].intact_from
 
     async def records(self, topic_partition: TopicPartition, offsets: OffsetRange) -> AsyncIterator[Record]:
-        version = self._source.extents()[topic_partition].version
-        piece = Slice(*topic_partition, offsets.start, offsets.end, version=version)
+        extent, start = self._source.extents()[topic_partition], offsets.start
+        if start >= await self.start(topic_partition):  # skips deleted markers
+            start = min(max(start, extent.start_offset), offsets.end)
+        piece = Slice(*topic_partition, start, offsets.end, version=extent.version)
         for batch in read_rows(self._source, [piece], _schema()):
             for record in records_of(batch):
                 yield record

@@ -2,16 +2,18 @@
 
 import json
 from collections.abc import Callable, Mapping, Sequence
-from contextlib import closing
+from contextlib import AbstractContextManager, closing, nullcontext
 from pathlib import Path
 from typing import TYPE_CHECKING, Any, Final
 
 from msgspec import Struct
 
 from exactlog.core.model.errors import ExactlogError
+from exactlog.pipeline.capabilities import is_connect
 from exactlog.pipeline.connection import Connection, connection_to
 from exactlog.pipeline.errors import explain, preserve_hints
 from exactlog.pipeline.exactly_once import exactly_once_sink
+from exactlog.pipeline.jobs.kafka_source_positions import checked_batch
 from exactlog.pipeline.read.kafka_connector import KAFKA, Connector, require_broker, stream_of
 from exactlog.pipeline.read.read_options import (
     InvalidOptionError,
@@ -20,6 +22,8 @@ from exactlog.pipeline.read.read_options import (
     parse_read_options,
 )
 from exactlog.pipeline.read.source_factory import open_source
+from exactlog.pipeline.write.checkpoint_files import checkpoint_of_query
+from exactlog.pipeline.write.sink_transaction import QUERY_PROPERTY
 
 if TYPE_CHECKING:
     from pyspark.sql import DataFrame, SparkSession
@@ -110,7 +114,7 @@ def copy_topics(
     def write(batch: "DataFrame", batch_id: int) -> None:
         if is_stopping():
             raise _Stopped
-        with preserve_hints():
+        with preserve_hints(), _checked(batch, batch_id, read, connector):
             sink(batch, batch_id)
 
     try:
@@ -123,6 +127,18 @@ def copy_topics(
         raise
     except Exception as error:
         raise explain(error) from error
+
+
+def _checked(
+    batch: "DataFrame", batch_id: int, read: Mapping[str, str], connector: Connector
+) -> AbstractContextManager[None]:
+    """Check the positions of Spark's Kafka source. exactlog's source checks its own."""
+    spark = batch.sparkSession
+    query = (
+        spark.sparkContext.getLocalProperty(QUERY_PROPERTY) if connector == KAFKA and not is_connect(spark) else None
+    )
+    files = None if query is None else checkpoint_of_query(spark, query)
+    return nullcontext() if files is None else checked_batch(files, parse_read_options(read), batch_id)
 
 
 def _stream(

@@ -9,7 +9,7 @@ import contextlib
 import itertools
 import math
 import time
-from collections.abc import Coroutine, Iterator, Mapping, Sequence
+from collections.abc import Collection, Coroutine, Iterator, Mapping, Sequence
 from typing import Any, Final, TypeVar
 
 from msgspec.structs import replace
@@ -19,7 +19,9 @@ from exactlog.client.wire.admin import WireAdmin
 from exactlog.client.wire.cluster import describe, topic_error
 from exactlog.client.wire.consumer import FetchLoop
 from exactlog.client.wire.fetched_batches import FetchedBatch
+from exactlog.client.wire.histories import WireHistories
 from exactlog.client.wire.retries import retry
+from exactlog.core.log.positions import PartitionHistory
 from exactlog.core.model.errors import (
     DamageError,
     DecodeError,
@@ -74,6 +76,7 @@ class BrokerSource:
         self._settings = settings = connection.settings(settings)
         self._cluster = connection.cluster(settings)
         self._admin = WireAdmin(self._cluster, settings)
+        self._histories = WireHistories(self._cluster, self._admin, settings)
         self._sizes_admin = WireAdmin(self._cluster, replace(settings, deadline_ms=_SIZES_MS_MAX))
         self._offset_counts: dict[TopicPartition, int] = {}
         self._bytes_per_offset: dict[TopicPartition, float] = {}
@@ -91,6 +94,9 @@ class BrokerSource:
             except NotFoundError:
                 if self._topics or not attempts_left:
                     raise
+
+    def histories(self, topic_partitions: Collection[TopicPartition]) -> Mapping[TopicPartition, PartitionHistory]:
+        return self._run(self._histories.describe_histories(topic_partitions))
 
     def offsets_at(self, times: Mapping[TopicPartition, int]) -> dict[TopicPartition, int | None]:
         """Return the first readable offset at or after each time, or None if the partition has none."""
@@ -134,10 +140,6 @@ class BrokerSource:
         """Return the current id of the slice's topic, or None if the broker reports none."""
         found = self._run(retry(f"find topic {piece.topic}", lambda: self._cluster.topic(piece.topic), self._settings))
         return _printed_id(found.listing)
-
-    def log_end(self, topic_partition: TopicPartition) -> int:
-        """Return the high watermark of a partition."""
-        return self._run(self._admin.list_offsets({topic_partition: LATEST}))[topic_partition].offset or 0
 
     def size(self, piece: Slice) -> int:
         """Estimate a slice's size. Raise `UnsupportedError` if the broker does not report partition sizes."""

@@ -13,6 +13,7 @@ from pyspark.sql.streaming.datasource import (
     SupportsTriggerAvailableNow,
 )
 
+from exactlog.core.log.positions import ChangeKind, ReadPosition
 from exactlog.core.model.errors import UnsupportedError
 from exactlog.core.model.ids import TopicPartition
 from exactlog.pipeline.errors import preserve_hints
@@ -48,9 +49,9 @@ class StreamReader(BaseStreamReader, SupportsTriggerAvailableNow):
             extents, source = self._poll(), self._opened()
             resumed = self._resume(offset, extents)
             joined = {
-                topic_partition: self._counted(source.begin(topic_partition, extent, None))
-                for topic_partition, extent in extents.items()
-                if topic_partition not in resumed and extent.start_offset < extent.end_offset
+                name: self._begun_at(name, replace(source.begin(name, extent, None), offset=first))
+                for name, extent in extents.items()
+                if name not in resumed and (first := self._joining_offset(name, offset)) < extent.end_offset
             }
             positions = {**resumed, **joined}
             pieces = [
@@ -107,18 +108,17 @@ class StreamReader(BaseStreamReader, SupportsTriggerAvailableNow):
         positions = dict(offset.positions)  # A deselected or deleted partition keeps its position, in case it returns.
         for topic_partition, position in offset.positions.items():
             if topic_partition.topic in recreated:
-                positions[topic_partition] = replace(position, offset=0)
+                positions[topic_partition] = position.moved_to(ReadPosition(0))
             elif not self._is_selected(topic_partition):
                 continue
             elif not self._exists(topic_partition, offset, extents):
                 self._report_deleted(topic_partition, position)
-            elif position.offset <= (extent := extents[topic_partition]).end_offset:
-                self._reject_removed(topic_partition, position, extent)
-                if position.offset < extent.end_offset and self._options.fail_on_data_loss:
+            elif (change := self._change(topic_partition, offset)) is None:
+                if position.offset < extents[topic_partition].end_offset and self._options.fail_on_data_loss:
                     source.check_versions(topic_partition, position)
-            elif position.offset > source.log_end(topic_partition):
-                self._reject_shrunk(topic_partition, position, extent)
-                positions[topic_partition] = Position(extent.end_offset, extent.version, position.rows)
+            elif change.kind is not ChangeKind.TRIMMED:  # `partitions` reports the deleted offsets.
+                version = extents[topic_partition].version if change.kind.is_other_log else position.version
+                positions[topic_partition] = replace(position.moved_to(change.resume), version=version)
         return positions
 
     def _waits_for_more(self, pieces: Sequence[Slice]) -> bool:
@@ -151,4 +151,7 @@ class StreamReader(BaseStreamReader, SupportsTriggerAvailableNow):
                     hint=f"leave {ROW_COLUMN} out of the schema, or {START_AGAIN}",
                 )
             rows = position.rows + self._guarded().count_rows(piece)
-        return self._opened().position_at(TopicPartition(piece.topic, piece.partition), extent, piece.end_offset, rows)
+        topic_partition = TopicPartition(piece.topic, piece.partition)
+        history = self._histories[topic_partition]
+        reached = history.advance(position.in_topic(None), piece.end_offset, stable_end=extent.end_offset)
+        return self._opened().position_at(topic_partition, extent, piece.end_offset, rows).moved_to(reached)

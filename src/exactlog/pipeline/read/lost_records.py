@@ -4,12 +4,13 @@ A batch read, a stream and an export fail by default. With `failOnDataLoss=false
 continue with the oldest remaining record, and report each skipped range as a `LostRange`.
 """
 
-from collections.abc import Callable, Iterator, Mapping
+from collections.abc import Callable, Collection, Iterator, Mapping
 from typing import Final
 
 from msgspec import Struct
 from msgspec.structs import replace
 
+from exactlog.core.log.positions import PartitionHistory
 from exactlog.core.model.errors import OffsetOutOfRangeError
 from exactlog.core.model.ids import TopicPartition
 from exactlog.pipeline.read.source import Extent, Slice, Source, VisibleBatch
@@ -50,6 +51,9 @@ class GuardedSource:
 
     def extents(self) -> Mapping[TopicPartition, Extent]:
         return self._source.extents()
+
+    def histories(self, topic_partitions: Collection[TopicPartition]) -> Mapping[TopicPartition, PartitionHistory]:
+        return self._source.histories(topic_partitions)
 
     def split(self, piece: Slice, *, bytes_max: int) -> list[Slice]:
         """Split a slice. A deleted range becomes a slice of its own, so that its task reports it."""

@@ -20,6 +20,8 @@ from exactlog.core.deltalog.log_path import (
     parse_partition_directory_name,
     print_partition_directory_name,
 )
+from exactlog.core.deltalog.table_history import table_history
+from exactlog.core.log.positions import PartitionHistory
 from exactlog.core.model.errors import (
     DamageError,
     DecodeError,
@@ -99,6 +101,12 @@ class PathSource:
             error.hint = f"Request {created}, when the partition was created, or a later time."
             raise error
         return extents
+
+    def histories(self, topic_partitions: Collection[TopicPartition]) -> Mapping[TopicPartition, PartitionHistory]:
+        return {
+            name: table_history((self._with_tails.get(name) or self._open(name)).snapshot())
+            for name in topic_partitions
+        }
 
     def split(self, piece: Slice, *, bytes_max: int) -> list[Slice]:
         """Halve a slice repeatedly, until each part is small enough or is a single batch."""

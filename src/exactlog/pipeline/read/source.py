@@ -3,11 +3,12 @@
 Spark sends these values to its workers, so they hold only numbers and names, never open handles.
 """
 
-from collections.abc import Iterator, Mapping
+from collections.abc import Collection, Iterator, Mapping
 from typing import Protocol
 
 from msgspec import Struct
 
+from exactlog.core.log.positions import PartitionHistory
 from exactlog.core.model.ids import TopicPartition
 from exactlog.core.record.batch_format import BatchHeader
 
@@ -70,6 +71,9 @@ class Source(Protocol):
 
     def extents(self) -> Mapping[TopicPartition, Extent]:
         """List the readable range of each requested partition, including partitions created since the last call."""
+
+    def histories(self, topic_partitions: Collection[TopicPartition]) -> Mapping[TopicPartition, PartitionHistory]:
+        """Return the histories against which positions are checked. They are at least as new as the last extents."""
 
     def split(self, piece: Slice, *, bytes_max: int) -> list[Slice]:
         """Split a slice into consecutive slices of about `bytes_max` or less."""

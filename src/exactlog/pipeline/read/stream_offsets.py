@@ -1,11 +1,13 @@
 """The position of a stream, as the JSON that Spark stores in its checkpoint.
 
-    {"v": 1,                                    the format version
+    {"v": 2,                                    the format version
      "cluster": "c243f31eeaed44e1bebc65",       the cluster id, if a broker is read and reports one
      "topics": {"orders": "86bb4d19-..."},      the topic ids, which reveal a recreated topic
      "partitions": {"orders": {"0": {
          "version": 12,                         the delta version of the position, if a directory is read
          "offset": 345,                         the next offset to read, possibly inside that version
+         "epoch": 3,                            the leader epoch, which reveals a restored log
+         "compacted": 400, "stable": 900,       see `ReadPosition`; absent if 0
          "rows": 300,                           the number of earlier rows, if `row_seq` is read
          "from": 0}}},                          the starting offset, only in the partition's first batch
      "initial": true}                           only before the first batch
@@ -21,10 +23,13 @@ from typing import Final
 
 import msgspec
 
+from exactlog.core.log.positions import LogChange, ReadPosition
 from exactlog.core.model.errors import DataLossError, ExactlogError, LogChangedError
 from exactlog.core.model.ids import TopicPartition
+from exactlog.pipeline.read.lost_records import ACCEPT_LOSS
 
-LAYOUT_VERSION: Final = 1
+LAYOUT_VERSION: Final = 2
+"""Format 1 has no `epoch`, `compacted` and `stable`."""
 START_AGAIN: Final = "start with a new checkpoint location, and set the starting position in the options"
 
 _PARTITION_NUMBER: Final = re.compile(r"0|[1-9][0-9]{0,9}")
@@ -61,11 +66,23 @@ class Position(msgspec.Struct, frozen=True):
         offset: the next offset to read.
         version: the delta version of that position, or None for a broker.
         rows: the number of rows read so far, or None if they are not counted.
+        epoch, compacted_end, stable_end: as in `ReadPosition`.
     """
 
     offset: int
     version: int | None = None
     rows: int | None = None
+    epoch: int | None = None
+    compacted_end: int = 0
+    stable_end: int = 0
+
+    def in_topic(self, topic_id: str | None) -> ReadPosition:
+        """Return the part that is checked against the log."""
+        return ReadPosition(self.offset, topic_id, self.epoch, self.compacted_end, self.stable_end)
+
+    def moved_to(self, to: ReadPosition) -> "Position":
+        """Replace the part that is checked against the log."""
+        return Position(to.offset, self.version, self.rows, to.epoch, to.compacted_end, to.stable_end)
 
 
 class OffsetRange(msgspec.Struct, frozen=True):
@@ -105,6 +122,8 @@ class StreamOffset(msgspec.Struct, frozen=True, kw_only=True):
         partitions: dict[str, dict[str, dict[str, int]]] = {}
         for topic_partition, position in sorted(self.positions.items()):
             entry = {"version": position.version, "offset": position.offset, "rows": position.rows}
+            entry |= {"epoch": position.epoch, "compacted": position.compacted_end or None}
+            entry["stable"] = position.stable_end or None
             entry["from"] = self.begun.get(topic_partition)
             known = {name: number for name, number in entry.items() if number is not None}
             partitions.setdefault(topic_partition.topic, {})[str(topic_partition.partition)] = known
@@ -159,6 +178,9 @@ class _Entry(msgspec.Struct, forbid_unknown_fields=True, omit_defaults=True):
     offset: int
     version: int | None = None
     rows: int | None = None
+    epoch: int | None = None
+    compacted: int = 0
+    stable: int = 0
     begun: int | None = msgspec.field(default=None, name="from")
 
 
@@ -183,7 +205,7 @@ def parse_offset(document: object) -> StreamOffset:
         read = msgspec.convert(document, _Document)
     except msgspec.ValidationError as error:
         raise _malformed(str(error)) from error
-    if read.v != LAYOUT_VERSION:
+    if read.v < 1:
         raise _malformed(f"there is no format {read.v}")
     positions, begun = {}, {}
     for topic, partitions in read.partitions.items():
@@ -191,10 +213,10 @@ def parse_offset(document: object) -> StreamOffset:
             if not _PARTITION_NUMBER.fullmatch(number):
                 raise _malformed(f"{number!r} of topic {topic} is not the number of a partition")
             topic_partition = TopicPartition(topic, int(number))
-            numbers = (entry.offset, entry.version, entry.rows, entry.begun)
-            if any(number is not None and number < 0 for number in numbers):
+            numbers = (entry.offset, entry.version, entry.rows, entry.epoch, entry.compacted, entry.stable)
+            if any(number is not None and number < 0 for number in (*numbers, entry.begun)):
                 raise _malformed(f"a number of {_named(topic_partition)} is negative")
-            positions[topic_partition] = Position(entry.offset, entry.version, entry.rows)
+            positions[topic_partition] = Position(*numbers)
             if entry.begun is not None:
                 begun[topic_partition] = entry.begun
     if read.topics.keys() - read.partitions.keys():
@@ -242,6 +264,20 @@ def check_same_log(
 def recreated_topics(offset: StreamOffset, topic_ids: Mapping[str, str]) -> set[str]:
     """Return the topics of an offset that now have another id."""
     return {topic for topic, kept in offset.topic_ids.items() if topic_ids.get(topic, kept) != kept}
+
+
+def rejection(topic_partition: TopicPartition, position: Position, change: LogChange) -> ExactlogError:
+    """Build the error for a change that the user has not accepted."""
+    message = f"the stream is at {describe_position(position)} in {_named(topic_partition)}, but {change.reason}"
+    if change.kind.is_other_log:
+        return OtherLogError(
+            message, hint=f"Read the log that the checkpoint belongs to, or {START_AGAIN}. {ACCEPT_LOSS}"
+        )
+    return StreamRecordsRemovedError(
+        message,
+        hint=f"{ACCEPT_LOSS} Or {START_AGAIN}. Set retention.ms, retention.bytes and delete.retention.ms to cover the "
+        "stream's longest lag.",
+    )
 
 
 def describe_position(position: Position) -> str:

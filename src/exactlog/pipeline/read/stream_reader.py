@@ -15,6 +15,14 @@ import pyspark
 from msgspec.structs import replace
 from pyspark.sql.datasource import DataSourceStreamReader, InputPartition
 
+from exactlog.core.log.positions import (
+    ChangeKind,
+    LogChange,
+    PartitionHistory,
+    ReadPosition,
+    check_continuity,
+    check_position,
+)
 from exactlog.core.model.errors import NotFoundError, VersionExpiredError
 from exactlog.core.model.ids import TopicPartition
 from exactlog.pipeline.errors import InvalidOptionError, preserve_hints
@@ -26,14 +34,13 @@ from exactlog.pipeline.read.source import Extent, Slice
 from exactlog.pipeline.read.stream_offsets import (
     START_AGAIN,
     OffsetRange,
-    OtherLogError,
     Position,
     StreamOffset,
-    StreamRecordsRemovedError,
     check_same_log,
     describe_position,
     parse_offset,
     recreated_topics,
+    rejection,
 )
 from exactlog.pipeline.read.stream_source import StreamSource, open_stream_source
 
@@ -45,12 +52,13 @@ ROW_COLUMN: Final = "row_seq"
 
 
 class StreamTask(InputPartition):
-    """The slices of one task, and their topic's id at planning time."""
+    """The slices of one task, all of one partition, and the positions before and after them at planning time."""
 
-    def __init__(self, pieces: Sequence[Slice], topic_id: str | None) -> None:
+    def __init__(self, pieces: Sequence[Slice], start: ReadPosition, end: ReadPosition) -> None:
         super().__init__(None)
         self.pieces = tuple(pieces)
-        self.topic_id = topic_id
+        self.start = start
+        self.end = end
 
 
 class BaseStreamReader(DataSourceStreamReader):
@@ -78,23 +86,24 @@ class BaseStreamReader(DataSourceStreamReader):
         self._options = parsed
         self._source: StreamSource | None = None
         self._extents: Mapping[TopicPartition, Extent] | None = None  # From the last poll.
+        self._histories: Mapping[TopicPartition, PartitionHistory] = {}
         self._is_frozen = False
         self._reported: dict[TopicPartition, LostRange | str] = {}
 
     def initialOffset(self) -> dict[str, Any]:  # noqa: N802  Spark's name
         with preserve_hints():
             found = self._opened().initial_positions(self._options, self._poll())
-            positions = {topic_partition: self._counted(position) for topic_partition, position in found.items()}
+            positions = {name: self._begun_at(name, position) for name, position in found.items()}
             return self._offset(positions, is_initial=True).document()
 
     def partitions(self, start: dict[str, Any], end: dict[str, Any]) -> list[InputPartition]:
         """Plan one task for each partition with new data, or several if there is much of it."""
         with preserve_hints():
-            last = parse_offset(end)
-            ranges = self._ranges(parse_offset(start), last)
+            first, last = parse_offset(start), parse_offset(end)
+            extents = self._last_poll()
+            ranges = self._ranges(first, last)
             if not ranges:
                 return []
-            extents, source = self._last_poll(), self._opened()
             recreated = self._check_same_log(last)
             pieces = []
             for topic_partition, found in ranges.items():
@@ -111,7 +120,7 @@ class BaseStreamReader(DataSourceStreamReader):
                 tasks_min=self._options.tasks_min,
                 offsets_max=self._options.offsets_per_task_max,
             )
-            return [StreamTask(task, source.topic_ids.get(task[0].topic)) for task in tasks]
+            return [self._task(task, first) for task in tasks]
 
     def read(self, partition: InputPartition) -> "Iterator[pa.RecordBatch]":
         if not isinstance(partition, StreamTask):  # Spark passes a placeholder if no task was planned.
@@ -119,14 +128,10 @@ class BaseStreamReader(DataSourceStreamReader):
         with preserve_hints():
             source = open_stream_source(self._options, self._layout.log_names)
             try:
-                now_id, piece = source.topic_id(partition.pieces[0]), partition.pieces[0]
-                if partition.topic_id is not None and now_id not in {None, partition.topic_id}:
-                    raise OtherLogError(
-                        f"topic {piece.topic} was deleted and recreated before offset {piece.start_offset} of "
-                        f"partition {piece.partition} was read",
-                        hint=START_AGAIN,
-                    )
+                self._check_task(source, partition)
                 yield from self._layout.read(source, partition.pieces)
+                if not self._is_path:  # A table is read as one snapshot, but a broker's log can change meanwhile.
+                    self._check_task(source, partition)
             finally:
                 source.close()
 
@@ -154,15 +159,38 @@ class BaseStreamReader(DataSourceStreamReader):
     def _poll(self) -> Mapping[TopicPartition, Extent]:
         """Poll the source for its extents, unless they are frozen."""
         if self._extents is None or not self._is_frozen:
-            self._extents = self._opened().extents()
+            extents = self._opened().extents()
+            self._histories, self._extents = self._opened().histories(extents), extents
         return self._extents
 
     def _last_poll(self) -> Mapping[TopicPartition, Extent]:
         return self._poll() if self._extents is None else self._extents
 
-    def _counted(self, position: Position) -> Position:
-        """Start the row count of a partition's first position, if `row_seq` is requested."""
+    def _begun_at(self, topic_partition: TopicPartition, position: Position) -> Position:
+        """Complete a partition's first position, and start its row count if `row_seq` is requested."""
+        history = self._histories[topic_partition]
+        if position.offset <= history.end_offset:  # The epoch of a future offset is unknown.
+            position = position.moved_to(history.begin(position.offset))
         return replace(position, rows=0) if self._counts_rows else position
+
+    def _task(self, pieces: Sequence[Slice], start: StreamOffset) -> StreamTask:
+        topic_partition = TopicPartition(pieces[0].topic, pieces[0].partition)
+        history, before = self._histories[topic_partition], start.positions.get(topic_partition, Position(0))
+        first = history.advance(before.in_topic(None), pieces[0].start_offset)
+        return StreamTask(pieces, first, history.advance(first, pieces[-1].end_offset))
+
+    def _check_task(self, source: StreamSource, task: StreamTask) -> None:
+        """Verify that the log has not changed since a task was planned. The read itself notices deleted records."""
+        piece = task.pieces[0]
+        topic_partition = TopicPartition(piece.topic, piece.partition)
+        history = source.histories([topic_partition])[topic_partition]
+        # The task's table may not include its unpublished tail yet, and the read fails if the log is really shorter.
+        end = task.end if task.end.offset <= history.end_offset else task.start
+        change = check_continuity(end, replace(history, end_offset=max(history.end_offset, end.offset)))
+        if change is None and self._options.fail_on_data_loss and task.start.offset <= history.end_offset:
+            change = check_position(task.start, history)
+        if change is not None and change.kind is not ChangeKind.TRIMMED:
+            raise rejection(topic_partition, Position(piece.start_offset, piece.version), change)
 
     def _offset(
         self,
@@ -184,36 +212,60 @@ class BaseStreamReader(DataSourceStreamReader):
     # --- lost records -------------------------------------------------------------------------------------------
 
     def _ranges(self, start: StreamOffset, end: StreamOffset) -> dict[TopicPartition, OffsetRange]:
-        """Return the ranges of a batch. They restart in a recreated topic, and skip a partition that has shrunk."""
-        if self._options.fail_on_data_loss or start.is_initial:
+        """Return the ranges of a batch. They restart in a recreated topic, and at the fork of a restored log."""
+        if start.is_initial:
             return end.ranges_from(start)
+        self._check_same_log(start)
         positions, recreated = dict(start.positions), recreated_topics(start, end.topic_ids)
         for topic_partition, position in start.positions.items():
             reached = end.positions.get(topic_partition, position)
+            read = _read_up_to(topic_partition, position)
             if topic_partition.topic in recreated:
                 positions[topic_partition] = replace(position, offset=0)
-                change = "was deleted and recreated, so later records of the old topic are lost"
-            elif reached.offset < position.offset:
+                lost = f"{read}, and was deleted and recreated, so later records of the old topic are lost"
+            elif (change := self._change(topic_partition, start)) is not None and change.kind is ChangeKind.RESTORED:
+                positions[topic_partition] = replace(position, offset=min(change.resume.offset, reached.offset))
+                lost = f"{read}, but {change.reason}; the stream continues at {positions[topic_partition].offset}"
+            elif change is not None and change.kind is ChangeKind.TOMBSTONES_REMOVED:
+                lost = f"{read}, but {change.reason}"
+            elif reached.offset < position.offset and not self._options.fail_on_data_loss:
                 positions[topic_partition] = reached
-                change = f"now ends at offset {reached.offset}, where the stream continues"
+                lost = f"{read}, and now ends at offset {reached.offset}, where the stream continues"
             else:
                 continue
-            self._report(topic_partition, f"{_read_up_to(topic_partition, position)}, and {change}")
+            self._report(topic_partition, lost)
         return end.ranges_from(replace(start, positions=positions))
 
     def _readable(
         self, topic_partition: TopicPartition, found: OffsetRange, last: StreamOffset, extent: Extent
     ) -> Slice:
         """Return the part of a batch's range that still exists."""
+        history, end = self._histories[topic_partition], last.positions[topic_partition]
         begun = Position(found.start, found.start_version)
-        self._reject_removed(topic_partition, begun, extent)
-        if found.start < extent.start_offset:
-            self._report(topic_partition, LostRange(*topic_partition, found.start, min(found.end, extent.start_offset)))
-        if found.end > extent.end_offset:
-            self._reject_shrunk(topic_partition, last.positions[topic_partition], extent)
+        end_offset = min(found.end, extent.end_offset)
+        if (change := check_continuity(end.in_topic(None), history)) is not None:
+            self._reject(topic_partition, end, change)
+            end_offset = min(end_offset, change.resume.offset)  # The next batch continues there, and reports it.
+        elif found.end > extent.end_offset:
+            reason = f"it is readable only up to offset {extent.end_offset}, so the isolation level has changed"
+            self._reject(topic_partition, end, LogChange(ChangeKind.RESTORED, reason, history.begin(end_offset)))
             self._report(topic_partition, LostRange(*topic_partition, max(found.start, extent.end_offset), found.end))
-        piece = unread(topic_partition, begun, replace(extent, end_offset=min(found.end, extent.end_offset)))
+        change = check_position(ReadPosition(found.start), history)
+        if change is not None and change.kind is ChangeKind.TRIMMED:
+            self._reject(topic_partition, begun, change)
+            self._report(topic_partition, LostRange(*topic_partition, found.start, min(found.end, extent.start_offset)))
+        piece = unread(topic_partition, begun, replace(extent, end_offset=end_offset))
         return replace(piece, first_row=found.first_row if self._counts_rows else None)
+
+    def _change(self, topic_partition: TopicPartition, offset: StreamOffset) -> LogChange | None:
+        """Check a position against the last poll. Return the change if its loss is accepted, and otherwise raise."""
+        position, history = offset.positions[topic_partition], self._histories.get(topic_partition)
+        if history is None:
+            return None
+        change = check_position(position.in_topic(offset.topic_ids.get(topic_partition.topic)), history)
+        if change is not None:
+            self._reject(topic_partition, position, change)
+        return change
 
     def _check_same_log(self, offset: StreamOffset) -> set[str]:
         """Verify that an offset belongs to this log, and return the recreated topics if their loss is accepted."""
@@ -221,6 +273,11 @@ class BaseStreamReader(DataSourceStreamReader):
         topic_ids = source.topic_ids if self._options.fail_on_data_loss else {}
         check_same_log(offset, cluster_id=source.cluster_id, topic_ids=topic_ids, is_path=self._is_path)
         return recreated_topics(offset, source.topic_ids)
+
+    def _joining_offset(self, topic_partition: TopicPartition, offset: StreamOffset) -> int:
+        """Return where a partition without a position starts. One that was added to a streamed topic starts at 0."""
+        is_added = topic_partition.topic in offset.topic_ids and not self._options.assignment
+        return 0 if is_added else self._last_poll()[topic_partition].start_offset
 
     def _is_selected(self, topic_partition: TopicPartition) -> bool:
         options = self._options
@@ -242,24 +299,9 @@ class BaseStreamReader(DataSourceStreamReader):
     def _report_deleted(self, topic_partition: TopicPartition, position: Position) -> None:
         self._report(topic_partition, f"{_read_up_to(topic_partition, position)}, and no longer exists")
 
-    def _reject_removed(self, topic_partition: TopicPartition, position: Position, extent: Extent) -> None:
-        if position.offset < extent.start_offset and self._options.fail_on_data_loss:
-            version = "" if extent.version is None else f", in version {extent.version}"
-            raise StreamRecordsRemovedError(
-                f"the stream is at {describe_position(position)} in {_named(topic_partition)}, but the records before "
-                f"offset {extent.start_offset} have been deleted{version}",
-                hint=f"{ACCEPT_LOSS} Or {START_AGAIN}. Set retention.ms and retention.bytes to cover the stream's "
-                "longest lag.",
-            )
-
-    def _reject_shrunk(self, topic_partition: TopicPartition, position: Position, extent: Extent) -> None:
+    def _reject(self, topic_partition: TopicPartition, position: Position, change: LogChange) -> None:
         if self._options.fail_on_data_loss:
-            raise OtherLogError(
-                f"the stream is at {describe_position(position)} in {_named(topic_partition)}, but the partition ends "
-                f"at offset {extent.end_offset}: it is another log, it has lost records, or the isolation level has "
-                "changed",
-                hint=f"Read the log that the checkpoint belongs to, or {START_AGAIN}. {ACCEPT_LOSS}",
-            )
+            raise rejection(topic_partition, position, change)
 
     def _report(self, topic_partition: TopicPartition, lost: LostRange | str) -> None:
         """Report a loss once, although Spark may plan a batch several times."""
@@ -298,8 +340,10 @@ class UnlimitedStreamReader(BaseStreamReader):
             for topic_partition, extent in extents.items():
                 self._begun.setdefault(topic_partition, extent.start_offset)
             positions = {
-                topic_partition: Position(extent.end_offset, extent.version)
-                for topic_partition, extent in extents.items()
+                name: Position(
+                    extent.end_offset, extent.version, epoch=self._histories[name].epoch_before(extent.end_offset)
+                )
+                for name, extent in extents.items()
             }
             return self._offset(positions, begun=self._begun).document()
 
@@ -307,12 +351,11 @@ class UnlimitedStreamReader(BaseStreamReader):
         if start.is_initial:
             return super()._ranges(start, end)
         extents = self._last_poll()
-        self._check_same_log(start)
         for topic_partition in filter(self._is_selected, start.positions.keys() - end.positions.keys()):
             if not self._exists(topic_partition, start, {}):
                 self._report_deleted(topic_partition, start.positions[topic_partition])
         kept = {name: position for name, position in start.positions.items() if name in end.positions}
-        joined = {name: extents[name].start_offset if name in extents else 0 for name in end.positions}
+        joined = {name: self._joining_offset(name, start) if name in extents else 0 for name in end.positions}
         begun = {name: min(offset, end.positions[name].offset) for name, offset in joined.items()}
         return super()._ranges(replace(start, positions=kept), replace(end, begun=begun))
 

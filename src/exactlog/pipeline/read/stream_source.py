@@ -29,12 +29,6 @@ class StreamSource(Source, Sizes, Protocol):
     def cluster_id(self) -> str | None:
         """Return the cluster id, or None for a directory or a broker that reports none."""
 
-    def topic_id(self, piece: Slice) -> str | None:
-        """Return the current id of a slice's topic, or None if it has none."""
-
-    def log_end(self, topic_partition: TopicPartition) -> int:
-        """Return a partition's end offset for read_uncommitted."""
-
     def begin(self, topic_partition: TopicPartition, extent: Extent, start: int | str | None, /) -> Position:
         """Return the starting position for `earliest`, `latest` or a version number."""
 
@@ -95,12 +89,6 @@ class StreamedDirectory(PathSource):
         found = super().extents()
         self._newest_commits = {directory: self._newest_commit(directory) for directory in self._partitions}
         return found
-
-    def topic_id(self, piece: Slice) -> str | None:
-        return str(self._table(piece).metadata.topic_id)
-
-    def log_end(self, topic_partition: TopicPartition) -> int:
-        return (self._with_tails.get(topic_partition) or self._open(topic_partition)).snapshot().next_offset
 
     def begin(self, topic_partition: TopicPartition, extent: Extent, start: int | str | None) -> Position:
         oldest = self._open(topic_partition).oldest_version

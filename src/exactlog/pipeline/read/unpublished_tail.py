@@ -27,8 +27,9 @@ from exactlog.core.deltalog.log_path import (
 )
 from exactlog.core.deltalog.table_state import TableSnapshot
 from exactlog.core.model.errors import DamageError, DecodeError
-from exactlog.core.model.ids import DeltaVersion, Offset
+from exactlog.core.model.ids import DeltaVersion, LeaderEpoch, Offset
 from exactlog.core.model.isolation_level import IsolationLevel
+from exactlog.core.record.batch_format import BATCH_OVERHEAD, decode_header
 from exactlog.storage.deltalog.table_reader import TableReader, open_table
 from exactlog.storage.engines.commit_journal_reader import read_rounds
 from exactlog.storage.fs.filesystem import OsFilesystem
@@ -186,6 +187,12 @@ def _require_in_segments(directory: Path, snapshot: TableSnapshot, adds: list[Op
             )
 
 
+def _leader_epoch(directory: Path, add: Operation) -> LeaderEpoch:
+    """Return the epoch under which the tail was written. Its real version will have the same one."""
+    file = OsFilesystem().open(str(directory / add.segment), read_only=True)
+    return decode_header(file.read_at(BATCH_OVERHEAD, add.position)).leader_epoch
+
+
 def _open_provisional(directory: Path, snapshot: TableSnapshot, adds: list[Operation]) -> TableReader:
     end_offset = Offset(adds[-1].offset_end + 1)
     commit = DeltaCommit(
@@ -197,7 +204,7 @@ def _open_provisional(directory: Path, snapshot: TableSnapshot, adds: list[Opera
         end_offset=end_offset,
         last_stable_offset=end_offset,
         log_start_offset=snapshot.log_start_offset,
-        leader_epoch=snapshot.leader_epoch,
+        leader_epoch=max(snapshot.leader_epoch, _leader_epoch(directory, adds[0])),
         data_crc=NO_CRC,
         prev_crc=snapshot.chain_crc,
     )

@@ -8,9 +8,9 @@ runs the batch, so equal offsets mean that the query has consumed the same input
 import hashlib
 import json
 from collections.abc import Callable
-from pathlib import Path
-from typing import TYPE_CHECKING, Any, Final
-from urllib.parse import unquote, urlsplit
+from typing import TYPE_CHECKING, Final
+
+from exactlog.pipeline.write.checkpoint_files import checkpoint_of_query, local_checkpoint
 
 if TYPE_CHECKING:
     from pyspark.sql import DataFrame, SparkSession
@@ -42,36 +42,14 @@ def input_in_checkpoint(read: Callable[[str], str | None], batch_id: int) -> str
 
 def input_in_directory(location: str | None, batch_id: int) -> str | None:
     """Describe the input of a micro-batch without a JVM. Return None unless the checkpoint is a local directory."""
-    if location is None:
-        return None
-    url = urlsplit(location)
-    if url.scheme not in {"", "file"}:
-        return None
-    root = Path(unquote(url.path) if url.scheme else location)
-    return input_in_checkpoint(lambda name: (root / name).read_text() if (root / name).is_file() else None, batch_id)
+    files = local_checkpoint(location)
+    return None if files is None else input_in_checkpoint(files.read, batch_id)
 
 
 def input_of_query(spark: "SparkSession", query_id: str, batch_id: int) -> str | None:
     """Describe the input of a micro-batch of a running query, on any file system that Spark supports."""
-    jvm: Any = spark._jvm  # noqa: SLF001  no public API returns the checkpoint location of a query
-    queries = spark._jsparkSession.sharedState().activeStreamingQueries()  # noqa: SLF001
-    query = queries.get(jvm.java.util.UUID.fromString(query_id))
-    if query is None:
-        return None
-    root = jvm.org.apache.hadoop.fs.Path(query.resolvedCheckpointRoot())
-    files = root.getFileSystem(spark._jsparkSession.sessionState().newHadoopConf())  # noqa: SLF001
-
-    def read(name: str) -> str | None:
-        path = root.suffix(f"/{name}")
-        if not files.exists(path):
-            return None
-        stream = files.open(path)
-        try:
-            return bytes(stream.readAllBytes()).decode()
-        finally:
-            stream.close()
-
-    return input_in_checkpoint(read, batch_id)
+    files = checkpoint_of_query(spark, query_id)
+    return None if files is None else input_in_checkpoint(files.read, batch_id)
 
 
 def input_of_rows(df: "DataFrame") -> str:
@@ -94,7 +72,7 @@ def _source_input(read: Callable[[str], str | None], name: str, text: str) -> ob
         case {"logOffset": int(number)}:
             # The offset of a file source is only a counter. Its own log lists the files.
             return [number, read(f"sources/{name}/{number}") or read(f"sources/{name}/{number}.compact")]
-        case {"v": 1, "partitions": dict(topics)}:
+        case {"v": 1 | 2, "partitions": dict(topics)}:
             # An exactlog source. The delta version can differ for the same records, so only offsets count.
             return {topic: {number: end["offset"] for number, end in ends.items()} for topic, ends in topics.items()}
         case _:

@@ -31,8 +31,10 @@ from exactlog.pipeline.write.batch_writer import (
     running_task,
     write_at_least_once,
 )
+from exactlog.pipeline.write.checkpoint_files import local_checkpoint
 from exactlog.pipeline.write.record_input import record_columns
 from exactlog.pipeline.write.sink_transaction import SinkTransaction, abort, begin, commit
+from exactlog.pipeline.write.target_positions import TargetPositions
 from exactlog.pipeline.write.task_writer import TaskContextMissingError, run_task
 
 if TYPE_CHECKING:
@@ -64,6 +66,8 @@ class StreamWriter(DataSourceStreamArrowWriter):
         if self._transaction is None and not self._options.is_at_least_once:
             with preserve_hints():
                 assert self._options.group_id is not None, "a stream has a txnAppId"
+                if (target := self._target()) is not None:
+                    target.check()
                 self._transaction = begin(self._options, self._options.group_id)
                 self._transaction_file().write_bytes(msgspec.json.encode(self._transaction))
         return dict(self.__dict__)
@@ -88,12 +92,18 @@ class StreamWriter(DataSourceStreamArrowWriter):
         with preserve_hints():
             description = input_in_directory(self._checkpoint, batchId)
             commit(self._options, outcomes_of(messages), fingerprint(description))
+            if (target := self._target()) is not None:
+                target.record()
 
     def abort(self, messages: Sequence[WriterCommitMessage | None], batchId: int) -> None:  # noqa: ARG002, N803
         outcomes = outcomes_of(messages)
         transaction = outcomes[0].transaction if outcomes else self._read_transaction()
         if transaction is not None:
             abort(self._options, transaction)
+
+    def _target(self) -> TargetPositions | None:
+        files = local_checkpoint(self._checkpoint)
+        return None if files is None else TargetPositions(files, self._options)
 
     def _transaction_file(self) -> Path:
         return Path(SparkFiles.getRootDirectory()) / self._transaction_file_name

@@ -63,7 +63,7 @@ from exactlog.storage.partition.publication import Publication
 from exactlog.storage.partition.retention import Retention, find_retained_start
 from exactlog.storage.partition.waiters import WaitCallback, WaiterQueue
 from exactlog.storage.rate_limited_log import RateLimitedLog
-from exactlog.storage.segments.lookup import skip_markers_backwards
+from exactlog.storage.segments.aborted_transactions import end_of_records
 from exactlog.storage.segments.segment import Segment, SegmentFiles
 from exactlog.storage.settings import FlushMode, LogSettings
 
@@ -354,7 +354,7 @@ class PartitionLog:
             return ErrorCode.OFFSET_OUT_OF_RANGE
         if offset > self._changes.log_start_offset:
             leaving = self._segments_below(offset)
-            records_end = skip_markers_backwards(self.segments, offset, start_offset=self._changes.log_start_offset)
+            records_end = end_of_records(self.segments, offset, start_offset=self._changes.log_start_offset)
             self.change(
                 TableChange(
                     log_start_offset=offset,

@@ -2,8 +2,11 @@
 
 import logging
 from collections.abc import Callable, Collection, Sequence
+from contextlib import suppress
+from typing import Final
 
 from exactlog.core.log.aborted_index_format import AbortedInRange, AbortedTransaction
+from exactlog.core.log.compaction import AbortedRanges
 from exactlog.core.log.producer_state import ProducerStates
 from exactlog.core.model.errors import DamageError, DecodeError
 from exactlog.core.model.ids import Offset
@@ -13,6 +16,8 @@ from exactlog.storage.segments.lookup import segment_of
 from exactlog.storage.segments.segment import Segment
 
 _logger = logging.getLogger(__name__)
+
+_BATCHES_SKIPPED_MAX: Final = 64  # bounds the reads that a deletion makes on the event loop
 
 
 def find_aborted(
@@ -91,3 +96,25 @@ def _follow(
     if header.is_transactional:
         producers.replay(header)
     return None
+
+
+def end_of_records(segments: Sequence[Segment], offset: int, *, start_offset: int) -> int:
+    """Go back from an offset over transaction markers and aborted batches, at most to `start_offset`.
+
+    A batch that cannot be read counts as records, so that a corrupt segment can still be deleted.
+    """
+    with suppress(DamageError, OSError):
+        for _ in range(_BATCHES_SKIPPED_MAX):
+            if offset <= start_offset:
+                break
+            header = segments[segment_of(segments, offset - 1)].locate(offset - 1)[1]
+            if header.base_offset >= offset or not (header.is_control or _is_aborted(segments, header)):
+                break
+            offset = max(start_offset, header.base_offset)
+    return offset
+
+
+def _is_aborted(segments: Sequence[Segment], header: BatchHeader) -> bool:
+    if not header.is_transactional:
+        return False
+    return AbortedRanges(find_aborted(segments, header.base_offset, header.next_offset)).has(header)

@@ -2,15 +2,10 @@
 
 from bisect import bisect_right
 from collections.abc import Sequence
-from contextlib import suppress
-from typing import Final
 
-from exactlog.core.model.errors import DamageError
 from exactlog.core.record.batch_format import decode_header
 from exactlog.storage.fs.filesystem import Buffer
 from exactlog.storage.segments.segment import Segment
-
-_MARKERS_SKIPPED_MAX: Final = 64  # bounds the reads that a deletion makes on the event loop
 
 
 def segment_of(segments: Sequence[Segment], offset: int) -> int:
@@ -69,21 +64,6 @@ def end_of_batches(segments: Sequence[Segment], offset: int, content: Buffer) ->
     first_offset = decode_header(content).base_offset
     segment = segments[segment_of(segments, first_offset)]
     return segment.offset_at(segment.locate(first_offset)[0] + len(content))
-
-
-def skip_markers_backwards(segments: Sequence[Segment], offset: int, *, start_offset: int) -> int:
-    """Return the first of the transaction markers that directly precede an offset, or the offset if there is none.
-
-    A batch that cannot be read counts as a record, so that a corrupt segment can still be deleted.
-    """
-    lowest = max(start_offset, offset - _MARKERS_SKIPPED_MAX)
-    with suppress(DamageError, OSError):
-        while offset > lowest:
-            _, header = segments[segment_of(segments, offset - 1)].locate(offset - 1)
-            if not header.is_control or header.base_offset != offset - 1:
-                break
-            offset -= 1
-    return offset
 
 
 def _skip_empty_batches(segments: Sequence[Segment], index: int, offset: int, end_offset: int) -> tuple[int, int]:

@@ -67,13 +67,14 @@ def test_equal_offsets_have_identical_json(offset):
 
 def test_offset_json_has_the_documented_form():
     offset = StreamOffset(
-        positions={PLACE: Position(345, 12, 300), OTHER: Position(7, 2)},
+        positions={PLACE: Position(345, 12, 300, 3, 400, 900), OTHER: Position(7, 2)},
         begun={OTHER: 3},
         topic_ids={"orders": "86bb4d19-a0bd-4f81-8927-246f0bab526a"},
     )
     assert json.dumps(offset.document()) == (
-        '{"v": 1, "topics": {"orders": "86bb4d19-a0bd-4f81-8927-246f0bab526a"}, "partitions": {"orders": '
-        '{"0": {"version": 12, "offset": 345, "rows": 300}, "1": {"version": 2, "offset": 7, "from": 3}}}}'
+        '{"v": 2, "topics": {"orders": "86bb4d19-a0bd-4f81-8927-246f0bab526a"}, "partitions": {"orders": '
+        '{"0": {"version": 12, "offset": 345, "rows": 300, "epoch": 3, "compacted": 400, "stable": 900}, '
+        '"1": {"version": 2, "offset": 7, "from": 3}}}}'
     )
 
 
@@ -108,8 +109,8 @@ def test_malformed_offset_is_rejected_with_a_hint(document):
 
 
 def test_newer_offset_format_is_rejected():
-    with pytest.raises(StreamOffsetError, match=r"format 2.* 1"):
-        parse_offset({"v": 2, "places": []})
+    with pytest.raises(StreamOffsetError, match=r"format 3.* 2"):
+        parse_offset({"v": 3, "places": []})
 
 
 def test_batch_covers_the_range_between_two_offsets():

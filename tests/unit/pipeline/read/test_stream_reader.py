@@ -204,7 +204,7 @@ def test_checkpoint_records_version_offset_and_rows(log):
     log.write(place, 4)
     query = StreamQuery(path=log.root, maxRowsPerTrigger=5)
     query.run_batch()
-    assert offset_of(query) == {"version": 2, "offset": 5, "rows": 5, "from": 0}
+    assert offset_of(query) == {"version": 2, "offset": 5, "rows": 5, "epoch": 0, "stable": 7, "from": 0}
     query.run_batch()
     assert offset_of(query) == {"version": 2, "offset": 7, "rows": 7}
     assert json.loads(query.committed[-1])["topics"] == {"orders": str(TOPIC_ID)}
@@ -215,7 +215,7 @@ def test_rows_are_counted_only_if_row_seq_is_selected(log):
     log.write(place, 3)
     query = StreamQuery(columns=("offset",), path=log.root)
     query.run_batch()
-    assert offset_of(query) == {"version": 1, "offset": 3, "from": 0}
+    assert offset_of(query) == {"version": 1, "offset": 3, "epoch": 0, "from": 0}
     log.write(place, 3)
     query.columns = ("offset", "row_seq")
     with pytest.raises(StreamOffsetError, match=r"topic orders, partition 0 .*counted .*offset 3"):
@@ -431,7 +431,7 @@ def test_deleted_unread_records_fail_the_stream(log):
     log.remove_before(place, 8)
     with pytest.raises(
         StreamRecordsRemovedError,
-        match=r"offset 5 .*version 1 .*topic orders, partition 0, .*offset 8 .*version 3",
+        match=r"offset 5 .*version 1 .*topic orders, partition 0, .*offsets 5 to 7 ",
     ) as told:
         query.run_batch()
     assert "new checkpoint" in told.value.hint
@@ -455,7 +455,7 @@ def test_records_deleted_from_a_planned_batch_fail_the_stream(log):
     query = StreamQuery(path=log.root)
     query.run_batch(dies="planned")
     log.remove_before(place, 3)
-    with pytest.raises(StreamRecordsRemovedError, match=r"offset 0 .*partition 0, .*before offset 3"):
+    with pytest.raises(StreamRecordsRemovedError, match=r"offset 0 .*partition 0, .*offsets 0 to 2 "):
         query.run_batch()
 
 
@@ -544,7 +544,7 @@ def test_topic_recreated_between_planning_and_reading_fails_the_task(log):
     (task,) = query.reader.partitions(start, through_json(query.reader.latestOffset(start, ReadAllAvailable())))
     log.make_again(place)
     log.write(place, 9)
-    with pytest.raises(OtherLogError, match=r"topic orders .*offset 0 of partition 0"):
+    with pytest.raises(OtherLogError, match=r"offset 0 .*topic orders, partition 0, .*recreated"):
         list(query.reader.read(task))
 
 

@@ -1,0 +1,129 @@
+"""A store's positions in one topic, and their check against the log.
+
+A pointer or a snapshot has only an offset. The rest of its `ReadPosition` comes from the store's settings: the topic's
+id, and the leader epochs of its partitions. Epochs change rarely, so they are recorded once, before anything that was
+written under a new one reaches the store. A store without settings is checked by its offsets alone.
+"""
+
+from collections.abc import Mapping
+from typing import Final, Self, TypeVar
+
+import msgspec
+from msgspec import Struct
+from msgspec.structs import replace
+
+from exactlog.core.journal.errors import StoreMismatch
+from exactlog.core.log.positions import (
+    ChangeKind,
+    EpochStart,
+    LogChange,
+    PartitionHistory,
+    ReadPosition,
+    check_continuity,
+)
+from exactlog.core.model.errors import DecodeError
+from exactlog.core.model.ids import TopicPartition
+from exactlog.journal.store_ports import IdentifiedStore, JournalStore
+from exactlog.journal.stores.event_journal_store_format import EPOCHS_SETTING, SNAPSHOT_ENDS_SETTING, TOPIC_ID_SETTING
+
+Value = TypeVar("Value")
+
+Histories = Mapping[int, PartitionHistory]
+"""The histories of a topic's partitions, by number."""
+
+_MISSING_PARTITION: Final = PartitionHistory(topic_id=None, start_offset=0, end_offset=0)
+
+
+class StorePositions(Struct, frozen=True):
+    """What a store holds of one topic. Read it before the histories, so that it cannot appear to be ahead of them.
+
+    Attributes:
+        pointer_ends: the offset after each partition's pointer.
+        snapshot_ends: the offset up to which each partition had been read for its newest snapshot.
+        topic_id: the recorded id, or None.
+        epochs: the recorded epochs of each partition.
+    """
+
+    topic: str
+    pointer_ends: Mapping[int, int]
+    snapshot_ends: Mapping[int, int] = {}
+    topic_id: str | None = None
+    epochs: Mapping[int, tuple[EpochStart, ...]] = {}
+
+    @classmethod
+    async def read(cls, store: JournalStore, topic: str) -> Self:
+        """Read the offsets before the epochs, because writers store them in the opposite order."""
+        pointer_ends = {partition: pointer.offset + 1 for partition, pointer in (await store.pointers(topic)).items()}
+        if not isinstance(store, IdentifiedStore):
+            return cls(topic, pointer_ends)
+        snapshot_ends = await _read_setting(store, SNAPSHOT_ENDS_SETTING.format(topic=topic), dict[int, int])
+        epochs = await _read_setting(store, EPOCHS_SETTING.format(topic=topic), dict[int, tuple[EpochStart, ...]])
+        return cls(
+            topic, pointer_ends, snapshot_ends, await store.setting(TOPIC_ID_SETTING.format(topic=topic)), epochs
+        )
+
+    def check(self, histories: Histories) -> None:
+        """Raise `StoreMismatch` if the store holds records that this log does not have."""
+        for partition in sorted({*histories, *self.pointer_ends, *self.snapshot_ends}):
+            offset = max(self.pointer_ends.get(partition, 0), self.snapshot_ends.get(partition, 0))
+            recorded = replace(_MISSING_PARTITION, epochs=self.epochs.get(partition, ()))
+            position = ReadPosition(offset, self.topic_id, recorded.epoch_before(offset))
+            if (change := check_continuity(position, histories.get(partition, _MISSING_PARTITION))) is not None:
+                raise mismatch(TopicPartition(self.topic, partition), change)
+
+    async def record(self, store: JournalStore, histories: Histories, *, is_copy: bool = False) -> None:
+        """Record the id and the epochs of a log that has passed `check`.
+
+        Args:
+            store: the store that these positions were read from.
+            histories: the log's histories.
+            is_copy: replace the recorded id and epochs, because the user has declared the log a copy.
+
+        Raises:
+            StoreMismatch: another process has just recorded another topic id.
+        """
+        if not isinstance(store, IdentifiedStore):
+            return
+        topic_id = next((history.topic_id for history in histories.values()), None)
+        if topic_id is not None and topic_id != self.topic_id:
+            recorded = await store.put_setting(TOPIC_ID_SETTING.format(topic=self.topic), topic_id, replace=is_copy)
+            StorePositions(self.topic, {}, topic_id=recorded).check(histories)
+        epochs = {} if is_copy else dict(self.epochs)
+        for partition, history in histories.items():
+            if history.epochs and (partition not in epochs or epochs[partition][-1].epoch != history.epochs[-1].epoch):
+                # The epochs before the pointer's are never needed again.
+                oldest = history.epoch_before(self.pointer_ends.get(partition, 0)) or 0
+                epochs[partition] = tuple(each for each in history.epochs if each.epoch >= oldest)
+        if epochs != self.epochs:
+            await _write_setting(store, EPOCHS_SETTING.format(topic=self.topic), epochs)
+
+
+async def record_snapshot_end(store: JournalStore, topic_partition: TopicPartition, end: int) -> None:
+    """Record that a snapshot reflects a partition up to an offset. Call `StorePositions.record` first."""
+    if isinstance(store, IdentifiedStore):
+        key = SNAPSHOT_ENDS_SETTING.format(topic=topic_partition.topic)
+        ends = await _read_setting(store, key, dict[int, int])
+        if ends.get(topic_partition.partition, 0) < end:
+            await _write_setting(store, key, ends | {topic_partition.partition: end})
+
+
+def mismatch(topic_partition: TopicPartition, change: LogChange) -> StoreMismatch:
+    """Build the error for a log that no longer has records that a store or a process has read."""
+    hint = "reopen the journals with the log that the store was filled from, or with a new store"
+    if change.kind is ChangeKind.RECREATED:
+        hint += (
+            "; if the topic is a copy with identical offsets, run "
+            f"`exactlog journal accept-log {topic_partition.topic} --store URL --yes`"
+        )
+    return StoreMismatch(f"{topic_partition} is not the log that was read: {change.reason}", hint=hint)
+
+
+async def _read_setting(store: IdentifiedStore, key: str, kind: type[Value]) -> Value:
+    try:
+        return msgspec.json.decode(await store.setting(key) or "{}", type=kind)
+    except msgspec.DecodeError as error:
+        raise DecodeError(f"the store's setting {key} is malformed: {error}", hint="use a new store") from error
+
+
+async def _write_setting(store: IdentifiedStore, key: str, value: object) -> None:
+    await store.put_setting(key, msgspec.json.encode(value).decode(), replace=True)

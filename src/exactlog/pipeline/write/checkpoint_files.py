@@ -1,0 +1,81 @@
+"""Reads and writes files in the checkpoint directory of a streaming query, with or without a JVM."""
+
+import os
+from pathlib import Path
+from typing import TYPE_CHECKING, Any, Protocol
+from urllib.parse import unquote, urlsplit
+
+from exactlog.pipeline.capabilities import checkpoint_package
+from exactlog.storage.fs.sync import sync_descriptor
+
+if TYPE_CHECKING:
+    from pyspark.sql import SparkSession
+
+
+class CheckpointFiles(Protocol):
+    """The files of a checkpoint, by their relative paths."""
+
+    def read(self, name: str) -> str | None:
+        """Return the text of a file, or None if it is missing."""
+
+    def write(self, name: str, content: bytes) -> None:
+        """Replace a file atomically."""
+
+
+def local_checkpoint(location: str | None) -> CheckpointFiles | None:
+    """Return the files of a checkpoint location, or None unless it is a local directory."""
+    url = urlsplit(location or "")
+    if location is None or url.scheme not in {"", "file"}:
+        return None
+    return _LocalFiles(Path(unquote(url.path) if url.scheme else location))
+
+
+def checkpoint_of_query(spark: "SparkSession", query_id: str) -> CheckpointFiles | None:
+    """Return the files of a query on any file system that Spark supports, or None if the query is not running."""
+    jvm: Any = spark._jvm  # noqa: SLF001  no public API returns the checkpoint location of a query
+    session = spark._jsparkSession  # noqa: SLF001
+    query = session.sharedState().activeStreamingQueries().get(jvm.java.util.UUID.fromString(query_id))
+    if query is None:
+        return None
+    root = jvm.org.apache.hadoop.fs.Path(query.resolvedCheckpointRoot())
+    manager = getattr(jvm, f"{checkpoint_package()}.CheckpointFileManager")
+    return _SparkFiles(manager.create(root, session.sessionState().newHadoopConf()), root)
+
+
+class _LocalFiles:
+    def __init__(self, root: Path) -> None:
+        self._root = root
+
+    def read(self, name: str) -> str | None:
+        path = self._root / name
+        return path.read_text() if path.is_file() else None
+
+    def write(self, name: str, content: bytes) -> None:
+        self._root.mkdir(parents=True, exist_ok=True)
+        temporary = self._root / f".{name}.{os.getpid()}.tmp"
+        with temporary.open("wb", buffering=0) as file:
+            file.write(content)
+            sync_descriptor(file.fileno())
+        (self._root / f".{name}.crc").unlink(missing_ok=True)  # Hadoop's checksum, if Spark wrote the previous file
+        temporary.replace(self._root / name)
+
+
+class _SparkFiles:
+    def __init__(self, manager: Any, root: Any) -> None:  # noqa: ANN401  Java objects
+        self._manager = manager
+        self._root = root
+
+    def read(self, name: str) -> str | None:
+        path = self._root.suffix(f"/{name}")
+        if not self._manager.exists(path):
+            return None
+        stream = self._manager.open(path)
+        try:
+            return bytes(stream.readAllBytes()).decode()
+        finally:
+            stream.close()
+
+    def write(self, name: str, content: bytes) -> None:
+        stream = self._manager.createAtomic(self._root.suffix(f"/{name}"), True)  # noqa: FBT003  overwrite
+        stream.write(content)
+        stream.close()

@@ -1,0 +1,126 @@
+"""Notices that a stream's target has lost batches which the stream's checkpoint counts as written.
+
+The sink's record is in the target, so a restore of the target or a recreated topic rolls it back together with the
+rows. Spark never writes a committed batch again. A gap in the batch numbers proves nothing, because a job may skip
+batches and the record expires. So the sink also keeps what it has written in a file in the checkpoint.
+
+See docs/formats/spark_sink_state.md.
+"""
+
+import hashlib
+from collections.abc import Collection
+from typing import Final
+
+import msgspec
+from msgspec import Struct
+
+from exactlog.client.ports import Client
+from exactlog.core.log.positions import ChangeKind, PartitionHistory, ReadPosition, check_continuity
+from exactlog.core.model.errors import DamageError, LogChangedError
+from exactlog.core.model.ids import TopicPartition
+from exactlog.pipeline.write.batch_record import parse_records
+from exactlog.pipeline.write.checkpoint_files import CheckpointFiles
+from exactlog.pipeline.write.client_thread import ClientThread
+from exactlog.pipeline.write.sink_transaction import CONTACT_SETTINGS
+from exactlog.pipeline.write.write_options import WriteOptions
+
+_FORMAT_VERSION: Final = 1
+_MISSING: Final = PartitionHistory(topic_id=None, start_offset=0, end_offset=0)
+
+
+class TargetChangedError(LogChangedError):
+    """The target of a stream was restored or recreated, and has lost batches that Spark will not write again."""
+
+    code = "target-changed"
+
+
+class _Topic(Struct, frozen=True):
+    """The newest batch that was written to a topic, and the end of each partition afterwards."""
+
+    batch: int
+    positions: dict[int, ReadPosition]
+
+
+class _State(Struct, frozen=True):
+    v: int
+    topics: dict[str, _Topic]
+
+
+class TargetPositions:
+    """The file of one txnAppId in a query's checkpoint."""
+
+    def __init__(self, files: CheckpointFiles, options: WriteOptions) -> None:
+        assert options.group_id is not None, "a stream has a txnAppId"
+        self._files = files
+        self._options = options
+        self._group_id = options.group_id
+        self._name = f"exactlog-sink-{hashlib.sha256(options.group_id.encode()).hexdigest()[:16]}.json"
+
+    def check(self) -> None:
+        """Raise `TargetChangedError` if the target lacks batches that it had. Call this before each batch."""
+        written = self._read()
+
+        async def work(client: Client) -> None:
+            records = parse_records(await client.list_committed_offsets(self._group_id))
+            histories = await _histories(client, written)
+            for topic, known in written.items():
+                record = records.get(topic)
+                if record is not None and record.version < known.batch:
+                    raise self._changed(topic, known, f"it now has only the batches up to {record.version}")
+                for partition, position in known.positions.items():
+                    change = check_continuity(position, histories.get(TopicPartition(topic, partition), _MISSING))
+                    # If the record has survived a restore, the lost offsets were those of other producers.
+                    if change is not None and (record is None or change.kind is ChangeKind.RECREATED):
+                        raise self._changed(topic, known, change.reason)
+
+        if written:
+            with ClientThread(self._options.connection, CONTACT_SETTINGS) as thread:
+                thread.run(work)
+
+    def record(self) -> None:
+        """Store what the target has now. Call this after each batch."""
+        written = self._read()
+
+        async def work(client: Client) -> dict[str, _Topic]:
+            records = parse_records(await client.list_committed_offsets(self._group_id, is_stable=True))
+            new = {
+                topic: _Topic(record.version, {})
+                for topic, record in records.items()
+                if topic not in written or written[topic].batch < record.version
+            }
+            for (topic, partition), history in (await _histories(client, new)).items():
+                new[topic].positions[partition] = history.begin(history.end_offset)
+            return new
+
+        with ClientThread(self._options.connection, CONTACT_SETTINGS) as thread:
+            if new := thread.run(work):
+                self._files.write(self._name, msgspec.json.encode(_State(_FORMAT_VERSION, written | new)))
+
+    def _read(self) -> dict[str, _Topic]:
+        text = self._files.read(self._name)
+        if text is None:
+            return {}
+        hint = "Use the version of exactlog that wrote it, or delete the file to continue without its check."
+        try:
+            state = msgspec.json.decode(text, type=_State)
+        except msgspec.DecodeError as error:
+            raise DamageError(f"{self._name} in the checkpoint is malformed: {error}", hint=hint) from error
+        if state.v != _FORMAT_VERSION:
+            raise DamageError(f"{self._name} in the checkpoint has the unknown format {state.v}", hint=hint)
+        return state.topics
+
+    def _changed(self, topic: str, known: _Topic, reason: str) -> TargetChangedError:
+        return TargetChangedError(
+            f"txnAppId {self._options.txn_app_id} had written up to batch {known.batch} to topic {topic}, but the "
+            f"topic has lost rows: {reason}; nothing was written now",
+            hint="To write them again, restore a checkpoint from before the lost batches. To continue without them, "
+            "use a new txnAppId with this checkpoint.",
+        )
+
+
+async def _histories(client: Client, topics: Collection[str]) -> dict[TopicPartition, PartitionHistory]:
+    """Return the histories of those topics that exist."""
+    listed = [topic for topic in await client.list_topics() if topic.name in topics] if topics else []
+    return await client.describe_histories(
+        [TopicPartition(topic.name, partition) for topic in listed for partition in range(topic.partition_count)]
+    )
