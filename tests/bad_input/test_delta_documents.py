@@ -47,7 +47,7 @@ def _reject(decode: Callable[..., Any], document: bytes, path: str) -> str:
 
 
 both = pytest.mark.parametrize(
-    ("refuse", "document"),
+    ("reject", "document"),
     [(reject_commit, a_commit()), (reject_checkpoint, a_checkpoint())],
     ids=["commit", "checkpoint"],
 )

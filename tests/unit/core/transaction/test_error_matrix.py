@@ -186,7 +186,7 @@ def test_previous_epoch_is_fenced_if_the_end_did_not_bump_the_epoch(direction, s
     assert (told.outcome.producer_id, told.outcome.producer_epoch) == (-1, -1)
 
 
-@pytest.mark.parametrize("immediate_answers", [True, False])
+@pytest.mark.parametrize("immediate_responses", [True, False])
 def test_empty_or_overlong_transactional_id_is_invalid(immediate_responses):
     runtime, transactional_id = TransactionRuntime(), ""
     producer = (PRODUCER, EPOCH)
