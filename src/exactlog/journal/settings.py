@@ -44,8 +44,8 @@ class JournalSettings(Struct, frozen=True, kw_only=True):
         remembered_ms: how long a cached state is used to number an append.
         replication_factor: the replication factor of topics that the journal creates. None uses the cluster's default.
         transaction_timeout_ms: the broker aborts a transaction after this long.
-        abandoned_after_ms: abort another process's transaction once it has blocked this process for this long, because
-            its writer is probably dead. None waits for its timeout, as does a transaction with an explicit id.
+        abandoned_after_ms: abort another process's transaction once it has blocked this process for this long without
+            growing, because its writer is probably dead. None never does, and one with an explicit id is never aborted.
     """
 
     barrier: ReadBarrier = ReadBarrier.MARK
