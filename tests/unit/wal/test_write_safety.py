@@ -101,16 +101,39 @@ async def test_unknown_commit_is_resolved_from_the_log_after_the_id_expired(brok
     assert await stored(client) == list(enumerate([b"first", *[b"unknown"] * is_applied, b"last"], start=1))
 
 
-async def test_write_succeeds_after_its_own_transaction_timed_out(broker, client, region):
-    await leave_commit_unknown(broker, region, is_applied=False)
-    region._writer._writer._producer._began_at_s -= TRANSACTION_TIMEOUT_MS / 1000  # the client's clock
+async def time_out_transaction(broker, client):
+    """Let the timeout pass for the broker only, as it does while the writer's machine is suspended."""
     async with asyncio.timeout(60):
         while (await client.describe_transaction("wal_wal_1")).is_open:
             broker.clock.advance_ms(TRANSACTION_TIMEOUT_MS)
             await asyncio.sleep(0.01)
 
+
+async def test_write_succeeds_after_its_own_transaction_timed_out(broker, client, region):
+    await leave_commit_unknown(broker, region, is_applied=False)
+    await time_out_transaction(broker, client)
+
     assert await region.write(3, [b"second"]) == 2
     assert await stored(client) == [(1, b"first"), (2, b"second")]
+
+
+async def test_timed_out_owner_does_not_take_the_id_from_an_owner_that_opens_meanwhile(
+    broker, client, region, monkeypatch
+):
+    describe, opened = transactional_producer.describe_with_coordinator, []
+
+    async def describe_before_a_takeover(*arguments, **options):
+        described = await describe(*arguments, **options)
+        opened.append(await other.open_region(1))
+        return described
+
+    await leave_commit_unknown(broker, region, is_applied=False)
+    await time_out_transaction(broker, client)
+    monkeypatch.setattr(transactional_producer, "describe_with_coordinator", describe_before_a_takeover)
+    async with Wal.open(ClientBackend(client)) as other:
+        with pytest.raises(RegionFenced):
+            await region.write(3, [b"late"])
+        assert await opened[0].write(3, [b"other"]) == 2
 
 
 @pytest.mark.parametrize(

@@ -116,6 +116,14 @@ class WireTransactionPart:
         """Whether a call is in progress."""
         return self._calls_in_flight > 0
 
+    @property
+    def reserves_next_epoch(self) -> bool:
+        """Whether an abort at the next epoch can only be this transaction's, and not one of a later producer.
+
+        That holds if the coordinator has certainly begun this transaction, or if every abort bumps the epoch.
+        """
+        return self._adds_by_writing or bool(self._added)
+
     def end(self) -> None:
         """Reject all further writes."""
         self._is_over = True

@@ -35,7 +35,7 @@ from exactlog.client.wire.transaction_rejections import check_transaction
 from exactlog.core.codec.compression import Compression
 from exactlog.core.codec.wire_types import Buffer
 from exactlog.core.model.error_code import ErrorCode
-from exactlog.core.model.errors import ExactlogError, KafkaError, NotFoundError
+from exactlog.core.model.errors import ExactlogError, KafkaError, NotFoundError, UnavailableError
 from exactlog.core.model.ids import (
     NO_PRODUCER_EPOCH,
     NO_PRODUCER_ID,
@@ -113,6 +113,7 @@ class WireTransactionalProducer:
         self._needs_new_epoch = False  # requests of this epoch may still arrive, or its sequences are unknown
         self._end_is_in_flight = False  # the latest EndTxn got no response, so it may still arrive
         self._end_may_be_applied = False  # some EndTxn of this transaction was neither confirmed nor rejected
+        self._has_given_up = False  # the retries of an EndTxn of this transaction ran out
         self._began_at_s = 0.0
         self._fenced: ProducerFencedError | None = None
         self._lock = asyncio.Lock()
@@ -144,9 +145,13 @@ class WireTransactionalProducer:
     async def recover(self) -> bool:
         """See `TransactionalProducer`."""
         async with self._lock:
-            if not await self._has_lapsed():
+            lapsed = await self._lapsed_identity()
+            if lapsed is None:
                 return False
-            await self._init(_NO_IDENTITY)
+            try:
+                await self._init(lapsed)
+            except ProducerFencedError:  # another producer has completed its takeover meanwhile
+                return False
             self._fenced = None
             return True
 
@@ -291,23 +296,27 @@ class WireTransactionalProducer:
         taken = await retry(what, attempt, self._settings)
         self._reset(IdempotentSession(taken))
 
-    async def _has_lapsed(self) -> bool:
-        """Return whether the id expired or our transaction timed out, as opposed to being taken over."""
+    async def _lapsed_identity(self) -> ProducerIdentity | None:
+        """Return the identity to continue from after an expiry or a timeout, or None after a takeover."""
         try:
             current = await describe_with_coordinator(
                 self._transactions, self._transactional_id, settings=self._settings
             )
         except NotFoundError:
-            return True
-        # A timeout aborts the transaction and bumps the epoch once. So does a takeover that is halfway done, which is
-        # why the transaction must also be older than its timeout.
-        ours = self._session.identity
-        return (
-            self._part is not None
-            and time.monotonic() - self._began_at_s >= self._timeout_ms / 1000
-            and current.state in _ABORTED
-            and (current.producer_id, current.producer_epoch) == (ours.producer_id, ours.producer_epoch + 1)
-        )
+            return _NO_IDENTITY
+        ours, part = self._session.identity, self._part
+        aborted = ProducerIdentity(current.producer_id, current.producer_epoch)
+        if part is None or current.state not in _ABORTED:
+            return None
+        if (aborted.producer_id, aborted.producer_epoch) != (ours.producer_id, ours.producer_epoch + 1):
+            return None
+        # A timeout aborts the transaction and bumps the epoch once. So does a takeover that is halfway done. It still
+        # completes if we continue, but a producer that always continued could starve it. So the transaction must have
+        # had a reason to time out. Our clock alone does not show that, because it stops while the machine is suspended,
+        # and the broker may shorten the timeout.
+        is_overdue = time.monotonic() - self._began_at_s >= min(self._timeout_ms, current.timeout_ms) / 1000
+        was_cut_off = self._has_given_up or isinstance(part.failure, UnavailableError)
+        return aborted if is_overdue or (was_cut_off and part.reserves_next_epoch) else None
 
     def _reset(self, session: IdempotentSession) -> None:
         """Clear the finished transaction, and use `session` for the next one."""
@@ -317,7 +326,7 @@ class WireTransactionalProducer:
         if session is not self._session:
             self._needs_new_epoch = False
         self._session = session
-        self._end_is_in_flight = self._end_may_be_applied = False
+        self._end_is_in_flight = self._end_may_be_applied = self._has_given_up = False
         self._stage = _Stage.READY
 
     async def _begin(self, *, is_shared: bool) -> SharedTransaction:
@@ -374,6 +383,7 @@ class WireTransactionalProducer:
         try:
             session = await self._send_end(part.transaction, is_commit=is_commit)
         except ExactlogError as error:
+            self._has_given_up |= isinstance(error, UnavailableError)
             if self._is_unsettled(error):
                 if isinstance(error, ProducerFencedError):
                     self._fenced = error
