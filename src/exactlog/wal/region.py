@@ -1,5 +1,6 @@
 """A region: one log that many tables share, opened by its owner or read-only."""
 
+import inspect
 import logging
 from collections.abc import AsyncGenerator, Collection, Iterable, Mapping, Sequence
 from typing import Generic, TypeVar
@@ -102,9 +103,8 @@ class Region(Generic[Payload]):
         return await self._queue.write(batch)
 
     def _encode_all(self, entries: Iterable[Payload]) -> tuple[bytes, ...]:
-        # Iterating over one of these would store its bytes, characters or keys as separate entries.
-        if isinstance(entries, bytes | bytearray | memoryview | str | Mapping):
-            raise TypeError(f"entries must be a list, not {type(entries).__name__}; pass [entry] for a single entry")
+        if type(entries) is not list:
+            _check_is_ordered_collection(entries)
         return tuple(map(self._encode, entries))
 
     def _encode(self, entry: Payload) -> bytes:
@@ -121,6 +121,7 @@ class Region(Generic[Payload]):
     async def sequence_num(self, table: int) -> int:
         """Return a table's last sequence, or 0 if it has no entries. An unknown write outcome is resolved first."""
         self._check_open()
+        table = _check_table(table)
         if self._writer is not None:
             await self._writer.settle()
         known = self._meta.tables.get(table)
@@ -135,6 +136,7 @@ class Region(Generic[Payload]):
             UnreadableRecordError: a record in the range is not a valid entry.
         """
         self._check_open()
+        table = _check_table(table)
         sequences = resolve_bounds(start, end, region=self.region, table=table)
         self._meta.table(table)
         return self._reader.read(table, sequences)
@@ -161,6 +163,7 @@ class Region(Generic[Payload]):
             RegionTrimmedError: another owner deleted entries before they were read.
         """
         self._check_open()
+        tables = _check_scan(tables, on_progress)
         return self._reader.scan(tables, every=check_batch_size(batch_size), on_progress=on_progress)
 
     def scan_batches(
@@ -172,7 +175,7 @@ class Region(Generic[Payload]):
     ) -> AsyncGenerator[list[WalEntry[Payload]], None]:
         """Yield the entries of `scan` in lists of at most `batch_size`."""
         self._check_open()
-        size = check_batch_size(batch_size)
+        tables, size = _check_scan(tables, on_progress), check_batch_size(batch_size)
         return self._reader.scan_batches(tables, batch_size=size, on_progress=on_progress)
 
     # --- deleting --------------------------------------------------------------------------------------------
@@ -297,6 +300,30 @@ class Region(Generic[Payload]):
 
 def _check_table(table: int) -> int:
     return check_integer("table", table, lowest=0, highest=TABLE_MAX)
+
+
+def _check_is_ordered_collection(entries: object) -> None:
+    # Iterating over a single payload would store its bytes, characters, keys or fields as separate entries.
+    has_fields = hasattr(entries, "_fields") or hasattr(entries, "model_dump")  # a named tuple or a pydantic model
+    if (
+        isinstance(entries, bytes | bytearray | memoryview | str | Mapping)
+        or has_fields
+        or not isinstance(entries, Iterable)
+    ):
+        raise TypeError(f"entries must be a list, not {type(entries).__name__}; pass [entry] for a single entry")
+    if isinstance(entries, set | frozenset) and len(entries) > 1:
+        raise TypeError("entries must be a list, not a set, which has no order")
+
+
+def _check_scan(tables: object, on_progress: object) -> list[int] | None:
+    """Return the table ids of a scan. An id of another type would match no table, and the replay would be empty."""
+    if on_progress is not None and (not callable(on_progress) or inspect.iscoroutinefunction(on_progress)):
+        raise TypeError("on_progress must be a function that is not async")
+    if tables is None:
+        return None
+    if isinstance(tables, str | bytes) or not isinstance(tables, Iterable):
+        raise TypeError(f"tables must be a list of table ids, not {type(tables).__name__}; pass [table] for one table")
+    return list(map(_check_table, tables))
 
 
 def _check_is_mapping(batch: object) -> None:

@@ -3,7 +3,7 @@
 import asyncio
 import logging
 from collections.abc import Collection
-from typing import Final
+from typing import Final, cast
 
 from msgspec import Struct
 
@@ -258,4 +258,6 @@ def trimmed(region: int, error: OffsetOutOfRangeError) -> RegionTrimmedError:
 
 def skip_set(offsets: Collection[int]) -> frozenset[int]:
     """Validate the offsets to skip, and return them as a set."""
+    if isinstance(cast("object", offsets), int | str | bytes):
+        raise TypeError(f"skip_offsets must be a list, not {type(offsets).__name__}; pass [offset] for one offset")
     return frozenset(check_integer("skip_offsets", offset, lowest=0, highest=INT64_MAX) for offset in offsets)

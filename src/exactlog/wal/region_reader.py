@@ -7,6 +7,7 @@ from typing import Generic, TypeVar, cast
 
 from msgspec import Struct
 
+from exactlog.client.arguments import INT64_MAX, check_integer
 from exactlog.core.model.errors import OffsetOutOfRangeError
 from exactlog.core.wal.bounds import SequenceRange
 from exactlog.core.wal.entry_scan import EntryScan
@@ -152,7 +153,5 @@ class RegionReader(Generic[Payload]):
 
 
 def check_batch_size(batch_size: int) -> int:
-    """Return the size, or raise `ValueError` if it is below 1."""
-    if batch_size < 1:
-        raise ValueError(f"batch_size must be at least 1, not {batch_size}")
-    return batch_size
+    """Return the size. Raises `TypeError` or `ValueError` unless it is an integer of at least 1."""
+    return check_integer("batch_size", batch_size, lowest=1, highest=INT64_MAX)

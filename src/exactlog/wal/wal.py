@@ -5,7 +5,8 @@ import contextlib
 import logging
 from collections import defaultdict
 from collections.abc import Collection
-from typing import Any, Generic, Self, TypeVar, overload
+from numbers import Real
+from typing import Any, Generic, Self, TypeVar, cast, overload
 
 from exactlog.client.arguments import check_integer
 from exactlog.client.ports import ClientSettings
@@ -42,10 +43,7 @@ class Wal(Generic[Payload]):
         replication_factor: int | None,
     ) -> None:
         """Use `open`, which has defaults."""
-        if clean_interval_s is not None and not clean_interval_s > 0:
-            raise ConfigError(
-                f"clean_interval_s must be above 0, not {clean_interval_s}", hint="None disables cleaning"
-            )
+        _check_options(where, codec, clean_interval_s, settings)
         self.namespace = check_namespace(namespace)
         self._where = where
         self._codec = codec
@@ -106,7 +104,7 @@ class Wal(Generic[Payload]):
             replication_factor: for new topics on a cluster. None selects the cluster's default.
 
         Raises:
-            ConfigError: the namespace, interval or replication factor is invalid.
+            ConfigError: an argument is invalid.
         """
         return Wal(
             where,
@@ -177,6 +175,9 @@ class Wal(Generic[Payload]):
             RegionTopicsError: a topic has several partitions.
         """
         region = check_integer("region", region, lowest=0, highest=REGION_MAX)
+        for name, flag in (("create", create), ("read_only", read_only), ("accept_loss", accept_loss)):
+            if isinstance(cast("object", flag), str):  # "false" is true
+                raise TypeError(f"{name} must be True or False, not the str {flag!r}")
         topics = RegionTopics(self.namespace, region)
         options = OpenOptions(create, read_only, skip_set(skip_offsets), accept_loss)
         async with self._locks[region]:
@@ -197,6 +198,7 @@ class Wal(Generic[Payload]):
 
     async def close_region(self, region: int) -> None:
         """Finish pending writes and release the region. Do nothing if it is not open."""
+        region = check_integer("region", region, lowest=0, highest=REGION_MAX)
         async with self._locks[region]:
             await self._release(region)
 
@@ -224,6 +226,21 @@ class Wal(Generic[Payload]):
     def _start_cleaner(self, region: Region[Payload]) -> None:
         if self._clean_interval_s is not None:
             self._cleaners[region.region] = asyncio.create_task(_clean_periodically(region, self._clean_interval_s))
+
+
+def _check_options(where: object, codec: object, clean_interval_s: object, settings: object) -> None:
+    if not isinstance(where, str) and not hasattr(where, "list_topics"):
+        raise ConfigError(
+            f"the WAL needs a URL, not {type(where).__name__}", hint='for a directory, pass "embedded:DIR"'
+        )
+    if not all(callable(getattr(codec, name, None)) for name in ("encode", "decode")):
+        raise ConfigError(f"codec must be an object with the methods encode and decode, not {codec!r:.80}")
+    if clean_interval_s is not None and not (isinstance(clean_interval_s, Real) and float(clean_interval_s) > 0):
+        raise ConfigError(
+            f"clean_interval_s must be a number above 0, not {clean_interval_s!r}", hint="None disables cleaning"
+        )
+    if not isinstance(settings, ClientSettings | None):
+        raise ConfigError(f"settings must be a ClientSettings, not {type(settings).__name__}")
 
 
 async def _clean_periodically(region: Region[Any], interval_s: float) -> None:

@@ -44,6 +44,7 @@ def resolve_bounds(start: Bound, end: Bound, *, region: int, table: int) -> Sequ
     """Return the range between two bounds.
 
     Raises:
+        TypeError: an argument is not a bound.
         InvalidBoundsError: the start is above the end, or a bound is outside the possible sequences.
     """
 
@@ -71,12 +72,16 @@ def resolve_bounds(start: Bound, end: Bound, *, region: int, table: int) -> Sequ
 
 def _sequence(bound: Bound) -> int:
     match bound:
-        case Included(sequence) | Excluded(sequence):
+        case Included(sequence) | Excluded(sequence) if hasattr(sequence, "__index__"):
             return sequence
         case _ if bound is Min or isinstance(bound, Min):
             return SEQUENCE_MIN
-        case _:
+        case _ if bound is Max or isinstance(bound, Max):
             return SEQUENCE_MAX
+        case _:
+            raise TypeError(
+                f"a bound must be Included(N) or Excluded(N) with an integer, Min or Max, not {bound!r:.80}"
+            )
 
 
 def _shown(bound: Bound) -> str:
