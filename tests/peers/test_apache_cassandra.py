@@ -27,7 +27,7 @@ from exactlog.core.journal.keys import JournalKey, Place, SeqRange  # noqa: E402
 from exactlog.core.journal.payload import BinaryPayload, JsonPayload, TextPayload  # noqa: E402
 from exactlog.core.journal.rows import DeleteRows, PutHead, SnapshotRow  # noqa: E402
 from exactlog.core.model.ids import TopicPartition  # noqa: E402
-from exactlog.journal.stores import cassandra_store  # noqa: E402
+from exactlog.journal.stores import cassandra_store, cassandra_writer  # noqa: E402
 from exactlog.journal.stores.cassandra_location import CassandraLocation  # noqa: E402
 from exactlog.journal.stores.cassandra_schema import OURS, TRACKS, AddColumn, CassandraSchema  # noqa: E402
 from exactlog.journal.stores.cassandra_session import CassandraSession  # noqa: E402
@@ -54,6 +54,7 @@ from tests.conformance.eventsourcing.test_recorders import (  # noqa: E402
     OfTracking,
 )
 from tests.support.journal_replication import LOGS, POLLS, CrashingCoroutine, replicate, written  # noqa: E402
+from tests.support.overlapping_replicators import CASSANDRA_CALLS, Stalls, replicate_with_overlap  # noqa: E402
 from tests.unit.journal.replicating import pointer_at  # noqa: E402
 
 pytestmark = [pytest.mark.peer, pytest.mark.slow, pytest.mark.xdist_group("cassandra")]
@@ -478,14 +479,14 @@ async def test_key_journal_caches_head_row_until_purge(open_store):
         script = ActionScript(JournalKey("remembered", "a"))
         journal = opened.store.topic("remembered").partition(0).key("a")
         await apply(opened.store, script.append(1))
-        assert journal._located is None
+        reads = head_reads(opened.store)
         await journal.apply(optimize_actions([script.append(2)]), now_ms=5)
-        assert journal._located[1] == await opened.store.head(script.key)
         await journal.apply(optimize_actions([script.append(3)]), now_ms=6)
         await journal.apply(optimize_actions([script.purge()]), now_ms=7)
-        assert journal._located is None
+        assert reads == ["a"]
         await journal.apply(optimize_actions([script.append(1)]), now_ms=8)
 
+        assert reads == ["a", "a"]
         assert await seq_nrs(opened.store, script.key) == [1]
         assert (await head_of(opened.store, script.key)).created_ms == 8
 
@@ -514,7 +515,7 @@ def head_reads(store, before=None):
 
 
 async def test_replicator_reads_a_head_row_once_per_assignment(open_store, monkeypatch):
-    monkeypatch.setattr(cassandra_store, "CACHED_HEADS_MAX", 1)
+    monkeypatch.setattr(cassandra_writer, "CACHED_HEADS_MAX", 1)
     async with open_store(10) as opened:
         script, partition = ActionScript(JournalKey("cached", "a")), opened.store.topic("cached").partition(0)
         reads = head_reads(opened.store)
@@ -530,7 +531,7 @@ async def test_replicator_reads_a_head_row_once_per_assignment(open_store, monke
         assert await seq_nrs(opened.store, script.key) == [1, 2, 3, 4, 5]
 
 
-async def test_zombie_drops_its_cached_head_row_when_a_successor_has_written(open_store):
+async def test_zombie_with_a_cached_head_row_does_not_replace_its_successors(open_store):
     async with open_store(10) as one, open_store(10) as two:
         zombie, successor = (opened.store.topic("zombie").partition(0) for opened in (one, two))
         script = ActionScript(JournalKey("zombie", "a"))
@@ -544,17 +545,41 @@ async def test_zombie_drops_its_cached_head_row_when_a_successor_has_written(ope
         assert await seq_nrs(two.store, script.key) == [1, 2, 3, 4]
 
 
-async def test_poll_that_a_successor_overtakes_fails_and_invalidates_the_successors_cache(open_store):
+async def test_late_head_row_does_not_hide_the_successors_events(open_store):
     async with open_store(10) as one, open_store(10) as two:
         zombie, successor = (opened.store.topic("overtaken").partition(0) for opened in (one, two))
         script = ActionScript(JournalKey("overtaken", "a"))
         first, second, third = (script.append(number) for number in (1, 2, 3))
-        head_reads(one.store, before=lambda: poll(successor, first))
-        with pytest.raises(Retriable):
-            await poll(zombie, first, second, third)
+        write = one.store.carry_out_step
 
-        await poll(successor, second)
+        async def write_late(*arguments):
+            await poll(successor, first, second, third)
+            await write(*arguments)
+
+        one.store.carry_out_step = write_late
+        await poll(zombie, first)
+
         assert await seq_nrs(two.store, script.key) == [1, 2, 3]
+
+
+async def test_store_matches_the_log_under_any_overlap_of_replicators(open_store):
+    async with open_store(3) as opened:
+        stalls = Stalls(opened.store, CASSANDRA_CALLS)
+        for seed in range(40):
+            await replicate_with_overlap(opened.store, stalls, seed=seed, topic=f"overlap-{seed}")
+
+
+async def test_head_row_that_another_program_wrote_in_the_future_is_replaced_and_purged(open_store):
+    async with open_store(10) as opened:
+        store, script = opened.store, ActionScript(JournalKey("future", "a"))
+        await apply(store, script.append(1))
+        segment, head = await store.located_head(script.key)
+        await store.carry_out_step(script.key, segment, time.time_ns() // 1000 + 600 * 10**6, PutHead(head))
+
+        await apply(store, script.append(2))
+        assert await seq_nrs(store, script.key) == [1, 2]
+        await apply(store, script.purge(), script.append(1), at_once=False)
+        assert await seq_nrs(store, script.key) == [1]
 
 
 async def test_unreachable_node_raises_retriable():

@@ -110,9 +110,10 @@ async def replicate(opened, records, polls, crashing, *, topic=TOPIC):
             await check_between(opened, topic=topic)
             continue
         pointer = end
-        await opened.store.topic(topic).partition(PARTITION).move_pointer(end, now_ms=end)
         if end == tried:
             await check(opened, records[:end], topic=topic)
+    # The store's pointer moves last, because a store may reject replays that it has passed.
+    await opened.store.topic(topic).partition(PARTITION).move_pointer(pointer, now_ms=pointer)
     assert (await opened.store.pointer(TopicPartition(topic, PARTITION))).offset == len(records)
 
 

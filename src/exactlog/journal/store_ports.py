@@ -142,6 +142,7 @@ class KeyJournal(Protocol):
         Raises:
             DecodeError: an append that takes effect is malformed. Nothing was changed.
             Retriable: the store is unavailable. Some steps may have been executed.
+            StalePollError: optional. The pointer has reached these batches, and nothing was changed.
         """
 
 

@@ -4,17 +4,14 @@ Cassandra has no transactions. The steps of a plan run one at a time, each at LO
 `key_journal.py` describes. Every statement is idempotent.
 
 Of two writes to a cell, Cassandra keeps the one with the higher timestamp. With wall-clock timestamps, a replicator
-whose clock is behind its predecessor's would have its writes silently discarded. So timestamps come from a hybrid
-logical clock per topic, which is stored in the `setting` table. A writer reads that clock, picks a timestamp above both
-the clock and its own time, and stores the new value before it writes. It also stays above the timestamp of the head row
-that it replaces, which kafka-journal may have written. Snapshots have a second clock per topic.
+whose clock is behind its predecessor's would have its writes silently discarded, and a stalled one would overwrite its
+successor. So journals are written with timestamps that follow the offsets (see `cassandra_writer.py`). Snapshots have
+no offset of their own, and use a hybrid logical clock per topic that is stored in the `setting` table.
 
 Pointers do not use these timestamps. They move by lightweight transactions.
 """
 
-import asyncio
 import time
-from collections import OrderedDict
 from collections.abc import AsyncIterator, Awaitable, Callable, Iterator, Mapping, Sequence
 from datetime import date
 from functools import partial
@@ -22,11 +19,9 @@ from typing import Final, Self
 from uuid import UUID, uuid4
 
 from exactlog.client.tasks import all_of
-from exactlog.core.journal.batches import Batch
 from exactlog.core.journal.errors import Retriable
 from exactlog.core.journal.events import EventRow
-from exactlog.core.journal.key_journal import plan_batches
-from exactlog.core.journal.key_plan import KeyPlan, PlanContext
+from exactlog.core.journal.key_plan import PlanContext
 from exactlog.core.journal.keys import SEQ_NR_MAX, SEQ_NR_MIN, JournalKey, SeqRange
 from exactlog.core.journal.rows import (
     SEGMENT_SIZE_DEFAULT,
@@ -43,8 +38,8 @@ from exactlog.core.journal.rows import (
     WriteRows,
 )
 from exactlog.core.journal.segments import event_segments, head_segments
+from exactlog.core.journal.write_times_format import WriteTimes, decode_write_times, encode_write_times
 from exactlog.core.model.ids import TopicPartition
-from exactlog.journal.store_ports import Outcomes
 from exactlog.journal.stores.cassandra_location import CassandraLocation
 from exactlog.journal.stores.cassandra_schema import CassandraSchema
 from exactlog.journal.stores.cassandra_session import CassandraSession
@@ -59,25 +54,22 @@ from exactlog.journal.stores.cassandra_tables import (
     pointers_of,
     snapshot_of,
 )
+from exactlog.journal.stores.cassandra_writer import CassandraKeyJournal, CassandraPartition
 from exactlog.journal.stores.counted_rows import CountedRows, range_within
 from exactlog.journal.stores.event_journal_store_format import (
     CLOCK_SETTING,
     STORE_ID_SETTING,
-    WRITER_SETTING,
+    WRITE_TIMES_SETTING,
     incarnation_key,
 )
-from exactlog.journal.stores.write_path import PartitionTier, TopicTier, apply_each, check_segment_size
+from exactlog.journal.stores.write_path import TopicTier, check_not_stale, check_segment_size
 
 CONCURRENT_SEGMENTS_MAX: Final = 32
 """The most segments that are queried concurrently. A read uses more than one only to cross a gap."""
 SEGMENTS_WALKED_MAX: Final = 100_000
 """For a range with more segments than this, a slow table scan finds the segments that have rows."""
-CACHED_HEADS_MAX: Final = 10_000
-"""The most head rows that a replicator caches per partition, about 8 MB."""
 
-_CLAIMS_MAX: Final = 5
-_RESERVED_US: Final = 100
-"""Write timestamps reserved at a time. A plan with more steps extends the reservation."""
+_SWAPS_MAX: Final = 10
 
 
 class CassandraJournalStore:
@@ -104,7 +96,6 @@ class CassandraJournalStore:
         self._connect = connect
         self._opened: tuple[CassandraSession, CassandraTables] | None = None
         self._now_us = 0
-        self._reserving: dict[str, asyncio.Task[int]] = {}
 
     async def __aenter__(self) -> Self:
         """Connect and migrate the tables.
@@ -268,7 +259,7 @@ class CassandraJournalStore:
 
     def topic(self, topic: str) -> TopicTier:
         """See `ReplicatedJournal.topic`."""
-        return TopicTier(topic, partial(_CassandraPartition, self, segment_size=self._segment_size))
+        return TopicTier(topic, partial(CassandraPartition, self, segment_size=self._segment_size))
 
     async def raise_pointer(self, topic_partition: TopicPartition, offset: int, *, now_ms: int) -> None:
         """Create the pointer, or move it forward.
@@ -287,15 +278,15 @@ class CassandraJournalStore:
             return
         await session.execute(tables.bound("move_pointer", offset, now_ms, *topic_partition, offset))
 
-    def key_journal(self, key: JournalKey, context_at: Callable[[int], PlanContext]) -> "_CassandraKeyJournal":
+    def key_journal(self, key: JournalKey, context_at: Callable[[int], PlanContext]) -> CassandraKeyJournal:
         """See `WrittenTables.key_journal`."""
-        return _CassandraKeyJournal(self, key, context_at)
+        partition = CassandraPartition(self, context_at(0).topic_partition, segment_size=self._segment_size)
+        return CassandraKeyJournal(partition, key.id)
 
     async def carry_out(self, key: JournalKey, steps: Sequence[Step]) -> None:
-        """Execute arbitrary steps one at a time, without planning them."""
-        at_us = await self.reserve_timestamps(key.topic)
+        """Execute arbitrary steps one at a time, without planning them. They win against earlier writes."""
         segment, _, written_us = await self.head_with_write_time(key)
-        at_us = max(at_us, written_us + 1)
+        at_us = max(await self._next_us(key.topic), written_us + 1)
         await self.advance_clock(key.topic, at_us + len(steps))
         for after_us, step in enumerate(steps):
             await self.carry_out_step(key, segment, at_us + after_us, step)
@@ -324,7 +315,8 @@ class CassandraJournalStore:
 
     async def save_snapshot(self, key: JournalKey, snapshot: SnapshotRow) -> None:
         """See `SnapshotStore.save_snapshot`."""
-        at_us = await self._reserve(_snapshot_clock(key))
+        at_us = await self._next_us(_snapshot_clock(key))
+        await self.advance_clock(_snapshot_clock(key), at_us)
         await self._session.execute(self._tables.put_snapshot(key, snapshot, at_us=at_us))
 
     async def delete_snapshots(
@@ -336,48 +328,36 @@ class CassandraJournalStore:
             key, lambda found: from_seq_nr <= found.seq_nr <= to_seq_nr and found.timestamp_ms <= until_ms
         )
 
-    async def reserve_timestamps(self, scope: str) -> int:
-        """Return the first of `_RESERVED_US` write timestamps that are above all earlier ones of this clock.
-
-        Concurrent callers share one reservation, because they write different journals.
-        """
-        task = self._reserving.get(scope)
-        if task is None or task.done():
-            task = self._reserving[scope] = asyncio.create_task(self._reserve(scope))
-        await asyncio.wait([task])  # unlike `await task`, this does not cancel it for the other callers
-        return task.result()
-
-    async def reserve_as_writer(self, topic_partition: TopicPartition, token: str | None) -> tuple[int, str]:
-        """Reserve timestamps as the partition's registered writer. Return the first one and the writer's token.
-
-        The token is new unless `token` is still registered. A writer checks its token after it reserves, and writes
-        only if the check succeeds. So the timestamps that earlier writers use are lower than the ones returned here.
+    async def write_times(self, topic_partition: TopicPartition, *, first: int, last: int) -> WriteTimes:
+        """Return the partition's write timestamps, after assigning any that are missing up to offset `last`.
 
         Raises:
-            Retriable: another replicator keeps registering itself.
+            StalePollError: the pointer has reached offset `first`.
+            Retriable: other replicators were first in every attempt.
         """
-        for _ in range(_CLAIMS_MAX):
-            at_us = await self._reserve(topic_partition.topic)  # a shared reservation could predate the registration
-            if token is not None and await self.setting(_writer_setting(topic_partition)) == token:
-                return at_us, token
-            token = await self.register_writer(topic_partition, at_us=at_us)
-        raise self._other_writer(topic_partition)
-
-    async def register_writer(self, topic_partition: TopicPartition, *, at_us: int) -> str:
-        """Replace the partition's registered writer by a new token, and return it."""
-        token = str(uuid4())
-        await self._session.execute(self._tables.bound("put_setting", _writer_setting(topic_partition), token, at_us))
-        return token
-
-    async def check_writer(self, topic_partition: TopicPartition, token: str) -> None:
-        """Raise `Retriable` unless the token is still registered."""
-        if await self.setting(_writer_setting(topic_partition)) != token:
-            raise self._other_writer(topic_partition)
-
-    def _other_writer(self, topic_partition: TopicPartition) -> Retriable:
-        return Retriable(
-            f"{self._location}: another replicator has written to {topic_partition} during this poll",
-            hint="this is expected after a stall; otherwise check that all replicators use the same consumer group",
+        tables = self._tables
+        key = WRITE_TIMES_SETTING.format(topic=topic_partition.topic, partition=topic_partition.partition)
+        for _ in range(_SWAPS_MAX):
+            stored = await self.setting(key)  # before the pointer, which then covers every run that has been dropped
+            pointer = await self.pointer(topic_partition)
+            check_not_stale(topic_partition, pointer, first=first)
+            times = decode_write_times(stored)
+            if last < times.end:
+                return times
+            now_us = await self._next_us(topic_partition.topic)
+            times = times.extended(last + 1, pointer=-1 if pointer is None else pointer.offset, now_us=now_us)
+            text = encode_write_times(times)
+            swap = (
+                tables.bound("create_setting", key, text)
+                if stored is None
+                else tables.bound("swap_setting", text, key, stored)
+            )
+            ((is_applied, *_),) = await self._session.execute(swap)
+            if is_applied:
+                return times
+        raise Retriable(
+            f"{self._location}: other replicators keep writing {topic_partition}",
+            hint="check that all replicators of this store use the same consumer group",
         )
 
     async def advance_clock(self, scope: str, to_us: int) -> None:
@@ -386,11 +366,10 @@ class CassandraJournalStore:
         key = CLOCK_SETTING.format(scope=scope)
         await self._session.execute(self._tables.bound("put_setting", key, str(to_us), to_us))
 
-    async def _reserve(self, scope: str) -> int:
+    async def _next_us(self, scope: str) -> int:
+        """Return the local time, raised above the stored clock."""
         used_us = int(await self.setting(CLOCK_SETTING.format(scope=scope)) or 0)
-        at_us = max(self.now_us(), used_us + 1)
-        await self.advance_clock(scope, at_us + _RESERVED_US)
-        return at_us
+        return max(self.now_us(), used_us + 1)
 
     def now_us(self) -> int:
         """Return the local time in epoch microseconds, raised above every timestamp that this object has used."""
@@ -451,98 +430,6 @@ def _snapshot_clock(key: JournalKey) -> str:
     return f"{key.topic}:snapshots"
 
 
-def _writer_setting(topic_partition: TopicPartition) -> str:
-    return WRITER_SETTING.format(topic=topic_partition.topic, partition=topic_partition.partition)
-
-
 def _chunks(segments: Sequence[int]) -> Iterator[Sequence[int]]:
     for start in range(0, len(segments), CONCURRENT_SEGMENTS_MAX):
         yield segments[start : start + CONCURRENT_SEGMENTS_MAX]
-
-
-class _CassandraPartition(PartitionTier):
-    """A `BulkJournal` that caches the head rows that it has written, across polls.
-
-    A cached row is current as long as this object stays the partition's registered writer, because it was written with
-    a higher timestamp than any earlier writer has. Each poll checks the registration at the point where it would
-    otherwise read the head rows, so a replicator that has lost its partition notices its successor just as early.
-
-    The poll checks again after its writes. If a successor has registered meanwhile, they may have lost against the
-    successor's, so the poll fails and the pointer does not move.
-    """
-
-    _tables: CassandraJournalStore
-
-    def __init__(self, store: CassandraJournalStore, topic_partition: TopicPartition, *, segment_size: int) -> None:
-        super().__init__(store, topic_partition, segment_size=segment_size)
-        self._token: str | None = None
-        self._journals: OrderedDict[str, _CassandraKeyJournal] = OrderedDict()  # least recently written first
-
-    async def apply_all(self, batches: Mapping[str, Sequence[Batch]], *, now_ms: int) -> Outcomes:
-        reserved_from, token = await self._tables.reserve_as_writer(self._topic_partition, self._token)
-        if token != self._token:
-            self._token = token
-            self.forget_heads()
-        context = self._context_at(now_ms)
-        outcomes = await apply_each(
-            batches, lambda key_id: self._journal(key_id).apply_reserved(batches[key_id], context, reserved_from)
-        )
-        while len(self._journals) > CACHED_HEADS_MAX:
-            self._journals.popitem(last=False)
-        await self._tables.check_writer(self._topic_partition, token)
-        return outcomes
-
-    def forget_heads(self) -> None:
-        self._journals.clear()
-
-    def _journal(self, key_id: str) -> "_CassandraKeyJournal":
-        if key_id not in self._journals:
-            key = JournalKey(self._topic_partition.topic, key_id)
-            self._journals[key_id] = self._tables.key_journal(key, self._context_at)
-        self._journals.move_to_end(key_id)
-        return self._journals[key_id]
-
-
-class _CassandraKeyJournal:
-    """Writes one journal, and caches the head row that it wrote last. A partition has one replicator at a time.
-
-    A replicator that has lost its partition without noticing may still write a plan based on an old head row.
-    Timestamps are therefore reserved before the head row is read. Its successor reserves higher ones, so the
-    successor's writes win. That fails if the old replicator reserves after its successor, but reads the head row before
-    the successor writes it. docs/event-journal.md describes this race.
-    """
-
-    def __init__(self, store: CassandraJournalStore, key: JournalKey, context_at: Callable[[int], PlanContext]) -> None:
-        self._store = store
-        self._key = key
-        self._context_at = context_at
-        self._located: tuple[int, HeadRow | None] | None = None
-        self._at_us = 0  # the last timestamp that was used
-        self._reserved_from = 0
-
-    async def apply(self, batches: Sequence[Batch], *, now_ms: int) -> KeyPlan:
-        if self._located is None:
-            self._reserved_from = await self._store.reserve_timestamps(self._key.topic)
-        return await self.apply_reserved(batches, self._context_at(now_ms), self._reserved_from)
-
-    async def apply_reserved(self, batches: Sequence[Batch], context: PlanContext, reserved_from: int) -> KeyPlan:
-        """Apply batches with the timestamps that the caller has reserved."""
-        cached, self._located = self._located, None  # restored only if every step succeeds
-        if cached is None:
-            segment, head, written_us = await self._store.head_with_write_time(self._key)
-        else:
-            (segment, head), written_us = cached, self._at_us
-        self._at_us = max(reserved_from, written_us)
-        plan = plan_batches(head, batches, context)
-        if self._at_us + len(plan.steps) > reserved_from + _RESERVED_US:
-            await self._store.advance_clock(self._key.topic, self._at_us + len(plan.steps))
-        if cached is None and written_us > reserved_from and plan.steps:
-            # A newer writer may have cached this row. It must drop its cache, because these steps will replace the row.
-            await self._store.register_writer(context.topic_partition, at_us=written_us)
-        for step in plan.steps:
-            self._at_us += 1
-            await self._store.carry_out_step(self._key, segment, self._at_us, step)
-        # A row that was only read is not cached, because a late write of an earlier replicator may still replace it.
-        if plan.head is not None and (plan.steps or cached is not None):
-            self._located = segment, plan.head
-        return plan

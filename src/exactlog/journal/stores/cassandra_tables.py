@@ -83,6 +83,7 @@ STATEMENTS: Final[Mapping[str, str]] = {
     "setting": "SELECT value FROM {keyspace}.setting WHERE key = ?",
     "create_setting": "INSERT INTO {keyspace}.setting (key, value) VALUES (?, ?) IF NOT EXISTS",
     "replace_setting": "UPDATE {keyspace}.setting SET value = ? WHERE key = ? IF EXISTS",
+    "swap_setting": "UPDATE {keyspace}.setting SET value = ? WHERE key = ? IF value = ?",
     "put_setting": "INSERT INTO {keyspace}.setting (key, value) VALUES (?, ?) USING TIMESTAMP ?",
 }
 

@@ -3,7 +3,7 @@
     payload_type   "json", "text" or "binary"; null for an event without a payload
     payload_txt    the content of a json or text payload
     payload_bin    the content of a binary payload
-    metadata       an event's metadata (see event_journal_format.py), or a snapshot's metadata as JSON
+    metadata       an event's metadata (see event_journal_format.py), or a snapshot's (snapshot_metadata_format.py)
     properties     {"reset": "true"} in the head row of a reset journal, otherwise null
     record_id      the incarnation; null for old journals, or the zero UUID where it is part of a key
     expire_after   nanoseconds, as a DURATION or an integer
@@ -28,13 +28,15 @@ TOPIC_ID_SETTING: Final = "exactlog-topic-id:{topic}"
 EPOCHS_SETTING: Final = "exactlog-epochs:{topic}"
 SNAPSHOT_ENDS_SETTING: Final = "exactlog-snapshot-ends:{topic}"
 CLOCK_SETTING: Final = "exactlog-clock:{scope}"
-WRITER_SETTING: Final = "exactlog-writer:{topic}:{partition}"
+WRITE_TIMES_SETTING: Final = "exactlog-write-times:{topic}:{partition}"
+PURGES_SETTING: Final = "exactlog-purges:{topic}:{partition}"
 
 _RESET: Final = "reset"
 _TRUE: Final = "true"
 
 _encode: Final = msgspec.json.Encoder().encode
 _decode_tags: Final = msgspec.json.Decoder(frozenset[str]).decode
+_decode_purges: Final = msgspec.json.Decoder(dict[str, int]).decode
 _decode_headers: Final = msgspec.json.Decoder(dict[str, str]).decode
 
 
@@ -125,6 +127,19 @@ def headers_of(text: str | None) -> Mapping[str, str]:
         return {} if text is None else _decode_headers(text)
     except msgspec.DecodeError as error:
         raise DecodeError(f"the headers of an event are not a JSON object of strings: {error}") from None
+
+
+def purges_text(purges: Mapping[str, int]) -> str:
+    """Encode the offsets of purges by journal id, as a JSON object."""
+    return _encode(dict(purges)).decode()
+
+
+def purges_of(text: str | None) -> dict[str, int]:
+    """Decode the setting with a partition's recent purges. Raises `DecodeError`."""
+    try:
+        return {} if text is None else _decode_purges(text)
+    except msgspec.DecodeError as error:
+        raise DecodeError(f"the recent purges of a partition are not a JSON object of offsets: {error}") from None
 
 
 def uuid_text(value: UUID | None) -> str | None:

@@ -13,7 +13,7 @@ from pathlib import Path
 from typing import Final, Self
 from uuid import UUID, uuid4, uuid5
 
-from exactlog.core.journal.batches import Batch
+from exactlog.core.journal.batches import Batch, PurgeBatch
 from exactlog.core.journal.errors import Retriable
 from exactlog.core.journal.events import EventRow
 from exactlog.core.journal.key_journal import plan_batches
@@ -34,10 +34,17 @@ from exactlog.journal.store_ports import Outcomes
 from exactlog.journal.stores import sqlite_tables as tables
 from exactlog.journal.stores.counted_rows import CountedRows, range_within
 from exactlog.journal.stores.errors import StoreSchemaError
-from exactlog.journal.stores.event_journal_store_format import STORE_ID_SETTING
+from exactlog.journal.stores.event_journal_store_format import PURGES_SETTING, STORE_ID_SETTING, purges_of, purges_text
 from exactlog.journal.stores.sqlite_schema import migrate_schema, schema_version
 from exactlog.journal.stores.sqlite_thread import SqliteThread
-from exactlog.journal.stores.write_path import PartitionTier, TopicTier, apply_each, check_segment_size
+from exactlog.journal.stores.write_path import (
+    PartitionTier,
+    TopicTier,
+    apply_each,
+    check_not_stale,
+    check_segment_size,
+    first_offset_of,
+)
 
 BUSY_MS_MAX: Final = 10_000
 """How long a writer waits for another process's write lock before it raises `Retriable`."""
@@ -252,17 +259,7 @@ class SqliteJournalStore:
 
     async def apply_batches(self, batches: Mapping[str, Sequence[Batch]], context: PlanContext) -> dict[str, KeyPlan]:
         """Read the head rows of these journal ids, plan their batches, and execute the steps, in one transaction."""
-
-        def plan_and_execute(connection: sqlite3.Connection) -> dict[str, KeyPlan]:
-            plans = {}
-            for key_id, key_batches in batches.items():
-                key = JournalKey(context.topic_partition.topic, key_id)
-                plans[key_id] = plan = plan_batches(tables.select_head(connection, key), key_batches, context)
-                for step in plan.steps:
-                    tables.carry_out_step(connection, key, step)
-            return plans
-
-        return await self._writer.run(plan_and_execute)
+        return await self._writer.run(lambda connection: _apply(connection, batches, context))
 
     async def carry_out(self, key: JournalKey, steps: Sequence[Step]) -> None:
         """Execute arbitrary steps in one transaction, without planning them."""
@@ -316,6 +313,35 @@ class _SqliteKeyJournal:
     async def apply(self, batches: Sequence[Batch], *, now_ms: int) -> KeyPlan:
         plans = await self._store.apply_batches({self._key.id: batches}, self._context_at(now_ms))
         return plans[self._key.id]
+
+
+def _apply(
+    connection: sqlite3.Connection, batches: Mapping[str, Sequence[Batch]], context: PlanContext
+) -> dict[str, KeyPlan]:
+    """Apply a poll, without letting a replicator that has lost its partition bring a purged journal back.
+
+    A head row makes earlier actions harmless, and so does the pointer once it has passed them. A purge deletes the row
+    before the pointer moves, so its offset is kept in a setting until then.
+    """
+    topic, partition = topic_partition = context.topic_partition
+    pointer = tables.select_pointer(connection, topic_partition)
+    if (first := first_offset_of(batches)) is not None:
+        check_not_stale(topic_partition, pointer, first=first)
+    setting = PURGES_SETTING.format(topic=topic, partition=partition)
+    stored = purges_of(tables.select_setting(connection, setting))
+    purged_at = {key_id: offset for key_id, offset in stored.items() if pointer is None or offset > pointer.offset}
+    plans = {}
+    for key_id, of_key in batches.items():
+        key = JournalKey(topic, key_id)
+        later = [batch for batch in of_key if batch.offset >= purged_at.get(key_id, 0)]
+        plans[key_id] = plan = plan_batches(tables.select_head(connection, key), later, context)
+        for step in plan.steps:
+            tables.carry_out_step(connection, key, step)
+        if plan.head is None and any(isinstance(batch, PurgeBatch) for batch in later):
+            purged_at[key_id] = later[-1].offset
+    if purged_at != stored:
+        tables.put_setting(connection, setting, purges_text(purged_at), replace=True)
+    return plans
 
 
 def _page(
