@@ -77,7 +77,7 @@ COLD: Final = "cold head cache"
 WARM: Final = "warm head cache"
 OTHER_WAYS: Final = {
     "no head cache": JournalSettings(head_cache=False),
-    "end offset in place of a mark, cold": JournalSettings(barrier=ReadBarrier.END_OFFSET),
+    "mark in place of the end offset, cold": JournalSettings(barrier=ReadBarrier.MARK),
 }
 
 

@@ -39,6 +39,7 @@ if TYPE_CHECKING:
         Retriable,
         SnapshotMissing,
         StoreMismatch,
+        UnreadableEventError,
         UnreplicatedRecordsLost,
     )
     from exactlog.core.model.errors import (
@@ -204,6 +205,7 @@ __all__ = [
     "TransactionFailedError",
     "TransactionStateError",
     "UnavailableError",
+    "UnreadableEventError",
     "UnreadableRecordError",
     "UnreplicatedRecordsLost",
     "UnsupportedError",
@@ -235,6 +237,7 @@ __getattr__ = lazy_exports(
             "SnapshotMissing",
             "StoreMismatch",
             "CursorMismatch",
+            "UnreadableEventError",
             "UnreplicatedRecordsLost",
         ],
         "exactlog.core.model.errors": [

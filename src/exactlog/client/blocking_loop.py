@@ -107,10 +107,17 @@ class BlockingLoop:
     def iterate(
         self, items: AsyncIterator[Item], *, items_at_a_time: int = ITEMS_AT_A_TIME
     ) -> Generator[Item, None, None]:
-        """Yield the items of an async iterator, and close it when the caller stops iterating."""
+        """Yield the items of an async iterator, and close it when the caller stops iterating.
+
+        Items are read ahead, but an error is raised only after the items before it have been yielded.
+        """
         try:
-            while batch := self.wait(_next_items(items, items_at_a_time)):
+            error = None
+            while error is None:
+                batch, error = self.wait(_next_items(items, items_at_a_time))
                 yield from batch
+            if not isinstance(error, StopAsyncIteration):
+                raise error
         finally:
             if not self.is_inherited:
                 self.wait(_close(items))
@@ -189,14 +196,15 @@ async def _exit(block: AbstractAsyncContextManager[Item], error: BaseException |
     return bool(await block.__aexit__(type(error), error, error.__traceback__))
 
 
-async def _next_items(items: AsyncIterator[Item], count: int) -> list[Item]:
+async def _next_items(items: AsyncIterator[Item], count: int) -> tuple[list[Item], Exception | None]:
+    """Return up to `count` items, and the exception that ended the iteration if there are fewer."""
     taken: list[Item] = []
-    while len(taken) < count:
-        try:
+    try:
+        while len(taken) < count:
             taken.append(await anext(items))
-        except StopAsyncIteration:
-            break
-    return taken
+    except Exception as error:  # noqa: BLE001  the caller raises it after the items
+        return taken, error
+    return taken, None
 
 
 async def _close(items: AsyncIterator[Item]) -> None:

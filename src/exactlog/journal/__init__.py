@@ -33,6 +33,7 @@ if TYPE_CHECKING:
         Retriable,
         SnapshotMissing,
         StoreMismatch,
+        UnreadableEventError,
         UnreplicatedRecordsLost,
     )
     from exactlog.core.journal.expectation import ANY, EXISTS, NO_STREAM, Expectation
@@ -94,6 +95,7 @@ __all__ = [
     "SubscribedEvent",
     "TypedEvents",
     "UnavailableError",
+    "UnreadableEventError",
     "UnreplicatedRecordsLost",
 ]
 
@@ -118,6 +120,7 @@ __getattr__ = lazy_exports(
             "SnapshotMissing",
             "StoreMismatch",
             "CursorMismatch",
+            "UnreadableEventError",
             "UnreplicatedRecordsLost",
         ],
         "exactlog.core.journal.expectation": ["ANY", "EXISTS", "Expectation", "NO_STREAM"],

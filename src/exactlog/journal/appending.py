@@ -35,7 +35,7 @@ from exactlog.core.journal.state import JournalState
 from exactlog.core.model.errors import ExactlogError
 from exactlog.core.model.ids import TopicPartition
 from exactlog.journal.event_ids import EventIds, check_same_events
-from exactlog.journal.event_record import event_record_of
+from exactlog.journal.event_record import readable_records
 from exactlog.journal.log.action_log import ActionLog
 from exactlog.journal.log.closing import closing
 from exactlog.journal.metrics import JournalMetrics
@@ -301,7 +301,7 @@ class Appender:
         """Build the error for a failed expectation, including the events that the caller has not seen."""
         self._metrics.conflicts.inc()
         actual = None if before is None else before.seq_nr
-        newer_events = [event_record_of(row, self._codec) for row in await self._rows(key, _first_after(draft.expect))]
+        newer_events = readable_records(key, await self._rows(key, _first_after(draft.expect)), self._codec)
         return Conflict(key, expected=draft.expect, actual=actual, events=newer_events)
 
     async def _original_result(

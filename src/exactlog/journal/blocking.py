@@ -2,7 +2,7 @@
 
 from collections.abc import Callable, Collection, Generator, Iterable, Iterator
 from contextlib import AbstractAsyncContextManager, ExitStack, contextmanager
-from typing import TypeVar, Unpack
+from typing import TypeVar, Unpack, cast
 
 from exactlog.client.blocking_loop import ITEMS_AT_A_TIME, BlockingLoop, BlockingWrapper, blocking_method
 from exactlog.core.journal.append_outcome import Appended
@@ -44,10 +44,16 @@ class BlockingJournal(BlockingWrapper[Journal]):
 
     @contextmanager
     def for_writing(
-        self, initial: Callable[[], State], evolve: Callable[[State, object], State], *, allow_deleted: bool = False
+        self,
+        initial: Callable[[], State],
+        evolve: Callable[[State, object], State],
+        *,
+        allow_deleted: bool = False,
+        revision: int | None = None,
     ) -> Iterator[Entity[State]]:
         """See `Journal.for_writing`."""
-        with self.loop.within(self.original.for_writing(initial, evolve, allow_deleted=allow_deleted)) as entity:
+        block = self.original.for_writing(initial, evolve, allow_deleted=allow_deleted, revision=revision)
+        with self.loop.within(block) as entity:
             yield entity
 
 
@@ -66,7 +72,8 @@ class BlockingTransaction:
         **options: Unpack[AppendOptions],
     ) -> PendingAppend:
         """See `JournalTransaction.append`."""
-        return self._transaction.append(journal.original, events, expect, **options)
+        original = cast("Journal", getattr(journal, "original", None))  # the transaction rejects anything else
+        return self._transaction.append(original, events, expect, **options)
 
 
 class BlockingJournals(BlockingWrapper[OpenJournals]):

@@ -1,7 +1,7 @@
 """Loads an entity's state from its snapshot and events, for `Journal.for_writing`."""
 
-import logging
-from collections.abc import AsyncIterator, Mapping
+from collections.abc import AsyncIterator, Callable, Iterator, Mapping
+from datetime import timedelta
 from typing import Any, Generic, TypeVar
 
 from exactlog.core.journal.actions import Append
@@ -9,16 +9,17 @@ from exactlog.core.journal.append_outcome import Appended
 from exactlog.core.journal.errors import HeadLost, JournalInputError, SnapshotMissing
 from exactlog.core.journal.events import NO_HEADERS
 from exactlog.core.journal.expectation import NO_STREAM, Expectation
+from exactlog.core.journal.expiry import ExpireAfter
 from exactlog.core.journal.keys import SEQ_NR_MAX, SEQ_NR_MIN, JournalKey, SeqNr, SeqRange, record_id_of
+from exactlog.core.journal.new_actions import NewEvent
 from exactlog.core.journal.read_plan import OffsetRange
 from exactlog.core.journal.state import JournalState
-from exactlog.core.model.errors import DecodeError
 from exactlog.journal.event_record import event_record_of
 from exactlog.journal.log.closing import closing
 from exactlog.journal.parts import Fold, Parts
 from exactlog.journal.read.view import JournalView
-
-_log = logging.getLogger(__name__)
+from exactlog.journal.snapshots import current_snapshots
+from exactlog.journal.value_difference import first_difference
 
 State = TypeVar("State")
 
@@ -36,15 +37,20 @@ class Entity(Generic[State]):
         appended: the result of the append. None until the block has ended, and if nothing was appended.
         metadata: set it to give the append metadata.
         headers: set it to give the append record headers.
+        expire_after: set it to give the journal a time to live. Like any append, one without it clears the expiry.
     """
 
-    def __init__(self, state: State, seq_nr: int | None) -> None:
+    def __init__(self, state: State, seq_nr: int | None, encode: Callable[[object], NewEvent] | None = None) -> None:
         self.state = state
         self.seq_nr = seq_nr
         self.appended: Appended | None = None
         self.metadata: object = None
         self.headers: Mapping[str, str] = NO_HEADERS
+        self.expire_after: ExpireAfter | timedelta | str | int | None = None
+        self._encode = encode
         self._events: list[object] = []
+        self._encoded: list[NewEvent] = []
+        self._is_closed = False
 
     @property
     def events(self) -> tuple[object, ...]:
@@ -52,11 +58,36 @@ class Entity(Generic[State]):
         return tuple(self._events)
 
     def append(self, *events: object) -> None:
-        """Queue events. They are appended when the block ends without an exception."""
-        self._events.extend(events)
+        """Queue events, one for each argument. They are appended as they are now when the block ends without an error.
+
+        Raises:
+            JournalInputError: the block has ended, an argument is a collection of events, or an event would not be read
+                back equal. No event of this call is queued.
+        """
+        if self._is_closed:
+            raise JournalInputError(
+                "cannot append to an entity after its for_writing block has ended",
+                hint="move the call into the block, or load the entity again",
+            )
+        for event in events:
+            if isinstance(event, list | tuple | set | frozenset | Iterator):
+                raise JournalInputError(
+                    f"an entity's append takes each event as an argument, not a {type(event).__name__} of them",
+                    hint="write append(*events); for one event that is a list, write append(Envelope(event))",
+                )
+        if self._encode is not None:
+            self._encoded += [self._encode(event) for event in events]
+        self._events += events
+
+    def close(self) -> list[NewEvent]:
+        """Reject further appends, and return the encoded events. `for_writing` calls this when its block ends."""
+        self._is_closed = True
+        return self._encoded
 
 
-async def load_entity(key: JournalKey, parts: Parts, fold: Fold) -> tuple[Entity[Any], Expectation]:
+async def load_entity(
+    key: JournalKey, parts: Parts, fold: Fold, encode: Callable[[object], NewEvent]
+) -> tuple[Entity[Any], Expectation]:
     """Return the current entity, and the expectation that an append decided from it must carry.
 
     Raises:
@@ -66,11 +97,11 @@ async def load_entity(key: JournalKey, parts: Parts, fold: Fold) -> tuple[Entity
     found = view.state
     parts.remember_fold(key, fold)
     if found is None:
-        return Entity(fold.initial(), None), NO_STREAM
+        return Entity(fold.initial(), None, encode), NO_STREAM
     state = None
     async for _, folded in _states(key, parts, fold, view):
         state = folded
-    return Entity(state, found.seq_nr), Expectation(seq_nr=SeqNr(found.seq_nr), record_id=found.record_id)
+    return Entity(state, found.seq_nr, encode), Expectation(seq_nr=SeqNr(found.seq_nr), record_id=found.record_id)
 
 
 async def folded_to(key: JournalKey, parts: Parts, view: JournalView, state: object) -> int | None:
@@ -106,22 +137,38 @@ async def folded_to(key: JournalKey, parts: Parts, view: JournalView, state: obj
     return same_encoding or equal
 
 
+async def differs_from_events(key: JournalKey, parts: Parts, view: JournalView, state: object, seq_nr: int) -> bool:
+    """Return True if repeating this process's last load up to an event certainly gives another state."""
+    fold = parts.folds.get(key)
+    if fold is None:
+        return False
+    try:
+        async with closing(_states(key, parts, fold, view)) as states:
+            async for number, folded in states:
+                if number == seq_nr:
+                    return first_difference(state, folded, is_exact=False) is not None
+    except SnapshotMissing:  # the caller may be replacing the missing snapshot
+        return False
+    return False
+
+
 async def _states(key: JournalKey, parts: Parts, fold: Fold, view: JournalView) -> AsyncIterator[tuple[int, object]]:
     """Yield (seq_nr, state) for the newest usable snapshot or the initial state, and then after each later event."""
     found = view.state
     assert found is not None
-    seq_nr, state = await _starting_point(key, parts, found, fold.initial())
+    seq_nr, state = await _starting_point(key, parts, found, fold)
     if seq_nr < found.delete_to and not fold.allow_deleted and not await _has_first_event(key, parts, view, found):
         raise SnapshotMissing(
             f"cannot load journal {key}: events {seq_nr + 1} to {found.delete_to} are deleted, and the store has no "
-            f"readable {type(state).__name__} snapshot that includes them",
-            hint="open the store that has the snapshot and list the state's type in events=[...]; or pass "
+            f"{type(state).__name__} snapshot of the current revision and shape that includes them",
+            hint="open the store that has the snapshot and list the state's class in events=[...]; after a change to "
+            "the class or revision, convert latest_snapshot(include_outdated=True) and save it again; or pass "
             "allow_deleted=True if the state does not depend on the deleted events",
         )
     yield seq_nr, state
     if seq_nr < found.seq_nr:
         async for row in parts.reader.read_view(key, view, SeqRange(SeqNr(seq_nr + 1), SEQ_NR_MAX)):
-            state = fold.evolve(state, event_record_of(row, parts.codec).event)
+            state = fold.evolve(state, event_record_of(key, row, parts.codec).event)
             yield row.seq_nr, state
 
 
@@ -143,18 +190,19 @@ async def _has_first_event(key: JournalKey, parts: Parts, view: JournalView, fou
     return any(isinstance(action, Append) and action.range.first == first.seq_nr for action in actions)
 
 
-async def _starting_point(key: JournalKey, parts: Parts, found: JournalState, initial: object) -> tuple[int, object]:
-    """Return the number and state of the newest snapshot that decodes to the type of `initial`, or (0, initial)."""
-    to_seq_nr = found.seq_nr
-    while to_seq_nr >= SEQ_NR_MIN:
-        row = None
-        try:
-            row = await parts.store.latest_snapshot(key, record_id=found.record_id, to_seq_nr=to_seq_nr)
-            if row is not None and isinstance(snapshot := parts.codec.decode(row.payload), type(initial)):
-                return row.seq_nr, snapshot
-        except DecodeError as error:
-            _log.warning("journal %s: ignoring a snapshot that cannot be decoded: %s", key, error)
-        if row is None:
-            break
-        to_seq_nr = row.seq_nr - 1
+async def _starting_point(key: JournalKey, parts: Parts, found: JournalState, fold: Fold) -> tuple[int, object]:
+    """Return the number and state of the newest snapshot to load from, or 0 and the initial state."""
+    initial = fold.initial()
+    snapshots = current_snapshots(parts, key, found, revision=fold.revision, to_seq_nr=found.seq_nr)
+    async with closing(snapshots):
+        async for snapshot, recorded in snapshots:
+            state = snapshot.state
+            if not isinstance(state, type(initial)) or (recorded.shape is not None and isinstance(state, dict)):
+                continue
+            # An unchecked state may have changed when it was stored, and a dict may predate a key. The events are
+            # always right, so such a snapshot is used only if some of them are deleted.
+            is_doubtful = not recorded.is_checked or (isinstance(state, dict) and not state.keys() >= initial.keys())
+            if is_doubtful and not found.delete_to:
+                break
+            return snapshot.seq_nr, state
     return 0, initial

@@ -1,15 +1,18 @@
 """The public value types for writing and reading events."""
 
-from collections.abc import Mapping
+from collections.abc import Iterable, Mapping
+from contextlib import suppress
 from datetime import timedelta
 
 import msgspec
 from msgspec import Struct
 
+from exactlog.core.journal.errors import JournalInputError, UnreadableEventError
 from exactlog.core.journal.events import NO_HEADERS, EventRow
 from exactlog.core.journal.expire_after_text import parse_expire_after
 from exactlog.core.journal.expiry import ExpireAfter
-from exactlog.core.journal.payload import JsonPayload
+from exactlog.core.journal.keys import JournalKey
+from exactlog.core.model.errors import DecodeError
 from exactlog.journal.typed_events import EventCodec
 
 
@@ -67,20 +70,31 @@ class Snapshot(Struct, frozen=True, kw_only=True):
         state: the decoded state.
         timestamp: when the snapshot was taken, in epoch milliseconds.
         metadata: the snapshot's metadata, any JSON value.
+        revision: the revision that it was saved with.
     """
 
     seq_nr: int
     state: object
     timestamp: int
     metadata: object = None
+    revision: int | None = None
 
 
-def event_record_of(row: EventRow, codec: EventCodec) -> EventRecord:
-    """Decode a row into an `EventRecord`. Raises `DecodeError` if the payload does not match its type."""
+def event_record_of(key: JournalKey, row: EventRow, codec: EventCodec) -> EventRecord:
+    """Decode a row into an `EventRecord`. Raises `UnreadableEventError` if the payload does not match its type."""
+    try:
+        event = codec.decode(row.event.payload)
+    except DecodeError as error:
+        raise UnreadableEventError(
+            f"cannot read event {row.seq_nr} of journal {key}: {error}",
+            hint="change the class so that it accepts the stored event; `exactlog journal read` shows that event",
+            key_id=key.id,
+            seq_nr=row.seq_nr,
+        ) from error
     header_data = row.metadata.header_data
     return EventRecord(
         seq_nr=row.seq_nr,
-        event=codec.decode(row.event.payload),
+        event=event,
         tags=row.event.tags,
         timestamp=row.timestamp_ms,
         partition=row.place.partition,
@@ -93,9 +107,13 @@ def event_record_of(row: EventRow, codec: EventCodec) -> EventRecord:
     )
 
 
-def json_text_of(value: object) -> str | None:
-    """Encode a value as JSON text, and None as None. Raises `JournalInputError` if JSON cannot represent it."""
-    return None if value is None else JsonPayload.of(value).content
+def readable_records(key: JournalKey, rows: Iterable[EventRow], codec: EventCodec) -> list[EventRecord]:
+    """Decode the rows before the first unreadable one, for a caller that can do without the rest."""
+    records = []
+    with suppress(UnreadableEventError):
+        for row in rows:
+            records.append(event_record_of(key, row, codec))  # noqa: PERF401  keeps the records before an error
+    return records
 
 
 def expire_after_of(written: ExpireAfter | timedelta | str | int | None) -> ExpireAfter | None:
@@ -103,11 +121,19 @@ def expire_after_of(written: ExpireAfter | timedelta | str | int | None) -> Expi
 
     Raises:
         DecodeError: the value is none of these.
+        JournalInputError: it is negative.
     """
     match written:
-        case None | ExpireAfter():
-            return written
+        case None:
+            return None
+        case ExpireAfter():
+            duration = written
         case timedelta():
-            return ExpireAfter(written // timedelta(microseconds=1) * 1_000)
+            duration = ExpireAfter(written // timedelta(microseconds=1) * 1_000)
         case _:
-            return parse_expire_after(written)
+            duration = parse_expire_after(written)
+    if duration.ns < 0:
+        raise JournalInputError(
+            f"expire_after must not be negative, but is {written!r}", hint="omit it for a journal that never expires"
+        )
+    return duration

@@ -18,14 +18,15 @@ from exactlog.core.journal.expiry import ExpireAfter
 from exactlog.core.journal.keys import SEQ_NR_MAX, SEQ_NR_MIN, JournalKey, LogPosition, check_range, check_seq_nr
 from exactlog.core.journal.new_actions import NewEvent, check_event_ids, new_delete
 from exactlog.core.journal.rows import SnapshotRow
+from exactlog.core.journal.snapshot_metadata_format import SnapshotMetadata, encode_snapshot_metadata
 from exactlog.core.journal.validation import (
     NAME_BYTES_MAX,
     check_event_id,
     check_event_id_list,
+    check_function,
     check_headers,
     check_integer,
-    check_items,
-    check_payload,
+    check_ordered_items,
     check_row_sizes,
     check_tags,
     check_text,
@@ -33,17 +34,21 @@ from exactlog.core.journal.validation import (
 from exactlog.core.model.errors import ExactlogError
 from exactlog.core.model.ids import Offset, TopicPartition
 from exactlog.journal.appending import Draft, outcome_unknown
-from exactlog.journal.entity import Entity, UnmatchedStateError, folded_to, load_entity
+from exactlog.journal.entity import Entity, UnmatchedStateError, differs_from_events, folded_to, load_entity
 from exactlog.journal.event_record import (
     Envelope,
     EventRecord,
     Snapshot,
     event_record_of,
     expire_after_of,
-    json_text_of,
 )
+from exactlog.journal.log.closing import closing
 from exactlog.journal.parts import Fold, Parts
 from exactlog.journal.read.view import JournalView, StateAtOffset
+from exactlog.journal.round_trip import event_payload, metadata_text, state_payload
+from exactlog.journal.snapshots import current_snapshots, decode_snapshot
+from exactlog.journal.state_shape import shape_of
+from exactlog.journal.typed_events import TypedEvents
 
 State = TypeVar("State")
 
@@ -67,6 +72,12 @@ class Journal:
         self._seen_seq_nr: int | None = None
         # The journal's state at this object's first `for_writing`, as an expectation.
         self._first_loaded: Expectation | None = None
+        # The entity's state at this object's last `for_writing`, and the journal's.
+        self._last_loaded: tuple[object, Expectation] | None = None
+
+    def belongs_to(self, parts: Parts) -> bool:
+        """Return whether this journal came from the `Journals` with these components."""
+        return self._parts is parts
 
     async def append(
         self,
@@ -95,7 +106,7 @@ class Journal:
             Conflict: the expectation failed. The append has no effect.
             ForkedJournalError: explicit sequence numbers were already used.
             EventIdReused: the journal has these ids for other events.
-            JournalInputError: an argument is invalid. Nothing was written.
+            JournalInputError: an argument is invalid, or would not be read back equal. Nothing was written.
             OutcomeUnknownError: the append may have taken effect. A retry with `event_ids` is safe.
         """
         draft = self.draft(
@@ -118,7 +129,7 @@ class Journal:
     ) -> Draft:
         """Validate and encode an append without writing it. Takes the arguments of `append`."""
         check_text(self.key.id, what="a journal id", bytes_max=NAME_BYTES_MAX)
-        encoded = tuple(map(self._encoded, check_items(events, what="events")))
+        encoded = tuple(map(self._encoded, check_ordered_items(events, what="events")))
         event_ids = check_event_id_list(event_ids)
         if not encoded:
             raise JournalInputError("an append needs at least one event", hint="skip the call when there are no events")
@@ -127,26 +138,35 @@ class Journal:
                 raise JournalInputError(
                     f"{len(event_ids)} ids for {len(encoded)} events", hint="pass one id for each event"
                 )
+            if any(event.event_id not in {None, other} for event, other in zip(encoded, event_ids, strict=True)):
+                raise JournalInputError(
+                    "event_ids and an Envelope give one event different ids", hint="omit one of them"
+                )
             encoded = tuple(
                 replace(event, event_id=event_id) for event, event_id in zip(encoded, event_ids, strict=True)
             )
         check_event_ids(encoded)
-        headers, metadata_text = check_headers(headers), json_text_of(metadata)
+        headers, data = check_headers(headers), metadata_text(metadata)
         check_row_sizes(
             (event.payload for event in encoded),
-            (metadata_text, *headers, *headers.values()),
+            (data, *headers, *headers.values()),
             row_bytes_max=self._parts.row_bytes_max,
         )
         return Draft(
             events=encoded,
             expect=expectation_of(expect),
-            metadata=RecordMetadata(metadata_text, None, expire_after_of(expire_after)),
+            metadata=RecordMetadata(data, None, expire_after_of(expire_after)),
             headers=headers,
         )
 
     @asynccontextmanager
     async def for_writing(
-        self, initial: Callable[[], State], evolve: Callable[[State, object], State], *, allow_deleted: bool = False
+        self,
+        initial: Callable[[], State],
+        evolve: Callable[[State, object], State],
+        *,
+        allow_deleted: bool = False,
+        revision: int | None = None,
     ) -> AsyncIterator[Entity[State]]:
         """Load the entity, and append its queued events when the block ends if the journal has not changed.
 
@@ -154,25 +174,34 @@ class Journal:
                 if not order.state.is_paid:
                     order.append(Paid(by="card"))
 
-        Loading starts from the newest snapshot that decodes to the type of the initial state. If the block raises,
-        nothing is appended.
+        Loading starts from the newest snapshot that has the type of the initial state, and is not outdated. If the
+        block raises, nothing is appended.
 
         Args:
             initial: returns the state before the first event. A class will do.
             evolve: returns the state after an event. It must have no side effects.
             allow_deleted: load the entity even if early events are deleted and no snapshot includes them.
+            revision: use only snapshots of this revision. Change it when `initial` or `evolve` computes other values.
 
         Raises:
             SnapshotMissing: early events are deleted, and no usable snapshot includes them.
             Conflict: at the end of the block, if another writer has appended to or purged the journal.
         """
-        entity, expect = await load_entity(self.key, self._parts, Fold(initial, evolve, allow_deleted))
+        check_function(initial, what="initial", hint="pass the state's class, or lambda: value")
+        check_function(evolve, what="evolve", hint="pass a plain function of a state and an event")
+        fold = Fold(initial, evolve, allow_deleted, _check_revision(revision))
+        entity, expect = await load_entity(self.key, self._parts, fold, self._encoded_for_entity)
         if self._first_loaded is None:
             self._first_loaded = expect
-        self._seen_seq_nr = entity.seq_nr or 0
-        yield entity
-        if entity.events:
-            entity.appended = await self.append(entity.events, expect, metadata=entity.metadata, headers=entity.headers)
+        self._seen_seq_nr, self._last_loaded = entity.seq_nr or 0, (entity.state, expect)
+        try:
+            yield entity
+        finally:
+            events = entity.close()
+        if events:
+            entity.appended = await self.append(
+                events, expect, metadata=entity.metadata, headers=entity.headers, expire_after=entity.expire_after
+            )
 
     async def read(self, from_seq: int = 1, to_seq: int | None = None) -> AsyncIterator[EventRecord]:
         """Yield the events from `from_seq` to `to_seq`, inclusive, as of the moment when iteration starts.
@@ -181,12 +210,13 @@ class Journal:
             JournalInputError: the range is invalid.
             JournalDeleted: the events were deleted during the read.
             ForkedJournalError: the store has two events with the same number.
+            UnreadableEventError: the next event does not match its class.
         """
         wanted = check_range(from_seq, SEQ_NR_MAX if to_seq is None else to_seq)
         codec = self._parts.codec
         async for row in self._parts.reader.read(self.key, wanted):
             self._seen_seq_nr = row.seq_nr
-            yield event_record_of(row, codec)
+            yield event_record_of(self.key, row, codec)
 
     async def read_replicated(
         self, from_seq: int = 1, to_seq: int | None = None, *, at_least: Appended | LogPosition | None = None
@@ -204,7 +234,18 @@ class Journal:
         """
         wanted = check_range(from_seq, SEQ_NR_MAX if to_seq is None else to_seq)
         parts = self._parts
+        if not isinstance(at_least, Appended | LogPosition | None):
+            raise JournalInputError(
+                f"at_least must be the result of a write, not {type(at_least).__name__}",
+                hint="pass what append returned, or the attribute `appended` of an entity or a transaction's append",
+            )
         stored = await parts.views.stored(self.key)
+        is_elsewhere = at_least is not None and at_least.partition != stored.topic_partition.partition
+        if at_least is not None and is_elsewhere and await parts.views.topics.exists(self.key.topic):
+            raise JournalInputError(
+                f"journal {self.key} is in {stored.topic_partition}, but at_least is in partition {at_least.partition}",
+                hint="pass the result of a write to this journal",
+            )
         if at_least is not None and stored.offset < at_least.offset:
             raise NotYetReplicated(
                 f"journal {self.key}: the store has reached offset {stored.offset} of {stored.topic_partition}, not "
@@ -216,7 +257,7 @@ class Journal:
         async for row in parts.store.rows(self.key, stored.head, wanted):
             if row.seq_nr <= stored.head.seq_nr:
                 self._seen_seq_nr = row.seq_nr
-                yield event_record_of(row, parts.codec)
+                yield event_record_of(self.key, row, parts.codec)
 
     async def pointer(self) -> int | None:
         """Return the last sequence number, even if that event is deleted, or None if the journal does not exist."""
@@ -269,7 +310,9 @@ class Journal:
         check_text(mark_id, what="a mark id")
         return (await self._parts.views.write_mark(self.key, await self._partition_for_write(), mark_id)).place
 
-    async def snapshot(self, state: object, *, seq_nr: int | None = None, metadata: object = None) -> int:
+    async def snapshot(
+        self, state: object, *, seq_nr: int | None = None, metadata: object = None, revision: int | None = None
+    ) -> int:
         """Save an entity's state, and return the number of the last event that it includes.
 
         A snapshot is written directly to the store, not to the log. It replaces one with the same number.
@@ -282,13 +325,22 @@ class Journal:
             state: an object that the codec can encode.
             seq_nr: the last event that the state includes. Pass it whenever other writers may append.
             metadata: any JSON value.
+            revision: see `for_writing`. The default is the revision with which this process last loaded the entity.
 
         Raises:
-            JournalInputError: the journal or the event does not exist, or the number cannot be inferred.
+            JournalInputError: the state would not be read back equal, the journal or the event does not exist, or the
+                number cannot be inferred or is not the state's.
         """
         parts = self._parts
-        payload, metadata_text = check_payload(parts.codec.encode(state)), json_text_of(metadata)
-        check_row_sizes((payload,), (metadata_text,), row_bytes_max=parts.row_bytes_max)
+        if revision is None and (fold := parts.folds.get(self.key)) is not None:
+            revision = fold.revision
+        payload = state_payload(parts.codec, state)
+        recorded = encode_snapshot_metadata(
+            SnapshotMetadata(
+                shape=shape_of(type(state)), revision=_check_revision(revision), data=metadata_text(metadata)
+            )
+        )
+        check_row_sizes((payload,), (recorded,), row_bytes_max=parts.row_bytes_max)
         view = await parts.views.load(self.key)
         found = view.state
         if found is None:
@@ -298,34 +350,53 @@ class Journal:
             raise JournalInputError(
                 f"cannot take a snapshot of journal {self.key} at event {number}: its last event is {found.seq_nr}"
             )
+        if seq_nr is not None:
+            await self._check_loaded_state(state, view, number)
         row = SnapshotRow(
             seq_nr=number,
             record_id=found.record_id,
             place=_last_seen(view.topic_partition.partition, view.end),
             timestamp_ms=parts.clock.now_ms(),
             payload=payload,
-            metadata=metadata_text,
+            metadata=recorded,
         )
         await parts.views.topics.bind_store(view.topic_partition, view.end)
         await parts.store.save_snapshot(self.key, row)
         return number
 
-    async def latest_snapshot(self, *, to_seq: int | None = None, to_timestamp: int | None = None) -> Snapshot | None:
-        """Return the newest snapshot of the journal's current incarnation, or None.
+    async def latest_snapshot(
+        self,
+        *,
+        to_seq: int | None = None,
+        to_timestamp: int | None = None,
+        revision: int | None = None,
+        include_outdated: bool = False,
+    ) -> Snapshot | None:
+        """Return the newest snapshot of the journal's current incarnation that is not outdated, or None.
 
         Args:
             to_seq: ignore snapshots after this event.
             to_timestamp: ignore snapshots taken after this time, in epoch milliseconds.
+            revision: ignore snapshots of other revisions.
+            include_outdated: also return a snapshot of another revision, or one whose class has changed since. If it
+                cannot be decoded, `DecodeError` is raised.
         """
         parts = self._parts
+        to_seq_nr = SEQ_NR_MAX if to_seq is None else check_seq_nr(to_seq)
+        to_ms, revision = _check_timestamp(to_timestamp), _check_revision(revision)
         state = (await parts.views.load(self.key)).state
         if state is None:
             return None
-        to_seq_nr = state.seq_nr if to_seq is None else min(state.seq_nr, check_seq_nr(to_seq))
-        row = await parts.store.latest_snapshot(
-            self.key, record_id=state.record_id, to_seq_nr=to_seq_nr, to_timestamp_ms=to_timestamp
-        )
-        return None if row is None else parts.snapshot_of(row)
+        last = min(state.seq_nr, to_seq_nr)
+        if include_outdated:
+            row = await parts.store.latest_snapshot(
+                self.key, record_id=state.record_id, to_seq_nr=last, to_timestamp_ms=to_ms
+            )
+            return None if row is None else decode_snapshot(row, parts.codec).snapshot
+        snapshots = current_snapshots(parts, self.key, state, revision=revision, to_seq_nr=last, to_timestamp_ms=to_ms)
+        async with closing(snapshots):
+            stored = await anext(snapshots, None)
+        return None if stored is None else stored.snapshot
 
     async def delete_snapshots(self, to: int, *, first: int = SEQ_NR_MIN, to_timestamp: int | None = None) -> None:
         """Delete the snapshots with numbers from `first` to `to`, of any incarnation of the journal.
@@ -339,8 +410,7 @@ class Journal:
             JournalInputError: the range is invalid.
         """
         numbers = check_range(first, to)
-        if to_timestamp is not None:
-            to_timestamp = check_integer(to_timestamp, what="to_timestamp", minimum=-(2**63))
+        to_timestamp = _check_timestamp(to_timestamp)
         await self._parts.store.delete_snapshots(
             self.key, from_seq_nr=numbers.first, to_seq_nr=numbers.last, to_timestamp_ms=to_timestamp
         )
@@ -369,16 +439,51 @@ class Journal:
             )
         return last_seq_nr
 
+    async def _check_loaded_state(self, state: object, view: JournalView, seq_nr: int) -> None:
+        """Reject the state that this object loaded last if it is saved under the number of another event."""
+        if self._last_loaded is None or view.state is None:
+            return
+        loaded, expect = self._last_loaded
+        if state is not loaded or (expect.seq_nr, expect.record_id) == (seq_nr, view.state.record_id):
+            return
+        if await differs_from_events(self.key, self._parts, view, state, seq_nr):
+            raise JournalInputError(
+                f"cannot take a snapshot of journal {self.key} at event {seq_nr}: the events give another state than "
+                f"this one, which was loaded at event {expect.seq_nr or 0}",
+                hint="entity.state does not include the events of its own block; pass seq_nr=entity.seq_nr, or load "
+                "the entity again",
+            )
+
+    def _encoded_for_entity(self, event: object) -> NewEvent:
+        codec, kind = self._parts.codec, type(event.event if isinstance(event, Envelope) else event)
+        if isinstance(codec, TypedEvents) and codec.is_unlisted(kind):
+            raise JournalInputError(
+                f"cannot append a {kind.__name__} to entity {self.key}: the next load would read it as a dict",
+                hint=f"list the class in Journals.open(events=[{kind.__name__}, ...])",
+            )
+        return self._encoded(event)
+
     def _encoded(self, event: object) -> NewEvent:
         codec = self._parts.codec
+        if isinstance(event, NewEvent):  # an entity has encoded it
+            return event
         if not isinstance(event, Envelope):
-            return NewEvent(check_payload(codec.encode(event)))
+            return NewEvent(event_payload(codec, event))
         return NewEvent(
-            check_payload(codec.encode(event.event)),
+            event_payload(codec, event.event),
             check_tags(event.tags),
             None if event.seq_nr is None else check_seq_nr(event.seq_nr),
             None if event.event_id is None else check_event_id(event.event_id),
         )
+
+
+def _check_revision(revision: object) -> int | None:
+    return None if revision is None else check_integer(revision, what="revision")
+
+
+def _check_timestamp(timestamp: object) -> int | None:
+    what = "to_timestamp, in epoch milliseconds,"
+    return None if timestamp is None else check_integer(timestamp, what=what, minimum=-(2**63))
 
 
 def _last_seen(partition: int, end: int) -> LogPosition:

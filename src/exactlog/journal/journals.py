@@ -7,8 +7,9 @@ from typing import Self
 
 from exactlog.client.ports import ClientSettings
 from exactlog.client.tasks import stop_task
+from exactlog.core.journal.errors import JournalInputError
 from exactlog.core.journal.new_actions import Writer
-from exactlog.core.journal.validation import check_text
+from exactlog.core.journal.validation import check_text, check_topic_prefixes
 from exactlog.core.model.clock import Clock
 from exactlog.journal.appending import Appender
 from exactlog.journal.blocking import BlockingJournals, open_blocking
@@ -25,7 +26,7 @@ from exactlog.journal.replication.replicator import Replicator
 from exactlog.journal.settings import THIS_WRITER, JournalSettings
 from exactlog.journal.store_ports import JournalStore
 from exactlog.journal.stores.store_url import journal_store
-from exactlog.journal.typed_events import EventCodec, TypedEvents
+from exactlog.journal.typed_events import EventCodec, codec_of
 from exactlog.node.clock import SystemClock
 
 
@@ -64,6 +65,7 @@ class Journals(OpenJournals):
             replicate: prefixes of the topics that this process replicates into the store. `("",)` selects all topics.
 
         Raises:
+            JournalInputError: an argument has the wrong type.
             ClientUrlError: the log's URL is malformed.
             DirectoryLockedError: another process has the log's directory open.
             StoreUrlError: the store's URL is malformed.
@@ -71,7 +73,9 @@ class Journals(OpenJournals):
         """
         for text in (writer.origin, writer.version):
             check_text("" if text is None else text, what="the writer's origin and version")
-        codec = TypedEvents(events) if isinstance(events, Iterable) else events
+        _check_open_arguments(log, store, settings, client_settings)
+        codec = codec_of(events)
+        replicate = check_topic_prefixes(replicate, what="replicate") if replicate else ()
         settings, clock, metrics = settings or JournalSettings(), clock or SystemClock(), JournalMetrics()
         async with (
             open_brokers(log, client_settings) as brokers,
@@ -135,6 +139,22 @@ class Journals(OpenJournals):
             replicate=replicate,
         )
         return open_blocking(opening)
+
+
+def _check_open_arguments(log: object, store: object, settings: object, client_settings: object) -> None:
+    for name, value, is_valid, wanted in (
+        ("log", log, isinstance(log, str), 'a URL such as "embedded:DIRECTORY"'),
+        (
+            "store",
+            store,
+            isinstance(store, str) or hasattr(store, "head"),
+            'a URL such as "sqlite:///FILE", or a store',
+        ),
+        ("settings", settings, isinstance(settings, JournalSettings | None), "a JournalSettings"),
+        ("client_settings", client_settings, isinstance(client_settings, ClientSettings | None), "a ClientSettings"),
+    ):
+        if not is_valid:
+            raise JournalInputError(f"{name} must be {wanted}, not {type(value).__name__}")
 
 
 @asynccontextmanager

@@ -1,17 +1,19 @@
 """Operations on open journals: lookup by key, transactions, subscriptions and maintenance."""
 
-from collections.abc import AsyncIterator, Collection, Iterable
+from collections.abc import AsyncIterator, Collection, Iterable, Mapping
 from contextlib import asynccontextmanager
 from datetime import date
-from typing import Unpack
+from typing import Unpack, cast
 
+from exactlog.core.journal.errors import JournalInputError
 from exactlog.core.journal.expectation import ANY, Expectation
-from exactlog.core.journal.validation import check_key
+from exactlog.core.journal.validation import check_key, check_text
+from exactlog.core.model.ids import TopicPartition
 from exactlog.journal.appending import AppendOptions
 from exactlog.journal.journal import Journal
 from exactlog.journal.metrics import JournalMetrics
 from exactlog.journal.parts import Parts
-from exactlog.journal.purge_expired import purge_expired
+from exactlog.journal.purge_expired import expiry_cutoff_ms, purge_expired
 from exactlog.journal.store_binding import LostOffsets, accept_log
 from exactlog.journal.subscription import SubscribedEvent, Subscription
 from exactlog.journal.transaction import PendingAppend, Transaction, Transactor
@@ -19,6 +21,25 @@ from exactlog.journal.transaction import PendingAppend, Transaction, Transactor
 
 class JournalTransaction(Transaction):
     """Appends and consumer offsets that commit atomically. See `Journals.transaction`."""
+
+    def __init__(self, parts: Parts | None = None) -> None:
+        super().__init__()
+        self._parts = parts
+        self._is_closed = False
+
+    @property
+    def has_block(self) -> bool:
+        """Whether `Journals.transaction` created it, and commits it."""
+        return self._parts is not None
+
+    def close(self) -> None:
+        """Reject further writes, because they would never be sent."""
+        self._is_closed = True
+
+    def commit_offsets(self, group: str, offsets: Mapping[TopicPartition, int]) -> None:
+        """Commit a consumer group's offsets with the transaction. Each is the next offset to read."""
+        self._check_open()
+        super().commit_offsets(group, offsets)
 
     def append(
         self,
@@ -34,9 +55,24 @@ class JournalTransaction(Transaction):
         commit raises `EventIdReused`, because that append could be a duplicate.
 
         Raises:
-            JournalInputError: an argument is invalid.
+            JournalInputError: an argument is invalid, or the transaction's block has ended.
         """
+        self._check_open()
+        if not isinstance(cast("object", journal), Journal) or (
+            self._parts is not None and not journal.belongs_to(self._parts)
+        ):
+            raise JournalInputError(
+                "the first argument of a transaction's append must be a journal of the Journals that began it",
+                hint='pass journals["topic", "id"]; a transaction cannot span two Journals',
+            )
         return self.add(journal.key, journal.draft(events, expect, **options))
+
+    def _check_open(self) -> None:
+        if self._is_closed:
+            raise JournalInputError(
+                "cannot write to a transaction after its block has ended or its commit has begun",
+                hint="move the call into the block, or begin another transaction",
+            )
 
 
 class OpenJournals:
@@ -53,6 +89,7 @@ class OpenJournals:
         self._transactor = Transactor(parts)
 
     async def _close(self) -> None:
+        self.parts.views.topics.close()
         await self._transactor.close()
 
     def __getitem__(self, key: tuple[str, str]) -> Journal:
@@ -76,12 +113,25 @@ class OpenJournals:
                 committed.
             OutcomeUnknownError: the transaction may have been committed.
         """
-        transaction = JournalTransaction()
-        yield transaction
-        await self.commit(transaction, transactional_id)
+        _check_transactional_id(transactional_id)
+        transaction = JournalTransaction(self.parts)
+        try:
+            yield transaction
+        finally:
+            transaction.close()
+        await self._transactor.execute(transaction, transactional_id)
 
     async def commit(self, transaction: Transaction, transactional_id: str | None = None) -> None:
         """Commit writes that were collected without a block. Arguments and errors are those of `transaction`."""
+        if isinstance(transaction, JournalTransaction) and transaction.has_block:
+            raise JournalInputError(
+                "a transaction commits when its block ends, so calling commit would write it twice",
+                hint="remove the call",
+            )
+        if any(pending.appended is not None for pending in transaction.appends):
+            raise JournalInputError("the transaction is already committed", hint="collect new writes in a new one")
+        if isinstance(transaction, JournalTransaction):
+            transaction.close()
         await self._transactor.execute(transaction, transactional_id)
 
     async def subscribe(
@@ -103,7 +153,7 @@ class OpenJournals:
             topic: a topic with one partition.
             from_position: the first offset to deliver.
             after: the `cursor` of the last event that was processed. Use it instead of `from_position` to resume.
-            types: deliver only events of these classes. Empty means all.
+            types: deliver only events of these classes, which must be listed in `events`. Empty means all.
             tags: deliver only events with one of these tags. Empty means all.
             follow: wait for new events at the end of the topic.
 
@@ -111,14 +161,21 @@ class OpenJournals:
             JournalInputError: the topic has several partitions, or the position is invalid or not in this topic.
             CursorMismatch: the topic was recreated or restored since the cursor was taken.
             HeadLost: records that the subscription needs were deleted.
+            UnreadableEventError: a selected event does not match its class. The error's `cursor` resumes after it.
         """
         subscription = Subscription(self.parts, topic, from_position=from_position, after=after, types=types, tags=tags)
         async for event in subscription.events(is_followed=follow):
             yield event
 
     async def purge_expired(self, topics: Iterable[str] | None = None, *, today: date | None = None) -> int:
-        """Write a purge for each journal that has expired by `today` (UTC), and return their number."""
-        return await purge_expired(self.parts, topics=topics, today=today)
+        """Write a purge for each journal whose time to live is over, and return their number.
+
+        Args:
+            topics: the topics to search. None means all topics in the store.
+            today: act as if this UTC day had ended, to test expiry. The current date means now.
+        """
+        cutoff_ms = expiry_cutoff_ms(today, now_ms=self.parts.clock.now_ms())
+        return await purge_expired(self.parts, topics=topics, cutoff_ms=cutoff_ms)
 
     async def accept_log(self, topic: str) -> list[LostOffsets]:
         """Declare that the store continues with this topic as it is now, and return the offsets that are given up.
@@ -133,3 +190,10 @@ class OpenJournals:
         """
         parts = self.parts
         return await accept_log(parts.client, parts.store, topic, now_ms=parts.clock.now_ms())
+
+
+def _check_transactional_id(transactional_id: object) -> None:
+    if transactional_id is not None and not check_text(transactional_id, what="a transactional id"):
+        raise JournalInputError(
+            "the transactional id is empty, so it would fence no writer", hint="pass a name, or None"
+        )

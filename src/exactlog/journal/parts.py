@@ -3,16 +3,13 @@
 from collections.abc import Callable
 from typing import Any, NamedTuple
 
-import msgspec
 from msgspec import Struct
 
 from exactlog.client.ports import Client
 from exactlog.core.journal.keys import JournalKey
 from exactlog.core.journal.new_actions import Writer
-from exactlog.core.journal.rows import SnapshotRow
 from exactlog.core.model.clock import Clock
 from exactlog.journal.appending import Appender
-from exactlog.journal.event_record import Snapshot
 from exactlog.journal.log.action_log import ActionLog
 from exactlog.journal.log.brokers import Connect
 from exactlog.journal.read.reading import EventReader
@@ -28,6 +25,7 @@ class Fold(NamedTuple):
     initial: Callable[[], Any]
     evolve: Callable[[Any, object], Any]
     allow_deleted: bool
+    revision: int | None = None
 
 
 class Parts(Struct, frozen=True, kw_only=True):
@@ -57,12 +55,3 @@ class Parts(Struct, frozen=True, kw_only=True):
         self.folds[key] = fold
         if len(self.folds) > self.settings.journals_remembered_max:
             del self.folds[next(iter(self.folds))]
-
-    def snapshot_of(self, row: SnapshotRow) -> Snapshot:
-        """Decode a snapshot row. Raises `DecodeError`."""
-        return Snapshot(
-            seq_nr=row.seq_nr,
-            state=self.codec.decode(row.payload),
-            timestamp=row.timestamp_ms,
-            metadata=None if row.metadata is None else msgspec.json.decode(row.metadata),
-        )

@@ -2,21 +2,23 @@
 
 import socket
 from enum import Enum
+from numbers import Real
 from typing import Final
 
 from msgspec import Struct
 
 from exactlog import __version__
 from exactlog.core.journal.action_index import ACTIONS_MAX
+from exactlog.core.journal.errors import JournalInputError
 from exactlog.core.journal.new_actions import Writer
 
 
 class ReadBarrier(Enum):
     """How a read determines the offset up to which it must see the log.
 
-    MARK writes a mark and uses its offset, as kafka-journal does. It relies only on the order of the log. END_OFFSET
-    requests the partition's end offset. It writes nothing, and needs no fetch if the store is up to date. END_OFFSET is
-    always used for a topic that is compacted or not known to hold journals.
+    END_OFFSET requests the partition's end offset. It writes nothing, and needs no fetch if the store is up to date.
+    MARK writes a mark and uses its offset, as kafka-journal does. It needs write access, and relies only on the order
+    of the log. END_OFFSET is always used for a topic that is compacted or not known to hold journals.
     """
 
     MARK = "mark"
@@ -48,7 +50,7 @@ class JournalSettings(Struct, frozen=True, kw_only=True):
             growing, because its writer is probably dead. None never does, and one with an explicit id is never aborted.
     """
 
-    barrier: ReadBarrier = ReadBarrier.MARK
+    barrier: ReadBarrier = ReadBarrier.END_OFFSET
     no_progress_ms: int = 10_000
     buffer_actions_max: int = 1_000
     buffer_bytes_max: int = 4 * 1024 * 1024
@@ -65,6 +67,14 @@ class JournalSettings(Struct, frozen=True, kw_only=True):
     replication_factor: int | None = None
     transaction_timeout_ms: int = 60_000
     abandoned_after_ms: int | None = 3_000
+
+    def __post_init__(self) -> None:
+        if type(self.barrier) is not ReadBarrier:
+            raise JournalInputError(f"barrier must be ReadBarrier.END_OFFSET or ReadBarrier.MARK, not {self.barrier!r}")
+        for name in self.__struct_fields__:
+            value, lowest = getattr(self, name), int(name == "append_attempts_max")
+            if name.endswith(("_ms", "_max")) and not (isinstance(value, Real) and float(value) >= lowest):
+                raise JournalInputError(f"{name} must be a number of at least {lowest}, not {value!r}")
 
 
 THIS_WRITER: Final = Writer(origin=socket.gethostname(), version=__version__)

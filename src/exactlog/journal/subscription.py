@@ -2,18 +2,19 @@
 
 import asyncio
 import re
-from collections.abc import AsyncIterator, Collection
-from typing import Final
+from collections.abc import AsyncIterator, Collection, Iterator
+from types import UnionType
+from typing import Final, Union, get_args, get_origin
 
 from msgspec import Struct
-from msgspec.structs import replace
 
 from exactlog.client.ports import Client, IsolationLevel
 from exactlog.core.journal.actions import ActionRecord, Append
-from exactlog.core.journal.errors import CursorMismatch, HeadLost, JournalInputError
+from exactlog.core.journal.errors import CursorMismatch, HeadLost, JournalInputError, UnreadableEventError
 from exactlog.core.journal.event_journal_format import decode_action
 from exactlog.core.journal.event_rows import rows_of
-from exactlog.core.journal.validation import check_integer, names_of
+from exactlog.core.journal.events import EventRow
+from exactlog.core.journal.validation import check_integer, check_items, check_topic, names_of
 from exactlog.core.log.positions import (
     ORIGIN_PATTERN,
     PartitionHistory,
@@ -28,9 +29,11 @@ from exactlog.journal.event_record import EventRecord, event_record_of
 from exactlog.journal.log.closing import closing
 from exactlog.journal.parts import Parts
 from exactlog.journal.subscription_states import SubscriptionStates
+from exactlog.journal.typed_events import EventCodec, TypedEvents
 
 _CURSOR: Final = re.compile(r"([0-9]{1,19}):([0-9]{1,19})(" + ORIGIN_PATTERN + ")")
 _TOPIC_POLL_S: Final = 0.5
+_PLAIN_TYPES: Final = (dict, list, str, bytes, int, float, bool, type(None))
 
 
 class SubscribedEvent(Struct, frozen=True):
@@ -72,7 +75,7 @@ class Subscription:
         tags: Collection[str],
     ) -> None:
         self._parts = parts
-        self._topic = topic
+        self._topic = check_topic(topic)
         self._topic_partition = TopicPartition(topic, 0)
         self._from_position = check_integer(from_position, what="from_position")
         self._after_seq_nr = 0  # events up to this number are skipped in the append at `_from_position`
@@ -86,7 +89,7 @@ class Subscription:
                 )
             self._from_position, self._after_seq_nr = int(cursor[1]), int(cursor[2])
             self._cursor = parse_origin(cursor[3], offset=self._from_position + bool(self._after_seq_nr))
-        self._types = tuple(types)
+        self._types = _check_types(types, parts.codec)
         self._tags = frozenset(names_of(tags, what="tags"))
 
     async def events(self, *, is_followed: bool) -> AsyncIterator[SubscribedEvent]:
@@ -158,19 +161,48 @@ class Subscription:
                     if epoch not in origins:
                         known = epoch if history.epochs and epoch >= 0 else None
                         origins[epoch] = print_origin(ReadPosition(record.offset, history.topic_id, known))
-                    for event in self._wanted_events(action, first):
-                        yield replace(event, log_cursor=_cursor_after(action, event.record.seq_nr) + origins[epoch])
+                    for event in self._wanted_events(action, first, origins[epoch]):
+                        yield event
 
-    def _wanted_events(self, append: ActionRecord, first_seq_nr: int) -> list[SubscribedEvent]:
+    def _wanted_events(self, append: ActionRecord, first_seq_nr: int, origin: str) -> Iterator[SubscribedEvent]:
         if append.offset == self._from_position:
             first_seq_nr = max(first_seq_nr, self._after_seq_nr + 1)
-        return [
-            SubscribedEvent(append.offset, append.key.id, event)
-            for row in rows_of(append)
-            if row.seq_nr >= first_seq_nr and (not self._tags or self._tags & row.event.tags)
-            for event in (event_record_of(row, self._parts.codec),)
-            if not self._types or isinstance(event.event, self._types)
-        ]
+        for row in rows_of(append):
+            if row.seq_nr < first_seq_nr or (self._tags and not self._tags & row.event.tags):
+                continue
+            cursor = _cursor_after(append, row.seq_nr) + origin
+            try:
+                record = event_record_of(append.key, row, self._parts.codec)
+            except UnreadableEventError as error:
+                if self._is_of_another_type(row):
+                    continue
+                error.cursor = cursor
+                error.hint += f"; or skip it with after={error.cursor!r}"
+                raise
+            if not self._types or isinstance(record.event, self._types):
+                yield SubscribedEvent(append.offset, append.key.id, record, cursor)
+
+    def _is_of_another_type(self, row: EventRow) -> bool:
+        """Return True if an unreadable event certainly does not have one of the wanted types."""
+        codec = self._parts.codec
+        kind = codec.class_of(row.event.payload) if self._types and isinstance(codec, TypedEvents) else None
+        return kind is not None and not issubclass(kind, self._types)
+
+
+def _check_types(types: object, codec: EventCodec) -> tuple[type, ...]:
+    """Return the classes to filter on. Reject one that the codec never returns, because it would match no event."""
+    checked: list[type] = []
+    for given in check_items(types, what="types"):
+        for kind in get_args(given) if get_origin(given) in {Union, UnionType} else (given,):
+            if not isinstance(kind, type):
+                raise JournalInputError(f"each of types must be a class, not {kind!r:.80}")
+            if type(codec) is TypedEvents and not any(issubclass(one, kind) for one in (*codec.classes, *_PLAIN_TYPES)):
+                raise JournalInputError(
+                    f"cannot subscribe to {kind.__name__} events: no event is decoded to that class",
+                    hint=f"list it, or its subclasses, in Journals.open(events=[{kind.__name__}, ...])",
+                )
+            checked.append(kind)
+    return tuple(checked)
 
 
 def _cursor_after(append: ActionRecord, seq_nr: int) -> str:

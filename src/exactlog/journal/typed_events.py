@@ -9,12 +9,15 @@
 | another `msgspec.Struct`, a dataclass, a pydantic model | JSON with the class name in `type` | its class |
 | `dict`, `list`, numbers, `bool` | JSON | the same |
 
-An object whose class is not registered with the reader's codec is decoded as a `dict`.
+An object whose class is not registered with the reader's codec is decoded as a `dict`. `round_trip.py` rejects the
+objects that this table does not preserve.
 """
 
 import dataclasses
+import inspect
 from collections.abc import Iterable, Mapping
-from typing import Any, Final, Protocol, TypeGuard
+from functools import lru_cache
+from typing import Any, Final, Protocol, cast
 
 import msgspec
 
@@ -36,32 +39,28 @@ class EventCodec(Protocol):
         """Return the object in a payload. Raises `DecodeError` if the payload does not match its type."""
 
 
-class _Model(Protocol):
-    """The part of a pydantic model that the codec uses."""
-
-    def model_dump(self, *, mode: str) -> dict[str, Any]: ...
-    @classmethod
-    def model_validate(cls, value: object) -> object: ...
-
-
 class TypedEvents:
     """The default `EventCodec`.
 
     Args:
         types: the structs, dataclasses and pydantic models to decode into.
 
+    Attributes:
+        classes: those classes.
+
     Raises:
         JournalInputError: two of them have the same name or tag.
     """
 
     def __init__(self, types: Iterable[type] = ()) -> None:
-        self._types: dict[tuple[str, str], type] = {}
+        self._types: dict[str, dict[str | int, type]] = {}  # by tag field and tag
         for kind in types:
-            name = _name_of(kind)
-            if self._types.setdefault(name, kind) is not kind:
+            field, name = _name_of(kind)
+            if self._types.setdefault(field, {}).setdefault(name, kind) is not kind:
                 raise JournalInputError(
-                    f"two event classes have the name {name[1]!r}", hint="give one of them another tag"
+                    f"two event classes have the name {name!r}", hint="give one of them another tag"
                 )
+        self.classes = frozenset(kind for named in self._types.values() for kind in named.values())
 
     def encode(self, event: object) -> Payload | None:
         """See `EventCodec`."""
@@ -90,61 +89,117 @@ class TypedEvents:
             case _:
                 return payload.content
 
-    def _typed(self, value: object) -> object:
-        if not isinstance(value, dict):
-            return value
-        for (field, name), kind in self._types.items():
-            if value.get(field) == name:
-                return _object_of(kind, value, field)
-        return value
+    def decode_own(self, payload: Payload | None, kind: type) -> object:
+        """Decode the payload of a `kind` object as a reader that has this class would. Raises `DecodeError`."""
+        value = self.decode(payload)
+        return _object_of(kind, value) if isinstance(value, dict) and self.is_unlisted(kind) else value
+
+    def is_unlisted(self, kind: type) -> bool:
+        """Return whether this codec can encode objects of a class, but would decode them as dicts."""
+        return kind not in self.classes and _is_event_class(kind)
+
+    def class_of(self, payload: Payload | None) -> type | None:
+        """Return the registered class that a payload names, even if it does not match that class."""
+        try:
+            return self._class_of(payload.value()) if isinstance(payload, JsonPayload) else None
+        except msgspec.DecodeError:
+            return None
+
+    def _class_of(self, value: object) -> type | None:
+        if isinstance(value, dict):
+            for field, named in self._types.items():
+                name = value.get(field)
+                if type(name) in {str, int} and name in named:
+                    return named[name]
+        return None
+
+    def _typed(self, value: Any) -> object:  # noqa: ANN401  any JSON value
+        kind = self._class_of(value)
+        return value if kind is None else _object_of(kind, value)
 
 
-def _name_of(kind: type) -> tuple[str, str]:
+def codec_of(events: object) -> EventCodec:
+    """Return the codec for the `events` argument of `Journals.open`. Raises `JournalInputError`."""
+    if not isinstance(events, type | str | bytes):
+        if isinstance(events, Iterable) and not _is_model(type(events)):
+            return TypedEvents(events)
+        if callable(getattr(events, "encode", None)) and callable(getattr(events, "decode", None)):
+            return cast("EventCodec", events)
+    raise JournalInputError(
+        f"events must be a list of classes or an EventCodec object, not {events!r:.80}",
+        hint="put a single class in a list: events=[Deposited]",
+    )
+
+
+def _is_event_class(kind: type) -> bool:
+    if issubclass(kind, BinaryPayload | TextPayload | JsonPayload):
+        return False
+    return issubclass(kind, msgspec.Struct) or dataclasses.is_dataclass(kind) or _is_model(kind)
+
+
+def _is_model(kind: type) -> bool:
+    return hasattr(kind, "model_dump") and hasattr(kind, "model_validate")
+
+
+def _is_tagged(kind: type) -> bool:
+    return issubclass(kind, msgspec.Struct) and kind.__struct_config__.tag is not None
+
+
+def _name_of(kind: Any) -> tuple[str, str | int]:  # noqa: ANN401  unchecked input
     """Return the JSON field and value that identify a class."""
-    if issubclass(kind, msgspec.Struct):
-        config = kind.__struct_config__
-        if config.tag is not None:
-            return config.tag_field or TYPE_FIELD, str(config.tag)
-    elif not dataclasses.is_dataclass(kind) and not hasattr(kind, "model_validate"):
+    if not isinstance(kind, type) or not _is_event_class(kind):
         raise JournalInputError(
-            f"{kind.__name__} cannot be used as an event class",
-            hint="pass msgspec structs, dataclasses or pydantic models",
+            f"{getattr(kind, '__name__', kind)!r:.80} cannot be used as an event class",
+            hint="list each msgspec struct, dataclass or pydantic model class separately",
         )
+    if issubclass(kind, msgspec.Struct) and (config := kind.__struct_config__).tag is not None:
+        return config.tag_field or TYPE_FIELD, config.tag
     return TYPE_FIELD, kind.__name__
 
 
-def _with_type(event: object) -> object:
+def _with_type(event: Any) -> object:  # noqa: ANN401  any user value
     """Return the value to encode as JSON, with the class name added if the object has no tag."""
-    if isinstance(event, msgspec.Struct) and type(event).__struct_config__.tag is not None:
+    kind = type(event)
+    if _is_tagged(kind) or not _is_event_class(kind):
         return event
-    if isinstance(event, msgspec.Struct) or (dataclasses.is_dataclass(event) and not isinstance(event, type)):
-        try:
-            members = msgspec.to_builtins(event)
-        except (TypeError, ValueError) as error:
-            raise JournalInputError(f"cannot encode this {type(event).__name__} as JSON: {error}") from error
-    elif _is_model(event):
-        members = event.model_dump(mode="json")
-    else:
-        return event
+    try:
+        members = _dump_model(event) if _is_model(kind) else msgspec.to_builtins(event)
+    except (TypeError, ValueError, RecursionError) as error:
+        raise JournalInputError(f"cannot encode this {kind.__name__} as JSON: {error}") from error
     if not isinstance(members, Mapping) or TYPE_FIELD in members:
         raise JournalInputError(
-            f"cannot encode {type(event).__name__}: it must become a JSON object without a field {TYPE_FIELD!r}, "
+            f"cannot encode {kind.__name__}: it must become a JSON object without a field {TYPE_FIELD!r}, "
             "which holds the class name",
             hint="use a tagged msgspec.Struct, or rename the field",
         )
-    return {TYPE_FIELD: type(event).__name__, **members}
+    return {TYPE_FIELD: kind.__name__, **members}
 
 
-def _object_of(kind: type, value: dict[str, object], field: str) -> object:
-    is_tagged = issubclass(kind, msgspec.Struct) and kind.__struct_config__.tag is not None
-    members = value if is_tagged else {name: member for name, member in value.items() if name != field}
+def _dump_model(model: Any) -> object:  # noqa: ANN401  pydantic is optional
+    # Computed fields are stored for readers without the class, unless the model would take them for extra fields.
+    if getattr(model, "model_config", {}).get("extra") in {"forbid", "allow"}:
+        return model.model_dump(mode="json", round_trip=True)
+    return model.model_dump(mode="json")
+
+
+def _object_of(kind: type, value: dict[str, object]) -> object:
+    members = value if _is_tagged(kind) else {name: member for name, member in value.items() if name != TYPE_FIELD}
     try:
-        if hasattr(kind, "model_validate"):
-            return kind.model_validate(members)
-        return msgspec.convert(members, kind)
-    except (msgspec.ValidationError, ValueError) as error:
+        return _model_of(kind, members) if _is_model(kind) else msgspec.convert(members, kind, str_keys=True)
+    except Exception as error:  # the class's own validators run here, and may raise anything
         raise DecodeError(f"a payload does not match the class {kind.__name__}: {error}") from error
 
 
-def _is_model(event: object) -> TypeGuard[_Model]:
-    return hasattr(event, "model_dump") and hasattr(type(event), "model_validate")
+def _model_of(kind: Any, members: dict[str, object]) -> object:  # noqa: ANN401  pydantic is optional
+    if not _validates_by_name(kind):
+        return kind.model_validate(members)
+    # Models are stored under their field names, which pydantic ignores for a field with an alias unless it is told not
+    # to. Validating JSON text lets strict models accept the JSON form of dates, tuples and enums.
+    return kind.model_validate_json(msgspec.json.encode(members), by_alias=True, by_name=True)
+
+
+@lru_cache(maxsize=1_024)
+def _validates_by_name(kind: type) -> bool:
+    """Return whether a model has the `by_name` option of pydantic 2.11."""
+    validate = getattr(kind, "model_validate_json", None)
+    return validate is not None and "by_name" in inspect.signature(validate).parameters

@@ -67,7 +67,7 @@ async def delete_first(journal, topic, client, last):
     if last == 0:
         assert deleted is None
         return 1, 0
-    assert deleted.offset == before[-1].offset + 2  # a mark, then the delete
+    assert deleted.offset == before[-1].offset + 1
     return 2, last
 
 

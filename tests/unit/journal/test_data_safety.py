@@ -387,6 +387,7 @@ async def test_open_transaction_blocks_only_the_journals_it_wrote(log_url, topic
         assert (await events(touched), await events(other)) == ([], [1, 2])
 
 
+@pytest.mark.usefixtures("transactions_only")
 async def test_transaction_whose_commit_and_abort_fail_is_aborted_in_the_background(journals, journal, monkeypatch):
     await journal.append([1])
     send_end, failures = WireTransactionalProducer._send_end, [UnavailableError("down")] * 2

@@ -101,7 +101,7 @@ def test_snapshot_delete_and_purge_commands_take_effect(run, topic):
 
 def test_replicate_runs_until_interrupted(run, topic, tmp_path):
     value(run("append", topic, "a", "--text", "--expire-after", "1 ms", stdin=b"1\n2\n"))
-    assert [row["lag"] for row in value(run("lag", "--topic-prefix", topic))] == [2]
+    assert [row["lag"] for row in value(run("lag", "--topic-prefix", topic))] == [1]
     command = [sys.executable, "-m", "exactlog.cli.main", "journal", "replicate", "--topic-prefix", topic]
     replicator = subprocess.Popen([*command, "--skip", f"{topic}:0:999"], env=dict(os.environ))
     try:

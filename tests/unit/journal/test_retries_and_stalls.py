@@ -38,10 +38,10 @@ def before_first_commit(monkeypatch, action):
     """Run `action` once, after a transaction has loaded its journals and before it writes."""
     commit, actions = Transactor._commit, [action]
 
-    async def delayed(*arguments):
+    async def delayed(*arguments, **options):
         if actions:
             await actions.pop()()
-        await commit(*arguments)
+        await commit(*arguments, **options)
 
     monkeypatch.setattr(Transactor, "_commit", delayed)
 
@@ -101,6 +101,7 @@ async def test_transaction_that_ends_behind_a_dead_writer_unblocks_its_journal(
         assert await events(journal) == [*expected, 2]
 
 
+@pytest.mark.usefixtures("transactions_only")
 async def test_transaction_written_behind_a_dead_writer_aborts_early_and_retries(log_url, topic, client, monkeypatch):
     monkeypatch.setattr(action_log, "_STALL_MS", 20)
     monkeypatch.setattr(transaction_module, "_QUEUED_MS_MAX", 20)

@@ -238,7 +238,7 @@ def snapshot(settings: Settings, /, *, topic: str, key_id: str, store: str, is_t
         if is_taken:
             state = _json(decode_text(standard_input().read()).encode(), "the input")
             return {"seq_nr": await entity.snapshot(state, seq_nr=seq_nr), "state": state}
-        found = await entity.latest_snapshot(to_seq=seq_nr)
+        found = await entity.latest_snapshot(to_seq=seq_nr, include_outdated=True)
         return {"seq_nr": None} if found is None else {"seq_nr": found.seq_nr, "state": _shown(found.state)}
 
     write_object(_run(settings, store, work), output=settings.output_of_list())

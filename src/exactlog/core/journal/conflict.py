@@ -14,7 +14,7 @@ class Conflict(JournalError):  # noqa: N818  public name
         key: the journal.
         expected: the writer's expectation.
         actual: the journal's last sequence number at that point in the log, or None if it did not exist.
-        events: the events after the expected number. Empty for a purge.
+        events: the first events after the expected number, up to any that is unreadable. Empty for a purge.
     """
 
     code = "version-conflict"

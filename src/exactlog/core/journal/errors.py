@@ -1,7 +1,7 @@
 """The errors of `exactlog.journal`. `Conflict` is in `conflict.py`."""
 
 from exactlog.core.model.error_code import ErrorCode
-from exactlog.core.model.errors import DataLossError, ExactlogError, FencedError, LogChangedError
+from exactlog.core.model.errors import DataLossError, DecodeError, ExactlogError, FencedError, LogChangedError
 
 
 class JournalError(ExactlogError):
@@ -87,3 +87,21 @@ class EventIdReused(JournalInputError):  # noqa: N818  named like the other erro
     """An append has event ids that the journal already holds for other events. Nothing was appended."""
 
     code = "event-id-reused"
+
+
+class UnreadableEventError(DecodeError):
+    """A stored event does not match its class. The events before it have been returned.
+
+    Attributes:
+        key_id: the id of its journal.
+        seq_nr: its sequence number.
+        cursor: in a subscription, the cursor that resumes after it. Otherwise None.
+    """
+
+    def __init__(
+        self, message: str, *, hint: str = "", key_id: str = "", seq_nr: int = 0, cursor: str | None = None
+    ) -> None:
+        super().__init__(message, hint=hint)
+        self.key_id = key_id
+        self.seq_nr = seq_nr
+        self.cursor = cursor

@@ -4,6 +4,7 @@ A record in the log cannot be taken back. So every value that a reader could not
 reject, has to be rejected here.
 """
 
+import inspect
 from collections.abc import Iterable, Mapping
 from typing import Final, cast
 from uuid import UUID
@@ -14,6 +15,7 @@ from exactlog.core.journal.json_text import raw_json
 from exactlog.core.journal.keys import JournalKey
 from exactlog.core.journal.payload import BinaryPayload, JsonPayload, Payload, TextPayload
 from exactlog.core.model.ids import Offset, TopicPartition
+from exactlog.core.model.topic_name import reason_name_is_invalid
 
 NAME_BYTES_MAX: Final = 65_000
 """Limit for a journal id, a tag and a header name. They are keys in Cassandra, which allows 65,535 bytes per key."""
@@ -41,13 +43,47 @@ def check_items(values: object, *, what: str) -> tuple[object, ...]:
     """Return the items of a collection. Reject a single value that merely happens to be iterable."""
     if type(values) in _COLLECTIONS:  # the abstract base classes below are slow to check
         return tuple(cast("Iterable[object]", values))
-    is_model = hasattr(values, "model_dump")  # a pydantic model iterates over its fields
-    is_single = isinstance(values, str | bytes | bytearray | memoryview | Mapping) or is_model
+    has_fields = hasattr(values, "model_dump") or hasattr(values, "_fields")  # a pydantic model or a named tuple
+    is_single = isinstance(values, str | bytes | bytearray | memoryview | Mapping) or has_fields
     if is_single or not isinstance(values, Iterable):
         raise JournalInputError(
             f"{what} must be a list, not {type(values).__name__}", hint="put a single value in a list: [value]"
         )
     return tuple(values)
+
+
+def check_ordered_items(values: object, *, what: str) -> tuple[object, ...]:
+    """Return the items of a collection whose order matters. A set would give them in any order."""
+    if isinstance(values, set | frozenset) and len(values) > 1:
+        raise JournalInputError(f"{what} must be a list, not a set, which has no order")
+    return check_items(values, what=what)
+
+
+def check_function(function: object, *, what: str, hint: str) -> None:
+    """Reject a value that cannot be called, or whose result would have to be awaited."""
+    if not callable(function) or inspect.iscoroutinefunction(function):
+        found = "an async function" if callable(function) else f"a {type(function).__name__} object"
+        raise JournalInputError(f"{what} must be a function, not {found}", hint=hint)
+
+
+def check_topic(topic: object) -> str:
+    """Return a topic name. No topic can have an invalid one, so reading it would silently find nothing."""
+    name = check_text(topic, what="a topic")
+    if (reason := reason_name_is_invalid(name)) is not None:
+        raise JournalInputError(f"the topic name is invalid: {reason}", hint="name one topic, without wildcards")
+    return name
+
+
+def check_topic_prefixes(prefixes: object, *, what: str) -> tuple[str, ...]:
+    """Return the beginnings of topic names. Reject one that no topic can have, such as a pattern."""
+    checked = names_of(prefixes, what=what)
+    for prefix in checked:
+        if reason_name_is_invalid(prefix) is not None and prefix not in {"", ".", ".."}:
+            raise JournalInputError(
+                f"no topic name starts with {prefix!r}",
+                hint="pass each prefix separately, without wildcards; the empty prefix selects all topics",
+            )
+    return checked
 
 
 def names_of(names: object, *, what: str) -> tuple[str, ...]:
@@ -99,14 +135,14 @@ def check_payload(payload: object) -> Payload | None:
 
 def check_event_id_list(event_ids: object) -> tuple[str, ...]:
     """Return the `event_ids` argument as texts. None means that the events have no ids."""
-    return () if event_ids is None else tuple(map(check_event_id, check_items(event_ids, what="event_ids")))
+    return () if event_ids is None else tuple(map(check_event_id, check_ordered_items(event_ids, what="event_ids")))
 
 
 def check_key(key: object) -> JournalKey:
     """Return the key for `journals[topic, id]`."""
     match key:
         case (topic, key_id):
-            return JournalKey(check_text(topic, what="a topic"), check_text(key_id, what="a journal id"))
+            return JournalKey(check_topic(topic), check_text(key_id, what="a journal id"))
         case _:
             raise JournalInputError(f"{key!r} is not a journal key", hint='write journals["topic", "id"]')
 

@@ -12,7 +12,7 @@ from msgspec.structs import replace
 
 from exactlog.client.ports import Client
 from exactlog.client.replication import check_replicas, check_replication_factor
-from exactlog.core.journal.errors import JournalInputError, StoreMismatch
+from exactlog.core.journal.errors import JournalError, JournalInputError, StoreMismatch
 from exactlog.core.journal.read_plan import head_lost
 from exactlog.core.log.positions import FORK_STEP_MIN, check_continuity
 from exactlog.core.model.error_code import ErrorCode
@@ -64,6 +64,11 @@ class TopicGuard:
         self._locks: defaultdict[str, asyncio.Lock] = defaultdict(asyncio.Lock)
         # Topics that changed identity while in use. The caches describe the old topic, so the failure is permanent.
         self._replaced: dict[str, StoreMismatch] = {}
+        self._is_closed = False
+
+    def close(self) -> None:
+        """Reject all further reads and writes, which would otherwise retry on a closed client until their deadline."""
+        self._is_closed = True
 
     async def exists(self, name: str) -> bool:
         """Check a topic for reading, and return whether it exists. Raises `StoreMismatch`."""
@@ -141,6 +146,8 @@ class TopicGuard:
         return self._replaced.setdefault(topic_partition.topic, store_ahead(topic_partition, offset, end))
 
     async def _checked(self, name: str, *, is_write: bool) -> _Topic | None:
+        if self._is_closed:
+            raise JournalError("the journals are closed", hint="use them only inside the block that opened them")
         self._reject_replaced(name)
         if not self._is_fresh(name):
             async with self._locks[name]:

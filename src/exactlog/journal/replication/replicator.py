@@ -19,7 +19,7 @@ from exactlog.client.ports import AuthenticationError, Client
 from exactlog.client.tasks import all_of
 from exactlog.core.journal.errors import HeadLost
 from exactlog.core.journal.read_plan import head_lost
-from exactlog.core.journal.validation import names_of
+from exactlog.core.journal.validation import check_topic_prefixes
 from exactlog.core.model.clock import Clock
 from exactlog.core.model.errors import ConfigError, ExactlogError, NotFoundError
 from exactlog.core.model.ids import Offset, TopicPartition
@@ -103,7 +103,7 @@ class Replicator:
         self.metrics = ReplicationMetrics(
             count_quarantined=lambda: len(self.quarantined), count_failures=lambda: len(self.failures)
         )
-        self._topic_prefixes = names_of(topic_prefixes, what="topic_prefixes")
+        self._topic_prefixes = check_topic_prefixes(topic_prefixes, what="topic_prefixes")
         self._skipped = tuple(skipped)
         settings = settings or ReplicatorSettings()
         self._shared = _Shared(
@@ -197,6 +197,7 @@ class _TopicReplicator:
         self.failures: dict[str | TopicPartition, Exception] = {}
         self._partitions: dict[TopicPartition, PartitionReplicator] = {}
         self._skipped: dict[TopicPartition, list[int]] = {}
+        self._waiting_to: dict[TopicPartition, int] = {}  # the end of the records that a HeadLost has held back
         self._lock = asyncio.Lock()
         self._unapplied: defaultdict[TopicPartition, list[Record]] = defaultdict(list)
         self._poll = _Count()  # of `_unapplied`
@@ -232,6 +233,7 @@ class _TopicReplicator:
                 self._report(self._topic, error)
             self._shared.metrics.restarts.inc()
             self._partitions.clear()
+            self._waiting_to.clear()
             self._unapplied.clear()
             self._poll, self._fetch = _Count(), _Count()
             if self._shared.metrics.polls.value > polls:
@@ -313,6 +315,7 @@ class _TopicReplicator:
         next_fetch_at = now() + self._settings.linger_ms / 1000
         fetch, self._fetch = self._fetch, _Count()
         await self._apply()
+        await self._retry_stopped_partitions()
         if 0 < fetch.records < self._settings.poll_records_max and fetch.value_bytes < _BACKLOG_BYTES:
             await asyncio.sleep(next_fetch_at - now())
 
@@ -337,8 +340,22 @@ class _TopicReplicator:
             # The other partitions continue, before retention reaches them too. This one's pointer stays, so the
             # records that are dropped here are read again once the loss has been accepted.
             self._report(topic_partition, error)
+            self._waiting_to[topic_partition] = records[-1].offset + 1
         else:
             self.failures.pop(topic_partition, None)
+            self._waiting_to.pop(topic_partition, None)
+
+    async def _retry_stopped_partitions(self) -> None:
+        """Continue a partition whose loss has been accepted, even if it gets no new record."""
+        for topic_partition, end in list(self._waiting_to.items()):
+            try:
+                async with self._lock:
+                    await self._partition(topic_partition).catch_up(end)
+            except HeadLost as error:
+                self._report(topic_partition, error)
+            else:
+                self.failures.pop(topic_partition, None)
+                del self._waiting_to[topic_partition]
 
     def _partition(self, topic_partition: TopicPartition) -> PartitionReplicator:
         partition = self._partitions.get(topic_partition)

@@ -7,7 +7,7 @@ them. A stopped or killed run can be repeated, because unpurged journals are sti
 
 from collections import Counter
 from collections.abc import AsyncIterator, Callable, Sequence
-from datetime import UTC, date, datetime
+from datetime import date
 from functools import partial
 from typing import TYPE_CHECKING, Final
 
@@ -16,10 +16,13 @@ from msgspec import Struct
 from exactlog.client.ports import LATEST, Client, ClientSettings
 from exactlog.client.wire.partitioner import partition_of_key
 from exactlog.core.journal.errors import Repartitioned
+from exactlog.core.journal.expiry import day_of
 from exactlog.core.journal.keys import JournalKey
 from exactlog.core.journal.rows import DueJournal, HeadRow
 from exactlog.core.model.ids import TopicPartition
 from exactlog.journal import Journals, JournalSettings
+from exactlog.journal.purge_expired import expired_journals, expiry_cutoff_ms
+from exactlog.journal.purge_expired import purge_expired as purge_journals
 from exactlog.journal.store_binding import checked_topic, describe
 from exactlog.journal.store_ports import JournalStore
 from exactlog.node.clock import SystemClock
@@ -64,7 +67,7 @@ class PurgeReport(Struct, frozen=True, kw_only=True):
     """The outcome of a run.
 
     Attributes:
-        through: the last expiry day (UTC) that counted as expired.
+        through: the UTC day of the time up to which journals counted as expired.
         due: the number of expired journals in the store. An unreplicated append may have renewed some.
         purges: the number of purges written. It is 0 in a dry run.
         shares: the number of key ranges scanned.
@@ -90,7 +93,7 @@ class _Arguments(Struct, frozen=True, kw_only=True):
     store: str
     connection: Connection
     partition_counts: dict[str, int]
-    through: date
+    cutoff_ms: int
     is_dry_run: bool
 
 
@@ -118,7 +121,7 @@ def purge_expired(
         store: the store's URL: `sqlite:///FILE`, which all tasks must be able to open, or `cassandra://...`.
         bootstrap: the `host:port` of the Kafka-compatible broker that has the journals' topics.
         topics: the topics to scan. The default is all replicated topics.
-        through: purge journals that expire on or before this day. The default is today (UTC).
+        through: act as if this UTC day had ended. The default, and the current date, mean now.
         dry_run: report the expired journals, and write nothing.
         share_count: the number of key ranges to scan the store in. The default is four for each core.
         progress: called with one line after each wave of tasks.
@@ -135,10 +138,10 @@ def purge_expired(
         ExactlogError: any other failure, as `explain` reports it.
     """
     url = reachable_url(store, master=spark.sparkContext.master)
-    day = through or datetime.fromtimestamp(SystemClock().now_ms() / 1000, UTC).date()
+    cutoff_ms = expiry_cutoff_ms(through, now_ms=SystemClock().now_ms())
     counts = wait_for(_partition_counts(url, bootstrap, topics))
     arguments = _Arguments(
-        store=url, connection=connection_to(bootstrap), partition_counts=counts, through=day, is_dry_run=dry_run
+        store=url, connection=connection_to(bootstrap), partition_counts=counts, cutoff_ms=cutoff_ms, is_dry_run=dry_run
     )
     key_ranges = key_ranges_for(spark, share_count)
     done: list[_TaskResult] = []
@@ -159,7 +162,7 @@ def _report(arguments: _Arguments, done: Sequence[_TaskResult], *, share_count: 
         due[topic.topic] += topic.due
         purges[topic.topic] += topic.purges
     return PurgeReport(
-        through=arguments.through,
+        through=day_of(arguments.cutoff_ms),
         due=due.total(),
         purges=purges.total(),
         shares=len(done),
@@ -232,23 +235,25 @@ async def _purge(arguments: _Arguments, key_range: KeyRange) -> _TaskResult:
     ):
         for topic, partition_count in arguments.partition_counts.items():
             due = 0
-            async for found in _due_journals(store, topic, partition_count=partition_count, through=arguments.through):
+            async for found in _due_journals(
+                store, topic, partition_count=partition_count, cutoff_ms=arguments.cutoff_ms
+            ):
                 due += 1
                 if len(shown) < SHOWN_MAX:
                     shown.append(ShownJournal(topic, found.key.id, found.expire_on, found.seq_nr))
             # Purge only after the scan, so that a repartitioned topic fails before anything is written.
-            purges = (
-                0 if arguments.is_dry_run or not due else await journals.purge_expired([topic], today=arguments.through)
-            )
+            purges = 0
+            if due and not arguments.is_dry_run:
+                purges = await purge_journals(journals.parts, topics=[topic], cutoff_ms=arguments.cutoff_ms)
             topics.append(PurgedTopic(topic, due, purges))
     return _TaskResult(tuple(topics), tuple(shown))
 
 
 async def _due_journals(
-    store: JournalStore, topic: str, *, partition_count: int, through: date
+    store: JournalStore, topic: str, *, partition_count: int, cutoff_ms: int
 ) -> AsyncIterator[DueJournal]:
     """Yield the expired journals. Raise `Repartitioned` if one's purge would go to another partition."""
-    async for found in store.due(topic, through=through):
+    async for found in expired_journals(store, topic, cutoff_ms=cutoff_ms):
         head = await store.head(found.key)
         if head is not None:
             require_its_partition(found.key, head, partition_count=partition_count)

@@ -14,11 +14,12 @@ from tests.support.waiting import async_wait_until
 from tests.unit.journal.replicating import pointer_at, replicating
 
 UNCACHED = JournalSettings(head_cache=False)
+MARKING = JournalSettings(head_cache=False, barrier=ReadBarrier.MARK)
 
 
 @pytest.fixture
-async def uncached(log_url, store):
-    async with Journals.open(log_url, store=store, settings=UNCACHED) as journals:
+async def uncached(request, log_url, store):
+    async with Journals.open(log_url, store=store, settings=getattr(request, "param", UNCACHED)) as journals:
         yield journals
 
 
@@ -62,7 +63,7 @@ class WaitingStore(MemoryJournalStore):
 
 async def test_replicated_mark_avoids_log_read(log_url, topic):
     store = WaitingStore()
-    async with Journals.open(log_url, store=store, settings=UNCACHED) as journals:
+    async with Journals.open(log_url, store=store, settings=MARKING) as journals:
         journal = journals[topic, "e"]
         told = await journal.append(["a", "b"])
         async with replicating(log_url, store, topic):
@@ -74,8 +75,7 @@ async def test_replicated_mark_avoids_log_read(log_url, topic):
 
 
 async def test_replicated_end_offset_avoids_log_read_and_writes_nothing(log_url, store, topic):
-    settings = JournalSettings(head_cache=False, barrier=ReadBarrier.END_OFFSET)
-    async with Journals.open(log_url, store=store, settings=settings) as journals:
+    async with Journals.open(log_url, store=store, settings=UNCACHED) as journals:
         journal = journals[topic, "e"]
         told = await journal.append(["a", "b"])
         async with replicating(log_url, store, topic):
@@ -87,6 +87,7 @@ async def test_replicated_end_offset_avoids_log_read_and_writes_nothing(log_url,
         assert (await journal.append(["c"])).offset == told.offset + 1
 
 
+@pytest.mark.parametrize("uncached", [MARKING], ids=["marks"], indirect=True)
 async def test_store_is_read_while_mark_is_in_flight(uncached, topic, store, monkeypatch):
     journal = uncached[topic, "e"]
     await journal.append(["a"])
@@ -158,7 +159,7 @@ async def test_store_that_catches_up_avoids_second_consumer(log_url, topic):
 
         async def catch_up():
             async with replicating(log_url, store, topic):
-                await pointer_at(store, topic, told.offset + 1)
+                await pointer_at(store, topic, told.offset)
 
         store.catch_up = catch_up
         counts = Counts(journals)
@@ -222,8 +223,8 @@ async def test_records_of_other_journals_are_not_decoded(uncached, topic):
     counts = Counts(uncached)
 
     assert await numbers(uncached[topic, "e"]) == [1]
-    assert counts["decoded"] == 2  # the append and the mark before it, not the read's mark
-    assert counts[Spared.DECODING] == 20  # a mark and an append for each other journal
+    assert counts["decoded"] == 1
+    assert counts[Spared.DECODING] == 10
 
 
 @pytest.mark.sample(1)

@@ -135,6 +135,7 @@ async def test_pending_own_marks_are_bounded(log_url, topic, monkeypatch):
     async with programs(log_url, 1) as (journals,), connect(log_url) as client:
         journal = journals[topic, "e"]
         await journal.append(["1"])
+        await journal.pointer()  # starts the head cache
         await client.produce(topic, [NewRecord(b"x", key=b"nobody")], partition=0)
         for n in range(20):
             await journal.mark(f"{n}")

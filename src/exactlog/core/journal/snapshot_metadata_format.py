@@ -1,0 +1,60 @@
+"""The `metadata` column of a snapshot. See `docs/formats/snapshot_metadata_format.md`.
+
+version 1   {"exactlog.snapshot": 1, "shape": "…", "revision": 2, "metadata": <the writer's JSON>}
+version 0   the writer's JSON alone, or null
+"""
+
+from typing import Final
+
+import msgspec
+from msgspec import Struct
+
+from exactlog.core.journal.json_text import data_of, raw_data
+from exactlog.core.model.errors import DecodeError
+
+VERSION: Final = 1
+_VERSION_FIELD: Final = "exactlog.snapshot"
+
+
+class SnapshotMetadata(Struct, frozen=True, kw_only=True):
+    """What a snapshot records besides its state.
+
+    Attributes:
+        is_checked: the writer verified that the state decodes unchanged. Version 0 did not.
+        shape: the shape of the state's class, or None if the class declares no fields.
+        revision: the application's number for the code that computed the state, if it gave one.
+        data: the writer's metadata, as JSON text.
+    """
+
+    is_checked: bool = True
+    shape: str | None = None
+    revision: int | None = None
+    data: str | None = None
+
+
+class _Stored(Struct, omit_defaults=True):
+    version: int = msgspec.field(name=_VERSION_FIELD)
+    shape: str | None = None
+    revision: int | None = None
+    metadata: msgspec.Raw | msgspec.UnsetType = msgspec.UNSET
+
+
+def encode_snapshot_metadata(metadata: SnapshotMetadata) -> str:
+    """Return the text of the column."""
+    return msgspec.json.encode(_Stored(VERSION, metadata.shape, metadata.revision, raw_data(metadata.data))).decode()
+
+
+def decode_snapshot_metadata(text: str | None) -> SnapshotMetadata:
+    """Parse the column. Raises `DecodeError` if it is malformed or has a newer version."""
+    if text is None or not text.startswith(f'{{"{_VERSION_FIELD}":'):
+        return SnapshotMetadata(is_checked=False, data=text)
+    try:
+        stored = msgspec.json.decode(text, type=_Stored)
+    except msgspec.DecodeError as error:
+        raise DecodeError(f"the metadata of a snapshot is malformed: {error}") from None
+    if stored.version != VERSION:
+        raise DecodeError(
+            f"a snapshot has format version {stored.version}, and this release reads versions up to {VERSION}",
+            hint="upgrade exactlog",
+        )
+    return SnapshotMetadata(shape=stored.shape, revision=stored.revision, data=data_of(stored.metadata))
