@@ -57,6 +57,7 @@ if TYPE_CHECKING:
         OffsetOutOfRangeError,
         OutcomeUnknownError,
         UnavailableError,
+        UnsafeDiskError,
         UnsupportedError,
         VersionExpiredError,
         VersionUnknownError,
@@ -208,6 +209,7 @@ __all__ = [
     "UnreadableEventError",
     "UnreadableRecordError",
     "UnreplicatedRecordsLost",
+    "UnsafeDiskError",
     "UnsupportedError",
     "VersionExpiredError",
     "VersionUnknownError",
@@ -218,6 +220,12 @@ __all__ = [
 __getattr__ = lazy_exports(
     __name__,
     {
+        "exactlog.backup.errors": [
+            "BackupConflictError",
+            "BackupUnavailableError",
+            "BackupUrlError",
+            "DirectoryNotEmptyError",
+        ],
         "exactlog.client.adapters": ["ClientUrlError"],
         "exactlog.client.blocking_loop": ["ForkedError"],
         "exactlog.client.ports": ["AuthenticationError", "LogTruncatedError"],
@@ -255,6 +263,7 @@ __getattr__ = lazy_exports(
             "OffsetOutOfRangeError",
             "OutcomeUnknownError",
             "UnavailableError",
+            "UnsafeDiskError",
             "UnsupportedError",
             "VersionExpiredError",
             "VersionUnknownError",

@@ -239,6 +239,13 @@ def test_broker_rejects_an_interrupted_restore_and_a_new_restore_replaces_it(bac
     assert values(tmp_path / "data", "orders") == [b"1", b"2", b"3"]
 
 
+def test_broker_does_not_take_a_backup_for_a_data_directory(backup):
+    before = contents(backup)
+    with pytest.raises(ConfigError, match="holds a backup"):
+        Broker(backup).start()
+    assert contents(backup) == before
+
+
 def test_location_without_a_backup_is_not_found(tmp_path):
     (tmp_path / "photos").mkdir()
     (tmp_path / "photos" / "cat.jpg").touch()

@@ -3,11 +3,21 @@
 A running broker backs itself up if `backup.url` is set. These functions need no broker.
 """
 
-from exactlog.backup.errors import BackupConflictError, BackupUnavailableError, BackupUrlError, DirectoryNotEmptyError
-from exactlog.backup.offline import create_backup
-from exactlog.backup.reader import CutSummary, list_cuts
-from exactlog.backup.restore import restore_backup
-from exactlog.backup.verify import verify_backup
+from typing import TYPE_CHECKING
+
+from exactlog.lazy_exports import lazy_exports
+
+if TYPE_CHECKING:
+    from exactlog.backup.errors import (
+        BackupConflictError,
+        BackupUnavailableError,
+        BackupUrlError,
+        DirectoryNotEmptyError,
+    )
+    from exactlog.backup.offline import create_backup
+    from exactlog.backup.reader import CutSummary, list_cuts
+    from exactlog.backup.restore import restore_backup
+    from exactlog.backup.verify import verify_backup
 
 __all__ = [
     "BackupConflictError",
@@ -20,3 +30,19 @@ __all__ = [
     "restore_backup",
     "verify_backup",
 ]
+
+__getattr__ = lazy_exports(
+    __name__,
+    {
+        "exactlog.backup.errors": [
+            "BackupConflictError",
+            "BackupUnavailableError",
+            "BackupUrlError",
+            "DirectoryNotEmptyError",
+        ],
+        "exactlog.backup.offline": ["create_backup"],
+        "exactlog.backup.reader": ["CutSummary", "list_cuts"],
+        "exactlog.backup.restore": ["restore_backup"],
+        "exactlog.backup.verify": ["verify_backup"],
+    },
+)

@@ -46,7 +46,7 @@ _logger = logging.getLogger(__name__)
 
 _WRITERS_SETTING: Final = "backup_writers."
 _WRITERS_REMEMBERED: Final = 16
-_LOCAL_SETTINGS: Final = ("format_version", "owner_epoch", "boot_", _WRITERS_SETTING)
+_LOCAL_SETTINGS: Final = ("format_version", "owner_epoch", "startup", "boot_", _WRITERS_SETTING)
 """The prefixes of the catalog's settings that describe one directory, and so are not restored."""
 _TAKE_OVER: Final = (
     "Use another URL. If this directory replaces the one that wrote the backup, stop both brokers and run "

@@ -4,7 +4,7 @@ from enum import IntEnum
 from typing import Final
 
 from exactlog.core.model.error_code import ErrorCode
-from exactlog.core.model.errors import ExactlogError
+from exactlog.core.model.errors import ExactlogError, UnsafeDiskError
 
 
 class ExitCode(IntEnum):
@@ -20,6 +20,7 @@ class ExitCode(IntEnum):
     DAMAGE = 7
     PARTLY_DONE = 8
     DIRECTORY_LOCKED = 9
+    SYNC_FAILED = 10
     INTERRUPTED = 130
 
 
@@ -97,6 +98,8 @@ _BY_CODE: Final = {
 
 def exit_code_of(error: ExactlogError) -> ExitCode:
     """Return the exit code for a command that failed with `error`."""
+    if isinstance(error, UnsafeDiskError):
+        return ExitCode.SYNC_FAILED
     if error.code in _BY_CODE:
         return _BY_CODE[error.code]
     if error.kafka_error is not None and error.kafka_error in _BY_KAFKA_ERROR:

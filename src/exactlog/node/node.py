@@ -34,7 +34,7 @@ from exactlog.broker.topics.topic_registry import TopicRegistry
 from exactlog.core.config.broker_configs import BrokerConfig
 from exactlog.core.model.authorization import AllowAll, Authorizer
 from exactlog.core.model.clock import Clock
-from exactlog.core.model.errors import ConfigError, ExactlogError, InvariantError
+from exactlog.core.model.errors import ConfigError, InvariantError, UnsafeDiskError
 from exactlog.core.model.limits import HTTP_CONNECTIONS_MAX, UNCOMMITTED_BYTES_PER_BROKER_MAX
 from exactlog.core.model.metrics import Registry
 from exactlog.network.connection import FrameHandler
@@ -46,11 +46,13 @@ from exactlog.node.listeners import check_certificates, open_listeners
 from exactlog.storage.catalog.boot_id import note_boot
 from exactlog.storage.catalog.catalog import CATALOG_NAME, Catalog
 from exactlog.storage.engines.commit_journal_engine import CommitJournalEngine
+from exactlog.storage.fs.atomic_write import SyncFailedError
 from exactlog.storage.fs.background import BackgroundWork
 from exactlog.storage.fs.descriptor_limit import RESERVED_DESCRIPTORS, fit_file_cache, raise_descriptor_limit
 from exactlog.storage.fs.directory_lock import DirectoryLock
 from exactlog.storage.fs.filesystem import Filesystem, MemoryFilesystem, OsFilesystem
 from exactlog.storage.fs.open_files import OpenFiles
+from exactlog.storage.fs.sync_failure import check_no_sync_failure, record_sync_failure
 from exactlog.storage.group_commit.scheduler import CommitScheduler
 from exactlog.storage.partition_store import NodeSettings, PartitionStore
 from exactlog.storage.settings import FlushMode
@@ -71,7 +73,7 @@ DRAIN_MS = 5_000
 """How long shutdown waits for requests in flight."""
 
 
-class NodeStoppedError(ExactlogError):
+class NodeStoppedError(UnsafeDiskError):
     """The node stopped itself, because the disk may no longer hold what the node acknowledged."""
 
     code = "node-stopped"
@@ -119,6 +121,7 @@ class Node:
         self._parts: _Parts | None = None
         self._inherited: _Clients | None = None
         self._is_killed = False
+        self._stop_hint = ""
         self._stopped = asyncio.Event()
 
     @property
@@ -160,6 +163,7 @@ class Node:
             DirectoryLockedError: another process owns the data directory.
             ConfigError: the data directory belongs to another node id, or HTTP cannot be served as configured.
             DamageError: the catalog cannot be read.
+            UnsafeDiskError: a sync fails, or has failed in the data directory since the machine booted.
             ListenError: the address cannot be bound.
         """
         if self._parts is not None or self._stopped.is_set():
@@ -169,6 +173,8 @@ class Node:
         backup_store = _open_backup_store(self.config)
         self._lock = self.lock_directory()
         try:
+            if self.membership is None and self.config.data_dir is not None:  # the lock checks only the real disk
+                check_no_sync_failure(self.filesystem, str(self.config.data_dir))
             self._parts = _Parts(self, self._inherited, backup_store)
             self.cluster_id = self._parts.services.cluster_id
             if self._parts.backup is not None and self.membership is None:  # a leader must serve in any case
@@ -179,6 +185,11 @@ class Node:
                 self._parts.start_coordinating()
             if http_server is not None:
                 self.http_host, self.http_port = await self._parts.start_http(http_server)
+        except SyncFailedError as error:
+            self.on_sync_failed(f"during startup: {error}")
+            if self.stop_reason is None:  # a cluster member handles it
+                raise
+            raise NodeStoppedError(self.stop_reason, hint=self._stop_hint) from error
         except BaseException:
             self.kill()
             raise
@@ -224,9 +235,7 @@ class Node:
         """
         await self._stopped.wait()
         if self.stop_reason is not None:
-            raise NodeStoppedError(
-                self.stop_reason, hint="check the disk, remount it, then restart the broker to run recovery"
-            )
+            raise NodeStoppedError(self.stop_reason, hint=self._stop_hint)
 
     @property
     def services(self) -> BrokerServices:
@@ -250,6 +259,8 @@ class Node:
         if self.stop_reason is None:
             self.stop_reason = f"the broker stopped because a sync failed, so writes may not be durable: {reason}"
             _logger.critical("%s", self.stop_reason)
+            if self.config.data_dir is not None:
+                self._stop_hint = record_sync_failure(self.filesystem, str(self.config.data_dir), reason)
             self.kill()
 
     # --- steps of the startup that the members of a cluster override ---
@@ -485,6 +496,7 @@ class _Parts:
             clock=self._node.clock,
             metrics=self._node.metrics_registry,
         )
+        topics.on_sync_failed = self._node.on_sync_failed
         topics.load()
         return topics
 

@@ -40,7 +40,7 @@ from exactlog.storage.fault_points import (
     DELETE_BEFORE_RENAME,
     RECOVERY_BEFORE_PUBLISH,
 )
-from exactlog.storage.fs.atomic_write import publish_new, remove_tree
+from exactlog.storage.fs.atomic_write import publish_new, remove_tree, sync_file, sync_names
 from exactlog.storage.fs.background import Background
 from exactlog.storage.fs.filesystem import Filesystem
 from exactlog.storage.fs.open_files import OpenFiles
@@ -152,7 +152,7 @@ class PartitionStore:
 
     def sync_root(self) -> None:
         """Make the directory entries of the partitions durable."""
-        self._filesystem.sync_directory(self._root)
+        sync_names(self._filesystem, self._root)
 
     def remove(self, topic_partition: TopicPartition, topic_id: UUID) -> str | None:
         """Move a partition to `.deleted/`. Do nothing if it is missing or belongs to another topic with the same name.
@@ -326,7 +326,7 @@ def _publish_recovered(
     if log.adopted:
         for segment in {group.segment: None for group in log.adopted}:
             segment.sync()
-        filesystem.sync_directory(directory)
+        sync_names(filesystem, directory)
         # Use the leader epoch of the adopted batches, because an earlier incarnation wrote them.
         as_written = replace(settings, leader_epoch=max(log.adopted_leader_epoch, log.table.leader_epoch))
         chain = VersionChain(log.table, as_written)
@@ -360,6 +360,6 @@ def _sync_all(filesystem: Filesystem, directory: str, log: RecoveredLog) -> None
     for segment in log.segments:
         segment.sync()
     for name in filesystem.list_names(delta_log):
-        filesystem.open(f"{delta_log}/{name}").sync()
-    filesystem.sync_directory(delta_log)
-    filesystem.sync_directory(directory)
+        sync_file(filesystem.open(f"{delta_log}/{name}"))
+    sync_names(filesystem, delta_log)
+    sync_names(filesystem, directory)

@@ -50,6 +50,7 @@ class FakeNode:
 
     async def stop(self):
         self.done.append("stop")
+        self.ended.set()
 
     async def wait_stopped(self):
         await self.ended.wait()

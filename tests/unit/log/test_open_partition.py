@@ -624,19 +624,7 @@ def test_interrupted_append_stops_the_partition_until_reopened(path, point):
         assert values(again) == [b"a"]
 
 
-@pytest.mark.parametrize(
-    "operation",
-    [
-        "sync_data",
-        "sync",
-        pytest.param(
-            "sync_directory",
-            marks=pytest.mark.xfail(
-                strict=True, reason="a name whose sync failed is taken over by recovery, and never written again"
-            ),
-        ),
-    ],
-)
+@pytest.mark.parametrize("operation", ["sync_data", "sync", "sync_directory"])
 def test_reopening_after_a_failed_sync_recovers_durably(operation):
     files = FailingFilesystem()
     with open_partition(IN_MEMORY, filesystem=files) as table:

@@ -15,8 +15,7 @@ from exactlog import __version__
 from exactlog.log import open_partition
 from exactlog.node.config import load_config
 from exactlog.node.node import Node
-from exactlog.storage.catalog import boot_id
-from exactlog.storage.fs import sync
+from exactlog.storage.fs import sync, sync_failure
 from exactlog.storage.fs.descriptor_limit import raise_descriptor_limit
 from exactlog.storage.fs.filesystem import OsFilesystem
 from exactlog.storage.fs.open_files import OpenFiles
@@ -50,7 +49,7 @@ def macos(monkeypatch, tmp_path):
     monkeypatch.setattr(fcntl, "F_FULLFSYNC", F_FULLFSYNC, raising=False)
     monkeypatch.setattr(fcntl, "fcntl", macos_fcntl)
     monkeypatch.setattr(sync, "_libc", SimpleNamespace(fsync_volume_np=fsync_volume_np))
-    monkeypatch.setattr(boot_id, "_BOOT_ID", tmp_path / "no-proc")
+    monkeypatch.setattr(sync_failure, "_BOOT_ID", tmp_path / "no-proc")
     return system
 
 

@@ -30,6 +30,7 @@ from exactlog.core.model.ids import TopicPartition
 from exactlog.core.model.metrics import Registry
 from exactlog.core.model.topic_name import collision_key, is_internal
 from exactlog.storage.catalog.catalog import Catalog, CatalogTopic, TopicState
+from exactlog.storage.fs.atomic_write import SyncFailedError
 from exactlog.storage.partition.partition_log import PartitionLog
 from exactlog.storage.partition.waiters import await_callback
 from exactlog.storage.partition_store import PartitionStore
@@ -103,6 +104,8 @@ class TopicRegistry:
         self._opening: dict[TopicPartition, asyncio.Task[None]] = {}
         self._deleted: list[tuple[int, str]] = []
         """The directories of deleted partitions, each with the time (ms since 1970) when it may be removed."""
+        self.on_sync_failed: Callable[[str], None] | None = None
+        """Stops the broker. Without that, a restart would recover a partition from pages that are not on disk."""
         self._catalog_thread = ThreadPoolExecutor(1, thread_name_prefix="exactlog-catalog")
         self._opening_threads = ThreadPoolExecutor(_OPENING_THREADS, thread_name_prefix="exactlog-open")
         self._changing = asyncio.Lock()
@@ -227,6 +230,8 @@ class TopicRegistry:
                 getattr(error, "hint", ""),
             )
             self._stopped[key] = Stopped(str(error))
+            if isinstance(error, SyncFailedError) and self.on_sync_failed is not None:
+                self.on_sync_failed(f"{key}: {error}")
             return
         except Exception as error:  # a bug takes only this partition offline
             _logger.exception("cannot open %s, which stays offline until the broker restarts", key)

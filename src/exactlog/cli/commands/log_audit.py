@@ -12,7 +12,7 @@ from msgspec.structs import replace
 from exactlog.cli.exit_codes import ExitCode
 from exactlog.cli.formats.output import cell, encode_json, table_lines, write_line
 from exactlog.cli.settings import Command, Settings
-from exactlog.core.deltalog.log_path import DELTA_LOG_DIRECTORY, parse_partition_directory_name
+from exactlog.core.deltalog.log_path import BACKUP_LABEL_NAME, DELTA_LOG_DIRECTORY, parse_partition_directory_name
 from exactlog.core.model.errors import NotFoundError
 from exactlog.storage.catalog.catalog import CATALOG_NAME
 from exactlog.storage.engines.commit_journal_replay import replay_commit_journal
@@ -46,7 +46,7 @@ _STEP_COLUMNS = ("topic", "partition", "step", "file", "reason")
 def verify(settings: Settings, /, *, path: Path, is_deep: bool) -> int:
     """Check a partition or a data directory for corruption. Exits with 7 if it finds any.
 
-    The check is read-only and takes no lock, so it works while a broker is running. It also works on a backup.
+    The check is read-only and takes no lock, so it works while a broker is running.
     """
     report = audit(path, is_deep=is_deep)
     if settings.output_of_list() == "table":
@@ -100,6 +100,8 @@ def is_partition(path: Path) -> bool:
 
 def require_log_path(path: Path) -> None:
     """Raise NotFoundError unless `path` is a partition, or contains partitions or a topic catalog."""
+    if (path / BACKUP_LABEL_NAME).exists():
+        raise NotFoundError(f"{path} holds a backup, not a data directory", hint="Use `exactlog backup verify`.")
     if path.is_dir():
         names = [entry.name for entry in path.iterdir()]
         has_partitions = any(parse_partition_directory_name(name) is not None for name in names)

@@ -276,6 +276,7 @@ async def _run(node: RunningNode, requests: StopRequests, on_ready: Callable[[Ru
         node.kill()
         raise
     await requests.unless_forced(node.stop())
+    await node.wait_stopped()  # raises if a sync failed during shutdown
 
 
 async def _first_of(*steps: Coroutine[Any, Any, object]) -> int:

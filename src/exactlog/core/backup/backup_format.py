@@ -25,13 +25,13 @@ import msgspec
 from msgspec import Meta, Struct
 
 from exactlog.core.codec.compression import Compression, compress, decompress
-from exactlog.core.deltalog.log_path import DELTA_LOG_DIRECTORY, print_partition_directory_name
+from exactlog.core.deltalog.log_path import BACKUP_LABEL_NAME, DELTA_LOG_DIRECTORY, print_partition_directory_name
 from exactlog.core.model.errors import DecodeError
 
 T = TypeVar("T")
 
 FORMAT_VERSION: Final = 1
-LABEL_NAME: Final = "exactlog-backup.json"
+LABEL_NAME: Final = BACKUP_LABEL_NAME
 LABEL: Final = b'{"format":"exactlog-backup"}\n'
 CUTS: Final = "cuts"
 DATA: Final = "data"

@@ -108,6 +108,12 @@ class DirectoryLockedError(ExactlogError):
         self.owner_host = owner_host
 
 
+class UnsafeDiskError(ExactlogError):
+    """A sync has failed, so the data directory must not be written until its file system is mounted again."""
+
+    code = "sync-failed"
+
+
 class ConfigError(ExactlogError):
     """The configuration is invalid. The message names the key and where it was set."""
 

@@ -1,12 +1,11 @@
 """Detects reboots. Unsynced writes survive a killed process, but not a power cut."""
 
-from pathlib import Path
 from typing import Final
 
 from exactlog.core.model.ids import LeaderEpoch
 from exactlog.storage.catalog.catalog import Catalog
+from exactlog.storage.fs.sync_failure import read_boot_id
 
-_BOOT_ID: Final = Path("/proc/sys/kernel/random/boot_id")
 _BOOT_ID_SETTING: Final = "boot_id"
 _EPOCH_SETTING: Final = "boot_leader_epoch"
 
@@ -24,9 +23,8 @@ def note_boot(catalog: Catalog, leader_epoch: int) -> LeaderEpoch | None:
     Returns:
         None if the operating system has no boot id in /proc (macOS). Recovery then assumes a reboot.
     """
-    try:
-        boot_id = _BOOT_ID.read_text().strip()
-    except OSError:
+    boot_id = read_boot_id()
+    if boot_id is None:
         return None
     known = catalog.get(_EPOCH_SETTING)
     if known is not None and catalog.get(_BOOT_ID_SETTING) == boot_id:

@@ -5,6 +5,8 @@ leaves at most a temporary file, which recovery deletes. With `durable=False` no
 and `none`).
 """
 
+from contextlib import suppress
+
 from exactlog.core.deltalog.log_path import print_temporary_name
 from exactlog.storage.fault_points import (
     PUBLISH_AFTER_DIRECTORY_SYNC,
@@ -59,8 +61,28 @@ def publish_temporary(filesystem: Filesystem, directory: str, name: str, *, dura
     _remove_temporary(filesystem, temporary)
     PUBLISH_AFTER_UNLINK.reach()
     if durable:
-        sync_names(filesystem, directory)
+        _sync_published(filesystem, directory, name)
         PUBLISH_AFTER_DIRECTORY_SYNC.reach()
+
+
+def publish_again(filesystem: Filesystem, directory: str, name: str) -> None:
+    """Write a published file and its name again, durably. Recovery does so if the file's temporary name still exists.
+
+    A second sync would not be enough, because the kernel does not retry a write whose sync has failed.
+    """
+    temporary, file = _write_temporary(filesystem, directory, name, filesystem.read_file(f"{directory}/{name}"))
+    sync_file(file)
+    filesystem.rename(temporary, f"{directory}/{name}")
+    _sync_published(filesystem, directory, name)
+
+
+def _sync_published(filesystem: Filesystem, directory: str, name: str) -> None:
+    try:
+        sync_names(filesystem, directory)
+    except SyncFailedError:
+        with suppress(OSError):  # the failed sync is the error to report
+            filesystem.link(f"{directory}/{name}", f"{directory}/{print_temporary_name(name)}")  # see `publish_again`
+        raise
 
 
 def replace(

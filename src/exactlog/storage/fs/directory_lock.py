@@ -8,9 +8,12 @@ from types import TracebackType
 from typing import Self
 from weakref import WeakSet
 
+from exactlog.core.deltalog.log_path import BACKUP_LABEL_NAME
 from exactlog.core.model.errors import ConfigError, DirectoryLockedError
+from exactlog.storage.fs.filesystem import OsFilesystem
+from exactlog.storage.fs.sync_failure import LOCK_NAME as LOCK_NAME  # noqa: PLC0414  exported
+from exactlog.storage.fs.sync_failure import check_no_sync_failure
 
-LOCK_NAME = "lock"
 MEMBER_FILE = "cluster/member.json"
 """Marks the data directory of a cluster member."""
 RESTORING_DIRECTORY = ".restoring"
@@ -28,11 +31,17 @@ class DirectoryLock:
 
     Raises:
         DirectoryLockedError: another process holds the lock. The error names that process.
-        ConfigError: the directory belongs to a cluster member, or holds an unfinished restore.
+        ConfigError: the directory belongs to a cluster member, or holds a backup or an unfinished restore.
+        UnsafeDiskError: a sync has failed there since the machine booted.
     """
 
     def __init__(self, directory: str, *, allow_member: bool = False, is_restoring: bool = False) -> None:
         self._descriptor = -1
+        if os.path.exists(f"{directory}/{BACKUP_LABEL_NAME}"):
+            raise ConfigError(
+                f"{directory} holds a backup, which is not a data directory",
+                hint=f"Run `exactlog backup restore {directory} --data-dir NEW_DIRECTORY`.",
+            )
         os.makedirs(directory, exist_ok=True)
         path = f"{directory}/{LOCK_NAME}"
         descriptor = os.open(path, os.O_RDWR | os.O_CREAT | os.O_CLOEXEC, 0o644)
@@ -42,18 +51,11 @@ class DirectoryLock:
             owner = _read_owner(descriptor)
             os.close(descriptor)
             raise DirectoryLockedError(directory, owner_pid=owner.get("pid"), owner_host=owner.get("host")) from None
-        if not allow_member and os.path.exists(f"{directory}/{MEMBER_FILE}"):
+        try:
+            _check_writable(directory, allow_member=allow_member, is_restoring=is_restoring)
+        except BaseException:
             os.close(descriptor)
-            raise ConfigError(
-                f"data directory {directory} belongs to a cluster member, so only the cluster may change it",
-                hint="Serve it with cluster.etcd set, or make it a single node again with `exactlog cluster detach`.",
-            )
-        if not is_restoring and os.path.exists(f"{directory}/{RESTORING_DIRECTORY}"):
-            os.close(descriptor)
-            raise ConfigError(
-                f"data directory {directory} holds a restore that was interrupted",
-                hint="Empty the directory, and run `exactlog backup restore` again.",
-            )
+            raise
         self._descriptor = descriptor
         _held.add(self)
         os.ftruncate(descriptor, 0)
@@ -76,6 +78,20 @@ class DirectoryLock:
         self, kind: type[BaseException] | None, error: BaseException | None, trace: TracebackType | None
     ) -> None:
         self.release()
+
+
+def _check_writable(directory: str, *, allow_member: bool, is_restoring: bool) -> None:
+    if not allow_member and os.path.exists(f"{directory}/{MEMBER_FILE}"):
+        raise ConfigError(
+            f"data directory {directory} belongs to a cluster member, so only the cluster may change it",
+            hint="Serve it with cluster.etcd set, or make it a single node again with `exactlog cluster detach`.",
+        )
+    if not is_restoring and os.path.exists(f"{directory}/{RESTORING_DIRECTORY}"):
+        raise ConfigError(
+            f"data directory {directory} holds a restore that was interrupted",
+            hint="Empty the directory, and run `exactlog backup restore` again.",
+        )
+    check_no_sync_failure(OsFilesystem(), directory)
 
 
 _held: WeakSet[DirectoryLock] = WeakSet()

@@ -38,7 +38,7 @@ from exactlog.core.record.control_record_format import TransactionMarker
 from exactlog.storage.deltalog.files import DeltaLogFiles
 from exactlog.storage.deltalog.producer_entries import producers_of
 from exactlog.storage.fault_points import RECOVERY_AFTER_TRUNCATE, RECOVERY_BEFORE_TRUNCATE
-from exactlog.storage.fs.atomic_write import publish_new, sync_names
+from exactlog.storage.fs.atomic_write import publish_again, publish_new, sync_names
 from exactlog.storage.fs.filesystem import Filesystem
 from exactlog.storage.partition.write_group import WriteGroup
 from exactlog.storage.recovery.checkpoint_choice import choose_checkpoint
@@ -120,6 +120,7 @@ def recover(
                 recovery.remove_torn_commits()
         recovery.replay_commits()
         recovery.finish_publications()
+        recovery.repeat_last_publication()
         recovery.adopt_tail()
         recovery.repair_aborted_indexes()
         recovery.remove_uncommitted()
@@ -246,6 +247,14 @@ class _Recovery:
             )
             self.log.commit_bytes_since_checkpoint += len(document)
             version = DeltaVersion(version + 1)
+
+    def repeat_last_publication(self) -> None:
+        """Publish the newest version again if its temporary name remains, which a failed directory sync leaves."""
+        name = print_commit_name(self.log.table.version)
+        is_published = self.log.table.version in self._delta_log.loose_versions
+        if is_published and not self._is_lenient and print_temporary_name(name) in self._delta_log.temporary_names:
+            publish_again(self._filesystem, self._delta_log.directory, name)
+            self._delta_log.temporary_names.remove(print_temporary_name(name))
 
     def _check_history(self, decoded: DecodedCommit) -> None:
         commit = decoded.commit

@@ -33,6 +33,7 @@ from exactlog.core.record.batch_format import (
     decode_header,
 )
 from exactlog.core.record.record_format import decode_records
+from exactlog.storage.fs.atomic_write import sync_file
 from exactlog.storage.fs.filesystem import Buffer, File, Filesystem
 from exactlog.storage.fs.open_files import OpenFiles
 from exactlog.storage.segments.aborted_index import AbortedIndex
@@ -319,7 +320,7 @@ class Segment:
 
     def sync(self) -> None:
         """Make the segment's bytes durable. Blocks."""
-        self._file().sync()
+        sync_file(self._file())
 
     def seal_now(self) -> None:
         """Complete the index files of a segment that will not grow again. Blocks."""

@@ -2,9 +2,9 @@
 
 import pytest
 
-from exactlog.storage.catalog import boot_id
 from exactlog.storage.catalog.boot_id import note_boot
 from exactlog.storage.catalog.catalog import Catalog
+from exactlog.storage.fs import sync_failure
 
 
 @pytest.fixture
@@ -18,7 +18,7 @@ def catalog():
 def boot(monkeypatch, tmp_path):
     """Return a function that simulates a reboot by changing the boot id."""
     path = tmp_path / "boot_id"
-    monkeypatch.setattr(boot_id, "_BOOT_ID", path)
+    monkeypatch.setattr(sync_failure, "_BOOT_ID", path)
     return lambda name: path.write_text(f"{name}\n")
 
 
