@@ -4,11 +4,15 @@ import asyncio
 from pathlib import Path
 
 from exactlog.client import ClientSettings, connect
+from exactlog.core.model.error_code import ErrorCode
 from exactlog.core.protocol.messages.delete_topics import DeleteTopicsRequest
+from exactlog.core.protocol.messages.find_coordinator import FindCoordinatorRequest
 from exactlog.storage.deltalog.table_reader import open_table
 from exactlog.storage.fs.filesystem import OsFilesystem
 from exactlog.storage.verify.data_directory import verify_data_directory
 from exactlog.testing import Broker
+from tests.support.raw_transactions import TransactionalProducer
+from tests.support.waiting import wait_until
 
 ONLY_ON_REQUEST = 24 * 3_600_000
 
@@ -28,6 +32,15 @@ def back_up_now(address, properties=None):
             return (await client.back_up()).cut
 
     return asyncio.run(request())
+
+
+def producer_of(raw, name):
+    """Return an initialized transactional producer that can also commit offsets."""
+    raw.ask(FindCoordinatorRequest(key_type=1, coordinator_keys=(name,)), 4)
+    raw.ask(FindCoordinatorRequest(key_type=0, coordinator_keys=("group",)), 4)
+    producer = TransactionalProducer(raw, name)
+    wait_until(lambda: producer.init() is ErrorCode.NONE)
+    return producer
 
 
 def delete_topic(raw, name):

@@ -17,28 +17,19 @@ from exactlog.backup import (
 from exactlog.core.deltalog.timestamps import parse_timestamp
 from exactlog.core.model.error_code import ErrorCode
 from exactlog.core.model.ids import ZERO_UUID
-from exactlog.core.protocol.messages.find_coordinator import FindCoordinatorRequest
 from exactlog.errors import ConfigError, DamageError, DirectoryLockedError, NotFoundError
 from exactlog.storage.deltalog.table_reader import open_table
 from exactlog.storage.engines.files_engine import FilesEngine
 from exactlog.storage.engines.port import WriteFailed
 from exactlog.testing import Broker
-from tests.backup.support import assert_no_damage, back_up_now, backed_up_broker, contents, values
+from tests.backup.support import assert_no_damage, back_up_now, backed_up_broker, contents, producer_of, values
 from tests.support.raw_client import RawClient, Topic, batch_of
-from tests.support.raw_transactions import ABORT, WITHOUT_IMPLICIT_ADD, TransactionalProducer
+from tests.support.raw_transactions import ABORT, WITHOUT_IMPLICIT_ADD
 from tests.support.transactional_clients import committed_offset, consume
 from tests.support.waiting import wait_until
 from tests.support.watching import wait_published
 
 OK = ErrorCode.NONE
-
-
-def producer_of(raw, name):
-    raw.ask(FindCoordinatorRequest(key_type=1, coordinator_keys=(name,)), 4)
-    raw.ask(FindCoordinatorRequest(key_type=0, coordinator_keys=("group",)), 4)
-    producer = TransactionalProducer(raw, name)
-    wait_until(lambda: producer.init() is OK)
-    return producer
 
 
 @pytest.fixture(scope="module")

@@ -115,6 +115,11 @@ class BackupReader:
             raise self.damage(f"{CUTS}/{print_cut_name(numbers[count - 1] + 1)}", "it is missing")
         return self.manifest(numbers[count - 1])
 
+    def is_newest(self, number: int) -> bool:
+        """Return whether a cut exists and has no successor, without listing all cuts."""
+        following, own = (f"{CUTS}/{print_cut_name(each)}" for each in (number + 1, number))
+        return not self.store.exists(following) and self.store.exists(own)
+
     def count_until(self, numbers: Sequence[int], time_ms: int) -> int:
         """Return how many of the cuts were taken at or before a time."""
         return bisect_right(numbers, time_ms, key=lambda number: self.manifest(number).time_ms)
@@ -172,8 +177,8 @@ class BackupReader:
 
     def _pruned(self, number: int) -> CutPrunedError:
         return CutPrunedError(
-            f"cut {number} of {self.store.url} has been pruned",
-            hint="Read a newer cut, or raise backup.retention.ms.",
+            f"{self.store.url} has no cut {number}; it may have been pruned",
+            hint="`exactlog backup list` shows the cuts. To keep them longer, raise backup.retention.ms.",
         )
 
     def _document(self, extent: Extent, kind: type[T]) -> T:

@@ -179,9 +179,9 @@ class BackupWriter:
 
     def _is_newest_current(self) -> bool:
         """Return whether the newest cut is still the one that we know. Otherwise its objects may be gone."""
-        number = self._uploader.number
-        is_kept = self._store.exists(LABEL_NAME if self.newest is None else f"{CUTS}/{print_cut_name(number - 1)}")
-        return is_kept and not self._store.exists(f"{CUTS}/{print_cut_name(number)}")
+        if self.newest is not None:
+            return self._reader.is_newest(self.newest.number)
+        return self._store.exists(LABEL_NAME) and not self._reader.numbers()
 
     def _publish(self, manifest: Manifest) -> None:
         writers = self._known_writers(self._series)

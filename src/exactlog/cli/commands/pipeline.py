@@ -108,7 +108,7 @@ def job_options(command: Callable[..., object], *, reads_path: bool = True) -> C
         job = Job(path=path, bootstrap=bootstrap, topics=topics, master=master, config=config, jars=jars)
         return command(settings, job=job, **own)
 
-    path_help = "Data directory or partition directory to read. Default: read the broker at -b."
+    path_help = "Data directory, partition directory or backup URL to read. Default: read the broker at -b."
     options = (
         *((click.option("--path", metavar="DIR", help=path_help),) if reads_path else ()),
         click.option(

@@ -86,7 +86,7 @@ class DirectoryLog:
     """Reads a data directory for a replicator that has to fill a gap between the store and the checkpoint."""
 
     def __init__(self, options: ReadOptions) -> None:
-        self._source = PathSource(options, COLUMNS)
+        self._source = open_source(options, COLUMNS)
 
     async def start(self, topic_partition: TopicPartition) -> int:
         self._source.extents()

@@ -15,6 +15,7 @@ from exactlog.core.model.isolation_level import IsolationLevel
 from exactlog.pipeline.connection import Connection
 from exactlog.pipeline.errors import explain
 from exactlog.pipeline.jobs.partition_profile import COUNTS, COUNTS_DDL, CountedSlice, count_slices
+from exactlog.pipeline.read.backup_source import choose_cut
 from exactlog.pipeline.read.lost_records import GuardedSource
 from exactlog.pipeline.read.planning import plan_tasks
 from exactlog.pipeline.read.read_options import ReadOptions, options_of_log, parse_read_options
@@ -103,6 +104,7 @@ def create_views(
     value_schema: str | Mapping[str, str] | None,
 ) -> dict[str, str]:
     """Create a view for each topic in `names`, as `register_tables` documents. Return the DDL of the typed ones."""
+    options = _with_one_cut(options)
     parsed = parse_read_options(options)
     if value_schema is None and parsed.value_schema is None and not parsed.value_format.is_default:
         value_schema = INFER
@@ -220,7 +222,16 @@ def _options(
     topics: Sequence[str],
     options: Mapping[str, str] | None,
 ) -> dict[str, str]:
-    return {**(options or {}), **options_of_log(path, bootstrap, topics)}
+    return _with_one_cut({**(options or {}), **options_of_log(path, bootstrap, topics)})
+
+
+def _with_one_cut(options: Mapping[str, str]) -> dict[str, str]:
+    """Make all reads of a backup use the same cut, so that a join sees whole transactions."""
+    parsed = parse_read_options(options)
+    if not parsed.reads_backup:
+        return dict(options)
+    others = {name: value for name, value in options.items() if name.lower() not in {"backupcut", "backuptime"}}
+    return {**others, "backupCut": str(choose_cut(parsed))}
 
 
 def _plan(options: ReadOptions) -> tuple[list[tuple[object, ...]], list[CountedSlice]]:

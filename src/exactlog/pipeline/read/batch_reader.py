@@ -6,7 +6,6 @@ version of each partition, so all tasks see one state of it.
 
 from collections.abc import Iterator, Mapping, Sequence
 from functools import partial
-from pathlib import Path
 from typing import TYPE_CHECKING, Final
 
 from msgspec.structs import replace
@@ -14,13 +13,14 @@ from pyspark.sql.datasource import DataSourceReader, InputPartition
 
 from exactlog.core.model.ids import TopicPartition
 from exactlog.pipeline.errors import preserve_hints
+from exactlog.pipeline.read.backup_source import choose_cut
 from exactlog.pipeline.read.bounds import bounded_extents, check_start
 from exactlog.pipeline.read.broker_source import BrokerSource
 from exactlog.pipeline.read.lost_records import GuardedSource
 from exactlog.pipeline.read.path_source import PathSource
-from exactlog.pipeline.read.pinned_extents import pinned_extents
+from exactlog.pipeline.read.pinned_extents import pinned, pinned_extents
 from exactlog.pipeline.read.planning import plan_tasks
-from exactlog.pipeline.read.read_options import parse_read_options
+from exactlog.pipeline.read.read_options import absolute_path, parse_read_options
 from exactlog.pipeline.read.row_layout import RowLayout
 from exactlog.pipeline.read.source import Extent, Slice
 from exactlog.pipeline.read.source_factory import open_source
@@ -58,8 +58,13 @@ class BatchReader(DataSourceReader):
         with preserve_hints():
             parsed = parse_read_options(options)
             self._layout = RowLayout(schema, parsed)
-        if parsed.path is not None:  # Workers may have another working directory.
-            parsed = replace(parsed, path=str(Path(parsed.path).absolute()))
+        if parsed.path is not None:
+            parsed = replace(parsed, path=absolute_path(parsed.path))
+        if parsed.reads_backup:  # All plans and tasks of the DataFrame read one cut.
+            with preserve_hints():
+                choose = partial(choose_cut, parsed)
+                cut = choose() if frame_id is None else pinned(f"{frame_id}-cut", choose, int)
+            parsed = replace(parsed, backup_cut=cut, backup_time_ms=None)
         self._columns = self._layout.log_names
         self.options = parsed
         if parsed.push_down:

@@ -266,7 +266,7 @@ class PathSource:
             return table, piece.version
         # The slice was planned over an unpublished tail, which may have been published since.
         if topic_partition not in self._with_tails:
-            self._with_tails[topic_partition] = with_tail(self._directory_of(topic_partition), table, None)
+            self._with_tails[topic_partition] = self._extend(topic_partition, table)
         table = self._with_tails[topic_partition]
         if table.snapshot().next_offset < piece.end_offset:
             raise DamageError(
@@ -274,6 +274,10 @@ class PathSource:
                 hint="Load the DataFrame again. A crash lost unflushed records, or the topic was recreated.",
             )
         return table, None
+
+    def _extend(self, topic_partition: TopicPartition, table: TableReader) -> TableReader:
+        """Return a reader that includes every valid batch after the table's version."""
+        return with_tail(self._directory_of(topic_partition), table, None)
 
     def _visible_end(self, bounds: VersionBounds) -> int:
         is_committed_only = self._options.isolation is IsolationLevel.READ_COMMITTED

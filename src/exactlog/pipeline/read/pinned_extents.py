@@ -9,6 +9,7 @@ import tempfile
 from collections.abc import Callable, Mapping
 from contextlib import suppress
 from pathlib import Path
+from typing import TypeVar
 
 import msgspec
 from pyspark import SparkFiles
@@ -16,14 +17,21 @@ from pyspark import SparkFiles
 from exactlog.core.model.ids import TopicPartition
 from exactlog.pipeline.read.source import Extent
 
+T = TypeVar("T")
+
 
 def pinned_extents(frame_id: str, load: Callable[[], Mapping[TopicPartition, Extent]]) -> dict[TopicPartition, Extent]:
-    """Return the extents that the first call for this DataFrame loaded. Of concurrent first calls, one wins."""
-    path = Path(SparkFiles.getRootDirectory(), ".exactlog-reads", f"{frame_id}.json")
+    """Return the extents that the first call for this DataFrame loaded."""
+    return dict(pinned(frame_id, lambda: list(load().items()), list[tuple[TopicPartition, Extent]]))
+
+
+def pinned(name: str, load: Callable[[], T], kind: type[T]) -> T:
+    """Return the value that the first call with this name loaded. Of concurrent first calls, one wins."""
+    path = Path(SparkFiles.getRootDirectory(), ".exactlog-reads", f"{name}.json")
     if not path.exists():
         path.parent.mkdir(parents=True, exist_ok=True)
         with tempfile.NamedTemporaryFile(dir=path.parent) as temporary, suppress(FileExistsError):
-            temporary.write(msgspec.json.encode(list(load().items())))
+            temporary.write(msgspec.json.encode(load()))
             temporary.flush()
             path.hardlink_to(temporary.name)
-    return dict(msgspec.json.decode(path.read_bytes(), type=list[tuple[TopicPartition, Extent]]))
+    return msgspec.json.decode(path.read_bytes(), type=kind)

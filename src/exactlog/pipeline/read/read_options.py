@@ -13,6 +13,7 @@ from urllib.parse import unquote, urlsplit
 from msgspec import Struct
 from msgspec.structs import replace
 
+from exactlog.backup.location import is_backup
 from exactlog.core.config.definition import nearest_name
 from exactlog.core.model.errors import NotFoundError
 from exactlog.core.model.ids import TopicPartition
@@ -57,7 +58,8 @@ _SELECTORS: Final = ("subscribe", "subscribePattern", "assign")
 _STARTING_OPTIONS: Final = ("startingTimestamp", "startingOffsetsByTimestamp", "startingOffsets")
 _ENDING_OPTIONS: Final = ("endingTimestamp", "endingOffsetsByTimestamp", "endingOffsets")
 """Both are in Spark's order of precedence."""
-_BATCH_OPTIONS: Final = (*_PAST_OPTIONS, "pushDown", *_ENDING_OPTIONS)
+_BACKUP_OPTIONS: Final = ("backupCut", "backupTime")
+_BATCH_OPTIONS: Final = (*_PAST_OPTIONS, *_BACKUP_OPTIONS, "pushDown", *_ENDING_OPTIONS)
 _STREAM_OPTIONS: Final = ("maxRowsPerTrigger", "maxBytesPerTrigger")
 _KAFKA_NAMES: Final = {"kafka.bootstrap.servers": "bootstrap", "kafka.isolation.level": "isolation"}
 READ_OPTION_NAMES: Final = (
@@ -65,6 +67,7 @@ READ_OPTION_NAMES: Final = (
     "bootstrap",
     "topics",
     *_VERSION_OPTIONS,
+    *_BACKUP_OPTIONS,
     "isolation",
     "includeControl",
     "maxBytesPerPartition",
@@ -95,7 +98,7 @@ class ReadOptions(Struct, frozen=True, kw_only=True):
     """The validated options of a read. Spark sends them to its workers.
 
     Attributes:
-        path: a data directory or a partition directory. None if a broker is read.
+        path: a data directory, a partition directory or a backup. None if a broker is read.
         bootstrap: comma-separated `host:port` addresses. None if a directory is read.
         client_properties: see `Connection.properties`.
         topics: the topics to read. Empty means all except internal topics.
@@ -113,6 +116,8 @@ class ReadOptions(Struct, frozen=True, kw_only=True):
         ending_version: the last version whose rows are read, as they were visible at that version. Rows of a
             transaction that was open then are missing from this range and from the next. Use a stream to read every row
             incrementally.
+        backup_cut: the number of the backup's cut to read.
+        backup_time_ms: selects the newest cut that was taken by this time.
         isolation: whether records of open and aborted transactions are excluded.
         include_control: whether transaction markers are returned as rows.
         bytes_per_partition_max: the approximate amount of the log for one task.
@@ -145,6 +150,8 @@ class ReadOptions(Struct, frozen=True, kw_only=True):
     timestamp_as_of_ms: int | None = None
     starting_version: int | Start | None = None
     ending_version: int | None = None
+    backup_cut: int | None = None
+    backup_time_ms: int | None = None
     isolation: IsolationLevel = IsolationLevel.READ_COMMITTED
     include_control: bool = False
     bytes_per_partition_max: int = BYTES_PER_PARTITION_DEFAULT
@@ -165,6 +172,12 @@ class ReadOptions(Struct, frozen=True, kw_only=True):
         if self.bootstrap is None:
             return None
         return replace(connection_to(self.bootstrap), properties=self.client_properties)
+
+    @property
+    def reads_backup(self) -> bool:
+        """Return whether `path` is a backup."""
+        names_cut = self.backup_cut is not None or self.backup_time_ms is not None
+        return self.path is not None and (names_cut or is_backup(self.path))
 
     def selects_topic(self, topic: str) -> bool:
         """Return whether a topic is read. An internal topic is read only if it is named."""
@@ -190,10 +203,15 @@ def options_of_log(
     path: str | Path | None, bootstrap: str | Connection | None, topics: Iterable[str]
 ) -> dict[str, str]:
     """Build the options that select a log and its topics. No topics means all except internal ones."""
-    where = None if path is None else str(Path(path).absolute())  # Workers may have another working directory.
+    where = None if path is None else absolute_path(path)
     named = {"path": where, "topics": join_topics(topics)}
     broker = {} if bootstrap is None else connection_to(bootstrap).options()
     return broker | {name: value for name, value in named.items() if value is not None}
+
+
+def absolute_path(path: str | Path) -> str:
+    """Make a path absolute, because workers may have another working directory. A URL stays as it is."""
+    return path if isinstance(path, str) and "://" in path else str(Path(path).absolute())
 
 
 def join_topics(topics: Iterable[str]) -> str | None:
@@ -248,6 +266,8 @@ def parse_read_options(options: Mapping[str, str], *, is_stream: bool | None = F
         timestamp_as_of_ms=_parse(given, "timestampAsOf", _parse_time),
         starting_version=_parse(given, "startingVersion", _parse_number if is_stream is False else _parse_start),
         ending_version=_parse(given, "endingVersion", _parse_number),
+        backup_cut=_parse(given, "backupCut", _parse_positive),
+        backup_time_ms=_parse(given, "backupTime", _parse_time),
         isolation=_parse_or(given, "isolation", _parse_isolation, IsolationLevel.READ_COMMITTED),
         include_control=_parse_or(given, "includeControl", _parse_boolean, default=False),
         bytes_per_partition_max=_parse_or(given, "maxBytesPerPartition", _parse_size, BYTES_PER_PARTITION_DEFAULT),
@@ -265,6 +285,7 @@ def parse_read_options(options: Mapping[str, str], *, is_stream: bool | None = F
         bytes_per_trigger_max=_parse(given, "maxBytesPerTrigger", _parse_size),
     )
     _check_source(given)
+    _check_backup(given)
     _check_versions(parsed)
     _check_offsets(parsed, is_batch=is_stream is False)
     return parsed
@@ -336,6 +357,14 @@ def _check_source(given: Mapping[str, str]) -> None:
             f"{offset_option} cannot be used with path: a read of a directory starts and ends at delta versions",
             hint="Use startingVersion and endingVersion, or read the broker.",
         )
+
+
+def _check_backup(given: Mapping[str, str]) -> None:
+    named = [name for name in _BACKUP_OPTIONS if name in given]
+    if named and "path" not in given:
+        raise InvalidOptionError(f"{named[0]} cannot be used with bootstrap", hint="Set path to the URL of a backup.")
+    if len(named) > 1:
+        raise InvalidOptionError("backupCut cannot be combined with backupTime", hint="Remove one of them.")
 
 
 def _check_offsets(options: ReadOptions, *, is_batch: bool) -> None:
@@ -434,10 +463,12 @@ def _parse_path(name: str, text: str) -> str:
     parts = urlsplit(text)
     if parts.scheme == "file" and parts.netloc in {"", "localhost"}:
         return unquote(parts.path)
+    if parts.scheme in {"s3", "s3a"}:
+        return text
     if "://" in text or parts.scheme == "file":
         raise InvalidOptionError(
             f"{name} {text} is not a directory that this machine can open as a file",
-            hint="give a local path, or one on a file system that all machines have mounted",
+            hint="give a local path, or one on a file system that all machines have mounted, or a backup's s3:// URL",
         )
     return text
 

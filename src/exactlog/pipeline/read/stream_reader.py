@@ -8,7 +8,6 @@ two offsets of a batch, and reports it. So the checkpoint needs no record of it,
 """
 
 from collections.abc import Iterator, Mapping, Sequence
-from pathlib import Path
 from typing import TYPE_CHECKING, Any, Final
 
 import pyspark
@@ -28,7 +27,7 @@ from exactlog.core.model.ids import TopicPartition
 from exactlog.pipeline.errors import InvalidOptionError, preserve_hints
 from exactlog.pipeline.read.lost_records import ACCEPT_LOSS, GuardedSource, LostRange, warn_of_loss
 from exactlog.pipeline.read.planning import plan_tasks
-from exactlog.pipeline.read.read_options import parse_read_options
+from exactlog.pipeline.read.read_options import absolute_path, parse_read_options
 from exactlog.pipeline.read.row_layout import RowLayout
 from exactlog.pipeline.read.source import Extent, Slice
 from exactlog.pipeline.read.stream_offsets import (
@@ -81,8 +80,8 @@ class BaseStreamReader(DataSourceStreamReader):
         with preserve_hints():
             parsed = parse_read_options(options, is_stream=True)
             self._layout = RowLayout(schema, parsed, nulls=() if can_count_rows else (ROW_COLUMN,))
-        if parsed.path is not None:  # Workers may have another working directory.
-            parsed = replace(parsed, path=str(Path(parsed.path).absolute()))
+        if parsed.path is not None:
+            parsed = replace(parsed, path=absolute_path(parsed.path))
         self._options = parsed
         self._source: StreamSource | None = None
         self._extents: Mapping[TopicPartition, Extent] | None = None  # From the last poll.

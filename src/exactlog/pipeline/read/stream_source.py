@@ -11,6 +11,7 @@ from exactlog.core.deltalog.table_segments import last_rewritten
 from exactlog.core.model.errors import VersionExpiredError
 from exactlog.core.model.ids import TopicPartition
 from exactlog.pipeline.read.admission import Sizes
+from exactlog.pipeline.read.backup_source import BackupSource
 from exactlog.pipeline.read.bounds import starting_offsets
 from exactlog.pipeline.read.broker_source import BrokerSource
 from exactlog.pipeline.read.path_source import PathSource
@@ -163,6 +164,10 @@ class StreamedDirectory(PathSource):
         return min(piece.end_offset, self._table(piece).batch_bounds(piece.start_offset)[1])
 
 
+class StreamedBackup(BackupSource, StreamedDirectory):
+    """A backup as a stream source. Each poll moves to the newest cut."""
+
+
 def _size_of(table: TableReader, start_offset: int, end_offset: int) -> int:
     if start_offset >= end_offset:
         return 0
@@ -171,6 +176,8 @@ def _size_of(table: TableReader, start_offset: int, end_offset: int) -> int:
 
 def open_stream_source(options: ReadOptions, columns: tuple[str, ...]) -> StreamSource:
     """Create the source for a stream. The stream, not the source, applies `startingVersion`."""
+    if options.reads_backup:
+        return StreamedBackup(replace(options, starting_version=None), columns)
     if options.path is not None:
         return StreamedDirectory(replace(options, starting_version=None), columns)
     return StreamedBroker(options)

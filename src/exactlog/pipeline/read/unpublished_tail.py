@@ -9,6 +9,7 @@ A reader sees the tail through a provisional version that exists only in its own
 
 from collections.abc import Iterator, Mapping
 from pathlib import Path
+from typing import Final
 
 from exactlog.core.deltalog.canonical_json import NO_CRC
 from exactlog.core.deltalog.commit_format import DeltaCommit, Operation, encode_commit
@@ -30,12 +31,14 @@ from exactlog.core.model.errors import DamageError, DecodeError
 from exactlog.core.model.ids import DeltaVersion, LeaderEpoch, Offset
 from exactlog.core.model.isolation_level import IsolationLevel
 from exactlog.core.record.batch_format import BATCH_OVERHEAD, decode_header
-from exactlog.storage.deltalog.table_reader import TableReader, open_table
+from exactlog.storage.deltalog.table_reader import TableReader
 from exactlog.storage.engines.commit_journal_reader import read_rounds
-from exactlog.storage.fs.filesystem import OsFilesystem
+from exactlog.storage.fs.filesystem import Filesystem, OsFilesystem
 from exactlog.storage.fs.overlay_filesystem import OverlayFilesystem
 from exactlog.storage.segments.batch_scan import find_valid_tail
 from exactlog.storage.settings import FlushMode, recorded_flush_mode
+
+_DISK: Final = OsFilesystem()
 
 SegmentEnds = Mapping[str, int]
 """The byte position where the acknowledged data ends, by segment file name."""
@@ -58,11 +61,13 @@ def journaled_ends(data_directory: Path) -> dict[tuple[str, str], dict[str, int]
 
 def written_end(directory: Path, snapshot: TableSnapshot) -> int:
     """Return the offset after the last valid batch in the segment files, whether acknowledged or not."""
-    adds = _tail_adds(directory, snapshot, None)
+    adds = _tail_adds(_DISK, directory, snapshot, None)
     return adds[-1].offset_end + 1 if adds else snapshot.next_offset
 
 
-def with_tail(directory: Path, table: TableReader, journaled: SegmentEnds | None) -> TableReader:
+def with_tail(
+    directory: Path | str, table: TableReader, journaled: SegmentEnds | None, *, filesystem: Filesystem = _DISK
+) -> TableReader:
     """Return a reader that includes the unpublished tail, or `table` itself if there is no tail.
 
     The last stable offset of the provisional version is its end. Use `last_stable_offset` for the real one.
@@ -72,6 +77,7 @@ def with_tail(directory: Path, table: TableReader, journaled: SegmentEnds | None
         table: the published table. It is refreshed if a broker publishes a version concurrently.
         journaled: what the commit journal has acknowledged. None includes every valid batch, for a caller that already
             knows which offsets are acknowledged.
+        filesystem: the one that `table` reads.
 
     Raises:
         DamageError: acknowledged records are only in the commit journal, as after a power failure.
@@ -80,10 +86,10 @@ def with_tail(directory: Path, table: TableReader, journaled: SegmentEnds | None
         snapshot = table.snapshot()
         # The other flush modes have no commit journal, and recovery keeps every valid batch.
         limits = journaled if recorded_flush_mode(snapshot.metadata) is FlushMode.COMMIT else None
-        adds = _tail_adds(directory, snapshot, limits)
+        adds = _tail_adds(filesystem, directory, snapshot, limits)
         try:
             _require_in_segments(directory, snapshot, adds, limits or {})
-            extended = _open_provisional(directory, snapshot, adds) if adds else table
+            extended = _open_provisional(filesystem, directory, snapshot, adds) if adds else table
         except (DamageError, FileExistsError):
             table.refresh()
             if table.snapshot().version == snapshot.version:
@@ -96,6 +102,11 @@ def with_tail(directory: Path, table: TableReader, journaled: SegmentEnds | None
 
 def last_stable_offset(extended: TableReader, published: TableSnapshot) -> int:
     """Return the first offset of the oldest open transaction, or the end of the tail if none is open."""
+    return min(open_transactions(extended, published).values(), default=extended.snapshot().next_offset)
+
+
+def open_transactions(extended: TableReader, published: TableSnapshot) -> dict[int, int]:
+    """Return the first offset of each transaction that is open at the end of the tail, by producer id."""
     first_offsets: dict[int, int] = {}
     start = published.last_stable_offset
     for batch in extended.read_batches(start, isolation=IsolationLevel.READ_UNCOMMITTED, include_control=True):
@@ -104,7 +115,7 @@ def last_stable_offset(extended: TableReader, published: TableSnapshot) -> int:
             first_offsets.pop(header.producer_id, None)
         elif header.is_transactional:
             first_offsets.setdefault(header.producer_id, header.base_offset)
-    return min(first_offsets.values(), default=extended.snapshot().next_offset)
+    return first_offsets
 
 
 def _group_commits(path: Path) -> Iterator[FoundRound]:
@@ -112,7 +123,7 @@ def _group_commits(path: Path) -> Iterator[FoundRound]:
     if number is None:
         return
     try:
-        file = OsFilesystem().open(str(path), read_only=True)
+        file = _DISK.open(str(path), read_only=True)
     except FileNotFoundError:
         return
     size = file.size()
@@ -139,7 +150,9 @@ def _group_commits(path: Path) -> Iterator[FoundRound]:
             return
 
 
-def _tail_adds(directory: Path, snapshot: TableSnapshot, limits: SegmentEnds | None) -> list[Operation]:
+def _tail_adds(
+    filesystem: Filesystem, directory: Path | str, snapshot: TableSnapshot, limits: SegmentEnds | None
+) -> list[Operation]:
     """Describe the valid batches after a version, as one add operation for each segment."""
     adds: list[Operation] = []
     offset = snapshot.next_offset
@@ -148,7 +161,7 @@ def _tail_adds(directory: Path, snapshot: TableSnapshot, limits: SegmentEnds | N
     unused_origin = max((origin.origin_id for origin in snapshot.origins), default=0) + 1
     while True:
         try:
-            file = OsFilesystem().open(str(directory / name), read_only=True)
+            file = filesystem.open(f"{directory}/{name}", read_only=True)
         except FileNotFoundError:
             return adds
         first_offset, end = offset, start
@@ -174,7 +187,9 @@ def _tail_adds(directory: Path, snapshot: TableSnapshot, limits: SegmentEnds | N
         name, start = print_segment_file_name(offset), 0
 
 
-def _require_in_segments(directory: Path, snapshot: TableSnapshot, adds: list[Operation], limits: SegmentEnds) -> None:
+def _require_in_segments(
+    directory: Path | str, snapshot: TableSnapshot, adds: list[Operation], limits: SegmentEnds
+) -> None:
     sizes = {segment.name: segment.size for segment in snapshot.segments}
     sizes |= {add.segment: add.position + add.size for add in adds}
     for name, end in limits.items():
@@ -182,18 +197,20 @@ def _require_in_segments(directory: Path, snapshot: TableSnapshot, adds: list[Op
         was_deleted = name not in sizes and parsed is not None and parsed.base < snapshot.next_offset
         if not was_deleted and sizes.get(name, 0) < end:
             raise DamageError(
-                f"{directory / name} has {sizes.get(name, 0)} valid bytes, but {end} were acknowledged",
+                f"{directory}/{name} has {sizes.get(name, 0)} valid bytes, but {end} were acknowledged",
                 hint="Start a broker on the data directory. It restores the records from the commit journal.",
             )
 
 
-def _leader_epoch(directory: Path, add: Operation) -> LeaderEpoch:
+def _leader_epoch(filesystem: Filesystem, directory: Path | str, add: Operation) -> LeaderEpoch:
     """Return the epoch under which the tail was written. Its real version will have the same one."""
-    file = OsFilesystem().open(str(directory / add.segment), read_only=True)
+    file = filesystem.open(f"{directory}/{add.segment}", read_only=True)
     return decode_header(file.read_at(BATCH_OVERHEAD, add.position)).leader_epoch
 
 
-def _open_provisional(directory: Path, snapshot: TableSnapshot, adds: list[Operation]) -> TableReader:
+def _open_provisional(
+    filesystem: Filesystem, directory: Path | str, snapshot: TableSnapshot, adds: list[Operation]
+) -> TableReader:
     end_offset = Offset(adds[-1].offset_end + 1)
     commit = DeltaCommit(
         version=DeltaVersion(snapshot.version + 1),
@@ -204,11 +221,11 @@ def _open_provisional(directory: Path, snapshot: TableSnapshot, adds: list[Opera
         end_offset=end_offset,
         last_stable_offset=end_offset,
         log_start_offset=snapshot.log_start_offset,
-        leader_epoch=max(snapshot.leader_epoch, _leader_epoch(directory, adds[0])),
+        leader_epoch=max(snapshot.leader_epoch, _leader_epoch(filesystem, directory, adds[0])),
         data_crc=NO_CRC,
         prev_crc=snapshot.chain_crc,
     )
-    overlay = OverlayFilesystem(OsFilesystem())
-    path = directory / DELTA_LOG_DIRECTORY / print_commit_name(commit.version)
-    overlay.open(str(path), create=True, exclusive=True).write_at((encode_commit(commit).document,), 0)
-    return open_table(directory, filesystem=overlay)
+    overlay = OverlayFilesystem(filesystem)
+    path = f"{directory}/{DELTA_LOG_DIRECTORY}/{print_commit_name(commit.version)}"
+    overlay.open(path, create=True, exclusive=True).write_at((encode_commit(commit).document,), 0)
+    return TableReader(overlay, str(directory))
