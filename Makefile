@@ -127,6 +127,10 @@ bench-http: $(VENV)/.run ## appends over HTTP as a ratio to the Kafka protocol; 
 bench-security: $(VENV)/.dev ## transaction rate with SASL_SSL and 1,000 ACLs as a ratio to plaintext (Go)
 	@$(BIN)/python -m bench.security $(ARGS)
 
+.PHONY: bench-backup
+bench-backup: $(VENV)/.dev ## transaction rate during a backup; restore time as a ratio to cp and sync (Go)
+	@$(BIN)/python -m bench.backup $(ARGS)
+
 .PHONY: bench-cluster
 bench-cluster: $(VENV)/.dev ## failover times; transaction rate compared with one node and three Kafka brokers (JDK 17+, Maven, Go)
 	@$(BIN)/python -m bench.cluster $(ARGS)

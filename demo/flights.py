@@ -15,6 +15,7 @@ from functools import partial
 from pathlib import Path
 from typing import Any, NamedTuple
 
+from demo.backup_stage import backup_options, lose_and_restore
 from demo.exactly_once import ExactlyOnce, sum_up_exactly_once
 from demo.exchange import PARTITIONS, TOPIC, Crash, Sender, create_topic, read_back
 from demo.flight_table import ARCHIVE, PACKAGE, VERSION, Flight, fetch_archive, read_flights
@@ -85,7 +86,7 @@ def run(story: Story, *, folder: Path, flight_count: int | None, with_spark: boo
     """
     story.title("exactlog: real flights, an ordinary Kafka client, and a broker that is killed halfway.")
     flights = load_flights(story, count=flight_count)
-    with ServedBroker(folder / "data", log=folder / "broker.log") as broker:
+    with ServedBroker(folder / "data", log=folder / "broker.log", options=backup_options(folder)) as broker:
         serve(story, broker)
         crash = send_through_a_crash(story, broker, flights)
         partitions, comparison = read_back_and_compare(story, broker, flights)
@@ -95,6 +96,7 @@ def run(story: Story, *, folder: Path, flight_count: int | None, with_spark: boo
         conflicts = expect_versions(story, broker)
         verified = verify(story, folder / "data", records=len(flights))
         spark = read_with_spark(story, broker, flights, folder=folder) if with_spark else None
+        cut = restore(story, broker, folder=folder)
     story.summarize(
         "Broker killed",
         f"{len(flights):,} flights read back: {comparison.duplicates} duplicates, {comparison.missing} missing",
@@ -115,6 +117,7 @@ def run(story: Story, *, folder: Path, flight_count: int | None, with_spark: boo
         if spark is None
         else f"sums exact after a killed driver; {spark.exported_rows:,} rows exported to Delta Lake",
     )
+    story.summarize("Directory lost", f"cut {cut} of the backup restored the same sums")
     return {
         "records": sum(map(len, partitions)),
         "partitions": len(partitions),
@@ -134,6 +137,7 @@ def run(story: Story, *, folder: Path, flight_count: int | None, with_spark: boo
         "as_of_records": travel.records,
         "conflicts": conflicts,
         "batches_verified": verified,
+        "restored_cut": cut,
         **({} if spark is None else numbers_of_spark(spark)),
     }
 
@@ -296,6 +300,16 @@ def read_with_spark(
         story.detail(f"skipped: {missing}")
         return None
     return run_spark(story, broker, folder / "data", flights, folder=folder, as_of=middle_version(folder / "data"))
+
+
+def restore(story: Story, broker: ServedBroker, *, folder: Path) -> int:
+    """Step 11: lose the data directory and restore it. Return the number of the restored cut.
+
+    Raises:
+        DemoFailedError: the restored sums differ.
+    """
+    story.step("Lose the data directory, restore the backup, and find the same sums")
+    return lose_and_restore(story, broker, folder=folder)
 
 
 def middle_version(data: Path) -> Version:

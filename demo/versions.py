@@ -20,13 +20,13 @@ class Version(NamedTuple):
 
 def versions_of(directory: Path) -> list[Version]:
     """Return all versions of a partition, oldest first."""
-    newest_first = _json_lines("log", "versions", directory, "--all")
+    newest_first = json_lines("log", "versions", directory, "--all")
     return [Version(row["version"], row["timestamp"], row["end_offset"]) for row in reversed(newest_first)]
 
 
 def read_as_of(directory: Path, version: int) -> list[Flight]:
     """Return the records of a partition at a version."""
-    rows = _json_lines("log", "read", directory, "--as-of", version)
+    rows = json_lines("log", "read", directory, "--as-of", version)
     return [Flight(row["key"].encode() if row["key"] is not None else None, row["value"].encode()) for row in rows]
 
 
@@ -46,7 +46,8 @@ def audit(data: Path) -> dict[str, Any]:
     return report
 
 
-def _json_lines(*arguments: object) -> list[dict[str, Any]]:
+def json_lines(*arguments: object) -> list[dict[str, Any]]:
+    """Run `exactlog` and return its output. Raises `DemoFailedError`."""
     command = [str(EXACTLOG), "-o", "jsonl", *map(str, arguments)]
     result = subprocess.run(command, stdin=subprocess.DEVNULL, capture_output=True, text=True, check=False)
     if result.returncode != 0:

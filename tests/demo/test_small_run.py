@@ -39,6 +39,7 @@ def test_demo_without_spark_survives_every_kill_and_prints_a_summary(
     assert results["group_records"] == COUNT
     assert (results["worker_kills"], results["conflicts"]) == (3, 1)
     assert results["records_aborted"] >= 3
+    assert results["restored_cut"] > 1
     assert "delta_rows" not in results
     summary = out.getvalue().partition("\nSummary")[2].splitlines()
     assert "4,000 flights" in summary[1]
