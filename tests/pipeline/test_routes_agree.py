@@ -8,16 +8,19 @@ import struct
 from base64 import b64decode, b64encode
 from datetime import UTC, date, datetime, timedelta
 from decimal import Decimal
+from functools import partial
 
 import pyarrow as pa
 import pyarrow.parquet as pq
 import pytest
+from confluent_kafka import Producer
 from deltalake import DeltaTable
-from pyiceberg.table import StaticTable
 
 from exactlog import pipeline
 from exactlog.cli.main import main
 from exactlog.testing import Broker
+from tests.support.export_targets import Delta, Iceberg
+from tests.unit.pipeline.typed.test_debezium import ROW, event
 
 pytestmark = pytest.mark.peer
 
@@ -146,11 +149,10 @@ def rows_by_route(spark, broker, folder, capfd, *, schema, nulls):
     pipeline.export_delta(spark, **arguments, target=folder / "nested")
     pipeline.export_delta(spark, **arguments, target=folder / "flat", flatten=True)
     pipeline.export_iceberg(spark, **arguments, target=folder / "iceberg", flatten=True)
-    metadata = max((folder / "iceberg").rglob("*.metadata.json"), key=lambda path: path.name)
     tables = {
         "read": spark.read.format("exactlog").options(**options).load().toArrow(),
         "flat Delta": DeltaTable(folder / "flat").to_pyarrow_table(),
-        "Iceberg": StaticTable.from_metadata(str(metadata)).scan().to_arrow(),
+        "Iceberg": Iceberg(folder / "iceberg").rows(),
     }
     found = {route: table.select(names).to_pylist() for route, table in tables.items()}
     found["Delta"] = [row | row["value"] for row in DeltaTable(folder / "nested").to_pyarrow_table().to_pylist()]
@@ -230,3 +232,58 @@ def test_export_and_sql_mark_and_report_a_decimal_comma(spark, broker, tmp_path,
     assert (report.corrupt, prices) == (1, {1: None, 2: 5})
     warnings = [message for message in caplog.messages if message.startswith("1 value(s)")]
     assert ["12,50" in message and "--decimal-comma" in message for message in warnings] == [True, True]
+
+
+def produce(broker, *records):
+    producer = Producer({"bootstrap.servers": broker.bootstrap_servers})
+    for key, value in records:
+        producer.produce("rows", value, key=key)
+    assert producer.flush(60) == 0
+
+
+@pytest.mark.parametrize("flatten", [False, True])
+@pytest.mark.parametrize("kind", ["delta", "upsert", "iceberg"])
+def test_inferred_column_widens_without_losing_a_stored_digit(spark, broker, tmp_path, *, kind, flatten):
+    export = pipeline.export_iceberg if kind == "iceberg" else partial(pipeline.export_delta, upsert=kind == "upsert")
+    steps = [
+        b'{"id": 0, "n": 10, "big": 9007199254740993}',
+        b'{"id": 1, "n": 10.5, "big": 0.25, "late": "x"}',
+        b'{"id": 2, "n": 12345678901234567.89, "big": "unknown"}',
+    ]
+    corrupt = []
+    for number, value in enumerate(steps):
+        produce(broker, (b"%d" % number, value))
+        report = export(spark, bootstrap=broker.bootstrap_servers, target=tmp_path, schema="infer", flatten=flatten)
+        corrupt.append(report.corrupt)
+
+    rows = (Iceberg if kind == "iceberg" else Delta)(tmp_path).rows().to_pylist()
+    values = [row if flatten else row["value"] for row in rows]
+    assert sorted((row["id"], row["n"], row["big"], row["late"]) for row in values) == [
+        (0, 10, 9007199254740993, None),
+        (1, Decimal("10.5"), Decimal("0.25"), "x"),
+        (2, Decimal("12345678901234567.89"), None, None),
+    ]
+    assert corrupt == [0, 0, 1]
+
+
+def test_upsert_of_change_events_mirrors_the_source_table(spark, broker, tmp_path):
+    def change(op, number, **fields):
+        row = ROW | {"id": number, **fields}
+        return b"%d" % number, event(op, **{"before" if op == "d" else "after": row}, has_schema=True)
+
+    arguments = ["-b", broker.bootstrap_servers, "pipeline", "export", "--target", str(tmp_path), "--upsert"]
+    steps = [
+        [change("r", number) for number in range(4)],
+        [change("u", 0, born=19737), change("d", 1), change("d", 2), (b"2", None), change("u", 3, price="?")],
+    ]
+    for records in steps:
+        produce(broker, *records)
+        assert main([*arguments, "--flatten", "--unwrap", "debezium"]) == 0
+
+    table = DeltaTable(tmp_path)
+    assert table.to_pyarrow_table(columns=["id", "born", "price"]).sort_by("id").to_pylist() == [
+        {"id": 0, "born": date(2024, 1, 15), "price": Decimal("-12.50")},
+        {"id": 3, "born": date(1969, 12, 31), "price": Decimal("-12.50")},
+    ]
+    assert table.to_pyarrow_table(filters=[("born", ">", date(2000, 1, 1))])["id"].to_pylist() == [0]
+    assert max(pa.table(table.get_add_actions(flatten=True))["max.born"].to_pylist()) == date(2024, 1, 15)

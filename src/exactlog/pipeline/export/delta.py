@@ -70,8 +70,8 @@ def export_delta(
         upsert: whether to keep only the latest row of each topic and key. A record without a value deletes its key.
         progress: called with one line for each commit.
         is_stopping: polled between commits. Earlier commits remain.
-        value_format: `date_format`, `timestamp_format`, `time_zone`, `decimal_comma`, `nulls` and `unwrap`, which say
-            how the values are written. With any of them, `schema` defaults to `infer`.
+        value_format: `date_format`, `timestamp_format`, `time_zone`, `decimal_comma`, `thousands_comma`, `nulls` and
+            `unwrap`, which say how the values are written. With any of them, `schema` defaults to `infer`.
 
     Raises:
         SparkMissingError: the Delta library is not installed.

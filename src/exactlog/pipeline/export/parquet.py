@@ -181,6 +181,12 @@ class _Directory:
         return None if last is None else _columns_of(last)
 
     def open(self, columns: ExportColumns) -> None:
+        if hidden := next((name for name in columns.written_type.names if name.lower() == BATCH), None):
+            raise InvalidOptionError(
+                f"the field {hidden} cannot be a column of Parquet files, because readers would replace it with the "
+                f"number in the directory name {BATCH}=N",
+                hint="Export without flatten, or export a Delta or Iceberg table.",
+            )
         partition_by = partition_columns(columns, self._partition_by)
         self._layout = FileLayout(self._layout.root, "hive", partition_by, log_names(columns))
         if not self._state.is_dir() and self._path.exists() and any(self._path.iterdir()):

@@ -77,8 +77,8 @@ def register_tables(
         options: more read options, such as `{"timestampAsOf": "2026-11-27T10:00:00Z"}`.
         value_schema: the option `valueSchema` for all topics, or for each topic by name. `infer` reads all values once,
             and leaves a topic without JSON objects untyped.
-        value_format: `date_format`, `timestamp_format`, `time_zone`, `decimal_comma`, `nulls` and `unwrap`, which say
-            how the values are written. With any of them, `value_schema` defaults to `infer`.
+        value_format: `date_format`, `timestamp_format`, `time_zone`, `decimal_comma`, `thousands_comma`, `nulls` and
+            `unwrap`, which say how the values are written. With any of them, `value_schema` defaults to `infer`.
 
     Raises:
         InvalidOptionError: the arguments are invalid.
