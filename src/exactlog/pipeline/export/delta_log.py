@@ -13,7 +13,6 @@ from pathlib import Path
 from typing import TYPE_CHECKING, Any, Final
 from urllib.parse import unquote
 
-import msgspec
 from msgspec import Struct
 
 from exactlog.core.model.errors import ExactlogError
@@ -276,7 +275,7 @@ def _actions(change: Change) -> "list[AddAction | RemoveAction]":
             partition_values=file.partition_values,
             modification_time=file.modified_ms,
             data_change=is_change,
-            stats=msgspec.json.encode(file.stats).decode(),
+            stats=file.stats,
         )
         for file in change.added
     ]

@@ -80,7 +80,7 @@ class WrittenFile(Struct, frozen=True):
     Attributes:
         path: relative to the layout's root.
         partition_values: the text of each partition column in all its rows. None stands for NULL.
-        stats: column statistics in Delta Lake's format.
+        stats: column statistics as Delta Lake's JSON. It stays text so that decimals keep their digits.
         row_counts: the number of rows from each partition of the log, keyed by `topic/number`.
         last_row: the topic, partition and offset of its last row.
         corrupt_count: the number of rows with a `_corrupt_record`.
@@ -92,7 +92,7 @@ class WrittenFile(Struct, frozen=True):
     row_count: int
     modified_ms: int
     partition_values: dict[str, str | None]
-    stats: dict[str, Any]
+    stats: str
     row_counts: dict[str, int]
     last_row: tuple[str, int, int]
     corrupt_count: int = 0

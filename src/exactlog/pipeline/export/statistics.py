@@ -1,10 +1,16 @@
-"""The column statistics by which readers of a Delta table skip files. A bound that might be wrong is left out."""
+"""The column statistics by which readers of a Delta table skip files.
+
+Every measured column that has a value gets both bounds, in plain notation. The `deltalake` package reads a missing
+bound or an exponent in a decimal as NULL, and then leaves the file out of every query that filters by the column.
+"""
 
 import math
 from collections import Counter
-from datetime import UTC, date, datetime, timedelta
+from datetime import UTC, datetime, timedelta
 from decimal import Decimal
 from typing import TYPE_CHECKING, Any, Final
+
+import msgspec
 
 from exactlog.pipeline.export.column_names import flat_name
 
@@ -17,7 +23,6 @@ TEXT_LENGTH_MAX: Final = 64
 
 _POSITION: Final = ("topic", "partition", "offset", "timestamp", "delta_version")
 _ALWAYS_MEASURED: Final = frozenset({*_POSITION, *map(flat_name, _POSITION)})
-_DOUBLE_DIGITS: Final = 15
 _LAST_CHARACTER: Final = "\U0010ffff"
 
 
@@ -45,48 +50,42 @@ class ColumnStatistics:
             self._nulls[name] += column.null_count
             least, largest = pc.min_max(column).as_py().values()
             if types.is_floating(field.type) and pc.any(pc.is_nan(column)).as_py():
-                least, largest = -math.inf, math.inf  # Readers disagree on where NaN sorts.
+                least, largest = -math.inf, math.inf  # With NaN as a bound, Arrow's filters give wrong rows.
             if least is not None:
                 self._least[name] = min(least, self._least.get(name, least))
                 self._largest[name] = max(largest, self._largest.get(name, largest))
 
-    def as_delta_stats(self) -> dict[str, Any]:
-        least = {name: _bound(value, is_upper=False) for name, value in self._least.items()}
-        largest = {name: _bound(value, is_upper=True) for name, value in self._largest.items()}
-        known = [name for name in least if least[name] is not None and largest[name] is not None]
-        return {
+    def as_delta_stats(self) -> str:
+        """Return the JSON for the field `stats` of an add action."""
+        stats = {
             "numRecords": self.row_count,
-            "minValues": {name: least[name] for name in known},
-            "maxValues": {name: largest[name] for name in known},
-            "nullCount": dict(self._nulls),
+            "minValues": {name: _bound(value, is_upper=False) for name, value in self._least.items()},
+            "maxValues": {name: _bound(value, is_upper=True) for name, value in self._largest.items()},
+            "nullCount": self._nulls,
         }
+        return msgspec.json.encode(stats).decode()
 
 
 def _bound(value: object, *, is_upper: bool) -> object:
-    """Return a JSON value that is at least as far out as the given one, or None."""
+    """Return a JSON value that is at least as far out as the given one."""
     match value:
-        case str() if len(value) > TEXT_LENGTH_MAX:
-            if is_upper and value[TEXT_LENGTH_MAX] == _LAST_CHARACTER:
-                return None
+        case str() if len(value) > TEXT_LENGTH_MAX and value[TEXT_LENGTH_MAX] != _LAST_CHARACTER:
             return value[:TEXT_LENGTH_MAX] + _LAST_CHARACTER * is_upper
-        case float():
-            return value if math.isfinite(value) else None
-        case Decimal():  # Some readers parse the JSON number as a double.
-            return float(value) if len(value.as_tuple().digits) <= _DOUBLE_DIGITS else None
+        case float() if math.isinf(value):
+            return "Infinity" if value > 0 else "-Infinity"
+        case Decimal():
+            return msgspec.Raw(f"{value:f}")
         case datetime():
             return _time_bound(value, is_upper=is_upper)
-        case date():
-            return value.isoformat()
         case _:
             return value
 
 
-def _time_bound(value: datetime, *, is_upper: bool) -> str | None:
+def _time_bound(value: datetime, *, is_upper: bool) -> str:
     """Round outwards to milliseconds, which is the precision of Delta's statistics."""
+    value = value if value.tzinfo is None else value.astimezone(UTC)
     try:
-        moved = value + timedelta(microseconds=999 if is_upper else 0)
-    except OverflowError:
-        return None
-    if value.tzinfo is None:
-        return moved.isoformat(timespec="milliseconds")
-    return moved.astimezone(UTC).isoformat(timespec="milliseconds").replace("+00:00", "Z")
+        text = (value + timedelta(microseconds=999 if is_upper else 0)).isoformat(timespec="milliseconds")
+    except OverflowError:  # the last millisecond of the year 9999
+        text = value.isoformat()
+    return text.replace("+00:00", "Z")

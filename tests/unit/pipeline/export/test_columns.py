@@ -1,7 +1,7 @@
-"""How an export builds, widens and measures its columns, without a JVM."""
+"""How an export builds and widens its columns, without a JVM."""
 
 import pickle
-from datetime import UTC, date, datetime
+from datetime import date
 from decimal import Decimal
 
 import pyarrow as pa
@@ -16,7 +16,6 @@ from exactlog.pipeline.export.evolution import (
     needs_rewrite,
     value_type_of,
 )
-from exactlog.pipeline.export.statistics import ColumnStatistics
 from exactlog.pipeline.typed.infer import widen
 from exactlog.pipeline.typed.shapes import merge
 from exactlog.pipeline.typed.value_schema import ValueSchemaError
@@ -123,31 +122,3 @@ def test_stored_rows_gain_null_fields_and_wider_map_items():
         {"new": None, "m": None},
         None,
     ]
-
-
-def test_statistics_enclose_every_value_or_are_left_out():
-    statistics = ColumnStatistics()
-    at = datetime(2024, 1, 1, microsecond=1500, tzinfo=UTC)
-    for n, x in ((5, float("nan")), (-1, 1.0), (None, 2.0)):
-        row = {"n": n, "x": x, "text": "é" * 100, "at": at, "price": Decimal("1.10"), "big": Decimal("1" * 20)}
-        statistics.add(pa.Table.from_pylist([row | {"list": [1]}]).cast(SAMPLED))
-
-    stats = statistics.as_delta_stats()
-
-    assert stats["minValues"] == {"n": -1, "text": "é" * 64, "at": "2024-01-01T00:00:00.001Z", "price": 1.1}
-    assert stats["maxValues"].pop("text") > "é" * 100
-    assert stats["maxValues"] == {"n": 5, "at": "2024-01-01T00:00:00.002Z", "price": 1.1}
-    assert (stats["numRecords"], stats["nullCount"]["n"]) == (3, 1)
-
-
-SAMPLED = pa.schema(
-    {
-        "n": pa.int64(),
-        "x": pa.float64(),
-        "text": pa.string(),
-        "at": pa.timestamp("us", "UTC"),
-        "price": pa.decimal128(5, 2),
-        "big": pa.decimal128(38, 0),
-        "list": pa.list_(pa.int64()),
-    }
-)

@@ -12,6 +12,7 @@ from pyspark.sql.types import DecimalType, StructType
 
 from exactlog.core.model.errors import ExactlogError
 from exactlog.pipeline.export.columns import export_columns
+from exactlog.pipeline.export.statistics import ColumnStatistics
 from tests.support.export_targets import Delta, Exporter, Iceberg, Parquet, Record
 
 MIDNIGHT = "2024-01-01T00:00:00"
@@ -57,8 +58,23 @@ def test_statistics_never_hide_or_change_a_row(tmp_path):
     first = {"tiny": Decimal("1e-18"), "wide": Decimal("1" * 30), "day": date(1, 1, 1), "text": "z" * 100, "x": 1.5}
     for name, cell in (first | {"at": datetime(2024, 1, 1, 0, 0, 0, 1500, UTC)}).items():
         assert kind.table().to_pyarrow_table(filters=[(name, "=", cell)])["id"].to_pylist() == [0]
+    assert kind.table().to_pyarrow_table(filters=[("x", "<", 0)])["id"].to_pylist() == [2]
     assert kind.rows().sort_by("id")["wide"].to_pylist() == [Decimal("1" * 30), 10**16, 7, None]
     assert kind.rows().sort_by("id")["tiny"].to_pylist()[1:] == [Decimal("12345678901234567890.1"), -5, None]
+
+
+def test_bounds_enclose_the_values_of_all_row_groups():
+    statistics = ColumnStatistics()
+    for n, x in ((5, 1.0), (-1, float("nan")), (None, 2.0)):
+        columns = {"n": pa.array([n], pa.int64()), "x": [x], "text": ["é" * 100], "at": [datetime.max], "list": [[1]]}  # noqa: DTZ901
+        statistics.add(pa.table(columns))
+
+    assert json.loads(statistics.as_delta_stats()) == {
+        "numRecords": 3,
+        "minValues": {"n": -1, "x": "-Infinity", "text": "é" * 64, "at": "9999-12-31T23:59:59.999"},
+        "maxValues": {"n": 5, "x": "Infinity", "text": "é" * 64 + "\U0010ffff", "at": "9999-12-31T23:59:59.999999"},
+        "nullCount": {"n": 1, "x": 0, "text": 0, "at": 0},
+    }
 
 
 @pytest.mark.parametrize("kind_of", [Delta, pytest.param(Iceberg, marks=pytest.mark.slow)])

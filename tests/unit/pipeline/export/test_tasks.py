@@ -100,7 +100,7 @@ def test_file_reports_size_row_counts_and_statistics(tmp_path):
 
     assert file.size_bytes == (tmp_path / file.path).stat().st_size
     assert file.row_counts == {"orders/0": 2, "orders/2": 1}
-    assert file.stats == {
+    assert json.loads(file.stats) == {
         "numRecords": 3,
         "minValues": {"topic": "orders", "partition": 0, "offset": 7, "timestamp": "2026-11-01T12:00:00.000Z"}
         | {"delta_version": 1},
@@ -108,7 +108,6 @@ def test_file_reports_size_row_counts_and_statistics(tmp_path):
         | {"delta_version": 4},
         "nullCount": {"topic": 0, "partition": 0, "offset": 0, "timestamp": 0, "delta_version": 1},
     }
-    json.dumps(file.stats)
 
 
 def test_task_attempts_use_distinct_file_names(tmp_path):
@@ -156,7 +155,7 @@ def test_every_row_is_in_exactly_one_file_of_its_day(tmp_path_factory, offsets, 
         days = {time and time.date().isoformat() for time in table["timestamp"].to_pylist()}
         assert days == {day_of(file)}
         offsets_read = table["offset"].to_pylist()
-        assert file.stats["minValues"]["offset"] == min(offsets_read)
-        assert file.stats["maxValues"]["offset"] == max(offsets_read)
+        assert json.loads(file.stats)["minValues"]["offset"] == min(offsets_read)
+        assert json.loads(file.stats)["maxValues"]["offset"] == max(offsets_read)
         read += table.to_pylist()
     assert sorted(read, key=lambda each: each["offset"]) == rows(*found).to_pylist()
