@@ -3,6 +3,7 @@
 kill:       the time from a SIGKILL of the leader to each client's next committed transaction.
 freeze:     the same after a SIGSTOP. Clients wait for their own request timeouts, and "inf" means over 100 s.
 throughput: transactions per second, compared with a single node and with three Apache Kafka brokers.
+create:     the time to create a topic with 3,000 partitions, compared with a single node.
 """
 
 import argparse
@@ -34,7 +35,8 @@ from tests.peers.apache_kafka import KAFKA_VERSION, three_broker_cluster
 from tests.peers.go_programs import build_go_program
 from tests.peers.java_programs import java_client_cases
 
-SECTIONS = ("kill", "freeze", "throughput")
+SECTIONS = ("kill", "freeze", "throughput", "create")
+CREATED_PARTITIONS = 3_000
 TOPIC = "commits"
 RECOVERY_SECONDS_MAX = 100
 COMMITS_TO_RECOVER = 5  # the first commits that are reported after a fault may have been acknowledged before it
@@ -197,6 +199,23 @@ def compare_throughput(loadgen: Path, arguments: argparse.Namespace) -> None:
         print(f"{case.name:<40}", *(f"{cell:>20}" for cell in cells))
 
 
+def measure_creation(start: Callable[[], AbstractContextManager[str]]) -> float:
+    """Start a system, and return the seconds that it takes to create one large topic."""
+    with start() as address:
+        admin = AdminClient({"bootstrap.servers": address, "log_level": 0})
+        admin.create_topics([NewTopic("first", 1)])["first"].result(RECOVERY_SECONDS_MAX)
+        os.sync()
+        began, wide = time.monotonic(), NewTopic("wide", CREATED_PARTITIONS)
+        admin.create_topics([wide], operation_timeout=600, request_timeout=600)["wide"].result()
+        return time.monotonic() - began
+
+
+def compare_creation() -> None:
+    own, single = measure_creation(_members_address), measure_creation(_single_address)
+    print(f"\n{f'seconds to create {CREATED_PARTITIONS:,} partitions':<40}{CLUSTER:>20}{SINGLE:>20}")
+    print(f"{'':<40}{f'{own:.1f} ({own / single:.2f}x)':>20}{single:>20.1f}")
+
+
 def parse_arguments() -> argparse.Namespace:
     parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
     parser.add_argument("--only", choices=SECTIONS, action="append", help="run only this section; may be repeated")
@@ -218,6 +237,10 @@ def main() -> int:
     sections = arguments.only or SECTIONS
     print(*(f"{key}: {value}" for key, value in describe_machine().items()), sep="\n")
     try:
+        if "create" in sections:
+            compare_creation()
+        if set(sections) == {"create"}:
+            return 0
         loadgen = build_go_program(PROJECT / "bench" / "loadgen")
         if "kill" in sections:
             results = measure_failovers(loadgen, signal.SIGKILL, runs=arguments.kills)

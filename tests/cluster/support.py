@@ -5,7 +5,7 @@ from pathlib import Path
 
 from confluent_kafka import Producer
 
-from exactlog.cluster.disk.replica import is_directory, replicated_names
+from exactlog.cluster.disk.names import is_directory, replicated_names
 from exactlog.storage.fs.filesystem import OsFilesystem
 from exactlog.storage.verify.data_directory import verify_data_directory
 from tests.support.transactional_clients import consume

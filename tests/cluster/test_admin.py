@@ -172,7 +172,7 @@ def test_discard_removes_a_symbolic_link_but_not_the_files_that_it_points_to(tmp
     (directory / "dangling").symlink_to(tmp_path / "missing")
     join_cluster(directory, store, node_id=2, replaces=False, discards=True)
     assert (backups / "monday.tar").read_text() == "keep"
-    assert sorted(path.name for path in directory.iterdir()) == ["cluster", "lock"]
+    assert sorted(path.name for path in directory.iterdir()) == ["cluster", "lock", "startup.stamp"]
 
 
 @pytest.mark.parametrize("name", ["node-1/catalog.db", "log/server.txt"])
@@ -259,3 +259,16 @@ def test_single_node_loads_no_cluster_code():
     program = "import sys, exactlog.cli.commands.serve, exactlog.node.node; print(*sys.modules)"
     loaded = subprocess.run([sys.executable, "-c", program], capture_output=True, text=True, check=True).stdout.split()
     assert [name for name in loaded if name.startswith(("exactlog.cluster", "exactlog.core.cluster"))] == []
+
+
+@pytest.mark.parametrize("command", ["verify", "read"])
+def test_damage_in_a_members_directory_gets_no_advice_to_restore(tmp_path, capsys, command):
+    with Broker(data_dir=tmp_path) as broker:
+        produce(new_producer(broker.bootstrap_servers), "orders", [b"x"])
+    init_cluster(tmp_path, MemoryStateStore(), node_id=None)
+    (segment,) = tmp_path.glob("topic=orders-part=0/*.log")
+    segment.unlink()
+    assert main(["log", command, str(segment.parent)]) == ExitCode.DAMAGE
+    printed = "".join(capsys.readouterr())
+    assert "backup" not in printed
+    assert "cluster status" in printed

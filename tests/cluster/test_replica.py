@@ -4,19 +4,25 @@ import contextlib
 from random import Random
 
 import pytest
+from msgspec import Struct, msgpack
+from msgspec.structs import replace as replace_fields
 
+from exactlog.cluster.disk.inspection import Inspection
+from exactlog.cluster.disk.manifest_file import scan_files
 from exactlog.cluster.disk.member_file import MemberFile, read_member_file, write_member_file
 from exactlog.cluster.disk.replica import Replica
 from exactlog.cluster.disk.replication_log import create_log
-from exactlog.cluster.disk.snapshot import Snapshot
 from exactlog.cluster.serving.replicated_filesystem import ReplicatedFilesystem
+from exactlog.core.cluster.manifest import Manifest
 from exactlog.core.cluster.replication_log_format import (
     HEADER_BYTES,
     RECORD_OVERHEAD_BYTES,
+    Create,
     Entry,
     Put,
     Remove,
     Rename,
+    Truncate,
     Write,
     decode_changes,
     encode_changes,
@@ -32,6 +38,13 @@ ROOT = "/data"
 FIRST_LOG_FILE = f"{ROOT}/cluster/log/{print_log_name(2)}"
 
 
+@pytest.fixture(autouse=True)
+def small_blocks(monkeypatch):
+    """Let the small files of these tests have several blocks."""
+    for module in ("core.cluster.manifest", "core.cluster.manifest_format"):
+        monkeypatch.setattr(f"exactlog.{module}.BLOCK_BYTES", 16)
+
+
 def empty_member():
     disk = MemoryFilesystem()
     create_log(disk, ROOT, sequence=1, epoch=1)
@@ -45,7 +58,7 @@ def open_replica(disk, file_bytes=400):
 
 def change_randomly(filesystem, chance):
     """Make one change of the kinds that the storage layer makes, on few names so that they are reused."""
-    directory, name = f"{ROOT}/{chance.choice('xyz')}", chance.choice("ab")
+    directory, name = f"{ROOT}/topic={chance.choice('xyz')}", chance.choice("ab")
     path, content = f"{directory}/{name}", chance.randbytes(chance.randint(1, 40))
     kind = chance.choice(
         ["mkdir"] * 2 + ["write"] * 5 + ["truncate", "publish", "replace", "remove", "rmdir", "rename"]
@@ -64,7 +77,7 @@ def change_randomly(filesystem, chance):
         filesystem.remove(path)
     elif kind == "rmdir":
         remove_tree(filesystem, directory)
-    elif not filesystem.exists(target := f"{ROOT}/{chance.choice('xyz')}"):
+    elif not filesystem.exists(target := f"{ROOT}/topic={chance.choice('xyz')}"):
         filesystem.rename(directory, target)
 
 
@@ -78,7 +91,7 @@ def random_entries(seed, steps=120):
         leader.append(entries[-1:], leader_committed=entries[-1].sequence)
         leader.apply_through(leader.state.committed)
 
-    replicated = ReplicatedFilesystem(leader.filesystem, ROOT, commit)
+    replicated = ReplicatedFilesystem(leader.files, commit)
     for step in range(steps):
         outcomes = []
         for filesystem in (plain, replicated):
@@ -88,8 +101,14 @@ def random_entries(seed, steps=120):
                 outcomes.append(type(error))
         assert outcomes[0] == outcomes[1]
     replicated.sync_all()
-    assert contents(leader.filesystem, ROOT) == contents(plain, ROOT)
+    assert contents(leader.filesystem, ROOT) == contents(leader.files, ROOT) == contents(plain, ROOT)
+    assert not leader.files.suspects
     return entries, contents(plain, ROOT)
+
+
+def assert_manifest_describes_disk(replica):
+    assert set(replica.files.manifest.snapshot()) == set(scan_files(replica.filesystem, ROOT))
+    assert replica.files.manifest.digest == Manifest(scan_files(replica.filesystem, ROOT)).digest
 
 
 def follow(replica, entries, chance, synced):
@@ -118,45 +137,123 @@ def test_follower_keeps_synced_entries_and_converges_after_repeated_crashes(seed
                 assert replica.log.last >= synced[-1], seed
                 follow(replica, entries, chance, synced)
             content = chance.choice([disk.after_kill(), disk.after_power_cut(), disk.after_power_cut(chance)])
-        follow(open_replica(content), entries, chance, synced)
+        replica = open_replica(content)
+        follow(replica, entries, chance, synced)
         assert contents(content, ROOT) == expected, seed
+        assert_manifest_describes_disk(replica)
 
 
 @pytest.mark.parametrize("seed", range(5))
-def test_copy_taken_while_entries_are_applied_converges(seed):
+def test_copy_that_fetches_files_while_entries_are_applied_converges(seed):
     entries, expected = random_entries(seed)
     leader, follower, chance = open_replica(empty_member()), open_replica(empty_member()), Random(seed)
     follow(follower, entries[:10], chance, [])
     follow(leader, entries[: len(entries) // 2], chance, [])
-    snapshot = Snapshot(leader)
-    snapshot.take()
-    follow(leader, entries, chance, [])
-    follower.begin_copy()
-    assert open_replica(follower.filesystem).tail.sequence == 0
-    for part in snapshot.parts():
-        follower.applier.apply_copy(part)
-    follower.end_copy(sequence=snapshot.sequence, epoch=1)
-    follow(follower, entries, chance, [])
+    follower.install(Manifest(leader.files.manifest.snapshot()), sequence=leader.log.last, epoch=1, lead_from=0)
+    assert open_replica(FailingFilesystem(follower.filesystem)).member.unfinished == "copy"
+    for replica in (leader, follower):
+        follow(replica, entries, chance, [])
+    inspection = Inspection(follower.files)
+    for path in follower.files.manifest.walk(""):
+        inspection.correct_shape(path)
+        for piece in filter(inspection.is_damaged, inspection.pieces(path)):
+            inspection.write(piece, leader.files.read_on_disk(path, piece.size, piece.blocks.start))
     assert contents(follower.filesystem, ROOT) == expected
+    assert follower.digest == leader.digest
 
 
-def test_copy_from_a_restarted_leader_may_already_include_the_next_entry():
-    disk = FailingFilesystem(empty_member())
-    leader, follower = open_replica(disk), open_replica(empty_member())
-    last = Entry(3, 1, encode_changes([Write("a", 0, b"y"), Remove("a")]))
-    leader.append([put(2, "a"), last], leader_committed=3)
-    leader.apply_through(2)
-    leader.applier.settle()
-    leader.apply_through(3)
-    snapshot = Snapshot(open_replica(disk.after_kill()))  # entry 3 is in doubt again, though it was applied
-    snapshot.take()
-    follower.begin_copy()
-    for part in snapshot.parts():
-        follower.applier.apply_copy(part)
-    follower.end_copy(sequence=snapshot.sequence, epoch=1)
-    follower.append([last], leader_committed=3)
+@pytest.mark.parametrize("seed", range(10))
+def test_first_manifest_of_a_crashed_member_of_format_1_converges(seed):
+    """Older releases wrote no manifest, and their changes carry no CRCs."""
+    entries, expected = random_entries(seed)
+    for index, entry in enumerate(entries):
+        changes = [
+            replace_fields(each, crcs=None) if hasattr(each, "crcs") else each for each in decode_changes(entry.payload)
+        ]
+        entries[index] = Entry(entry.sequence, 1, encode_changes(changes))
+    chance, disk = Random(seed), FailingFilesystem(empty_member(), sector_bytes=16)
+    follow(open_replica(disk), entries[: len(entries) // 2], chance, [])
+    content = disk.after_power_cut(chance)
+    content.remove(f"{ROOT}/cluster/manifest")
+    write_member_file(content, ROOT, replace_fields(read_member_file(content, ROOT), format=1))
+    replica = open_replica(content)
+    follow(replica, entries, chance, [])
+    assert contents(content, ROOT) == expected
+    assert_manifest_describes_disk(replica)
+
+
+def test_whole_copy_from_an_older_leader_may_already_include_the_next_entry():
+    follower = open_replica(empty_member())
+    follower.begin_whole_copy()
+    assert open_replica(FailingFilesystem(follower.filesystem)).tail.sequence == 0
+    follower.applier.apply_copy([Create("b"), Write("b", 0, b"xy")])
+    follower.end_whole_copy(sequence=2, epoch=1)
+    follower.append(
+        [Entry(3, 1, encode_changes([Write("a", 0, b"y"), Remove("a"), Write("b", 1, b"y")]))], leader_committed=3
+    )
     follower.apply_through(3)
-    assert (snapshot.sequence, follower.applier.applied, contents(follower.filesystem, ROOT)) == (2, 3, {})
+    assert contents(follower.filesystem, ROOT) == {"b": b"xy"}
+    assert_manifest_describes_disk(follower)
+
+
+def test_changes_are_compatible_with_releases_that_know_no_crcs():
+    class OlderTruncate(Struct, array_like=True, tag="truncate"):
+        path: str
+        size: int
+
+    assert decode_changes(msgpack.encode([["write", "a", 1, b"x"]])) == [Write("a", 1, b"x")]
+    assert msgpack.decode(encode_changes([Truncate("a", 1, b"crcs")]), type=list[OlderTruncate]) == [
+        OlderTruncate("a", 1)
+    ]
+
+
+@pytest.mark.parametrize("is_fetched", [True, False])
+def test_read_of_a_damaged_block_returns_another_members_bytes_or_fails(is_fetched):
+    disk, content = FailingFilesystem(empty_member()), bytes(range(50))
+    replica = open_replica(disk)
+    replica.append([Entry(2, 1, encode_changes([Put("a", content)]))], leader_committed=2)
+    replica.apply_through(2)
+    disk.flip_bit(f"{ROOT}/a", 20, 0)
+    file = replica.files.open(f"{ROOT}/a")
+    assert (file.read_at(10, 3), file.read_at(99, 40), replica.files.suspects) == (content[3:13], content[40:], set())
+    if is_fetched:
+        replica.files.fetch = lambda blocks: content[blocks.start : blocks.stop]
+        assert file.read_at(30, 5) == content[5:35]
+    else:
+        with pytest.raises(OSError, match="damaged"):
+            file.read_at(30, 5)
+    assert (replica.files.suspects, replica.files.has_failed_read) == ({"a"}, not is_fetched)
+
+
+def test_append_to_a_truncated_file_is_noticed_although_it_restores_the_size():
+    replica = open_replica(empty_member())
+    replica.append(
+        [Entry(2, 1, encode_changes([Put("a", b"xy")])), Entry(3, 1, encode_changes([Write("a", 2, b"z")]))],
+        leader_committed=3,
+    )
+    replica.apply_through(2)
+    replica.filesystem.open(f"{ROOT}/a").truncate(1)
+    replica.apply_through(3)
+    assert replica.files.suspects == {"a"}
+
+
+def test_new_partitions_share_entries_and_need_no_rename():
+    replica, entries = open_replica(empty_member()), []
+
+    def commit(changes):
+        entries.append(changes)
+        replica.applier.apply(replica.applier.applied + 1, changes)
+
+    replicated = ReplicatedFilesystem(replica.files, commit)
+    replicated.make_directories(f"{ROOT}/.creating")
+    for index in range(400):
+        replicated.make_directories(f"{ROOT}/.creating/p{index}/log")
+        publish_new(replicated, f"{ROOT}/.creating/p{index}/log", "0.json", b"%d" % index, durable=True)
+        replicated.sync_directory(f"{ROOT}/.creating/p{index}")
+        replicated.rename(f"{ROOT}/.creating/p{index}", f"{ROOT}/p{index}")
+    replicated.sync_directory(ROOT)
+    assert [len(changes) for changes in entries] == [1, 1002, 198]
+    assert replica.filesystem.read_file(f"{ROOT}/p399/log/0.json") == b"399"
 
 
 def put(sequence, name):

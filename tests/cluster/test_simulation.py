@@ -21,8 +21,9 @@ def test_cluster_heals_with_equal_files_and_every_acknowledged_record(seed):
     assert events["takeover"] > 0
 
 
-def test_same_seed_gives_the_same_run():
-    assert simulate(7) == simulate(7)
+@pytest.mark.parametrize("seed", [7, pytest.param(5, marks=pytest.mark.slow)])
+def test_same_seed_gives_the_same_run(seed):
+    assert simulate(seed) == simulate(seed)
 
 
 @pytest.mark.slow
@@ -30,8 +31,8 @@ def test_seeds_reach_copies_dropped_entries_and_acknowledged_records():
     runs = [simulate(seed)[1] for seed in range(20)]
     assert [seed for seed, events in enumerate(runs) if not events["takeover"]] == []
     events = sum(runs, Counter())
-    assert events["copy"] > 40  # each run starts with two
-    assert events["drop"] > 0
+    assert events["install"] > 40  # each run starts with two
+    assert min(events[each] for each in ("drop_last", "adopt", "repair", "transactions")) > 0
     assert events["acknowledged"] > 200
 
 

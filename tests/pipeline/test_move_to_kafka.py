@@ -59,8 +59,9 @@ def test_group_continues_on_kafka_without_losing_or_repeating_a_record(spark, ap
     name, kafka = uuid.uuid4().hex, apache_kafka.bootstrap_servers
     with Cluster() as cluster:
         source = cluster.bootstrap_servers
-        for address in (source, kafka):
-            assert main(["topic", "create", name, "-p", str(PARTITIONS), "-b", address]) == 0
+        assert main(["topic", "create", name, "-p", str(PARTITIONS), "--config", "retention.ms=-1", "-b", source]) == 0
+        copy_settings = ["cluster", "copy-settings", name, "-b", source, "--to", kafka]
+        assert main(copy_settings) == 0
 
         def copy():
             options = {"txn_app_id": name, "checkpoint": tmp_path / "checkpoint", "bytes_per_batch": 2_000}
@@ -74,6 +75,7 @@ def test_group_continues_on_kafka_without_losing_or_repeating_a_record(spark, ap
         assert main(copy_offsets) == ExitCode.CONFLICT
         copy()
         assert main(copy_offsets) == 0
+        assert main([*copy_settings, "--final"]) == 0
     written += write(kafka, name, range(15, 18))
 
     after = read_in_group(kafka, name, per_partition=(100, 100, 100))

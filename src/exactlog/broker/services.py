@@ -64,7 +64,14 @@ class ClusterView(Struct, frozen=True):
 
 
 class MemberStatus(Struct, frozen=True, kw_only=True):
-    """One member of a cluster. `entries_behind` counts the committed entries that it lacks, if that is known."""
+    """One member of a cluster. `entries_behind` counts the committed entries that it lacks, if that is known.
+
+    Only the leader knows the rest for all members. A follower knows it for itself.
+
+    Attributes:
+        condition: `ok`, `checking`, `repairing`, `copying`, `slow`, `diverged` or `unreachable`.
+        copy_bytes_left: how much of `copy_bytes` a copy or a repair has yet to compare or fetch.
+    """
 
     node_id: int
     bootstrap_servers: str
@@ -72,6 +79,10 @@ class MemberStatus(Struct, frozen=True, kw_only=True):
     rack: str | None
     in_sync: bool
     entries_behind: int | None = None
+    link_address: str | None = None
+    condition: str | None = None
+    copy_bytes: int | None = None
+    copy_bytes_left: int | None = None
 
 
 class ClusterStatus(Struct, frozen=True, kw_only=True):
@@ -82,6 +93,10 @@ class ClusterStatus(Struct, frozen=True, kw_only=True):
         leader: None while this member hears no leader.
         hint_bytes: the size of this member's hints.
         failovers: the takeovers since this member started.
+        problem: why the cluster cannot serve, as far as this member knows.
+        etcd_problem: why this member cannot read or write etcd.
+        differing_settings: the settings that are not the same on all members.
+        damage_count: how often this member has found damage in its files since it started.
     """
 
     epoch: int
@@ -89,6 +104,11 @@ class ClusterStatus(Struct, frozen=True, kw_only=True):
     members: tuple[MemberStatus, ...]
     hint_bytes: int
     failovers: int
+    format: int = 0
+    problem: str | None = None
+    etcd_problem: str | None = None
+    differing_settings: tuple[str, ...] = ()
+    damage_count: int = 0
 
 
 class Membership(Protocol):

@@ -77,6 +77,7 @@ def main(arguments: Sequence[str] | None = None) -> int:
         return ExitCode.OK
     except ExactlogError as error:
         _flush_or_discard_output()
+        _correct_advice(error, sys.argv[1:] if arguments is None else arguments)
         _report(error, settings)
         return exit_code_of(error)
     except click.UsageError as error:
@@ -95,6 +96,15 @@ def main(arguments: Sequence[str] | None = None) -> int:
         _report(unexpected, settings)
         return exit_code_of(unexpected)
     return result if isinstance(result, int) else ExitCode.OK
+
+
+def _correct_advice(error: ExactlogError, arguments: Sequence[str]) -> None:
+    """Keep a command that read a cluster member's directory from advising a restore into it."""
+    if error.code == "damage" and "backup" in error.hint:
+        from exactlog.storage.member_advice import MEMBER_ADVICE, is_in_member  # noqa: PLC0415  keeps startup fast
+
+        if any(is_in_member(argument.removeprefix("file://")) for argument in arguments if argument):
+            error.hint = MEMBER_ADVICE
 
 
 def _flush_or_discard_output() -> None:

@@ -273,6 +273,9 @@ class Admin(Protocol):
     async def describe_cluster(self) -> ClusterDescription:
         """Return the cluster's id, controller and brokers."""
 
+    async def describe_members(self) -> tuple[str, bytes]:
+        """Return the id of an exactlog cluster, and its leader's status as JSON. Other brokers have no status."""
+
     async def list_topics(self, *, include_internal: bool = False) -> tuple[TopicListing, ...]:
         """Return the topics, sorted by name."""
 

@@ -14,24 +14,26 @@ from typing import Final
 from msgspec.structs import replace
 
 from exactlog.broker.topics.topic_registry import TopicRegistry
+from exactlog.cluster.disk.inspection import Inspection
 from exactlog.cluster.disk.member_file import (
     CLUSTER_DIRECTORY,
+    SNAPSHOTS,
     MemberFile,
     inode_of,
     read_member_file,
     write_member_file,
 )
+from exactlog.cluster.disk.names import remove_replicated_files, replicated_names
 from exactlog.cluster.disk.partitions import committed_tails
-from exactlog.cluster.disk.replica import Replica, remove_replicated_files, replicated_names
+from exactlog.cluster.disk.replica import Replica
 from exactlog.cluster.disk.replication_log import create_log
-from exactlog.cluster.disk.snapshot import SNAPSHOTS
 from exactlog.cluster.errors import EtcdUnavailableError
 from exactlog.cluster.protocol.state_store import StateStore, StoredState
 from exactlog.core.cluster.cluster_state_format import FORMAT_VERSION, ClusterState, MemberEntry
 from exactlog.core.cluster.replication_log_format import parse_log_name
 from exactlog.core.config.broker_configs import BrokerConfig, parse_host_port
 from exactlog.core.deltalog.log_path import is_temporary_name
-from exactlog.core.model.errors import ConfigError, NotFoundError, UnavailableError
+from exactlog.core.model.errors import ConfigError, DamageError, NotFoundError, UnavailableError
 from exactlog.core.model.ids import TopicPartition
 from exactlog.core.model.metrics import Registry
 from exactlog.node.clock import SystemClock
@@ -164,7 +166,7 @@ def _check_cluster_directory(root: str) -> None:
     if _DISK.exists(f"{root}/{MEMBER_FILE}"):
         return
     for path in Path(root, CLUSTER_DIRECTORY).rglob("*"):
-        is_ours = is_temporary_name(path.name) or parse_log_name(path.name) is not None
+        is_ours = is_temporary_name(path.name) or path.name == "manifest" or parse_log_name(path.name) is not None
         if not is_ours and not path.is_dir() and not path.is_relative_to(Path(root, SNAPSHOTS)):
             raise ConfigError(
                 f"{root}/{CLUSTER_DIRECTORY} is reserved for a member's own files, but it holds {path}",
@@ -434,18 +436,23 @@ def detach_directory(data_dir: Path, open_store: Callable[[str], StateStore] | N
     with DirectoryLock(root, allow_member=True):
         member = _require_member(root)
         if not member.is_detaching and open_store is not None:
-            _check_in_sync(root, member, read_state(open_store(member.cluster_name)).cluster)
+            cluster = read_state(open_store(member.cluster_name)).cluster
+            _check_in_sync(root, member, cluster)
+            _check_intact(root, member, cluster)
+            member = _require_member(root)
         return _detach(root, member)
 
 
 def _detach(root: str, member: MemberFile) -> int:
     # Once the last entry is applied, the directory must never again act as a member: a leader could drop it.
-    member = replace(member, is_detaching=True)
+    # Format 1 computes the manifest again, so that a corrupt one is no obstacle.
+    member = replace(member, is_detaching=True, format=1)
     replica = Replica(_DISK, root, member, min_in_sync=1)
     replica.apply_through(replica.log.last)
     replica.applier.settle()
     with closing(Catalog(f"{root}/{CATALOG_NAME}", allow_member=True)) as catalog:
         catalog.put("owner_epoch", str(catalog.next_owner_epoch() + _DETACH_EPOCHS))
+        catalog.fork_owner_epoch()
         catalog.reserve_producer_ids(_DETACH_PRODUCER_IDS)
         asyncio.run(_recover_partitions(root, catalog, is_member=True))
         catalog.set_member(is_member=False)
@@ -461,7 +468,7 @@ def _require_member(root: str) -> MemberFile:
     member = read_member_file(_DISK, root)
     if member is None:
         raise ConfigError(f"data directory {root} does not belong to a cluster")
-    if member.settled == 0:
+    if member.settled == 0 or member.unfinished == "copy":
         raise ConfigError(f"data directory {root} has no complete copy of the data", hint="Detach another member.")
     return member
 
@@ -472,4 +479,17 @@ def _check_in_sync(root: str, member: MemberFile, cluster: ClusterState) -> None
         raise ConfigError(
             f"data directory {root} is not in the in-sync set, so it may lack acknowledged records",
             hint="Detach a member that `exactlog cluster status` shows in sync, or add --accept-data-loss.",
+        )
+
+
+def _check_intact(root: str, member: MemberFile, cluster: ClusterState) -> None:
+    replica = Replica(_DISK, root, member, min_in_sync=1)
+    if not replica.tail.reaches(cluster.committed) or replica.tail.sequence < member.lead_from:
+        problem: str | None = "it has gone back in time, and lacks committed entries"
+    else:
+        problem = Inspection(replica.files).first_problem("")
+    if problem is not None:
+        raise DamageError(
+            f"data directory {root} cannot be detached: {problem}",
+            hint="Start the cluster so that this member repairs itself, detach another, or add --accept-data-loss.",
         )

@@ -8,6 +8,13 @@ class EtcdUnavailableError(UnavailableError):
     """No etcd endpoint gave a usable response. A write that fails this way may still be applied later."""
 
 
+class EtcdLoginError(EtcdUnavailableError):
+    """etcd's access control rejected the user, or a request without one."""
+
+    code = "not-allowed"
+    retryable = False
+
+
 class MemberStoppedError(ExactlogError):
     """A member stopped itself, because it cannot safely continue."""
 

@@ -19,10 +19,9 @@ from typing import Final, TypeVar
 from msgspec.structs import replace
 
 from exactlog.cluster.admin import read_state, update_state
-from exactlog.cluster.disk.member_file import MemberFile, inode_of, read_member_file
+from exactlog.cluster.disk.member_file import SNAPSHOTS, MemberFile, inode_of, read_member_file
 from exactlog.cluster.disk.replica import Replica
 from exactlog.cluster.disk.replication_log import FILE_BYTES, REJOIN_HINT
-from exactlog.cluster.disk.snapshot import SNAPSHOTS
 from exactlog.cluster.errors import MemberStoppedError
 from exactlog.cluster.protocol.leader import Leader
 from exactlog.cluster.protocol.link import Dial
@@ -36,9 +35,11 @@ from exactlog.cluster.settings import (
     advertised_http_url,
     check_cluster_config,
     cluster_tls,
+    etcd_login,
     is_secured,
     listen_address,
     print_address,
+    shared_settings,
 )
 from exactlog.core.cluster.cluster_state_format import FORMAT_VERSION, ClusterState, MemberEntry
 from exactlog.core.config.broker_configs import BrokerConfig
@@ -82,7 +83,12 @@ class ClusterNode:
         self.config = replace(config, data_dir=Path(self._root))
         self._tls = cluster_tls(config)
         self._store = store or EtcdStateStore(
-            config.cluster_etcd, config.cluster_name, timeout_s=config.cluster_timeout_ms / 3000, tls=self._tls
+            config.cluster_etcd,
+            config.cluster_name,
+            timeout_s=config.cluster_etcd_timeout_ms / 1000,
+            read_timeout_s=config.cluster_timeout_ms / 3000,
+            tls=self._tls,
+            login=etcd_login(config),
         )
         self._dial = dial
         self._log_file_bytes = log_file_bytes
@@ -143,7 +149,7 @@ class ClusterNode:
         self.node_id, self.cluster_id = identity.node_id, stored.cluster.cluster_id
         listener = self._resources.enter_context(_listen(*listen_address(self.config)))
         if is_secured(self.config):
-            deny_others(self._root)  # the replication log and snapshots contain the catalog too
+            deny_others(self._root)  # the replication log contains the catalog too
         if is_secured(self.config) and self._tls is None:
             _logger.warning(
                 "NO AUTHENTICATION on cluster.listen: any process that can reach it bypasses users and ACLs; "
@@ -157,6 +163,7 @@ class ClusterNode:
             identity,
             min_in_sync=self.config.cluster_min_in_sync,
             file_bytes=self._log_file_bytes,
+            may_need_copy=stored.cluster.in_sync != (identity.directory_id,),
         )
         self._member = Member(
             self._replica,
@@ -172,6 +179,7 @@ class ClusterNode:
             on_failure=lambda error: _call_soon(loop, self._fail, error),
         )
         self._view = MemberView(self._member, self._replica)
+        self._member.describe = self._view.describe
         self._forwarder = Forwarder(self._view, self.config)  # it outlives a follower, as its waiting requests do
         self._resources.callback(self._forwarder.close)
         if self.config.has_http:  # it stays open, so connections wait during a change of role instead of failing
@@ -187,6 +195,7 @@ class ClusterNode:
             listeners={each.name: print_address(*each.advertised_address) for each in self.listeners},
             link_address=self.config.cluster_advertised or print_address(*listener.getsockname()[:2]),
             format_max=FORMAT_VERSION,
+            settings=shared_settings(self.config),
             rack=self.config.broker_rack,
             http_url=advertised_http_url(self.config, first.http_url),
         )
@@ -259,6 +268,9 @@ class ClusterNode:
             await node.start()
         except Exception:
             node.kill()
+            if leader.replica.files.has_failed_read:  # another member may have the file, or come back with it
+                _logger.exception("resigning, because a damaged file keeps the broker from starting")
+                leader.resign()
             if leader.is_closed:
                 return
             raise

@@ -3,7 +3,7 @@
 import re
 from typing import Final
 
-from exactlog.cluster.protocol.state_store import parse_etcd_urls
+from exactlog.cluster.protocol.state_store import EtcdLogin, parse_etcd_urls
 from exactlog.cluster.protocol.tls import ClusterTls, load_cluster_tls
 from exactlog.core.config.broker_configs import BrokerConfig, parse_host_port
 from exactlog.core.config.listeners import ANY_ADDRESS
@@ -81,6 +81,28 @@ def cluster_tls(config: BrokerConfig) -> ClusterTls | None:
         ConfigError: they are incomplete or cannot be loaded.
     """
     return load_cluster_tls(config.cluster_tls_ca, config.cluster_tls_cert, config.cluster_tls_key, names=_TLS_KEYS)
+
+
+def etcd_login(config: BrokerConfig) -> EtcdLogin | None:
+    """Return the member's user for etcd, or None if it has none.
+
+    Raises:
+        ConfigError: only the user or only the password is set.
+    """
+    user, password = config.cluster_etcd_user, config.cluster_etcd_password
+    if bool(user) != bool(password):
+        raise ConfigError("a login to etcd needs both cluster.etcd.user and cluster.etcd.password")
+    return EtcdLogin(user, password) if user else None
+
+
+def shared_settings(config: BrokerConfig) -> dict[str, str]:
+    """Return the settings that decide what the cluster guarantees, and so should not depend on which member leads."""
+    return {
+        "acl.enabled": str(config.acl_enabled).lower(),
+        "cluster.lag.ms": str(config.cluster_lag_ms),
+        "cluster.min.in.sync": str(config.cluster_min_in_sync),
+        "cluster.timeout.ms": str(config.cluster_timeout_ms),
+    }
 
 
 def is_secured(config: BrokerConfig) -> bool:

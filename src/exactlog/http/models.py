@@ -375,7 +375,10 @@ class BrokerAddress(Struct, frozen=True):
 
 
 class ClusterMember(Struct, frozen=True, kw_only=True):
-    """A member of a cluster. `entries_behind` counts the committed entries that it lacks; only the leader knows it."""
+    """A member of a cluster. `entries_behind` counts the committed entries that it lacks; only the leader knows it.
+
+    `condition` is ok, checking, repairing, copying, slow, diverged or unreachable. A follower knows only its own.
+    """
 
     node_id: int
     bootstrap_servers: str
@@ -383,6 +386,9 @@ class ClusterMember(Struct, frozen=True, kw_only=True):
     rack: str | None
     in_sync: bool
     entries_behind: int | None
+    condition: str | None = None
+    copy_bytes: int | None = None
+    copy_bytes_left: int | None = None
 
 
 class Cluster(Struct, frozen=True, kw_only=True):

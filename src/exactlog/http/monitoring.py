@@ -47,13 +47,15 @@ async def ready(exchange: Exchange) -> Response:
         raise unavailable("the broker is shutting down")
     if services.cluster is not None and not services.cluster.is_current:
         raise unavailable("this member is out of sync, or the cluster has no leader")
+    has_etcd = services.cluster is None or services.cluster.status().etcd_problem is None
+    notes = [] if has_etcd else ["etcd is unavailable, so no failover is possible"]
     if services.is_follower:
-        return json_response(Health("ok", []))
+        return json_response(Health("ok", notes))
     for name, coordinator in (("transaction", services.transactions), ("group", services.groups)):
         is_used = coordinator.partition_of("") is not None and (name == "group" or services.transactions.is_enabled)
         if is_used and (await coordinator.load_each()).missing:
             raise unavailable(f"the {name} coordinator is not loaded", "If this lasts, see the broker's log.")
-    return json_response(Health("ok", health_notes(services)))
+    return json_response(Health("ok", [*health_notes(services), *notes]))
 
 
 def health_notes(services: BrokerServices) -> list[str]:
@@ -157,12 +159,21 @@ def _add_cluster(scrape: _Scrape, membership: Membership) -> None:
         ("members", "Registered members.", len(status.members)),
         ("in_sync_members", "Members of the in-sync set.", sum(member.in_sync for member in status.members)),
         ("hint_bytes", "The size of this member's hints.", status.hint_bytes),
+        ("etcd_available", "1 if this member can read and write etcd.", status.etcd_problem is None),
+        ("differing_settings", "Settings that are not the same on all members.", len(status.differing_settings)),
     ):
         scrape.gauge(f"exactlog_cluster_{name}", description, value)
     scrape.counter("exactlog_cluster_failovers_total", "Takeovers since this member started.", status.failovers)
+    scrape.counter("exactlog_cluster_damage_total", "Times that this member has found damage.", status.damage_count)
     for member in status.members:
         node = str(member.node_id)
         scrape.gauge("exactlog_cluster_member_in_sync", "1 if the member is in sync.", member.in_sync, node_id=node)
+        if member.condition is not None:
+            name, description = "exactlog_cluster_member_condition", "1 for the condition of the member."
+            scrape.gauge(name, description, 1, node_id=node, condition=member.condition)
+        if member.copy_bytes_left is not None:
+            name, description = "exactlog_cluster_copy_bytes_left", "Bytes that the member's copy or repair has left."
+            scrape.gauge(name, description, member.copy_bytes_left, node_id=node)
         if member.entries_behind is not None:
             name, description = "exactlog_cluster_follower_lag_entries", "Committed entries that the member lacks."
             scrape.gauge(name, description, member.entries_behind, node_id=node)

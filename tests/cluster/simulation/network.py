@@ -9,7 +9,8 @@ from tests.cluster.simulation.scheduler import Process, Signal
 
 ETCD = 0
 """The node id of etcd in cuts."""
-ETCD_TIMEOUT_S = 0.5
+ETCD_READ_TIMEOUT_S = 0.5
+ETCD_WRITE_TIMEOUT_S = 5.0
 
 
 class Network:
@@ -150,25 +151,27 @@ class Etcd:
         self._network = network
         self._process = Process(ETCD)
         self.memory = MemoryStateStore()
+        self.write_s, self.slow_until = 0.0, 0.0
 
     def read(self):
-        return self._call(self.memory.read)
+        return self._call(self.memory.read, ETCD_READ_TIMEOUT_S, 0)
 
     def compare_and_set(self, revision, cluster):
-        return self._call(lambda: self.memory.compare_and_set(revision, cluster))
+        delay_s = self.write_s if self._network.scheduler.now < self.slow_until else 0
+        return self._call(lambda: self.memory.compare_and_set(revision, cluster), ETCD_WRITE_TIMEOUT_S, delay_s)
 
-    def _call(self, operation):
+    def _call(self, operation, timeout_s, delay_s):
         network, scheduler = self._network, self._network.scheduler
         node_id, results, responded = scheduler.process.node_id, [], Signal(scheduler)
 
         def serve():
             scheduler.wait(network.arrival(node_id, ETCD))
             result = operation()
-            scheduler.wait(network.arrival(ETCD, node_id))
+            scheduler.wait(network.arrival(ETCD, node_id) + delay_s)
             results.append(result)
             responded.notify()
 
         scheduler.spawn(self._process, serve)
-        if not responded.wait_until(lambda: results, ETCD_TIMEOUT_S):
+        if not responded.wait_until(lambda: results, timeout_s):
             raise EtcdUnavailableError("timed out")
         return results[0]

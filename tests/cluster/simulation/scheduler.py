@@ -3,6 +3,7 @@
 Each simulated thread is a greenlet. Time moves only when all of them wait, and the seed decides which one runs next.
 """
 
+import asyncio
 import heapq
 import itertools
 import math
@@ -31,7 +32,8 @@ class Scheduler:
         self._main = getcurrent()
         self._due = []
         self._order = itertools.count()
-        self._tasks = set()
+        self._tasks = []
+        self.on_close = []
         self._is_over = False
 
     @property
@@ -40,8 +42,8 @@ class Scheduler:
 
     def spawn(self, process, work):
         task = greenlet(work, parent=self._main)
-        task.process, task.wait_number = process, 0
-        self._tasks.add(task)
+        task.process, task.wait_number, task.loop = process, 0, None
+        self._tasks.append(task)
         self.wake(task)
 
     def wake(self, task, at=0.0):
@@ -61,7 +63,7 @@ class Scheduler:
 
     def preempt(self):
         """Sometimes let other threads run, as an operating system would."""
-        if self.chance.random() < 0.05:
+        if self.chance.random() < 0.05 and getcurrent() is not self._main:
             self.sleep(self.chance.expovariate(500))
 
     def run_for(self, seconds):
@@ -76,7 +78,9 @@ class Scheduler:
                 continue
             task.wait_number += 1
             self.switches += 1
+            asyncio.events._set_running_loop(task.loop)  # each thread has its own
             task.switch()
+        asyncio.events._set_running_loop(None)
         self.now = end
 
     def close(self):
@@ -85,6 +89,9 @@ class Scheduler:
         for task in self._tasks:
             with suppress(Exception):
                 task.throw()
+        for close in self.on_close:
+            close()
+        asyncio.events._set_running_loop(None)
 
     def time_module(self):
         return SimpleNamespace(monotonic=lambda: self.now, time=lambda: WALL_CLOCK_START_S + self.now, sleep=self.sleep)
@@ -120,7 +127,7 @@ class Signal:
             self._waiting.remove(task)
 
     def wait_until(self, predicate, timeout=None):
-        until = math.inf if timeout is None else self.scheduler.now + timeout
+        until = math.inf if timeout is None else self.scheduler.now + timeout + 1e-9
         while not predicate() and self.scheduler.now < until:
             self.wait_once(until)
         return predicate()
@@ -132,8 +139,10 @@ class Lock:
         self._free = count
 
     def acquire(self, blocking=True):
-        if not self._released.wait_until(lambda: self._free > 0, None if blocking else 0):
-            return False
+        if not self._free:
+            if not blocking:
+                return False
+            self._released.wait_until(lambda: self._free)
         self._free -= 1
         return True
 
@@ -142,8 +151,7 @@ class Lock:
         self._released.notify()
 
     def __enter__(self):
-        if hasattr(getcurrent(), "process"):
-            self._released.scheduler.preempt()
+        self._released.scheduler.preempt()
         self.acquire()
 
     def __exit__(self, *_):
@@ -191,6 +199,9 @@ class Condition:
 class Event:
     def __init__(self, scheduler):
         self._changed = Signal(scheduler)
+        self._is_set = False
+
+    def clear(self):
         self._is_set = False
 
     def is_set(self):

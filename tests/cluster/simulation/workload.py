@@ -7,8 +7,10 @@ from exactlog.cluster.disk.partitions import committed_tails
 from exactlog.cluster.errors import DeposedError
 from exactlog.cluster.serving.engine import ClusterEngine
 from exactlog.cluster.serving.replicated_filesystem import ReplicatedFilesystem
+from exactlog.core.cluster.replication_log_format import Put
 from exactlog.core.config.topic_configs import TopicConfig
 from exactlog.core.deltalog.log_path import print_partition_directory_name
+from exactlog.core.model.errors import DamageError
 from exactlog.core.model.ids import TopicPartition
 from exactlog.core.model.metrics import Registry
 from exactlog.core.record.batch_builder import NewRecord, build_batch
@@ -43,9 +45,10 @@ class Promised:
 class Workload:
     """One leader's broker. `promised` is shared by all leaders, and holds the topics that must exist, by id."""
 
-    def __init__(self, scheduler, leader, promised):
+    def __init__(self, scheduler, leader, promised, events):
+        self._events = events
         self._scheduler, self._chance, self._leader, self._promised = scheduler, scheduler.chance, leader, promised
-        self._filesystem = ReplicatedFilesystem(leader.replica.filesystem, ROOT, leader.commit)
+        self._filesystem = ReplicatedFilesystem(leader.replica.files, leader.commit)
         self._engine = ClusterEngine(self._filesystem)
         self._logs = {}
 
@@ -63,11 +66,15 @@ class Workload:
                 self._scheduler.sleep(self._chance.expovariate(8))
             self._publish()
             self._filesystem.sync_all()
-        except DeposedError:
-            return False
+        except (OSError, DamageError):
+            if self._leader.replica.files.has_failed_read:  # as a broker with an offline partition does later
+                self._leader.resign()
+            if not self._leader.is_closed:
+                raise
         return not self._leader.is_closed
 
     def _open(self):
+        self._filesystem.commit([Put("epoch", b"%d" % self._leader.stored.cluster.epoch)])  # as a broker's catalog does
         replayed = ReplayedCommitJournal()
         replayed.tails = committed_tails(self._filesystem, ROOT)
         self._store = PartitionStore(
@@ -116,6 +123,7 @@ class Workload:
         for topic_id, offset, value in appended:
             if (promised := self._promised.get(topic_id)) is not None:
                 assert promised.values.setdefault(offset, value) == value, "an offset was acknowledged twice"
+                self._events["acknowledged"] += 1
                 promised.end_offset = max(promised.end_offset, offset + 1)
 
     def _publish(self):

@@ -3,11 +3,15 @@
 Returns the cluster id, the controller and the brokers. It needs no permission, and can report the client's authorized
 operations on the cluster (KIP-430).
 
-Errors: UNSUPPORTED_ENDPOINT_TYPE, MISMATCHED_ENDPOINT_TYPE (the request asks for controllers).
+Errors: UNSUPPORTED_ENDPOINT_TYPE, MISMATCHED_ENDPOINT_TYPE (the request asks for controllers),
+CLUSTER_AUTHORIZATION_FAILED (only for the status of the members, which needs DESCRIBE on the cluster).
 """
+
+import msgspec
 
 from exactlog.broker.handling.authorized_operations import NOT_ASKED, cluster_authorized_operations
 from exactlog.broker.request_context import RequestContext
+from exactlog.core.model.authorization import CLUSTER_NAME, Operation, ResourceType
 from exactlog.core.model.error_code import ErrorCode
 from exactlog.core.protocol.messages.describe_cluster import (
     DescribeClusterBroker,
@@ -26,8 +30,14 @@ def handle(request: DescribeClusterRequest, context: RequestContext) -> Describe
             error_code=ErrorCode.MISMATCHED_ENDPOINT_TYPE if is_known else ErrorCode.UNSUPPORTED_ENDPOINT_TYPE,
             error_message="This node is a broker and supports only endpoint type 1.",
         )
+    status = b""
+    if request.include_status and broker.cluster is not None:
+        if not context.allows(Operation.DESCRIBE, ResourceType.CLUSTER, CLUSTER_NAME):
+            return DescribeClusterResponse(error_code=ErrorCode.CLUSTER_AUTHORIZATION_FAILED)
+        status = msgspec.json.encode(broker.cluster.status())
     view = context.view()
     return DescribeClusterResponse(
+        status=status,
         cluster_id=broker.cluster_id,
         controller_id=broker.node_id,
         brokers=tuple(

@@ -79,6 +79,9 @@ _NOT_OPEN_YET = NotOpenYet()
 class TopicRegistry:
     """The topics of one broker. Use it only on the event loop, except for the blocking `load` and `close`."""
 
+    damage_hint = ""
+    """Replaces the advice that is logged for a partition that cannot be opened."""
+
     def __init__(
         self,
         *,
@@ -227,7 +230,7 @@ class TopicRegistry:
                 "cannot open %s, which stays offline until the broker restarts: %s %s",
                 key,
                 error,
-                getattr(error, "hint", ""),
+                self.damage_hint or getattr(error, "hint", ""),
             )
             self._stopped[key] = Stopped(str(error))
             if isinstance(error, SyncFailedError) and self.on_sync_failed is not None:

@@ -1,5 +1,7 @@
 """`exactlog cluster`: create a cluster, add and remove members, and show its state."""
 
+import os
+import time
 from collections.abc import Callable
 from dataclasses import dataclass
 from functools import wraps
@@ -8,6 +10,8 @@ from typing import Final, TypeAlias
 
 import click
 
+from exactlog.cli.client import bootstrap_of, run_with_client
+from exactlog.cli.commands.cluster_copy import copy_settings
 from exactlog.cli.commands.cluster_info import info
 from exactlog.cli.errors import InvalidUsageError
 from exactlog.cli.formats.output import write_line, write_object, write_rows
@@ -22,19 +26,31 @@ from exactlog.cluster.admin import (
     remove_member,
     upgrade_cluster,
 )
-from exactlog.cluster.protocol.state_store import EtcdStateStore
+from exactlog.cluster.protocol.state_store import EtcdLogin, EtcdStateStore, split_login
 from exactlog.cluster.protocol.tls import ClusterTls, load_cluster_tls
+from exactlog.cluster.status import Report, ask_members, report_of_leader, report_of_state
 from exactlog.core.cluster.cluster_state_format import ClusterState
+from exactlog.core.model.errors import UnavailableError
 
 _ETCD_TIMEOUT_S: Final = 5.0
 _HANDOVER_TIMEOUT_S: Final = 30.0
+_STATUS_WAIT_MS: Final = 5_000  # a failover is no failure
+_STATUS_POLL_S: Final = 0.2
+_URLS_VARIABLE: Final = "EXACTLOG_CLUSTER_ETCD"
+_PASSWORD_VARIABLE: Final = "EXACTLOG_CLUSTER_ETCD_PASSWORD"  # noqa: S105  a name
 _NODE_ID: Final = click.IntRange(0, 2**31 - 1)
 _MEMBER_COLUMNS: Final = ("node_id", "role", "in_sync", "bootstrap_servers", "link_address")
+_STATUS_COLUMNS: Final = ("node_id", "role", "in_sync", "condition", "entries_behind", "copied", "bootstrap_servers")
 
 _data_dir = click.option(
     "--data-dir", type=click.Path(path_type=Path, file_okay=False), required=True, help="The member's data directory."
 )
-_name = click.option("--name", default="default", help="Name of the cluster in etcd. Default: default.")
+_name = click.option(
+    "--name",
+    default="default",
+    envvar="EXACTLOG_CLUSTER_NAME",
+    help="Name of the cluster in etcd. Default: $EXACTLOG_CLUSTER_NAME, or else default.",
+)
 
 
 _Command: TypeAlias = Callable[..., None]
@@ -46,29 +62,66 @@ class _Etcd:
 
     urls: str
     tls: ClusterTls | None
+    login: EtcdLogin | None
 
     def store(self, name: str) -> EtcdStateStore:
-        return EtcdStateStore(self.urls, name, timeout_s=_ETCD_TIMEOUT_S, tls=self.tls)
+        return EtcdStateStore(self.urls, name, timeout_s=_ETCD_TIMEOUT_S, tls=self.tls, login=self.login)
 
 
 def _etcd(*, required: bool = True, explanation: str = "Client URLs of etcd.") -> Callable[[_Command], _Command]:
     """Add the options for reaching etcd. The command receives them as one `_Etcd`, or None without --etcd."""
 
     def decorate(command: _Command) -> _Command:
-        @click.option("--etcd", metavar="URL[,URL]", required=required, help=explanation)
-        @click.option("--tls-ca", metavar="FILE", help="Authority that signed the certificate of an https:// etcd.")
-        @click.option("--tls-cert", metavar="FILE", help="Client certificate for etcd.")
-        @click.option("--tls-key", metavar="FILE", help="Private key of that certificate.")
+        @click.option(
+            "--etcd",
+            metavar="URL[,URL]",
+            envvar=_URLS_VARIABLE,
+            required=required,
+            help=f"{explanation} Default: ${_URLS_VARIABLE}.",
+        )
+        @click.option(
+            "--etcd-user",
+            metavar="NAME",
+            envvar=f"{_URLS_VARIABLE}_USER",
+            help=f"User of etcd, whose password is in ${_PASSWORD_VARIABLE}. Default: ${_URLS_VARIABLE}_USER.",
+        )
+        @click.option(
+            "--tls-ca",
+            metavar="FILE",
+            envvar="EXACTLOG_CLUSTER_TLS_CA",
+            help="Authority that signed the certificates of etcd and of the members.",
+        )
+        @click.option(
+            "--tls-cert", metavar="FILE", envvar="EXACTLOG_CLUSTER_TLS_CERT", help="Client certificate for them."
+        )
+        @click.option(
+            "--tls-key", metavar="FILE", envvar="EXACTLOG_CLUSTER_TLS_KEY", help="Private key of that certificate."
+        )
         @wraps(command)
         def run(
-            etcd: str | None, tls_ca: str | None, tls_cert: str | None, tls_key: str | None, **rest: object
+            *,
+            etcd: str | None,
+            etcd_user: str | None,
+            tls_ca: str | None,
+            tls_cert: str | None,
+            tls_key: str | None,
+            **rest: object,
         ) -> None:
             tls = load_cluster_tls(tls_ca, tls_cert, tls_key, names="--tls-ca, --tls-cert and --tls-key")
-            command(etcd=None if etcd is None else _Etcd(etcd, tls), **rest)
+            command(etcd=None if etcd is None else _reach_etcd(etcd, etcd_user, tls), **rest)
 
         return run
 
     return decorate
+
+
+def _reach_etcd(urls: str, user: str | None, tls: ClusterTls | None) -> _Etcd:
+    urls, login = split_login(urls)
+    user = user if login is None else login.user
+    password = (login and login.password) or os.environ.get(_PASSWORD_VARIABLE)
+    if user and not password:
+        raise InvalidUsageError(f"etcd's user {user} has no password", hint=f"Set ${_PASSWORD_VARIABLE}.")
+    return _Etcd(urls, tls, EtcdLogin(user, password) if user and password else None)
 
 
 @click.group(cls=Group)
@@ -77,6 +130,7 @@ def cluster() -> None:
 
 
 cluster.add_command(info)
+cluster.add_command(copy_settings)
 
 
 @cluster.command()
@@ -108,12 +162,36 @@ def join(
 
 
 @cluster.command()
-@_etcd()
+@_etcd(required=False)
 @_name
 @click.pass_obj
-def status(settings: Settings, /, *, etcd: _Etcd, name: str) -> None:
-    """Show the epoch, the leader and the in-sync set, as etcd records them."""
-    _show(read_state(etcd.store(name)).cluster, settings)
+def status(settings: Settings, /, *, etcd: _Etcd | None, name: str) -> None:
+    """Show the leader, and each member's condition and lag. The exit code is 6 if the cluster cannot serve.
+
+    With --etcd it contacts every member. With -b it asks the leader, through any member. It first waits for a failover
+    to end, for --timeout or 5 s.
+    """
+    has_flag = click.get_current_context().get_parameter_source("etcd") is click.core.ParameterSource.COMMANDLINE
+    store = None if etcd is None or (settings.has_bootstrap and not has_flag) else etcd.store(name)
+
+    def ask() -> Report:
+        if etcd is not None and store is not None:
+            return ask_members(read_state(store).cluster, etcd.tls)
+        cluster_id, content = run_with_client(settings, lambda client: client.describe_members())
+        if not content:
+            raise InvalidUsageError(
+                f"the broker at {bootstrap_of(settings)} is not in a cluster, or its leader runs an older release",
+                hint="Pass a member's address with -b, or etcd's with --etcd. `cluster info` describes any broker.",
+            )
+        return report_of_leader(cluster_id, content)
+
+    deadline = time.monotonic() + (settings.timeout_ms or _STATUS_WAIT_MS) / 1000
+    while (report := ask()).problem is not None and time.monotonic() < deadline:
+        time.sleep(_STATUS_POLL_S)
+    _write(report, settings, is_live=True)
+    if report.problem is not None:
+        hint = "Start the members that are down, and read their logs. docs/cluster.md lists the failures."
+        raise UnavailableError(f"the cluster cannot serve: {report.problem}", hint=hint)
 
 
 @cluster.command()
@@ -179,35 +257,52 @@ def force(settings: Settings, /, *, data_dir: Path, etcd: _Etcd, accept_data_los
 
 
 def _say_how_to_serve(settings: Settings, data_dir: Path, etcd: _Etcd, name: str) -> None:
+    user = "" if etcd.login is None else f" --set cluster.etcd.user={etcd.login.user}"
     named = "" if name == "default" else f" --set cluster.name={name}"
     files = {} if etcd.tls is None else {"ca": etcd.tls.ca, "cert": etcd.tls.cert, "key": etcd.tls.key}
     tls = "".join(f" --set cluster.tls.{key}={path}" for key, path in files.items())
-    settings.say(f"start it with: exactlog serve --data-dir {data_dir} --set cluster.etcd={etcd.urls}{named}{tls}")
+    settings.say(
+        f"start it with: exactlog serve --data-dir {data_dir} --set cluster.etcd={etcd.urls}{named}{tls}{user}"
+    )
+    if etcd.login is not None:
+        settings.say(f"pass the password for etcd in ${_PASSWORD_VARIABLE}")
 
 
 def _show(state: ClusterState, settings: Settings) -> None:
-    leader = state.member(state.leader)
-    members = [
-        {
+    _write(report_of_state(state), settings, is_live=False)
+
+
+def _write(report: Report, settings: Settings, *, is_live: bool) -> None:
+    """Print a report. One that is live has the members' own responses too."""
+    output, members = settings.output_of_list(), []
+    for member in report.members:
+        row: dict[str, object] = {
             "node_id": member.node_id,
-            "role": "leader" if member is leader else "follower",
-            "in_sync": member.directory_id in state.in_sync,
+            "role": "leader" if member.node_id == report.leader else "follower",
+            "in_sync": member.in_sync,
             "bootstrap_servers": member.bootstrap_servers or None,
-            "link_address": member.link_address or None,
+            "link_address": member.link_address,
         }
-        for member in state.members
-    ]
-    summary = {
-        "cluster_id": state.cluster_id,
-        "format": state.format,
-        "epoch": state.epoch,
-        "leader": None if leader is None else leader.node_id,
-        "in_sync": [member.node_id for member in state.members if member.directory_id in state.in_sync],
+        if is_live:
+            total, left = member.copy_bytes or 0, member.copy_bytes_left or 0
+            row["reachable"], row["condition"] = member.condition != "unreachable", member.condition
+            row["entries_behind"], row["copy_bytes"], row["copy_bytes_left"] = member.entries_behind, total, left
+            row |= {"copied": f"{(total - left) * 100 // total}%" if total else None} if output == "table" else {}
+        members.append(row)
+    summary: dict[str, object] = {
+        "cluster_id": report.cluster_id,
+        "format": report.format,
+        "epoch": report.epoch,
+        "leader": report.leader,
+        "in_sync": [member.node_id for member in report.members if member.in_sync],
+        **({"serving": report.problem is None} if is_live else {}),
     }
-    output = settings.output_of_list()
     if output == "table":
         write_object(summary, output=output)
         write_line("")
-        write_rows(members, columns=_MEMBER_COLUMNS, output=output)
+        write_rows(members, columns=_STATUS_COLUMNS if is_live else _MEMBER_COLUMNS, output=output)
+        for warning in report.warnings:
+            settings.say(f"warning: {warning}")
     else:
-        write_object({**summary, "members": members}, output=output)
+        details = {"problem": report.problem, "warnings": list(report.warnings)} if is_live else {}
+        write_object({**summary, **details, "members": members}, output=output)

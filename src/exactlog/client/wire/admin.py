@@ -48,6 +48,7 @@ from exactlog.core.protocol.messages.delete_records import (
     DeleteRecordsTopic,
 )
 from exactlog.core.protocol.messages.delete_topics import DeleteTopicsRequest, DeleteTopicsResponse, DeleteTopicState
+from exactlog.core.protocol.messages.describe_cluster import DescribeClusterRequest, DescribeClusterResponse
 from exactlog.core.protocol.messages.describe_configs import (
     DescribeConfigsRequest,
     DescribeConfigsResource,
@@ -104,6 +105,21 @@ class WireAdmin:
                 for broker in sorted(response.brokers, key=lambda broker: broker.node_id)
             ),
         )
+
+    async def describe_members(self) -> tuple[str, bytes]:
+        """See `Admin`."""
+
+        async def attempt() -> tuple[str, bytes]:
+            connection = await self._cluster.any_connection()
+            request, version = (
+                DescribeClusterRequest(include_status=True),
+                connection.versions.pick(ApiKey.DESCRIBE_CLUSTER),
+            )
+            response = await connection.request(request, DescribeClusterResponse, version=version)
+            check(response.error_code, "describe the cluster's members", response.error_message)
+            return response.cluster_id, bytes(response.status)
+
+        return await self._retry("describe the cluster's members", attempt)
 
     async def list_topics(self, *, include_internal: bool = False) -> tuple[TopicListing, ...]:
         """See `Admin`."""

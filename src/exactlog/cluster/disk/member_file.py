@@ -12,7 +12,10 @@ from exactlog.storage.fs.directory_lock import MEMBER_FILE
 from exactlog.storage.fs.filesystem import Filesystem
 
 CLUSTER_DIRECTORY, _, _NAME = MEMBER_FILE.partition("/")
-_FORMAT_VERSION: Final = 1
+SNAPSHOTS: Final = f"{CLUSTER_DIRECTORY}/snapshots"
+"""Where older releases kept hard links while they sent a copy."""
+MANIFEST_FORMAT: Final = 2
+"""A directory gets this format with its first manifest. Older releases would not update that, so they reject it."""
 
 
 class MemberFile(Struct, frozen=True, kw_only=True):
@@ -24,9 +27,11 @@ class MemberFile(Struct, frozen=True, kw_only=True):
         epoch: the highest epoch accepted.
         settled: every entry up to this one is applied and synced. 0 means that the directory has no usable data.
         is_detaching: whether `cluster detach` has begun to change the directory.
+        unfinished: `repair` or `copy` while some files differ from the manifest, and otherwise empty.
+        lead_from: the member must not lead before it has this entry.
     """
 
-    format: int = _FORMAT_VERSION
+    format: int = 1
     cluster_name: str
     history: str
     node_id: int
@@ -35,6 +40,8 @@ class MemberFile(Struct, frozen=True, kw_only=True):
     epoch: int = 0
     settled: int = 0
     is_detaching: bool = False
+    unfinished: str = ""
+    lead_from: int = 0
 
 
 def inode_of(root: str) -> int:
@@ -56,9 +63,9 @@ def read_member_file(filesystem: Filesystem, root: str) -> MemberFile | None:
     except (msgspec.DecodeError, UnicodeDecodeError, RecursionError) as error:
         hint = "Empty the directory and run `exactlog cluster join --replace`."
         raise DamageError(f"{path} is corrupt: {error}", hint=hint) from error
-    if found.format != _FORMAT_VERSION:
+    if not 1 <= found.format <= MANIFEST_FORMAT:
         raise DamageError(
-            f"{path} has format {found.format}, but only {_FORMAT_VERSION} is supported",
+            f"{path} has format {found.format}, but only 1 to {MANIFEST_FORMAT} are supported",
             hint="Open it with the version of exactlog that wrote it.",
         )
     return found

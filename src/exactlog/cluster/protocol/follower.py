@@ -1,4 +1,4 @@
-"""A follower's session with one leader: one thread answers heartbeats, and another syncs and applies entries."""
+"""A follower's session with one leader: one thread returns heartbeats, and another syncs and applies entries."""
 
 import logging
 import threading
@@ -7,7 +7,22 @@ from collections.abc import Callable
 
 from exactlog.cluster.disk.replica import Replica
 from exactlog.cluster.protocol.link import TRANSFER_TIMEOUT_S, Link, LinkError
-from exactlog.core.cluster.link_format import CopyBegin, CopyEnd, CopyPart, Drop, Entries, Heartbeat, Hello, Synced
+from exactlog.core.cluster.link_format import (
+    LINK_VERSION,
+    CopyBegin,
+    CopyEnd,
+    CopyPart,
+    Drop,
+    Entries,
+    Health,
+    Heartbeat,
+    Hello,
+    ManifestPart,
+    Offer,
+    Pull,
+    Synced,
+)
+from exactlog.core.cluster.manifest import Manifest
 from exactlog.core.cluster.member import Tail
 from exactlog.core.cluster.replication_log_format import Entry, decode_changes
 
@@ -20,33 +35,44 @@ class Follower:
     Args:
         replica: it must have stored the leader's epoch.
         connect: opens a link to the leader.
+        takeover_s: how long this member waits after a heartbeat before it takes over.
+        health: returns the state of this member's files.
         on_failure: called with an error after which the member must stop.
 
     Attributes:
-        responded_at: the monotonic time of the last answer to a heartbeat, or 0.
+        responded_at: the monotonic time of the last response to a heartbeat, or 0.
         link_error: why the session ended, if a link failed.
     """
 
     def __init__(
-        self, replica: Replica, connect: Callable[[], Link], *, on_failure: Callable[[Exception], None]
+        self,
+        replica: Replica,
+        connect: Callable[[], Link],
+        *,
+        takeover_s: float,
+        health: Callable[[], Health],
+        on_failure: Callable[[Exception], None],
     ) -> None:
         self._replica = replica
         self._open_link = connect
+        self._takeover_s = takeover_s
+        self._health = health
         self._on_failure = on_failure
         self._lock = threading.Lock()
         self._links: list[Link] = []
+        self._unapplied: list[Entry] = []
         self.is_ended = False
         self.responded_at = 0.0
         self.link_error: LinkError | None = None
         self._threads = [
             threading.Thread(target=self._run, args=arguments, name="exactlog-follower", daemon=True)
-            for arguments in ((self._respond_to_heartbeats, None), (self._receive_entries, replica.tail))
+            for arguments in ((self._return_heartbeats, None), (self._receive_entries, replica.tail))
         ]
         for thread in self._threads:
             thread.start()
 
     def close(self) -> None:
-        """End the session. On return it no longer answers heartbeats or changes the replica."""
+        """End the session. On return it no longer returns heartbeats or changes the replica."""
         self._end()
         for thread in self._threads:
             thread.join()
@@ -61,7 +87,7 @@ class Follower:
         member, link = self._replica.member, None
         try:
             link = self._connect()
-            link.send(Hello(member.history, member.epoch, member.directory_id, tail))
+            link.send(Hello(member.history, member.epoch, member.directory_id, tail, LINK_VERSION))
             work(link)
         except LinkError as error:
             _logger.debug("the link to the leader ended: %s", error)
@@ -84,39 +110,82 @@ class Follower:
                 link.interrupt()
         return link
 
-    def _respond_to_heartbeats(self, link: Link) -> None:
+    def _return_heartbeats(self, link: Link) -> None:
         while True:
             link.expect(Heartbeat)
             self.responded_at = time.monotonic()
-            link.send(Heartbeat(self._replica.free_bytes))
+            link.send(Heartbeat(self._replica.free_bytes, self._health(), self._takeover_s))
 
     def _receive_entries(self, link: Link) -> None:
         link.set_timeout(TRANSFER_TIMEOUT_S)
         replica = self._replica
-        previous: list[Entry] = []
         while True:
             match link.receive():
-                case Entries(entries, committed):
-                    replica.append(entries, leader_committed=committed)
-                    link.send(Synced(replica.state.last))
-                    replica.apply_through(replica.state.committed, previous + entries)
-                    previous = entries[-1:] or previous
+                case Entries() as message:
+                    agrees = self._sync(message)
+                    link.send(Synced(replica.state.last, agrees, self._health().condition == "ok"))
+                    self._apply_through(replica.state.committed)
                 case Drop():
                     _logger.info("dropping entry %d, which was never committed", replica.state.last)
                     replica.drop_last()
                     return
+                case Pull():
+                    last = replica.state.last
+                    link.send(Offer(replica.log.read(last), replica.log.epoch_of(last - 1)))
+                case ManifestPart() as first:
+                    self._receive_manifest(link, first)
                 case CopyBegin():
-                    self._receive_copy(link)
+                    self._receive_whole_copy(link)
                 case other:
                     raise LinkError(f"unexpected message {type(other).__name__}")
 
-    def _receive_copy(self, link: Link) -> None:
+    def _sync(self, message: Entries) -> bool | None:
+        """Sync the entries, but none that was derived from other files than this member has.
+
+        Returns:
+            Whether this member's manifest is the leader's, or None if the two are not at the same entry.
+        """
+        replica, entries, agrees = self._replica, message.entries, None
+        if replica.has_data and replica.member.lead_from <= replica.state.last + len(entries) < message.committed:
+            replica.require_entry(message.committed)  # after going back in time, it may still be in the set
+        if message.digest is not None and message.digest[0] <= replica.state.last + len(entries):
+            sequence, earlier = message.digest[0], max(0, message.digest[0] - replica.state.last)
+            self._append(entries[:earlier], message.committed)
+            self._apply_through(min(sequence, replica.state.committed))
+            entries, own = entries[earlier:], replica.digest
+            agrees = own == message.digest if own is not None and own[0] == sequence else None
+        if agrees is not False:
+            self._append(entries, message.committed)
+        return agrees
+
+    def _append(self, entries: list[Entry], committed: int) -> None:
+        self._replica.append(entries, leader_committed=committed)
+        self._unapplied += entries
+
+    def _apply_through(self, sequence: int) -> None:
+        if sequence > self._replica.applier.applied:
+            self._replica.apply_through(sequence, self._unapplied)
+            self._unapplied = [entry for entry in self._unapplied if entry.sequence > sequence]
+
+    def _receive_manifest(self, link: Link, first: ManifestPart) -> None:
+        replica, rows = self._replica, first.rows
+        while isinstance(message := link.receive(), ManifestPart):
+            rows += message.rows
+        if not isinstance(message, CopyEnd):
+            raise LinkError(f"unexpected message {type(message).__name__} during a copy")
+        _logger.warning("replacing the contents of %s with a copy from the other members", replica.root)
+        self._unapplied = []
+        replica.install(Manifest(rows), sequence=message.sequence, epoch=message.epoch, lead_from=message.last)
+        link.send(Synced(message.sequence))
+
+    def _receive_whole_copy(self, link: Link) -> None:
         replica = self._replica
         _logger.warning("replacing the contents of %s with a copy from the leader", replica.root)
-        replica.begin_copy()
+        self._unapplied = []
+        replica.begin_whole_copy()
         while isinstance(message := link.receive(), CopyPart):
             replica.applier.apply_copy(decode_changes(message.payload))
         if not isinstance(message, CopyEnd):
             raise LinkError(f"unexpected message {type(message).__name__} during a copy")
-        replica.end_copy(sequence=message.sequence, epoch=message.epoch)
+        replica.end_whole_copy(sequence=message.sequence, epoch=message.epoch)
         link.send(Synced(message.sequence))

@@ -1,43 +1,32 @@
-"""A leader during one epoch: commits entries, feeds followers, and decides changes of the in-sync set.
+"""A leader during one epoch: commits entries, and decides changes of the in-sync set.
 
-Each link from a follower has a thread. The broker's threads call `commit`. The member's control thread calls
-`review` and `observe`, and does all the talking to etcd. One condition guards the protocol state.
+The broker's threads call `commit`. The member's control thread calls `review` and `observe`, and does all the talking
+to etcd. Each link from a follower has a thread, which runs `feed.py`. One condition guards the protocol state.
 """
 
 import logging
 import math
 import threading
 import time
+from collections import defaultdict
 from collections.abc import Callable, Sequence
 from typing import Final
 
 from exactlog.cluster.disk.replica import Replica
-from exactlog.cluster.disk.replication_log import REJOIN_HINT
-from exactlog.cluster.disk.snapshot import Snapshot
 from exactlog.cluster.errors import DeposedError
-from exactlog.cluster.protocol.link import TRANSFER_TIMEOUT_S, Link, LinkError
+from exactlog.cluster.protocol.link import Link
 from exactlog.cluster.protocol.state_store import StoredState
-from exactlog.cluster.protocol.timing import HEARTBEAT_INTERVAL_S, Timing
-from exactlog.core.cluster.link_format import (
-    CopyBegin,
-    CopyEnd,
-    CopyPart,
-    Drop,
-    Entries,
-    Forward,
-    Heartbeat,
-    Hello,
-    Synced,
-)
-from exactlog.core.cluster.member import MemberState, Tail, Verdict
+from exactlog.cluster.protocol.timing import IDLE_NOTICE_S, Timing
+from exactlog.core.cluster.link_format import Forward, Hello
+from exactlog.core.cluster.member import MemberState
+from exactlog.core.cluster.progress import Progress
 from exactlog.core.cluster.replication_log_format import Change, Entry, encode_changes
-from exactlog.core.model.errors import DamageError
 from exactlog.storage.fault_points import ENTRY_AFTER_APPLY, ENTRY_AFTER_SYNC, ENTRY_BEFORE_APPLY, ENTRY_BEFORE_WRITE
 
 _logger = logging.getLogger(__name__)
 
-_IDLE_NOTICE_S: Final = 0.05  # the delay before notifying followers of a commit, if no further entry does
 _LEASE_POLL_S: Final = 0.005
+_OUTVOTED_BY: Final = 2
 
 
 class Leader:
@@ -47,7 +36,13 @@ class Leader:
         on_failure: called with an error after which the member must stop.
 
     Attributes:
-        stored: the newest record seen.
+        stored: the newest cluster state seen.
+        changed: guards the replica's `state`, and `progress`, `links` and `newest`.
+        writing: held while an entry is added to the log, and for a commit until it is applied.
+        progress: what is known about each member, by directory id.
+        newest: the last entry of this epoch. Followers receive it while the leader is still writing it.
+        is_established: whether every awaited member has confirmed the log that this leader inherited.
+        is_adopting: whether a follower's last entry is being added to that log.
         is_closed: whether the leadership has ended. It is never cleared.
         lease_until: the monotonic time until which no other member can have taken over.
         loop_seen_at: when the broker's event loop last showed that it runs, or None if there is no broker yet.
@@ -60,44 +55,44 @@ class Leader:
     ) -> None:
         self.replica = replica
         self.stored = stored
-        self.is_closed = False
+        self.timing = timing
+        self.changed = threading.Condition()
+        self.writing = threading.Lock()
+        self.progress: defaultdict[str, Progress] = defaultdict(Progress)
+        self.links: dict[Link, Hello] = {}
+        self.newest: Entry | None = None
+        self.is_established = self.is_adopting = self.is_closed = False
         self.lease_until = 0.0
         self.loop_seen_at: float | None = None
         self.serve_forwarded: Callable[[Link, Forward], None] | None = None
         self.disk_shortage: str | None = None
-        self._timing = timing
         self._on_failure = on_failure
-        self._changed = threading.Condition()
-        self._writing = threading.Lock()
         self._on_closed: list[Callable[[], None]] = []
-        self._began_at = self._appended_at = time.monotonic()
+        self._own = self.progress[replica.state.directory_id]
+        self._began_at = self.appended_at = time.monotonic()
         self._busy_since: float | None = None
         """When the leader's own disk began its current write."""
-        self._newest: Entry | None = None
-        """The last entry of this epoch. Followers receive it while the leader is still writing it."""
-        self._links: dict[Link, Hello] = {}
-        self._responded: dict[str, float] = {}
-        """For each follower, when the last heartbeat that it answered was sent."""
-        self._hung_up: set[str] = set()
-        """The followers whose last link for heartbeats has ended."""
-        self._free_bytes: dict[str, int | None] = {}
-        self._caught_up: set[str] = set()
-        self._knows_committed: dict[str, int] = {}
-        self._pins: dict[Link, int] = {}
-        """For each follower that got a copy and is still catching up, the first entry that it needs."""
         replica.accept_epoch(stored.cluster.epoch)
-        with self._changed:
-            self._set(replica.state.lead(stored.cluster, stored.revision))
+        replica.files.has_failed_read = False
+        with self.changed:
+            self.set_state(replica.state.lead(stored.cluster, stored.revision))
 
-    def _set(self, state: MemberState) -> None:
+    def set_state(self, state: MemberState) -> None:
+        """Replace the protocol state. The caller holds `changed`."""
         self.replica.state = state
-        self._renew_lease()
-        self._changed.notify_all()
+        self.renew_lease()
+        self.changed.notify_all()
 
-    def _renew_lease(self) -> None:
+    def renew_lease(self) -> None:
+        """Compute `lease_until`. The caller holds `changed`."""
         state = self.replica.state
-        sent = (self._responded.get(each, -math.inf) for each in state.awaited if each != state.directory_id)
-        self.lease_until = min(sent, default=math.inf) + self._timing.lease_s
+        promised = (self.progress[each].lease_until for each in state.awaited if each != state.directory_id)
+        self.lease_until = min(promised, default=math.inf)
+
+    def node_id(self, directory_id: str) -> int | None:
+        """Return the node id of a directory, for messages."""
+        member = self.stored.cluster.member(directory_id)
+        return None if member is None else member.node_id
 
     # --- for the broker ---
 
@@ -108,33 +103,55 @@ class Leader:
             DeposedError: the leadership ended first. The entry may still be committed by the next leader.
         """
         replica, payload = self.replica, encode_changes(changes)
-        with self._writing:
-            with self._changed:
-                self._check_open()
+        with self.writing:
+            with self.changed:
+                self.check_open()
                 replica.state = state = replica.state.append()
-                self._newest = entry = Entry(state.last, state.epoch, payload)
-                self._appended_at = time.monotonic()
-                self._changed.notify_all()
+                self.newest = entry = Entry(state.last, state.epoch, payload)
+                self.appended_at = time.monotonic()
+                self.changed.notify_all()
             ENTRY_BEFORE_WRITE.reach()
-            self._write(lambda: replica.log.append([entry]))
+            sync_s = self.write(lambda: replica.log.append([entry]))
             ENTRY_AFTER_SYNC.reach()
-            with self._changed:
-                self._check_open()
-                self._record_sync(state.directory_id, entry.sequence)
-                self._changed.wait_for(lambda: self.is_closed or replica.state.committed >= entry.sequence)
-                self._check_open()
+            with self.changed:
+                self.check_open()
+                self._own.write_s += sync_s
+                self.record_sync(state.directory_id, entry.sequence)
+                self.changed.wait_for(lambda: self.is_closed or replica.state.committed >= entry.sequence)
+                self.check_open()
+                self._compare_speeds()
             ENTRY_BEFORE_APPLY.reach()
-            self._write(lambda: replica.applier.apply(entry.sequence, changes))
+            # Like a follower's, the leader's time for an entry includes applying the previous one.
+            self._own.write_s = self.write(lambda: replica.applier.apply(entry.sequence, changes))
             ENTRY_AFTER_APPLY.reach()
 
-    def _record_sync(self, directory_id: str, sequence: int) -> None:
+    def _compare_speeds(self) -> None:
+        awaited, now = {each: self.progress[each] for each in self.replica.state.awaited}, time.monotonic()
+        quickest_s = min(progress.write_s for progress in awaited.values())
+        for directory_id, progress in awaited.items():
+            was_slow = progress.is_slow
+            progress.on_write(quickest_s=quickest_s, lag_s=self.timing.lag_s, now=now)
+            if progress.is_slow and not was_slow:
+                self._report_slow(directory_id, f"needs {progress.write_s:.2f} s for an entry")
+
+    def _report_slow(self, directory_id: str, problem: str) -> None:
+        _logger.warning(
+            "node %s is slow: it %s. It counts as slow until it has been quick for %.0f s",
+            self.node_id(directory_id),
+            problem,
+            self.progress[directory_id].backoff_s,
+        )
+
+    def record_sync(self, directory_id: str, sequence: int) -> None:
+        """Record a member's last synced entry. The caller holds `changed`."""
         before = self.replica.state
         self.replica.state = state = before.on_synced(directory_id, sequence)
         if state.committed > before.committed:
-            self._changed.notify_all()
+            self.changed.notify_all()
 
-    def _write(self, work: Callable[[], None]) -> None:
-        self._busy_since = time.monotonic()
+    def write(self, work: Callable[[], None]) -> float:
+        """Write to the leader's own disk, and return the seconds that it took. A failure stops the member."""
+        began = self._busy_since = time.monotonic()
         try:
             work()
         except Exception as error:
@@ -142,8 +159,10 @@ class Leader:
             raise DeposedError(str(error)) from error
         finally:
             self._busy_since = None
+        return time.monotonic() - began
 
-    def _check_open(self) -> None:
+    def check_open(self) -> None:
+        """Raise `DeposedError` if the leadership has ended."""
         if self.is_closed:
             raise DeposedError("this member is no longer the leader")
 
@@ -155,7 +174,7 @@ class Leader:
 
     def when_closed(self, callback: Callable[[], None]) -> None:
         """Call `callback` when the leadership ends, before any `commit` fails. It must not block."""
-        with self._changed:
+        with self.changed:
             if self.is_closed:
                 callback()
             self._on_closed.append(callback)
@@ -167,132 +186,172 @@ class Leader:
 
     def resign(self) -> None:
         """End the leadership. Any thread may call this."""
-        with self._changed:
+        with self.changed:
             if self.is_closed:
                 return
             for callback in self._on_closed:
                 callback()
             self.is_closed, self.lease_until = True, 0.0
-            for link in self._links:
+            for link in self.links:
                 link.interrupt()
-            self._changed.notify_all()
+            self.changed.notify_all()
 
     # --- for the control thread ---
 
     def close(self) -> None:
         """End the leadership. On return, no thread of this leader uses the replica."""
         self.resign()
-        with self._writing, self._changed:
-            self._changed.wait_for(lambda: not self._links)
+        with self.changed:
+            self.changed.wait_for(lambda: not self.links)
+        with self.writing, self.changed:
             self.replica.state = self.replica.state.follow(self.replica.state.epoch)
 
     def wait_followers_informed(self, timeout_s: float) -> None:
         """Wait until the living followers know that the last entry is committed, so that they apply it."""
 
         def are_informed() -> bool:
-            known = (self._knows_committed.get(each, 0) for each in self._caught_up if self._is_alive(each))
-            return self.is_closed or all(each >= self.replica.state.committed for each in known)
+            living = (each for each in self.progress.values() if each.is_caught_up and self._is_alive(each))
+            return self.is_closed or all((each.knows_committed or 0) >= self.replica.state.committed for each in living)
 
         deadline = time.monotonic() + timeout_s
-        with self._changed:
+        with self.changed:
             while not are_informed() and time.monotonic() < deadline:
-                self._changed.wait(_IDLE_NOTICE_S)
+                self.changed.wait(IDLE_NOTICE_S)
 
     def finish_takeover(self) -> bool:
         """Apply the inherited last entry once every awaited member has it. Return whether the broker may start."""
-        with self._changed:
+        with self.changed:
             state = self.replica.state
-            if self.is_closed or state.committed < state.last or time.monotonic() >= self.lease_until:
+            if self.is_closed or self.is_adopting or time.monotonic() >= self.lease_until:
                 return False
-        self.replica.apply_through(state.committed)
+            if any(state.leadership.synced_by(each) < state.last for each in state.awaited):
+                return False
+            self.is_established = True
+        self.write(lambda: self.replica.apply_through(state.committed))
         return True
 
     @property
     def has_lost_lease(self) -> bool:
         """Whether the lease ended more than `resign_s` ago."""
-        return time.monotonic() - self.lease_until > self._timing.resign_s and not self.is_closed
+        return time.monotonic() - self.lease_until > self.timing.resign_s and not self.is_closed
 
     @property
-    def first_pinned(self) -> float:
-        """The oldest entry that a follower needs after its copy, or infinity."""
-        with self._changed:
-            return min(self._pins.values(), default=math.inf)
+    def is_stuck(self) -> bool:
+        """Whether the leader's disk or its broker's event loop has not moved for `lag_s`."""
+        now = time.monotonic()
+        return now - min(self._busy_since or now, self.loop_seen_at or now) >= self.timing.lag_s
 
-    def entries_behind(self, directory_id: str) -> int | None:
-        """Return how many committed entries a member lacks, or None if it has not connected in this epoch."""
-        with self._changed:
-            state = self.replica.state
-            if directory_id == state.directory_id:
-                return 0
-            if self.is_closed or directory_id not in self._knows_committed:
-                return None
-            return max(0, state.committed - state.leadership.synced_by(directory_id))
+    @property
+    def is_stalled(self) -> bool:
+        """Whether writes wait for longer than `lag_s`, for this member or for another."""
+        state = self.replica.state
+        is_overdue = state.committed < state.last and time.monotonic() - self.appended_at >= self.timing.lag_s
+        return is_overdue or self.is_stuck
+
+    @property
+    def is_slow(self) -> bool:
+        """Whether the leader's own disk delays commits."""
+        return self._own.is_slow
+
+    @property
+    def is_outvoted(self) -> bool:
+        """Whether several followers have another manifest than the leader, and none has the same."""
+        with self.changed:
+            votes = [each.agrees for each in self.progress.values()]
+        return votes.count(False) >= _OUTVOTED_BY and True not in votes
+
+    @property
+    def first_needed(self) -> float:
+        """The oldest entry that a follower needs after its copy, or infinity."""
+        with self.changed:
+            return min(each.first_needed for each in self.progress.values())
+
+    def describe(self, directory_id: str) -> tuple[Progress, bool, int | None]:
+        """Return a member's progress, whether it is reachable, and how many committed entries it lacks, if known."""
+        with self.changed:
+            state, progress = self.replica.state, self.progress[directory_id]
+            if progress is self._own:
+                return progress, True, 0
+            is_known = not self.is_closed and progress.knows_committed is not None
+            behind = max(0, state.committed - state.leadership.synced_by(directory_id)) if is_known else None
+            return progress, self._is_alive(progress) and not progress.has_hung_up, behind
 
     def observe(self, stored: StoredState) -> None:
-        """Process a record that was read or written."""
-        with self._changed:
+        """Process a cluster state that was read or written."""
+        cluster = stored.cluster
+        with self.changed:
             if self.is_closed:
                 return
-            state = self.replica.state.observe(stored.cluster, stored.revision)
+            state = self.replica.state.observe(cluster, stored.revision)
             if state.leading is None:
-                _logger.warning(
-                    "stepping down, because another member has taken over in epoch %d", stored.cluster.epoch
-                )
+                _logger.warning("stepping down, because another member has taken over in epoch %d", cluster.epoch)
                 self.resign()
                 return
-            if stored.cluster.in_sync != self.stored.cluster.in_sync:
-                nodes = [each.node_id for each in stored.cluster.members if each.directory_id in stored.cluster.in_sync]
+            if stored.revision <= self.stored.revision:
+                return
+            if cluster.in_sync != self.stored.cluster.in_sync:
+                nodes = [each.node_id for each in cluster.members if each.directory_id in cluster.in_sync]
                 _logger.warning("the in-sync set is now %s", nodes)
-            if stored.revision >= self.stored.revision:
-                self.stored = stored
-            self._set(state)
+            self.stored = stored
+            self.set_state(state)
 
     def review(self) -> frozenset[str] | None:
-        """Advance the next change of the in-sync set. Return the set to write to the record, if any.
+        """Advance the next change of the in-sync set. Return the set to write to etcd, if any.
 
         The same set is returned until `observe` has seen a new revision.
         """
-        with self._changed:
+        with self.changed:
             if self.is_closed:
                 return None
-            state = self.replica.state
+            self._review_speeds()
+            state, cluster = self.replica.state, self.stored.cluster
             leading = state.leadership
             adding = leading.adding
-            if adding is not None and (self.stored.cluster.member(adding) is None or self._has_failed(adding)):
+            if adding is not None and (cluster.member(adding) is None or self._should_leave(adding)):
                 state = state.abandon_add()
-            for follower in sorted(leading.in_sync - {state.directory_id}):
-                if self._has_failed(follower):
+            followers = sorted(leading.in_sync - {state.directory_id})
+            for follower in sorted(followers, key=self._can_sync):  # first those that block commits
+                if self._should_leave(follower):
                     state = state.propose_remove(follower)
-            for follower in sorted(self._caught_up):
-                is_registered = self.stored.cluster.member(follower) is not None
-                if is_registered and self._is_alive(follower) and not self._has_failed(follower):
-                    state = state.begin_add(follower)
+            for member in cluster.members:
+                if self._is_fit(member.directory_id):
+                    state = state.begin_add(member.directory_id)
             state = state.propose_add()
             if state is not self.replica.state:
-                self._set(state)
+                self.set_state(state)
             return state.leadership.proposed
+
+    def _review_speeds(self) -> None:
+        """Mark a follower that is alive but does not sync as slow, and end the backoff of members that keep up."""
+        state, now = self.replica.state, time.monotonic()
+        in_sync = state.leadership.in_sync
+        is_blocked = len(in_sync) <= state.min_in_sync and not all(map(self._can_sync, in_sync - {state.directory_id}))
+        for directory_id, progress in list(self.progress.items()):
+            if state.leadership.synced_by(directory_id) >= state.last:
+                progress.end_backoff(math.inf if is_blocked and directory_id not in in_sync else now)  # slow beats none
+            elif self._is_overdue(directory_id) and self._is_alive(progress) and progress.is_caught_up:
+                was_slow = progress.is_slow
+                progress.mark_slow(lag_s=self.timing.lag_s, now=now)
+                if not was_slow:
+                    self._report_slow(directory_id, f"has not synced an entry for {now - self.appended_at:.0f} s")
 
     def ready_successors(self) -> list[str]:
         """Return the followers that could take over now."""
-        with self._changed:
-            if self.is_closed:
-                return []
-            in_sync = self.replica.state.leadership.in_sync
-            return sorted(each for each in in_sync & self._caught_up if not self._has_failed(each))
+        with self.changed:
+            return [] if self.is_closed else sorted(filter(self._is_fit, self.replica.state.leadership.in_sync))
 
     def check_disks(self, reserve_bytes: int) -> None:
         """Update `disk_shortage`. All disks fill at the same pace, and a member stops when its disk is full."""
-        with self._changed:
+        with self.changed:
             if self.is_closed:
                 return
-            state = self.replica.state
-            free = {**self._free_bytes, state.directory_id: self.replica.free_bytes}
+            self._own.free_bytes, awaited = self.replica.free_bytes, self.replica.state.awaited
             nodes = [
                 str(member.node_id)
                 for member in self.stored.cluster.members
-                if member.directory_id in state.awaited
-                and (found := free.get(member.directory_id)) is not None
-                and found < reserve_bytes
+                if member.directory_id in awaited
+                and (free := self.progress[member.directory_id].free_bytes) is not None
+                and free < reserve_bytes
             ]
         self.disk_shortage = (
             f"The disk of node {', '.join(nodes)} has less than {reserve_bytes} bytes free "
@@ -301,144 +360,42 @@ class Leader:
             else None
         )
 
-    def _is_alive(self, follower: str) -> bool:
-        return time.monotonic() - self._responded.get(follower, -math.inf) < self._timing.lease_s
+    # --- judging followers; the caller holds `changed` ---
 
-    def _has_failed(self, follower: str) -> bool:
-        """Return whether a follower is silent, has disconnected, or is too slow to sync the last entry."""
-        now, state = time.monotonic(), self.replica.state
-        is_silent = now - self._responded.get(follower, self._began_at) >= self._timing.lease_s
+    def _is_alive(self, progress: Progress) -> bool:
+        return time.monotonic() - progress.responded_at < self.timing.lease_s
+
+    def _is_overdue(self, follower: str) -> bool:
+        state = self.replica.state
         is_behind = state.leadership.synced_by(follower) < state.last
-        return is_silent or follower in self._hung_up or (is_behind and now - self._appended_at >= self._timing.lag_s)
+        return is_behind and time.monotonic() - self.appended_at >= self.timing.lag_s
 
-    # --- one thread per link ---
+    def _can_sync(self, follower: str) -> bool:
+        """Return whether a follower is responsive, and not overdue with the last entry."""
+        progress = self.progress[follower]
+        is_silent = time.monotonic() - max(progress.responded_at, self._began_at) >= self.timing.lease_s
+        return not (is_silent or progress.has_hung_up or self._is_overdue(follower))
 
-    def serve(self, link: Link, hello: Hello) -> None:
-        """Serve a follower's link until it fails or the leadership ends."""
-        follower, cluster = hello.directory_id, self.stored.cluster
-        with self._changed:
-            if self.is_closed or (hello.history, hello.epoch) != (cluster.history, cluster.epoch):
-                return
-            for older, other in self._links.items():
-                if other.directory_id == follower and (other.tail is None) == (hello.tail is None):
-                    older.interrupt()
-            self._links[link] = hello
-        try:
-            if hello.tail is None:
-                self._send_heartbeats(link, follower)
-            else:
-                link.set_timeout(TRANSFER_TIMEOUT_S)
-                self._feed(link, follower, hello.tail)
-        except (LinkError, DeposedError) as error:
-            _logger.debug("the link to directory %s ended: %s", follower, error)
-        except Exception as error:  # noqa: BLE001  the member reports it and stops
-            self.fail(error)
-        finally:
-            with self._changed:
-                del self._links[link]
-                self._pins.pop(link, None)
-                if hello.tail is not None:
-                    self._caught_up.discard(follower)
-                elif hello not in self._links.values():
-                    self._hung_up.add(follower)
-                self._changed.notify_all()
+    def _should_leave(self, follower: str) -> bool:
+        progress = self.progress[follower]
+        if progress.agrees is False and not progress.has_hung_up:  # either of the two may be wrong
+            return self.has_second_opinion
+        is_unfit = progress.condition not in ("ok", "checking") and not self._is_excused(progress)
+        return is_unfit or progress.needs_copy or not self._can_sync(follower)
 
-    def _send_heartbeats(self, link: Link, follower: str) -> None:
-        while not self.is_closed:
-            sent_at = time.monotonic()
-            oldest = min(self._busy_since or sent_at, self.loop_seen_at or sent_at)
-            if sent_at - oldest < self._timing.lag_s:  # a stuck leader falls silent, so that a follower takes over
-                link.send(Heartbeat())
-                response = link.expect(Heartbeat)
-                with self._changed:
-                    self._check_open()
-                    self._responded[follower], self._free_bytes[follower] = sent_at, response.free_bytes
-                    self._hung_up.discard(follower)
-                    self._renew_lease()
-            time.sleep(HEARTBEAT_INTERVAL_S)
+    def _is_fit(self, follower: str) -> bool:
+        progress = self.progress[follower]
+        is_ready = progress.is_caught_up and (progress.is_proven or self._is_excused(progress))
+        return is_ready and self._is_alive(progress) and not self._should_leave(follower)
 
-    def _feed(self, link: Link, follower: str, tail: Tail) -> None:
-        with self._changed:
-            self._check_open()
-            state, newest = self.replica.state, self._newest
-        is_newest = newest is not None and newest.sequence == tail.sequence
-        own_epoch = state.epoch if is_newest else self.replica.log.epoch_of(tail.sequence)
-        match state.reconcile(tail, own_epoch):
-            case Verdict.RESUME:
-                self._send_entries(link, follower, tail.sequence)
-            case Verdict.DROP:
-                link.send(Drop())
-            case Verdict.COPY:
-                self._send_entries(link, follower, self._send_copy(link, follower))
-            case Verdict.LOST:
-                raise DamageError(
-                    f"{self.replica.root} has lost committed data: it lacks entry {tail.sequence} of epoch "
-                    f"{tail.epoch}, which another member has",
-                    hint=REJOIN_HINT,
-                )
+    def _is_excused(self, progress: Progress) -> bool:
+        """Return whether a follower may be in the set although its files are incomplete.
 
-    def _send_entries(self, link: Link, follower: str, synced: int) -> None:
-        """Send entries and wait for each batch to be synced. Return only by raising."""
-        notified, is_at_end = 0, False
-        while True:
-            with self._changed:
-                self._check_open()
-                self._record_sync(follower, synced)
-                self._knows_committed[follower] = notified
-                if is_at_end or synced == self.replica.state.last:
-                    self._caught_up.add(follower)
-                    self._pins.pop(link, None)
-                else:
-                    self._caught_up.discard(follower)
-                self._wait_for_entry(synced + 1, is_notice_due=notified < synced)
-                state, newest = self.replica.state, self._newest
-            entries = self._entries_from(synced + 1, state.last, newest)
-            link.send(Entries(entries, state.committed))
-            synced, notified = synced + len(entries), state.committed
-            if link.expect(Synced).sequence != synced:
-                raise LinkError(f"the follower did not confirm entry {synced}")
-            is_at_end = synced >= state.last - 1
+        The files that it lacks may be those that the leader's inherited entry changes, and that entry may need it.
+        """
+        return bool(self.replica.files.in_doubt) and progress.health is not None and progress.health.is_waiting
 
-    def _wait_for_entry(self, sequence: int, *, is_notice_due: bool) -> None:
-        timeout_s = _IDLE_NOTICE_S if is_notice_due else self._timing.takeover_s
-        self._changed.wait_for(lambda: self.is_closed or self.replica.state.last >= sequence, timeout_s)
-        self._check_open()
-
-    def _entries_from(self, sequence: int, last: int, newest: Entry | None) -> list[Entry]:
-        if sequence > last:
-            return []
-        if newest is not None and newest.sequence == sequence:
-            return [newest]
-        entries = self.replica.log.read(sequence)
-        if not entries:  # at its next connection the follower gets a copy
-            raise LinkError(f"the hints no longer hold entry {sequence}")
-        return entries
-
-    def _send_copy(self, link: Link, follower: str) -> int:
-        """Send a copy of the directory, and return the last entry that it includes."""
-        with self._changed:
-            self._check_open()
-            if follower in self.replica.state.awaited:  # the record may vouch for its data, so it must not be emptied
-                raise LinkError("a follower needs a copy, but has not left the in-sync set yet")
-            self._caught_up.discard(follower)
-            self._record_sync(follower, 0)
-            self._pins[link] = self.replica.applier.applied
-        _logger.info("sending a copy to directory %s", follower)
-        snapshot = Snapshot(self.replica)
-        try:
-            snapshot.take()
-            epoch = self.replica.log.epoch_of(snapshot.sequence)
-            if epoch is None:
-                raise LinkError(f"the hints no longer hold entry {snapshot.sequence}")
-            link.send(CopyBegin())
-            for part in snapshot.parts():
-                link.send(CopyPart(encode_changes(part)))
-        except OSError as error:  # the leader's own data is unchanged, so it continues
-            _logger.error("cannot send a copy of %s: %s", self.replica.root, error)
-            time.sleep(self._timing.takeover_s)
-            raise LinkError(str(error)) from error
-        finally:
-            snapshot.remove()
-        link.send(CopyEnd(snapshot.sequence, epoch))
-        link.expect(Synced)
-        return snapshot.sequence
+    @property
+    def has_second_opinion(self) -> bool:
+        """Whether some follower has the leader's manifest."""
+        return any(each.agrees for each in self.progress.values())

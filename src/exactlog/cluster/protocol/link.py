@@ -73,9 +73,9 @@ class Link:
         except (OSError, DecodeError) as error:
             raise LinkError(str(error)) from error
 
-    def expect(self, kind: type[M]) -> M:
-        """Receive a small message of one kind."""
-        message = self.receive(bytes_max=4096)
+    def expect(self, kind: type[M], *, bytes_max: int = 4096) -> M:
+        """Receive a message of one kind."""
+        message = self.receive(bytes_max=bytes_max)
         if not isinstance(message, kind):
             raise LinkError(f"expected {kind.__name__}, but received {type(message).__name__}")
         return message

@@ -1,7 +1,7 @@
 """A running member: reads the cluster state, follows the leader that it names, and takes over when that one is silent.
 
-Three threads last as long as the member. The control thread changes roles and talks to etcd, the listener accepts
-links, and the maintenance thread settles the directory and trims the hints.
+Four threads last as long as the member. The control thread changes roles and talks to etcd, the listener accepts
+links, the maintenance thread settles the directory and trims the hints, and the repairer checks and repairs files.
 """
 
 import logging
@@ -18,15 +18,27 @@ from msgspec.structs import replace
 
 from exactlog.cluster.disk.member_file import MemberFile
 from exactlog.cluster.disk.replica import Replica
-from exactlog.cluster.errors import EtcdUnavailableError
+from exactlog.cluster.errors import DeposedError
+from exactlog.cluster.protocol.etcd_access import EtcdAccess
+from exactlog.cluster.protocol.feed import serve_follower
 from exactlog.cluster.protocol.follower import Follower
 from exactlog.cluster.protocol.leader import Leader
-from exactlog.cluster.protocol.link import Dial, Link, LinkError
+from exactlog.cluster.protocol.link import TRANSFER_TIMEOUT_S, Dial, Link, LinkError
+from exactlog.cluster.protocol.peer_blocks import PeerBlocks, serve_blocks
+from exactlog.cluster.protocol.repairer import Repairer
 from exactlog.cluster.protocol.state_store import StateStore, StoredState
 from exactlog.cluster.protocol.timing import HEARTBEAT_INTERVAL_S, STATE_POLL_S, Timing
 from exactlog.cluster.protocol.tls import ClusterTls
 from exactlog.core.cluster.cluster_state_format import ClusterState, MemberEntry
-from exactlog.core.cluster.link_format import Forward, Hello
+from exactlog.core.cluster.link_format import (
+    BlockRequest,
+    Forward,
+    Health,
+    Hello,
+    LinkMessage,
+    StatusRequest,
+    StatusResponse,
+)
 from exactlog.core.config.broker_configs import BrokerConfig, parse_host_port
 from exactlog.core.model.errors import ConfigError
 
@@ -36,7 +48,9 @@ _TICK_S: Final = 0.05
 _TAKEOVER_WAIT_S_MAX: Final = 10.0
 _SETTLE_INTERVAL_S: Final = 30.0
 _LINKS_MAX: Final = 128  # each follower has two, and a few more while it forwards requests
-_FIRST_MESSAGE_BYTES_MAX: Final = 64 * 1024
+_FIRST_MESSAGE_BYTES_MAX: Final = 256 * 1024
+_PROBE_INTERVAL_S: Final = 10.0
+_DAMAGED_WAITS: Final = 3  # a damaged member waits this many timeouts, so that any intact one takes over first
 _WARNING_INTERVAL_S: Final = 30.0
 
 
@@ -93,7 +107,9 @@ class Member:
         on_failure: Callable[[Exception], None],
     ) -> None:
         self._replica = replica
-        self._store = store
+        self.etcd = EtcdAccess(store)
+        self.describe: Callable[[], bytes] = bytes
+        """Returns the response to `cluster status`. Any thread may call it."""
         self.stored = stored
         self._config = config
         self._timing = Timing(config.cluster_timeout_ms / 1000, config.cluster_lag_ms / 1000)
@@ -121,9 +137,22 @@ class Member:
         self._read_at = 0.0
         self._warned_at: dict[str, float] = {}
         self._takeover_wait_s = self._timing.takeover_s
+        self._position_stored_at = self._sound_at = 0.0
+        peers = PeerBlocks(
+            replica.member.directory_id, lambda: self.stored.cluster, self.open_link, timeout_s=self._timing.takeover_s
+        )
+        replica.files.fetch = peers.read_now
+        self._repairer = Repairer(
+            replica,
+            peers,
+            self._stopping,
+            copy_rate=config.cluster_copy_bytes_per_second,
+            scrub_rate=config.cluster_scrub_bytes_per_second,
+        )
+        works = {"control": self._control, "listener": self._listen, "maintenance": self._maintain}
         self._threads = [
             threading.Thread(target=self._guard, args=(work,), name=f"exactlog-cluster-{name}", daemon=True)
-            for name, work in (("control", self._control), ("listener", self._listen), ("maintenance", self._maintain))
+            for name, work in {**works, "repairer": self._repairer.run}.items()
         ]
 
     def start(self, stored: StoredState) -> None:
@@ -149,11 +178,17 @@ class Member:
     def close(self) -> None:
         """Stop all threads, without syncing anything. Only a handover is completed first."""
         self._stopping.set()
+        self._replica.files.has_work.set()
         if (leader := self._leader) is not None:
             leader.resign()
         for thread in self._threads:
             thread.join()
         self._listener.close()
+
+    @property
+    def health(self) -> Health:
+        """The state of this member's files."""
+        return self._repairer.health
 
     @property
     def heard_leader(self) -> MemberEntry | None:
@@ -214,18 +249,14 @@ class Member:
 
     def _read(self) -> bool:
         """Read the cluster state into `stored`, and return whether that worked."""
-        try:
-            stored = self._store.read()
-        except EtcdUnavailableError as error:
-            self._warn("no failover or change of the in-sync set is possible: %s", error)
-            return False
-        finally:
-            self._read_at = time.monotonic()
+        stored = self.etcd.read()
+        self._read_at = time.monotonic()
         if stored is None:
-            self._warn("no failover is possible, because etcd has lost the state of cluster %r", self._store.name)
             return False
         check_membership(stored.cluster, self._replica.member, self._replica.root)
         self.stored = stored
+        if differing := stored.cluster.differing_settings():
+            self._warn("the members' settings differ: %s", "; ".join(differing))
         if self._entry is not None and self._entry not in stored.cluster.members:
             # An older release has rewritten the cluster state, and dropped the fields that it does not know.
             self._write(stored.revision, stored.cluster.with_member(self._entry))
@@ -233,11 +264,7 @@ class Member:
 
     def _write(self, revision: int, cluster: ClusterState) -> bool:
         """Try to replace the cluster state, and return whether that clearly worked."""
-        try:
-            stored = self._store.compare_and_set(revision, cluster)
-        except EtcdUnavailableError as error:
-            self._warn("no failover or change of the in-sync set is possible: %s", error)
-            return False
+        stored = self.etcd.write(revision, cluster)
         self.stored = stored or self.stored
         return stored is not None
 
@@ -269,7 +296,7 @@ class Member:
             self._end_session()
             # The session may have answered one more heartbeat while it was closing.
             successor = replica.state.takeover(cluster) if self._may_take_over() else None
-            if successor is not None and self._write(self.stored.revision, successor):
+            if successor is not None and self._write(self.stored.revision, successor.with_committed(replica.position)):
                 previous = cluster.member(cluster.leader)
                 self.frozen_leader = (
                     None if previous is None or previous.node_id in self._refused_by else previous.node_id
@@ -278,7 +305,13 @@ class Member:
         elif self._follower is None and cluster.leader != replica.member.directory_id:
             leader = cluster.member(cluster.leader)
             if leader is not None and replica.state.may_follow(cluster.epoch):
-                self._follower = Follower(replica, partial(self.open_link, leader), on_failure=self._fail)
+                self._follower = Follower(
+                    replica,
+                    partial(self.open_link, leader),
+                    takeover_s=self._timing.takeover_s,
+                    health=lambda: self.health,
+                    on_failure=self._fail,
+                )
 
     def _end_session(self) -> None:
         follower = self._follower
@@ -290,14 +323,27 @@ class Member:
                 self._warn("cannot follow the leader: %s", follower.link_error)
 
     def _may_take_over(self) -> bool:
-        cluster, state = self.stored.cluster, self._replica.state
-        if state.last == 0 or state.takeover(cluster) is None:
+        cluster, replica = self.stored.cluster, self._replica
+        if not self._repairer.has_checked or replica.state.takeover(cluster) is None:
             return False
-        is_successor = cluster.leader is None and cluster.successor == state.directory_id
-        if is_successor or cluster.in_sync == (state.directory_id,):  # no other member can be leading
-            return True
+        wait_s = self._takeover_wait_s * (_DAMAGED_WAITS if replica.member.unfinished else 1)
         since = max(self._waiting_since, 0.0 if self._follower is None else self._follower.responded_at)
-        return time.monotonic() - since >= self._takeover_wait_s
+        is_successor = cluster.leader is None and cluster.successor == replica.state.directory_id
+        is_alone = cluster.in_sync == (replica.state.directory_id,)  # in both cases, no other member can be leading
+        if not is_successor and not is_alone and time.monotonic() - since < wait_s:
+            return False
+        if (reason := self._why_unfit_to_lead()) is not None:
+            self._warn("this member cannot take over, because %s. See docs/cluster.md if no other can", reason)
+        return reason is None
+
+    def _why_unfit_to_lead(self) -> str | None:
+        replica, committed = self._replica, self.stored.cluster.committed
+        tail = replica.tail
+        if not replica.has_data or replica.member.unfinished == "copy":
+            return "its copy of the data is incomplete"
+        if not tail.reaches(committed) or tail.sequence < replica.member.lead_from:
+            return f"its log ends at entry {tail.sequence}, so it has lost committed entries"
+        return None
 
     # --- leading ---
 
@@ -305,15 +351,18 @@ class Member:
         """Lead until this member is deposed, resigns or stops."""
         _logger.warning("node %d takes over in epoch %d", self._replica.member.node_id, self.stored.cluster.epoch)
         self._leader = leader = Leader(self._replica, self.stored, timing=self._timing, on_failure=self._fail)
-        is_serving, began_at = False, time.monotonic()
+        is_serving = False
+        began_at = self._sound_at = self._position_stored_at = time.monotonic()
         try:
             while not leader.is_closed and not self._stopping.is_set():
                 self._maintain_set(leader)
                 leader.check_disks(self._config.cluster_disk_reserve_bytes)
-                if is_serving and self.stored.cluster.successor in leader.ready_successors():
+                if is_serving and self._should_hand_over(leader):
                     self._on_handover(leader)
                 if is_serving and leader.has_lost_lease:
                     _logger.warning("resigning, because an in-sync follower is silent and cannot be removed")
+                    break
+                if leader.is_outvoted:
                     break
                 if not is_serving and leader.finish_takeover():
                     is_serving = True
@@ -321,14 +370,35 @@ class Member:
                 if time.monotonic() - began_at > self._timing.resign_s:
                     self._warn_of_small_set(is_serving=is_serving)
                 self._stopping.wait(_TICK_S)
+        except DeposedError as error:
+            _logger.debug("the takeover failed: %s", error)
         finally:
             leader.close()
             self._leader = None
+        if leader.is_outvoted:
+            _logger.error("resigning and waiting for a copy, because no other member has the same files")
+            self._replica.discard()
         self._announce_handover()
         self._waiting_since = time.monotonic()
         # Members that cannot reach each other would otherwise depose each other forever, at the same pace.
         doubled = min(self._takeover_wait_s * random.uniform(1.5, 2.5), _TAKEOVER_WAIT_S_MAX)  # noqa: S311  jitter
         self._takeover_wait_s = self._timing.takeover_s if is_serving else max(doubled, self._timing.takeover_s)
+
+    def _should_hand_over(self, leader: Leader) -> bool:
+        """Return whether an operator has requested a handover, or another broker would serve better."""
+        ready, is_damaged = leader.ready_successors(), bool(self._replica.member.unfinished)
+        if not is_damaged:
+            self._sound_at = time.monotonic()
+        if self._replica.files.has_failed_read and (ready or self.health.condition == "ok"):
+            reason = "a damaged file may have taken a partition offline"
+        elif ready and time.monotonic() - self._sound_at >= self._timing.lag_s:
+            reason = "its repair takes long"
+        elif ready and leader.is_slow:
+            reason = "its disk is slow"
+        else:
+            return self.stored.cluster.successor in ready
+        self._warn("this member gives up the leadership, because %s", reason)
+        return True
 
     def _announce_handover(self) -> None:
         """Record the successor, if there is one. If that fails, a follower takes over after the usual timeout."""
@@ -336,15 +406,17 @@ class Member:
         if successor is not None and self._read():
             cluster = self._replica.state.handover(self.stored.cluster, successor, is_leaving=self._is_leaving)
             if cluster is not None:
-                self._write(self.stored.revision, cluster)
+                self._write(self.stored.revision, cluster.with_committed(self._replica.position))
 
     def _maintain_set(self, leader: Leader) -> None:
-        proposed = leader.review()
-        if proposed is not None:
-            seen = leader.stored
-            if not self._write(seen.revision, replace(seen.cluster, in_sync=tuple(sorted(proposed)))):
+        proposed, seen, now = leader.review(), leader.stored, time.monotonic()
+        wanted = seen.cluster if proposed is None else replace(seen.cluster, in_sync=tuple(sorted(proposed)))
+        if proposed is not None or now - self._position_stored_at >= self._config.cluster_position_ms / 1000:
+            self._position_stored_at, wanted = now, wanted.with_committed(self._replica.position)
+        if proposed is not None or wanted != seen.cluster:
+            if not self._write(seen.revision, wanted):
                 self._read()
-        elif time.monotonic() - self._read_at >= STATE_POLL_S or time.monotonic() >= leader.lease_until:
+        elif now - self._read_at >= STATE_POLL_S or now >= leader.lease_until:
             self._read()
         leader.observe(self.stored)
         cluster = self.stored.cluster
@@ -371,22 +443,19 @@ class Member:
                     self._warn("cannot accept a link from another member: %s", error)
                     self._stopping.wait(_TICK_S)
                     continue
-                if self._leader is None or not self._link_slots.acquire(blocking=False):
+                if not self._link_slots.acquire(blocking=False):
                     connection.close()
                     continue
                 link = Link(connection, timeout_s=self._timing.takeover_s)
-                threading.Thread(target=self._serve, args=(link,), name="exactlog-leader", daemon=True).start()
+                threading.Thread(target=self._serve, args=(link,), name="exactlog-link", daemon=True).start()
 
     def _serve(self, link: Link) -> None:
         first = None
         try:
             if self._tls is not None:
                 link.secure(self._tls, server_host=None)
-            first, leader = link.receive(bytes_max=_FIRST_MESSAGE_BYTES_MAX), self._leader
-            if leader is not None and isinstance(first, Hello):
-                leader.serve(link, first)
-            elif leader is not None and isinstance(first, Forward) and leader.serve_forwarded is not None:
-                leader.serve_forwarded(link, first)
+            first = link.receive(bytes_max=_FIRST_MESSAGE_BYTES_MAX)
+            self._respond(link, first)
         except LinkError as error:
             if first is None:
                 self._warn("rejected a connection to cluster.listen: %s", error)
@@ -396,11 +465,28 @@ class Member:
             link.close()
             self._link_slots.release()
 
+    def _respond(self, link: Link, first: LinkMessage) -> None:
+        leader, history = self._leader, self._replica.member.history
+        match first:
+            case Hello() if leader is not None:
+                serve_follower(leader, link, first)
+            case Forward() if leader is not None and leader.serve_forwarded is not None:
+                leader.serve_forwarded(link, first)
+            case BlockRequest() if first.history == history:
+                link.set_timeout(TRANSFER_TIMEOUT_S)
+                serve_blocks(self._replica.files, link, first)
+            case StatusRequest() if first.history == history:
+                link.send(StatusResponse(self.describe()))
+
     # --- maintenance ---
 
     def _maintain(self) -> None:
         replica, settled_at = self._replica, time.monotonic()
+        probed_at = settled_at
         while not self._stopping.wait(STATE_POLL_S):
+            if time.monotonic() - probed_at >= _PROBE_INTERVAL_S:
+                self.etcd.probe(self.stored)
+                probed_at = time.monotonic()
             replica.free_bytes = self._free_bytes()
             with replica.maintenance:
                 has_ended_file = replica.log.current_first > replica.applier.settled + 1
@@ -410,7 +496,7 @@ class Member:
                 settled, leader = replica.applier.settled, self._leader
                 replica.log.retire(
                     settled=settled,
-                    keep_from=settled + 1 if leader is None else int(min(settled, leader.first_pinned)) + 1,
+                    keep_from=settled + 1 if leader is None else int(min(settled, leader.first_needed - 1)) + 1,
                     bytes_max=self._config.cluster_hints_bytes,
                     age_ms_max=self._config.cluster_hints_ms,
                 )

@@ -8,41 +8,56 @@ import http.client
 import json
 import re
 import threading
+import time
 from contextlib import closing
 from typing import Any, Final, Protocol
-from urllib.parse import urlsplit
+from urllib.parse import unquote, urlsplit
 
 from msgspec import Struct
 
-from exactlog.cluster.errors import EtcdUnavailableError
+from exactlog.cluster.errors import EtcdLoginError, EtcdUnavailableError
 from exactlog.cluster.protocol.tls import ClusterTls
 from exactlog.core.cluster.cluster_state_format import ClusterState, decode_state, encode_state, state_key
 from exactlog.core.model.errors import ConfigError
 
 _NAME: Final = re.compile(r"[A-Za-z0-9._-]{1,100}")
+_LOGIN_IN_URL: Final = re.compile(r"(https?://)(.*)@([^@]*)", re.DOTALL)
 _RESPONSE_BYTES_MAX: Final = 4 * 1024 * 1024
 _DEFAULT_PORT: Final = 2379
+_EXPIRED_TOKEN: Final = ("invalid auth token", "revision of auth store is old", "user name is empty")
+_LOGIN_HINT: Final = (
+    "Set cluster.etcd.user and cluster.etcd.password, or pass --etcd-user and set $EXACTLOG_CLUSTER_ETCD_PASSWORD. "
+    "The user needs the right to read and write the prefix /exactlog/."
+)
+_LOGIN_HINTS: Final = {
+    "user name is empty": _LOGIN_HINT,
+    "authentication failed": _LOGIN_HINT,
+    "permission denied": _LOGIN_HINT,
+    "CommonName": "With access control, etcd's JSON gateway rejects a client certificate that has a common name. Use "
+    "one that names its host only as a subject alternative name, and log in with a user and a password.",
+}
+"""What to do about each rejection, by a part of etcd's message."""
 
 
 class StoredState(Struct, frozen=True):
-    """A record and the revision at which it was written."""
+    """A cluster state and the revision at which it was written."""
 
     cluster: ClusterState
     revision: int
 
 
 class StateStore(Protocol):
-    """A linearizable register for one record. Both methods block, and raise `EtcdUnavailableError`."""
+    """A linearizable register for the cluster state. Both methods block, and raise `EtcdUnavailableError`."""
 
     @property
     def name(self) -> str:
         """The name of the cluster."""
 
     def read(self) -> StoredState | None:
-        """Return the record, or None if there is none."""
+        """Return the state, or None if there is none."""
 
     def compare_and_set(self, revision: int, cluster: ClusterState) -> StoredState | None:
-        """Write `record` if the stored one still has `revision`, which is 0 for no record. Otherwise return None.
+        """Write `cluster` if the stored state still has `revision`, which is 0 for none. Otherwise return None.
 
         After an error the outcome is unknown, and the write can even be applied after a later read.
         """
@@ -74,19 +89,44 @@ class EtcdEndpoint(Struct, frozen=True):
     is_tls: bool
 
 
+class EtcdLogin(Struct, frozen=True):
+    """A user of etcd's access control."""
+
+    user: str
+    password: str
+
+    def __repr__(self) -> str:
+        return f"EtcdLogin({self.user!r})"
+
+
+class _RejectedError(ValueError):
+    """etcd responded with an error. The message is etcd's."""
+
+
 class EtcdStateStore:
     """A `StateStore` in etcd 3.4 or later.
 
     Args:
         urls: the client URLs of etcd's members, separated by commas.
         timeout_s: how long to wait for each of them.
+        read_timeout_s: a shorter wait for reads, so that a frozen member of etcd is skipped quickly. It grows up to
+            `timeout_s` while etcd is slow.
         tls: the certificates for https:// URLs.
 
     Raises:
         ConfigError: a URL or the name is invalid.
     """
 
-    def __init__(self, urls: str, name: str, *, timeout_s: float, tls: ClusterTls | None = None) -> None:
+    def __init__(
+        self,
+        urls: str,
+        name: str,
+        *,
+        timeout_s: float,
+        read_timeout_s: float | None = None,
+        tls: ClusterTls | None = None,
+        login: EtcdLogin | None = None,
+    ) -> None:
         if not _NAME.fullmatch(name):
             raise ConfigError(
                 f"{name!r} is not a valid cluster name", hint="Use 1 to 100 letters, digits, '.', '_' and '-'."
@@ -99,23 +139,34 @@ class EtcdStateStore:
                 hint="Set cluster.tls.ca, .cert and .key, or pass --tls-ca, --tls-cert and --tls-key.",
             )
         self._tls = tls
+        self._login = login
+        self._token: str | None = None
         self._key = _to_base64(state_key(name).encode())
         self._timeout_s = timeout_s
+        self._read_timeout_s_min = min(timeout_s, read_timeout_s or timeout_s)
+        self._read_timeout_s = timeout_s  # a startup must not fail only because etcd is slow
 
     def read(self) -> StoredState | None:
         failures = []
         for _ in self._endpoints:
+            began = time.monotonic()
             try:
-                pairs = self._post("range", {"key": self._key}).get("kvs")
+                pairs = self._call("kv/range", {"key": self._key}, self._read_timeout_s).get("kvs")
+            except EtcdLoginError:
+                raise
             except EtcdUnavailableError as error:
-                failures.append(str(error))
+                failures.append(error)
                 continue
+            self._wait_for_reads(4 * (time.monotonic() - began))
             if not pairs:
                 return None
             return StoredState(decode_state(base64.b64decode(pairs[0].get("value", ""))), int(pairs[0]["mod_revision"]))
-        raise EtcdUnavailableError(
-            "; ".join(failures), hint="Check that etcd is running and that this is its client URL."
-        )
+        if any(isinstance(error.__cause__, TimeoutError) for error in failures):
+            self._wait_for_reads(2 * self._read_timeout_s)
+        raise EtcdUnavailableError("; ".join(map(str, failures)), hint=failures[0].hint)
+
+    def _wait_for_reads(self, timeout_s: float) -> None:
+        self._read_timeout_s = min(max(timeout_s, self._read_timeout_s_min), self._timeout_s)
 
     def compare_and_set(self, revision: int, cluster: ClusterState) -> StoredState | None:
         # Only one endpoint is tried. A second attempt could fail its comparison because the first one succeeded.
@@ -123,39 +174,90 @@ class EtcdStateStore:
             "compare": [{"key": self._key, "target": "MOD", "result": "EQUAL", "mod_revision": str(revision)}],
             "success": [{"request_put": {"key": self._key, "value": _to_base64(encode_state(cluster))}}],
         }
-        response = self._post("txn", request)
+        response = self._call("kv/txn", request, self._timeout_s)
         # The gateway omits `succeeded` when it is false.
         return StoredState(cluster, int(response["header"]["revision"])) if response.get("succeeded") else None
 
-    def _post(self, method: str, request: object) -> dict[str, Any]:
+    def _call(self, method: str, request: object, timeout_s: float) -> dict[str, Any]:
         """Send a request to the first endpoint. If that fails, the endpoint moves to the end of the list."""
-        endpoint, headers = self._endpoints[0], {"Content-Type": "application/json"}
+        endpoints = self._endpoints
         try:
-            with closing(self._connect(endpoint)) as connection:
-                connection.request("POST", f"/v3/kv/{method}", json.dumps(request), headers)
-                response = connection.getresponse()
-                return _parse_response(response.status, response.read(_RESPONSE_BYTES_MAX))
+            return self._post_logged_in(endpoints[0], method, request, timeout_s)
         except (OSError, ValueError, http.client.HTTPException) as error:
-            self._endpoints = [*self._endpoints[1:], self._endpoints[0]]
-            raise EtcdUnavailableError(f"cannot use etcd at {endpoint.host}:{endpoint.port}: {error}") from error
+            self._endpoints = [*endpoints[1:], endpoints[0]]
+            raise _explain(error, f"etcd at {endpoints[0].host}:{endpoints[0].port}") from error
 
-    def _connect(self, endpoint: EtcdEndpoint) -> http.client.HTTPConnection:
+    def _post_logged_in(self, endpoint: EtcdEndpoint, method: str, request: object, timeout_s: float) -> dict[str, Any]:
+        """Log in first if that is necessary. A request whose token was rejected had no effect, so it is repeated."""
+        login = self._login
+        if login is None or self._token is not None:
+            try:
+                return self._post(endpoint, method, request, timeout_s, token=self._token)
+            except _RejectedError as error:
+                if login is None or not any(text in str(error) for text in _EXPIRED_TOKEN):
+                    raise
+        try:
+            credentials = {"name": login.user, "password": login.password}
+            self._token = str(self._post(endpoint, "auth/authenticate", credentials, self._timeout_s).get("token", ""))
+        except _RejectedError as error:
+            if "authentication is not enabled" not in str(error):
+                raise
+            self._token = ""  # so the members can get their login before etcd starts to require it
+        return self._post(endpoint, method, request, timeout_s, token=self._token)
+
+    def _post(
+        self, endpoint: EtcdEndpoint, method: str, request: object, timeout_s: float, *, token: str | None = None
+    ) -> dict[str, Any]:
+        headers = {"Content-Type": "application/json", **({"Authorization": token} if token else {})}
+        with closing(self._connect(endpoint, timeout_s)) as connection:
+            connection.request("POST", f"/v3/{method}", json.dumps(request), headers)
+            response = connection.getresponse()
+            return _parse_response(response.status, response.read(_RESPONSE_BYTES_MAX))
+
+    def _connect(self, endpoint: EtcdEndpoint, timeout_s: float) -> http.client.HTTPConnection:
         if self._tls is None or not endpoint.is_tls:
-            return http.client.HTTPConnection(endpoint.host, endpoint.port, timeout=self._timeout_s)
+            return http.client.HTTPConnection(endpoint.host, endpoint.port, timeout=timeout_s)
         context = self._tls.context(is_server=False)
-        return http.client.HTTPSConnection(endpoint.host, endpoint.port, timeout=self._timeout_s, context=context)
+        return http.client.HTTPSConnection(endpoint.host, endpoint.port, timeout=timeout_s, context=context)
 
 
 def _parse_response(status: int, body: bytes) -> dict[str, Any]:
-    if status != http.client.OK:
-        raise ValueError(f"HTTP status {status}: {body[:200].decode(errors='replace').strip()!r}")
     try:
         response = json.loads(body)
     except ValueError:
         response = None
+    if status != http.client.OK:
+        message = response.get("message") if isinstance(response, dict) else None
+        raise _RejectedError(f"HTTP status {status}: {str(message or body.decode(errors='replace'))[:200].strip()!r}")
     if not isinstance(response, dict) or "header" not in response:
         raise ValueError("the response is not from etcd's v3 API")
     return response
+
+
+def _explain(error: Exception, etcd: str) -> EtcdUnavailableError:
+    if isinstance(error, _RejectedError):
+        for text, hint in _LOGIN_HINTS.items():
+            if text in str(error):
+                return EtcdLoginError(f"{etcd} denies access: {error}", hint=hint)
+        if "database space exceeded" in str(error):
+            return EtcdUnavailableError(
+                f"{etcd} is full and rejects writes (alarm NOSPACE)",
+                hint="Compact and defragment etcd, run `etcdctl alarm disarm`, and set --auto-compaction-retention.",
+            )
+    hint = "Check that etcd is running and that this is its client URL."
+    return EtcdUnavailableError(f"cannot use {etcd}: {error}", hint=hint)
+
+
+def split_login(urls: str) -> tuple[str, EtcdLogin | None]:
+    """Remove `USER:PASSWORD@` from URLs that are separated by commas. Return the URLs and the last login."""
+    plain, login = [], None
+    for url in re.split(r",\s*(?=https?://)", urls.strip()):
+        match = _LOGIN_IN_URL.fullmatch(url)
+        plain.append(url if match is None else match[1] + match[3])
+        if match is not None:
+            user, _, password = match[2].partition(":")
+            login = EtcdLogin(unquote(user), unquote(password))
+    return ",".join(plain), login
 
 
 def parse_etcd_urls(urls: str) -> list[EtcdEndpoint]:
@@ -166,7 +268,7 @@ def parse_etcd_urls(urls: str) -> list[EtcdEndpoint]:
     """
     if "@" in urls:  # checked first, so that no message repeats a password
         raise ConfigError(
-            "etcd's password authentication is not supported", hint="Use an https:// URL and a client certificate."
+            "the URL of etcd must not contain a password here, because clients can read that setting", hint=_LOGIN_HINT
         )
     return [_parse_url(url.strip()) for url in urls.split(",")]
 

@@ -5,6 +5,8 @@ from typing import Final
 from msgspec import Struct
 
 HEARTBEAT_INTERVAL_S: Final = 0.1
+IDLE_NOTICE_S: Final = 0.05
+"""The delay before followers are notified of a commit, if no further entry does that."""
 STATE_POLL_S: Final = 1.0
 """The interval between reads of the state. Without a leader or outside the set, it is the heartbeat interval."""
 

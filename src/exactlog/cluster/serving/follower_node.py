@@ -4,12 +4,10 @@ It lives until the member takes over or stops, so it may follow several leaders.
 """
 
 import asyncio
-import errno
 import logging
-import os
 from collections.abc import Collection, Sequence
 from contextlib import closing, suppress
-from typing import Final, NoReturn
+from typing import Final
 
 from exactlog.broker.dispatch import Dispatcher
 from exactlog.cluster.serving.followed_topics import FollowedTopics
@@ -24,7 +22,7 @@ from exactlog.network import Connection, FrameHandler, Reply
 from exactlog.node.durability import Durability
 from exactlog.node.node import Node
 from exactlog.storage.catalog.catalog import CATALOG_NAME, Catalog, CatalogTopic
-from exactlog.storage.fs.filesystem import MemoryFilesystem, OsFile, OsFilesystem
+from exactlog.storage.fs.filesystem import MemoryFilesystem
 from exactlog.storage.fs.open_files import OpenFiles
 from exactlog.storage.partition.partition_log import DELETED
 
@@ -40,7 +38,7 @@ class FollowerNode(Node):
     registry_class = FollowedTopics
 
     def __init__(self, config: BrokerConfig, membership: MemberView, forwarder: Forwarder) -> None:
-        super().__init__(config, filesystem=_ReadOnlyFilesystem())
+        super().__init__(config, filesystem=membership.replica.files)
         self.membership = self._membership = membership
         self._replica = membership.replica
         self.handlers = FollowerFront(membership, forwarder).handlers()
@@ -76,11 +74,11 @@ class FollowerNode(Node):
 
     def open_catalog(self) -> Catalog:
         """Return a copy of the catalog, or an empty one while the member has no data."""
-        if self._replica.member.settled:
+        if self._replica.has_data:
             try:
                 return CatalogCopy(self.filesystem, self._replica.root)
             except (DamageError, OSError) as error:
-                if self._replica.member.settled:  # otherwise a copy has begun to replace the directory
+                if not self._replica.member.unfinished:  # otherwise the repairer reports it
                     _logger.error("this follower serves no topics until the catalog changes: %s", error)
         catalog = Catalog(None)
         catalog.put("cluster_id", self._membership.cluster.cluster_id)
@@ -172,31 +170,3 @@ class _LoginGate:
 
     def connection_closed(self, connection: Connection) -> None:
         self._dispatcher.connection_closed(connection)
-
-
-class _ReadOnlyFilesystem(OsFilesystem):
-    """Rejects all changes, because one would make this member's copy differ from the others."""
-
-    def open(self, path: str, *, create: bool = False, exclusive: bool = False, read_only: bool = False) -> OsFile:
-        del exclusive, read_only
-        return _reject(path) if create else super().open(path, read_only=True)
-
-    def make_directories(self, path: str) -> None:
-        if not self.exists(path):
-            _reject(path)
-
-    def remove(self, path: str) -> None:
-        _reject(path)
-
-    def remove_directory(self, path: str) -> None:
-        _reject(path)
-
-    def rename(self, source: str, target: str) -> None:
-        _reject(f"{source} or {target}")
-
-    def link(self, source: str, target: str) -> None:
-        _reject(f"{source} or {target}")
-
-
-def _reject(path: str) -> NoReturn:
-    raise OSError(errno.EROFS, os.strerror(errno.EROFS), path)

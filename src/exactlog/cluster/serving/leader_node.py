@@ -33,12 +33,18 @@ from exactlog.storage.group_commit.scheduler import CommitScheduler
 _TICK_MS: Final = 250
 
 
+class _LeaderTopics(TopicRegistry):
+    damage_hint = "No reachable member has an intact copy. Start the members that are down; it is then opened again."
+
+
 class LeaderNode(Node):
     """Serves clients until it is stopped, or killed because the leadership has ended."""
 
+    registry_class = _LeaderTopics
+
     def __init__(self, config: BrokerConfig, leader: Leader, membership: MemberView) -> None:
         self._leader = leader
-        self._replicated = ReplicatedFilesystem(leader.replica.filesystem, leader.replica.root, leader.commit)
+        self._replicated = ReplicatedFilesystem(leader.replica.files, leader.commit)
         super().__init__(config, filesystem=self._replicated)
         self.membership = membership
         self._forwarded: ForwardedRequests | None = None

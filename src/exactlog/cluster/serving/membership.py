@@ -3,6 +3,8 @@
 import time
 from typing import Final
 
+import msgspec
+
 from exactlog.broker.services import Address, ClusterStatus, ClusterView, MemberStatus
 from exactlog.cluster.disk.replica import Replica
 from exactlog.cluster.protocol.leader import Leader
@@ -42,7 +44,8 @@ class MemberView:
         if self.leading is not None:
             return time.monotonic() < self.leading.lease_until
         is_in_sync = self.replica.member.directory_id in self.cluster.in_sync
-        return is_in_sync and self.member.heard_leader is not None and self.replica.applier.applied >= self._redo_until
+        is_whole = self.replica.applier.applied >= self._redo_until and not self.replica.member.unfinished
+        return is_in_sync and is_whole and self.member.heard_leader is not None
 
     @property
     def leader(self) -> MemberEntry | None:
@@ -78,22 +81,51 @@ class MemberView:
         )
 
     def status(self) -> ClusterStatus:
-        cluster, leading, leader = self.cluster, self.leading, self.leader
-
-        def status_of(member: MemberEntry) -> MemberStatus:
-            return MemberStatus(
-                node_id=member.node_id,
-                bootstrap_servers=member.bootstrap_servers,
-                http_url=member.http_url or None,
-                rack=member.rack or None,
-                in_sync=member.directory_id in cluster.in_sync,
-                entries_behind=None if leading is None else leading.entries_behind(member.directory_id),
-            )
-
+        cluster, leader = self.cluster, self.leader
         return ClusterStatus(
             epoch=cluster.epoch,
-            leader=None if leader is None else status_of(leader),
-            members=tuple(map(status_of, cluster.members)),
+            leader=None if leader is None else self._status_of(leader),
+            members=tuple(map(self._status_of, cluster.members)),
             hint_bytes=self.replica.log.hint_bytes,
             failovers=max(0, cluster.epoch - self._first_epoch),
+            format=cluster.format,
+            problem=self._problem(),
+            etcd_problem=self.member.etcd.problem,
+            differing_settings=tuple(cluster.differing_settings()),
+            damage_count=self.member.health.damage_count,
+        )
+
+    def describe(self) -> bytes:
+        """Return `status` as JSON."""
+        return msgspec.json.encode(self.status())
+
+    def _problem(self) -> str | None:
+        leading = self.leading
+        if self.leader is None:
+            return "there is no leader, or it cannot reach enough in-sync members"
+        if leading is not None and leading.serve_forwarded is None:
+            return "the leader is starting"
+        if leading is not None and leading.is_stalled:
+            return "writes are waiting for a member that cannot leave the in-sync set"
+        return self.disk_shortage
+
+    def _status_of(self, member: MemberEntry) -> MemberStatus:
+        leading, health, condition, behind = self.leading, None, None, None
+        if leading is not None:
+            progress, is_reachable, behind = leading.describe(member.directory_id)
+            health, condition = (progress.health, progress.condition) if is_reachable else (None, "unreachable")
+        if member.directory_id == self.replica.member.directory_id:
+            health = self.member.health
+            condition = "slow" if condition == "slow" else health.condition
+        return MemberStatus(
+            node_id=member.node_id,
+            bootstrap_servers=member.bootstrap_servers,
+            http_url=member.http_url or None,
+            rack=member.rack or None,
+            in_sync=member.directory_id in self.cluster.in_sync,
+            entries_behind=behind,
+            link_address=member.link_address or None,
+            condition=condition,
+            copy_bytes=None if health is None else health.bytes_total,
+            copy_bytes_left=None if health is None else health.bytes_left,
         )

@@ -22,6 +22,7 @@ class MemberEntry(Struct, frozen=True, kw_only=True, omit_defaults=True):
         rack: its `broker.rack`, or empty.
         http_url: the URL for HTTP clients, or empty if it serves none.
         format_max: the newest format that the release it last ran can use.
+        settings: its values of the configuration keys that should be the same on all members.
     """
 
     node_id: int
@@ -32,10 +33,18 @@ class MemberEntry(Struct, frozen=True, kw_only=True, omit_defaults=True):
     rack: str = ""
     http_url: str = ""
     format_max: int = 1
+    settings: dict[str, str] = {}
 
     def address_on(self, listener: str) -> str:
         """Return the HOST:PORT of a listener, or empty text if it has none of that name. No name means the first."""
         return self.listeners.get(listener, "") if listener and self.listeners else self.bootstrap_servers
+
+
+class Position(Struct, frozen=True, order=True):
+    """An entry of the replication log."""
+
+    sequence: int
+    epoch: int
 
 
 class ClusterState(Struct, frozen=True, kw_only=True):
@@ -47,6 +56,7 @@ class ClusterState(Struct, frozen=True, kw_only=True):
         leader: the directory id of the epoch's leader, or None if it has handed over or there has been none.
         successor: the directory that should lead next. It need not wait for a timeout once `leader` is None.
         in_sync: the sorted ids of the directories that hold every committed entry.
+        committed: an entry that was committed recently. A member that lacks it has gone back in time.
     """
 
     format: int = FORMAT_VERSION
@@ -57,6 +67,22 @@ class ClusterState(Struct, frozen=True, kw_only=True):
     successor: str | None = None
     in_sync: tuple[str, ...]
     members: tuple[MemberEntry, ...]
+    committed: Position | None = None
+
+    def with_committed(self, position: Position | None) -> "ClusterState":
+        """Raise `committed` to an entry that is known to be committed."""
+        if position is None or (self.committed is not None and position <= self.committed):
+            return self
+        return msgspec.structs.replace(self, committed=position)
+
+    def differing_settings(self) -> list[str]:
+        """Describe each setting whose value is not the same on all members."""
+        found = []
+        for key in sorted({key for member in self.members for key in member.settings}):
+            values = {member.node_id: member.settings[key] for member in self.members if key in member.settings}
+            if len(set(values.values())) > 1:
+                found.append(f"{key} is {', '.join(f'{value} on node {node}' for node, value in values.items())}")
+        return found
 
     def member(self, directory_id: str | None) -> MemberEntry | None:
         """Return the member that owns a directory, or None if it is not registered."""

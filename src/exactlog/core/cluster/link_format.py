@@ -7,9 +7,13 @@ import crc32c
 import msgspec
 from msgspec import Struct
 
+from exactlog.core.cluster.manifest_format import Row
 from exactlog.core.cluster.member import Tail
-from exactlog.core.cluster.replication_log_format import Entry
+from exactlog.core.cluster.replication_log_format import Entry, check_path
 from exactlog.core.model.errors import DecodeError
+
+LINK_VERSION: Final = 2
+MANIFEST_SINCE_VERSION: Final = 2
 
 FRAME: Final = struct.Struct(">II")
 """Precedes each message: its size and its CRC-32C."""
@@ -22,6 +26,24 @@ class Hello(Struct, frozen=True, tag="hello"):
     epoch: int
     directory_id: str
     tail: Tail | None
+    version: int = 1
+
+
+class Health(Struct, frozen=True):
+    """The state of a member's files.
+
+    Attributes:
+        condition: `ok`; `checking` at startup and after a sign of damage; `repairing`; or `copying`.
+        bytes_left: how much of `bytes_total` a repair or a copy has yet to compare, and to fetch if it differs.
+        damage_count: how often the member has found damage since it started.
+        is_waiting: whether it has done all that it can until another member or the next entry provides the rest.
+    """
+
+    condition: str
+    bytes_left: int = 0
+    bytes_total: int = 0
+    damage_count: int = 0
+    is_waiting: bool = False
 
 
 class Heartbeat(Struct, frozen=True, tag="heartbeat"):
@@ -29,6 +51,9 @@ class Heartbeat(Struct, frozen=True, tag="heartbeat"):
 
     free_bytes: int | None = None
     """The free space on the follower's disk, if it is known."""
+    health: Health | None = None
+    takeover_s: float | None = None
+    """The follower's own timeout, which is what it promises."""
 
 
 class Entries(Struct, frozen=True, tag="entries"):
@@ -36,33 +61,87 @@ class Entries(Struct, frozen=True, tag="entries"):
 
     entries: list[Entry]
     committed: int
+    digest: tuple[int, int] | None = None
+    """The leader's last applied entry, and the digest of its manifest after it. Later entries expect that state."""
 
 
 class Synced(Struct, frozen=True, tag="synced"):
     """The follower's response to `Entries` and `CopyEnd`: its last durable entry."""
 
     sequence: int
+    agrees: bool | None = None
+    """Whether it has the leader's digest, or None if it could not compare. If not, it has rejected later entries."""
+    is_sound: bool = False
+    """Whether its files are checked and match its manifest."""
 
 
 class Drop(Struct, frozen=True, tag="drop"):
     """The follower must drop its last entry and connect again."""
 
 
+class Pull(Struct, frozen=True, tag="pull"):
+    """A new leader requests the follower's last entry."""
+
+
+class Offer(Struct, frozen=True, tag="offer"):
+    """The response to `Pull`: that entry, if the follower's log has it, and the epoch of the one before it."""
+
+    entries: list[Entry]
+    previous_epoch: int | None
+
+
+class ManifestPart(Struct, frozen=True, tag="manifest-part"):
+    """A part of the leader's manifest, with which a copy begins."""
+
+    rows: list[Row]
+
+    def __post_init__(self) -> None:
+        for row in self.rows:
+            check_path(row.path)
+
+
+class BlockRequest(Struct, frozen=True, tag="block-request"):
+    """Opens a link to any member, to read ranges of its files. Each range is a path, a position and a size."""
+
+    history: str
+    ranges: list[tuple[str, int, int]]
+
+
+class BlockResponse(Struct, frozen=True, tag="block-response"):
+    """The bytes of those ranges, unchecked. They are short or empty where the member lacks them."""
+
+    contents: list[bytes]
+
+
+class StatusRequest(Struct, frozen=True, tag="status-request"):
+    """Opens a link to any member, for `cluster status`."""
+
+    history: str
+
+
+class StatusResponse(Struct, frozen=True, tag="status-response"):
+    """The cluster as that member sees it, as JSON."""
+
+    content: bytes
+
+
 class CopyBegin(Struct, frozen=True, tag="copy-begin"):
-    """The follower must empty its directory, because a copy follows."""
+    """From a leader of version 1: the follower must empty its directory, because all files follow."""
 
 
 class CopyPart(Struct, frozen=True, tag="copy-part"):
-    """A part of a copy, encoded like the payload of an entry."""
+    """A part of those files, encoded like the payload of an entry."""
 
     payload: bytes
 
 
 class CopyEnd(Struct, frozen=True, tag="copy-end"):
-    """The copy is complete, and includes the entry with this sequence number and epoch."""
+    """The manifest or the files are complete, and include the entry with this sequence number and epoch."""
 
     sequence: int
     epoch: int
+    last: int = 0
+    """The leader's last entry. The follower may not lead before it has that one."""
 
 
 class Forward(Struct, frozen=True, tag="forward"):
@@ -83,7 +162,23 @@ class KafkaFrame(Struct, frozen=True, tag="kafka-frame"):
 
 
 LinkMessage: TypeAlias = (
-    Hello | Heartbeat | Entries | Synced | Drop | CopyBegin | CopyPart | CopyEnd | Forward | KafkaFrame
+    Hello
+    | Heartbeat
+    | Entries
+    | Synced
+    | Drop
+    | Pull
+    | Offer
+    | ManifestPart
+    | BlockRequest
+    | BlockResponse
+    | StatusRequest
+    | StatusResponse
+    | CopyBegin
+    | CopyPart
+    | CopyEnd
+    | Forward
+    | KafkaFrame
 )
 
 _MESSAGES: Final[msgspec.msgpack.Decoder[LinkMessage]] = msgspec.msgpack.Decoder(LinkMessage)

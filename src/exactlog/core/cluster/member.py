@@ -20,7 +20,7 @@ from typing import Self
 from msgspec import Struct
 from msgspec.structs import replace
 
-from exactlog.core.cluster.cluster_state_format import ClusterState
+from exactlog.core.cluster.cluster_state_format import ClusterState, Position
 from exactlog.core.model.errors import InvariantError
 
 
@@ -30,6 +30,10 @@ class Tail(Struct, frozen=True):
     sequence: int
     epoch: int
     is_committed: bool
+
+    def reaches(self, position: Position | None) -> bool:
+        """Return whether a log with this tail holds a committed entry."""
+        return position is None or (self.sequence >= position.sequence and self.epoch >= position.epoch)
 
 
 class Verdict(Enum):
@@ -42,7 +46,7 @@ class Verdict(Enum):
     COPY = auto()
     """The leader's log does not reach back that far, so the follower needs a copy of the directory."""
     LOST = auto()
-    """The leader lacks a committed entry. It has lost data and must stop."""
+    """The leader lacks a committed entry. It has lost data, or the follower has another history."""
 
 
 class Leadership(Struct, frozen=True):
@@ -173,6 +177,11 @@ class MemberState(Struct, frozen=True, kw_only=True):
         if self.leading is None or self.committed != self.last:
             raise InvariantError(f"cannot append after entry {self.last}: it is in doubt, or this is not the leader")
         return replace(self, last=self.last + 1)
+
+    def adopt(self) -> Self:
+        """Record that a new leader has synced a follower's last entry after its own. That entry is in doubt."""
+        state = self.on_entries(last=self.last + 1, leader_committed=self.committed)
+        return state.on_synced(self.directory_id, state.last)
 
     def on_synced(self, directory_id: str, sequence: int) -> Self:
         """Record that a directory has synced this leader's entries up to `sequence`."""

@@ -42,12 +42,16 @@ class Write(_Change, frozen=True, tag="write"):
 
     position: int
     content: bytes
+    crcs: bytes | None = None
+    """Unless it is an append, the CRCs that the changed blocks have afterwards. Older releases omit and ignore it."""
 
 
 class Truncate(_Change, frozen=True, tag="truncate"):
     """Set the size of an existing file."""
 
     size: int
+    crcs: bytes | None = None
+    """As in `Write`."""
 
 
 class Put(_Change, frozen=True, tag="put"):
@@ -129,15 +133,16 @@ def decode_changes(payload: bytes) -> list[Change]:
     except (msgspec.DecodeError, UnicodeDecodeError, RecursionError) as error:
         raise DecodeError(f"an entry is malformed: {error}") from error
     for change in changes:
-        _check_path(change.path)
+        check_path(change.path)
         if isinstance(change, Rename):
-            _check_path(change.target)
+            check_path(change.target)
             if len(changes) > 1:
                 raise DecodeError("an entry is malformed: a rename is not its only change")
     return changes
 
 
-def _check_path(path: str) -> None:
+def check_path(path: str) -> None:
+    """Raise `DecodeError` if a path is outside the replicated part of a data directory."""
     parts = path.split("/")
     if parts[0] in PRIVATE_NAMES or "" in parts or "." in parts or ".." in parts or "\0" in path:
         raise DecodeError(f"an entry changes {path!r}, which is not a replicated path")

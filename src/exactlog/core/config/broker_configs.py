@@ -159,6 +159,9 @@ class BrokerConfig(Struct, frozen=True, kw_only=True):
     backup_interval_ms: int = 10_000
     backup_retention_ms: int = 7 * DAY_MS
     cluster_etcd: str = ""
+    cluster_etcd_user: str = ""
+    cluster_etcd_password: str = ""
+    cluster_etcd_timeout_ms: int = 5_000
     cluster_name: str = "default"
     cluster_listen: str = "127.0.0.1:9093"
     cluster_advertised: str = ""
@@ -171,6 +174,9 @@ class BrokerConfig(Struct, frozen=True, kw_only=True):
     cluster_min_in_sync: int = 2
     cluster_timeout_ms: int = 1_500
     cluster_lag_ms: int = 5_000
+    cluster_position_ms: int = 5_000
+    cluster_copy_bytes_per_second: int = 64 * 1024**2
+    cluster_scrub_bytes_per_second: int = 8 * 1024**2
     cluster_hints_bytes: int = 1024**3
     cluster_hints_ms: int = 3 * 3_600_000
     inert_settings: tuple[tuple[str, str], ...] = ()

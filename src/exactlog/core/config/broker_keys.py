@@ -571,6 +571,28 @@ _DECLARED_KEYS: Final = (
         acts=True,
     ),
     ConfigKey(
+        name="cluster.etcd.user",
+        type=ConfigType.STRING,
+        default="",
+        documentation="The user for an etcd with access control.",
+        acts=True,
+    ),
+    ConfigKey(
+        name="cluster.etcd.password",
+        type=ConfigType.PASSWORD,
+        default="",
+        documentation="The password of that user.",
+        acts=True,
+    ),
+    ConfigKey(
+        name="cluster.etcd.timeout.ms",
+        type=ConfigType.INT,
+        default=5_000,
+        valid=Between(500, 600_000),
+        documentation="How long to wait for etcd. No leader is elected while its writes take longer.",
+        acts=True,
+    ),
+    ConfigKey(
         name="cluster.name",
         type=ConfigType.STRING,
         default="default",
@@ -650,7 +672,7 @@ _DECLARED_KEYS: Final = (
         type=ConfigType.INT,
         default=1_500,
         valid=Between(600, 600_000),
-        documentation="A follower takes over after this long without a heartbeat. It must be the same on all members.",
+        documentation="A follower takes over after this long without a heartbeat. Use one value on all members.",
         acts=True,
     ),
     ConfigKey(
@@ -658,7 +680,33 @@ _DECLARED_KEYS: Final = (
         type=ConfigType.INT,
         default=5_000,
         valid=Between(1_000),
-        documentation="A member whose disk takes longer than this for one entry leaves the in-sync set.",
+        documentation="A member that delays one commit, or several in a row, by this long in total leaves the "
+        "in-sync set. A leader hands over.",
+        acts=True,
+    ),
+    ConfigKey(
+        name="cluster.position.ms",
+        type=ConfigType.INT,
+        default=5_000,
+        valid=Between(100),
+        documentation="How often the leader stores its last committed entry in etcd. A member that lacks that entry "
+        "cannot lead.",
+        acts=True,
+    ),
+    ConfigKey(
+        name="cluster.copy.bytes.per.second",
+        type=ConfigType.LONG,
+        default=64 * 1024**2,
+        valid=Between(0),
+        documentation="The rate at which a member fetches files for a copy or repair. 0 means no limit.",
+        acts=True,
+    ),
+    ConfigKey(
+        name="cluster.scrub.bytes.per.second",
+        type=ConfigType.LONG,
+        default=8 * 1024**2,
+        valid=Between(0),
+        documentation="The rate at which a member reads its files to find damage. 0 turns that check off.",
         acts=True,
     ),
     ConfigKey(

@@ -1,6 +1,6 @@
 """Describes the cluster as this broker sees it. A single node is a cluster of one."""
 
-from msgspec.structs import asdict
+import msgspec
 
 from exactlog import __version__
 from exactlog.core.model.authorization import CLUSTER_NAME, Operation, ResourceType
@@ -28,5 +28,5 @@ def describe_cluster(caller: Caller) -> Cluster:
         in_sync=[services.node_id] if status is None else [each.node_id for each in status.members if each.in_sync],
         members=[]
         if status is None or not sees_members
-        else [ClusterMember(**asdict(each)) for each in status.members],
+        else [msgspec.convert(each, ClusterMember, from_attributes=True) for each in status.members],
     )

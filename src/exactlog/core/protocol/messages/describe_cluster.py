@@ -2,12 +2,15 @@
 
 - v1: describes brokers or controllers (KIP-919).
 - v2: fenced brokers (KIP-1073).
+
+In a tagged field of its own, the leader of an exactlog cluster returns the status of its members as JSON.
 """
 
 from typing import Annotated
 
 from exactlog.core.codec.message_schema import Message, Structure
-from exactlog.core.codec.wire_types import Bool, Field, Int8, Int16, Int32, String
+from exactlog.core.codec.wire_types import Bool, Bytes, Field, Int8, Int16, Int32, String
+from exactlog.core.protocol.messages.produce import FIRST_TAG_OF_OUR_OWN
 
 
 class DescribeClusterRequest(Message):
@@ -20,6 +23,7 @@ class DescribeClusterRequest(Message):
     include_cluster_authorized_operations: Bool = False
     endpoint_type: Annotated[Int8, Field("1+")] = 1
     include_fenced_brokers: Annotated[Bool, Field("2+")] = False
+    include_status: Annotated[Bool, Field("0+", tag=FIRST_TAG_OF_OUR_OWN)] = False
 
 
 class DescribeClusterBroker(Structure):
@@ -43,3 +47,4 @@ class DescribeClusterResponse(Message):
     controller_id: Int32 = -1
     brokers: tuple[DescribeClusterBroker, ...] = ()
     cluster_authorized_operations: Int32 = -(2**31)
+    status: Annotated[Bytes, Field("0+", tag=FIRST_TAG_OF_OUR_OWN)] = b""

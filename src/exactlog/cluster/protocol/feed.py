@@ -1,0 +1,286 @@
+"""The leader's end of a follower's two links: one sends heartbeats, and the other entries or the start of a copy."""
+
+import logging
+import math
+import time
+from collections.abc import Callable
+from itertools import islice
+from typing import Final
+
+from exactlog.cluster.errors import DeposedError
+from exactlog.cluster.protocol.leader import Leader
+from exactlog.cluster.protocol.link import TRANSFER_TIMEOUT_S, Link, LinkError
+from exactlog.cluster.protocol.timing import HEARTBEAT_INTERVAL_S, IDLE_NOTICE_S, Timing
+from exactlog.core.cluster.link_format import (
+    MANIFEST_SINCE_VERSION,
+    CopyEnd,
+    Drop,
+    Entries,
+    Heartbeat,
+    Hello,
+    ManifestPart,
+    Offer,
+    Pull,
+    Synced,
+)
+from exactlog.core.cluster.member import Tail, Verdict
+from exactlog.core.cluster.replication_log_format import Entry
+from exactlog.core.model.errors import DamageError
+
+_logger = logging.getLogger(__name__)
+
+_ROWS_PER_PART: Final = 2_000
+
+
+def serve_follower(leader: Leader, link: Link, hello: Hello) -> None:
+    """Serve a follower's link until it fails or the leadership ends."""
+    cluster = leader.stored.cluster
+    with leader.changed:
+        if leader.is_closed or (hello.history, hello.epoch) != (cluster.history, cluster.epoch):
+            return
+        for older in _links_like(leader, hello):
+            older.interrupt()
+        leader.links[link] = hello
+        progress = leader.progress[hello.directory_id]
+    try:
+        _Feed(leader, link, hello).run()
+    except (LinkError, DeposedError) as error:
+        _logger.debug("the link to directory %s ended: %s", hello.directory_id, error)
+    except Exception as error:  # noqa: BLE001  the member reports it and stops
+        leader.fail(error)
+    finally:
+        with leader.changed:
+            del leader.links[link]
+            if hello.tail is None:
+                progress.has_hung_up = not _links_like(leader, hello)
+            elif not _links_like(leader, hello):
+                progress.is_caught_up, progress.is_proven, progress.first_needed = False, False, math.inf
+            leader.changed.notify_all()
+
+
+def _links_like(leader: Leader, hello: Hello) -> list[Link]:
+    """Return the follower's links of the same kind."""
+    kind = (hello.directory_id, hello.tail is None)
+    return [link for link, other in leader.links.items() if (other.directory_id, other.tail is None) == kind]
+
+
+class _Feed:
+    """One link. Most of its methods return only by raising `LinkError` or `DeposedError`."""
+
+    def __init__(self, leader: Leader, link: Link, hello: Hello) -> None:
+        self._leader = leader
+        self._replica = leader.replica
+        self._link = link
+        self._hello = hello
+        self._follower = hello.directory_id
+        self._progress = leader.progress[hello.directory_id]
+        self._has_manifest = hello.version >= MANIFEST_SINCE_VERSION
+
+    def run(self) -> None:
+        tail = self._hello.tail
+        if tail is None:
+            self._send_heartbeats()
+            return
+        self._link.set_timeout(TRANSFER_TIMEOUT_S)
+        self._adopt_last_entry(tail)
+        match self._reconcile(tail):
+            case Verdict.DROP:
+                self._link.send(Drop())
+                return
+            case Verdict.LOST:
+                self._on_lost(tail)
+            case Verdict.RESUME if not self._progress.needs_copy:
+                self._send_entries(tail.sequence)
+        while True:
+            self._send_entries(self._send_manifest())
+
+    def _send_heartbeats(self) -> None:
+        leader, progress = self._leader, self._progress
+        while not leader.is_closed:
+            sent_at = time.monotonic()
+            if not leader.is_stuck:  # a stuck leader falls silent, so that a follower takes over
+                self._link.send(Heartbeat())
+                response = self._link.expect(Heartbeat)
+                promised_s = min(leader.timing.takeover_s, response.takeover_s or math.inf)
+                with leader.changed:
+                    leader.check_open()
+                    progress.responded_at, progress.has_hung_up = sent_at, False
+                    progress.lease_until = sent_at + Timing(promised_s, leader.timing.lag_s).lease_s
+                    progress.free_bytes, progress.health = response.free_bytes, response.health
+                    leader.renew_lease()
+            time.sleep(HEARTBEAT_INTERVAL_S)
+
+    # --- comparing the logs ---
+
+    def _adopt_last_entry(self, tail: Tail) -> None:
+        """Add the follower's last entry to a new leader's log, if it is the only one that the leader lacks.
+
+        That entry is usually in doubt, so it could also be dropped. But it was acknowledged if this member has lost it.
+        """
+        leader, replica = self._leader, self._replica
+        is_one_ahead = not leader.is_established and tail.sequence == replica.state.last + 1
+        if not is_one_ahead or not self._has_manifest:
+            return
+        self._link.send(Pull())
+        offer = self._link.expect(Offer, bytes_max=2**32)
+        with leader.writing:
+            with leader.changed:
+                leader.check_open()
+                continues = [entry.sequence for entry in offer.entries] == [replica.state.last + 1]
+                if leader.is_established or not continues or offer.previous_epoch != replica.log.last_epoch:
+                    return
+                leader.is_adopting = True
+            leader.write(lambda: replica.log.append(offer.entries))
+            with leader.changed:
+                leader.is_adopting, leader.appended_at = False, time.monotonic()
+                leader.set_state(replica.state.adopt())
+
+    def _reconcile(self, tail: Tail) -> Verdict:
+        leader = self._leader
+        with leader.changed:
+            leader.check_open()
+            state, newest = self._replica.state, leader.newest
+            self._progress.has_diverged = False
+        is_newest = newest is not None and newest.sequence == tail.sequence
+        return state.reconcile(tail, state.epoch if is_newest else self._replica.log.epoch_of(tail.sequence))
+
+    def _on_lost(self, tail: Tail) -> None:
+        """Handle a follower that has a committed entry which the leader lacks."""
+        leader, replica, node_id = self._leader, self._replica, self._leader.node_id(self._follower)
+        with leader.changed:
+            is_ahead = (tail.epoch, tail.sequence) > (replica.log.last_epoch, replica.state.last)
+            gives_up = is_ahead and not leader.is_established
+            if gives_up:
+                leader.resign()
+            self._progress.has_diverged = True
+        if gives_up:
+            _logger.error(
+                "%s has gone back in time: it ends at entry %d, but node %s has entry %d. It does not lead until it "
+                "has caught up",
+                *(replica.root, replica.state.last, node_id, tail.sequence),
+            )
+            replica.require_entry(tail.sequence if tail.is_committed else tail.sequence - 1)
+        else:
+            _logger.error(
+                "node %s has committed entry %d of epoch %d, which the cluster continued without. That member stays "
+                "out, so that you can read its records. Then run `exactlog cluster join --replace --discard` on it",
+                *(node_id, tail.sequence, tail.epoch),
+            )
+        self._wait_until(lambda: False)
+
+    def _wait_until(self, condition: Callable[[], bool]) -> None:
+        """Wait, and meanwhile check that the follower is still connected."""
+        leader = self._leader
+        while True:
+            with leader.changed:
+                leader.check_open()
+                if condition():
+                    return
+            self._link.send(Entries([], 0))
+            self._link.expect(Synced)
+            time.sleep(HEARTBEAT_INTERVAL_S)
+
+    # --- entries ---
+
+    def _send_entries(self, synced: int) -> None:
+        """Send entries and wait for each batch to be synced. Return if the follower needs a copy."""
+        leader, replica, progress = self._leader, self._replica, self._progress
+        notified, is_at_end, is_proven = 0, False, False
+        while True:
+            with leader.changed:
+                leader.check_open()
+                leader.record_sync(self._follower, synced)
+                progress.knows_committed, progress.is_proven = notified, is_proven
+                progress.is_caught_up = is_at_end or synced == replica.state.last
+                if progress.is_caught_up:
+                    progress.first_needed = math.inf
+                is_news_due = notified < min(synced, replica.state.committed + 1) or not is_proven
+                self._wait_for_entry(synced + 1, IDLE_NOTICE_S if is_news_due else leader.timing.takeover_s)
+                digest = replica.digest  # before `state`, so that its entry is known to be committed
+                state, newest = replica.state, leader.newest
+            entries = self._entries_from(synced + 1, state.last, newest)
+            if entries is None:
+                return
+            sent_at = time.monotonic()
+            self._link.send(Entries(entries, state.committed, digest))
+            response = self._link.expect(Synced)
+            if entries:
+                self._note_time(time.monotonic() - sent_at)
+            if response.agrees is not None:
+                progress.agrees = response.agrees
+            if response.agrees is False:
+                _logger.error("node %s has other files than the leader", leader.node_id(self._follower))
+                return
+            synced, notified = synced + len(entries), state.committed
+            if response.sequence != synced:
+                raise LinkError(f"the follower did not confirm entry {synced}")
+            # A leader whose last entry is in doubt has no digest, and may need this follower to commit that entry.
+            is_compared = progress.agrees is True or (progress.agrees is None and digest is None)
+            is_proven = (is_compared and response.is_sound) or not self._has_manifest
+            is_at_end = synced >= state.last - 1
+
+    def _note_time(self, write_s: float) -> None:
+        leader, progress = self._leader, self._progress
+        with leader.changed:
+            leader.check_open()
+            progress.write_s = write_s
+            if progress.is_slow and self._follower not in self._replica.state.awaited:  # no commit compares it
+                own_s = leader.progress[self._replica.state.directory_id].write_s
+                progress.on_write(quickest_s=own_s, lag_s=leader.timing.lag_s, now=time.monotonic())
+
+    def _wait_for_entry(self, sequence: int, timeout_s: float) -> None:
+        leader = self._leader
+        leader.changed.wait_for(lambda: leader.is_closed or self._replica.state.last >= sequence, timeout_s)
+        leader.check_open()
+
+    def _entries_from(self, sequence: int, last: int, newest: Entry | None) -> list[Entry] | None:
+        """Return the next entries, or None if the log and the hints no longer hold them."""
+        if sequence > last:
+            return []
+        if newest is not None and newest.sequence == sequence:
+            return [newest]
+        try:
+            return self._replica.log.read(sequence) or None
+        except DamageError as error:
+            _logger.error("%s; node %s gets a copy instead", error, self._leader.node_id(self._follower))
+            return None
+
+    # --- the start of a copy ---
+
+    def _send_manifest(self) -> int:
+        """Send the manifest, from which the follower fetches the files itself. Return the entry that it belongs to."""
+        leader, replica, progress = self._leader, self._replica, self._progress
+        with leader.changed:
+            progress.needs_copy, progress.is_caught_up, progress.is_proven = True, False, False
+        if not self._has_manifest:
+            _logger.error("node %s needs a copy, and must be upgraded to get one", leader.node_id(self._follower))
+        self._wait_until(self._may_copy)
+        _logger.info("starting a copy to node %s", leader.node_id(self._follower))
+        with replica.applier.lock:
+            sequence, rows = replica.applier.applied, replica.files.manifest.snapshot()
+            progress.first_needed = sequence + 1
+        epoch = replica.log.epoch_of(sequence)
+        if epoch is None:
+            raise LinkError(f"the hints no longer hold entry {sequence}")
+        with leader.changed:
+            leader.check_open()
+            leader.record_sync(self._follower, 0)
+            last = replica.state.last
+        self._link.send(ManifestPart([]))
+        while part := list(islice(rows, _ROWS_PER_PART)):
+            self._link.send(ManifestPart(part))
+        self._link.send(CopyEnd(sequence, epoch, last))
+        self._link.expect(Synced)
+        progress.needs_copy, progress.agrees = False, None
+        return sequence
+
+    def _may_copy(self) -> bool:
+        """Return whether the follower's data may be replaced. The caller holds `changed`."""
+        leader, state = self._leader, self._replica.state
+        is_alone = state.leadership.in_sync == {state.directory_id}
+        is_disputed = any(each.agrees is False for each in leader.progress.values())
+        if not self._has_manifest or (is_disputed and not leader.has_second_opinion and not is_alone):
+            return False  # the leader may be the one that is wrong
+        # A member that cannot leave the set gets its copy inside it, and may lead only when that copy is complete.
+        is_needed = self._follower in state.leadership.in_sync and len(state.leadership.in_sync) <= state.min_in_sync
+        return self._follower not in state.awaited or is_needed

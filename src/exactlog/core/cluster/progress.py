@@ -1,0 +1,87 @@
+"""What a leader knows about one member, and the rules that decide whether that member is too slow."""
+
+import math
+from typing import Final
+
+from msgspec import Struct
+
+from exactlog.core.cluster.link_format import Health
+
+_SLOW_FRACTION: Final = 20
+_BACKOFF_S_MAX: Final = 300.0
+
+
+class Progress(Struct, kw_only=True):
+    """One member, as the leader of one epoch sees it. Times are monotonic seconds.
+
+    The last entry that the member has synced is in `Leadership`, because commits depend on it. Nothing here does: these
+    fields only decide when the leader tries to change the set. The leader has one for itself, for `delay_s`.
+
+    Attributes:
+        responded_at: when the last heartbeat that it returned was sent.
+        lease_until: until when it has promised not to take over.
+        has_hung_up: whether its last link for heartbeats has ended.
+        free_bytes: the free space on its disk, from its last heartbeat.
+        health: the state of its files, from its last heartbeat. None for a release that does not check them.
+        is_caught_up: whether it is connected and lacks at most the entry in flight.
+        knows_committed: the last commit that it was notified of, or None if it has not connected for entries.
+        first_needed: the hints from this entry on are kept, because it is catching up after a copy.
+        agrees: whether its manifest was the leader's at their last comparison, or None if there was none.
+        is_proven: whether it agrees and has checked its files, or runs a release that can do neither.
+        needs_copy: whether the leader's log cannot bring it up to date.
+        has_diverged: whether it has committed entries that the leader's history lacks.
+        write_s: how long its disk took for the last entry.
+        delay_s: the time by which it has recently delayed commits.
+        is_slow: whether it left the set, or should leave it, because of its delays.
+        backoff_s: how long a slow member must be quick before it returns. It doubles each time.
+        slow_at: when it was last seen to be slow.
+    """
+
+    responded_at: float = -math.inf
+    lease_until: float = -math.inf
+    has_hung_up: bool = False
+    free_bytes: int | None = None
+    health: Health | None = None
+    is_caught_up: bool = False
+    knows_committed: int | None = None
+    first_needed: float = math.inf
+    agrees: bool | None = None
+    is_proven: bool = False
+    needs_copy: bool = False
+    has_diverged: bool = False
+    write_s: float = 0.0
+    delay_s: float = 0.0
+    is_slow: bool = False
+    backoff_s: float = 0.0
+    slow_at: float = -math.inf
+
+    def on_write(self, *, quickest_s: float, lag_s: float, now: float) -> None:
+        """Compare `write_s` with the quickest member's. Delays add up, and each quick write takes a little off."""
+        excess_s, tolerated_s = self.write_s - quickest_s, lag_s / _SLOW_FRACTION
+        if excess_s <= tolerated_s:
+            self.delay_s = max(0.0, self.delay_s - tolerated_s)
+            return
+        self.delay_s += excess_s
+        if self.is_slow or self.delay_s >= lag_s:
+            self.mark_slow(lag_s=lag_s, now=now)
+
+    def mark_slow(self, *, lag_s: float, now: float) -> None:
+        """Keep the member out of the set for its backoff, counted from now."""
+        if not self.is_slow:
+            is_repeated = now - self.slow_at < 2 * _BACKOFF_S_MAX
+            self.backoff_s = max(lag_s, min(2 * self.backoff_s, _BACKOFF_S_MAX)) if is_repeated else lag_s
+        self.is_slow, self.slow_at, self.delay_s = True, now, 0.0
+
+    def end_backoff(self, now: float) -> None:
+        """Stop treating the member as slow once its backoff has passed. It must have no write outstanding."""
+        if self.is_slow and now - self.slow_at >= self.backoff_s:
+            self.is_slow = False
+
+    @property
+    def condition(self) -> str:
+        """One word for operators. See `Health.condition` for the rest."""
+        if self.has_diverged or self.agrees is False:
+            return "diverged"
+        if self.is_slow:
+            return "slow"
+        return "ok" if self.health is None else self.health.condition

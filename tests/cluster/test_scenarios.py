@@ -1,0 +1,219 @@
+"""Scripted failures in the simulation. Each one needs one check of the protocol, and fails if that check is removed."""
+
+import math
+
+import pytest
+
+from exactlog.cluster.disk.inspection import Inspection
+from exactlog.cluster.disk.replica import Replica
+from exactlog.cluster.protocol.feed import _Feed
+from exactlog.cluster.protocol.leader import Leader
+from exactlog.cluster.protocol.repairer import Repairer
+from exactlog.core.cluster.link_format import Health
+from exactlog.core.cluster.manifest import Checksums
+from exactlog.core.cluster.member import Tail
+from exactlog.core.cluster.progress import Progress
+from exactlog.core.model.errors import DamageError
+from tests.cluster.simulation import damage, network
+from tests.cluster.simulation.workload import ROOT
+from tests.cluster.simulation.world import NODE_IDS, Disk, simulated
+
+pytestmark = pytest.mark.same_on_either
+
+
+def warm_up(world):
+    """Node 1 leads, and node 2 is the one that gets damaged."""
+    world.victim = 2
+    world.run_until(lambda: world.in_sync == [1, 2, 3] and world.acknowledged > 20)
+    assert world.leader == 1
+
+
+def write(world, count):
+    wanted = world.acknowledged + count
+    world.run_until(lambda: world.acknowledged >= wanted, step_s=0.001)
+
+
+def stop_all(world):
+    for node_id in NODE_IDS:
+        world.stop(node_id, is_silent=False)
+
+
+def lead_with(world, node_id):
+    """Start a member so that it tries to take over first, and the others a little later."""
+    for each in NODE_IDS:
+        world.start(each, delay_s=0 if each == node_id else 1)
+
+
+def flipped_bits_on_the_next_leader(world):
+    stop_all(world)
+    with damage.instantly(world.disks[2]) as disk:
+        for name, content in world.files(2).items():
+            if content and name.endswith((".log", ".json")):
+                disk.flip_bit(f"{ROOT}/{name}", len(content) // 2, 0)
+    lead_with(world, 2)
+    write(world, 10)
+
+
+def flipped_bit_that_nothing_reads(world):
+    world.finish()
+    world.damage(damage.flip_bit, ".log")
+
+
+def extra_file_in_a_partition(world):
+    world.finish()
+    with damage.instantly(world.disks[2]) as disk:
+        disk.open(f"{ROOT}/topic=a-part=0/_delta_log/{999:020d}.json", create=True)
+
+
+def missing_file_keeps_a_member_out_of_the_set(world):
+    world.finish()
+    world.stop(2, is_silent=False)
+    world.run_until(lambda: world.in_sync == [1, 3])
+    with damage.instantly(world.disks[2]) as disk:
+        disk.remove(damage.pick_file(disk, world.chance, ".log"))
+    world.slow_until[2] = world.scheduler.now + 5, 0.5  # so that the repair takes longer than catching up
+    world.start(2)
+    world.run_until(lambda: 2 in world.in_sync, step_s=0.01)
+    assert world.files(2) == world.files(1)
+    assert not world.replicas[2].member.unfinished
+
+
+def first_manifest_with_a_damaged_file(world):
+    world.finish()
+    world.trust_damaged_files()
+
+
+def first_manifest_with_a_damaged_file_on_the_next_leader(world):
+    world.finish()
+    world.trust_damaged_files()
+    stop_all(world)
+    lead_with(world, 2)
+    world.run_until(lambda: world.leader == 2)
+
+
+def old_snapshot_and_an_outdated_peer(world):
+    world.stop(3, is_silent=False)
+    world.run_until(lambda: world.in_sync == [1, 2])
+    world.take_snapshot()
+    write(world, 5)
+    world.scheduler.run_for(6)  # the leader stores its position
+    stop_all(world)
+    world.disks[2] = Disk(world.snapshot)
+    for node_id, delay_s in ((2, 0), (3, 0), (1, 15)):
+        world.start(node_id, delay_s=delay_s)
+    world.scheduler.run_for(15)
+
+
+def snapshot_newer_than_the_stored_position(world):
+    stored = world.cluster.committed
+    world.run_until(lambda: world.cluster.committed != stored, step_s=0.01)
+    write(world, 2)
+    world.take_snapshot()
+    write(world, 6)
+    stop_all(world)
+    world.disks[2] = Disk(world.snapshot)
+    lead_with(world, 2)
+    world.run_until(lambda: world.leader == 2)
+    world.run_until(lambda: world.leader != 2, seconds_max=10)
+
+
+def corrupt_last_entry_that_no_follower_knows_to_be_committed(world):
+    write(world, 1)
+    stop_all(world)
+    assert world.replicas[3].state.committed < world.replicas[1].state.committed
+    with damage.instantly(world.disks[2]) as disk:
+        path = f"{ROOT}/cluster/log/{max(disk.list_names(f'{ROOT}/cluster/log'))}"
+        disk.flip_bit(path, len(disk.read_file(path).rstrip(b"\0")) - 1, 0)
+    for node_id, delay_s in ((2, 0), (3, 1), (1, 8)):
+        world.start(node_id, delay_s=delay_s)
+    world.scheduler.run_for(8)
+
+
+def assert_keeps_its_speed(world):
+    """After one pause, the set stays the same and most of the usual writes are acknowledged."""
+    world.scheduler.run_for(15)
+    before, sets = world.acknowledged, set()
+    for _ in range(80):
+        world.scheduler.run_for(0.25)
+        sets.add(tuple(world.in_sync))
+    assert len(sets) == 1
+    assert world.acknowledged - before > 80
+    world.slow_until.clear()
+    return sets.pop()
+
+
+def follower_with_a_hung_disk(world):
+    world.slow_until[3] = world.scheduler.now + 36, math.inf
+    assert assert_keeps_its_speed(world) == (1, 2)
+
+
+def follower_with_a_slow_disk(world):
+    world.slow_until[3] = math.inf, 0.4
+    world.run_until(lambda: world.in_sync == [1, 2], seconds_max=20)
+    assert assert_keeps_its_speed(world) == (1, 2)
+
+
+def leader_with_a_slow_disk(world):
+    world.slow_until[1] = math.inf, 0.3
+    world.run_until(lambda: world.leader != 1, seconds_max=30, step_s=0.002)
+    assert world.leader is None, "it was deposed instead of handing over"
+    world.run_until(lambda: world.in_sync == [2, 3], seconds_max=40)
+    assert assert_keeps_its_speed(world) == (2, 3)
+
+
+def slow_etcd_while_all_members_start(world):
+    world.etcd.slow_until, world.etcd.write_s = math.inf, 4.5
+    stop_all(world)
+    for node_id in NODE_IDS:
+        world.start(node_id, delay_s=node_id / 2)
+    before, epoch = world.acknowledged, world.cluster.epoch
+    world.run_until(lambda: world.acknowledged > before + 5, seconds_max=40)
+    assert world.cluster.epoch - epoch <= 4
+    world.etcd.slow_until = 0
+
+
+def nothing(*_, **__):
+    return None
+
+
+MUTANTS = [
+    (flipped_bits_on_the_next_leader, Checksums, "matches", lambda *_: True),
+    (flipped_bit_that_nothing_reads, Inspection, "is_damaged", nothing),
+    (extra_file_in_a_partition, Inspection, "wrong_shape", nothing),
+    (missing_file_keeps_a_member_out_of_the_set, Repairer, "health", Health("ok")),
+    (first_manifest_with_a_damaged_file, Replica, "digest", property(lambda replica: (replica.applier.applied, 0))),
+    (first_manifest_with_a_damaged_file_on_the_next_leader, Leader, "is_outvoted", False),
+    (old_snapshot_and_an_outdated_peer, Tail, "reaches", lambda *_: True),
+    (snapshot_newer_than_the_stored_position, _Feed, "_on_lost", lambda feed, _: feed._wait_until(bool)),
+    (corrupt_last_entry_that_no_follower_knows_to_be_committed, _Feed, "_adopt_last_entry", nothing),
+    (follower_with_a_hung_disk, Progress, "mark_slow", nothing),
+    (follower_with_a_slow_disk, Progress, "on_write", nothing),
+    (leader_with_a_slow_disk, Leader, "is_slow", False),
+    (slow_etcd_while_all_members_start, network, "ETCD_WRITE_TIMEOUT_S", 0.5),
+]
+SCENARIOS = [each[0] for each in MUTANTS]
+QUICK = SCENARIOS[:9]
+"""Those that are about lost data."""
+
+
+def play(scenario):
+    with simulated(seed=1) as world:
+        warm_up(world)
+        scenario(world)
+        world.finish()
+
+
+@pytest.mark.parametrize(
+    "scenario",
+    [pytest.param(each, marks=() if each in QUICK else pytest.mark.slow, id=each.__name__) for each in SCENARIOS],
+)
+def test_cluster_heals_and_keeps_every_acknowledged_record(scenario):
+    play(scenario)
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize(("scenario", "owner", "name", "mutant"), MUTANTS, ids=[each.__name__ for each in SCENARIOS])
+def test_scenario_fails_without_its_check(monkeypatch, scenario, owner, name, mutant):
+    monkeypatch.setattr(owner, name, mutant, raising=False)
+    with pytest.raises((AssertionError, DamageError)):
+        play(scenario)

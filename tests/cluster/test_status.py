@@ -1,0 +1,179 @@
+"""`cluster status`, and how members cope with a real etcd that needs a login, is slow or is full."""
+
+import base64
+import json
+import time
+import urllib.request
+from contextlib import suppress
+
+import pytest
+from msgspec.structs import replace
+
+from demo.etcd import Etcd
+from exactlog.cli.exit_codes import ExitCode
+from exactlog.cli.main import main
+from exactlog.cluster.errors import EtcdUnavailableError
+from exactlog.cluster.protocol.etcd_access import EtcdAccess
+from exactlog.cluster.protocol.state_store import EtcdLogin, EtcdStateStore, split_login
+from exactlog.core.cluster.cluster_state_format import ClusterState
+from exactlog.core.model.errors import ConfigError
+from exactlog.testing import Cluster
+from tests.cluster.support import FAST, new_producer, numbered, produce
+from tests.support.waiting import wait_until
+
+STATE = ClusterState(cluster_id="c", history="h", epoch=1, leader=None, in_sync=("a",), members=())
+
+
+@pytest.fixture
+def status(capsys, monkeypatch):
+    """Return a function that runs the command. With a cluster, its state takes the place of etcd."""
+
+    def run(*arguments, cluster=None):
+        if cluster is not None:
+            monkeypatch.setattr("exactlog.cli.commands.cluster._Etcd.store", lambda *_: cluster._store)
+            monkeypatch.setenv("EXACTLOG_CLUSTER_ETCD", "http://127.0.0.1:1")
+        capsys.readouterr()
+        code = main(["cluster", "status", *arguments])
+        return code, json.loads(capsys.readouterr().out or "null")
+
+    return run
+
+
+def conditions(report):
+    return [member["condition"] for member in report["members"]]
+
+
+@pytest.mark.slow
+def test_status_shows_unreachable_members_and_fails_once_the_cluster_cannot_serve(status):
+    with Cluster(config=FAST, member_config={3: {"cluster.lag.ms": 7000}}) as cluster:
+        for arguments in ((), ("-b", cluster.address(2))):
+            wait_until(lambda arguments=arguments: conditions(status(*arguments, cluster=cluster)[1]) == ["ok"] * 3)
+            code, report = status(*arguments, cluster=cluster)
+            assert (code, report["serving"], report["leader"], report["in_sync"]) == (0, True, 1, [1, 2, 3])
+            assert report["warnings"] == ["cluster.lag.ms is 5000 on node 1, 5000 on node 2, 7000 on node 3"]
+        cluster.kill(3)
+        produce(new_producer(cluster.bootstrap_servers), "orders", [b"x"])
+        code, report = status(cluster=cluster)
+        assert (code, conditions(report)) == (0, ["ok", "ok", "unreachable"])
+        assert report["members"][2]["entries_behind"] > 0
+        cluster.kill(2)
+        wait_until(lambda: status("--timeout", "1ms", cluster=cluster)[0] == ExitCode.UNAVAILABLE)
+        cluster.kill(1)
+        code, report = status("--timeout", "1ms", cluster=cluster)
+        assert (code, report["serving"], conditions(report)) == (ExitCode.UNAVAILABLE, False, ["unreachable"] * 3)
+
+
+@pytest.mark.slow
+def test_copy_is_throttled_shows_its_progress_and_does_not_hold_up_writes(status):
+    with Cluster(config=FAST, member_config={3: {"cluster.copy.bytes.per.second": 1000}}) as cluster:
+        producer = new_producer(cluster.bootstrap_servers)
+        produce(producer, "orders", numbered(0, 30, 100_000))
+        cluster.wipe(3)
+        cluster.restart(3)
+        copying = wait_until(lambda: status(cluster=cluster)[1]["members"][2], accept=lambda row: row["copy_bytes"])
+        produce(producer, "orders", [b"during the copy"])
+        assert copying["condition"] == "copying"
+        assert status(cluster=cluster)[1]["members"][2]["copy_bytes_left"] > 2_000_000
+        assert cluster.in_sync == [1, 2]
+
+
+def test_status_of_a_single_node_is_a_usage_error(status, exactlog_broker):
+    assert status("-b", exactlog_broker.bootstrap_servers) == (ExitCode.USAGE, None)
+
+
+@pytest.mark.parametrize(
+    ("urls", "plain", "login"),
+    [
+        ("http://a:1,http://b:2", "http://a:1,http://b:2", None),
+        ("http://u:p%40,@x@a:1, https://b:2", "http://a:1,https://b:2", EtcdLogin("u", "p@,@x")),
+    ],
+)
+def test_login_is_split_from_urls(urls, plain, login):
+    assert split_login(urls) == (plain, login)
+
+
+def test_password_in_the_setting_is_rejected_without_repeating_it():
+    with pytest.raises(ConfigError) as raised:
+        EtcdStateStore("http://user:secret@127.0.0.1:1", "default", timeout_s=1)
+    assert "secret" not in f"{raised.value} {raised.value.hint}"
+
+
+@pytest.mark.slow
+def test_member_without_etcd_says_so_in_its_metrics_and_probe():
+    def get(path):
+        opener = urllib.request.build_opener(urllib.request.ProxyHandler({}))
+        with opener.open(cluster.http_url(1) + path) as response:
+            return response.read().decode()
+
+    with Cluster(size=1, http=True) as cluster:
+        assert "exactlog_cluster_etcd_available 1.0" in get("/metrics")
+        cluster.isolate(1)
+        wait_until(lambda: "exactlog_cluster_etcd_available 0.0" in get("/metrics"))
+        assert "etcd" in get("/readyz")
+        cluster.heal()
+        wait_until(lambda: "exactlog_cluster_etcd_available 1.0" in get("/metrics"))
+
+
+def test_read_timeout_grows_while_etcd_is_slow_and_shrinks_again(monkeypatch):
+    store, timeouts, delay_s = EtcdStateStore("http://127.0.0.1:1", "default", timeout_s=5, read_timeout_s=0.5), [], 0
+
+    def post(*arguments, **_):
+        timeouts.append(arguments[-1])
+        if arguments[-1] < delay_s:
+            raise TimeoutError
+        return {}
+
+    monkeypatch.setattr(store, "_post", post)
+    monkeypatch.setattr(time, "monotonic", lambda: 0.0)
+    for delay_s in (0, 1.5, 1.5, 1.5, 0):  # noqa: B007  `post` reads it
+        with suppress(EtcdUnavailableError):
+            store.read()
+    assert timeouts == [5, 0.5, 1, 2, 0.5]
+
+
+def call(etcd, method, request):
+    """Call etcd's JSON gateway."""
+    opener = urllib.request.build_opener(urllib.request.ProxyHandler({}))
+    with opener.open(f"{etcd.url}/v3/{method}", json.dumps(request).encode()) as response:
+        return json.load(response)
+
+
+@pytest.mark.peer
+def test_login_works_before_and_after_etcd_requires_it_and_after_its_token_expires(etcd_program, tmp_path, monkeypatch):
+    prefix = {
+        key: base64.b64encode(value).decode()
+        for key, value in {"key": b"/exactlog/", "range_end": b"/exactlog0"}.items()
+    }
+    with Etcd(etcd_program, tmp_path) as etcd:
+        store = EtcdStateStore(etcd.url, "early", timeout_s=30, login=EtcdLogin("member", "secret"))
+        first = store.compare_and_set(0, STATE)
+        for user in ("root", "member"):
+            call(etcd, "auth/user/add", {"name": user, "password": "secret"})
+            call(etcd, "auth/role/add", {"name": user})
+            call(etcd, "auth/user/grant", {"user": user, "role": user})
+        call(etcd, "auth/role/grant", {"name": "member", "perm": {"permType": "READWRITE", **prefix}})
+        call(etcd, "auth/enable", {})
+        second = store.compare_and_set(first.revision, replace(STATE, epoch=2))
+        store._token = "expired.1"
+        assert store.read() == second
+        init = ["cluster", "init", "--data-dir", str(tmp_path / "data"), "--etcd", etcd.url]
+        assert main(init) == ExitCode.NOT_ALLOWED
+        for password, code in (("wrong", ExitCode.NOT_ALLOWED), ("secret", ExitCode.OK)):
+            monkeypatch.setenv("EXACTLOG_CLUSTER_ETCD_PASSWORD", password)
+            assert main([*init, "--etcd-user", "member"]) == code
+
+
+@pytest.mark.peer
+def test_probe_finds_the_nospace_alarm_and_changes_nothing(etcd_program, tmp_path, caplog):
+    with Etcd(etcd_program, tmp_path) as etcd:
+        store = EtcdStateStore(etcd.url, "full", timeout_s=30)
+        access, stored = EtcdAccess(store), store.compare_and_set(0, STATE)
+        alarm = {"memberID": call(etcd, "maintenance/status", {})["header"]["member_id"], "alarm": "NOSPACE"}
+        call(etcd, "maintenance/alarm", {"action": "ACTIVATE", **alarm})
+        access.probe(stored)
+        assert access.read() == stored
+        assert "NOSPACE" in access.problem
+        assert "NOSPACE" in caplog.text
+        call(etcd, "maintenance/alarm", {"action": "DEACTIVATE", **alarm})
+        access.probe(stored)
+        assert (access.problem, access.read()) == (None, stored)
