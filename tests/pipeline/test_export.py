@@ -12,7 +12,7 @@ from exactlog.core.model.ids import TopicPartition
 from exactlog.pipeline import export_parquet
 from exactlog.pipeline.export.columns import ValueSchemaError
 from exactlog.pipeline.export.driver import ExportConflictError, SchemaDiffersError
-from exactlog.pipeline.export.plan import RecordsLostError
+from exactlog.pipeline.export.plan import LogReplacedError, RecordsLostError
 from exactlog.pipeline.read.read_options import InvalidOptionError
 from exactlog.testing import Broker
 from tests.support.export_targets import TARGETS, Parquet, new_kind
@@ -168,7 +168,7 @@ def test_broker_export_equals_directory_export_except_for_versions(spark, kind, 
     assert (report.rows, values(kind)) == (1, [b"a", b"b", b"c", b"open"])
 
 
-def test_recreated_topic_is_exported_from_its_start(spark, kind, broker, writers, target):
+def test_recreated_topic_is_exported_from_its_start_once_the_loss_is_accepted(spark, kind, broker, writers, target):
     writers[0].plain(b"old", b"older")
     kind.run(spark, target=target, path=broker.data_dir)
     admin = AdminClient({"bootstrap.servers": broker.bootstrap_servers})
@@ -176,7 +176,9 @@ def test_recreated_topic_is_exported_from_its_start(spark, kind, broker, writers
     broker.create_topic("orders", partitions=1)
     BrokerWriter(broker, "orders").plain(b"new")
 
-    kind.run(spark, target=target, path=broker.data_dir)
+    with pytest.raises(LogReplacedError, match="recreated"):
+        kind.run(spark, target=target, path=broker.data_dir)
+    kind.run(spark, target=target, path=broker.data_dir, fail_on_data_loss=False)
 
     assert sorted(values(kind)) == [b"new", b"old", b"older"]
 

@@ -6,6 +6,12 @@ A value is a letter and a number, such as `v3`. The number is its sequence numbe
 import asyncio
 import json
 from contextlib import suppress
+from functools import partial
+from types import SimpleNamespace
+
+import pyarrow as pa
+import pyarrow.parquet as pq
+from deltalake import DeltaTable
 
 from exactlog.client import NewRecord, TopicPartition, connect
 from exactlog.client.ports import LATEST
@@ -19,6 +25,7 @@ from exactlog.journal import Journals
 from exactlog.journal.replication.replicator import Replicator, ReplicatorSettings
 from exactlog.journal.stores.store_url import journal_store
 from exactlog.node.clock import SystemClock
+from exactlog.pipeline import export_delta, export_iceberg, export_parquet
 from exactlog.pipeline.read.stream_reader import UnlimitedStreamReader
 from exactlog.pipeline.write.checkpoint_files import local_checkpoint
 from exactlog.pipeline.write.target_positions import TargetPositions
@@ -98,6 +105,34 @@ class StreamBeforeSpark42(Reader):
         finally:
             reader.stop()
         return list(self.values)
+
+
+class _SparkInProcess:
+    """Runs the tasks of an export in this process."""
+
+    sparkContext = SimpleNamespace(defaultParallelism=1)  # noqa: N815  Spark's name
+
+    def range(self, start, end, _step, _tasks):
+        def map_in_arrow(function, _schema):
+            batches = function([pa.record_batch({"id": range(start, end)})])
+            return SimpleNamespace(collect=lambda: [row for batch in batches for row in batch.to_pylist()])
+
+        return SimpleNamespace(mapInArrow=map_in_arrow)
+
+
+class Export(Reader):
+    def __init__(self, log, name, export, source, **arguments):
+        super().__init__(log, name)
+        self.export = partial(export, target=self.state, topics=[name], **source_options(log, source), **arguments)
+
+    def resume(self, *, accepts_loss=False):
+        self.export(_SparkInProcess(), fail_on_data_loss=not accepts_loss)
+        if (self.state / "_delta_log").exists():
+            files = DeltaTable(self.state).file_uris()
+        else:
+            files = self.state.rglob("part-*.parquet")
+        values = [value for file in files for value in pq.read_table(file)["value"].to_pylist() if value]
+        return sorted((value.decode() for value in values), key=lambda value: (value[0], int(value[1:])))
 
 
 class Sink(Reader):
@@ -292,6 +327,10 @@ READERS = {
     "stream-from-path": lambda log, name: Stream(log, name, "path"),
     "stream-from-broker": lambda log, name: Stream(log, name, "broker"),
     "stream-before-spark-4.2": StreamBeforeSpark42,
+    "delta-export": lambda log, name: Export(log, name, export_delta, "broker"),
+    "iceberg-export": lambda log, name: Export(log, name, export_iceberg, "broker"),
+    "parquet-export": lambda log, name: Export(log, name, export_parquet, "path"),
+    "upsert": lambda log, name: Export(log, name, export_delta, "path", upsert=True),
     "sink": Sink,
     "journal-store": JournalStore,
     "journal-reads": JournalReads,

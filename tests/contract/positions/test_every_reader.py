@@ -92,7 +92,8 @@ def test_compaction_is_a_loss_only_for_journals(scene):
     scene.log.compact(scene.topics, removes_tombstones=False)
     scene.write("v4")
 
-    scene.expect(["v1", "v2", "v3", "v4"], accepted=["v4"], others=dict.fromkeys(JOURNALS, DataLossError))
+    others = dict.fromkeys(JOURNALS, DataLossError) | {"upsert": ["v2", "v3", "v4"]}
+    scene.expect(["v1", "v2", "v3", "v4"], accepted=["v4"], others=others)
 
 
 def test_removal_of_an_unread_tombstone_is_reported(scene):
@@ -106,12 +107,13 @@ def test_removal_of_an_unread_tombstone_is_reported(scene):
 @pytest.mark.slow
 def test_removal_of_a_tombstone_that_was_read_is_no_loss(scene):
     scene.write("v3", deleting="v1")
-    scene.expect(["v1", "v2", "v3"])
+    scene.expect(["v1", "v2", "v3"], others={"upsert": ["v2", "v3"]})
     scene.log.compact(scene.topics, removes_tombstones=True)
     scene.write("v4")
 
     # Compaction also covered later offsets, and a journal cannot tell what they held.
-    scene.expect(["v1", "v2", "v3", "v4"], accepted=["v4"], others=dict.fromkeys(JOURNALS, DataLossError))
+    others = dict.fromkeys(JOURNALS, DataLossError) | {"upsert": ["v2", "v3", "v4"]}
+    scene.expect(["v1", "v2", "v3", "v4"], accepted=["v4"], others=others)
 
 
 def test_recreated_topic_is_reported(scene):

@@ -1,10 +1,12 @@
 """Finds how far each partition has been exported into a Delta table, also after a RESTORE.
 
-Each export commit holds three Delta transaction identifiers for each partition that it advances:
+Each export commit holds these Delta transaction identifiers for each partition that it advances:
 
     exactlog-export-offset/<topic id>/<partition>   the offset at which the next run resumes
     exactlog-export/<topic id>/<partition>          the log's delta version up to which the export is complete
     exactlog-export-base/<topic id>/<partition>     the version of the Delta table that the commit was based on
+    exactlog-export-epoch/<topic id>/<partition>    the position's leader epoch; see `_packed_epoch`
+    exactlog-export-compacted/..., -stable/...      its other fields, unless both are 0
 
 RESTORE reverts a table's files but not its transaction identifiers. So the identifiers count only if they were written
 after the last RESTORE. Otherwise the progress is that of the version that was restored. Older releases wrote no base.
@@ -24,6 +26,9 @@ if TYPE_CHECKING:
 VERSION_ID: Final = "exactlog-export"
 OFFSET_ID: Final = "exactlog-export-offset"
 BASE_ID: Final = "exactlog-export-base"
+_EPOCH_ID: Final = "exactlog-export-epoch"
+_COMPACTED_ID: Final = "exactlog-export-compacted"
+_STABLE_ID: Final = "exactlog-export-stable"
 UPSERT_ID: Final = "exactlog-export-upsert"
 """In every commit of an upsert, so that the two kinds of export never share a table. It is the base of `MARKS_ID`."""
 MARKS_ID: Final = "exactlog-export-marks"
@@ -37,8 +42,21 @@ def progress_transactions(reached: Mapping[tuple[str, int], ExportedUpTo], *, ba
     transactions: dict[str, int] = {}
     for (topic_id, partition), progress in reached.items():
         values = {OFFSET_ID: progress.offset, VERSION_ID: progress.version, BASE_ID: base}
+        if partition >= 0:  # The entry for a topic's name has no position.
+            values[_EPOCH_ID] = packed = _packed_epoch(progress)
+            if packed & 1:
+                values |= {_COMPACTED_ID: progress.compacted_end, _STABLE_ID: progress.stable_end}
         transactions |= {f"{name}/{topic_id}/{partition}": value for name, value in values.items() if value is not None}
     return transactions
+
+
+def _packed_epoch(progress: ExportedUpTo) -> int:
+    """Pack the epoch plus one, the offset's low 31 bits, and whether the other fields are stored, into one number.
+
+    Each identifier costs a read of the table's log. The offset reveals that an older release has exported since.
+    """
+    has_ends = bool(progress.compacted_end or progress.stable_end)
+    return (0 if progress.epoch is None else progress.epoch + 1) << 32 | progress.offset % 2**31 << 1 | has_ends
 
 
 class DeltaProgress:
@@ -61,7 +79,15 @@ class DeltaProgress:
         key = f"{topic_id}/{partition}"
         table = self._in_effect(table, f"{OFFSET_ID}/{key}", base_name=f"{BASE_ID}/{key}")
         offset = self.identifier(table, f"{OFFSET_ID}/{key}")
-        return None if offset is None else ExportedUpTo(offset, self.identifier(table, f"{VERSION_ID}/{key}"))
+        if offset is None:
+            return None
+        if partition < 0:
+            return ExportedUpTo(offset)
+        version, packed = (self.identifier(table, f"{name}/{key}") for name in (VERSION_ID, _EPOCH_ID))
+        if packed is None or (packed >> 1) % 2**31 != offset % 2**31:
+            return ExportedUpTo(offset, version)
+        ends = [self.identifier(table, f"{name}/{key}") or 0 for name in (_COMPACTED_ID, _STABLE_ID) if packed & 1]
+        return ExportedUpTo(offset, version, (packed >> 32) - 1 if packed >> 32 else None, *ends)
 
     def marks_id(self, table: "DeltaTable") -> int:
         """Return the id of the marks that belong to the rows of an upsert table. Raises `TargetRestoredError`."""

@@ -28,8 +28,8 @@ from exactlog.pipeline.export.plan import (
     Wave,
     cut_into_waves,
     pack_into_tasks,
-    remaining_part,
 )
+from exactlog.pipeline.export.positions import ExportPositions
 from exactlog.pipeline.export.target import ExportConflictError as ExportConflictError  # noqa: PLC0414  a released path
 from exactlog.pipeline.export.target import ExportTarget, SchemaDiffersError
 from exactlog.pipeline.export.target import TargetError as TargetError  # noqa: PLC0414
@@ -236,12 +236,14 @@ class Export:
         self._progress = progress
         self._cores = parallelism(spark)
         self._has_started = self._is_open = False
-        self._exported: dict[tuple[str, int], int | None] = {}  # The offset of each partition, as this run last saw it.
-        self._first_offsets: dict[tuple[str, int], int] = {}
+        self._positions = ExportPositions(
+            lambda topic_id, partition: target.exported(topic_id, partition) if self._is_open else None,
+            is_newest=settings.is_newest,
+            fail_on_data_loss=settings.fail_on_data_loss,
+        )
         self._scanned: dict[tuple[str, int], int] = {}  # The values before these offsets have no field to infer.
         self._scanned_fields: Fields = {}  # What those values hold, such as an empty array.
         self._parts: dict[TopicPartition, LogPart] = {}  # All that this run has planned.
-        self._lost: dict[tuple[str, int, int], LostRange] = {}
         self._rows: Counter[TopicPartition] = Counter()
         self._reached: dict[TopicPartition, int] = {}
         self._waves = self._files = self._bytes = self._corrupt = 0
@@ -304,7 +306,6 @@ class Export:
             for part in parts
         }
         waves = list(cut_into_waves(parts, slices, bytes_max=self._settings.bytes_per_wave_max))
-        topic_ids = {part.topic_partition: part.topic_id for part in parts}
         if is_first:
             size = sum(part.size_bytes for part in parts)
             self._progress(f"to export: about {_shown_size(size)} of the log, in {len(parts)} partition(s)")
@@ -319,11 +320,13 @@ class Export:
             if is_stopping():
                 self._progress(f"stopped before wave {number} of {len(waves)}; the next run resumes there")
                 return False
-            self._run_wave(work, topic_ids)
+            self._run_wave(work)
             self._progress(
                 f"wave {number} of {len(waves)}: {self._rows.total()} rows in {self._files} files so far, target at "
                 f"version {self._target.version()}"
             )
+        if self._positions.pending and self._is_open:  # No wave has recorded a new topic or an accepted loss.
+            self._commit([], {})
         return True
 
     def _add_inferred_fields(self, slices: Sequence[Slice]) -> None:
@@ -373,49 +376,29 @@ class Export:
         self._scanned |= {(part.topic_id, part.partition): part.end_offset for part in parts}
 
     def _plan(self) -> list[LogPart]:
-        parts = []
-        for topic_partition, extent in self._source.extents().items():
-            part = self._plan_partition(topic_partition, extent)
-            if part is not None:
-                parts.append(part)
-                first = self._parts.get(topic_partition, part)
-                self._parts[topic_partition] = replace(part, start_offset=min(first.start_offset, part.start_offset))
+        extents = dict(self._source.extents())
+        histories = self._source.histories(extents)
+        if not self._settings.fail_on_data_loss:  # The extent of a past version can start at deleted records.
+            for name, extent in extents.items():
+                oldest = max(extent.start_offset, histories[name].start_offset)
+                extents[name] = replace(extent, start_offset=min(oldest, extent.end_offset))
+        parts = self._positions.plan(extents, histories, self._source.topic_ids)
+        for part in parts:
+            first = self._parts.get(part.topic_partition, part)
+            self._parts[part.topic_partition] = replace(part, start_offset=min(first.start_offset, part.start_offset))
         return parts
 
-    def _plan_partition(self, topic_partition: TopicPartition, extent: Extent) -> LogPart | None:
-        settings, topic_id = self._settings, self._source.topic_ids.get(topic_partition.topic) or topic_partition.topic
-        key = (topic_id, topic_partition.partition)
-        done = self._target.exported(*key) if self._is_open else None
-        self._exported[key] = None if done is None else done.offset
-        expected = self._first_offsets.setdefault(key, extent.start_offset) if done is None else done.offset
-        if isinstance(self._source, PathSource) and not settings.fail_on_data_loss:
-            oldest = max(extent.start_offset, self._source.log_start(topic_partition))
-            extent = replace(extent, start_offset=min(oldest, extent.end_offset))
-        part = remaining_part(
-            topic_partition,
-            topic_id,
-            extent,
-            done or ExportedUpTo(expected),
-            is_newest=settings.is_newest,
-            fail_on_data_loss=settings.fail_on_data_loss,
-        )
-        if expected < extent.start_offset:
-            lost = LostRange(*topic_partition, expected, extent.start_offset)
-            if self._lost.get((*key, expected)) != lost:
-                self._lost[*key, expected] = lost
-                _log.warning("data loss: %s", lost)
-            if part is None and self._is_open:  # No wave will record that the loss was accepted.
-                self._commit([], {key: ExportedUpTo(extent.start_offset)})
-        return part
-
-    def _commit(self, files: Sequence[WrittenFile], reached: Mapping[tuple[str, int], ExportedUpTo]) -> None:
-        self._target.commit(files, reached, before={key: self._exported[key] for key in reached})
-        self._exported |= {key: upto.offset for key, upto in reached.items()}
+    def _commit(self, files: Sequence[WrittenFile], reached: Mapping[TopicPartition, ExportedUpTo]) -> None:
+        positions = self._positions
+        progress = positions.pending | positions.after(reached)
+        self._target.commit(files, progress, before={key: positions.stored[key] for key in progress})
+        positions.committed(progress)
         self._waves += 1
 
-    def _run_wave(self, work: Wave, topic_ids: Mapping[TopicPartition, str]) -> None:
+    def _run_wave(self, work: Wave) -> None:
         files = self._write(work.slices)
-        self._commit(files, {(topic_ids[name], name.partition): upto for name, upto in work.reached.items()})
+        self._positions.check_tombstones(work.reached, self._source.histories)
+        self._commit(files, work.reached)
         self._files += len(files)
         self._bytes += sum(file.size_bytes for file in files)
         if corrupt := sum(file.corrupt_count for file in files):
@@ -464,7 +447,7 @@ class Export:
             is_stopped=is_stopped,
             partitions=exported,
             corrupt=self._corrupt,
-            lost=tuple(self._lost.values()),
+            lost=tuple(self._positions.lost.values()),
         )
 
     def _report_part(self, part: LogPart, now: Extent | None) -> ExportedPartition:

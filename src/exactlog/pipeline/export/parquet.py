@@ -73,6 +73,9 @@ class _Reached(Struct, frozen=True):
     partition: int
     offset: int
     version: int | None
+    epoch: int | None = None
+    compacted_end: int = 0
+    stable_end: int = 0
 
 
 class _Manifest(Struct, frozen=True):
@@ -232,7 +235,7 @@ class _Directory:
             schema=self._schema,
             is_by_date=self._is_by_date,
             reached=tuple(
-                _Reached(topic_id, partition, upto.offset, upto.version)
+                _Reached(topic_id, partition, **msgspec.structs.asdict(upto))
                 for (topic_id, partition), upto in sorted(state.items())
             ),
         )
@@ -308,7 +311,8 @@ class _Directory:
         if self._last is not None:
             self._finish(self._last)
             self._reached = {
-                (each.topic_id, each.partition): ExportedUpTo(each.offset, each.version) for each in self._last.reached
+                (each.topic_id, each.partition): msgspec.convert(each, ExportedUpTo, from_attributes=True)
+                for each in self._last.reached
             }
         for left in (*self._state.glob(f"{_STAGING}*"), *self._state.glob(f"{_READY}*")):
             shutil.rmtree(left)

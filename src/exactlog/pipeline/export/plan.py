@@ -4,8 +4,7 @@ All transactions below the last stable offset have ended, so the committed recor
 change. A transaction that is open during a run starts at or after that offset, and a later run exports it. So each run
 exports from the end of the previous run, or from the log start, up to the last stable offset.
 
-A commit records that offset and the delta version that was read. The offset is where the next run resumes. The version
-reveals a log that has been replaced by an older copy of itself.
+A commit records that offset as a `ReadPosition`, which the next run checks before it resumes there.
 """
 
 from collections.abc import Iterator, Mapping, Sequence
@@ -14,7 +13,8 @@ from itertools import groupby
 from msgspec import Struct
 from msgspec.structs import replace
 
-from exactlog.core.model.errors import DataLossError, LogChangedError
+from exactlog.core.log.positions import ChangeKind, LogChange, PartitionHistory, ReadPosition, check_position
+from exactlog.core.model.errors import DataLossError, ExactlogError, LogChangedError
 from exactlog.core.model.ids import TopicPartition
 from exactlog.pipeline.read.source import Extent, Slice
 
@@ -26,13 +26,13 @@ _BYTES_PER_OFFSET_ASSUMED = 512
 
 
 class LogReplacedError(LogChangedError):
-    """The log ends before the exported offset, so it is another log or an older copy."""
+    """The topic was recreated or restored from an older copy, so it lacks records that were exported."""
 
     code = "log-replaced"
 
 
 class RecordsLostError(DataLossError):
-    """Records were deleted, by retention or by request, before they were exported."""
+    """Records or tombstones were deleted before they were exported."""
 
     code = "records-lost"
 
@@ -43,10 +43,24 @@ class ExportedUpTo(Struct, frozen=True):
     Attributes:
         offset: the next offset to export.
         version: the delta version at which the earlier offsets were read, or None for a broker.
+        epoch, compacted_end, stable_end: as in `ReadPosition`.
     """
 
     offset: int
     version: int | None = None
+    epoch: int | None = None
+    compacted_end: int = 0
+    stable_end: int = 0
+
+    @classmethod
+    def of(cls, position: ReadPosition, version: int | None = None) -> "ExportedUpTo":
+        """Return the progress at a position."""
+        return cls(position.offset, version, position.epoch, position.compacted_end, position.stable_end)
+
+    @property
+    def position(self) -> ReadPosition:
+        """The position, without a topic id because progress is stored by topic id."""
+        return ReadPosition(self.offset, None, self.epoch, self.compacted_end, self.stable_end)
 
     def after(self, previous: "ExportedUpTo | None") -> "ExportedUpTo":
         """Return the progress to store in place of `previous`, whose version remains if this one has none."""
@@ -86,6 +100,37 @@ class LogPart(Struct, frozen=True):
         )
 
 
+def find_change(
+    extent: Extent, done: ExportedUpTo, history: PartitionHistory | None, *, is_newest: bool
+) -> LogChange | None:
+    """Return the reason why the export of a partition cannot simply resume, if any. See `remaining_part`."""
+    if not is_newest and done.offset >= extent.end_offset:
+        return None
+    history = history or PartitionHistory(topic_id=None, start_offset=0, end_offset=extent.end_offset)
+    history = replace(history, start_offset=extent.start_offset)  # The extent of a past version can start earlier.
+    change = check_position(done.position, history)
+    # Progress that an older release stored has no epoch, but its version can still reveal an older copy.
+    is_older = extent.version is not None and done.version is not None and extent.version < done.version
+    if change is None and is_newest and is_older and done.epoch is None:
+        reason = "the log has fewer versions than were exported: it was restored from an older copy"
+        return LogChange(ChangeKind.RESTORED, reason, history.begin(done.offset))
+    return change
+
+
+def rejection(where: str, change: LogChange) -> ExactlogError:
+    """Build the error for a change that the user has not accepted."""
+    accept = "pass --allow-loss or fail_on_data_loss=False"
+    if change.kind.is_other_log:
+        return LogReplacedError(
+            f"{where}: {change.reason}",
+            hint=f"Export into a new target. To keep the rows of the lost records and add the new ones, {accept}.",
+        )
+    return RecordsLostError(
+        f"{where}: {change.reason}",
+        hint=f"Export more often than retention and compaction delete. To continue without these records, {accept}.",
+    )
+
+
 def remaining_part(
     topic_partition: TopicPartition,
     topic_id: str,
@@ -94,6 +139,7 @@ def remaining_part(
     *,
     is_newest: bool,
     fail_on_data_loss: bool = True,
+    history: PartitionHistory | None = None,
 ) -> LogPart | None:
     """Return the range that remains to be exported from a partition, or None if there is none.
 
@@ -101,30 +147,19 @@ def remaining_part(
         extent: the partition's readable range.
         done: its export progress, or None if it was never exported.
         is_newest: whether the current log is read, rather than a past version.
-        fail_on_data_loss: whether to fail if records were deleted before they were exported.
+        fail_on_data_loss: whether to fail if the export cannot resume at `done`.
+        history: the partition's history. Without it, only the extent is checked.
 
     Raises:
-        LogReplacedError: the current log ends before the exported offset.
-        RecordsLostError: there is a gap between the exported offset and the log start.
+        LogReplacedError: the log no longer has the records that were exported.
+        RecordsLostError: records or tombstones were deleted before they were exported.
     """
-    start = extent.start_offset if done is None else done.offset
-    if done is not None:
-        is_older = None not in (extent.version, done.version) and (extent.version or 0) < (done.version or 0)
-        if is_newest and (is_older or extent.end_offset < done.offset):
-            raise LogReplacedError(
-                f"topic {topic_partition.topic}, partition {topic_partition.partition}: the log {_end_of(extent)}, "
-                f"and has been exported {_up_to(done)}; it is another log, or an older copy",
-                hint="Export into another directory, or restore the log that was exported.",
-            )
-        if start < extent.start_offset:
-            if fail_on_data_loss:
-                raise RecordsLostError(
-                    f"topic {topic_partition.topic}, partition {topic_partition.partition}: offsets {start} to "
-                    f"{extent.start_offset - 1} were removed before they were exported",
-                    hint="Export more often than retention deletes. To continue without these records, pass "
-                    "--allow-loss or fail_on_data_loss=False.",
-                )
-            start = extent.start_offset
+    start = extent.start_offset if done is None else max(done.offset, extent.start_offset)
+    if done is not None and (change := find_change(extent, done, history, is_newest=is_newest)) is not None:
+        if fail_on_data_loss:
+            where = f"topic {topic_partition.topic}, partition {topic_partition.partition}"
+            raise rejection(f"{where}: exported {_up_to(done)}", change)
+        start = change.resume.offset
     if start >= extent.end_offset:
         return None
     fraction = (extent.end_offset - start) / max(1, extent.end_offset - extent.start_offset)
@@ -204,11 +239,6 @@ def _wave(taken: Sequence[Slice], parts: Sequence[LogPart]) -> Wave:
 
 def _partition_of(piece: Slice) -> TopicPartition:
     return TopicPartition(piece.topic, piece.partition)
-
-
-def _end_of(extent: Extent) -> str:
-    version = "" if extent.version is None else f" at version {extent.version}"
-    return f"ends at offset {extent.end_offset}{version}"
 
 
 def _up_to(done: ExportedUpTo) -> str:

@@ -152,10 +152,6 @@ class PathSource:
         with _naming_version(topic_partition, version):
             return self._open(topic_partition).first_added(version)
 
-    def log_start(self, topic_partition: TopicPartition) -> int:
-        """Return the oldest offset that still exists. The extent of a past version can start before it."""
-        return self._open(topic_partition).snapshot().log_start_offset
-
     def close(self) -> None:
         self._tables.clear()  # A table's files close when its last reader is released.
         self._partitions.clear()

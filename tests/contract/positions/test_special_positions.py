@@ -1,0 +1,133 @@
+"""Positions that the matrix lacks: those of running readers, of snapshots, of older releases and inside a backlog."""
+
+import json
+from contextlib import closing
+
+import pytest
+
+from exactlog.client import NewRecord
+from exactlog.errors import CursorMismatch, DataLossError, LogChangedError, StoreMismatch
+from exactlog.journal import Journals
+from exactlog.wal import Wal
+from tests.contract.positions.logs import ChangingLog
+from tests.contract.positions.readers import READERS
+
+
+@pytest.fixture
+def log(tmp_path):
+    with closing(ChangingLog(tmp_path)) as log:
+        yield log
+
+
+def start(log, name, *values):
+    reader = READERS[name](log, name)
+    log.create([reader.topic])
+    write(log, reader, *values)
+    return reader
+
+
+def write(log, reader, *values):
+    log.transact({reader.topic: list(map(reader.record, values))})
+
+
+def grow(log):
+    with Journals.open_sync(log.url) as other:
+        for number in range(8):
+            other["accounts", f"other-{number}"].append(["opened"])
+
+
+@pytest.mark.parametrize("call", ["read", "append"])
+def test_open_journals_survive_a_restart_and_reject_a_restore_that_has_outgrown_them(log, call):
+    with Journals.open_sync(log.url) as journals:
+        ann = journals["accounts", "ann"]
+        ann.append(["opened"])
+        restore = log.copy()
+        ann.append(["lost"])
+        restore()
+        grow(log)
+
+        for _ in range(2):
+            with pytest.raises(StoreMismatch):
+                list(ann.read()) if call == "read" else ann.append(["paid"], expect=2)
+
+
+def test_store_that_has_only_a_snapshot_rejects_a_restore(log):
+    store = f"sqlite:///{log.root}/store.db"
+    grow(log)
+    restore = log.copy()
+    with Journals.open_sync(log.url, store=store) as journals:
+        journals["accounts", "other-0"].append(["lost"])
+        journals["accounts", "other-0"].snapshot("state with the lost event")
+    restore()
+    grow(log)
+
+    with Journals.open_sync(log.url, store=store) as journals:
+        with pytest.raises(StoreMismatch):
+            journals["accounts", "other-0"].latest_snapshot()
+        with pytest.raises(StoreMismatch):
+            journals.accept_log("accounts")
+
+
+def test_region_without_a_snapshot_reports_that_all_its_entries_were_trimmed(log):
+    region = start(log, "wal", "v1")
+    log.trim([region.topic])
+
+    assert region.attempt() is DataLossError
+    assert region.resume(accepts_loss=True) == region.attempt() == []
+
+
+def test_open_region_rejects_a_restore(log):
+    with Wal.open_sync(log.url) as wal:
+        region = wal.open_region(1, create=True)
+        restore = log.copy()
+        region.write(3, [b"lost"])
+        restore()
+
+        with pytest.raises(LogChangedError):
+            region.write(3, [b"next"])
+
+
+def test_stream_rejects_a_restore_that_aborts_a_transaction_of_which_it_has_read_a_part(log):
+    stream = start(log, "stream-from-broker", "v1")
+
+    async def begin(client):
+        producer = client.transactional_producer("slow")
+        shared = await producer.begin_shared()
+        await client.join_transaction(shared).produce(stream.topic, [NewRecord(b"v2")], partition=0)
+        return shared
+
+    shared = log.run(begin)
+    restore = log.back_up()
+    log.run(lambda client: client.resume_transaction(shared).commit())
+    write(log, stream, "v3")
+    stream.query.restart(maxRowsPerTrigger=1)
+    while (b"v2",) not in stream.query.rows:
+        stream.query.run_batch()
+    restore()
+
+    assert stream.attempt() is LogChangedError
+
+
+def test_checkpoint_of_format_1_resumes_and_is_protected_from_then_on(log):
+    stream = start(log, "stream-from-broker", "v1")
+    stream.resume()
+    old = json.loads(stream.query.committed[-1]) | {"v": 1, "partitions": {stream.topic: {"0": {"offset": 2}}}}
+    stream.query.committed[-1] = json.dumps(old)
+    restore = log.copy()
+    write(log, stream, "v2")
+
+    assert stream.attempt() == ["v1", "v2"]
+
+    restore()
+    write(log, stream, "w2", "w3", "w4")
+    assert stream.attempt() is LogChangedError
+
+
+def test_cursor_and_event_id_without_a_topic_id_resume(log):
+    subscription, events = start(log, "subscription", "v1", "v2"), start(log, "event-stream", "v1", "v2")
+    subscription.start, events.last_id = {"after": "0:1"}, "0"
+
+    assert subscription.attempt() == events.attempt() == ["v2"]
+
+    with Journals.open_sync(log.url) as journals, pytest.raises(CursorMismatch):
+        list(journals.subscribe(subscription.topic, after="9:1", follow=False))
