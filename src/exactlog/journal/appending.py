@@ -161,7 +161,7 @@ class Appender:
                         return original
                     known = self.remember(key, view)
                 append, known = await self._number_after(key, draft, known)
-                record = await self._log.write(key, known.topic_partition, append)
+                record = await self._views.write(key, known.topic_partition, append)
                 self._metrics.appends.inc()
                 try:
                     before, known = await self._read_through(key, known, record)

@@ -277,7 +277,7 @@ class Journal:
             return None
         # The record id protects a new incarnation that starts before the delete is written.
         expect = Expectation(exists=True, record_id=view.state.record_id)
-        record = await parts.log.write(self.key, await self._partition_for_write(), replace(delete, expect=expect))
+        record = await parts.views.write(self.key, await self._partition_for_write(), replace(delete, expect=expect))
         return record.place
 
     async def purge(self, *, expect: Expectation | int = ANY) -> LogPosition:
@@ -292,7 +292,7 @@ class Journal:
         async with parts.appender.states.lock(self.key):
             known = None if expected.is_any else await parts.appender.load(self.key)
             purge = Purge(origin=parts.writer.origin, version=parts.writer.version, expect=expected)
-            record = await parts.log.write(self.key, topic_partition, purge)
+            record = await parts.views.write(self.key, topic_partition, purge)
             if known is None:
                 parts.appender.states.put(self.key, StateAtOffset(topic_partition, record.offset, None))
             else:

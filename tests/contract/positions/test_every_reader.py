@@ -69,6 +69,7 @@ def test_trim_of_read_records_markers_and_aborted_records_is_no_loss(scene):
     scene.expect(["v1", "v2", "v3", "v4"])
 
 
+@pytest.mark.slow
 def test_trim_of_unread_records_is_reported(scene):
     scene.write("v3")
     scene.log.trim(scene.topics)

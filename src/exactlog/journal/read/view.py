@@ -14,7 +14,7 @@ from msgspec.structs import replace
 
 from exactlog.client.tasks import all_of
 from exactlog.client.transactions import OutcomeUnknownError
-from exactlog.core.journal.actions import ActionRecord, Append, Mark
+from exactlog.core.journal.actions import Action, ActionRecord, Append, Mark
 from exactlog.core.journal.errors import Retriable
 from exactlog.core.journal.head_summary import HeadSummary, add_action, empty_summary, settle
 from exactlog.core.journal.keys import JournalKey
@@ -24,6 +24,8 @@ from exactlog.core.journal.read_plan import OffsetRange, stored_offset, unreplic
 from exactlog.core.journal.rows import HeadRow
 from exactlog.core.journal.state import JournalState
 from exactlog.core.journal.validation import NAME_BYTES_MAX
+from exactlog.core.model.error_code import ErrorCode
+from exactlog.core.model.errors import KafkaError
 from exactlog.core.model.ids import TopicPartition
 from exactlog.journal.log.action_log import ActionLog
 from exactlog.journal.log.topic_guard import TopicGuard
@@ -255,7 +257,16 @@ class ViewLoader:
     async def write_mark(self, key: JournalKey, topic_partition: TopicPartition, mark_id: str) -> ActionRecord:
         """Write a mark for a journal."""
         mark = Mark(id=mark_id, origin=self._writer.origin, version=self._writer.version)
-        return await self._log.write(key, topic_partition, mark)
+        return await self.write(key, topic_partition, mark)
+
+    async def write(self, key: JournalKey, topic_partition: TopicPartition, action: Action) -> ActionRecord:
+        """Write an action as `ActionLog.write` does. Raise `StoreMismatch` if a restore makes the broker reject it."""
+        try:
+            return await self._log.write(key, topic_partition, action)
+        except KafkaError as error:
+            if error.error_code is ErrorCode.OUT_OF_ORDER_SEQUENCE_NUMBER:
+                await self.topics.verify(key.topic)
+            raise
 
     # --- loading a view -----------------------------------------------------------------------------------------------
 

@@ -122,11 +122,11 @@ def rejection(where: str, change: LogChange) -> ExactlogError:
     accept = "pass --allow-loss or fail_on_data_loss=False"
     if change.kind.is_other_log:
         return LogReplacedError(
-            f"{where}: {change.reason}",
+            f"{where}, but {change.reason}",
             hint=f"Export into a new target. To keep the rows of the lost records and add the new ones, {accept}.",
         )
     return RecordsLostError(
-        f"{where}: {change.reason}",
+        f"{where}, but {change.reason}",
         hint=f"Export more often than retention and compaction delete. To continue without these records, {accept}.",
     )
 
@@ -158,7 +158,7 @@ def remaining_part(
     if done is not None and (change := find_change(extent, done, history, is_newest=is_newest)) is not None:
         if fail_on_data_loss:
             where = f"topic {topic_partition.topic}, partition {topic_partition.partition}"
-            raise rejection(f"{where}: exported {_up_to(done)}", change)
+            raise rejection(f"{where}: it was exported {_up_to(done)}", change)
         start = change.resume.offset
     if start >= extent.end_offset:
         return None

@@ -96,7 +96,7 @@ class ExportPositions:
             key, position, _, _ = self._planned[topic_partition]
             change = check_position(replace(position, offset=self.stored[key] or position.offset), history)
             if change is not None and change.kind is ChangeKind.TOMBSTONES_REMOVED:
-                raise rejection(_named(topic_partition), change)
+                raise rejection(f"{_named(topic_partition)} was being exported", change)
 
     def _read(self, key: Key) -> ExportedUpTo | None:
         done = self._exported(*key)
@@ -110,9 +110,11 @@ class ExportPositions:
         if recorded is not None and recorded.offset == number:
             return True
         if recorded is not None:
-            reason = "it was deleted and recreated since it was exported, or belongs to another log"
+            reason = "it has been deleted and recreated, or belongs to another log"
             if self._fail_on_data_loss:
-                raise rejection(f"topic {topic}", LogChange(ChangeKind.RECREATED, reason, ReadPosition(0)))
+                raise rejection(
+                    f"topic {topic} was exported before", LogChange(ChangeKind.RECREATED, reason, ReadPosition(0))
+                )
             _log.warning("data loss: topic %s: %s", topic, reason)
         self.pending[key] = ExportedUpTo(number)
         return False

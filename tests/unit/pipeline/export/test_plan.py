@@ -59,7 +59,7 @@ def test_empty_partition_has_nothing_to_export():
 
 @pytest.mark.parametrize("extent", [Extent(0, 9, version=7), Extent(0, 30, version=3)], ids=["shorter", "older"])
 def test_log_shorter_than_the_export_is_rejected(extent):
-    with pytest.raises(LogReplacedError, match=r"topic orders, partition 1:.* offset \d+ .*version \d\b"):
+    with pytest.raises(LogReplacedError, match=r"topic orders, partition 1:.* offset 10, version 4, .*older copy"):
         remaining(extent, ExportedUpTo(10, 4))
 
 
