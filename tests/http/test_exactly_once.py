@@ -1,5 +1,6 @@
 """`transactions:run`: atomicity, idempotency keys, and retries through crashes."""
 
+import asyncio
 import json
 import random
 import re
@@ -13,10 +14,10 @@ import pytest
 from demo.served_broker import ServedBroker
 from exactlog.client import NewRecord
 from exactlog.core.model.error_code import ErrorCode
-from exactlog.http.operations import idempotency_keys
+from exactlog.http.operations import idempotency_keys, transaction_runner
 from exactlog.http.operations.idempotency_keys import KEYS_TOPIC
 from exactlog.testing import Broker
-from tests.http.support import Http, committed_values, with_client
+from tests.http.support import Http, commit_offset, committed_values, with_client
 from tests.support.waiting import wait_until
 
 DAY_MS = 86_400_000
@@ -254,3 +255,68 @@ def test_retries_through_ten_kills_leave_each_record_once(tmp_path, engine):
             is_over.set()
             gave_up.set()
             broker.kill()
+
+
+def prepare_step(http, topic):
+    """Read as the manual's worker does, and return the request that copies the records to `TOPIC-out`."""
+    group = http.get(f"groups/{topic}")
+    start = group.json["offsets"][0]["committed_offset"] if group.status == 200 else None
+    page = http.read(topic, f"from={start or 0}").json
+    offset = {"group": topic, "topic": topic, "partition": 0, "offset": page["next_offset"], "expected_offset": start}
+    return writing(f"{topic}-out", *(each["value"] for each in page["records"])) | {"offsets": [offset]}
+
+
+@pytest.fixture
+def step(http, topic):
+    http.post("topics", {"name": f"{topic}-out"})
+    http.append(topic, "a", "b")
+    return lambda: prepare_step(http, topic)
+
+
+def test_conditional_worker_continues_after_an_idle_step_and_a_reset(broker, http, topic, step):
+    statuses = [http.run(step()).status for _ in range(2)]
+    http.append(topic, "c")
+    statuses.append(http.run(step()).status)
+    stale = step()
+    commit_offset(broker, topic, topic, 1)
+
+    rejected = http.run(stale)
+
+    assert (rejected.problem, rejected.json["current_offset"]) == ((409, "offset-conflict"), 1)
+    assert [*statuses, http.run(step()).status] == [201] * 4
+    assert http.values(f"{topic}-out") == ["a", "b", "c", "b", "c"]
+
+
+def test_one_of_many_workers_from_the_same_offset_commits(http, topic, step):
+    request = step()
+
+    with ThreadPoolExecutor(8) as pool:
+        replies = list(pool.map(http.run, [request] * 8))
+
+    assert sorted((each.status, each.json.get("current_offset")) for each in replies) == [(201, None)] + [(409, 2)] * 7
+    assert http.values(f"{topic}-out") == ["a", "b"]
+
+
+def test_reset_during_a_conditional_transaction_is_not_overwritten(http, topic, step, monkeypatch):
+    async def produce_and_reset(*arguments, **options):
+        await asyncio.to_thread(http.run, {"offsets": [{"group": topic, "topic": topic, "partition": 0, "offset": 1}]})
+        return await produce(*arguments, **options)
+
+    request, produce = step(), transaction_runner._produce
+
+    def produce_next(*arguments, **options):
+        return calls.pop(0)(*arguments, **options)
+
+    calls = [produce_and_reset, produce]
+    monkeypatch.setattr(transaction_runner, "_produce", produce_next)
+
+    assert http.run(request).json["current_offset"] == 1
+    assert http.values(f"{topic}-out") == []
+
+
+def test_expected_offset_is_part_of_the_request_that_a_key_names(http, topic, step):
+    request = step()
+
+    assert [http.run(request, topic).json["replayed"] for _ in range(2)] == [False, True]
+    request["offsets"][0]["expected_offset"] = 2
+    assert http.run(request, topic).problem == (422, "payload-differs")

@@ -75,12 +75,16 @@ class TopicRecordInput(RecordInput, frozen=True, kw_only=True):
 
 
 class OffsetInput(Input, frozen=True):
-    """A consumer group's new position, which is the offset of the next record to read."""
+    """A consumer group's new position, which is the offset of the next record to read.
+
+    With `expected_offset`, the transaction commits only if that is the group's current offset. Null means none.
+    """
 
     group: Name
     topic: TopicName
     partition: PartitionIndex
     offset: Count
+    expected_offset: Count | UnsetType | None = UNSET
 
 
 class TransactionInput(Input, frozen=True):
@@ -430,6 +434,7 @@ class Problem(Struct, frozen=True, kw_only=True):
     kafka_error: int | None = None
     expected_version: int | UnsetType = UNSET
     current_version: int | UnsetType = UNSET
+    current_offset: int | UnsetType | None = UNSET
     oldest_version: int | UnsetType = UNSET
     oldest_offset: int | UnsetType = UNSET
     records: list[Written | None] | UnsetType = UNSET

@@ -25,7 +25,7 @@ _ERRORS: Final = {
 _READ_ERRORS: Final = {410: "The version or offset has been deleted."}
 _WRITE_ERRORS: Final = {
     408: "The body did not arrive in time.",
-    409: "The version differs from `expected_version`, or the resource's state conflicts with the request.",
+    409: "`expected_version` or `expected_offset` differs, or the resource's state conflicts with the request.",
     412: "The version differs from `If-Match`.",
     413: "The body or a batch is too large.",
     415: "The body is not JSON.",

@@ -12,6 +12,10 @@ A request with a key looks up the key's newest receipt (see `idempotency_keys`):
 An attempt sends EndTxn only after its receipt is acknowledged. An attempt without a visible receipt can therefore never
 commit, and one with an open receipt is decided by the fence. Requests with the same key run one after another.
 Each principal has its own keys.
+
+Requests with an `expected_offset` in the same group also run one after another. Each first waits until no transaction
+has pending offsets of the group, so an earlier attempt with an unknown outcome is decided before the comparison. It
+compares again after it has sent its offsets, because a reset in between would otherwise be overwritten.
 """
 
 import asyncio
@@ -19,20 +23,22 @@ import hashlib
 import logging
 from collections import defaultdict
 from collections.abc import AsyncIterator, Sequence
-from contextlib import asynccontextmanager
+from contextlib import AsyncExitStack, asynccontextmanager
 from typing import Final
 
 import msgspec
-from msgspec import Struct
+from msgspec import UNSET, Struct
+from msgspec.structs import astuple
 
 from exactlog.client.transactions import ONGOING, OutcomeUnknownError, TransactionalProducer
 from exactlog.client.wire.record_distributor import stamp
 from exactlog.core.log.positions import PartitionHistory, ReadPosition, check_continuity
-from exactlog.core.model.authorization import ANONYMOUS, Operation
+from exactlog.core.model.authorization import ANONYMOUS, Operation, ResourceType
 from exactlog.core.model.errors import ExactlogError
 from exactlog.core.model.ids import Offset, TopicPartition
 from exactlog.core.model.topic_name import TRANSACTION_STATE
 from exactlog.core.record.batch_builder import NewRecord
+from exactlog.core.security.certificates import former_spelling
 from exactlog.http.caller import Caller
 from exactlog.http.limits import BROKER_TIMEOUT_MS, TRANSACTIONS_IN_FLIGHT_MAX
 from exactlog.http.models import OffsetInput, WriteResult, Written
@@ -62,7 +68,7 @@ class TransactionRunner:
         self._free_ids = list(reversed(_IDS))
         self._has_free_id = asyncio.Semaphore(len(_IDS))
         self._keys = KeyIndex()
-        self._running: dict[str, asyncio.Event] = {}
+        self._running: dict[tuple[str, str], asyncio.Event] = {}
 
     async def run(
         self, caller: Caller, records: Sequence[TopicRecord], offsets: Sequence[OffsetInput], key: str | None
@@ -73,15 +79,16 @@ class TransactionRunner:
         if not caller.services.transactions.is_enabled:
             raise ProblemError(403, "not-allowed", "transactions are disabled", hint="Set transactions.enabled=true.")
         if key is None:
-            return _result(records, await self._attempt(caller, records, offsets, None))
+            return _result(records, await self._attempt_if_expected(caller, records, offsets, None))
         fingerprint = hashlib.sha256(_canonical(records, offsets)).hexdigest()
-        principal = caller.identity.principal
+        principal = former_spelling(caller.identity.principal)  # stored receipts have this spelling
         own_key = key if principal == ANONYMOUS else f"{principal}\0{key}"  # a header cannot contain NUL
-        async with self._exclusive(own_key):
+        async with self._exclusive(("key", own_key)):
             receipt = await self._earlier_receipt(caller, own_key)
             if receipt is None:
                 self._keys.check_has_room()
-                return _result(records, await self._attempt(caller, records, offsets, (own_key, fingerprint)))
+                positions = await self._attempt_if_expected(caller, records, offsets, (own_key, fingerprint))
+                return _result(records, positions)
         if receipt.request != fingerprint:
             detail = f"idempotency key {key!r} was already used for a different request; nothing was written"
             raise ProblemError(422, "payload-differs", detail, hint="Use a new key for a new request.")
@@ -98,7 +105,7 @@ class TransactionRunner:
                 _logger.warning("interrupted HTTP transactions stay open until a retry or their timeout: %s", error)
 
     @asynccontextmanager
-    async def _exclusive(self, key: str) -> AsyncIterator[None]:
+    async def _exclusive(self, key: tuple[str, str]) -> AsyncIterator[None]:
         while key in self._running:
             await self._running[key].wait()
         self._running[key] = asyncio.Event()
@@ -141,6 +148,23 @@ class TransactionRunner:
                 async with self._borrow_id(listing.transactional_id) as borrowed:
                     await client.fence_producers(borrowed, timeout_ms=_timeout_ms(caller))
 
+    async def _attempt_if_expected(
+        self,
+        caller: Caller,
+        records: Sequence[TopicRecord],
+        offsets: Sequence[OffsetInput],
+        key_and_fingerprint: tuple[str, str] | None,
+    ) -> list[tuple[int, int]]:
+        """Run `_attempt`, unless a group is not at its expected offset."""
+        for offset in offsets:
+            caller.topic(offset.topic, Operation.READ, offset.partition)
+        async with AsyncExitStack() as locks:
+            for group in _conditional_groups(offsets):
+                caller.require(Operation.READ, ResourceType.GROUP, group)
+                await locks.enter_async_context(self._exclusive(("group", group)))
+            await _check_expected_offsets(caller, offsets, is_stable=True)
+            return await self._attempt(caller, records, offsets, key_and_fingerprint)
+
     async def _attempt(
         self,
         caller: Caller,
@@ -152,7 +176,6 @@ class TransactionRunner:
         batches, topic_ids = _batches(caller, records), list(_topic_ids(caller, records).values())
         groups: defaultdict[str, dict[TopicPartition, Offset]] = defaultdict(dict)
         for offset in offsets:
-            caller.topic(offset.topic, Operation.READ, offset.partition)
             groups[offset.group][TopicPartition(offset.topic, offset.partition)] = Offset(offset.offset)
         client = await caller.client()
         async with self._borrow_id() as transactional_id:
@@ -163,6 +186,7 @@ class TransactionRunner:
                     positions = await _produce(producer, records, batches, now_ms=now_ms)
                     for group, group_offsets in groups.items():
                         await producer.send_offsets(group, group_offsets)
+                    await _check_expected_offsets(caller, offsets, is_stable=False)
                     if key_and_fingerprint is not None:
                         key, fingerprint = key_and_fingerprint
                         record = receipt_record(key, Receipt(fingerprint, positions, topic_ids=topic_ids))
@@ -177,6 +201,30 @@ class TransactionRunner:
                     raise outcome_unknown(error, has_key=key_and_fingerprint is not None) from error
             await _wait_for_markers(caller, transactional_id)
         return positions
+
+
+def _conditional_groups(offsets: Sequence[OffsetInput]) -> list[str]:
+    """Return the groups with an expected offset. They are sorted, so that requests lock them in the same order."""
+    return sorted({each.group for each in offsets if each.expected_offset is not UNSET})
+
+
+async def _check_expected_offsets(caller: Caller, offsets: Sequence[OffsetInput], *, is_stable: bool) -> None:
+    """Raise a 409 problem if a group's committed offset is not the expected one."""
+    committed = {
+        group: await (await caller.client()).list_committed_offsets(group, is_stable=is_stable)
+        for group in _conditional_groups(offsets)
+    }
+    for each in offsets:
+        if each.expected_offset is UNSET:
+            continue
+        topic_partition = TopicPartition(each.topic, each.partition)
+        found = committed[each.group].get(topic_partition)
+        current = None if found is None else int(found.offset)
+        if current != each.expected_offset:
+            actual = "has no offset" if current is None else f"is at offset {current}"
+            detail = f"group {each.group} {actual} in {topic_partition}, not at expected_offset; nothing was committed"
+            hint = "Read the records again from current_offset."
+            raise ProblemError(409, "offset-conflict", detail, hint=hint, current_offset=current)
 
 
 def _batches(caller: Caller, records: Sequence[TopicRecord]) -> dict[TopicPartition, list[int]]:
@@ -246,7 +294,7 @@ def _canonical(records: Sequence[TopicRecord], offsets: Sequence[OffsetInput]) -
         (each.topic, each.partition, each.record.key, each.record.value, each.record.headers, each.record.timestamp_ms)
         for each in records
     ]
-    return msgspec.msgpack.encode((rows, [(each.group, each.topic, each.partition, each.offset) for each in offsets]))
+    return msgspec.msgpack.encode((rows, [[part for part in astuple(each) if part is not UNSET] for each in offsets]))
 
 
 def _result(records: Sequence[TopicRecord], positions: list[tuple[int, int]], *, replayed: bool = False) -> WriteResult:
