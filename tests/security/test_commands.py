@@ -8,6 +8,7 @@ import pytest
 
 from exactlog.cli.main import main
 from exactlog.testing import Broker
+from exactlog.wal import Wal
 from tests.security.support import acl, logged_in
 
 CONFIG = {"acl.enabled": True, "super.users": "User:ANONYMOUS;User:root"}
@@ -108,3 +109,36 @@ def test_topic_create_succeeds_without_permission_to_describe(run, tmp_path, opt
 def test_bad_input_creates_nothing(run, tmp_path, line, stdin, code):
     assert run(f"{line} --data-dir {tmp_path}/data", stdin) == (code, None)
     assert not (tmp_path / "data").exists()
+
+
+@pytest.mark.parametrize(
+    ("options", "is_warned"),
+    [
+        ("--principal intern-* --topic a", True),
+        ("--principal bob --group pay*", True),
+        ("--principal bob --transactional-id * --prefixed", True),
+        ("--principal User:* --group * --topic *", False),
+    ],
+)
+def test_star_that_is_not_a_wildcard_gets_a_warning(capsys, tmp_path, options, is_warned):
+    assert main(f"acl add --deny --operation read {options} --data-dir {tmp_path}".split()) == 0
+
+    assert ("matches only a literal *" in capsys.readouterr().err) is is_warned
+
+
+def test_commands_and_the_wal_need_no_permission_to_describe_configs(run, tmp_path):
+    with Broker(tmp_path) as broker, Wal.open_sync(f"kafka://{broker.bootstrap_servers}", namespace="orders") as wal:
+        broker.create_topic("orders")
+        wal.open_region(1, create=True)
+    resources = "--topic orders --group orders --transactional-id orders --prefixed"
+    run(f"acl add --principal ANONYMOUS --operation read --operation write {resources} --data-dir {tmp_path}")
+
+    with Broker(tmp_path, config={"acl.enabled": True}) as broker:
+        at = f"-b {broker.bootstrap_servers}"
+        assert run(f"produce orders -p 0 {at}", b'{"value": "paid"}\n')[0] == 0
+        assert run(f"group reset-offsets orders-app orders --to start {at}")[0] == 0
+        for options in ("", "-g orders-app"):
+            assert [each["value"] for each in run(f"consume orders -n 1 {options} {at}")[1]] == ["paid"]
+        assert run(f"topic describe orders {at}")[1]["configs"] == []
+        with Wal.open_sync(f"kafka://{broker.bootstrap_servers}", namespace="orders") as wal:
+            assert wal.open_region(1).write(1, [b"entry"]) == 1

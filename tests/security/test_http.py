@@ -2,6 +2,7 @@
 
 import base64
 import json
+import logging
 import re
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import closing, contextmanager
@@ -16,7 +17,7 @@ from exactlog.http.application import ROUTES
 from exactlog.testing import Broker, Security
 from tests.http.support import TIMEOUT_S, Http
 from tests.security.permissions import CLUSTER, GROUP, HIDDEN, ID, TOPIC
-from tests.security.support import PASSWORD, QUICK, USERS, acl, connected
+from tests.security.support import PASSWORD, QUICK, USERS, SecureClient, acl, connected
 from tests.support.raw_client import batch_of
 from tests.support.valid_requests import prepare
 from tests.support.waiting import wait_until
@@ -225,3 +226,17 @@ def test_client_certificate_identifies_an_http_client():
         assert clients[2].get("/readyz").status == 200
         assert clients[0].append("made", "x" * 500_000).status == 201
         assert clients[0].values("made") == ["x" * 500_000]
+
+
+def test_denials_are_logged_and_an_allowed_request_is_not(caplog):
+    config = {"listeners": "PLAINTEXT://:0", "acl.enabled": True, "allow.everyone.if.no.acl.found": True}
+    caplog.set_level(logging.INFO, "exactlog.broker.security.failures")
+    with Broker(config=config, http=True) as broker, SecureClient(broker.port) as client:
+        http = Http(broker.http_url)
+        http.post("topics", {"name": "payroll"})
+        client.add_acls(acl("ANONYMOUS", "DELETE", "TOPIC", "payroll"), acl("other", "ALTER", "CLUSTER"))
+
+        assert http.read("payroll").status == 403
+        assert http.request("DELETE", "topics/payroll").status == 204
+
+    assert re.findall(r"denied (READ|DELETE) on (\w+)", caplog.text) == [("READ", "TOPIC")]

@@ -116,6 +116,14 @@ async def test_unprotected_listener_beyond_loopback_gets_a_warning(listener, htt
     assert [notice.partition(" on ")[0] for notice in notices if notice.startswith("NO ")] == [warning] * bool(warning)
 
 
+@pytest.mark.parametrize(("protocol", "is_warned"), [("PLAINTEXT", True), ("SASL_PLAINTEXT", False)])
+def test_http_without_the_passwords_of_the_kafka_listener_gets_a_warning(caplog, protocol, is_warned):
+    config = {"listeners": "SASL_PLAINTEXT://:0", "http.security.protocol": protocol, "in.memory": True}
+
+    with Broker(config=config, http=True):
+        assert ("NO AUTHENTICATION on HTTP" in caplog.text) is is_warned
+
+
 @pytest.mark.parametrize("version", [ssl.TLSVersion.TLSv1_2, ssl.TLSVersion.TLSv1_3])
 def test_large_and_pipelined_requests_pass_through_tls(broker, mutual, version):
     context = mutual.ssl_context("admin")

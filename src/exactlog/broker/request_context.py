@@ -11,7 +11,7 @@ from exactlog.broker.security.failures import log_denial
 from exactlog.broker.services import Address, BrokerServices, ClusterView
 from exactlog.core.codec.message_schema import Message
 from exactlog.core.codec.wire_types import Buffer
-from exactlog.core.model.authorization import Operation, Requester, ResourceType
+from exactlog.core.model.authorization import CLUSTER_NAME, Operation, Requester, ResourceType
 from exactlog.core.protocol.headers import RequestHeader
 from exactlog.network import RequestSource
 
@@ -57,23 +57,30 @@ class RequestContext(Struct, eq=False):
     _form: ResponseFormat
 
     def allows(self, operation: Operation, resource_type: ResourceType, name: str) -> bool:
-        """Return whether the authorizer allows the client to perform this operation."""
+        """Return whether the authorizer allows the client to perform this operation, and log a denial."""
         if self.broker.allows_everything:
             return True
-        connection = self._connection
-        requester = Requester(connection.principal, connection.peer.host, self.client_id)
+        requester = self._requester()
         if self.broker.authorizer.is_allowed(requester, operation, resource_type, name):
             return True
         log_denial(requester, operation, resource_type, name)
         return False
+
+    def allows_on_cluster(self, operation: Operation) -> bool:
+        """Check a cluster permission that a narrower one can replace. Its absence is not logged as a denial."""
+        return self.broker.allows_everything or self.broker.authorizer.is_allowed(
+            self._requester(), operation, ResourceType.CLUSTER, CLUSTER_NAME
+        )
+
+    def _requester(self) -> Requester:
+        return Requester(self._connection.principal, self._connection.peer.host, self.client_id)
 
     def allows_any_topic(self, operation: Operation) -> bool:
         """Return whether the client may perform the operation on some topic. With ACLs, it need not exist yet."""
         acls = self.broker.access.authorizer
         if acls is None:
             return any(self.allows(operation, ResourceType.TOPIC, each.name) for each in self.broker.topics.topics())
-        requester = Requester(self.principal, self.client_host, self.client_id)
-        return acls.allows_any(requester, operation, ResourceType.TOPIC)
+        return acls.allows_any(self._requester(), operation, ResourceType.TOPIC)
 
     def advertised(self) -> Address:
         """Return this broker's address for the clients of the request's listener."""

@@ -15,7 +15,7 @@ operation can raise these:
 from collections.abc import AsyncIterator, Awaitable, Callable, Collection, Mapping, Sequence
 from enum import IntEnum
 from types import TracebackType
-from typing import Final, Protocol, Self
+from typing import Final, Literal, Protocol, Self
 from uuid import UUID
 
 import msgspec
@@ -229,6 +229,9 @@ class LogDirectory(msgspec.Struct, frozen=True):
     partitions: Mapping[TopicPartition, int]
 
 
+ConfigsWanted = Literal["required", "optional", "none"]
+
+
 class TopicDescription(msgspec.Struct, frozen=True):
     """A topic, with partitions sorted by index and configs sorted by name."""
 
@@ -279,8 +282,12 @@ class Admin(Protocol):
     async def list_topics(self, *, include_internal: bool = False) -> tuple[TopicListing, ...]:
         """Return the topics, sorted by name."""
 
-    async def describe_topic(self, name: str) -> TopicDescription:
-        """Return a topic's partitions and configs. Raise `NotFoundError` if it does not exist."""
+    async def describe_topic(self, name: str, *, configs: ConfigsWanted = "required") -> TopicDescription:
+        """Return a topic's partitions and configs. Raise `NotFoundError` if it does not exist.
+
+        Configs need the permission DescribeConfigs. With `configs="optional"` they are empty if it is missing, and
+        with `"none"` they are not requested.
+        """
 
     async def create_topic(
         self,

@@ -47,4 +47,5 @@ async def check_replicas(admin: Admin, topic: str) -> None:
     """Log the single-replica warning for an existing topic. `create_topic` logs it for a new one."""
     broker_count = len((await admin.describe_cluster()).brokers)
     if broker_count > 1:
-        warn_of_single_replica(topic, (await admin.describe_topic(topic)).partitions, broker_count=broker_count)
+        described = await admin.describe_topic(topic, configs="none")
+        warn_of_single_replica(topic, described.partitions, broker_count=broker_count)

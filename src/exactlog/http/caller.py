@@ -7,6 +7,7 @@ from contextlib import asynccontextmanager, suppress
 from msgspec import Struct
 from msgspec.structs import replace
 
+from exactlog.broker.security.failures import log_denial
 from exactlog.broker.services import BrokerServices
 from exactlog.broker.topics.partition_lookup import OPENING_WAIT_S, closed_partitions, offline_reason
 from exactlog.broker.topics.topic_registry import Topic
@@ -74,8 +75,10 @@ class Caller(Struct, frozen=True):
         """Return whether the authorizer allows the operation."""
         if self.services.allows_everything:
             return True
-        requester = Requester(self.identity.principal, self.peer.host, CLIENT_ID)
-        return self.services.authorizer.is_allowed(requester, operation, resource_type, name)
+        return self.services.authorizer.is_allowed(self._requester(), operation, resource_type, name)
+
+    def _requester(self) -> Requester:
+        return Requester(self.identity.principal, self.peer.host, CLIENT_ID)
 
     def may_describe(self, topic: str) -> bool:
         """Return whether the client may see a topic's name and offsets."""
@@ -85,6 +88,7 @@ class Caller(Struct, frozen=True):
         """Raise a 403 problem unless the authorizer allows the operation, or 401 if the password is no longer valid."""
         self.identity.check_is_current(self.services)
         if not self.allows(operation, resource_type, name):
+            log_denial(self._requester(), operation, resource_type, name)
             detail = f"{operation.name} on {resource_type.name.lower()} {name} is not allowed"
             raise ProblemError(403, "not-allowed", detail)
 

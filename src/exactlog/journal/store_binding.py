@@ -12,8 +12,7 @@ from msgspec.structs import replace
 
 from exactlog.client.ports import Client
 from exactlog.core.journal.errors import StoreMismatch
-from exactlog.core.model.error_code import ErrorCode
-from exactlog.core.model.errors import KafkaError, NotFoundError
+from exactlog.core.model.errors import NotFoundError
 from exactlog.core.model.ids import TopicPartition
 from exactlog.journal.store_ports import JournalStore
 from exactlog.journal.store_positions import Histories, StorePositions
@@ -42,15 +41,7 @@ class LostOffsets(Struct, frozen=True):
 
 async def describe(client: Client, topic: str) -> TopicInfo:
     """Look up a topic without creating it. Raises `NotFoundError`."""
-    try:
-        found = await client.describe_topic(topic)
-    except KafkaError as error:
-        if error.error_code is not ErrorCode.TOPIC_AUTHORIZATION_FAILED:
-            raise
-        for listed in await client.list_topics():  # the ACLs may allow Describe but not DescribeConfigs
-            if listed.name == topic:
-                return TopicInfo(topic, listed.topic_id, listed.partition_count, {})
-        raise
+    found = await client.describe_topic(topic, configs="optional")
     configs = {entry.name: entry.value for entry in found.configs}
     return TopicInfo(topic, found.topic_id, len(found.partitions), configs)
 

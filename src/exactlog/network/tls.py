@@ -5,7 +5,9 @@ it. It also drops the alert that tells a client why its certificate was rejected
 """
 
 import asyncio
+import base64
 import logging
+import math
 import re
 import ssl
 from collections.abc import Callable, Iterable
@@ -16,6 +18,7 @@ from typing import Any, Final, cast
 from exactlog.core.config.broker_configs import BrokerConfig
 from exactlog.core.model.authorization import ANONYMOUS
 from exactlog.core.model.errors import ConfigError
+from exactlog.core.security.certificates import expiry_s, principal_of
 
 _logger = logging.getLogger(__name__)
 
@@ -24,18 +27,7 @@ _READ_BYTES: Final = 64 * 1024
 _WRITE_BYTES: Final = 128 * 1024
 """Large responses are encrypted in pieces of this size, because a `MemoryBIO` keeps its largest size forever."""
 _VERIFY_MODES: Final = {"none": ssl.CERT_NONE, "requested": ssl.CERT_OPTIONAL, "required": ssl.CERT_REQUIRED}
-_SHORT_NAMES: Final = {
-    "commonName": "CN",
-    "organizationalUnitName": "OU",
-    "organizationName": "O",
-    "localityName": "L",
-    "stateOrProvinceName": "ST",
-    "countryName": "C",
-    "streetAddress": "STREET",
-    "domainComponent": "DC",
-    "userId": "UID",
-}
-_SPECIAL: Final = re.compile(r'[,=+<>#;"\\]|^ | $')
+_PEM_CERTIFICATE: Final = re.compile(rb"-----BEGIN (?:TRUSTED |X509 )?CERTIFICATE-----(.*?)-----END", re.DOTALL)
 
 
 class Certificates:
@@ -94,16 +86,20 @@ class Certificates:
         return context
 
 
-def principal_of(tls: ssl.SSLObject) -> str:
-    """Return the subject of the verified client certificate in RFC 2253 form, as Kafka does, or the anonymous user."""
+def _principal(tls: ssl.SSLObject) -> str:
+    """Return the principal of the verified client certificate, or the anonymous user."""
     subject: Any = (tls.getpeercert() or {}).get("subject")
-    if not subject:
-        return ANONYMOUS
-    return "User:" + ",".join("+".join(_attribute(*pair) for pair in names) for names in reversed(subject))
+    certificate = tls.getpeercert(binary_form=True)
+    return principal_of(certificate, subject) if certificate and subject else ANONYMOUS
 
 
-def _attribute(name: str, value: str) -> str:
-    return _SHORT_NAMES.get(name, name) + "=" + _SPECIAL.sub(r"\\\g<0>", value)
+def certificate_expiry_s(config: BrokerConfig) -> float:
+    """Return when the first certificate of the broker's chain expires, or NaN while its file is unusable."""
+    try:
+        content = Path(config.ssl_certificate_location).read_bytes()
+        return min(expiry_s(base64.b64decode(each)) for each in _PEM_CERTIFICATE.findall(content))
+    except (OSError, ValueError, IndexError):
+        return math.nan
 
 
 def _reason(error: OSError) -> str:
@@ -225,7 +221,7 @@ class TlsLayer(asyncio.Protocol):
             if not self._is_established and not self._is_shut:
                 tls.do_handshake()
                 self._is_established = True
-                self._on_established(principal_of(tls))
+                self._on_established(_principal(tls))
             while not (self._is_paused or self._is_shut or self._has_peer_ended) and (
                 incoming.pending or tls.pending()
             ):

@@ -6,7 +6,9 @@ A broker with only plaintext listeners imports neither.
 import asyncio
 import ipaddress
 import logging
-from collections.abc import Callable
+from collections.abc import Callable, Iterator
+from functools import partial
+from typing import Final
 
 from msgspec.structs import replace
 
@@ -14,18 +16,45 @@ from exactlog.broker.security.access import AccessControl
 from exactlog.broker.security.failures import log_failure
 from exactlog.core.config.broker_configs import BrokerConfig
 from exactlog.core.config.listeners import Listener, SecurityProtocol
+from exactlog.core.model.metrics import Registry
 from exactlog.network.connection import Connection
 from exactlog.network.server import TcpServer, bind
 
 _logger = logging.getLogger(__name__)
 
+_EXPIRY_WARNING_DAYS: Final = 14
+
 
 def check_certificates(config: BrokerConfig) -> None:
     """Raise `ConfigError` if TLS is used and its files cannot be loaded."""
-    if config.http_protocol.has_tls or any(listener.protocol.has_tls for listener in config.client_listeners):
+    if _uses_tls(config):
         from exactlog.network.tls import Certificates  # noqa: PLC0415
 
         Certificates(config, config.ssl_client_auth)
+
+
+def watch_certificate_expiry(config: BrokerConfig, metrics: Registry, *, now_ms: int) -> None:
+    """If TLS is used, export the certificate's expiry time, and warn if that time is near or past."""
+    if not _uses_tls(config):
+        return
+    from exactlog.network.tls import certificate_expiry_s  # noqa: PLC0415
+
+    description = "When the broker's TLS certificate, or one in its chain, expires."
+    expiry = metrics.gauge(
+        "exactlog_tls_certificate_expiry_timestamp_seconds", description, read=partial(certificate_expiry_s, config)
+    )
+    days = (expiry.value - now_ms / 1000) / 86_400
+    if days < _EXPIRY_WARNING_DAYS:
+        state = "has expired, so clients cannot connect" if days < 0 else f"expires in {days:.1f} days"
+        _logger.warning("the TLS certificate %s %s; replace the file", config.ssl_certificate_location, state)
+
+
+def _uses_tls(config: BrokerConfig) -> bool:
+    return config.http_protocol.has_tls or any(listener.protocol.has_tls for listener in config.client_listeners)
+
+
+def _authenticates(protocol: SecurityProtocol, config: BrokerConfig) -> bool:
+    return protocol.has_sasl or (protocol.has_tls and config.ssl_client_auth == "required")
 
 
 async def open_listeners(
@@ -106,15 +135,14 @@ def security_notices(listeners: list[Listener], config: BrokerConfig, access: Ac
         protocol = listener.protocol
         if is_loopback_host(listener.host):
             continue
-        if not protocol.has_sasl and not (protocol.has_tls and config.ssl_client_auth == "required"):
-            power = "acts as User:ANONYMOUS" if config.acl_enabled else "can read, write and delete all data"
+        if not _authenticates(protocol, config):
             notices.append(
-                f"NO AUTHENTICATION on {listener}: anyone who can reach this address {power}; see docs/security.md"
+                f"NO AUTHENTICATION on {listener}: anyone who can reach this address {_anonymous_power(config)}; "
+                "see docs/security.md"
             )
         elif not protocol.has_tls:
             notices.append(f"NO ENCRYPTION on {listener}: records and PLAIN passwords can be read on the network")
-    if config.has_http and not config.http_protocol.has_tls and not is_loopback_host(config.http_host):
-        notices.append(f"NO ENCRYPTION on http://{config.http_host}: records and passwords can be read on the network")
+    notices += _http_notices(config, protocols) if config.has_http else []
     if config.ssl_client_auth != "none" and SecurityProtocol.SSL not in {*protocols, config.http_protocol}:
         notices.append("ssl.client.auth has no effect, because no listener has the protocol SSL")
     if access.state.users and not any(protocol.has_sasl for protocol in (*protocols, config.http_protocol)):
@@ -126,3 +154,19 @@ def security_notices(listeners: list[Listener], config: BrokerConfig, access: Ac
     ):
         notices.append("every request is denied, because there are no ACLs and super.users is empty")
     return notices
+
+
+def _http_notices(config: BrokerConfig, kafka_protocols: set[SecurityProtocol]) -> Iterator[str]:
+    is_open = not (config.http_token or _authenticates(config.http_protocol, config))
+    if is_open and any(_authenticates(protocol, config) for protocol in kafka_protocols):
+        yield (
+            f"NO AUTHENTICATION on HTTP, because http.security.protocol is {config.http_protocol}: anyone who can "
+            f"reach it, also through a proxy, {_anonymous_power(config)}; behind a proxy that ends TLS, "
+            "use SASL_PLAINTEXT"
+        )
+    if not config.http_protocol.has_tls and not is_loopback_host(config.http_host):
+        yield f"NO ENCRYPTION on http://{config.http_host}: records and passwords can be read on the network"
+
+
+def _anonymous_power(config: BrokerConfig) -> str:
+    return "acts as User:ANONYMOUS" if config.acl_enabled else "can read, write and delete all data"

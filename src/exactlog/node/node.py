@@ -42,7 +42,7 @@ from exactlog.network.limits import NetworkLimits
 from exactlog.network.server import TcpServer
 from exactlog.node.clock import SystemClock
 from exactlog.node.durability import Durability
-from exactlog.node.listeners import check_certificates, open_listeners
+from exactlog.node.listeners import check_certificates, open_listeners, watch_certificate_expiry
 from exactlog.storage.catalog.boot_id import note_boot
 from exactlog.storage.catalog.catalog import CATALOG_NAME, Catalog
 from exactlog.storage.engines.commit_journal_engine import CommitJournalEngine
@@ -176,7 +176,9 @@ class Node:
             if self.membership is None and self.config.data_dir is not None:  # the lock checks only the real disk
                 check_no_sync_failure(self.filesystem, str(self.config.data_dir))
             self._parts = _Parts(self, self._inherited, backup_store)
-            self.cluster_id = self._parts.services.cluster_id
+            services = self._parts.services
+            self.cluster_id = services.cluster_id
+            watch_certificate_expiry(self.config, services.metrics, now_ms=services.clock.now_ms())
             if self._parts.backup is not None and self.membership is None:  # a leader must serve in any case
                 await self._parts.backup.check()
             if self._inherited is None:

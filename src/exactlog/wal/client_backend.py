@@ -76,7 +76,7 @@ class ClientBackend:
 
     async def topic_configs(self, topic: str) -> dict[str, str | None]:
         """See `WalBackend`."""
-        described = await self._client.describe_topic(topic)
+        described = await self._client.describe_topic(topic, configs="optional")
         if len(described.partitions) != 1:
             raise RegionTopicsError(
                 f"topic {topic} has {len(described.partitions)} partitions, but a region's topic must have one",

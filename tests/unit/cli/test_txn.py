@@ -57,7 +57,7 @@ class ToldClient:
         state = TopicListing("__transaction_state", None, 50, is_internal=True)
         return (TopicListing("orders", None, 2, is_internal=False), *([state] if include_internal else []))
 
-    async def describe_topic(self, name):
+    async def describe_topic(self, name, *, configs):
         if name != "orders":
             raise NotFoundError(f"topic {name} does not exist")
         return type("Described", (), {"partitions": [type("P", (), {"partition": number}) for number in (0, 1)]})

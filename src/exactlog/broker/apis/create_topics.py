@@ -21,7 +21,7 @@ from exactlog.broker.rejection_log import logged_error
 from exactlog.broker.request_context import RequestContext
 from exactlog.core.config.broker_configs import describe_broker_config
 from exactlog.core.config.topic_configs import TopicConfig, describe_topic_config
-from exactlog.core.model.authorization import CLUSTER_NAME, Operation, ResourceType
+from exactlog.core.model.authorization import Operation, ResourceType
 from exactlog.core.model.error_code import ErrorCode
 from exactlog.core.model.errors import KafkaError
 from exactlog.core.model.ids import ZERO_UUID
@@ -89,9 +89,7 @@ async def _create(topic: CreatableTopic, context: RequestContext, *, validate_on
 
 
 def _may_create(name: str, context: RequestContext) -> bool:
-    return context.allows(Operation.CREATE, ResourceType.CLUSTER, CLUSTER_NAME) or context.allows(
-        Operation.CREATE, ResourceType.TOPIC, name
-    )
+    return context.allows_on_cluster(Operation.CREATE) or context.allows(Operation.CREATE, ResourceType.TOPIC, name)
 
 
 def _partition_count(topic: CreatableTopic, context: RequestContext) -> int:

@@ -12,7 +12,7 @@ from exactlog.broker.handling.topic_creation import check_is_not_internal
 from exactlog.broker.handling.turns import in_turns
 from exactlog.broker.request_context import RequestContext
 from exactlog.broker.topics.topic_registry import Topic
-from exactlog.core.model.authorization import CLUSTER_NAME, Operation, ResourceType
+from exactlog.core.model.authorization import Operation, ResourceType
 from exactlog.core.model.error_code import ErrorCode
 from exactlog.core.model.errors import KafkaError
 from exactlog.core.model.ids import ZERO_UUID
@@ -87,9 +87,7 @@ def _find(state: DeleteTopicState, context: RequestContext) -> Topic:
 
 def _may(operation: Operation, topic: str, context: RequestContext) -> bool:
     """Check a topic permission. DELETE on the cluster grants it for every topic."""
-    return context.allows(Operation.DELETE, ResourceType.CLUSTER, CLUSTER_NAME) or context.allows(
-        operation, ResourceType.TOPIC, topic
-    )
+    return context.allows_on_cluster(Operation.DELETE) or context.allows(operation, ResourceType.TOPIC, topic)
 
 
 def _visible_name(state: DeleteTopicState, context: RequestContext) -> str | None:

@@ -18,7 +18,7 @@ from exactlog.broker.handling.error_versions import error_for_version
 from exactlog.broker.handling.limit_rejections import log_transaction_rejection
 from exactlog.broker.rejection_log import log_rejection
 from exactlog.broker.request_context import RequestContext
-from exactlog.core.model.authorization import CLUSTER_NAME, Operation, ResourceType
+from exactlog.core.model.authorization import Operation, ResourceType
 from exactlog.core.model.decisions import Decision, Waiter
 from exactlog.core.model.error_code import ErrorCode
 from exactlog.core.model.ids import NO_PRODUCER_EPOCH, NO_PRODUCER_ID, ProducerEpoch, ProducerId
@@ -108,5 +108,5 @@ def _authorization_error(request: InitProducerIdRequest, context: RequestContext
         if context.allows(Operation.WRITE, ResourceType.TRANSACTIONAL_ID, request.transactional_id):
             return None
         return ErrorCode.TRANSACTIONAL_ID_AUTHORIZATION_FAILED
-    is_allowed = context.allows(Operation.IDEMPOTENT_WRITE, ResourceType.CLUSTER, CLUSTER_NAME)
+    is_allowed = context.allows_on_cluster(Operation.IDEMPOTENT_WRITE)
     return None if is_allowed or context.allows_any_topic(Operation.WRITE) else ErrorCode.CLUSTER_AUTHORIZATION_FAILED

@@ -12,7 +12,7 @@ from msgspec import Struct
 from exactlog.broker.handling.coordinator_requests import OutcomeCollector, read_latest
 from exactlog.broker.request_context import RequestContext
 from exactlog.core.group.requests import GroupOverview
-from exactlog.core.model.authorization import CLUSTER_NAME, Operation, ResourceType
+from exactlog.core.model.authorization import Operation, ResourceType
 from exactlog.core.model.error_code import ErrorCode
 from exactlog.core.protocol.messages.list_groups import ListedGroup, ListGroupsRequest, ListGroupsResponse
 
@@ -39,7 +39,7 @@ def _list(
     error = next((outcome for outcome in outcomes if isinstance(outcome, ErrorCode)), None)
     if error is not None:
         return ListGroupsResponse(error_code=error)
-    sees_all = context.allows(Operation.DESCRIBE, ResourceType.CLUSTER, CLUSTER_NAME)
+    sees_all = context.allows_on_cluster(Operation.DESCRIBE)
     states = {state.lower() for state in request.states_filter}
     types = {group_type.lower() for group_type in request.types_filter}
     listed = [

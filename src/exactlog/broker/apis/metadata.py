@@ -24,7 +24,7 @@ from exactlog.broker.rejection_log import log_rejection
 from exactlog.broker.request_context import RequestContext
 from exactlog.broker.services import ClusterView
 from exactlog.broker.topics.topic_registry import Topic
-from exactlog.core.model.authorization import CLUSTER_NAME, Operation, ResourceType
+from exactlog.core.model.authorization import Operation, ResourceType
 from exactlog.core.model.error_code import ErrorCode
 from exactlog.core.model.errors import KafkaError
 from exactlog.core.model.ids import ZERO_UUID
@@ -101,9 +101,7 @@ def _names_to_create(request: MetadataRequest, context: RequestContext) -> list[
 
 
 def _may_create(name: str, context: RequestContext) -> bool:
-    return context.allows(Operation.CREATE, ResourceType.CLUSTER, CLUSTER_NAME) or context.allows(
-        Operation.CREATE, ResourceType.TOPIC, name
-    )
+    return context.allows_on_cluster(Operation.CREATE) or context.allows(Operation.CREATE, ResourceType.TOPIC, name)
 
 
 def _may_describe(name: str, context: RequestContext) -> bool:

@@ -14,7 +14,7 @@ from exactlog.broker.handling.leader_epochs import leader_epoch_error
 from exactlog.broker.request_context import RequestContext
 from exactlog.broker.topics.partition_lookup import closed_partitions, find_partition, open_partitions
 from exactlog.core.deltalog.table_history import compacted_end
-from exactlog.core.model.authorization import CLUSTER_NAME, Operation, ResourceType
+from exactlog.core.model.authorization import Operation, ResourceType
 from exactlog.core.model.error_code import ErrorCode
 from exactlog.core.model.ids import LeaderEpoch, TopicPartition
 from exactlog.core.protocol.messages.offset_for_leader_epoch import (
@@ -45,7 +45,7 @@ async def _respond_when_open(
 
 
 def _respond(request: OffsetForLeaderEpochRequest, context: RequestContext) -> OffsetForLeaderEpochResponse:
-    sees_all = context.allows(Operation.CLUSTER_ACTION, ResourceType.CLUSTER, CLUSTER_NAME)
+    sees_all = context.allows_on_cluster(Operation.CLUSTER_ACTION)
     return OffsetForLeaderEpochResponse(
         topics=tuple(
             OffsetForLeaderTopicResult(

@@ -60,7 +60,7 @@ async def handle(request: WriteTxnMarkersRequest, context: RequestContext) -> Wr
 
 def _may_write(context: RequestContext) -> bool:
     """Return whether the client is an administrator or another broker."""
-    return context.allows(Operation.ALTER, ResourceType.CLUSTER, CLUSTER_NAME) or context.allows(
+    return context.allows_on_cluster(Operation.ALTER) or context.allows(
         Operation.CLUSTER_ACTION, ResourceType.CLUSTER, CLUSTER_NAME
     )
 

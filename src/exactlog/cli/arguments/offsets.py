@@ -15,7 +15,7 @@ async def find_partitions(client: Client, topic: str, partitions: Collection[int
     Raises:
         NotFoundError: the topic or one of the partitions does not exist.
     """
-    described = await client.describe_topic(topic)
+    described = await client.describe_topic(topic, configs="none")
     known = [partition.partition for partition in described.partitions]
     if missing := set(partitions).difference(known):
         raise NotFoundError(

@@ -493,7 +493,7 @@ async def choose_partition(client: Client, options: RecordOptions, records: Sequ
         return options.partition
     named = {record.partition for record in records if record.partition is not None}
     if not named:
-        named = {found.partition for found in (await client.describe_topic(options.topic)).partitions}
+        named = {found.partition for found in (await client.describe_topic(options.topic, configs="none")).partitions}
     partition, *others = sorted(named)
     if others:
         raise InvalidUsageError(

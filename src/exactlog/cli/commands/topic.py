@@ -104,7 +104,7 @@ def create(
             if not if_not_exists:
                 error.hint = "Add --if-not-exists to accept an existing topic."
                 raise
-            return {**topic_row(await client.describe_topic(name)), "created": False}
+            return {**topic_row(await client.describe_topic(name, configs="none")), "created": False}
         return {**topic_row(created), "created": True}
 
     write_object(_change_topic(settings, name, partitions, work), output=settings.output_of_list())
@@ -282,14 +282,14 @@ async def alter_topic(
                 raise
             done = f"topic {name} now has {partition_count} partitions, but changing its configuration failed: {error}"
             raise PartlyDoneError(done, error) from error
-    described = await client.describe_topic(name)
+    described = await client.describe_topic(name, configs="required" if changes else "none")
     altered = {config.name: config.value for config in described.configs if config.name in changes}
     return {**topic_row(described), "configs": altered}
 
 
 async def describe_topic(client: Client, name: str) -> DescribedTopic:
     """Fetch a topic's partitions, offsets and configuration."""
-    found = await client.describe_topic(name)
+    found = await client.describe_topic(name, configs="optional")
     topic_partitions = {
         partition.partition: TopicPartition(name, partition.partition) for partition in found.partitions
     }

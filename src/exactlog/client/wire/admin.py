@@ -12,6 +12,7 @@ from exactlog.client.ports import (
     ClusterDescription,
     ConfigEntry,
     ConfigSource,
+    ConfigsWanted,
     IsolationLevel,
     ListedOffset,
     LogDirectory,
@@ -131,8 +132,19 @@ class WireAdmin:
         )
         return tuple(sorted(listings, key=lambda listing: listing.name))
 
-    async def describe_topic(self, name: str) -> TopicDescription:
+    async def describe_topic(self, name: str, *, configs: ConfigsWanted = "required") -> TopicDescription:
         """See `Admin`."""
+
+        async def entries() -> tuple[ConfigEntry, ...]:
+            try:
+                return () if configs == "none" else await self._describe_configs(name)
+            except KafkaError as error:
+                if error.error_code is not ErrorCode.TOPIC_AUTHORIZATION_FAILED:
+                    raise
+                if configs == "required":
+                    error.hint = f"Add an ACL that allows describe-configs on the topic {name}."
+                    raise
+                return ()
 
         async def attempt() -> TopicDescription:
             self._cluster.forget(name)
@@ -142,7 +154,7 @@ class WireAdmin:
                 topic_id=_id_or_none(topic.listing.topic_id),
                 is_internal=topic.listing.is_internal,
                 partitions=topic.partitions,
-                configs=await self._describe_configs(name),
+                configs=await entries(),
             )
 
         return await self._retry(f"describe topic {name}", attempt)

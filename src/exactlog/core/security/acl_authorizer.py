@@ -12,6 +12,7 @@ from typing import Final
 
 from exactlog.core.model.authorization import BROKER_PRINCIPAL, Operation, Requester, ResourceType
 from exactlog.core.security.acls import EVERYONE, WILDCARD, Acl, AclOperation, PatternType, Permission
+from exactlog.core.security.certificates import former_spelling
 
 _DECISIONS_MAX: Final = 20_000
 _CACHED_NAME_LENGTH_MAX: Final = 256  # clients choose the names, so longer ones could fill the memory
@@ -49,17 +50,18 @@ class AclAuthorizer:
     def allows_any(self, requester: Requester, operation: Operation, resource_type: ResourceType) -> bool:
         """Return whether the operation is allowed on some resource of the type, even one that does not exist yet."""
         by_principal = self._index.by_principal
-        acls = (*by_principal.get(requester.principal, ()), *by_principal.get(EVERYONE, ()))
+        acls = [acl for principal in (*_spellings(requester), EVERYONE) for acl in by_principal.get(principal, ())]
         # A name that ends in NUL stands for the names that only a prefix or the wildcard matches.
         names = {acl.resource_name + "\0" * (acl.pattern_type == PatternType.PREFIXED) for acl in acls}
         return any(self.is_allowed(requester, operation, resource_type, name) for name in ("\0", *names))
 
     def _decide(self, requester: Requester, operation: Operation, acls: list[Acl]) -> bool:
-        if requester.principal in self._super_users:
+        spellings = _spellings(requester)
+        if spellings & self._super_users:
             return True
         is_allowed = self._allow_without_acl and not acls
         for acl in acls:
-            if acl.principal in {requester.principal, EVERYONE} and _covers(acl.host, requester.host):
+            if (acl.principal == EVERYONE or acl.principal in spellings) and _covers(acl.host, requester.host):
                 is_named = acl.operation in {operation, AclOperation.ALL}
                 if acl.permission_type == Permission.ALLOW:
                     is_allowed = is_allowed or is_named or acl.operation in _IMPLIED_BY.get(operation, ())
@@ -86,6 +88,10 @@ class _Index:
         for length in self._prefix_lengths:
             if length <= len(name):
                 yield from self._by_pattern.get((resource_type, PatternType.PREFIXED, name[:length]), ())
+
+
+def _spellings(requester: Requester) -> set[str]:
+    return {requester.principal, former_spelling(requester.principal)}
 
 
 @lru_cache(maxsize=1_024)
