@@ -21,6 +21,7 @@ from exactlog.core.journal.errors import ForkedJournalError, JournalInputError
 from exactlog.core.journal.event_journal_format import encode_action
 from exactlog.core.journal.keys import JournalKey
 from exactlog.core.journal.renumbering import append_in
+from exactlog.core.journal.state import JournalState
 from exactlog.core.model.ids import TopicPartition
 from exactlog.core.protocol.messages.produce import NO_LOG_TOKEN, NO_NUMBER, DirectConditions, KeyCondition
 from exactlog.journal.log.brokers import EmbeddedBrokers
@@ -123,15 +124,21 @@ class DirectCommitter:
     async def _number_since(self, appends: _Appends, topic_partition: TopicPartition, since: int) -> list[Numbered]:
         numbered = []
         for key, pending in appends.items():
-            one = number(self._appender, key, pending, await self._state(key, topic_partition, since))
+            one = number(self._appender, key, pending, await self._state(key, pending, topic_partition, since))
             check(one)
             numbered.append(one)
         return numbered
 
-    async def _state(self, key: JournalKey, topic_partition: TopicPartition, since: int) -> StateAtOffset:
+    async def _state(
+        self, key: JournalKey, pending: Sequence[PendingAppend], topic_partition: TopicPartition, since: int
+    ) -> StateAtOffset:
         """Return a state that includes the actions before `since`, without a request if possible."""
         known = self._appender.states.get(key, seen_within_s=_FOREVER_S)
-        if known is not None and known.offset + 1 >= since and not self._views.is_known_outdated(key, known):
+        if (
+            known is not None
+            and known.offset + 1 >= since
+            and (_may_be_renumbered(pending, known.state) or not self._views.is_known_outdated(key, known))
+        ):
             return known
         known = await self._views.recent(key, topic_partition)
         return known if known is not None and known.offset + 1 >= since else await self._appender.load(key)
@@ -172,18 +179,20 @@ class DirectCommitter:
         return committed
 
 
-def _condition(one: Numbered) -> KeyCondition:
-    """Return a journal's condition. Only appends that continue an incarnation with any numbers may be renumbered."""
-    state = one.known.state
-    is_open = (
+def _may_be_renumbered(pending: Sequence[PendingAppend], state: JournalState | None) -> bool:
+    """Return whether the appends continue an incarnation, and the caller accepts any numbers for them."""
+    return (
         state is not None
         and not state.is_reset
-        and all(each.draft.expect.is_any for each in one.pending)
-        and all(event.seq_nr is None for each in one.pending for event in each.draft.events)
+        and all(each.draft.expect.is_any for each in pending)
+        and all(event.seq_nr is None for each in pending for event in each.draft.events)
     )
+
+
+def _condition(one: Numbered) -> KeyCondition:
     return KeyCondition(
         key=one.key.id.encode(),
         unchanged_since=one.known.offset + 1,
-        first_number=one.appends[0].range.first if is_open else NO_NUMBER,
+        first_number=one.appends[0].range.first if _may_be_renumbered(one.pending, one.known.state) else NO_NUMBER,
         last_number=one.appends[-1].range.last,
     )

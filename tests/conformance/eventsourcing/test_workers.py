@@ -1,5 +1,6 @@
 """Several workers of one application: their saves are single requests, and none blocks or aborts another."""
 
+import shutil
 import signal
 import subprocess
 import sys
@@ -9,7 +10,7 @@ from contextlib import suppress
 from threading import Event
 
 import pytest
-from eventsourcing.persistence import IntegrityError, OperationalError
+from eventsourcing.persistence import DatabaseError, IntegrityError, OperationalError
 
 from exactlog.core.protocol.messages.produce import ProduceRequest
 from exactlog.testing import ErrorCode
@@ -85,6 +86,26 @@ def test_workers_continue_after_the_broker_is_killed(running_broker, workers, pa
     with pytest.raises(IntegrityError):
         save(one, event("a", 1))
     workers.assert_recorded(saved | save(one, event("a", 2)))
+
+
+def test_save_is_rejected_after_the_log_was_restored_and_has_grown_to_the_same_end(
+    tmp_path, running_broker, workers, pair
+):
+    one, _, saved = pair
+    directory = running_broker.data_dir
+    running_broker.stop()
+    shutil.copytree(directory, tmp_path / "copy")
+    running_broker.start()
+    save(one, event("a", 1))
+    running_broker.stop()
+    shutil.rmtree(directory)
+    shutil.copytree(tmp_path / "copy", directory)
+    running_broker.start()
+    saved |= save(workers.new(), event("c", 0))
+
+    with pytest.raises(DatabaseError):
+        save(one, event("a", 2))
+    workers.assert_recorded(saved)
 
 
 def test_topic_that_compresses_stores_renumbered_saves(running_broker, workers):

@@ -3,7 +3,8 @@
 import asyncio
 import errno
 import itertools
-from contextlib import suppress
+from contextlib import AsyncExitStack, suppress
+from copy import copy
 from functools import partial
 from random import Random
 
@@ -20,7 +21,7 @@ from exactlog.core.model.ids import TopicPartition
 from exactlog.journal import ANY, NO_STREAM, Conflict, Journals, JournalSettings, ReadBarrier
 from exactlog.journal.replication.replicator import Replicator, ReplicatorSettings
 from exactlog.node import node
-from exactlog.testing import FailingFilesystem
+from exactlog.testing import Broker, FailingFilesystem
 
 PARTITION = TopicPartition("direct", 0)
 IDS = "abcde"
@@ -57,7 +58,7 @@ class Writers:
         except Conflict:
             self.rejected.update(events.values())
         else:
-            self.acknowledged |= {event: one.appended for event, one in pending.items()}
+            self.acknowledged.update({event: one.appended for event, one in pending.items()})
 
     async def cancel(self, name):
         task = asyncio.create_task(self.commit(name))
@@ -94,6 +95,21 @@ async def fold_log(journals):
     return effective, kept, states
 
 
+async def assert_results_match_the_log(journals, writers):
+    effective, kept, states = await fold_log(journals)
+    assert writers.acknowledged.items() <= effective.items()
+    assert writers.rejected.isdisjoint(effective)
+    assert all(events <= effective.keys() or events.isdisjoint(effective) for events in writers.commits)
+    for key_id, events in kept.items():
+        undeleted = [event for event in events if effective[event].seq_nr > states[key_id].delete_to]
+        assert [record.event async for record in writers.journal(key_id).read()] == undeleted
+    delivered = [event async for event in journals.subscribe(PARTITION.topic, follow=False)]
+    assert [one.record.event for one in delivered] == sorted(itertools.chain(*kept.values()), key=list(effective).index)
+    for at in range(0, len(delivered), 25):
+        resumed = journals.subscribe(PARTITION.topic, after=delivered[at].cursor, follow=False)
+        assert [event async for event in resumed] == delivered[at + 1 :]
+
+
 @pytest.mark.slow
 @pytest.mark.parametrize("seed", range(3))
 async def test_results_of_direct_commits_match_the_log(seed, tmp_path, monkeypatch):
@@ -106,18 +122,27 @@ async def test_results_of_direct_commits_match_the_log(seed, tmp_path, monkeypat
         replicating = asyncio.create_task(replicator.run())
         await asyncio.gather(*map(writers.run, ["one", "two", "three"]))
 
-        effective, kept, states = await fold_log(journals)
-        assert writers.acknowledged.items() <= effective.items()
-        assert writers.rejected.isdisjoint(effective)
-        assert all(events <= effective.keys() or events.isdisjoint(effective) for events in writers.commits)
-        for key_id, events in kept.items():
-            undeleted = [event for event in events if effective[event].seq_nr > states[key_id].delete_to]
-            assert [record.event async for record in writers.journal(key_id).read()] == undeleted
-        delivered = [event async for event in journals.subscribe(PARTITION.topic, follow=False)]
-        assert [one.record.event for one in delivered] == sorted(
-            itertools.chain(*kept.values()), key=list(effective).index
-        )
-        for at in range(0, len(delivered), 25):
-            resumed = journals.subscribe(PARTITION.topic, after=delivered[at].cursor, follow=False)
-            assert [event async for event in resumed] == delivered[at + 1 :]
+        await assert_results_match_the_log(journals, writers)
         await stop_task(replicating)
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("seed", range(3))
+async def test_results_of_several_processes_match_the_log_despite_lost_responses(seed):
+    with Broker(config={"in.memory": True}) as broker:
+        broker.create_topic(PARTITION.topic, config={"retention.ms": -1})
+        url, chance = f"kafka://{broker.bootstrap_servers}", Random(seed)
+        async with AsyncExitStack() as stack:
+            first = await stack.enter_async_context(Journals.open(url, settings=SETTINGS, replicate=("",)))
+            writers = Writers(first, None, chance)
+            writers.fail_write = partial(lose_produce, broker, chance)
+            processes = [copy(writers) for _ in range(3)]  # they share the results
+            for process in processes:
+                opening = Journals.open(url, store=first.parts.store, settings=SETTINGS)
+                process.journals = await stack.enter_async_context(opening)
+            await asyncio.gather(*(process.run(f"process-{number}") for number, process in enumerate(processes)))
+            await assert_results_match_the_log(first, writers)
+
+
+async def lose_produce(broker, chance):
+    chance.choice([broker.faults.drop, broker.faults.drop_response])("Produce", times=1)

@@ -5,13 +5,14 @@ import asyncio
 import pytest
 
 from exactlog.broker.apis import api_versions
-from exactlog.client import ClientSettings, connect
+from exactlog.client import ClientSettings, NewRecord, TopicPartition, connect
+from exactlog.client.ports import LATEST
 from exactlog.client.wire.connection import WireConnection
 from exactlog.core.model.errors import UnavailableError
 from exactlog.core.protocol.messages.api_versions import SupportedFeatureKey
 from exactlog.core.protocol.messages.produce import APPEND_FEATURE, ProduceRequest, ProduceResponse
 from exactlog.testing import Broker, ErrorCode
-from exactlog.wal import RegionFenced, Wal, WriteOutcomeUnknownError
+from exactlog.wal import RegionFenced, RegionTopicsError, Wal, WriteOutcomeUnknownError
 from tests.support.patience import impatient
 from tests.support.sent_requests import recorded_requests
 
@@ -118,15 +119,28 @@ async def test_first_attempt_that_arrives_after_its_rejected_retry_is_not_append
     assert await stored(url) == [b"first"]
 
 
-async def test_write_during_an_outage_is_reported_as_not_written(broker, url, region):
-    with broker.faults.fail("Produce", ErrorCode.NOT_ENOUGH_REPLICAS) as failing:
-        with impatient(SETTINGS, deadline_ms=500), pytest.raises(UnavailableError) as failure:
-            await region.write(3, [b"lost"])
-        assert failing.hits
-    # The deadline can also end an attempt in flight, whose outcome is then unknown.
-    written = [b"lost"] * isinstance(failure.value, WriteOutcomeUnknownError)
+async def test_write_to_a_stopped_broker_is_reported_as_not_written(broker, url, region):
+    await asyncio.to_thread(broker.stop)
+    with impatient(SETTINGS, deadline_ms=300), pytest.raises(UnavailableError):
+        await region.stats()  # the client notices that its connection is closed
+    with impatient(SETTINGS, deadline_ms=300), pytest.raises(UnavailableError) as failure:
+        await region.write(3, [b"lost"])
+    await asyncio.to_thread(broker.start)
+
+    assert not isinstance(failure.value, WriteOutcomeUnknownError)
     await region.write(3, [b"last"])
-    assert await stored(url) == [b"first", *written, b"last"]
+    assert await stored(url) == [b"first", b"last"]
+
+
+async def test_write_to_a_recreated_topic_of_the_same_length_is_rejected(url, region):
+    async with connect(url) as client:
+        await client.delete_topic("wal_data_1")
+        await client.create_topic("wal_data_1", partition_count=1)
+        await client.produce("wal_data_1", [NewRecord(b"other")], partition=0)
+        with pytest.raises(RegionTopicsError):
+            await region.write(3, [b"late"])
+        (end,) = (await client.list_offsets({TopicPartition("wal_data_1", 0): LATEST})).values()
+    assert end.offset == 1
 
 
 async def test_write_above_one_batch_is_a_transaction_between_direct_appends(region):

@@ -31,7 +31,15 @@ from exactlog.client.wire.record_distributor import stamp
 from exactlog.client.wire.rejections import as_error_code, rejection
 from exactlog.client.wire.retries import retry
 from exactlog.core.model.error_code import ErrorCode
-from exactlog.core.model.errors import DecodeError, ExactlogError, OffsetOutOfRangeError, UnavailableError
+from exactlog.core.model.errors import (
+    DecodeError,
+    EncodeError,
+    ExactlogError,
+    KafkaError,
+    OffsetOutOfRangeError,
+    UnavailableError,
+    UnsupportedError,
+)
 from exactlog.core.model.ids import Offset, TopicPartition
 from exactlog.core.model.sequences import add_to_sequence
 from exactlog.core.protocol.messages.produce import (
@@ -186,6 +194,9 @@ class WireDirectWriter:
                 at_least=_FIRST_VERSION_WITH_TAGS,
                 transactional_id=self._transactional_id,
             )
+        except (KafkaError, UnsupportedError, EncodeError):  # it was never sent
+            append.may_be_appended = conditions.is_retry
+            raise
         except UnavailableError:
             self._cluster.forget(topic.name)
             raise
