@@ -86,20 +86,21 @@ async def test_maximum_lag_compacts_an_idle_active_segment_and_appends_continue(
 
 
 @pytest.mark.parametrize("restarts", [False, True])
-async def test_tombstone_of_an_idle_partition_is_removed_after_its_retention(tmp_path, restarts):
+async def test_idle_partition_loses_expired_tombstones_except_its_last_record(tmp_path, restarts):
     async def expire(node):
         await node.clean()
         node.clock.time_ms += 4_999
         await node.clean()
-        assert node.records() == [(b"b", b"0"), (b"a", None)]
+        assert node.records() == [(b"b", b"0"), (b"a", None), (b"c", None)]
         node.clock.time_ms += 1
         await node.clean()
-        assert node.records() == [(b"b", b"0")]
-        assert node.partition.high_watermark == 3
+        assert node.records() == [(b"b", b"0"), (b"c", None)]
+        assert node.partition.high_watermark == 4
 
     async with maintained(tmp_path, {**LAGGING, "delete.retention.ms": 5_000}) as node:
         await node.write_rounds(1)
         await node.write(b"a", None)
+        await node.write(b"c", None)
         node.clock.time_ms += 1_001
         await node.clean()
         if not restarts:

@@ -10,6 +10,8 @@ They follow Apache Kafka's ``Cleaner`` (KIP-58, KIP-98, KIP-534; trunk of August
 - A transaction marker is kept while any batch of its transaction remains, and then until its delete horizon.
 - A producer's last batch is kept, empty if necessary, so that its sequence can be recovered from the log. A marker that
   is the only evidence of a producer's epoch is kept whole. Kafka removes its record instead.
+- The log's last record is kept even if it is an expired tombstone or marker. A librdkafka reader's position moves only
+  with records and markers, so it would never reach the end offset. Kafka keeps it by not compacting an idle segment.
 
 A key of 16 bytes or more is identified by a 16-byte BLAKE2b digest. Only a limited number of keys is held at a time,
 and more keys need several passes. Each pass collects the keys of the next part of the log, then scans the log once from
@@ -138,6 +140,7 @@ class BatchFilter:
         last_batches: the last batch of each known producer.
         now_ms: the current time.
         delete_retention_ms: how long from now tombstones and markers are kept.
+        log_end_offset: the offset after the log's last record, if it is known.
         iterate: iterates over the records of a batch. It lets the caller pause within a large batch.
 
     Attributes:
@@ -152,9 +155,11 @@ class BatchFilter:
         *,
         now_ms: int,
         delete_retention_ms: int,
+        log_end_offset: int | None = None,
         iterate: Callable[[Sequence[RecordSpan]], Iterable[RecordSpan]] = iter,
     ) -> None:
         self.removed_tombstones_end: int | None = None
+        self._log_end_offset = log_end_offset
         self._iterate = iterate
         self._keys = keys
         self._aborted = aborted
@@ -193,7 +198,7 @@ class BatchFilter:
         if not header.attributes & DELETE_HORIZON_BIT:
             stored = read()
             return BatchDecision(Fate.WITH_RECORDS, stored, stored.spans, self._horizon_ms)
-        is_due = self._now_ms >= header.base_timestamp
+        is_due = self._now_ms >= header.base_timestamp and header.next_offset != self._log_end_offset
         return _GONE if is_due and not self._is_last_of_producer(header) else _AS_IS
 
     def _decide_data(self, header: BatchHeader, read: ReadRecords) -> BatchDecision:
@@ -215,7 +220,7 @@ class BatchFilter:
     def _is_kept(self, span: RecordSpan, *, keeps_tombstones: bool) -> bool:
         if span.key is None or self._keys.has_newer(span.key, span.offset):
             return False
-        if span.is_tombstone and not keeps_tombstones:
+        if span.is_tombstone and not keeps_tombstones and span.offset + 1 != self._log_end_offset:
             self.removed_tombstones_end = span.offset + 1
             return False
         return True

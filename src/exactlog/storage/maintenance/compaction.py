@@ -210,6 +210,7 @@ class Compaction:
             last_of_producers(source.producers),
             now_ms=self._rules.now_ms,
             delete_retention_ms=self._rules.delete_retention_ms,
+            log_end_offset=source.segments[-1].next_offset,
             iterate=self._paced,
         )
         pieces = [
