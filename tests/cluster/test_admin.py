@@ -172,7 +172,7 @@ def test_discard_removes_a_symbolic_link_but_not_the_files_that_it_points_to(tmp
     (directory / "dangling").symlink_to(tmp_path / "missing")
     join_cluster(directory, store, node_id=2, replaces=False, discards=True)
     assert (backups / "monday.tar").read_text() == "keep"
-    assert sorted(path.name for path in directory.iterdir()) == ["cluster", "lock", "startup.stamp"]
+    assert sorted(path.name for path in directory.iterdir()) == ["cluster", "lock"]
 
 
 @pytest.mark.parametrize("name", ["node-1/catalog.db", "log/server.txt"])

@@ -1,12 +1,14 @@
 """Members whose files are damaged or old: nothing spreads, clients get every record, and the member repairs itself."""
 
+import errno
 import os
 import shutil
 
 import pytest
 
 from exactlog.cluster.admin import detach_directory, read_state
-from exactlog.core.model.errors import DamageError
+from exactlog.core.model.errors import DamageError, UnsafeDiskError
+from exactlog.storage.fs.filesystem import OsFile
 from exactlog.testing import Cluster
 from tests.cluster.support import (
     FAST,
@@ -172,3 +174,38 @@ def test_detach_rejects_a_member_with_a_damaged_file():
         flip_bit(segment_of(cluster, 1), 70)
         with pytest.raises(DamageError, match="wrong checksum"):
             detach_directory(cluster.data_dir(1), lambda _: cluster._store)
+
+
+def test_member_whose_sync_failed_stays_down_and_the_others_continue(monkeypatch):
+    sync_data = OsFile.sync_data
+
+    def fail_on_node_3(file):
+        if "/node-3/cluster/log/" in file.path:
+            raise OSError(errno.EIO, "Input/output error")
+        sync_data(file)
+
+    with Cluster(config=FAST) as cluster:
+        monkeypatch.setattr(OsFile, "sync_data", fail_on_node_3)
+        write(cluster, 0, 5)
+        monkeypatch.undo()
+        for step in (cluster.kill, cluster.restart):
+            with pytest.raises(UnsafeDiskError):
+                step(3)
+        assert cluster.in_sync == [1, 2]
+
+
+def test_partition_without_an_intact_copy_returns_with_the_member_that_has_one():
+    with Cluster(config=FAST | NO_SCRUB) as cluster:
+        write(cluster, 0, 20)
+        wait_until_applied(cluster, 3)
+        for node_id in (3, 1, 2):
+            cluster.stop(node_id)
+        for node_id in (1, 2):
+            (cluster.data_dir(node_id) / PARTITION / "_delta_log" / f"{1:020d}.json").write_bytes(b"")
+        for node_id in (1, 2):
+            cluster.restart(node_id)
+        produce(new_producer(cluster.bootstrap_servers), "other", [b"still served"])
+        cluster.restart(3)
+        write(cluster, 20, 30)
+        assert values_of(cluster.bootstrap_servers, "orders") == numbered(0, 30)
+        stop_and_compare(cluster)

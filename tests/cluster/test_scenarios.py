@@ -24,7 +24,7 @@ pytestmark = pytest.mark.same_on_either
 def warm_up(world):
     """Node 1 leads, and node 2 is the one that gets damaged."""
     world.victim = 2
-    world.run_until(lambda: world.in_sync == [1, 2, 3] and world.acknowledged > 20)
+    world.run_until(lambda: world.in_sync == [1, 2, 3] and len(world.applied) > 40)
     assert world.leader == 1
 
 
@@ -130,14 +130,14 @@ def corrupt_last_entry_that_no_follower_knows_to_be_committed(world):
 
 
 def assert_keeps_its_speed(world):
-    """After one pause, the set stays the same and most of the usual writes are acknowledged."""
+    """After one pause, the set stays the same and entries commit at about the usual rate."""
     world.scheduler.run_for(15)
-    before, sets = world.acknowledged, set()
+    before, sets = len(world.applied), set()
     for _ in range(80):
         world.scheduler.run_for(0.25)
         sets.add(tuple(world.in_sync))
     assert len(sets) == 1
-    assert world.acknowledged - before > 80
+    assert len(world.applied) - before > 80
     world.slow_until.clear()
     return sets.pop()
 
@@ -197,7 +197,7 @@ QUICK = SCENARIOS[:9]
 
 
 def play(scenario):
-    with simulated(seed=1) as world:
+    with simulated(seed=1, has_broker=scenario is leader_with_a_slow_disk) as world:
         warm_up(world)
         scenario(world)
         world.finish()

@@ -22,7 +22,7 @@ from exactlog.cluster.admin import read_state, update_state
 from exactlog.cluster.disk.member_file import SNAPSHOTS, MemberFile, inode_of, read_member_file
 from exactlog.cluster.disk.replica import Replica
 from exactlog.cluster.disk.replication_log import FILE_BYTES, REJOIN_HINT
-from exactlog.cluster.errors import MemberStoppedError
+from exactlog.cluster.errors import DeposedError, MemberStoppedError
 from exactlog.cluster.protocol.leader import Leader
 from exactlog.cluster.protocol.link import Dial
 from exactlog.cluster.protocol.member import Member, check_membership
@@ -43,12 +43,13 @@ from exactlog.cluster.settings import (
 )
 from exactlog.core.cluster.cluster_state_format import FORMAT_VERSION, ClusterState, MemberEntry
 from exactlog.core.config.broker_configs import BrokerConfig
-from exactlog.core.model.errors import ConfigError
+from exactlog.core.model.errors import ConfigError, UnsafeDiskError
 from exactlog.network.server import ListenError, bind
-from exactlog.storage.fs.atomic_write import remove_tree
+from exactlog.storage.fs.atomic_write import SyncFailedError, remove_tree
 from exactlog.storage.fs.directory_lock import DirectoryLock
 from exactlog.storage.fs.filesystem import OsFilesystem
 from exactlog.storage.fs.permissions import deny_others
+from exactlog.storage.fs.sync_failure import record_sync_failure
 
 T = TypeVar("T")
 
@@ -341,6 +342,9 @@ class ClusterNode:
     def _fail(self, error: Exception) -> None:
         if not self._stopped.is_set():
             self._failure = error
+            if isinstance(error, SyncFailedError) and not isinstance(error, DeposedError):
+                advice = record_sync_failure(OsFilesystem(), self._root, str(error))
+                self._failure = UnsafeDiskError(f"a sync failed: {error}", hint=advice)
             self.kill()
 
     async def wait_stopped(self) -> None:
@@ -348,8 +352,11 @@ class ClusterNode:
 
         Raises:
             MemberStoppedError: it stopped itself. The message gives the reason.
+            UnsafeDiskError: that reason is a failed sync, so it must not start again before a remount.
         """
         await self._stopped.wait()
+        if isinstance(self._failure, UnsafeDiskError):
+            raise self._failure
         if self._failure is not None:
             hint = getattr(self._failure, "hint", "") or "Check the disk and its free space, then restart the member."
             raise MemberStoppedError(f"node {self.node_id} stopped: {self._failure}", hint=hint) from self._failure

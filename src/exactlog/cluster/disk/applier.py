@@ -34,7 +34,7 @@ from exactlog.core.cluster.replication_log_format import (
 )
 from exactlog.core.model.errors import InvariantError
 from exactlog.storage.fault_points import ENTRY_BEFORE_PUBLISH
-from exactlog.storage.fs.atomic_write import SyncFailedError, remove_tree, replace
+from exactlog.storage.fs.atomic_write import SyncFailedError, remove_tree, replace, sync_file, sync_names
 
 _SYNCED_ONE_BY_ONE_MAX: Final = 64  # above this, one sync of the whole file system is cheaper
 
@@ -138,7 +138,7 @@ class Applier:
     def sync_all(self) -> None:
         """Sync everything in the data directory."""
         with self._settling:
-            self._sync(self._tree.sync_all)
+            self._sync(self._sync_tree)
 
     def _change(self, change: Change) -> None:
         """Make one change on the disk, and note the paths that it leaves unsynced."""
@@ -211,13 +211,22 @@ class Applier:
         work()
         self._has_sync_failed = False
 
+    def _sync_tree(self) -> None:
+        try:
+            self._tree.sync_all()
+        except OSError as error:
+            raise SyncFailedError(*error.args) from error
+
     def _sync_paths(self, files: set[str], directories: set[str]) -> None:
         if len(files) + len(directories) > _SYNCED_ONE_BY_ONE_MAX:
-            self._tree.sync_all()
+            self._sync_tree()
             return
         for path in sorted(files):
             with suppress(*WRONG_NAME_ERRORS):  # a later change removed it, or the repairer will find it missing
-                self._disk.open(path).sync()
+                sync_file(self._disk.open(path))
         for path in sorted(directories):
-            with suppress(*WRONG_NAME_ERRORS):
-                self._disk.sync_directory(path)
+            try:
+                sync_names(self._disk, path)
+            except SyncFailedError as error:
+                if not isinstance(error.__cause__, WRONG_NAME_ERRORS):
+                    raise

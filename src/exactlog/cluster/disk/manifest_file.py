@@ -10,7 +10,7 @@ from exactlog.cluster.disk.replication_log import REJOIN_HINT
 from exactlog.core.cluster.manifest import Manifest, block_crcs
 from exactlog.core.cluster.manifest_format import BLOCK_BYTES, DIRECTORY, HEADER, Row, decode_manifest, encode_section
 from exactlog.core.model.errors import DamageError
-from exactlog.storage.fs.atomic_write import replace
+from exactlog.storage.fs.atomic_write import replace, sync_data
 from exactlog.storage.fs.filesystem import Filesystem
 
 _logger = logging.getLogger(__name__)
@@ -63,7 +63,7 @@ class ManifestFile:
         """Add the changes up to an entry durably."""
         section, file = encode_section(sequence, rows), self._filesystem.open(self._path, create=True)
         file.write_at((section,), self._size)
-        file.sync_data()
+        sync_data(file)
         self._size += len(section)
 
 

@@ -185,8 +185,9 @@ class Replica:
 
     def begin_repair(self) -> None:
         """Record durably that some files are wrong, because a partly repaired file can have the right size."""
-        if not self.member.unfinished:
-            self._store(unfinished="repair")
+        with self.maintenance:
+            if not self.member.unfinished:
+                self._store(unfinished="repair")
 
     def finish_repair(self) -> bool:
         """Make a repair or a copy durable, and end it. Return False if there is more to check."""

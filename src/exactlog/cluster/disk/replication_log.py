@@ -32,7 +32,7 @@ from exactlog.core.cluster.replication_log_format import (
     scan_entries,
 )
 from exactlog.core.model.errors import DamageError, InvariantError
-from exactlog.storage.fs.atomic_write import remove_tree, replace
+from exactlog.storage.fs.atomic_write import remove_tree, replace, sync_data
 from exactlog.storage.fs.filesystem import Filesystem
 
 _logger = logging.getLogger(__name__)
@@ -172,7 +172,7 @@ class ReplicationLog:
             parts.append(bytes(min(_PREALLOCATED_BYTES, self._file_bytes)))
             self._allocated = end + len(parts[-1])
         self._file.write_at(parts, start)
-        self._file.sync_data()
+        sync_data(self._file)
         index.bounds.extend(ends)  # before `epochs`, because readers take its length as the number of entries
         index.epochs.extend([entry.epoch for entry in entries])
 

@@ -255,10 +255,11 @@ class Leader:
 
     @property
     def is_outvoted(self) -> bool:
-        """Whether several followers have another manifest than the leader, and none has the same."""
+        """Whether several followers, one of them in sync, have another manifest than the leader, and none the same."""
         with self.changed:
-            votes = [each.agrees for each in self.progress.values()]
-        return votes.count(False) >= _OUTVOTED_BY and True not in votes
+            against = {name for name, progress in self.progress.items() if progress.agrees is False}
+            is_majority = len(against) >= _OUTVOTED_BY and not self.has_second_opinion
+            return is_majority and not against.isdisjoint(self.stored.cluster.in_sync)
 
     @property
     def first_needed(self) -> float:

@@ -15,7 +15,7 @@ _logger = logging.getLogger(__name__)
 
 RANGES_MAX: Final = 256
 _RESPONSE_BYTES_MAX: Final = 256 * 1024 * 1024
-_TRANSFER_BYTES_PER_S_MIN: Final = 256 * 1024
+_BULK_TIMEOUTS: Final = 5
 _UNREACHABLE_S: Final = 2.0  # how long to skip a member after a failed link
 _ATTEMPTS: Final = 4
 _RETRY_S: Final = 0.06  # a follower applies an entry at most this long after the leader, unless it is slow
@@ -26,7 +26,7 @@ class PeerBlocks:
 
     Args:
         cluster: returns the newest cluster state.
-        timeout_s: the limit for the response to a small request.
+        timeout_s: how long a client may be kept waiting for one member.
     """
 
     def __init__(
@@ -43,15 +43,15 @@ class PeerBlocks:
         self._timeout_s = timeout_s
         self._skipped_until: dict[str, float] = {}
 
-    def read(self, wanted: Sequence[Blocks]) -> list[bytes | None]:
+    def read(self, wanted: Sequence[Blocks], *, is_urgent: bool = False) -> list[bytes | None]:
         """Return the bytes of each range, or None if no reachable member has bytes with its checksums."""
         found: list[bytes | None] = [None] * len(wanted)
-        cluster = self._cluster()
+        cluster, timeout_s = self._cluster(), self._timeout_s * (1 if is_urgent else _BULK_TIMEOUTS)
         for peer in self._peers(cluster):
             missing = [index for index, content in enumerate(found) if content is None]
             if not missing:
                 break
-            contents = self._request(peer, cluster.history, [wanted[index] for index in missing])
+            contents = self._request(peer, cluster.history, [wanted[index] for index in missing], timeout_s)
             for index, content in zip(missing, contents, strict=False):
                 if wanted[index].matches(content):
                     found[index] = content
@@ -60,7 +60,7 @@ class PeerBlocks:
     def read_now(self, blocks: Blocks) -> bytes | None:
         """Read one range for a client that waits. The other members get a moment to apply the newest entry."""
         for _ in range(_ATTEMPTS):
-            (content,) = self.read([blocks])
+            (content,) = self.read([blocks], is_urgent=True)
             if content is not None or not self._peers(self._cluster()):
                 return content
             time.sleep(_RETRY_S)
@@ -73,11 +73,11 @@ class PeerBlocks:
         others.sort(key=lambda each: (each.directory_id not in cluster.in_sync, each.directory_id == cluster.leader))
         return [each for each in others if now >= self._skipped_until.get(each.directory_id, now)]
 
-    def _request(self, peer: MemberEntry, history: str, wanted: Sequence[Blocks]) -> list[bytes]:
+    def _request(self, peer: MemberEntry, history: str, wanted: Sequence[Blocks], timeout_s: float) -> list[bytes]:
         ranges = [(blocks.path, blocks.start, blocks.stop - blocks.start) for blocks in wanted]
         try:
             with closing(self._open_link(peer)) as link:
-                link.set_timeout(self._timeout_s + sum(size for _, _, size in ranges) / _TRANSFER_BYTES_PER_S_MIN)
+                link.set_timeout(timeout_s)
                 link.send(BlockRequest(history, ranges))
                 return link.expect(BlockResponse, bytes_max=2 * _RESPONSE_BYTES_MAX).contents
         except LinkError as error:

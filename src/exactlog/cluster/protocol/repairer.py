@@ -24,7 +24,8 @@ _FILE_COST_BYTES: Final = 16 * 1024  # the least that a file counts for in the r
 _BATCH_BYTES: Final = 4 * 1024 * 1024
 _SCRUB_STEP_BYTES: Final = 1024 * 1024
 _SCRUB_PAUSE_S: Final = 30.0
-_RETRY_S: Final = 0.5
+_RETRY_S: Final = 0.25
+_RETRY_S_MAX: Final = 8.0
 _REPORT_INTERVAL_S: Final = 10.0
 
 
@@ -58,7 +59,8 @@ class Repairer:
         """The paths to check once the last entry is no longer in doubt."""
         self._bytes_left = self._bytes_total = self._damage_count = 0
         self._is_waiting = False
-        self._reported_at = 0.0
+        self._reported_at = self._retry_at = 0.0
+        self._retry_s = _RETRY_S
         self._is_checking = True
         self.has_checked = False
         """Whether the check at startup has ended."""
@@ -101,8 +103,7 @@ class Repairer:
     def _check_and_repair(self) -> None:
         self._check()
         self.has_checked = True
-        retried, self._unrepaired = sorted(self._unrepaired), set()
-        self._repair(retried, is_counted=False)
+        self._retry()
         while self._broken:
             name = next(iter(self._broken))
             size, left = self._broken.pop(name), self._bytes_left
@@ -110,12 +111,20 @@ class Repairer:
             self._bytes_left = max(0, left - size)
             self._check()
         self._is_waiting = bool(self._unrepaired or self._deferred)
-        if self._unrepaired:
-            if not self._unrepaired.isdisjoint(retried):
-                self._report("no reachable member has the right bytes of %s", min(self._unrepaired))
-        elif (unfinished := self._replica.member.unfinished) and not self._deferred and self._replica.finish_repair():
+        if not self._is_waiting and (unfinished := self._replica.member.unfinished) and self._replica.finish_repair():
             _logger.warning("the %s of %s is complete", unfinished, self._replica.root)
             self._bytes_left = self._bytes_total = 0
+
+    def _retry(self) -> None:
+        """Try the unrepaired files again, with a backoff, because each attempt reads them."""
+        if not self._unrepaired:
+            self._retry_s = _RETRY_S
+        elif time.monotonic() >= self._retry_at:
+            paths, self._unrepaired = sorted(self._unrepaired), set()
+            self._repair(paths, is_counted=False)
+            self._retry_at, self._retry_s = time.monotonic() + self._retry_s, min(2 * self._retry_s, _RETRY_S_MAX)
+            if self._unrepaired and self._retry_s == _RETRY_S_MAX:
+                self._report("no reachable member has the right bytes of %s", min(self._unrepaired))
 
     def _check(self) -> None:
         """Confirm or dismiss what the applier and the readers suspect."""
