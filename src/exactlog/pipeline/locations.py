@@ -88,6 +88,16 @@ class Location(Struct, frozen=True):
         with self.errors("read"):
             return self.filesystem().get_file_info(self.path)
 
+    def require_bucket(self) -> None:
+        """Raise `StorageError` if the bucket is missing. This needs only the right to list the location."""
+        from pyarrow.fs import FileSelector  # noqa: PLC0415  optional dependency
+
+        try:
+            self.filesystem().get_file_info(FileSelector(self.path))
+        except OSError as error:
+            if "NO_SUCH_BUCKET" in str(error):
+                raise StorageError(f"the bucket of {self} does not exist", hint=_S3_HINT) from error
+
     def list_files(self, *, recursive: bool = True) -> "list[FileInfo]":
         """List the files in the directory, sorted by path. A missing directory has none."""
         return [each for each in self.list_entries(recursive=recursive) if each.is_file]

@@ -4,6 +4,7 @@ import math
 import re
 from collections import defaultdict
 from collections.abc import Iterable, Iterator, Sequence
+from functools import partial
 from typing import Final
 
 import pyarrow as pa
@@ -101,10 +102,12 @@ def files_to_merge(files: Sequence[StoredFile], *, is_upsert: bool) -> list[list
 
 
 def retention_s(log: DeltaLog) -> int:
-    """Return how long the table keeps the files of its earlier versions."""
-    text = log.table.metadata().configuration.get("delta.deletedFileRetentionDuration", "")
+    """Return how long the table keeps the files of its earlier versions. An unknown notation counts as a century."""
+    text = log.table.metadata().configuration.get("delta.deletedFileRetentionDuration")
+    if text is None:
+        return RETENTION_S_DEFAULT
     match = _INTERVAL.fullmatch(text.strip().lower())
-    return RETENTION_S_DEFAULT if match is None else int(match[1]) * _SECONDS[match[2]]
+    return 36_500 * _SECONDS["day"] if match is None else int(match[1]) * _SECONDS[match[2]]
 
 
 def vacuum(log: DeltaLog) -> None:
@@ -113,9 +116,12 @@ def vacuum(log: DeltaLog) -> None:
     Delta's own vacuum would also delete any other old file under the table's directory, such as those of a table in a
     subdirectory. With a short retention, it would delete the files that a concurrent run is about to commit.
     """
-    hours = math.ceil(max(retention_s(log), RETENTION_S_DEFAULT) / 3600)
+    kept_s = retention_s(log)
+    # delta-rs takes only whole hours, and without them it falls back to a week if it cannot parse the setting.
+    hours = None if kept_s < _SECONDS["hour"] else math.ceil(kept_s / _SECONDS["hour"])
+    find = partial(log.table.vacuum, dry_run=True, enforce_retention_duration=False)
     with log.location.errors("list"):
-        unused = {*log.table.vacuum(dry_run=True), *log.table.vacuum(hours, dry_run=True, full=True)}
+        unused = {*find(hours), *find(max(hours or 0, RETENTION_S_DEFAULT // _SECONDS["hour"]), full=True)}
     depth = len(log.table.metadata().partition_columns)
     data_file = re.compile(rf"(?:[^/=]+=[^/]*/){{{depth}}}part-[^/]*\.parquet")
     for path in unused - {file.path for file in log.files()}:

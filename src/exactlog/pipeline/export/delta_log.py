@@ -168,10 +168,20 @@ class DeltaLog:
             if self._id_of_commit(version, error) != commit_id:
                 return False
         with self.location.errors("sync"):
-            sync_files(self.location, [f"{LOG}/{commit_name(version)}"])  # delta-rs syncs nothing.
+            self._sync(version)
         with self.location.errors("read"):
             table.update_incremental()
         return True
+
+    def _sync(self, version: int) -> None:
+        """Make a local commit and its checkpoint durable, because delta-rs syncs nothing."""
+        if self.location.is_local:
+            names = [
+                f"{LOG}/{commit_name(version)}",
+                f"{LOG}/{version:020d}.checkpoint.parquet",
+                f"{LOG}/_last_checkpoint",
+            ]
+            sync_files(self.location, names if Path(self.location.path, names[1]).exists() else names[:1])
 
     def _id_of_commit(self, version: int, error: Exception) -> str | None:
         """Return the id in the commit of a version, or None if another program wrote it."""

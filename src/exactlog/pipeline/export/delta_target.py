@@ -79,10 +79,9 @@ class DeltaTarget:
         if not self._log.exists():
             require_empty(self._location, kind="a Delta table")
             self._log.create(schema, partition_by)
-        self._columns = columns
         self._layout = FileLayout(self._location, "delta", partition_by, log_names(columns))
-        self._upserts = Upserts(self._layout)
-        self._transact(self._change_of_schema)
+        self._transact(self._change_of_schema, columns)
+        self._columns, self._upserts = columns, Upserts(self._layout)  # A rejected change leaves the target usable.
         if self._is_upsert:
             self._vacuum_upsert_state()
             if self._location.is_local:
@@ -119,7 +118,7 @@ class DeltaTarget:
             return Change(added=files, transactions=transactions)
 
         try:
-            self._transact(prepare)
+            self._transact(prepare, self._wanted)
         except (ExportConflictError, SchemaDiffersError, FilesMissingError, DeltaError):
             discard_files(root, files)
             raise
@@ -129,7 +128,7 @@ class DeltaTarget:
     def maintain(self) -> None:
         if self._compacted_version != self._log.table.version():
             if delta_files.files_to_merge(self._log.files(), is_upsert=self._is_upsert):
-                self._transact(self._compaction)
+                self._transact(self._compaction, self._wanted)
             self._compacted_version = self._log.table.version()
         interval_s = min(_VACUUM_INTERVAL_S_MAX, delta_files.retention_s(self._log))
         if self._vacuumed_at is None or time.monotonic() - self._vacuumed_at >= interval_s:
@@ -156,11 +155,11 @@ class DeltaTarget:
     def _stored_type(self) -> StructType:
         return StructType.fromJson(json.loads(self._log.table.schema().to_json()))
 
-    def _transact(self, prepare: Callable[[Rewrite], Change | None]) -> None:
+    def _transact(self, prepare: Callable[[Rewrite], Change | None], columns: ExportColumns) -> None:
         """Prepare a change on the newest snapshot and commit it. Start again if another writer commits first."""
         for _ in commit_attempts(self._location):
             self._log.load()
-            rewrite = Rewrite(self._layout, self._wanted)
+            rewrite = Rewrite(self._layout, columns)
             try:
                 change = prepare(rewrite)
             except BaseException as error:
@@ -208,7 +207,7 @@ class DeltaTarget:
     def _change_of_schema(self, rewrite: Rewrite) -> Change | None:
         """Prepare the commit that gives the table the wanted columns. Earlier rows have NULL in a new field."""
         self._require_same_mode()
-        stored, wanted = self._stored_type(), self._wanted.written_type
+        stored, wanted = self._stored_type(), rewrite.columns.written_type
         require_only_new_fields(self._location, stored, wanted, can_widen=True)
         require_same_partitions(self._location, self._log.table.metadata().partition_columns, self._layout.partition_by)
         if needs_rewrite(stored, wanted):
@@ -216,11 +215,11 @@ class DeltaTarget:
             _log.warning("a column of %s gets a wider type, so the driver rewrites the table", self._location)
             for file in self._log.files():
                 rewrite.write(rewrite.read(file))
-            return Change(added=rewrite.added, new_schema=_delta_schema(self._wanted))
+            return Change(added=rewrite.added, new_schema=_delta_schema(rewrite.columns))
         if covers(stored, wanted):
             return None
         new = {name for name in wanted.names if not covers(stored, StructType([wanted[name]]))}
-        return Change(new_fields=[field for field in _delta_schema(self._wanted).fields if field.name in new])
+        return Change(new_fields=[field for field in _delta_schema(rewrite.columns).fields if field.name in new])
 
     def _merge(self, staged: Sequence[WrittenFile], transactions: Mapping[str, int], rewrite: Rewrite) -> Change:
         marks_id = self._progress.marks_id(self._log.table)

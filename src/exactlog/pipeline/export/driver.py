@@ -338,6 +338,8 @@ class Export:
         known, options = self._columns.value_type, self._settings.options
         fields, self._scanned_fields = self._scanned_fields, {}
         merge(fields, scan_fields(self._spark, options, self._tasks(slices)))
+        for name in self._target.layout().partition_by if self._is_open and self._settings.is_flat else ():
+            fields.pop(name, None)  # A partition column keeps its type, so a value that needs a wider one is corrupt.
         can_widen = self._target.can_widen
         while (wider := evolved(known, fields, can_widen=can_widen)) != known:
             assert wider is not None, "no field is dropped"

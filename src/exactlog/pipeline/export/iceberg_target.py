@@ -116,7 +116,9 @@ class IcebergTarget:
         spec = partition_spec(schema, partition_by, names)
         if self.stored_type() is None:
             self._create(schema, spec, columns)
-        self._layout = FileLayout(self._location().child("data"), "iceberg", partition_by, names)
+        # A rejected change must leave the layout's field ids in place, because the run may continue without it.
+        schema_in_use = None if self._layout is None else self._layout.schema
+        self._layout = FileLayout(self._location().child("data"), "iceberg", partition_by, names, schema_in_use)
         if self._layout.root.is_local:
             make_directory(Path(self._layout.root.path))
             sync_path(self._location().path)
@@ -328,11 +330,19 @@ class IcebergTarget:
     def _rewrite(self, columns: ExportColumns, transaction: Transaction) -> None:
         layout = replace(self.layout(), schema=arrow_io.schema_to_pyarrow(transaction.table_metadata.schema()))
         progress = replace(self._progress, rewrites=self._progress.rewrites + 1).as_property()
+        tasks = list(self._table.scan().plan_files())
+        written: list[WrittenFile] = []
+        try:
+            for task in tasks:
+                written += write_files(self._rows(task, columns), layout)
+        except BaseException:
+            discard_files(layout.root, written)
+            raise
         with transaction.update_snapshot(progress).overwrite() as snapshot:
-            for task in self._table.scan().plan_files():
+            for task in tasks:
                 snapshot.delete_data_file(task.file)
-                for data_file in self._data_files(write_files(self._rows(task, columns), layout), transaction):
-                    snapshot.append_data_file(data_file)
+            for data_file in self._data_files(written, transaction):
+                snapshot.append_data_file(data_file)
         transaction.set_properties(progress)
 
     def _rows(self, task: FileScanTask, columns: ExportColumns) -> Iterator[pa.Table]:

@@ -151,6 +151,8 @@ def require_empty(location: Location, *, kind: str, allowed: Collection[str] = (
     """Raise `TargetError` if a new table's location has files, other than hidden and allowed ones."""
     if location.is_local and not Path(location.path).is_dir():
         return  # Creating the directory reports any problem.
+    if not location.is_local:
+        location.require_bucket()
     names = {each.base_name for each in location.list_entries()}
     if location.info().is_file or any(not name.startswith((".", "_")) for name in names - set(allowed)):
         raise TargetError(

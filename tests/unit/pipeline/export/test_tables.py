@@ -10,8 +10,15 @@ from deltalake import DeltaTable, write_deltalake
 from msgspec.structs import replace
 from pyspark.sql.types import StructType
 
-from exactlog.errors import ExportConflictError, FilesMissingError, InvalidOptionError, SchemaDiffersError
+from exactlog.errors import (
+    ExactlogError,
+    ExportConflictError,
+    FilesMissingError,
+    InvalidOptionError,
+    SchemaDiffersError,
+)
 from exactlog.pipeline.export.columns import export_columns
+from exactlog.pipeline.export.evolution import DigitsLostError
 from exactlog.pipeline.export.files import write_files
 from exactlog.pipeline.export.plan import ExportedUpTo
 from tests.support.export_targets import TABLES, Delta, Exporter, Iceberg, Parquet, Record
@@ -103,6 +110,31 @@ def test_wider_type_rewrites_the_table_and_keeps_its_progress(kind):
     assert cells(kind, "n", "shop", "more") == [(10.0, "a", None), (11.0, None, None), (10.5, None, "x")]
 
 
+@pytest.mark.parametrize("kind", TABLES[:2], indirect=True)
+def test_wider_type_that_would_lose_a_digit_leaves_the_target_usable(kind):
+    with closing(kind.target()) as target:
+        export = Exporter(target, columns_of())
+        for n in (1, 2**60 + 1, 2):
+            export.commit(record(n))
+        layout = target.layout()
+
+        with pytest.raises(DigitsLostError):
+            target.open(columns_of("double"))
+        export.commit(record(3))
+
+        assert target.layout() == layout
+    assert (cells(kind, "n"), len(kind.data_files())) == ([(1,), (2**60 + 1,), (2,), (3,)], 4)
+
+
+@pytest.mark.slow
+def test_columns_with_awkward_names_partition_a_table(kind):
+    columns = columns_of(**{"unit price": "string", "a.b": "long", "größe": "double"})
+    with closing(kind.target(partition_by=["unit price", "a.b"])) as target:
+        Exporter(target, columns).commit(record(1, **{"unit price": "x", "a.b": 2, "größe": 1.5}))
+
+    assert cells(kind, "unit price", "a.b", "größe") == [("x", 2, 1.5)]
+
+
 def test_file_that_the_driver_cannot_see_is_not_committed(kind):
     with closing(kind.target()) as target:
         export = Exporter(target, columns_of())
@@ -146,6 +178,29 @@ def test_following_delta_export_compacts_and_vacuums_its_table(kind, is_upsert):
 
     assert cells(kind, "n") == [(n,) for n in range(11)]
     assert len(kind.data_files()) == len(kind.table().file_uris()) == 2
+
+
+@pytest.mark.parametrize("retention", [None, "30 days", "interval 1 week 1 day"])
+def test_vacuum_keeps_old_files_that_a_recent_version_needs(tmp_path, retention):
+    export = Exporter(Delta(tmp_path).target(upsert=True), columns_of())
+    if retention is not None:
+        DeltaTable(tmp_path).alter.set_table_properties({"delta.deletedFileRetentionDuration": retention})
+    export.commit(record(0, shop="old"))
+    version = export.target.version()
+    export.commit(record(0, shop="new"))
+    for path in tmp_path.rglob("*.parquet"):
+        os.utime(path, (0, 0))
+
+    export.target.maintain()
+
+    assert DeltaTable(tmp_path, version=version).to_pyarrow_table()["shop"].to_pylist() == ["old"]
+
+
+@pytest.mark.parametrize("kind", TABLES[2:], indirect=True)
+def test_missing_bucket_is_reported_by_its_name(kind):
+    with pytest.raises(ExactlogError, match="no-such-bucket") as raised:
+        Exporter(type(kind)("s3://no-such-bucket/lake").target(), columns_of())
+    assert "AWS_ENDPOINT_URL" in raised.value.hint
 
 
 def test_vacuum_deletes_the_files_of_killed_runs_but_no_other_table(tmp_path):
