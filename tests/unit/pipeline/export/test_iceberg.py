@@ -3,12 +3,13 @@
 import json
 import os
 import shutil
-from contextlib import closing
+from contextlib import ExitStack, closing
 from datetime import UTC, datetime, timedelta
 from pathlib import Path
 
 import pyarrow.parquet as pq
 import pytest
+from pyiceberg.catalog.rest import RestCatalog
 from pyiceberg.catalog.sql import SqlCatalog
 from pyiceberg.exceptions import CommitFailedException
 from pyiceberg.expressions import EqualTo
@@ -28,6 +29,7 @@ from exactlog.pipeline.export.columns import export_columns
 from exactlog.pipeline.export.iceberg import iceberg_target
 from tests.peers.gate import skip_without_peer
 from tests.peers.iceberg_reader import rows_read_by_java
+from tests.peers.rest_catalog import running_rest_catalog
 from tests.support.export_targets import DAY_MS, Exporter, Iceberg, Record
 
 INNER = StructType().add("a", "short").add("tags", ArrayType(StringType()))
@@ -253,6 +255,21 @@ def test_named_catalog_chooses_the_location(tmp_path, monkeypatch):
         iceberg_target("shop.orders", catalog="typo").stored_type()
     with pytest.raises(InvalidOptionError):
         iceberg_target("orders", catalog="mine")
+
+
+@pytest.mark.slow
+def test_rest_catalog_takes_commits_and_wider_types_and_rejects_a_stale_export(tmp_path):
+    with running_rest_catalog(tmp_path) as url, ExitStack() as stack:
+        targets = [stack.enter_context(closing(iceberg_target("shop.orders", catalog=url))) for _ in range(2)]
+        first, second = (Exporter(target, export_columns(FIELDS, is_by_date=True)) for target in targets)
+        first.commit(*records(0, 1))
+        with pytest.raises(ExportConflictError):
+            second.commit(*records(0, 1))
+        Exporter(targets[1], export_columns(WIDER, is_by_date=True)).commit(*records(2.5))
+
+        with closing(RestCatalog("reader", uri=url)) as catalog:
+            rows = catalog.load_table("shop.orders").scan().to_arrow()
+    assert sorted(value["n"] for value in rows["value"].to_pylist()) == [0, 1, 2.5]
 
 
 def test_metadata_is_synced_before_the_catalog_points_to_it(table, start, monkeypatch):
