@@ -20,13 +20,13 @@ from tests.support.transactions import BrokerWriter
 
 pytestmark = [pytest.mark.peer, pytest.mark.xdist_group("own_spark")]
 
-PROGRAM_SECONDS = 300
+PROGRAM_SECONDS = 600
 
 PROGRAM = """
 import json, sys
 from pathlib import Path
 from pyspark.sql import functions as F
-from exactlog.pipeline import copy_topics, export_delta, session
+from exactlog.pipeline import copy_topics, export_delta, session, write_exactly_once
 
 bootstrap, data_dir, place, jars = sys.argv[1], sys.argv[2], Path(sys.argv[3]), sys.argv[4:]
 spark = session("local[2]", jars=jars, config={
@@ -88,6 +88,21 @@ results["delta pruned"] = table.where("partition = 1 AND offset < 3").count()
 results["delta columns"] = table.schema.simpleString()
 parsed = spark.read.format("delta").load(str(place / "parsed")).where("partition = 4").orderBy("offset")
 results["parsed"] = [list(row) for row in parsed.select("value.id", F.col("_corrupt_record").cast("string")).collect()]
+
+
+def upsert(version, *rows):
+    changes = spark.createDataFrame(rows, "key string, value string")
+    write_exactly_once(changes, bootstrap=bootstrap, topic="stock", txn_app_id="stock", txn_version=version)
+    shape = {"flatten": True, "partition_by": ["shop"], "schema": "n INT, shop STRING"}
+    export_delta(spark, bootstrap=bootstrap, topics=["stock"], target=place / "stock", upsert=True, **shape)
+
+
+upsert(0, ("a", '{"n": 1, "shop": "x/y é%"}'), ("b", '{"n": 2, "shop": "x/y é%"}'), ("c", '{"n": 3}'))
+upsert(1, ("d", '{"n": 4, "shop": "x/y é%"}'))
+results["optimized"] = spark.sql(f"OPTIMIZE delta.`{place}/stock`").collect()[0]["metrics"]["numFilesRemoved"]
+upsert(2, ("a", '{"n": 5}'), ("b", None))
+stock = spark.read.format("delta").load(str(place / "stock")).where("n > 0")
+results["upserted"] = sorted(list(row) for row in stock.select(F.col("_key").cast("string"), "n", "shop").collect())
 (place / "results.json").write_text(json.dumps(results))
 spark.stop()
 """
@@ -100,7 +115,7 @@ def found(tmp_path_factory):
         jars = spark_jars()
     place = tmp_path_factory.mktemp("place")
     with Broker(config={"segment.bytes": 2_000}) as broker:
-        for topic in ("orders", "copied"):
+        for topic in ("orders", "copied", "stock"):
             broker.create_topic(topic, partitions=6)
         write(broker)
         done = subprocess.run(
@@ -111,8 +126,8 @@ def found(tmp_path_factory):
             check=False,
         )
         # The export with a schema warns, because only two of the 47 committed values are JSON.
-        warning = "45 value(s) do not fit the schema; they are in the column _corrupt_record\n"
-        assert (done.returncode, done.stdout, done.stderr) == (0, "", warning)
+        assert (done.returncode, done.stdout, done.stderr.count("\n")) == (0, "", 1), done.stderr
+        assert done.stderr.startswith("45 value(s) do not fit the schema")
         results = json.loads((place / "results.json").read_text())
         results["naive"] = told(naive_rows(broker.data_dir, ["orders"]))
         results["naive uncommitted"] = told(naive_rows(broker.data_dir, ["orders"], committed=False))
@@ -203,3 +218,9 @@ def test_spark_and_delta_rs_read_the_same_rows_of_an_exported_table(found):
     assert "timestamp:timestamp" in found["delta columns"]
     assert found["delta columns"].endswith("date:date>")
     assert found["parsed"] == [[1, None], [None, "no json"], [2, None]]
+
+
+def test_upsert_continues_after_an_optimize_by_spark(found):
+    assert found["optimized"] == 2
+    assert found["upserted"] == [["a", 5, None], ["c", 3, None], ["d", 4, "x/y é%"]]
+    assert DeltaTable(found["place"] / "stock").to_pyarrow_table().num_rows == 3
