@@ -16,6 +16,7 @@ from urllib.parse import unquote
 from msgspec import Struct
 
 from exactlog.core.model.errors import ExactlogError
+from exactlog.pipeline.export.delta_commit_file import create_commit_file, is_respelled
 from exactlog.pipeline.export.files import WrittenFile, sync_files, sync_path
 from exactlog.pipeline.export.target import TargetError, make_directory, unknown_outcome
 from exactlog.pipeline.locations import Location, StorageError
@@ -26,6 +27,8 @@ if TYPE_CHECKING:
 
 LOG: Final = "_delta_log"
 _COMMIT_ID: Final = "exactlogCommitId"
+_HARMLESS_FEATURES: Final = frozenset({"appendOnly", "invariants", "timestampNtz", "changeDataFeed"})
+"""The writer features that need no further field in a commit that replaces files."""
 
 
 class DeltaError(ExactlogError):
@@ -39,11 +42,13 @@ class StoredFile(Struct, frozen=True):
 
     Attributes:
         path: relative to the table, without URL escapes.
+        logged_path: the path as the log spells it.
         row_count: None if the file has no statistics.
         partition_values: the text of each partition column. None stands for NULL.
     """
 
     path: str
+    logged_path: str
     size_bytes: int
     row_count: int | None
     modified_ms: int
@@ -56,7 +61,7 @@ class Change(Struct, frozen=True, kw_only=True):
     Attributes:
         transactions: the value of each transaction identifier.
         is_data_change: False if the rows only move between files. Streaming readers then skip the commit.
-        new_schema: if given, the commit replaces the schema and all files.
+        new_schema: if given, the commit replaces the schema, and `removed` lists all files.
         new_fields: if given, the commit only adds these columns, or their new nested fields.
     """
 
@@ -122,7 +127,7 @@ class DeltaLog:
         texts = [pc.struct_field(actions["partition"], [name]).cast(pa.string()).to_pylist() for name in names]
         columns = (actions[name].to_pylist() for name in ("path", "size_bytes", "num_records", "modification_time"))
         return [
-            StoredFile(unquote(path), size, rows, modified, dict(zip(names, values, strict=True)))
+            StoredFile(unquote(path), path, size, rows, modified, dict(zip(names, values, strict=True)))
             for path, size, rows, modified, *values in zip(*columns, *texts, strict=True)
         ]
 
@@ -155,6 +160,8 @@ class DeltaLog:
         try:
             if change.new_fields:
                 table.alter.add_columns(list(change.new_fields), commit_properties=properties)
+            elif any(is_respelled(file.logged_path) for file in change.removed):
+                self._write_commit_file(change, version, commit_id)
             else:
                 table.create_write_transaction(
                     _actions(change),
@@ -172,6 +179,33 @@ class DeltaLog:
         with self.location.errors("read"):
             table.update_incremental()
         return True
+
+    def _write_commit_file(self, change: Change, version: int, commit_id: str) -> None:
+        protocol, metadata = self.table.protocol(), self.table.metadata()
+        features = set(protocol.writer_features or ()) - _HARMLESS_FEATURES
+        if features or metadata.configuration.get("delta.appendOnly", "").lower() == "true":
+            raise DeltaError(
+                f"cannot replace the files that another program wrote to {self.location}, because their paths are not "
+                f"ASCII and the table uses {', '.join(sorted(features)) or 'appendOnly'}",
+                hint="Remove that feature from the table, or export into another directory.",
+            )
+        now_ms = time.time_ns() // 1_000_000
+        actions: list[dict[str, Any]] = [
+            {"commitInfo": {"timestamp": now_ms, "operation": "WRITE", _COMMIT_ID: commit_id}},
+            *({"txn": {"appId": name, "version": value}} for name, value in change.transactions.items()),
+        ]
+        if change.new_schema is not None:
+            described = {"id": metadata.id, "name": metadata.name, "description": metadata.description}
+            stored = {"format": {"provider": "parquet", "options": {}}, "schemaString": change.new_schema.to_json()}
+            rest = {"partitionColumns": metadata.partition_columns, "configuration": metadata.configuration}
+            actions.append({"metaData": {**described, **stored, **rest, "createdTime": metadata.created_time}})
+        for file in change.added:
+            own = {"path": file.path, "modificationTime": file.modified_ms, "stats": file.stats}
+            actions.append({"add": own | _file_fields(file, change)})
+        for old in change.removed:
+            own = {"path": old.logged_path, "deletionTimestamp": now_ms, "extendedFileMetadata": True}
+            actions.append({"remove": own | _file_fields(old, change)})
+        create_commit_file(commit_file(self.location, version), actions, storage_options(self.location))
 
     def _sync(self, version: int) -> None:
         """Make a local commit and its checkpoint durable, because delta-rs syncs nothing."""
@@ -274,6 +308,10 @@ def _create(location: Location, schema: "Schema", partition_by: Sequence[str]) -
     )
 
 
+def _file_fields(file: WrittenFile | StoredFile, change: Change) -> dict[str, Any]:
+    return {"size": file.size_bytes, "partitionValues": file.partition_values, "dataChange": change.is_data_change}
+
+
 def _actions(change: Change) -> "list[AddAction | RemoveAction]":
     from deltalake.transaction import AddAction, RemoveAction  # noqa: PLC0415  optional dependency
 
@@ -289,6 +327,8 @@ def _actions(change: Change) -> "list[AddAction | RemoveAction]":
         )
         for file in change.added
     ]
+    if change.new_schema is not None:
+        return [*added]  # An overwrite finds the old files itself.
     removed = [
         RemoveAction(file.path, is_change, now_ms, file.size_bytes, file.partition_values) for file in change.removed
     ]

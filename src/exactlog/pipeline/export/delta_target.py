@@ -213,9 +213,10 @@ class DeltaTarget:
         if needs_rewrite(stored, wanted):
             self._require_plain_files()
             _log.warning("a column of %s gets a wider type, so the driver rewrites the table", self._location)
-            for file in self._log.files():
+            files = self._log.files()
+            for file in files:
                 rewrite.write(rewrite.read(file))
-            return Change(added=rewrite.added, new_schema=_delta_schema(rewrite.columns))
+            return Change(added=rewrite.added, removed=files, new_schema=_delta_schema(rewrite.columns))
         if covers(stored, wanted):
             return None
         new = {name for name in wanted.names if not covers(stored, StructType([wanted[name]]))}

@@ -155,6 +155,27 @@ def test_task_does_not_create_a_target_that_its_machine_lacks(tmp_path):
     assert list(tmp_path.iterdir()) == []
 
 
+@pytest.mark.parametrize("is_widened", [False, True])
+@pytest.mark.parametrize("kind", [TABLES[0], TABLES[2]], indirect=True)
+def test_file_whose_path_spark_left_unescaped_is_replaced(kind, is_widened):
+    def start(n):
+        return Exporter(kind.target(upsert=True, partition_by=["shop"]), columns_of(n))
+
+    start("long").commit(record(1, shop="Köln"), record(2, shop="Köln"))
+    files, commit = kind.location.filesystem(), kind.location.child(f"_delta_log/{1:020d}.json")
+    (old,) = kind.data_files()
+    files.create_dir(old.replace("K_ln", "Köln").rpartition("/")[0])
+    files.move(old, old.replace("K_ln", "Köln"))
+    text = commit.read().replace(b"K_ln", "Köln".encode())
+    with files.open_output_stream(commit.path) as stream:
+        stream.write(text)
+
+    export = start("double" if is_widened else "long")
+    export.commit(Record(b"1", None))
+
+    assert (cells(kind, "n", "shop"), start("double").offset()) == ([(2, "Köln")], 3)
+
+
 def test_duckdb_reads_the_partitioned_parquet_files(tmp_path):
     with closing(Parquet(tmp_path).target(partition_by=["shop"])) as target:
         Exporter(target, columns_of()).commit(*(record(n, shop=shop) for n, shop in enumerate(SHOPS)))

@@ -1,0 +1,56 @@
+"""Writes a Delta commit without delta-rs, for the one kind of commit that delta-rs gets wrong.
+
+A remove action must spell a file's path exactly as its add action did. delta-rs escapes every character outside ASCII,
+and Spark does not. After Spark has optimized the partition `city=Köln`, delta-rs therefore cannot remove the new file.
+It reports success, and the table has both the old and the new rows.
+"""
+
+import json
+import uuid
+from collections.abc import Iterable, Mapping
+from pathlib import Path
+from typing import Any
+from urllib.parse import quote, unquote
+
+from exactlog.pipeline.export.files import sync_path
+from exactlog.pipeline.locations import Location
+
+
+def is_respelled(logged_path: str) -> bool:
+    """Return whether delta-rs would write this path of the log differently."""
+    return quote(unquote(logged_path), safe="!$&'()+,/:;=@") != logged_path
+
+
+def create_commit_file(file: Location, actions: Iterable[Mapping[str, Any]], options: Mapping[str, str] | None) -> None:
+    """Create the file atomically. Raise `OSError` if it exists or cannot be written.
+
+    Args:
+        file: the commit file.
+        actions: its lines.
+        options: the storage options of a bucket.
+    """
+    content = "".join(f"{json.dumps(action)}\n" for action in actions).encode()
+    if options is not None:
+        _put_if_absent(file, content, options)
+        return
+    path = Path(file.path)
+    temporary = path.with_name(f".{uuid.uuid4().hex}.tmp")
+    try:
+        temporary.write_bytes(content)
+        sync_path(temporary)
+        path.hardlink_to(temporary)
+    finally:
+        temporary.unlink(missing_ok=True)
+
+
+def _put_if_absent(file: Location, content: bytes, options: Mapping[str, str]) -> None:
+    from obstore.exceptions import BaseError  # noqa: PLC0415  Arrow has no conditional write
+    from obstore.store import S3Store  # noqa: PLC0415
+
+    bucket, _, key = file.path.partition("/")
+    config: Any = {name.lower(): value for name, value in options.items() if name != "AWS_ALLOW_HTTP"}
+    try:
+        store = S3Store(bucket, config=config, client_options={"allow_http": "AWS_ALLOW_HTTP" in options})
+        store.put(key, content, mode="create")
+    except BaseError as error:
+        raise OSError(str(error)) from error
