@@ -13,6 +13,7 @@ from tests.support.transactions import BrokerWriter
 from tests.support.waiting import wait_until
 
 NAME = "topic=t-part=0"
+NO_CLEANER = {"log.cleaner.enable": False}  # the tests compact the stopped broker, and count what that removes
 KEYS = 7
 RECORDS = [Sent(b"%d" % number, key=b"key-%d" % (number % KEYS)) for number in range(200)]
 
@@ -22,7 +23,7 @@ RECORDS = [Sent(b"%d" % number, key=b"key-%d" % (number % KEYS)) for number in r
 @pytest.mark.only_exactlog
 @pytest.mark.needs("produce", "consume")
 def test_client_reads_the_newest_record_of_each_key_at_its_original_offset(client_of_its_own, tmp_path):
-    with Broker(tmp_path) as broker, client_of_its_own(broker.bootstrap_servers) as client:
+    with Broker(tmp_path, config=NO_CLEANER) as broker, client_of_its_own(broker.bootstrap_servers) as client:
         with RawClient(broker.port) as raw:
             raw.create_topic("t", cleanup_policy="compact", segment_bytes=600)
         for start in range(0, len(RECORDS), 10):
@@ -30,7 +31,7 @@ def test_client_reads_the_newest_record_of_each_key_at_its_original_offset(clien
     sealed = compact_at(tmp_path, NAME)
     assert sealed.records_removed > 100
 
-    with Broker(tmp_path) as broker, client_of_its_own(broker.bootstrap_servers) as client:
+    with Broker(tmp_path, config=NO_CLEANER) as broker, client_of_its_own(broker.bootstrap_servers) as client:
         left = [offset for offset in range(len(RECORDS)) if offset >= 150]
         newest = left[-KEYS:]
         (first,) = client.consume("t", 0, 1)
@@ -46,7 +47,7 @@ def test_client_reads_the_newest_record_of_each_key_at_its_original_offset(clien
 @pytest.mark.needs("produce", "idempotence", "consume")
 def test_client_reads_past_empty_batches(client_of_its_own, tmp_path):
     """Compaction keeps each producer's last batch even if it is empty, and a consumer must skip all of them."""
-    with Broker(tmp_path) as broker, client_of_its_own(broker.bootstrap_servers) as client:
+    with Broker(tmp_path, config=NO_CLEANER) as broker, client_of_its_own(broker.bootstrap_servers) as client:
         with RawClient(broker.port) as raw:
             raw.create_topic("t", cleanup_policy="compact", segment_bytes=300)
         for _ in range(6):
@@ -56,7 +57,7 @@ def test_client_reads_past_empty_batches(client_of_its_own, tmp_path):
             client.produce("t", [Sent(b"x" * 300, key=b"end")])
     assert compact_at(tmp_path, NAME).records_removed == 30
 
-    with Broker(tmp_path) as broker, client_of_its_own(broker.bootstrap_servers) as client:
+    with Broker(tmp_path, config=NO_CLEANER) as broker, client_of_its_own(broker.bootstrap_servers) as client:
         (first,) = client.consume("t", 0, 1)
         assert (first.offset, first.value) == (offsets[0], b"new")
 
@@ -67,7 +68,7 @@ def test_client_reads_past_empty_batches(client_of_its_own, tmp_path):
 @pytest.mark.needs("produce", "consume")
 def test_client_reads_past_an_empty_batch_at_the_end_of_a_segment(client_of_its_own, tmp_path):
     """The batch has neither records nor a producer id."""
-    with Broker(tmp_path) as broker, client_of_its_own(broker.bootstrap_servers) as client:
+    with Broker(tmp_path, config=NO_CLEANER) as broker, client_of_its_own(broker.bootstrap_servers) as client:
         with RawClient(broker.port) as raw:
             raw.create_topic("t", cleanup_policy="compact", segment_bytes=450)
         for size, value, key in (
@@ -82,7 +83,7 @@ def test_client_reads_past_an_empty_batch_at_the_end_of_a_segment(client_of_its_
     headers = [batch.header for batch in open_table(tmp_path / NAME).read_batches()]
     assert [header.base_offset for header in headers if not header.record_count] == [1]
 
-    with Broker(tmp_path) as broker, client_of_its_own(broker.bootstrap_servers) as client:
+    with Broker(tmp_path, config=NO_CLEANER) as broker, client_of_its_own(broker.bootstrap_servers) as client:
         assert [record.offset for record in client.consume("t", 0, 2)] == [0, 2]
         assert [record.offset for record in client.consume("t", 1, 1)] == [2]
 
@@ -93,7 +94,7 @@ def test_client_reads_past_an_empty_batch_at_the_end_of_a_segment(client_of_its_
 @pytest.mark.needs("produce", "consume")
 def test_client_reads_a_log_whose_active_segment_was_compacted_while_serving(client_of_its_own, tmp_path):
     """The tombstone expires, so the log ends with an empty batch until the next append."""
-    with Broker(tmp_path) as broker, client_of_its_own(broker.bootstrap_servers) as client:
+    with Broker(tmp_path, config=NO_CLEANER) as broker, client_of_its_own(broker.bootstrap_servers) as client:
         config = {"cleanup.policy": "compact", "max.compaction.lag.ms": 1, "delete.retention.ms": 0}
         broker.create_topic("t", config=config)
         client.produce("t", RECORDS[:20])
