@@ -145,7 +145,7 @@ def load(
 
 def _check_notation(stated: "ValueFormat", formats: list[str], *, infers: bool) -> None:
     if (stated.timestamp_format or "").startswith("epoch-"):
-        raise InvalidUsageError("load cannot tell which numbers are times", hint=_DECODE_LATER)
+        raise InvalidUsageError("load cannot detect which numbers are times", hint=_DECODE_LATER)
     if set(formats) != {"csv"} and (infers or not stated.is_default):
         raise InvalidUsageError(
             "the options for types, dates, numbers and nulls require --format csv", hint=_DECODE_LATER

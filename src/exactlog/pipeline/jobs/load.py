@@ -78,17 +78,20 @@ def load_records(
     # This aborts the transaction of a killed load, and only then reads the record.
     transaction = begin(options, SINK_PREFIX + app_id)
     recorded = transaction.recorded.get(topic)
-    is_loaded = recorded is not None and fingerprint(contents) in recorded.inputs.values()
-    if is_loaded or (aliases and fingerprint(contents) in _loaded_as(connection, topic, aliases)):
-        return LoadReport(topic, 0, is_skipped=True, skipped_files=1)
     if recorded is not None:
-        if not is_new:
-            raise InputChangedError(
-                f"a file named {name} was already loaded into topic {topic}, with other contents or options; nothing "
-                "was written now",
-                hint="To add all records of this file to those loaded earlier, pass --new.",
-            )
         options = replace(options, txn_version=recorded.version + 1)
+    is_recorded = recorded is not None and fingerprint(contents) in recorded.inputs.values()
+    if is_recorded or (aliases and fingerprint(contents) in _loaded_as(connection, topic, aliases)):
+        # The broker deletes an old record, and a regular load of a directory would then write this file again. An
+        # empty batch renews the record.
+        write_alone(options, transaction, [], batch_input=None if is_recorded else fingerprint(contents))
+        return LoadReport(topic, 0, is_skipped=True, skipped_files=1)
+    if recorded is not None and not is_new:
+        raise InputChangedError(
+            f"a file named {name} was already loaded into topic {topic}, with other contents or options; nothing was "
+            "written now",
+            hint="To add all records of this file to those loaded earlier, pass --new.",
+        )
     batches = chain([] if first is None else [first], batches)
     outcome = write_alone(options, transaction, batches, batch_input=fingerprint(contents))
     return LoadReport(topic, sum(written.count for written in outcome.written), is_skipped=False)

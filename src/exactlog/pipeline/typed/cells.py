@@ -25,7 +25,7 @@ from exactlog.pipeline.typed.value_schema import ValueSchemaError
 Converter: TypeAlias = Callable[[Json], object]
 
 MISFITS: Final = (ValueError, ArithmeticError, RecursionError)
-"""What a converter raises for a value that does not fit its type."""
+"""The errors that a converter raises for a value that does not fit its type."""
 
 EPOCH: Final = datetime(1970, 1, 1, tzinfo=UTC)
 

@@ -21,7 +21,7 @@ from exactlog.pipeline.typed.shapes import DECIMAL_DIGITS_MAX
 _Convert: TypeAlias = Callable[[Any], object]
 
 _UNAVAILABLE: Final = ("__debezium_unavailable_value", "X19kZWJleml1bV91bmF2YWlsYWJsZV92YWx1ZQ==")
-"""What PostgreSQL's connector sends for a large value that an update did not change, as text and as bytes."""
+"""The PostgreSQL connector's placeholder for a large value that an update did not change, as text and as bytes."""
 _DECIMAL: Final = "org.apache.kafka.connect.data.Decimal"
 _VARIABLE_DECIMAL: Final = "io.debezium.data.VariableScaleDecimal"
 _NUMBER: Final = re.compile(r"[-+]?[0-9]+(\.[0-9]+)?([eE][-+]?[0-9]+)?")

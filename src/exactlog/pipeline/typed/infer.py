@@ -82,7 +82,7 @@ def measure(column: pa.Array, known: Shape = None) -> Shape:
     """Summarize the numbers in a column. Its other parts get the shape None.
 
     Args:
-        known: what is already known. A scale up to the known one is not measured.
+        known: the shape so far. A scale up to its scale is not measured.
     """
     types = pa.types
     if types.is_struct(column.type):

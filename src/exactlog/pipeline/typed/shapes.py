@@ -1,4 +1,4 @@
-"""What is known about the type of a JSON field, how two such findings combine, and which Spark type holds them.
+"""A shape summarizes the values of a JSON field. Shapes can be merged, and each has a Spark type that holds its values.
 
 Numbers get the first of BIGINT, DOUBLE and DECIMAL that keeps every digit of all of them. Any other mix is STRING.
 """

@@ -180,6 +180,16 @@ def test_each_file_is_loaded_once_from_any_directory_level(broker, topic, load, 
     assert committed_values(broker.bootstrap_servers, topic) == [b"1", b"2", b"3"]
 
 
+def test_regular_load_keeps_skipping_a_file_beyond_the_retention_of_offsets(tmp_path):
+    write_tree(tmp_path, {"in/a.jsonl": "1"})
+    with Broker(config={"in.memory": True, "retention.ms": -1}) as broker:
+        for _ in range(4):
+            assert main(["-b", broker.bootstrap_servers, "pipeline", "load", str(tmp_path / "in"), "t"]) == 0
+            broker.clock.advance_ms(5 * 24 * 3_600_000)
+
+        assert committed_values(broker.bootstrap_servers, "t") == [b"1"]
+
+
 def test_equal_files_in_one_directory_tree_are_both_loaded(broker, topic, load, tmp_path):
     write_tree(tmp_path, {"a.jsonl": "1", "copy/a.jsonl": "1"})
 
