@@ -90,6 +90,15 @@ def chaos(seed):
         yield Chaos(broker, seed)
 
 
+@pytest.fixture(params=["transaction", pytest.param("direct", marks=pytest.mark.slow)])
+def commit_api(request):
+    """The API whose request commits a write of the libraries."""
+    if request.param == "direct":
+        return "Produce"
+    request.getfixturevalue("transactions_only")
+    return "EndTxn"
+
+
 async def test_produce_and_append_store_what_they_report(chaos):
     async with connect(chaos.url, chaos.settings) as client:
 
@@ -128,7 +137,7 @@ async def test_transactional_producer_stores_what_it_reports(chaos):
         ledger.check([value.decode() for value in await committed_values(client, "orders")])
 
 
-async def test_wal_stores_what_it_reports(chaos):
+async def test_wal_stores_what_it_reports(chaos, commit_api):
     sequences = {}
     async with Wal.open(chaos.url, settings=chaos.settings) as wal:
         region = await wal.open_region(1, create=True)
@@ -139,7 +148,7 @@ async def test_wal_stores_what_it_reports(chaos):
                     await region.write_snapshot()
             sequences[value] = await region.write(3, [value.encode()])
 
-        ledger = await chaos.run(write, "Produce", "EndTxn", "EndTxn")
+        ledger = await chaos.run(write, "Produce", commit_api, commit_api)
 
         async with Wal.open(chaos.url) as recovered:
             entries = [entry async for entry in (await recovered.open_region(1)).scan()]
@@ -148,7 +157,7 @@ async def test_wal_stores_what_it_reports(chaos):
     assert sequences.items() <= {entry.payload.decode(): entry.sequence for entry in entries}.items()
 
 
-async def test_event_journal_stores_what_it_reports(chaos):
+async def test_event_journal_stores_what_it_reports(chaos, commit_api):
     async with Journals.open(chaos.url, client_settings=chaos.settings) as journals:
         journal = journals["orders", "order-1"]
 
@@ -159,7 +168,7 @@ async def test_event_journal_stores_what_it_reports(chaos):
                 async with journals.transaction() as transaction:
                     transaction.append(journal, [{"value": value}])
 
-        ledger = await chaos.run(write, "Produce", "Produce", "EndTxn", "Fetch")
+        ledger = await chaos.run(write, "Produce", "Produce", commit_api, "Fetch")
 
     async with Journals.open(chaos.url) as journals:
         ledger.check([record.event["value"] async for record in journals["orders", "order-1"].read()])
