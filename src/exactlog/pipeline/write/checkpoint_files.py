@@ -19,7 +19,7 @@ class CheckpointFiles(Protocol):
         """Return the text of a file, or None if it is missing."""
 
     def write(self, name: str, content: bytes) -> None:
-        """Replace a file atomically."""
+        """Replace a file. After a crash it is whole, but on a remote file system it may be missing."""
 
 
 def local_checkpoint(location: str | None) -> CheckpointFiles | None:
@@ -37,9 +37,17 @@ def checkpoint_of_query(spark: "SparkSession", query_id: str) -> CheckpointFiles
     query = session.sharedState().activeStreamingQueries().get(jvm.java.util.UUID.fromString(query_id))
     if query is None:
         return None
-    root = jvm.org.apache.hadoop.fs.Path(query.resolvedCheckpointRoot())
-    manager = getattr(jvm, f"{checkpoint_package()}.CheckpointFileManager")
-    return _SparkFiles(manager.create(root, session.sessionState().newHadoopConf()), root)
+    return checkpoint_at(spark, str(query.resolvedCheckpointRoot()))
+
+
+def checkpoint_at(spark: "SparkSession", url: str) -> CheckpointFiles:
+    """Return the files of a checkpoint whose location is a URL."""
+    jvm: Any = spark._jvm  # noqa: SLF001  no public API exposes Spark's checkpoint file manager
+    root = jvm.org.apache.hadoop.fs.Path(url)
+    if root.toUri().getScheme() == "file":
+        return _LocalFiles(Path(root.toUri().getPath()))
+    configuration = spark._jsparkSession.sessionState().newHadoopConf()  # noqa: SLF001
+    return _SparkFiles(getattr(jvm, f"{checkpoint_package()}.CheckpointFileManager").create(root, configuration), root)
 
 
 class _LocalFiles:
@@ -76,6 +84,11 @@ class _SparkFiles:
             stream.close()
 
     def write(self, name: str, content: bytes) -> None:
-        stream = self._manager.createAtomic(self._root.suffix(f"/{name}"), True)  # noqa: FBT003  overwrite
+        path = self._root.suffix(f"/{name}")
+        # Where a rename cannot replace a file, Spark's overwrite keeps the old one and reports no error.
+        if self._manager.exists(path):
+            self._manager.delete(path)
+        self._manager.mkdirs(self._root)
+        stream = self._manager.createAtomic(path, False)  # noqa: FBT003  do not overwrite
         stream.write(content)
         stream.close()
