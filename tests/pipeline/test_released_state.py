@@ -26,7 +26,7 @@ def test_released_checkpoint_and_exports_resume(spark, tmp_path, archive):
         assert producer.flush(60) == 0
         where = {"bootstrap": broker.bootstrap_servers}
 
-        rows = spark.readStream.format("exactlog").options(**where).load().select("offset", "row_seq")
+        rows = spark.readStream.format("exactlog").options(**where, topics="orders").load().select("offset", "row_seq")
         writer = rows.writeStream.foreachBatch(lambda batch, _: streamed.extend(map(tuple, batch.collect())))
         writer.trigger(availableNow=True).start(checkpointLocation=str(tmp_path / "checkpoint")).awaitTermination()
         export_delta(spark, **where, target=tmp_path / "delta", schema="color STRING, id BIGINT")

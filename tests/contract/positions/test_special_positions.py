@@ -2,14 +2,19 @@
 
 import json
 from contextlib import closing
+from uuid import uuid4
 
 import pytest
 
-from exactlog.client import NewRecord
+from exactlog.client import NewRecord, TopicPartition, connect
+from exactlog.client.ports import HIGH_WATERMARK
 from exactlog.errors import CursorMismatch, DataLossError, LogChangedError, StoreMismatch
 from exactlog.journal import Journals
+from exactlog.pipeline.jobs.kafka_source_positions import checked_batch
+from exactlog.pipeline.read.read_options import parse_read_options
+from exactlog.pipeline.write.checkpoint_files import local_checkpoint
 from exactlog.wal import Wal
-from tests.contract.positions.logs import ChangingLog
+from tests.contract.positions.logs import ChangingLog, settled
 from tests.contract.positions.readers import READERS
 
 
@@ -131,3 +136,41 @@ def test_cursor_and_event_id_without_a_topic_id_resume(log):
 
     with Journals.open_sync(log.url) as journals, pytest.raises(CursorMismatch):
         list(journals.subscribe(subscription.topic, after="9:1", follow=False))
+
+
+def test_copy_through_sparks_kafka_source_rejects_a_restore_that_has_outgrown_it(log):
+    def run_batch(number, end):
+        (log.root / "offsets").mkdir(exist_ok=True)
+        (log.root / "offsets" / str(number)).write_text("v1\n{}\n" + json.dumps({source.topic: {"0": end}}))
+        options = parse_read_options({"bootstrap": log.broker.bootstrap_servers, "topics": source.topic})
+        with checked_batch(local_checkpoint(str(log.root)), options, number):
+            pass
+
+    source = start(log, "stream-from-broker", "v1")
+    run_batch(0, end=2)
+    restore = log.copy()
+    write(log, source, "v2")
+    run_batch(1, end=4)
+    restore()
+    write(log, source, "w2", "w3", "w4")
+
+    for _ in range(2):
+        with pytest.raises(LogChangedError):
+            run_batch(2, end=6)
+
+
+@pytest.mark.peer
+async def test_apache_kafka_reports_a_history_and_a_deleted_marker_is_no_loss_for_a_region(apache_kafka):
+    url, namespace = f"kafka://{apache_kafka.bootstrap_servers}", f"n{uuid4().hex[:8]}"
+    data = TopicPartition(f"{namespace}_data_1", 0)
+    async with Wal.open(url, namespace=namespace) as wal:
+        region = await wal.open_region(1, create=True)
+        await region.mark_deleted(3, await region.write(3, [b"flushed"]), durable=True)
+    async with connect(url) as client:
+        await settled(client, [data.topic])
+        await client.delete_records({data: HIGH_WATERMARK})
+        history = (await client.describe_histories([data]))[data]
+
+    assert (history.start_offset, history.end_offset, history.epochs) == (2, 2, ((0, 2),))
+    async with Wal.open(url, namespace=namespace) as wal:
+        assert await (await wal.open_region(1)).write(3, [b"next"]) == 2
