@@ -8,14 +8,17 @@ from concurrent.futures import ThreadPoolExecutor
 import pytest
 
 from exactlog.client.adapters import connect
+from exactlog.client.transactions import ProducerFencedError
 from exactlog.core.journal.keys import JournalKey
 from exactlog.core.journal.read_plan import ReadPath
 from exactlog.core.model.ids import TopicPartition
+from exactlog.core.record.batch_builder import NewRecord
 from exactlog.journal import NO_STREAM, Conflict, Envelope, ForkedJournalError, Journals, JournalSettings
 from exactlog.journal.stores.store_url import journal_store
 from exactlog.testing.journal_store_contract.action_script import ActionScript, apply, seq_nrs
 from tests.conformance.event_journal.replication_stages import WORLDS
 from tests.conformance.event_journal.test_journal_spec import check
+from tests.support.waiting import async_wait_until
 from tests.unit.journal.replicating import pointer_at, replicating
 
 pytestmark = [pytest.mark.peer, pytest.mark.slow, pytest.mark.xdist_group("kafka")]
@@ -300,3 +303,20 @@ async def test_stale_replicator_does_not_overwrite_its_successor(store, monkeypa
     assert await store.head(key) == head
     assert await seq_nrs(store, key) == stored
     assert head.seq_nr == 6
+
+
+async def test_producer_recovers_after_kafka_has_timed_out_its_transaction(log_url, topic):
+    async with connect(log_url) as client, client.transactional_producer(topic, timeout_ms=2_000) as producer:
+
+        async def is_aborted():
+            return (await client.describe_transaction(topic)).state == "CompleteAbort"
+
+        await producer.begin()
+        await producer.produce(topic, [NewRecord(b"late")], partition=0)
+        await async_wait_until(is_aborted)
+        with pytest.raises(ProducerFencedError):
+            await producer.commit()
+
+        assert await producer.recover()
+        async with producer.transaction():
+            await producer.produce(topic, [NewRecord(b"next")], partition=0)

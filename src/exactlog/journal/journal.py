@@ -1,5 +1,6 @@
 """`Journal`: the API for the events of one entity."""
 
+import logging
 from collections.abc import AsyncIterator, Callable, Iterable, Mapping, Sequence
 from contextlib import asynccontextmanager
 from datetime import timedelta
@@ -49,6 +50,8 @@ from exactlog.journal.round_trip import event_payload, metadata_text, state_payl
 from exactlog.journal.snapshots import current_snapshots, decode_snapshot
 from exactlog.journal.state_shape import shape_of
 from exactlog.journal.typed_events import TypedEvents
+
+_log = logging.getLogger(__name__)
 
 State = TypeVar("State")
 
@@ -277,6 +280,12 @@ class Journal:
             return None
         # The record id protects a new incarnation that starts before the delete is written.
         expect = Expectation(exists=True, record_id=view.state.record_id)
+        if parts.loses_snapshots and await parts.store.latest_snapshot(self.key, record_id=view.state.record_id):
+            _log.warning(
+                "journal %s: its snapshot is in a store in memory, so the entity cannot be loaded after a restart once "
+                'its events are deleted; open the journals with store="sqlite:///FILE"',
+                self.key,
+            )
         record = await parts.views.write(self.key, await self._partition_for_write(), replace(delete, expect=expect))
         return record.place
 

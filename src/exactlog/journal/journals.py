@@ -107,6 +107,7 @@ class Journals(OpenJournals):
                 clock=clock,
                 writer=writer,
                 settings=settings,
+                loses_snapshots=store == "memory:" and not log.startswith("memory:"),
             )
             journals = cls(parts, metrics)
             try:

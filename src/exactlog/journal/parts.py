@@ -42,6 +42,7 @@ class Parts(Struct, frozen=True, kw_only=True):
     clock: Clock
     writer: Writer
     settings: JournalSettings
+    loses_snapshots: bool = False  # the store ends with this process, but the log does not
     folds: dict[JournalKey, Fold] = {}  # of the entities that were loaded last, oldest first
 
     @property

@@ -57,18 +57,23 @@ def _described(declared: Any, enclosing: tuple[type, ...]) -> str:  # noqa: ANN4
 def _field_types(kind: type) -> Mapping[str, object] | None:
     if isinstance(model_fields := getattr(kind, "model_fields", None), Mapping):
         return {name: field.annotation for name, field in model_fields.items()}
+    stored_names: Mapping[str, str] = {}
     if issubclass(kind, msgspec.Struct):
-        names = kind.__struct_fields__
+        # A struct can store a field under another name, or by position. If that changes, it is another field.
+        names, is_array = kind.__struct_fields__, kind.__struct_config__.array_like
+        stored = [f"{at}.{name}" for at, name in enumerate(names)] if is_array else kind.__struct_encode_fields__
+        stored_names = dict(zip(names, stored, strict=True))
     elif dataclasses.is_dataclass(kind):
         names = tuple(field.name for field in dataclasses.fields(kind))
     elif typing.is_typeddict(kind):
         names = tuple(kind.__annotations__)
     elif issubclass(kind, tuple) and hasattr(kind, "_fields"):
         names = kind._fields
+        stored_names = {name: f"{at}.{name}" for at, name in enumerate(names)}
     else:
         return None
     try:
         hints = typing.get_type_hints(kind)
     except NameError:  # a name is imported only for type checkers; a custom codec can still store the class
         hints = {name: hint for base in reversed(kind.__mro__) for name, hint in inspect.get_annotations(base).items()}
-    return {name: hints.get(name, Any) for name in names}
+    return {stored_names.get(name, name): hints.get(name, Any) for name in names}

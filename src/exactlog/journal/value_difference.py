@@ -86,6 +86,9 @@ def _in_mapping(written: Mapping[Any, Any], read: Mapping[Any, Any], *, is_exact
 def _in_sequence(written: Sequence[object], read: Sequence[object], *, is_exact: bool) -> Difference | None:
     if len(written) != len(read):
         return Difference("", written, read)
+    kinds = list(map(type, written))
+    if _SCALARS.issuperset(kinds) and kinds == list(map(type, read)) and written == read:
+        return None  # many times faster than the loop
     for index, (one, other) in enumerate(zip(written, read, strict=True)):
         if (found := first_difference(one, other, is_exact=is_exact)) is not None:
             return found.under(f"[{index}]")

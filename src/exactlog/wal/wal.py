@@ -52,6 +52,7 @@ class Wal(Generic[Payload]):
         self._replication_factor = check_replication_factor(replication_factor)
         self._backend: WalBackend | None = None
         self._regions: dict[int, Region[Payload]] = {}
+        self._skip_offsets: dict[int, frozenset[int]] = {}  # with which each region was last opened
         self._locks: defaultdict[int, asyncio.Lock] = defaultdict(asyncio.Lock)
         self._cleaners: dict[int, asyncio.Task[None]] = {}
 
@@ -183,6 +184,8 @@ class Wal(Generic[Payload]):
         async with self._locks[region]:
             known = self._regions.get(region)
             if known is not None and known.is_usable and not read_only:
+                if not options.skip_offsets <= self._skip_offsets[region]:
+                    raise ValueError(f"region {region} must be closed before skip_offsets can apply; call close_region")
                 return known
             backend = self._open_backend()
             if known is not None and not read_only:
@@ -192,7 +195,7 @@ class Wal(Generic[Payload]):
             if not read_only:
                 if opened.is_changed:
                     await found.write_snapshot()
-                self._regions[region] = found
+                self._regions[region], self._skip_offsets[region] = found, options.skip_offsets
                 self._start_cleaner(found)
             return found
 

@@ -128,6 +128,17 @@ async def test_loaded_state_is_rejected_for_the_next_incarnation(new):
         await new.snapshot(loaded, seq_nr=1)
 
 
+async def test_delete_warns_if_only_a_snapshot_in_memory_covers_the_events(log_url, topic, caplog):
+    async with Journals.open(log_url) as journals:
+        journal = journals[topic, "a"]
+        await journal.append([5, 7])
+        await journal.delete(1)
+        assert "in memory" not in caplog.text
+        await journal.snapshot(12, seq_nr=2)
+        await journal.delete(2)
+        assert "in memory" in caplog.text
+
+
 class Colour(Enum):
     RED = 1
 
@@ -158,6 +169,18 @@ def test_shape_changes_with_a_name_or_type_at_any_depth():
     shapes = [shape(a=int), shape(b=int), shape(a=float), shape(a=list[Before]), shape(a=list[After]), shape_of(dict)]
 
     assert len(set(shapes)) == len(shapes)
+
+
+def test_shape_changes_when_a_struct_stores_a_field_under_another_name_or_position():
+    fields = [("on_hand", int, 0), ("on_order", int, 0)]
+    structs = [
+        msgspec.defstruct("Stock", fields),
+        msgspec.defstruct("Stock", fields, rename="camel"),
+        msgspec.defstruct("Stock", fields, array_like=True),
+        msgspec.defstruct("Stock", fields[::-1], array_like=True),
+    ]
+
+    assert len(set(map(shape_of, structs))) == len(structs)
 
 
 @pytest.mark.parametrize("data", [None, "[1.50]", '{"exactlog.snapshot":9}'])

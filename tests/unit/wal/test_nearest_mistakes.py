@@ -64,3 +64,11 @@ async def test_mistaken_call_raises_type_error_and_changes_nothing(call):
 def test_open_rejects_a_mistaken_argument(options):
     with pytest.raises(ConfigError):
         Wal.open(**{"where": "memory:"} | options)
+
+
+async def test_offsets_to_skip_are_rejected_for_a_region_that_is_already_open():
+    async with Wal.open("memory:") as wal:
+        await wal.open_region(1, create=True)
+
+        with pytest.raises(ValueError, match="close_region"):
+            await wal.open_region(1, skip_offsets=[0])

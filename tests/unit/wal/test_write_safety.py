@@ -1,12 +1,13 @@
 """Invalid arguments, unknown commit outcomes, and transactional ids that expire or time out."""
 
 import asyncio
+from contextlib import ExitStack
 
 import pytest
 
 from exactlog.client import ClientSettings, connect
 from exactlog.client.wire import transactional_producer
-from exactlog.core.model.errors import NotFoundError
+from exactlog.core.model.errors import NotFoundError, UnavailableError
 from exactlog.testing import Broker, ErrorCode
 from exactlog.wal import Included, RegionFenced, Wal, WriteOutcomeUnknownError
 from exactlog.wal.client_backend import ClientBackend
@@ -112,6 +113,24 @@ async def time_out_transaction(broker, client):
 async def test_write_succeeds_after_its_own_transaction_timed_out(broker, client, region):
     await leave_commit_unknown(broker, region, is_applied=False)
     await time_out_transaction(broker, client)
+
+    assert await region.write(3, [b"second"]) == 2
+    assert await stored(client) == [(1, b"first"), (2, b"second")]
+
+
+async def test_write_succeeds_after_a_second_outage_lost_the_response_to_its_recovery(broker, client, region):
+    def shorten_deadline(_):
+        limits.enter_context(impatient(SETTINGS, deadline_ms=30))
+        return True
+
+    await leave_commit_unknown(broker, region, is_applied=False)
+    await time_out_transaction(broker, client)
+    with ExitStack() as limits:
+        limits.enter_context(
+            broker.faults.fail_after("InitProducerId", ErrorCode.NOT_COORDINATOR, when=shorten_deadline)
+        )
+        with pytest.raises(UnavailableError):
+            await region.write(3, [b"lost"])
 
     assert await region.write(3, [b"second"]) == 2
     assert await stored(client) == [(1, b"first"), (2, b"second")]

@@ -114,6 +114,7 @@ class WireTransactionalProducer:
         self._end_is_in_flight = False  # the latest EndTxn got no response, so it may still arrive
         self._end_may_be_applied = False  # some EndTxn of this transaction was neither confirmed nor rejected
         self._has_given_up = False  # the retries of an EndTxn of this transaction ran out
+        self._recovering_from: ProducerIdentity | None = None
         self._began_at_s = 0.0
         self._fenced: ProducerFencedError | None = None
         self._lock = asyncio.Lock()
@@ -145,9 +146,11 @@ class WireTransactionalProducer:
     async def recover(self) -> bool:
         """See `TransactionalProducer`."""
         async with self._lock:
-            lapsed = await self._lapsed_identity()
+            lapsed = self._recovering_from or await self._lapsed_identity()
             if lapsed is None:
                 return False
+            # If the response is lost, the id looks taken over. Repeating the same request shows that it is ours.
+            self._recovering_from = None if lapsed is _NO_IDENTITY else lapsed
             try:
                 await self._init(lapsed)
             except ProducerFencedError:  # another producer has completed its takeover meanwhile
@@ -325,7 +328,7 @@ class WireTransactionalProducer:
         self._part = None
         if session is not self._session:
             self._needs_new_epoch = False
-        self._session = session
+        self._session, self._recovering_from = session, None
         self._end_is_in_flight = self._end_may_be_applied = self._has_given_up = False
         self._stage = _Stage.READY
 
