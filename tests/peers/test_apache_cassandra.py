@@ -155,7 +155,7 @@ LIFE = UUID(int=42)
 async def test_journal_written_by_kafka_journal_is_read_and_continued(apache_cassandra, segment):
     key = JournalKey("its", "user-42")
     async with CassandraJournalStore(place_of(apache_cassandra)) as store:
-        names = {"keyspace": store._place.keyspace, "segment": segment, "record_id": LIFE, "expiry": "1d"}
+        names = {"keyspace": store._location.keyspace, "segment": segment, "record_id": LIFE, "expiry": "1d"}
         await store._session.execute_once(ITS_HEAD.format(**names))
         for row in (
             (0, 2, 75, "json", '{"n":1.0}', None),
@@ -212,13 +212,13 @@ async def test_columns_queried_by_kafka_journal_are_filled(apache_cassandra):
 
         head = await store._session.execute_once(
             "SELECT partition, offset, segment_size, seq_nr, delete_to, expire_on, record_id, created_date, properties "
-            f"FROM {store._place.keyspace}.metajournal WHERE topic = 'topic' AND segment = 2656 AND id = 'user-42'"
+            f"FROM {store._location.keyspace}.metajournal WHERE topic = 'topic' AND segment = 2656 AND id = 'user-42'"
         )
         (partition, offset, size, seq_nr, delete_to, expire_on, record_id, created, properties) = head[0]
         assert (partition, offset, size, seq_nr, delete_to, properties) == (1, 0, 2, 3, None, None)
         assert (expire_on.date(), created.date()) == (date(2019, 12, 12), date(2019, 12, 11))
         rows = await store._session.execute_once(
-            f"SELECT segment, seq_nr, meta_record_id, payload_type, payload_txt FROM {store._place.keyspace}.journal"
+            f"SELECT segment, seq_nr, meta_record_id, payload_type, payload_txt FROM {store._location.keyspace}.journal"
         )
         assert sorted(rows) == [(number // 3, number, record_id, "json", f'{{"n":{number}}}') for number in (1, 2, 3)]
 
@@ -227,14 +227,14 @@ async def test_columns_queried_by_kafka_journal_are_filled(apache_cassandra):
 
 
 async def versions(store):
-    rows = await store._session.execute_once(f"SELECT key, value FROM {store._place.keyspace}.setting")
+    rows = await store._session.execute_once(f"SELECT key, value FROM {store._location.keyspace}.setting")
     return {key: value for key, value in rows if key.endswith("schema-version")}
 
 
 async def test_new_keyspace_has_the_newest_version_and_no_lock(apache_cassandra):
     async with CassandraJournalStore(place_of(apache_cassandra)) as store:
         assert await versions(store) == {"schema-version": "8", "exactlog-schema-version": "1"}
-        assert await store._session.execute_once(f"SELECT id FROM {store._place.keyspace}.locks") == []
+        assert await store._session.execute_once(f"SELECT id FROM {store._location.keyspace}.locks") == []
 
 
 async def test_concurrent_opens_create_one_schema(apache_cassandra):
@@ -364,7 +364,7 @@ async def test_failed_migration_does_not_advance_version(apache_cassandra, sessi
             await CassandraSchema(store._session, tracks=(TRACKS[0], broken)).set_up()
 
         assert await versions(store) == {"schema-version": "8", "exactlog-schema-version": "1"}
-        assert await store._session.execute_once(f"SELECT id FROM {store._place.keyspace}.locks") == []
+        assert await store._session.execute_once(f"SELECT id FROM {store._location.keyspace}.locks") == []
 
 
 # --- crashes --------------------------------------------------------------------------------------------------------

@@ -11,7 +11,7 @@ from exactlog.core.journal.rows import DeleteRows, DropHead, PointerRow, PutHead
 from exactlog.core.journal.write_times_format import WriteTimes
 from exactlog.journal.stores.cassandra_writer import CassandraPartition
 from exactlog.journal.stores.sqlite_store import SqliteJournalStore
-from exactlog.journal.stores.write_path import TopicTier, check_not_stale
+from exactlog.journal.stores.write_path import TopicTier
 from tests.support.overlapping_replicators import CASSANDRA_CALLS, Stalls, replicate_with_overlap
 
 
@@ -33,11 +33,11 @@ class LastWriteWins:
     async def raise_pointer(self, _, offset, *, now_ms):
         self._pointer = max(offset, self._pointer or 0)
 
-    async def write_times(self, topic_partition, *, first, last):
-        check_not_stale(topic_partition, await self.pointer(topic_partition), first=first)
+    async def write_times(self, topic_partition, *, last):
         pointer = -1 if self._pointer is None else self._pointer
-        self._times = self._times.extended(last + 1, pointer=pointer, now_us=self._chance.randint(1, 1000))
-        return self._times
+        if last > pointer:
+            self._times = self._times.extended(last + 1, pointer=pointer, now_us=self._chance.randint(1, 1000))
+        return self._times, await self.pointer(topic_partition)
 
     async def head_with_write_time(self, key):
         written_us, head = _winner(self._heads[key])

@@ -112,7 +112,7 @@ async def replicate(opened, records, polls, crashing, *, topic=TOPIC):
         pointer = end
         if end == tried:
             await check(opened, records[:end], topic=topic)
-    # The store's pointer moves last, because a store may reject replays that it has passed.
+    # The store's pointer moves last, because a store would otherwise skip the replayed records.
     await opened.store.topic(topic).partition(PARTITION).move_pointer(pointer, now_ms=pointer)
     assert (await opened.store.pointer(TopicPartition(topic, PARTITION))).offset == len(records)
 

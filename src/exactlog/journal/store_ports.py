@@ -137,12 +137,11 @@ class KeyJournal(Protocol):
 
         An append or delete also records its partition and offset in the head row. An action at or before that offset is
         skipped, except that a purge may be repeated at its own offset. After a crash between two steps, applying the
-        same batches again completes the work.
+        same batches again completes the work. A store may also skip the batches that the pointer has passed.
 
         Raises:
             DecodeError: an append that takes effect is malformed. Nothing was changed.
             Retriable: the store is unavailable. Some steps may have been executed.
-            StalePollError: optional. The pointer has reached these batches, and nothing was changed.
         """
 
 

@@ -22,7 +22,6 @@ from exactlog.core.record.record_format import Record
 from exactlog.journal.replication.quarantine import Quarantine, QuarantinedRecord
 from exactlog.journal.replication.replication_metrics import ReplicationMetrics
 from exactlog.journal.store_ports import BulkJournal, Outcomes, PartitionJournal
-from exactlog.journal.stores.errors import StalePollError
 from exactlog.journal.stores.write_path import apply_each
 
 _log = logging.getLogger(__name__)
@@ -114,23 +113,11 @@ class ActionApplier:
     async def apply(self, records: Sequence[Record]) -> None:
         """Apply records in log order. The pointer moves only where a conditional purge requires it.
 
-        Records before `position` are skipped, and so are those that another replicator has moved the pointer past. The
-        caller must not leave out any committed record after `position`.
+        Records before `position` are skipped. The caller must not leave out any committed record after it.
 
         Raises:
             Retriable: the store is unavailable. The call can be repeated with the same records.
         """
-        while True:
-            try:
-                return await self._apply_from_position(records)
-            except StalePollError:
-                pointer = await self.read_pointer()
-                if pointer is None or pointer < self._position:
-                    raise
-                self._position = pointer + 1
-                self.forget_heads()
-
-    async def _apply_from_position(self, records: Sequence[Record]) -> None:
         records = [record for record in records if record.offset >= self._position]
         for group in cut_at_purges(self._decoded(records)):
             if any(map(is_conditional_purge, group)):

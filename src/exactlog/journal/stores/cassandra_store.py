@@ -62,7 +62,7 @@ from exactlog.journal.stores.event_journal_store_format import (
     WRITE_TIMES_SETTING,
     incarnation_key,
 )
-from exactlog.journal.stores.write_path import TopicTier, check_not_stale, check_segment_size
+from exactlog.journal.stores.write_path import TopicTier, check_segment_size
 
 CONCURRENT_SEGMENTS_MAX: Final = 32
 """The most segments that are queried concurrently. A read uses more than one only to cross a gap."""
@@ -328,11 +328,10 @@ class CassandraJournalStore:
             key, lambda found: from_seq_nr <= found.seq_nr <= to_seq_nr and found.timestamp_ms <= until_ms
         )
 
-    async def write_times(self, topic_partition: TopicPartition, *, first: int, last: int) -> WriteTimes:
-        """Return the partition's write timestamps, after assigning any that are missing up to offset `last`.
+    async def write_times(self, topic_partition: TopicPartition, *, last: int) -> tuple[WriteTimes, PointerRow | None]:
+        """Return the timestamps of the offsets after the pointer, and the pointer. Assign any up to `last` first.
 
         Raises:
-            StalePollError: the pointer has reached offset `first`.
             Retriable: other replicators were first in every attempt.
         """
         tables = self._tables
@@ -340,10 +339,9 @@ class CassandraJournalStore:
         for _ in range(_SWAPS_MAX):
             stored = await self.setting(key)  # before the pointer, which then covers every run that has been dropped
             pointer = await self.pointer(topic_partition)
-            check_not_stale(topic_partition, pointer, first=first)
             times = decode_write_times(stored)
-            if last < times.end:
-                return times
+            if last < times.end or (pointer is not None and last <= pointer.offset):
+                return times, pointer
             now_us = await self._next_us(topic_partition.topic)
             times = times.extended(last + 1, pointer=-1 if pointer is None else pointer.offset, now_us=now_us)
             text = encode_write_times(times)
@@ -354,7 +352,7 @@ class CassandraJournalStore:
             )
             ((is_applied, *_),) = await self._session.execute(swap)
             if is_applied:
-                return times
+                return times, pointer
         raise Retriable(
             f"{self._location}: other replicators keep writing {topic_partition}",
             hint="check that all replicators of this store use the same consumer group",

@@ -6,7 +6,7 @@ arrive at any later time. Three rules make them harmless:
 1. Every write carries the timestamp of its offset (see `write_times_format.py`), so it loses against the effects of all
    later offsets. Two replicators that write the same offset write the same values.
 2. A purge always leaves a tombstone for the head row, even if there was no row, so that a late append loses against it.
-3. A poll that the pointer has reached is rejected, because its timestamps are no longer recorded.
+3. Actions that the pointer has passed are skipped, because their timestamps are no longer recorded.
 
 A lightweight transaction on the head row would not be enough. It protects neither the event rows from a late purge, nor
 a purged journal from a late insert.
@@ -21,12 +21,21 @@ from exactlog.core.journal.batches import Batch, PurgeBatch
 from exactlog.core.journal.key_journal import plan_batches
 from exactlog.core.journal.key_plan import KeyPlan, PlanContext
 from exactlog.core.journal.keys import JournalKey
-from exactlog.core.journal.rows import DeleteRows, DropHead, DropSnapshots, HeadRow, PutHead, Step, WriteRows
+from exactlog.core.journal.rows import (
+    DeleteRows,
+    DropHead,
+    DropSnapshots,
+    HeadRow,
+    PointerRow,
+    PutHead,
+    Step,
+    WriteRows,
+)
 from exactlog.core.journal.write_times_format import WriteTimes
 from exactlog.core.model.errors import ExactlogError
 from exactlog.core.model.ids import TopicPartition
 from exactlog.journal.store_ports import Outcomes
-from exactlog.journal.stores.write_path import PartitionTier, WrittenTables, apply_each, first_offset_of
+from exactlog.journal.stores.write_path import PartitionTier, WrittenTables, after_pointer, apply_each
 
 CACHED_HEADS_MAX: Final = 10_000
 """The most head rows that a replicator caches per partition, about 8 MB."""
@@ -35,8 +44,8 @@ CACHED_HEADS_MAX: Final = 10_000
 class TimestampedTables(WrittenTables, Protocol):
     """The operations of `CassandraJournalStore` that a writer uses."""
 
-    async def write_times(self, topic_partition: TopicPartition, *, first: int, last: int) -> WriteTimes:
-        """Return timestamps that cover the offsets from `first` to `last`. Raises `StalePollError`."""
+    async def write_times(self, topic_partition: TopicPartition, *, last: int) -> tuple[WriteTimes, PointerRow | None]:
+        """Return the timestamps of the offsets after the pointer and up to `last`, and the pointer."""
 
     async def head_with_write_time(self, key: JournalKey) -> tuple[int, HeadRow | None, int]:
         """Return the head row's bucket, the row, and its write timestamp."""
@@ -69,14 +78,17 @@ class CassandraPartition(PartitionTier):
 
     async def apply_all(self, batches: Mapping[str, Sequence[Batch]], *, now_ms: int) -> Outcomes:
         """See `BulkJournal.apply_all`."""
-        first = first_offset_of(batches)
-        if first is None:
-            return await apply_each(batches, self._unchanged)
-        last = max(of_key[-1].offset for of_key in batches.values() if of_key)
-        times = await self._tables.write_times(self._topic_partition, first=first, last=last)
+        listed = [batch for of_key in batches.values() for batch in of_key]
+        first = min((one.offset if isinstance(one, PurgeBatch) else one.first_offset for one in listed), default=0)
+        last = max((one.offset for one in listed), default=-1)
+        times, before = await self._tables.write_times(self._topic_partition, last=last)
+        if before is not None and before.offset >= first:  # the cached rows lack the actions that are skipped
+            self.forget_heads()
         context, is_overtaken = self._context_at(now_ms), True
         try:
-            outcomes = await apply_each(batches, lambda key_id: self._apply(key_id, batches[key_id], context, times))
+            outcomes = await apply_each(
+                batches, lambda key_id: self._apply(key_id, after_pointer(batches[key_id], before), context, times)
+            )
             # If a successor has purged a journal meanwhile, this poll has restarted it from the middle. Those writes
             # lose against the tombstone, but the cached row would fail the expectation of a conditional purge and live
             # on. The successor moves the pointer before such a purge.
@@ -92,10 +104,6 @@ class CassandraPartition(PartitionTier):
     def forget_heads(self) -> None:
         """See `BulkJournal.forget_heads`."""
         self._heads.clear()
-
-    async def _unchanged(self, key_id: str) -> KeyPlan:
-        _, head, _ = await self._tables.head_with_write_time(JournalKey(self._topic_partition.topic, key_id))
-        return KeyPlan(head=head)
 
     async def _apply(self, key_id: str, batches: Sequence[Batch], context: PlanContext, times: WriteTimes) -> KeyPlan:
         key = JournalKey(self._topic_partition.topic, key_id)

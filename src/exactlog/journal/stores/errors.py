@@ -1,6 +1,6 @@
 """The errors of event journal stores."""
 
-from exactlog.core.journal.errors import JournalError, Retriable
+from exactlog.core.journal.errors import JournalError
 
 
 class StoreUrlError(JournalError):
@@ -44,7 +44,3 @@ class DriverMissingError(JournalError):
     """The store's database driver is not installed."""
 
     code = "driver-missing"
-
-
-class StalePollError(Retriable):
-    """Another replicator has moved the pointer into or past these actions. None of them was applied."""

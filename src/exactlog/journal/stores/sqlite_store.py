@@ -40,10 +40,9 @@ from exactlog.journal.stores.sqlite_thread import SqliteThread
 from exactlog.journal.stores.write_path import (
     PartitionTier,
     TopicTier,
+    after_pointer,
     apply_each,
-    check_not_stale,
     check_segment_size,
-    first_offset_of,
 )
 
 BUSY_MS_MAX: Final = 10_000
@@ -325,15 +324,13 @@ def _apply(
     """
     topic, partition = topic_partition = context.topic_partition
     pointer = tables.select_pointer(connection, topic_partition)
-    if (first := first_offset_of(batches)) is not None:
-        check_not_stale(topic_partition, pointer, first=first)
     setting = PURGES_SETTING.format(topic=topic, partition=partition)
     stored = purges_of(tables.select_setting(connection, setting))
     purged_at = {key_id: offset for key_id, offset in stored.items() if pointer is None or offset > pointer.offset}
     plans = {}
     for key_id, of_key in batches.items():
         key = JournalKey(topic, key_id)
-        later = [batch for batch in of_key if batch.offset >= purged_at.get(key_id, 0)]
+        later = [batch for batch in after_pointer(of_key, pointer) if batch.offset >= purged_at.get(key_id, 0)]
         plans[key_id] = plan = plan_batches(tables.select_head(connection, key), later, context)
         for step in plan.steps:
             tables.carry_out_step(connection, key, step)

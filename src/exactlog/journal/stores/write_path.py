@@ -1,10 +1,10 @@
 """The `TopicJournal` and `PartitionJournal` implementations that all built-in stores share."""
 
-from collections.abc import Awaitable, Callable, Collection, Mapping, Sequence
+from collections.abc import Awaitable, Callable, Collection, Sequence
 from typing import Final, Protocol
 
 from exactlog.client.tasks import all_of
-from exactlog.core.journal.batches import Batch, PurgeBatch
+from exactlog.core.journal.batches import Batch
 from exactlog.core.journal.errors import JournalInputError
 from exactlog.core.journal.key_plan import KeyPlan, PlanContext
 from exactlog.core.journal.keys import JournalKey
@@ -12,7 +12,6 @@ from exactlog.core.journal.rows import SEGMENT_SIZE_MIN, PointerRow
 from exactlog.core.model.errors import ExactlogError
 from exactlog.core.model.ids import TopicPartition
 from exactlog.journal.store_ports import KeyJournal, Outcomes
-from exactlog.journal.stores.errors import StalePollError
 
 SEGMENT_SIZE_MAX = 2**31 - 1
 """The largest value of kafka-journal's `segment_size` column."""
@@ -91,19 +90,9 @@ async def apply_each(key_ids: Collection[str], apply: Callable[[str], Awaitable[
     return outcomes
 
 
-def first_offset_of(batches: Mapping[str, Sequence[Batch]]) -> int | None:
-    """Return the lowest offset whose effect a poll writes, or None if it has no batches."""
-    firsts = (of_key[0] for of_key in batches.values() if of_key)
-    return min((one.offset if isinstance(one, PurgeBatch) else one.first_offset for one in firsts), default=None)
-
-
-def check_not_stale(topic_partition: TopicPartition, pointer: PointerRow | None, *, first: int) -> None:
-    """Raise `StalePollError` if the pointer has reached a poll. Applying it could bring a purged journal back."""
-    if pointer is not None and pointer.offset >= first:
-        raise StalePollError(
-            f"another replicator has applied {topic_partition} up to offset {pointer.offset}, including offset {first}",
-            hint="continue after the store's pointer",
-        )
+def after_pointer(batches: Sequence[Batch], pointer: PointerRow | None) -> Sequence[Batch]:
+    """Return the batches that the pointer has not passed. Applying the others could bring a purged journal back."""
+    return batches if pointer is None else [batch for batch in batches if batch.offset > pointer.offset]
 
 
 def check_segment_size(segment_size: int) -> int:
