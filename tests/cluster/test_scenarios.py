@@ -104,6 +104,19 @@ def old_snapshot_and_an_outdated_peer(world):
     world.scheduler.run_for(15)
 
 
+def snapshot_from_just_before_a_member_left(world):
+    write(world, 1)
+    world.run_until(lambda: world.replicas[1].state.committed == world.replicas[1].state.last, step_s=0.001)
+    world.take_snapshot()
+    world.stop(3, is_silent=False)
+    write(world, 6)
+    stop_all(world)
+    world.disks[2] = Disk(world.snapshot)
+    for node_id, delay_s in ((2, 0), (3, 0), (1, 15)):
+        world.start(node_id, delay_s=delay_s)
+    world.scheduler.run_for(15)
+
+
 def snapshot_newer_than_the_stored_position(world):
     stored = world.cluster.committed
     world.run_until(lambda: world.cluster.committed != stored, step_s=0.01)
@@ -184,6 +197,7 @@ MUTANTS = [
     (first_manifest_with_a_damaged_file, Replica, "digest", property(lambda replica: (replica.applier.applied, 0))),
     (first_manifest_with_a_damaged_file_on_the_next_leader, Leader, "is_outvoted", False),
     (old_snapshot_and_an_outdated_peer, Tail, "reaches", lambda *_: True),
+    (snapshot_from_just_before_a_member_left, Leader, "is_position_due", False),
     (snapshot_newer_than_the_stored_position, _Feed, "_on_lost", lambda feed, _: feed._wait_until(bool)),
     (corrupt_last_entry_that_no_follower_knows_to_be_committed, _Feed, "_adopt_last_entry", nothing),
     (follower_with_a_hung_disk, Progress, "mark_slow", nothing),
@@ -192,7 +206,7 @@ MUTANTS = [
     (slow_etcd_while_all_members_start, network, "ETCD_WRITE_TIMEOUT_S", 0.5),
 ]
 SCENARIOS = [each[0] for each in MUTANTS]
-QUICK = SCENARIOS[:9]
+QUICK = SCENARIOS[:10]
 """Those that are about lost data."""
 
 

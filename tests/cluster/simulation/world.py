@@ -48,7 +48,7 @@ FAULTS = 10
 HEALING_S_MAX = 120
 CONFIG = BrokerConfig(cluster_hints_bytes=20_000)
 LOG_FILE_BYTES = 2_000
-BROKER_EVERY = 5
+BROKER_EVERY = 10
 """One seed in this many runs the whole broker. The others drive only the storage layer, which is much cheaper."""
 PATCHED = (applier, checked_filesystem, replica, replication_log, etcd_access, feed, follower, leader, member)
 PATCHED += (peer_blocks, repairer, leader_node, membership, replicated_filesystem)

@@ -69,6 +69,8 @@ class Leader:
         self._on_failure = on_failure
         self._on_closed: list[Callable[[], None]] = []
         self._own = self.progress[replica.state.directory_id]
+        self._shrunk_at: int | None = None
+        """The last commit before a member left the set, until etcd has a later one."""
         self._began_at = self.appended_at = time.monotonic()
         self._busy_since: float | None = None
         """When the leader's own disk began its current write."""
@@ -120,10 +122,28 @@ class Leader:
                 self.changed.wait_for(lambda: self.is_closed or replica.state.committed >= entry.sequence)
                 self.check_open()
                 self._compare_speeds()
+                self._wait_for_position()
             ENTRY_BEFORE_APPLY.reach()
             # Like a follower's, the leader's time for an entry includes applying the previous one.
             self._own.write_s = self.write(lambda: replica.applier.apply(entry.sequence, changes))
             ENTRY_AFTER_APPLY.reach()
+
+    def _wait_for_position(self) -> None:
+        """Hold back the first commit after the set has shrunk, until etcd records it.
+
+        From then on some member is out of date. Together with one that was restored to the same moment, it could
+        otherwise take over and forget the later commits.
+        """
+        if self._shrunk_at is not None:
+            self.changed.wait_for(lambda: self.is_closed or self._shrunk_at is None, self.timing.lease_s)
+            self._shrunk_at = None
+            self.check_open()
+
+    @property
+    def is_position_due(self) -> bool:
+        """Whether a commit waits for its position to be stored in etcd."""
+        shrunk_at = self._shrunk_at
+        return shrunk_at is not None and self.replica.state.committed > shrunk_at
 
     def _compare_speeds(self) -> None:
         awaited, now = {each: self.progress[each] for each in self.replica.state.awaited}, time.monotonic()
@@ -293,6 +313,10 @@ class Leader:
             if cluster.in_sync != self.stored.cluster.in_sync:
                 nodes = [each.node_id for each in cluster.members if each.directory_id in cluster.in_sync]
                 _logger.warning("the in-sync set is now %s", nodes)
+            if not set(cluster.in_sync) >= set(self.stored.cluster.in_sync):
+                self._shrunk_at = self.replica.state.committed
+            elif self._shrunk_at is not None and cluster.committed and cluster.committed.sequence > self._shrunk_at:
+                self._shrunk_at = None
             self.stored = stored
             self.set_state(state)
 

@@ -411,7 +411,8 @@ class Member:
     def _maintain_set(self, leader: Leader) -> None:
         proposed, seen, now = leader.review(), leader.stored, time.monotonic()
         wanted = seen.cluster if proposed is None else replace(seen.cluster, in_sync=tuple(sorted(proposed)))
-        if proposed is not None or now - self._position_stored_at >= self._config.cluster_position_ms / 1000:
+        is_due = leader.is_position_due or now - self._position_stored_at >= self._config.cluster_position_ms / 1000
+        if proposed is not None or is_due:
             self._position_stored_at, wanted = now, wanted.with_committed(self._replica.position)
         if proposed is not None or wanted != seen.cluster:
             if not self._write(seen.revision, wanted):
