@@ -5,6 +5,7 @@ import json
 import os
 import subprocess
 import sys
+from pathlib import Path
 
 import pytest
 
@@ -14,7 +15,7 @@ from exactlog.node.node import Node
 from exactlog.storage.fs import sync_failure
 from exactlog.storage.fs.directory_lock import DirectoryLock
 from exactlog.storage.fs.filesystem import OsFilesystem
-from exactlog.testing import Broker
+from exactlog.testing import Broker, Cluster
 from exactlog.testing.fs.failing_filesystem import FailingFilesystem
 from tests.support.raw_client import ConnectionClosed, RawClient, batch_of, offsets_and_values
 from tests.support.waiting import wait_until
@@ -81,6 +82,31 @@ def test_serve_exits_with_10_and_does_not_restart_until_the_operator_confirms(tm
     marker.unlink()
     with Broker(data) as broker, RawClient(broker.port) as raw:
         assert offsets_and_values(raw.fetch(topic, 0).records)[0] == (0, b"acknowledged")
+
+
+@pytest.mark.slow
+@pytest.mark.skipif(sys.platform != "linux", reason="it finds a descriptor's file in /proc")
+def test_cluster_member_does_not_restart_after_a_failed_sync(monkeypatch):
+    with Cluster(size=3) as cluster:
+        failing, sync = cluster.leader, os.fdatasync
+        data = cluster.data_dir(failing)
+
+        def fail_on_one_member(descriptor):
+            if Path(f"/proc/self/fd/{descriptor}").readlink().is_relative_to(data):
+                raise OSError(errno.EIO, os.strerror(errno.EIO))
+            sync(descriptor)
+
+        monkeypatch.setattr(os, "fdatasync", fail_on_one_member)
+        with RawClient(int(cluster.address(failing).rpartition(":")[2])) as raw, pytest.raises(ConnectionClosed):
+            raw.create_topic("orders")
+        (marker,) = wait_until(lambda: list(data.glob("sync-failed-*")))
+        monkeypatch.undo()
+
+        with pytest.raises(UnsafeDiskError):
+            cluster.restart(failing)
+        marker.unlink()
+        cluster.restart(failing)
+        cluster.wait_in_sync()
 
 
 def test_marker_keeps_out_every_writer_until_the_next_boot(tmp_path, boot):

@@ -136,6 +136,9 @@ class ClusterNode:
         """
         try:
             await self._start()
+        except SyncFailedError as error:
+            self._fail(error)
+            await self.wait_stopped()
         except BaseException:
             self.kill()
             raise

@@ -12,6 +12,7 @@ from msgspec.structs import replace
 
 from exactlog.core.codec.message_schema import ArrayOf, StructureOf, fields_of
 from exactlog.core.codec.wire_types import Fixed, Sized
+from exactlog.core.protocol.messages.produce import FIRST_TAG_OF_OUR_OWN
 
 NOBODY = uuid.UUID("00000000-0000-4000-8000-000000000bad")
 
@@ -51,7 +52,8 @@ class Mutator:
     def of_structure(self, structure, path):
         """Yield a label and a mutated structure for each mutation."""
         for field in fields_of(type(structure)):
-            if self._version not in field.versions:
+            is_extension = field.tag is not None and field.tag >= FIRST_TAG_OF_OUR_OWN  # which Kafka skips
+            if self._version not in field.versions or is_extension:
                 continue
             value = getattr(structure, field.name)
             where = f"{path}.{field.name}" if path else field.name

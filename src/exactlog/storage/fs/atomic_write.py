@@ -17,10 +17,7 @@ from exactlog.storage.fault_points import (
     RenamePoints,
 )
 from exactlog.storage.fs.filesystem import File, Filesystem
-
-
-class SyncFailedError(OSError):
-    """A sync failed, or the state on disk is otherwise unknown. The caller must stop writing and must not retry."""
+from exactlog.storage.fs.sync import SyncFailedError as SyncFailedError  # noqa: PLC0414  exported
 
 
 def publish_new(filesystem: Filesystem, directory: str, name: str, content: bytes, *, durable: bool) -> None:

@@ -16,12 +16,26 @@ _SYNC_VOLUME_WAIT: Final = 0x02
 _NOT_IMPLEMENTED: Final = frozenset({errno.ENOTSUP, errno.EOPNOTSUPP, errno.ENOTTY, errno.EINVAL})
 
 
+class SyncFailedError(OSError):
+    """A sync failed, or the state on disk is otherwise unknown. The caller must stop writing and must not retry."""
+
+
 def sync_descriptor(descriptor: int, *, data_only: bool = False) -> None:
     """Make a file, or the entries of a directory, durable.
 
     Args:
         data_only: allow skipping metadata that is not needed to read the data, such as the modification time.
+
+    Raises:
+        SyncFailedError: their durability is unknown.
     """
+    try:
+        _sync_descriptor(descriptor, data_only=data_only)
+    except OSError as error:
+        raise SyncFailedError(*error.args) from error
+
+
+def _sync_descriptor(descriptor: int, *, data_only: bool) -> None:
     full_sync = getattr(fcntl, "F_FULLFSYNC", None)
     if full_sync is not None:
         try:
@@ -39,7 +53,7 @@ def sync_descriptor(descriptor: int, *, data_only: bool = False) -> None:
 
 
 def sync_volume(descriptor: int, path: str) -> None:
-    """Make everything durable on the file system that holds the open directory `path`."""
+    """Make everything durable on the file system that holds the open directory `path`. Raises `SyncFailedError`."""
     if hasattr(_libc, "syncfs"):  # Linux
         result = _libc.syncfs(descriptor)
     elif hasattr(_libc, "fsync_volume_np"):  # macOS, where sync() may return before the writes finish
@@ -50,4 +64,4 @@ def sync_volume(descriptor: int, path: str) -> None:
         return
     if result:
         number = result if result > 0 else ctypes.get_errno()  # fsync_volume_np returns the error number
-        raise OSError(number, os.strerror(number), path)
+        raise SyncFailedError(number, os.strerror(number), path)
