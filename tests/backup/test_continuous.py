@@ -91,6 +91,7 @@ def test_cuts_upload_only_new_bytes_even_after_a_restart_and_none_while_idle(tmp
     assert restored() == [old, b"second", b"at shutdown"]
 
 
+@pytest.mark.slow
 def test_interval_takes_cuts_and_the_age_metric_follows_them(tmp_path, url, restored):
     with backed_up_broker(tmp_path / "data", url, backup_interval_ms=HOUR_MS) as broker:
         back_up_now(broker.bootstrap_servers)
@@ -154,6 +155,7 @@ def test_backup_restores_after_a_kill_between_any_two_requests(tmp_path, url, mo
         assert restored(state) == written
 
 
+@pytest.mark.sample(2)
 @pytest.mark.parametrize("takes_effect", [False, True], ids=["request-lost", "response-lost"])
 @pytest.mark.parametrize("failing", ["data", "cuts"])
 def test_cut_after_a_failed_request_is_complete(tmp_path, url, monkeypatch, restored, *, failing, takes_effect):
@@ -181,6 +183,7 @@ def test_cut_after_a_failed_request_is_complete(tmp_path, url, monkeypatch, rest
     verify_backup(url)
 
 
+@pytest.mark.slow
 def test_hanging_target_delays_neither_writes_nor_retention_nor_shutdown(tmp_path, url, monkeypatch, restored):
     is_hanging, is_released, create = threading.Event(), threading.Event(), DirectoryStore.create
 
@@ -237,6 +240,9 @@ def test_broker_uploads_again_what_the_target_has_lost(tmp_path, url, restored, 
         write(broker, b"a")
         back_up_now(broker.bootstrap_servers)
         shutil.rmtree(url / lost)
+        if not lost:
+            with pytest.raises(UnavailableError, match="disappeared"):
+                back_up_now(broker.bootstrap_servers)
         broker.clock.advance_ms(HOUR_MS)
         back_up_now(broker.bootstrap_servers)
         assert restored() == [b"a"]
@@ -250,6 +256,23 @@ def test_offline_partition_fails_the_cut_and_keeps_the_stored_ones(tmp_path, url
     broker = backed_up_broker(tmp_path / "data", url, backup_retention_ms=0)
     with broker, pytest.raises(UnavailableError, match="orders-0 is offline"):
         back_up_now(broker.bootstrap_servers)
+    assert restored() == [b"a"]
+
+
+@pytest.mark.slow
+def test_damaged_newest_manifest_stops_the_backup_but_not_the_broker(tmp_path, url, restored):
+    with backed_up_broker(tmp_path / "data", url) as broker:
+        back_up_now(broker.bootstrap_servers)
+        write(broker, b"a")
+    newest = max((url / "cuts").iterdir())
+    newest.write_bytes(b"torn")
+    before = contents(url)
+
+    with backed_up_broker(tmp_path / "data", url) as broker:
+        with pytest.raises(UnavailableError, match=newest.name):
+            back_up_now(broker.bootstrap_servers)
+        assert contents(url) == before
+        newest.unlink()
     assert restored() == [b"a"]
 
 
@@ -329,6 +352,7 @@ def test_take_over_continues_the_backup_from_a_restore_and_fences_the_old_broker
     assert values(tmp_path / "earlier", "orders") == [b"shared", b"lost.."]
 
 
+@pytest.mark.slow
 def test_backup_leaves_room_on_the_disk_of_the_data_directory(tmp_path, url, monkeypatch):
     with backed_up_broker(tmp_path / "data", url) as broker:
         back_up_now(broker.bootstrap_servers)

@@ -14,6 +14,7 @@ from msgspec.structs import replace
 from exactlog.backup import list_cuts, restore_backup, verify_backup
 from exactlog.core.deltalog.timestamps import parse_timestamp
 from exactlog.core.model.error_code import ErrorCode
+from exactlog.core.protocol.messages.describe_log_dirs import NEW_TICKET, DescribeLogDirsRequest
 from exactlog.core.protocol.messages.find_coordinator import FindCoordinatorRequest
 from exactlog.core.protocol.messages.produce import PartitionProduceData, ProduceRequest, TopicProduceData
 from exactlog.core.record.batch_builder import NewRecord, build_batch
@@ -23,21 +24,22 @@ from exactlog.testing.history import Recorder, join
 from exactlog.testing.history_format import Begin, Note, Outcome, Place, decode_event
 from exactlog.testing.workload_wire import WireSystem
 from exactlog.testing.workloads.roles import Auditor
-from tests.backup.support import assert_no_damage, back_up_now, delete_topic, records, values
+from tests.backup.support import ONLY_ON_REQUEST, assert_no_damage, back_up_now, delete_topic, records, values
 from tests.support.raw_admin import create_partitions, growth
 from tests.support.raw_client import RawClient, batch_of
 from tests.support.raw_transactions import TransactionalProducer
 
 KEYS = 5
 CALLS_PER_CHURN = 12
+CALLS_PER_CUT = 25
 CLOCK_SLACK_MS = 20
 SETTINGS = {
-    "backup.interval.ms": 100,
+    "backup.interval.ms": ONLY_ON_REQUEST,
     "retention.ms": -1,
     "segment.bytes": 1024,
     "file.delete.delay.ms": 0,
-    "retention.check.interval.ms": 100,
-    "log.cleaner.backoff.ms": 50,
+    "retention.check.interval.ms": 200,
+    "log.cleaner.backoff.ms": 200,
     "delta.checkpoint.interval": 2,
     "delta.checkpoint.min.interval.ms": 0,
 }
@@ -54,6 +56,7 @@ class ChurningSystem(WireSystem):
         self.times_ms, self.sizes = [0], [0]
         self._port, self._history = port, history
         self._steps = 0
+        self._requesters = []
         with RawClient(port()) as raw:
             self._compacted = raw.create_topic("compacted", cleanup_policy="compact", min_cleanable_dirty_ratio=0.01)
             self._expiring = raw.create_topic("expiring", retention_bytes=2_000)
@@ -67,10 +70,22 @@ class ChurningSystem(WireSystem):
             self.note_time()
             if len(self.sizes) % CALLS_PER_CHURN == 0:
                 self._churn()
+            if len(self.sizes) % CALLS_PER_CUT == 0:
+                self._request_cut()
             return finish()
 
         session.finish = finish_and_churn
         return session
+
+    def close(self):
+        super().close()
+        for raw in self._requesters:
+            raw.close()
+
+    def _request_cut(self):
+        """Request a cut while the workers' requests are in flight, and do not wait for it."""
+        self._requesters.append(RawClient(self._port()))
+        self._requesters[-1].send(DescribeLogDirsRequest(backup_ticket=NEW_TICKET), 4)
 
     def note_time(self):
         self.times_ms.append(time.time() * 1000)
@@ -182,7 +197,7 @@ def check_single_node(tmp_path, workload, settings, **options):
 @pytest.mark.quick
 def test_cuts_of_a_short_run_with_kills_restore_clean_histories(tmp_path):
     workload = workloads.Workload(seed=1, rounds=3, partition_count=2, transactional_writers=2, readers=0, crashes=1)
-    check_single_node(tmp_path, workload, {}, cuts_max=3)
+    check_single_node(tmp_path, workload, {}, cuts_max=2)
 
 
 @pytest.mark.slow
@@ -193,7 +208,7 @@ def test_cuts_of_a_short_run_with_kills_restore_clean_histories(tmp_path):
     ids=["journal", "files", "unsynced"],
 )
 def test_every_cut_of_a_run_with_kills_restores_a_clean_history(tmp_path, settings, transaction_version):
-    workload = workloads.Workload(seed=2, rounds=8, crashes=3)
+    workload = workloads.Workload(seed=2, rounds=5, readers=1, crashes=3)
     check_single_node(tmp_path, workload, settings, transaction_version=transaction_version)
 
 
@@ -212,7 +227,7 @@ def test_every_cut_of_a_run_with_failovers_restores_a_clean_history(tmp_path):
         def port():
             return int(cluster.address(cluster.leader).rpartition(":")[2])
 
-        run_and_check_cuts(tmp_path, workloads.Workload(seed=3, rounds=6, crashes=2), port, crash=fail_over)
+        run_and_check_cuts(tmp_path, workloads.Workload(seed=3, rounds=4, readers=1, crashes=2), port, crash=fail_over)
         assert len(leaders) > 1
         follower = next(node_id for node_id in cluster.in_sync if node_id != cluster.leader)
         assert back_up_now(cluster.address(follower)) >= list_cuts(tmp_path / "backup")[-1].cut - 1

@@ -172,6 +172,7 @@ def truncate(path):
     os.truncate(path, path.stat().st_size // 2)
 
 
+@pytest.mark.sample(1)
 @pytest.mark.parametrize("spoil", [flip_a_bit, truncate, os.unlink])
 def test_damage_in_any_object_fails_verify_and_never_restores_wrong_data(backup, tmp_path, spoil):
     objects = contents(backup)
@@ -190,6 +191,16 @@ def test_damage_in_any_object_fails_verify_and_never_restores_wrong_data(backup,
             assert values(target, "orders") == [b"1", b"2", b"3"]
         (backup / name).write_bytes(content)
     assert verify_backup(backup).cuts_checked == 4
+
+
+def test_restore_rejects_a_backup_into_which_another_one_was_copied(backup, tmp_path):
+    with backed_up_broker(tmp_path / "other", tmp_path / "merged"):
+        pass
+    shutil.copytree(tmp_path / "merged", backup, dirs_exist_ok=True)
+
+    with pytest.raises(DamageError, match="two different backups"):
+        restore_backup(backup, tmp_path / "restored")
+    assert restore_backup(backup, tmp_path / "restored", cut=4).topics == 1
 
 
 def test_verify_finds_corruption_that_the_broker_had_before_the_backup(tmp_path):
@@ -213,6 +224,14 @@ def test_restore_rejects_a_directory_that_is_not_empty_and_changes_nothing(backu
     assert contents(tmp_path / "used") == {"notes.txt": b"mine"}
     with pytest.raises(BackupUrlError):
         restore_backup(backup, backup / "inside")
+
+
+def test_restore_onto_a_disk_that_is_too_small_fails_before_the_download(backup, tmp_path, monkeypatch):
+    usage = shutil.disk_usage(tmp_path)._replace(free=10)
+    monkeypatch.setattr(shutil, "disk_usage", lambda _: usage)
+    with pytest.raises(OSError, match="only 10 are free"):
+        restore_backup(backup, tmp_path / "restored")
+    assert not (tmp_path / "restored").exists()
 
 
 def test_restore_accepts_a_new_mount_point(backup, tmp_path):

@@ -14,6 +14,7 @@ from exactlog.backup import (
     verify_backup,
 )
 from exactlog.backup.location import open_store
+from exactlog.cli.main import main
 from exactlog.errors import UnavailableError
 from tests.backup.support import back_up_now, backed_up_broker, values
 from tests.peers.s3_server import running_s3_server
@@ -89,6 +90,7 @@ def test_broker_starts_and_writes_while_the_bucket_hangs_and_then_catches_up(s3,
         with backed_up_broker(tmp_path / "data", url) as broker, RawClient(broker.port) as raw:
             assert raw.produce(raw.create_topic("orders"), batch_of(b"a")).error_code == 0
             assert broker.metrics()["exactlog_backup_age_seconds"] >= continuous.STARTUP_CHECK_S - 1
+            assert main(["backup", "now", "-b", broker.bootstrap_servers, "--timeout", "1s"]) == 6
             proxy.heal()
             wait_until(lambda: broker.metrics()["exactlog_backup_cuts_total"])
         assert verify_backup(url).records == 1

@@ -108,11 +108,11 @@ class ContinuousBackup:
         )
 
     async def check(self) -> None:
-        """Raise if the location is reachable but cannot be used, so that the mistake stops the startup."""
+        """Raise if the location is the wrong one, so that the mistake stops the startup."""
         self._opening = _in_thread(self._writer.open)
         await asyncio.wait([self._opening], timeout=STARTUP_CHECK_S)
         if self._opening.done():
-            with suppress(BackupUnavailableError):  # the first cut logs it
+            with suppress(BackupUnavailableError, DamageError):  # the first cut logs it
                 self._opening.result()
 
     def start(self) -> None:

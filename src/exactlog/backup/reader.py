@@ -103,8 +103,11 @@ class BackupReader:
         numbers = self.require_numbers()
         if cut is not None and cut not in numbers:
             raise NotFoundError(f"{self.store.url} has no cut {cut}", hint=f"It has {numbers[0]} to {numbers[-1]}.")
-        if cut is not None or time_ms is None:
-            return self.manifest(numbers[-1] if cut is None else cut)
+        if cut is not None:
+            return self.manifest(cut)
+        self._check_one_series(numbers)
+        if time_ms is None:
+            return self.manifest(numbers[-1])
         count = self.count_until(numbers, time_ms)
         if not count:
             oldest = CutSummary.of(self.manifest(numbers[0]))
@@ -114,6 +117,24 @@ class BackupReader:
         if count < len(numbers) and numbers[count] != numbers[count - 1] + 1:
             raise self.damage(f"{CUTS}/{print_cut_name(numbers[count - 1] + 1)}", "it is missing")
         return self.manifest(numbers[count - 1])
+
+    def _check_one_series(self, numbers: Sequence[int]) -> None:
+        """Raise if another backup was copied into this one, because its cuts would pass for newer or older ones."""
+        newest = self.manifest(numbers[-1])
+        try:
+            oldest = self.manifest(numbers[0])
+        except (CutPrunedError, DamageError):  # the loss of an old cut must not prevent the restore of a newer one
+            return
+        self.check_same_series(oldest, newest)
+
+    def check_same_series(self, older: Manifest, newer: Manifest) -> None:
+        """Raise `DamageError` unless two cuts belong to one backup."""
+        if older.series != newer.series:
+            raise DamageError(
+                f"{self.store.url} holds two different backups: cut {older.number} of cluster {older.cluster_id}, and "
+                f"cut {newer.number} of cluster {newer.cluster_id}",
+                hint="Select a cut with --cut. `exactlog backup list --all --json` shows the cluster of each.",
+            )
 
     def is_newest(self, number: int) -> bool:
         """Return whether a cut exists and has no successor, without listing all cuts."""

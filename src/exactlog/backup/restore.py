@@ -4,6 +4,7 @@ The files are written below `.restoring/` and moved into place when they are com
 else can lock the directory, so a broker never starts on half of a restore.
 """
 
+import errno
 import os
 import shutil
 from collections import deque
@@ -73,6 +74,7 @@ def restore_cut(reader: BackupReader, manifest: Manifest, root: Path, progress: 
         try:
             shutil.rmtree(staging, ignore_errors=True)
             staging.mkdir(mode=0o700)
+            _require_room(root, manifest)
             with reader.reading(manifest):
                 catalog = reader.catalog(manifest)
                 tails = _download(reader, manifest, staging, progress)
@@ -102,6 +104,13 @@ def _require_empty(root: Path) -> None:
             f"cannot restore into {root}: it is not empty, but holds {min(found)}",
             hint="Pass a new or empty directory. A restore never overwrites data.",
         )
+
+
+def _require_room(root: Path, manifest: Manifest) -> None:
+    free = shutil.disk_usage(root).free
+    if free < manifest.size_bytes:
+        reason = f"cut {manifest.number} needs {manifest.size_bytes:,} bytes, but only {free:,} are free"
+        raise OSError(errno.ENOSPC, reason, str(root))
 
 
 def _download(

@@ -2,7 +2,9 @@
 
 import os
 import tempfile
+from collections.abc import Callable, Sequence
 from contextlib import suppress
+from functools import partial
 from itertools import pairwise
 from pathlib import Path
 
@@ -15,8 +17,8 @@ from exactlog.backup.restore import restore_cut
 from exactlog.core.backup.backup_format import CUTS, LABEL, LABEL_NAME, Extent, Manifest, print_cut_name
 from exactlog.core.model.errors import DamageError
 from exactlog.storage.fs.filesystem import OsFilesystem
-from exactlog.storage.verify.data_directory import verify_data_directory
-from exactlog.storage.verify.findings import Severity
+from exactlog.storage.verify.data_directory import verify_data_directory, verify_partitions
+from exactlog.storage.verify.findings import Severity, TableReport
 
 
 class VerifiedBackup(Struct, frozen=True, kw_only=True):
@@ -39,8 +41,7 @@ def verify_backup(
     time_ms: int | None = None,
     cut: int | None = None,
     work_dir: str | os.PathLike[str] | None = None,
-    progress: Progress = lambda _done, _total: None,
-    cut_progress: Progress = lambda _done, _total: None,
+    progress: Callable[[str, int, int], None] = lambda _unit, _done, _total: None,
 ) -> VerifiedBackup:
     """Restore a cut into a temporary directory, and verify every version and batch in it.
 
@@ -48,8 +49,7 @@ def verify_backup(
 
     Args:
         work_dir: where to create the temporary directory. It needs room for the whole cut.
-        progress: receives the number of restored bytes and the total.
-        cut_progress: receives the number of checked older cuts and the total.
+        progress: receives the unit of the current step (bytes, partitions or cuts), the finished amount and the total.
 
     Raises:
         DamageError: the backup is damaged. The other errors are those of `restore_backup`.
@@ -59,8 +59,9 @@ def verify_backup(
     reader = BackupReader(open_store(location))
     manifest = reader.choose(cut=cut, time_ms=time_ms)
     with tempfile.TemporaryDirectory(prefix="exactlog-verify-", dir=work_dir) as directory:
-        restore_cut(reader, manifest, Path(directory), progress)
-        report = verify_data_directory(OsFilesystem(), directory)
+        restore_cut(reader, manifest, Path(directory), partial(progress, "bytes"))
+        verify_tables = partial(_verify_tables, directory, partial(progress, "partitions"))
+        report = verify_data_directory(OsFilesystem(), directory, verify_tables=verify_tables)
     located = [("", each) for each in report.findings]
     located += [(f"{Path(table.path).name}/", each) for table in report.tables for each in table.findings]
     for folder, finding in located:
@@ -70,10 +71,18 @@ def verify_backup(
                 f"{finding.message}",
                 hint="The broker's own files were corrupt. Run `exactlog log verify` there, and try an older cut.",
             )
-    older = _check_older(reader, manifest, cut_progress) if time_ms is None and cut is None else 0
+    older = _check_older(reader, manifest, partial(progress, "cuts")) if time_ms is None and cut is None else 0
     return VerifiedBackup(
         restored=CutSummary.of(manifest), records=sum(table.records for table in report.tables), cuts_checked=1 + older
     )
+
+
+def _verify_tables(directory: str, progress: Progress, names: Sequence[str]) -> dict[str, TableReport]:
+    reports = {}
+    for name, report in zip(names, verify_partitions(OsFilesystem(), directory, names), strict=True):
+        reports[name] = report
+        progress(len(reports), len(names))
+    return reports
 
 
 def _check_older(reader: BackupReader, newest: Manifest, progress: Progress) -> int:
@@ -92,8 +101,7 @@ def _check_older(reader: BackupReader, newest: Manifest, progress: Progress) -> 
             manifest = reader.manifest(number)
             if number != later - 1:
                 raise reader.damage(f"{CUTS}/{print_cut_name(later - 1)}", "it is missing")
-            if manifest.series != newest.series:
-                raise reader.damage(f"{CUTS}/{print_cut_name(number)}", "it belongs to another backup")
+            reader.check_same_series(manifest, newest)
             try:
                 with reader.reading(manifest):
                     known = _check_cut(reader, manifest, known, reads_files=True)

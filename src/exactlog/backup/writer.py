@@ -110,6 +110,12 @@ class BackupWriter:
                 f"{self._store.url} is not empty and holds no exactlog backup",
                 hint="Use a new or empty directory or prefix.",
             )
+        if not numbers and self.newest is not None:
+            self.newest = None
+            raise DamageError(
+                f"all cuts at {self._store.url} have disappeared",
+                hint="Check that its disk is mounted. The next cut begins a new backup there.",
+            )
         self.newest = self._read_newest(numbers)
         if self.newest is not None:
             self._check_owner(self.newest)

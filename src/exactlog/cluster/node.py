@@ -325,6 +325,8 @@ class ClusterNode:
             if self._member is not None and self._replica is not None and not self._stopped.is_set():
                 self._member.close()
                 self._replica.applier.settle()
+        except SyncFailedError as error:
+            self._fail(error)
         finally:
             self.kill()
 

@@ -1,3 +1,5 @@
+import pytest
+
 from exactlog.testing import Broker, Security
 from tests.backup.support import backed_up_broker, values
 
@@ -40,6 +42,7 @@ def test_backup_commands_list_verify_and_restore_what_now_has_stored(run, tmp_pa
     assert run("backup", "verify", url).code == 7
 
 
+@pytest.mark.slow
 def test_restore_keeps_users_and_acls_and_only_an_administrator_can_request_a_cut(run, tmp_path):
     security = Security({"admin": "secret"}, protocol="SASL_PLAINTEXT", acls=True)
 

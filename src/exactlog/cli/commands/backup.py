@@ -1,8 +1,9 @@
 """`exactlog backup`: creates, lists, verifies and restores backups."""
 
+import asyncio
 import time
 from collections.abc import Iterator
-from contextlib import contextmanager
+from contextlib import ExitStack, contextmanager
 from functools import partial
 from pathlib import Path
 from typing import Final
@@ -19,7 +20,9 @@ from exactlog.cli.formats.durations import parse_duration_ms
 from exactlog.cli.formats.output import Row, write_object, write_rows
 from exactlog.cli.progress import Progress
 from exactlog.cli.settings import Command, Group, Settings
+from exactlog.client.ports import Client, StoredCut
 from exactlog.core.deltalog.timestamps import format_timestamp
+from exactlog.core.model.errors import UnavailableError
 from exactlog.core.model.ids import TimestampMs
 
 _COLUMNS: Final = ("cut", "time", "topics", "partitions", "size_bytes")
@@ -43,9 +46,23 @@ def backup() -> None:
 @backup.command(cls=Command)
 @click.pass_obj
 def now(settings: Settings, /) -> None:
-    """Wait until everything that a running broker has acknowledged is in its backup."""
+    """Wait until everything that a running broker has acknowledged is in its backup.
+
+    It waits for as long as the upload takes, unless --timeout is given.
+    """
+
+    async def wait(client: Client) -> StoredCut:
+        try:
+            async with asyncio.timeout(None if settings.timeout_ms is None else settings.timeout_ms / 1000):
+                return await client.back_up(progress)
+        except TimeoutError:
+            raise UnavailableError(
+                f"the cut was not confirmed within {settings.timeout_ms} ms",
+                hint="The broker keeps trying. Run the command again, and check the broker's log.",
+            ) from None
+
     with _progress(settings, "bytes") as progress:
-        stored = run_with_client(settings, lambda client: client.back_up(progress))
+        stored = run_with_client(settings, wait)
     row = {"cut": stored.cut, "time": format_timestamp(TimestampMs(stored.time_ms))}
     write_object(row, output=settings.output_of_list())
 
@@ -93,20 +110,16 @@ def verify(settings: Settings, /, *, url: str, time_text: str | None, cut: int |
     Without --time and --cut, the newest cut is restored, and the checksums of all older cuts are checked too.
     """
     time_ms = _parse_choice(time_text, cut)
-    with Progress.of(settings, "bytes") as restored, Progress.of(settings, "cuts") as checked:
+    bars: dict[str, Progress] = {}
+    with ExitStack() as shown:
 
-        def show_cuts(done: int, total: int) -> None:
-            restored.clear()
-            _update(checked, done, total)
+        def show(unit: str, done: int, total: int) -> None:
+            if unit not in bars:
+                shown.close()
+                bars[unit] = shown.enter_context(Progress.of(settings, unit))
+            _update(bars[unit], done, total)
 
-        result = verify_backup(
-            url,
-            time_ms=time_ms,
-            cut=cut,
-            work_dir=work_dir,
-            progress=partial(_update, restored),
-            cut_progress=show_cuts,
-        )
+        result = verify_backup(url, time_ms=time_ms, cut=cut, work_dir=work_dir, progress=show)
     row = {**_row(result.restored), "records": result.records, "cuts_checked": result.cuts_checked, "damage": 0}
     write_object(row, output=settings.output_of_list())
 
