@@ -20,7 +20,7 @@ from exactlog.backup.cut import (
     read_transactions,
     warn_of_other_tables,
 )
-from exactlog.backup.errors import BackupUnavailableError
+from exactlog.backup.errors import BackupConflictError, BackupUnavailableError
 from exactlog.backup.object_store import ObjectStore
 from exactlog.backup.writer import BackupWriter
 from exactlog.broker.coordinator.shards import LoadedShards
@@ -56,6 +56,9 @@ _CUTS_PER_ATTEMPT_MAX: Final = 20
 _PRUNE_INTERVAL_MS_MAX: Final = 600_000
 _REPEAT_ERROR_MS: Final = 300_000
 _TICKETS_PER_EPOCH: Final = 2**32
+_MEMBER_CONFLICT_HINT: Final = (
+    "That is harmless if another member has just become the leader. If it lasts, give the cluster a new backup.url."
+)
 
 
 class ContinuousBackup:
@@ -72,6 +75,7 @@ class ContinuousBackup:
         topics: TopicRegistry,
         transactions: TransactionCoordinator,
         leader_epoch: int,
+        is_member: bool,
         timers: Timers,
         clock: Clock,
         metrics: Registry,
@@ -83,6 +87,7 @@ class ContinuousBackup:
         self._topics = topics
         self._transactions = transactions
         self._leader_epoch = leader_epoch
+        self._is_member = is_member
         self._timers = timers
         self._clock = clock
         self._task: asyncio.Task[None] | None = None
@@ -201,7 +206,9 @@ class ContinuousBackup:
 
     def _report(self, error: Exception) -> None:
         self._failures.inc()
-        text, now_ms = f"{error}. {getattr(error, 'hint', '')}".strip(), self._clock.monotonic_ms()
+        may_be_deposed = self._is_member and isinstance(error, BackupConflictError)
+        hint = _MEMBER_CONFLICT_HINT if may_be_deposed else getattr(error, "hint", "")
+        text, now_ms = f"{error}. {hint}".strip(), self._clock.monotonic_ms()
         if not self._error or now_ms - self._error_logged_ms >= _REPEAT_ERROR_MS:
             self._error_logged_ms = now_ms
             is_expected = isinstance(error, ExactlogError | OSError)

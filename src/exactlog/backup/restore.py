@@ -100,8 +100,9 @@ def _require_empty(root: Path) -> None:
         raise DirectoryNotEmptyError(f"cannot restore into {root}: it is a file", hint="Pass a new or empty directory.")
     names = {path.name for path in root.iterdir()} if root.exists() else set()
     if found := names - {LOST_AND_FOUND, LOCK_NAME, RESTORING_DIRECTORY}:
+        example = min(found, key=lambda name: (name.startswith("."), name))
         raise DirectoryNotEmptyError(
-            f"cannot restore into {root}: it is not empty, but holds {min(found)}",
+            f"cannot restore into {root}: it is not empty, but holds {example}",
             hint="Pass a new or empty directory. A restore never overwrites data.",
         )
 

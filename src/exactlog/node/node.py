@@ -436,6 +436,7 @@ class _Parts:
             topics=self.topics,
             transactions=self.transactions,
             leader_epoch=leader_epoch,
+            is_member=node.membership is not None,
             timers=self.timers,
             clock=node.clock,
             metrics=node.metrics_registry,

@@ -286,6 +286,8 @@ class WireAdmin:
             version = connection.versions.pick(ApiKey.DESCRIBE_LOG_DIRS)
             request = DescribeLogDirsRequest(backup_ticket=status.ticket if version >= _BACKUP_SINCE else NO_TICKET)
             response = await connection.request(request, DescribeLogDirsResponse, version=version)
+            if response.error_code == ErrorCode.CLUSTER_AUTHORIZATION_FAILED:
+                raise rejection(response.error_code, "back up the broker", hint="The user needs ALTER on the cluster.")
             check(response.error_code, "back up the broker")
             return response
 
