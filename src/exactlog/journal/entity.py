@@ -1,8 +1,9 @@
 """Loads an entity's state from its snapshot and events, for `Journal.for_writing`."""
 
 from collections.abc import AsyncIterator, Callable, Iterator, Mapping
+from contextlib import suppress
 from datetime import timedelta
-from typing import Any, Generic, TypeVar
+from typing import Any, Final, Generic, TypeVar
 
 from exactlog.core.journal.actions import Append
 from exactlog.core.journal.append_outcome import Appended
@@ -22,6 +23,8 @@ from exactlog.journal.snapshots import current_snapshots
 from exactlog.journal.value_difference import first_difference
 
 State = TypeVar("State")
+
+_SAMPLED_EVENTS: Final = 100
 
 
 class UnmatchedStateError(JournalInputError):
@@ -149,6 +152,25 @@ async def differs_from_events(key: JournalKey, parts: Parts, view: JournalView, 
                     return first_difference(state, folded, is_exact=False) is not None
     except SnapshotMissing:  # the caller may be replacing the missing snapshot
         return False
+    return False
+
+
+async def changes_state_in_place(key: JournalKey, parts: Parts, view: JournalView) -> bool:
+    """Return True if the `evolve` of this process's last load changes the state that it is given."""
+    fold = parts.folds.get(key)
+    if fold is None:
+        return False
+    # A SnapshotMissing means that the events cannot be replayed, and a JournalInputError that a state has no encoding.
+    with suppress(SnapshotMissing, JournalInputError):
+        async with closing(_states(key, parts, fold, view)) as states:
+            first, state = await anext(states)
+            payload = parts.codec.encode(state)
+            async for seq_nr, following in states:
+                if parts.codec.encode(state) != payload:
+                    return True
+                if seq_nr - first >= _SAMPLED_EVENTS:
+                    break
+                state, payload = following, parts.codec.encode(following)
     return False
 
 

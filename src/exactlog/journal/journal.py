@@ -18,6 +18,7 @@ from exactlog.core.journal.expectation import ANY, Expectation, expectation_of
 from exactlog.core.journal.expiry import ExpireAfter
 from exactlog.core.journal.keys import SEQ_NR_MAX, SEQ_NR_MIN, JournalKey, LogPosition, check_range, check_seq_nr
 from exactlog.core.journal.new_actions import NewEvent, check_event_ids, new_delete
+from exactlog.core.journal.payload import Payload
 from exactlog.core.journal.rows import SnapshotRow
 from exactlog.core.journal.snapshot_metadata_format import SnapshotMetadata, encode_snapshot_metadata
 from exactlog.core.journal.validation import (
@@ -35,7 +36,14 @@ from exactlog.core.journal.validation import (
 from exactlog.core.model.errors import ExactlogError
 from exactlog.core.model.ids import Offset, TopicPartition
 from exactlog.journal.appending import Draft, outcome_unknown
-from exactlog.journal.entity import Entity, UnmatchedStateError, differs_from_events, folded_to, load_entity
+from exactlog.journal.entity import (
+    Entity,
+    UnmatchedStateError,
+    changes_state_in_place,
+    differs_from_events,
+    folded_to,
+    load_entity,
+)
 from exactlog.journal.event_record import (
     Envelope,
     EventRecord,
@@ -50,6 +58,7 @@ from exactlog.journal.round_trip import event_payload, metadata_text, state_payl
 from exactlog.journal.snapshots import current_snapshots, decode_snapshot
 from exactlog.journal.state_shape import shape_of
 from exactlog.journal.typed_events import TypedEvents
+from exactlog.journal.value_difference import shared_part
 
 _log = logging.getLogger(__name__)
 
@@ -361,6 +370,7 @@ class Journal:
             )
         if seq_nr is not None:
             await self._check_loaded_state(state, view, number)
+        await self._check_nothing_shared(state, payload, view)
         row = SnapshotRow(
             seq_nr=number,
             record_id=found.record_id,
@@ -461,6 +471,18 @@ class Journal:
                 f"this one, which was loaded at event {expect.seq_nr or 0}",
                 hint="entity.state does not include the events of its own block; pass seq_nr=entity.seq_nr, or load "
                 "the entity again",
+            )
+
+    async def _check_nothing_shared(self, state: object, payload: Payload | None, view: JournalView) -> None:
+        """Reject a state that holds one object twice, if a load would copy it and `evolve` could change one copy."""
+        shared = shared_part(state)
+        if shared is None or shared_part(self._parts.codec.decode(payload)) is not None:
+            return
+        if await changes_state_in_place(self.key, self._parts, view):
+            raise JournalInputError(
+                f"cannot take a snapshot of journal {self.key}: state{shared[0]} and state{shared[1]} are one object, "
+                "which a load would turn into two, and evolve changes its state in place",
+                hint="keep the object in one place and refer to it by key, or return a new state from evolve",
             )
 
     def _encoded_for_entity(self, event: object) -> NewEvent:

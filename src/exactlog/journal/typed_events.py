@@ -15,6 +15,7 @@ objects that this table does not preserve.
 
 import dataclasses
 import inspect
+import logging
 from collections.abc import Iterable, Mapping
 from functools import lru_cache
 from typing import Any, Final, Protocol, cast
@@ -24,6 +25,8 @@ import msgspec
 from exactlog.core.journal.errors import JournalInputError
 from exactlog.core.journal.payload import BinaryPayload, JsonPayload, Payload, TextPayload
 from exactlog.core.model.errors import DecodeError
+
+_log = logging.getLogger(__name__)
 
 TYPE_FIELD: Final = "type"
 """The JSON field that holds the class name."""
@@ -61,6 +64,8 @@ class TypedEvents:
                     f"two event classes have the name {name!r}", hint="give one of them another tag"
                 )
         self.classes = frozenset(kind for named in self._types.values() for kind in named.values())
+        self._stored_names = {kind: _stored_names(kind) for kind in self.classes}
+        self._warned_of: set[type] = set()
 
     def encode(self, event: object) -> Payload | None:
         """See `EventCodec`."""
@@ -115,7 +120,29 @@ class TypedEvents:
 
     def _typed(self, value: Any) -> object:  # noqa: ANN401  any JSON value
         kind = self._class_of(value)
-        return value if kind is None else _object_of(kind, value)
+        if kind is None:
+            return value
+        decoded, known = _object_of(kind, value), self._stored_names[kind]
+        if not known.issuperset(value) and not value.keys() >= known:
+            self._warn_of_renaming(kind, decoded, unknown=value.keys() - known, missing=known - value.keys())
+        return decoded
+
+    def _warn_of_renaming(self, kind: type, decoded: object, *, unknown: set[str], missing: frozenset[str]) -> None:
+        """Warn once if a stored field is ignored while a declared one gets its default.
+
+        That is how a renamed field looks. It is not an error, because removing one field and adding another looks the
+        same.
+        """
+        missing -= getattr(decoded, "model_fields_set", frozenset())  # an alias or a validator has filled these
+        if missing and kind not in self._warned_of:
+            self._warned_of.add(kind)
+            _log.warning(
+                "a stored %s has the fields %s, which its class ignores, and lacks %s, which get their defaults; if a "
+                "field was renamed, declare its stored name as an alias",
+                kind.__name__,
+                sorted(unknown),
+                sorted(missing),
+            )
 
 
 def codec_of(events: object) -> EventCodec:
@@ -155,6 +182,17 @@ def _name_of(kind: Any) -> tuple[str, str | int]:  # noqa: ANN401  unchecked inp
     if issubclass(kind, msgspec.Struct) and (config := kind.__struct_config__).tag is not None:
         return config.tag_field or TYPE_FIELD, config.tag
     return TYPE_FIELD, kind.__name__
+
+
+def _stored_names(kind: Any) -> frozenset[str]:  # noqa: ANN401  pydantic is optional
+    """Return the names in the JSON object of a class, including its tag field."""
+    if issubclass(kind, msgspec.Struct):
+        names: Iterable[str] = kind.__struct_encode_fields__
+    elif dataclasses.is_dataclass(kind):
+        names = (field.name for field in dataclasses.fields(kind))
+    else:
+        names = (*getattr(kind, "model_fields", ()), *getattr(kind, "model_computed_fields", ()))
+    return frozenset((_name_of(kind)[0], *names))
 
 
 def _with_type(event: Any) -> object:  # noqa: ANN401  any user value

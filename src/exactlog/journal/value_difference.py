@@ -6,7 +6,8 @@ differ.
 
 import dataclasses
 import reprlib
-from collections.abc import Mapping, Sequence
+from collections import defaultdict, deque
+from collections.abc import Iterator, Mapping, Sequence
 from datetime import datetime
 from decimal import Decimal
 from enum import Enum
@@ -55,11 +56,48 @@ def first_difference(written: Any, read: Any, *, is_exact: bool) -> Difference |
         return Difference("", written, read)
     if names is not None:
         return _in_attributes(written, read, names, is_exact=is_exact)
+    if is_exact and isinstance(written, deque | defaultdict):  # `==` ignores the setting that decides their next change
+        setting = "maxlen" if isinstance(written, deque) else "default_factory"
+        if getattr(written, setting) != getattr(read, setting):
+            return Difference(f".{setting}", getattr(written, setting), getattr(read, setting))
     if isinstance(written, Mapping) and isinstance(read, Mapping):
         return _in_mapping(written, read, is_exact=is_exact)
-    if any(isinstance(written, base) and isinstance(read, base) for base in (list, tuple)):
+    if any(isinstance(written, base) and isinstance(read, base) for base in (list, tuple, deque)):
         return _in_sequence(written, read, is_exact=is_exact)
     return None if _is_equal(written, read, is_exact=is_exact) else Difference("", written, read)
+
+
+def shared_part(value: object) -> tuple[str, str] | None:
+    """Return two paths at which a value holds the same list, dict, set or object, or None if there are none."""
+    paths: dict[int, str] = {}
+    pending = [("", value)]
+    while pending:
+        path, part = pending.pop()
+        kind: type = type(part)
+        if kind in _SCALARS:
+            continue
+        if isinstance(part, list | dict | set | deque | bytearray) or _is_changeable_object(kind):
+            if id(part) in paths:
+                return path, paths[id(part)]
+            paths[id(part)] = path
+        pending += ((path + step, member) for step, member in _members(part))
+    return None
+
+
+def _is_changeable_object(kind: Any) -> bool:  # noqa: ANN401  any user class
+    options = getattr(kind, "__struct_config__", None) or getattr(kind, "__dataclass_params__", None)
+    is_frozen = getattr(options, "frozen", False) or getattr(kind, "model_config", {}).get("frozen", False)
+    return _attribute_names(kind) is not None and not is_frozen
+
+
+def _members(value: object) -> Iterator[tuple[str, object]]:
+    kind: type = type(value)
+    if (names := _attribute_names(kind)) is not None:
+        return ((f".{name}", getattr(value, name, None)) for name in (*names, *_instance_names(value)))
+    if isinstance(value, Mapping):
+        return ((f"[{reprlib.repr(key)}]", member) for key, member in value.items())
+    items = value if isinstance(value, list | tuple | deque) else ()
+    return ((f"[{index}]", item) for index, item in enumerate(items))
 
 
 def _in_attributes(written: object, read: object, names: Sequence[str], *, is_exact: bool) -> Difference | None:

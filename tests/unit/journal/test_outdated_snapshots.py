@@ -128,6 +128,22 @@ async def test_loaded_state_is_rejected_for_the_next_incarnation(new):
         await new.snapshot(loaded, seq_nr=1)
 
 
+async def test_state_with_a_shared_list_is_rejected_only_if_evolve_changes_it_in_place(journal):
+    def in_place(state, event):
+        state["by_name"] = state.setdefault("current", [])
+        state["current"].append(event)
+        return state
+
+    def copying(state, event):
+        shared = [*state.get("current", ()), event]
+        return {"current": shared, "by_name": shared}
+
+    await journal.append([1, 2])
+    with pytest.raises(JournalInputError, match="by_name"):
+        await journal.snapshot(await load(journal, dict, in_place), seq_nr=2)
+    assert await journal.snapshot(await load(journal, dict, copying), seq_nr=2) == 2
+
+
 async def test_delete_warns_if_only_a_snapshot_in_memory_covers_the_events(log_url, topic, caplog):
     async with Journals.open(log_url) as journals:
         journal = journals[topic, "a"]

@@ -1,7 +1,7 @@
 """An event, a snapshot or metadata is read back equal, or its write is rejected."""
 
 import pickle
-from collections import Counter, defaultdict
+from collections import Counter, defaultdict, deque
 from dataclasses import dataclass, field
 from datetime import UTC, datetime
 from decimal import Decimal
@@ -101,6 +101,10 @@ class Private(pydantic.BaseModel):
     _count: int = 0
 
 
+class Recent(pydantic.BaseModel):
+    last: deque[int] = pydantic.Field(default_factory=lambda: deque(maxlen=2))
+
+
 def changed(value, **attributes):
     for name, attribute in attributes.items():
         setattr(value, name, attribute)
@@ -174,7 +178,7 @@ def test_event_that_would_be_taken_for_a_listed_class_is_rejected(event):
 
 @pytest.mark.parametrize(
     "state",
-    [{"a": defaultdict(int)}, {"status": Status.PAID}, Scheduled(datetime(2026, 7, 1, tzinfo=BERLIN))],
+    [Recent(), {"a": defaultdict(int)}, {"status": Status.PAID}, Scheduled(datetime(2026, 7, 1, tzinfo=BERLIN))],
     ids=repr,
 )
 def test_state_that_would_be_equal_but_behave_differently_is_rejected(state):
@@ -189,6 +193,28 @@ def test_state_may_have_an_integer_in_a_float_field():
 
 def test_aliased_field_that_an_earlier_release_stored_is_read():
     assert CODEC.decode(JsonPayload('{"type":"Discounted","percent_off":15}')).percent_off == 15
+
+
+class Aliased(pydantic.BaseModel):
+    cents: int = pydantic.Field(0, validation_alias="amount")
+
+
+@pytest.mark.parametrize(
+    ("kind", "stored", "warnings"),
+    [
+        (Hidden, '"amount":15', 1),
+        (EqualById, '"id":1,"note":2,"removed":3', 0),
+        (Hidden, '"type":"Hidden"', 0),
+        (Aliased, '"amount":15', 0),
+    ],
+    ids=["renamed", "removed", "added", "renamed with an alias"],
+)
+def test_field_that_seems_renamed_is_reported_once(caplog, kind, stored, warnings):
+    codec = TypedEvents([kind])
+    for _ in range(2):
+        codec.decode(JsonPayload(f'{{"type":"{kind.__name__}",{stored}}}'))
+
+    assert caplog.text.count("was renamed") == warnings
 
 
 class Plain:

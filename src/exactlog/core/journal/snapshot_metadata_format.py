@@ -17,7 +17,7 @@ _VERSION_FIELD: Final = "exactlog.snapshot"
 
 
 class SnapshotMetadata(Struct, frozen=True, kw_only=True):
-    """What a snapshot records besides its state.
+    """The facts that a snapshot records with its state.
 
     Attributes:
         is_checked: the writer verified that the state decodes unchanged. Version 0 did not.
