@@ -41,7 +41,8 @@ def persistence_errors() -> Iterator[None]:
         raise OperationalError(_message(error)) from error
     except KafkaError as error:
         if error.error_code in TOO_LARGE:
-            raise DataError(f"an event is too large for its topic: {_message(error)}") from error
+            # The client's hint counts the records of the aborted transaction, which no reader sees.
+            raise DataError(f"an event is too large for its topic, and nothing was recorded: {error}") from error
         raise (OperationalError if error.retryable else DatabaseError)(_message(error)) from error
     except ExactlogError as error:
         raise (OperationalError if error.retryable else DatabaseError)(_message(error)) from error
