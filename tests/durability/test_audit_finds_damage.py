@@ -133,7 +133,7 @@ scripts = st.lists(
     st.one_of(
         st.tuples(st.just("append"), st.integers(1, 5)),
         st.tuples(st.just("append"), st.integers(1, 5)),
-        st.tuples(st.just("terms"), st.integers(1, 3)),
+        st.tuples(st.just("conditions"), st.integers(1, 3)),
         st.tuples(st.just("remove"), st.integers(0, 100)),
         st.tuples(st.sampled_from(["sweep", "publish", "restart", "vacuum"]), st.none()),
     ),

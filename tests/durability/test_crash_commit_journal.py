@@ -345,7 +345,7 @@ def test_random_histories_cover_every_action_and_kind_of_crash():
     assert all(seen[each] > 3 for each in ("kill", "least", "some", "stopped start", "journal", "files", "was there"))
     assert all(
         seen[each] > 3
-        for each in ("round", "publish", "refused_round", "round_on_a_full_disk", "settle", "end_file", "on_terms")
+        for each in ("round", "publish", "refused_round", "round_on_a_full_disk", "settle", "end_file", "conditionally")
     )
     assert all(seen[each] > 3 for each in ("remove_records", "sweep", "make_anew", "restart", "failed sync"))
 

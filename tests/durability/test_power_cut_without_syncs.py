@@ -12,8 +12,8 @@ from exactlog.storage.settings import FlushMode
 from tests.durability.test_audit_finds_damage import LIFE_CONFIG, SETTINGS, lived
 from tests.support.partitions import DataDirectory, values_of
 
-STEPS = ["append", "append", "append", "terms", "remove", "sweep", "publish", "restart", "vacuum"]
-ARGUMENTS_MAX = {"append": 4, "terms": 4, "remove": 100}
+STEPS = ["append", "append", "append", "conditions", "remove", "sweep", "publish", "restart", "vacuum"]
+ARGUMENTS_MAX = {"append": 4, "conditions": 4, "remove": 100}
 
 
 @pytest.mark.sample(4)

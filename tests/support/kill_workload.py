@@ -12,7 +12,7 @@ class Mover(TransactionalWriter):
     """A writer that commits its group's offsets in most transactions, and reads them back when it restarts."""
 
     def __init__(self, name, recorder, *, seed, version, places, patience):
-        super().__init__(name, recorder, seed=seed, version=version, places=places, patience=patience)
+        super().__init__(name, recorder, seed=seed, version=version, topic_partitions=places, patience=patience)
         self.group = f"group of {name}"
         self._reached = 0
 
@@ -44,7 +44,7 @@ class _KillRun(_Run):
                 recorder,
                 seed=workload.seed,
                 version=system.transaction_version,
-                places=self._source,
+                topic_partitions=self._source,
                 patience=workload.patience,
             )
             for number in range(workload.transactional_writers)
@@ -53,7 +53,7 @@ class _KillRun(_Run):
             "auditor",
             recorder,
             seed=workload.seed,
-            places=[*self._source, *self._target],
+            topic_partitions=[*self._source, *self._target],
             groups=[GROUP, *self.groups],
         )
 

@@ -7,7 +7,7 @@ from typing import TYPE_CHECKING, Any, Final
 import click
 
 if TYPE_CHECKING:
-    from exactlog.pipeline.typed.value_format import ValueFormatArguments
+    from exactlog.pipeline.typed.value_conventions import ValueFormatArguments
 
 _NAMES: Final = ("date_format", "timestamp_format", "time_zone", "decimal_comma", "thousands_comma", "nulls", "unwrap")
 _NOTATION_OPTIONS: Final = (
@@ -34,7 +34,7 @@ def value_format_options(command: Callable[..., object], *, unwraps: bool = True
 
     @wraps(command)
     def with_format(*arguments: object, **own: Any) -> object:  # noqa: ANN401  click passes the options untyped
-        from exactlog.pipeline.typed.value_format import ValueFormat  # noqa: PLC0415  keeps startup fast
+        from exactlog.pipeline.typed.value_conventions import ValueFormat  # noqa: PLC0415  keeps startup fast
 
         stated: ValueFormatArguments = {name: own.pop(name) for name in _NAMES if name in own}  # type: ignore[assignment]
         ValueFormat(**stated)  # Reject a bad pattern before Spark starts.

@@ -23,7 +23,7 @@ if TYPE_CHECKING:
     from exactlog.pipeline.export.arguments import ExportArguments
     from exactlog.pipeline.export.topic_tables import TableKind
     from exactlog.pipeline.read.kafka_connector import Connector
-    from exactlog.pipeline.typed.value_format import ValueFormatArguments
+    from exactlog.pipeline.typed.value_conventions import ValueFormatArguments
 
 _PARTITION_COLUMNS: Final = ("topic", "partition", "from_offset", "to_offset", "version", "rows", "lag")
 _TABLE_COLUMNS: Final = ("topic", "target", "rows", "corrupt", "lag", "error")

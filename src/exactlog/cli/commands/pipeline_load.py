@@ -20,7 +20,7 @@ from exactlog.core.text.decoding import InputError
 
 if TYPE_CHECKING:
     from exactlog.cli.formats.input import InputOptions
-    from exactlog.pipeline.typed.value_format import ValueFormat, ValueFormatArguments
+    from exactlog.pipeline.typed.value_conventions import ValueFormat, ValueFormatArguments
 
 _SUFFIXES = {
     ".csv": "csv",
@@ -96,7 +96,7 @@ def load(
     from exactlog.cli.commands.pipeline_load_file import FileOptions, open_file  # noqa: PLC0415  needs Arrow
     from exactlog.cli.commands.pipeline_load_sources import find_files  # noqa: PLC0415
     from exactlog.pipeline.jobs.load import LoadReport, load_records  # noqa: PLC0415
-    from exactlog.pipeline.typed.value_format import ValueFormat  # noqa: PLC0415
+    from exactlog.pipeline.typed.value_conventions import ValueFormat  # noqa: PLC0415
 
     stated = ValueFormat(**value_format)
     if Path(topic.lower().removesuffix(".gz")).suffix in _SUFFIXES and Path(topic).is_file():

@@ -22,7 +22,7 @@ from exactlog.core.model.ids import NO_TIMESTAMP
 from exactlog.pipeline.typed.csv_cells import CsvTypes
 from exactlog.pipeline.typed.encode import encode_rows
 from exactlog.pipeline.typed.types_header_format import HEADER_NAME, declare, header_column, types_of
-from exactlog.pipeline.typed.value_format import PLAIN, ValueFormat
+from exactlog.pipeline.typed.value_conventions import PLAIN, ValueFormat
 
 _PARQUET_ROWS: Final = 4_096
 _RECORDS: Final = pa.schema(

@@ -21,7 +21,7 @@ from exactlog.cli.formats.records import encode_bytes
 from exactlog.cli.settings import QueryCommand, Settings
 
 if TYPE_CHECKING:
-    from exactlog.pipeline.typed.value_format import ValueFormatArguments
+    from exactlog.pipeline.typed.value_conventions import ValueFormatArguments
 
 _log = logging.getLogger("exactlog.pipeline")
 
@@ -62,7 +62,7 @@ def sql(
     from exactlog.pipeline.errors import explain  # noqa: PLC0415  keeps startup fast
     from exactlog.pipeline.jobs.tables import create_views, describe_corrupt, list_topics, view_names  # noqa: PLC0415
     from exactlog.pipeline.read.read_options import options_of_log  # noqa: PLC0415
-    from exactlog.pipeline.typed.value_format import ValueFormat  # noqa: PLC0415
+    from exactlog.pipeline.typed.value_conventions import ValueFormat  # noqa: PLC0415
 
     stated = ValueFormat(**value_format)
     if raw and not schemas and not stated.is_default:

@@ -11,7 +11,7 @@ from exactlog.pipeline.export.partitioning import column_list
 from exactlog.pipeline.export.plan import BYTES_PER_WAVE_DEFAULT
 from exactlog.pipeline.read.kafka_connector import Connector
 from exactlog.pipeline.read.read_options import options_of_log, parse_read_options
-from exactlog.pipeline.typed.value_format import ValueFormat, ValueFormatArguments
+from exactlog.pipeline.typed.value_conventions import ValueFormat, ValueFormatArguments
 
 UPSERT_BYTES_MAX: Final = 256 * 1024 * 1024
 """The amount of the log in one merge at most, because the driver holds its rows."""

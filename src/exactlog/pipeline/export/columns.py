@@ -8,7 +8,7 @@ from msgspec import Struct
 
 from exactlog.pipeline.export.column_names import DATE, FLAT_NAMES, flat_name
 from exactlog.pipeline.schema import COLUMNS, arrow_schema, spark_type
-from exactlog.pipeline.typed.value_format import PLAIN, ValueFormat
+from exactlog.pipeline.typed.value_conventions import PLAIN, ValueFormat
 from exactlog.pipeline.typed.value_schema import CORRUPT, DDL_HINT, DELETED
 from exactlog.pipeline.typed.value_schema import ValueSchemaError as ValueSchemaError  # noqa: PLC0414  its released import path
 

@@ -12,7 +12,7 @@ from exactlog.pipeline.export.plan import BYTES_PER_WAVE_DEFAULT
 from exactlog.pipeline.export.target import ExportTarget, target_location
 from exactlog.pipeline.read.kafka_connector import Connector
 from exactlog.pipeline.spark.spark_requirements import require_lakehouse
-from exactlog.pipeline.typed.value_format import ValueFormatArguments
+from exactlog.pipeline.typed.value_conventions import ValueFormatArguments
 
 if TYPE_CHECKING:
     from pyspark.sql import SparkSession

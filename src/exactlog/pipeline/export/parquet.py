@@ -50,7 +50,7 @@ from exactlog.pipeline.export.target import (
 )
 from exactlog.pipeline.locations import Location
 from exactlog.pipeline.read.kafka_connector import Connector
-from exactlog.pipeline.typed.value_format import ValueFormatArguments
+from exactlog.pipeline.typed.value_conventions import ValueFormatArguments
 from exactlog.storage.fs.directory_lock import DirectoryLock
 
 if TYPE_CHECKING:

@@ -22,7 +22,7 @@ from exactlog.pipeline.read.read_options import ReadOptions, options_of_log, par
 from exactlog.pipeline.read.source import Slice
 from exactlog.pipeline.read.source_factory import open_source
 from exactlog.pipeline.schema import arrow_schema
-from exactlog.pipeline.typed.value_format import OPTION_NAMES, ValueFormat, ValueFormatArguments
+from exactlog.pipeline.typed.value_conventions import OPTION_NAMES, ValueFormat, ValueFormatArguments
 from exactlog.pipeline.typed.value_schema import (
     CORRUPT,
     INFER,

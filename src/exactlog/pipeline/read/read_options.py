@@ -33,7 +33,7 @@ from exactlog.pipeline.read.kafka_options import (
     parse_offsets,
     parse_times,
 )
-from exactlog.pipeline.typed.value_format import OPTION_NAMES, PLAIN, ValueFormat, parse_nulls
+from exactlog.pipeline.typed.value_conventions import OPTION_NAMES, PLAIN, ValueFormat, parse_nulls
 
 T = TypeVar("T")
 

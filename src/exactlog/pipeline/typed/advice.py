@@ -5,7 +5,7 @@ from collections.abc import Collection, Iterable, Iterator, Mapping
 from typing import Final
 
 from exactlog.pipeline.typed.cells import COMMA_NUMBER, GROUPED_NUMBER, POINT_NUMBER
-from exactlog.pipeline.typed.value_format import ValueFormat
+from exactlog.pipeline.typed.value_conventions import ValueFormat
 
 EXAMPLE_LENGTH_MAX: Final = 200
 

@@ -19,7 +19,7 @@ from zoneinfo import ZoneInfo
 import pyarrow as pa
 
 from exactlog.pipeline.typed.json_objects import Json, Number, is_exact_double
-from exactlog.pipeline.typed.value_format import EPOCH_UNITS, ValueFormat, strptime_format
+from exactlog.pipeline.typed.value_conventions import EPOCH_UNITS, ValueFormat, strptime_format
 from exactlog.pipeline.typed.value_schema import ValueSchemaError
 
 Converter: TypeAlias = Callable[[Json], object]

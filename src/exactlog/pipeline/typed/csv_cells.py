@@ -17,7 +17,7 @@ from exactlog.pipeline.typed.cells import MISFITS, CellRules
 from exactlog.pipeline.typed.infer import number_in_text, time_shape
 from exactlog.pipeline.typed.shapes import merge
 from exactlog.pipeline.typed.types_header_format import declare
-from exactlog.pipeline.typed.value_format import ValueFormat
+from exactlog.pipeline.typed.value_conventions import ValueFormat
 
 _JSON_NUMBER: Final = re.compile(r"-?(0|[1-9][0-9]*)(\.[0-9]+)?([eE][-+]?[0-9]{1,2})?")  # so 007 is text
 _NUMBER: Final = "double"

@@ -28,7 +28,7 @@ from exactlog.pipeline.typed.json_objects import (
     reject_large_scales,
     select_objects,
 )
-from exactlog.pipeline.typed.value_format import PLAIN, ValueFormat
+from exactlog.pipeline.typed.value_conventions import PLAIN, ValueFormat
 
 _SHORT_INTEGER: Final = re.compile(r"-?[0-9]{1,18}")
 _DECIMAL256_DIGITS: Final = 76

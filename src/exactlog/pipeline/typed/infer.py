@@ -38,7 +38,7 @@ from exactlog.pipeline.typed.shapes import (
     merge,
     shape_of_number,
 )
-from exactlog.pipeline.typed.value_format import PLAIN, ValueFormat
+from exactlog.pipeline.typed.value_conventions import PLAIN, ValueFormat
 
 DEPTH_MAX: Final = 16
 """Anything nested more deeply is STRING, and holds its JSON text."""

@@ -14,7 +14,7 @@ from exactlog.pipeline.typed.infer import widen
 from exactlog.pipeline.typed.json_objects import load_object, select_objects
 from exactlog.pipeline.typed.shapes import Fields, shape_ddl
 from exactlog.pipeline.typed.types_header_format import declarations_in, parse_declaration
-from exactlog.pipeline.typed.value_format import ValueFormat
+from exactlog.pipeline.typed.value_conventions import ValueFormat
 
 
 class TypedRows(NamedTuple):

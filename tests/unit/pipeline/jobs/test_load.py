@@ -17,7 +17,7 @@ from exactlog.cli.commands.pipeline_load_file import FileOptions
 from exactlog.cli.formats.input import InputOptions
 from exactlog.cli.main import main
 from exactlog.pipeline.locations import parse_location
-from exactlog.pipeline.typed.value_format import ValueFormat
+from exactlog.pipeline.typed.value_conventions import ValueFormat
 from exactlog.testing import Broker
 from tests.peers.s3_server import running_s3_server
 from tests.support.written_topics import committed_in, committed_values

@@ -11,7 +11,7 @@ from exactlog.pipeline.export.evolution import evolved
 from exactlog.pipeline.schema import arrow_schema
 from exactlog.pipeline.typed.records import RecordDecoder, advise_fields, infer_fields
 from exactlog.pipeline.typed.types_header_format import header_column
-from exactlog.pipeline.typed.value_format import ValueFormat
+from exactlog.pipeline.typed.value_conventions import ValueFormat
 
 UNWRAP = ValueFormat(unwrap="debezium")
 DECIMAL = {"type": "bytes", "name": "org.apache.kafka.connect.data.Decimal"}

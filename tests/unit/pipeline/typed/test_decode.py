@@ -23,7 +23,7 @@ from exactlog.pipeline.typed.encode import UnencodableTypeError, check_encodable
 from exactlog.pipeline.typed.infer import widen
 from exactlog.pipeline.typed.json_objects import ROWS_IN_PYTHON_MAX
 from exactlog.pipeline.typed.shapes import fields_ddl
-from exactlog.pipeline.typed.value_format import ValueFormat
+from exactlog.pipeline.typed.value_conventions import ValueFormat
 from exactlog.pipeline.typed.value_schema import ValueSchemaError, split_fields
 from tests.unit.pipeline.read.test_stream_reader import Log
 
