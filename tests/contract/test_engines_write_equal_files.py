@@ -23,7 +23,7 @@ steps = st.one_of(
     st.tuples(st.just("plain"), places, st.integers(1, 200)),
     st.tuples(st.just("transactional"), places, producers),
     st.tuples(st.just("marker"), places, producers, st.booleans()),
-    st.tuples(st.just("on_terms"), places, st.integers(0, 99)),
+    st.tuples(st.just("conditionally"), places, st.integers(0, 99)),
     st.tuples(st.just("remove"), places, st.integers(0, 10)),
     st.tuples(st.just("round")),
     st.tuples(st.just("publish"), places),
@@ -141,8 +141,22 @@ def test_engines_produce_identical_results_for_a_script_with_every_step():
     script = [("plain", place, 100) for place in (0, 1, 0, 1, 0)]
     script += [("round",), ("transactional", 0, 1), ("transactional", 1, 1), ("transactional", 0, 2), ("round",)]
     script += [("marker", 0, 1, False), ("marker", 1, 1, True), ("publish", 0), ("plain", 0, 200), ("round",)]
-    script += [("settle",), ("on_terms", 0, 7), ("plain", 1, 300), ("restart",), ("remove", 0, 4), ("plain", 0, 150)]
-    script += [("round",), ("on_terms", 1, 7), ("marker", 0, 2, True), ("sweep", 0), ("sweep", 0), ("plain", 1, 10)]
+    script += [
+        ("settle",),
+        ("conditionally", 0, 7),
+        ("plain", 1, 300),
+        ("restart",),
+        ("remove", 0, 4),
+        ("plain", 0, 150),
+    ]
+    script += [
+        ("round",),
+        ("conditionally", 1, 7),
+        ("marker", 0, 2, True),
+        ("sweep", 0),
+        ("sweep", 0),
+        ("plain", 1, 10),
+    ]
 
     on_files, files = carried_out(script, is_journaled=False)
     on_journal, journaled = carried_out(script, is_journaled=True)

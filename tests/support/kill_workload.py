@@ -19,7 +19,7 @@ class Mover(TransactionalWriter):
     def init(self, transactional_id):
         has_id = yield from super().init(transactional_id)
         if has_id:
-            yield from self.read_offsets(self.group, self._places, is_stable=True)
+            yield from self.read_offsets(self.group, self._topic_partitions, is_stable=True)
         return has_id
 
     def _write(self, transaction):
@@ -28,7 +28,7 @@ class Mover(TransactionalWriter):
         if self.choose.random() < WITHOUT_OFFSETS:
             return True
         self._reached += 1
-        where = self.choose.sample(self._places, 2)
+        where = self.choose.sample(self._topic_partitions, 2)
         offsets = tuple(PlaceOffset(place.topic, place.partition, self._reached) for place in where)
         return (yield from self.send_offsets(self.group, offsets, transaction=transaction))
 
