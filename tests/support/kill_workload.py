@@ -11,8 +11,10 @@ WITHOUT_OFFSETS = 0.4
 class Mover(TransactionalWriter):
     """A writer that commits its group's offsets in most transactions, and reads them back when it restarts."""
 
-    def __init__(self, name, recorder, *, seed, version, places, patience):
-        super().__init__(name, recorder, seed=seed, version=version, topic_partitions=places, patience=patience)
+    def __init__(self, name, recorder, *, seed, version, topic_partitions, patience):
+        super().__init__(
+            name, recorder, seed=seed, version=version, topic_partitions=topic_partitions, patience=patience
+        )
         self.group = f"group of {name}"
         self._reached = 0
 
