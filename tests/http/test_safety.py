@@ -68,7 +68,11 @@ def test_token_is_required_except_by_probes():
 def test_describe_configs_hides_the_token():
     entries = describe_broker_config(LayeredBrokerConfig(started_with=BrokerConfig(http_token="s3cret")))
 
-    assert [entry.name for entry in entries if entry.is_sensitive] == ["http.token", "ssl.key.password"]
+    assert [entry.name for entry in entries if entry.is_sensitive] == [
+        "http.token",
+        "ssl.key.password",
+        "cluster.etcd.password",
+    ]
     assert "s3cret" not in repr(entries)
 
 

@@ -10,6 +10,7 @@ from exactlog.cli.errors import (
 from exactlog.cli.exit_codes import ExitCode, exit_code_of
 from exactlog.core.journal.conflict import Conflict
 from exactlog.core.journal.errors import (
+    CursorMismatch,
     EventIdReused,
     Fenced,
     ForkedJournalError,
@@ -100,6 +101,7 @@ from exactlog.journal.stores.errors import (
         (HeadLost("x"), 7),
         (SnapshotMissing("x"), 7),
         (StoreMismatch("x"), 4),
+        (CursorMismatch("x"), 2),
         (EventIdReused("x"), 4),
         (StoreRejectedError("x"), 1),
         (PartlyDoneError("x", UnavailableError("y")), 8),

@@ -206,7 +206,7 @@ def test_checkpoint_records_version_offset_and_rows(log):
     query.run_batch()
     assert offset_of(query) == {"version": 2, "offset": 5, "rows": 5, "epoch": 0, "stable": 7, "from": 0}
     query.run_batch()
-    assert offset_of(query) == {"version": 2, "offset": 7, "rows": 7}
+    assert offset_of(query) == {"version": 2, "offset": 7, "rows": 7, "epoch": 0}
     assert json.loads(query.committed[-1])["topics"] == {"orders": str(TOPIC_ID)}
 
 
