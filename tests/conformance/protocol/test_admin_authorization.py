@@ -31,6 +31,10 @@ def forbid(broker, monkeypatch):
         "exactlog.broker.request_context.RequestContext.allows",
         lambda self, operation, resource_type, name: authorizer.is_allowed(None, operation, resource_type, name),
     )
+    monkeypatch.setattr(
+        "exactlog.broker.request_context.RequestContext.allows_on_cluster",
+        lambda context, operation: context.allows(operation, ResourceType.CLUSTER, CLUSTER_NAME),
+    )
     return lambda *what: authorizer.forbidden.add(what)
 
 

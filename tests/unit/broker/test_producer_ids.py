@@ -90,7 +90,7 @@ async def test_take_now_returns_none_until_a_block_is_reserved(catalog, producer
 
 async def test_init_producer_id_returns_a_retriable_error_without_ids(producer_ids, catalog):
     catalog.is_broken = True
-    context = SimpleNamespace(broker=SimpleNamespace(producer_ids=producer_ids), allows=lambda *_: True)
+    context = SimpleNamespace(broker=SimpleNamespace(producer_ids=producer_ids), allows_on_cluster=lambda _: True)
 
     response = await init_producer_id.handle(InitProducerIdRequest(transactional_id=None), context)
 

@@ -129,6 +129,9 @@ def test_stale_transaction_file_does_not_abort_a_newer_transaction(options, task
 def test_replayed_micro_batch_is_consumed_logged_and_not_written(options, task, capsys):
     task(batch=3)
     stream_writer(options).commit([sent(stream_writer(options)).write(iter(rows(b"x")))], 3)
+    with pytest.raises(InputChangedError):  # without a checkpoint, the sink cannot verify the replay
+        stream_writer(options).commit([sent(stream_writer(options)).write(iter(rows(b"x")))], 3)
+    options |= {"txntrustreplay": "true"}
     replayed = iter(rows(b"x"))
 
     stream_writer(options).commit([sent(stream_writer(options)).write(replayed)], 3)
