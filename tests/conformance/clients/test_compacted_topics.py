@@ -93,18 +93,19 @@ def test_client_reads_past_an_empty_batch_at_the_end_of_a_segment(client_of_its_
 @pytest.mark.only_exactlog
 @pytest.mark.needs("produce", "consume")
 def test_client_reads_a_log_whose_active_segment_was_compacted_while_serving(client_of_its_own, tmp_path):
-    """The tombstone expires, so the log ends with an empty batch until the next append."""
-    with Broker(tmp_path, config=NO_CLEANER) as broker, client_of_its_own(broker.bootstrap_servers) as client:
+    """The expired tombstone stays while it is the last record, and is removed after the next append."""
+    with Broker(tmp_path) as broker, client_of_its_own(broker.bootstrap_servers) as client:
         config = {"cleanup.policy": "compact", "max.compaction.lag.ms": 1, "delete.retention.ms": 0}
         broker.create_topic("t", config=config)
         client.produce("t", RECORDS[:20])
         BrokerWriter(broker, "t").append(build_batch([NewRecord(None, b"key-6", timestamp_ms=broker.clock.now_ms())]))
 
-        def is_compacted():
+        def has_removed(count):
             broker.clock.advance_ms(15_000)
-            return broker.metrics()["exactlog_compaction_records_removed_total"] == 15
+            return broker.metrics()["exactlog_compaction_records_removed_total"] == count
 
-        wait_until(is_compacted)
-        assert [record.offset for record in client.consume("t", 0, 6)] == list(range(14, 20))
+        wait_until(lambda: has_removed(14))
+        assert [record.offset for record in client.consume("t", 0, 7)] == list(range(14, 21))
         assert client.produce("t", [Sent(b"after", key=b"key-0")]) == [21]
+        wait_until(lambda: has_removed(16))
         assert [record.offset for record in client.consume("t", 19, 2)] == [19, 21]
