@@ -212,8 +212,8 @@ def test_waiting_export_infers_from_the_values_that_it_waited_past(spark, broker
 def test_export_reports_records_deleted_under_its_tasks_once(spark, broker, tmp_path, monkeypatch):
     produce(broker, b"a", b"b", b"c")
     arguments = {"bootstrap": broker.bootstrap_servers, "target": tmp_path}
-    write = driver._Export._write
-    monkeypatch.setattr(driver._Export, "_write", lambda *given: delete_before(broker, 2) or write(*given))
+    write = driver.Export._write
+    monkeypatch.setattr(driver.Export, "_write", lambda *given: delete_before(broker, 2) or write(*given))
 
     first = export_delta(spark, **arguments, fail_on_data_loss=False)
     produce(broker, b"d")
