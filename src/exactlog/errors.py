@@ -105,6 +105,7 @@ if TYPE_CHECKING:
     from exactlog.pipeline.export.files import FilesMissingError
     from exactlog.pipeline.export.iceberg_catalog import IcebergError
     from exactlog.pipeline.export.plan import LogReplacedError, RecordsLostError
+    from exactlog.pipeline.export.table_events import ChangeNotAppliedError
     from exactlog.pipeline.export.target import (
         ExportConflictError,
         SchemaDiffersError,
@@ -113,7 +114,7 @@ if TYPE_CHECKING:
     )
     from exactlog.pipeline.locations import StorageError
     from exactlog.pipeline.read.stream_offsets import OtherLogError
-    from exactlog.pipeline.write.target_positions import TargetChangedError
+    from exactlog.pipeline.write.batch_record import InputChangedError, TargetChangedError, TwoQueriesError
     from exactlog.testing.broker import BrokerNotRunningError
     from exactlog.testing.loop_thread import StalledError, StandsStillError
 
@@ -124,6 +125,7 @@ __all__ = [
     "BackupUnavailableError",
     "BackupUrlError",
     "BrokerNotRunningError",
+    "ChangeNotAppliedError",
     "ClientUrlError",
     "ConfigError",
     "Conflict",
@@ -149,6 +151,7 @@ __all__ = [
     "ForkedJournalError",
     "HeadLost",
     "IcebergError",
+    "InputChangedError",
     "InvalidArgumentError",
     "InvalidBoundsError",
     "InvalidOptionError",
@@ -205,6 +208,7 @@ __all__ = [
     "TransactionError",
     "TransactionFailedError",
     "TransactionStateError",
+    "TwoQueriesError",
     "UnavailableError",
     "UnreadableEventError",
     "UnreadableRecordError",
@@ -317,6 +321,7 @@ __getattr__ = lazy_exports(
         "exactlog.pipeline.export.files": ["FilesMissingError"],
         "exactlog.pipeline.export.iceberg_catalog": ["IcebergError"],
         "exactlog.pipeline.export.plan": ["LogReplacedError", "RecordsLostError"],
+        "exactlog.pipeline.export.table_events": ["ChangeNotAppliedError"],
         "exactlog.pipeline.export.target": [
             "ExportConflictError",
             "SchemaDiffersError",
@@ -325,7 +330,7 @@ __getattr__ = lazy_exports(
         ],
         "exactlog.pipeline.locations": ["StorageError"],
         "exactlog.pipeline.read.stream_offsets": ["OtherLogError"],
-        "exactlog.pipeline.write.target_positions": ["TargetChangedError"],
+        "exactlog.pipeline.write.batch_record": ["InputChangedError", "TargetChangedError", "TwoQueriesError"],
         "exactlog.testing.broker": ["BrokerNotRunningError"],
         "exactlog.testing.loop_thread": ["StalledError", "StandsStillError"],
     },

@@ -8,7 +8,7 @@ from confluent_kafka import Producer
 from deltalake import DeltaTable
 
 from exactlog.cli.main import main
-from exactlog.errors import FilesMissingError, InvalidOptionError, NotFoundError
+from exactlog.errors import ChangeNotAppliedError, FilesMissingError, InvalidOptionError, NotFoundError
 from exactlog.pipeline import export_delta, export_topics
 from exactlog.testing import Broker
 from tests.support.export_targets import TARGETS, Delta, Iceberg, new_kind
@@ -123,6 +123,23 @@ def test_following_upsert_deletes_keys_of_another_partitioner_next_to_an_optimiz
     export_delta(spark, **where, **following, schema="n INT", flatten=True, upsert=True)
 
     assert numbers(delta) == [7, 8]
+
+
+@pytest.mark.parametrize(
+    ("partitions", "event", "kept"), [(1, {"op": "t"}, None), (2, {"op": "t"}, [1]), (1, {"op": "d"}, [1])]
+)
+def test_upsert_applies_an_event_without_a_key_or_fails(spark, broker, tmp_path, *, partitions, event, kept):
+    broker.create_topic("stock", partitions=partitions)
+    send(broker, "stock", {"op": "c", "after": {"n": 1}}, key=b"1")
+    send(broker, "stock", event)
+    arguments = {"bootstrap": broker.bootstrap_servers, "target": tmp_path, "upsert": True, "unwrap": "debezium"}
+
+    if kept:
+        with pytest.raises(ChangeNotAppliedError):
+            export_delta(spark, **arguments, flatten=True)
+    report = export_delta(spark, **arguments, flatten=True, fail_on_data_loss=not kept)
+
+    assert (numbers(Delta(tmp_path)), report.corrupt, report.lag) == (kept or [], 0, 0)
 
 
 def test_target_that_the_workers_do_not_share_gets_no_commit(spark, broker, tmp_path, monkeypatch):

@@ -15,7 +15,7 @@ from tests.peers import PROJECT
 from tests.peers.gate import skip_without_peer
 from tests.peers.toolchain import PeerMissingError, require_tools
 from tests.support.transactions import BrokerWriter
-from tests.support.written_topics import committed_values
+from tests.support.written_topics import committed_values, recorded_offsets
 
 pytestmark = [pytest.mark.peer, pytest.mark.timeout(1200), pytest.mark.xdist_group("own_spark")]
 
@@ -50,6 +50,8 @@ def check_steps(python, folder, *arguments, **environment):
         for topic in ("written", "streamed", "plain"):
             assert committed_values(broker.bootstrap_servers, topic) == VALUES
         assert committed_values(broker.bootstrap_servers, "lines") == [b"a"]
+        _, metadata = recorded_offsets(broker.bootstrap_servers, "b")["streamed", 0]
+        assert json.loads(metadata).get("consecutive", False) == bool(arguments), "only Spark Connect relies on gaps"
 
 
 def test_pipeline_works_through_spark_connect(tmp_path):

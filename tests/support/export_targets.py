@@ -13,7 +13,7 @@ from deltalake import DeltaTable
 from exactlog.pipeline import export_delta, export_iceberg, export_parquet
 from exactlog.pipeline.export.columns import ExportColumns
 from exactlog.pipeline.export.delta import delta_target
-from exactlog.pipeline.export.delta_log import storage_options
+from exactlog.pipeline.export.delta_log import commit_file, storage_options
 from exactlog.pipeline.export.driver import ExportTarget
 from exactlog.pipeline.export.files import WrittenFile
 from exactlog.pipeline.export.iceberg import iceberg_target
@@ -51,6 +51,14 @@ class Delta(Kind):
 
     def rows(self) -> pa.Table:
         return self.table().to_pyarrow_table()
+
+    def expire_commits(self) -> None:
+        """Commit a property, and delete all earlier commits as Delta does after 30 days."""
+        self.table().alter.set_table_properties({"delta.logRetentionDuration": "interval 30 days"})
+        table = self.table()
+        table.create_checkpoint()
+        for version in range(table.version()):
+            commit_file(self.location, version).delete()
 
 
 class Iceberg(Kind):
@@ -128,7 +136,7 @@ class Exporter:
     def write(self, records: Sequence[Record], partition: int = 0) -> list[WrittenFile]:
         rows = [
             {"key": key, "value": value, "topic": "t", "partition": partition, "offset": offset}
-            | {"timestamp": time_ms * 1000, "headers": [{"name": "h", "value": b"v"}]}
+            | {"timestamp": time_ms * 1000, "timestamp_type": "CreateTime", "headers": [{"name": "h", "value": b"v"}]}
             for offset, (key, value, time_ms) in enumerate(records, self.offset(partition))
         ]
         batch = pa.RecordBatch.from_pylist(rows, schema=self.columns.read_schema)

@@ -30,6 +30,7 @@ if TYPE_CHECKING:
     from exactlog.pipeline.export.iceberg_catalog import IcebergError
     from exactlog.pipeline.export.parquet import export_parquet
     from exactlog.pipeline.export.plan import LogReplacedError, RecordsLostError
+    from exactlog.pipeline.export.table_events import ChangeNotAppliedError
     from exactlog.pipeline.export.target import (
         ExportConflictError,
         SchemaDiffersError,
@@ -45,9 +46,10 @@ if TYPE_CHECKING:
     from exactlog.pipeline.locations import StorageError
     from exactlog.pipeline.read.stream_offsets import OtherLogError
     from exactlog.pipeline.spark.spark_session import register, session
-    from exactlog.pipeline.write.target_positions import TargetChangedError
+    from exactlog.pipeline.write.batch_record import InputChangedError, TargetChangedError, TwoQueriesError
 
 __all__ = [
+    "ChangeNotAppliedError",
     "ConfigError",
     "Connection",
     "DecodeError",
@@ -56,6 +58,7 @@ __all__ = [
     "ExportConflictError",
     "FilesMissingError",
     "IcebergError",
+    "InputChangedError",
     "InvalidOptionError",
     "LogReplacedError",
     "NewerSchemaError",
@@ -71,6 +74,7 @@ __all__ = [
     "TargetChangedError",
     "TargetError",
     "TargetRestoredError",
+    "TwoQueriesError",
     "UnavailableError",
     "clean_regions",
     "compact_log",
@@ -118,6 +122,7 @@ __getattr__ = lazy_exports(
         "exactlog.pipeline.export.iceberg_catalog": ["IcebergError"],
         "exactlog.pipeline.export.parquet": ["export_parquet"],
         "exactlog.pipeline.export.plan": ["LogReplacedError", "RecordsLostError"],
+        "exactlog.pipeline.export.table_events": ["ChangeNotAppliedError"],
         "exactlog.pipeline.export.target": [
             "ExportConflictError",
             "SchemaDiffersError",
@@ -132,7 +137,7 @@ __getattr__ = lazy_exports(
         "exactlog.pipeline.jobs.verify_log": ["verify_log"],
         "exactlog.pipeline.locations": ["StorageError"],
         "exactlog.pipeline.read.stream_offsets": ["OtherLogError"],
-        "exactlog.pipeline.write.target_positions": ["TargetChangedError"],
+        "exactlog.pipeline.write.batch_record": ["InputChangedError", "TargetChangedError", "TwoQueriesError"],
         "exactlog.pipeline.spark.spark_session": ["register", "session"],
     },
 )

@@ -72,6 +72,7 @@ def write_exactly_once(
     value_format: str | None = None,
     key_column: str | None = None,
     trust_replay: bool = False,
+    consecutive: bool = False,
 ) -> bool:
     """Write a DataFrame in one transaction, at most once for each version and target topic.
 
@@ -90,19 +91,28 @@ def write_exactly_once(
         value_format: `json` encodes each row, with any columns, as a JSON value.
         key_column: the column whose text is the key. It implies `value_format="json"`.
         trust_replay: whether to skip the newest recorded micro-batch even if its input cannot be compared.
+        consecutive: whether the job writes every version, so that a gap means that the target has lost batches.
 
     Returns:
         True if the batch was written now. False if it was skipped because it had already been written.
 
     Raises:
         InputChangedError: a streaming query replanned a written micro-batch over other, or unknown, input.
-        TargetChangedError: the target of a streaming query has lost earlier batches.
+        TargetChangedError: the target of a streaming query, or of consecutive versions, has lost earlier batches.
         ExactlogError: any other failure, as `explain` reports it.
     """
     writer = _Writer(
-        bootstrap, topic, txn_app_id, transaction_timeout_ms, compression, value_format, key_column, trust_replay
+        bootstrap,
+        topic,
+        txn_app_id,
+        transaction_timeout_ms,
+        compression,
+        value_format,
+        key_column,
+        trust_replay,
+        consecutive,
     )
-    is_micro_batch = _is_in_connect_callback()
+    is_micro_batch = _is_connect_worker(vars(sys.modules["__main__"]))
     return writer.write(df, txn_version, order_by=order_by, tasks_max=tasks_max, is_micro_batch=is_micro_batch)
 
 
@@ -118,6 +128,7 @@ def exactly_once_sink(
     value_format: str | None = None,
     key_column: str | None = None,
     trust_replay: bool = False,
+    consecutive: bool = False,
 ) -> "Callable[[DataFrame, int], None]":
     """Return a function for `writeStream.foreachBatch` that calls `write_exactly_once` for each micro-batch.
 
@@ -126,7 +137,15 @@ def exactly_once_sink(
     """
     _check_arguments(txn_app_id, order_by, tasks_max)
     writer = _Writer(
-        bootstrap, topic, txn_app_id, transaction_timeout_ms, compression, value_format, key_column, trust_replay
+        bootstrap,
+        topic,
+        txn_app_id,
+        transaction_timeout_ms,
+        compression,
+        value_format,
+        key_column,
+        trust_replay,
+        consecutive,
     )
     parse_write_options(writer.options(0))
     return partial(_write_micro_batch, writer=writer, order_by=tuple(order_by), tasks_max=tasks_max)
@@ -143,6 +162,7 @@ class _Writer(Struct, frozen=True):
     value_format: str | None
     key_column: str | None
     trust_replay: bool
+    consecutive: bool
 
     def options(self, version: int) -> dict[str, str]:
         named = {
@@ -154,6 +174,7 @@ class _Writer(Struct, frozen=True):
             "valueFormat": self.value_format,
             "keyColumn": self.key_column,
             "txnTrustReplay": "true" if self.trust_replay else None,
+            "txnConsecutive": "true" if self.consecutive else None,
         }
         return connection_to(self.bootstrap).options() | {
             name: text for name, text in named.items() if text is not None
@@ -198,12 +219,16 @@ class _Writer(Struct, frozen=True):
 def _write_micro_batch(
     df: "DataFrame", batch_id: int, *, writer: _Writer, order_by: Sequence[str], tasks_max: int | None
 ) -> None:
+    # Spark Connect hides the checkpoint, so only a gap can reveal a restored target. A user's function that calls this
+    # one may skip batches, but Spark skips none.
+    if _is_connect_worker(sys._getframe(1).f_globals):  # noqa: SLF001  the documented way to get the caller
+        writer = replace(writer, consecutive=True)
     writer.write(df, batch_id, order_by=order_by, tasks_max=tasks_max, is_micro_batch=True)
 
 
-def _is_in_connect_callback() -> bool:
-    """Return whether this process is the one in which a Spark Connect server runs a `foreachBatch` function."""
-    return getattr(getattr(sys.modules["__main__"], "__spec__", None), "name", "").endswith(".foreach_batch_worker")
+def _is_connect_worker(module: Mapping[str, object]) -> bool:
+    """Return whether these are the globals of the program in which Spark Connect runs a `foreachBatch` function."""
+    return getattr(module.get("__spec__"), "name", "").endswith(".foreach_batch_worker")
 
 
 def _identify(df: "DataFrame", version: int, *, is_micro_batch: bool) -> tuple[BatchId, dict[str, str]]:

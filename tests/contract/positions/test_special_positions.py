@@ -139,10 +139,10 @@ def test_cursor_and_event_id_without_a_topic_id_resume(log):
 
 
 def test_copy_through_sparks_kafka_source_rejects_a_restore_that_has_outgrown_it(log):
-    def run_batch(number, end):
+    def run_batch(number, end, **more):
         (log.root / "offsets").mkdir(exist_ok=True)
         (log.root / "offsets" / str(number)).write_text("v1\n{}\n" + json.dumps({source.topic: {"0": end}}))
-        options = parse_read_options({"bootstrap": log.broker.bootstrap_servers, "topics": source.topic})
+        options = parse_read_options({"bootstrap": log.broker.bootstrap_servers, "topics": source.topic} | more)
         with checked_batch(local_checkpoint(str(log.root)), options, number):
             pass
 
@@ -154,9 +154,9 @@ def test_copy_through_sparks_kafka_source_rejects_a_restore_that_has_outgrown_it
     restore()
     write(log, source, "w2", "w3", "w4")
 
-    for _ in range(2):
+    for fails in ("true", "false", "true"):  # Spark's source cannot go back, so accepting the loss would skip w2.
         with pytest.raises(LogChangedError):
-            run_batch(2, end=6)
+            run_batch(2, end=6, failOnDataLoss=fails)
 
 
 @pytest.mark.peer

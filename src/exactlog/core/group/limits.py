@@ -1,6 +1,11 @@
 """The limits that a group coordinator enforces."""
 
+from typing import Final
+
 from msgspec import Struct
+
+SINK_PREFIX: Final = "exactlog-sink-"
+"""The prefix of the groups whose offsets record what a Spark sink or a load has written. Those never expire."""
 
 
 class GroupLimits(Struct, frozen=True):

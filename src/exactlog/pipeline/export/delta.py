@@ -79,6 +79,7 @@ def export_delta(
         TargetError, SchemaDiffersError: the target is not a table with these columns.
         TargetRestoredError: the table was restored to a version that cannot be identified.
         LogReplacedError, RecordsLostError: the log was replaced, or unexported records were deleted.
+        ChangeNotAppliedError: a change event does not say which rows of an upsert it changes.
         ExportConflictError: another run committed first, so this run's last commit was discarded.
         FilesMissingError: the driver and the workers do not share the target.
         OutcomeUnknownError: a commit got no response. Running the export again is safe.
@@ -103,11 +104,13 @@ def export_delta(
         upsert=upsert,
         **value_format,
     )
-    table = delta_target(target, upsert=upsert, partition_by=partition_by)
+    table = delta_target(target, upsert=upsert, partition_by=partition_by, accepts_loss=not fail_on_data_loss)
     return run_export(spark, table, settings, progress=progress, is_stopping=is_stopping)
 
 
-def delta_target(target: str | Path, *, upsert: bool = False, partition_by: Sequence[str] = ()) -> ExportTarget:
+def delta_target(
+    target: str | Path, *, upsert: bool = False, partition_by: Sequence[str] = (), accepts_loss: bool = False
+) -> ExportTarget:
     """Return a Delta table as an export target, without opening it.
 
     Raises:
@@ -117,4 +120,4 @@ def delta_target(target: str | Path, *, upsert: bool = False, partition_by: Sequ
     require_lakehouse()
     from exactlog.pipeline.export.delta_target import DeltaTarget  # noqa: PLC0415  needs delta-rs
 
-    return DeltaTarget(target_location(target), is_upsert=upsert, partition_by=partition_by)
+    return DeltaTarget(target_location(target), is_upsert=upsert, partition_by=partition_by, accepts_loss=accepts_loss)

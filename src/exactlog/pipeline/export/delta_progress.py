@@ -10,9 +10,14 @@ Each export commit holds these Delta transaction identifiers for each partition 
 
 RESTORE reverts a table's files but not its transaction identifiers. So the identifiers count only if they were written
 after the last RESTORE. Otherwise the progress is that of the version that was restored. Older releases wrote no base.
+
+Delta deletes old commits from its log, and with them the evidence of a RESTORE. So the first commit after a RESTORE
+repeats the progress of all partitions of its run, and each commit holds a checksum of the rows (`delta_checksum`).
 """
 
-from collections.abc import Mapping
+import logging
+from collections.abc import Iterable, Mapping
+from itertools import takewhile
 from typing import TYPE_CHECKING, Final
 
 from exactlog.pipeline.export.delta_log import LOG, commit_info, open_table
@@ -23,6 +28,8 @@ from exactlog.pipeline.locations import Location
 if TYPE_CHECKING:
     from deltalake import DeltaTable
 
+_log = logging.getLogger("exactlog.pipeline")
+
 VERSION_ID: Final = "exactlog-export"
 OFFSET_ID: Final = "exactlog-export-offset"
 BASE_ID: Final = "exactlog-export-base"
@@ -32,6 +39,7 @@ _STABLE_ID: Final = "exactlog-export-stable"
 UPSERT_ID: Final = "exactlog-export-upsert"
 """In every commit of an upsert, so that the two kinds of export never share a table. It is the base of `MARKS_ID`."""
 MARKS_ID: Final = "exactlog-export-marks"
+CHECKSUM_ID: Final = "exactlog-export-checksum"
 _CHECKED_ID: Final = "exactlog-export-checked"
 _RESTORE_ID: Final = "exactlog-export-restore"
 """The last RESTORE up to the checked version, or -1. Without it, each run would read the table's whole log."""
@@ -60,12 +68,18 @@ def _packed_epoch(progress: ExportedUpTo) -> int:
 
 
 class DeltaProgress:
-    """Reads the export progress from one Delta table."""
+    """Reads the export progress from one Delta table.
 
-    def __init__(self, location: Location) -> None:
+    Args:
+        accepts_loss: whether the newest identifiers count if a RESTORE makes the progress unknown.
+    """
+
+    def __init__(self, location: Location, *, accepts_loss: bool = False) -> None:
         self._location = location
+        self._accepts_loss = accepts_loss
+        self._accepted: set[str] = set()
         self._identifiers: dict[tuple[object, int], dict[str, int | None]] = {}  # By table id and version.
-        self._restores: dict[int, bool] = {}
+        self._restores: dict[int, bool | None] = {}  # None if the commit has left the log.
         self._listed_versions: dict[int, list[int]] = {}
         self._snapshots: dict[int, DeltaTable] = {}
         self._restored_versions: dict[int, int] = {}
@@ -77,7 +91,7 @@ class DeltaProgress:
             TargetRestoredError: a RESTORE makes the progress unknown.
         """
         key = f"{topic_id}/{partition}"
-        table = self._in_effect(table, f"{OFFSET_ID}/{key}", base_name=f"{BASE_ID}/{key}")
+        table = self._accepted_snapshot(table, f"{OFFSET_ID}/{key}", base_name=f"{BASE_ID}/{key}")
         offset = self.identifier(table, f"{OFFSET_ID}/{key}")
         if offset is None:
             return None
@@ -89,9 +103,19 @@ class DeltaProgress:
         ends = [self.identifier(table, f"{name}/{key}") or 0 for name in (_COMPACTED_ID, _STABLE_ID) if packed & 1]
         return ExportedUpTo(offset, version, (packed >> 32) - 1 if packed >> 32 else None, *ends)
 
+    def restored_progress(
+        self, table: "DeltaTable", keys: Iterable[tuple[str, int]]
+    ) -> dict[tuple[str, int], ExportedUpTo]:
+        """Return the progress of those partitions whose identifiers are older than the last RESTORE."""
+        restore = self.last_restore(table)
+        if restore is None:
+            return {}
+        older = [key for key in keys if (self.identifier(table, f"{BASE_ID}/{key[0]}/{key[1]}") or 0) < restore]
+        return {key: progress for key in older if (progress := self.exported(table, *key)) is not None}
+
     def marks_id(self, table: "DeltaTable") -> int:
         """Return the id of the marks that belong to the rows of an upsert table. Raises `TargetRestoredError`."""
-        return self.identifier(self._in_effect(table, MARKS_ID, base_name=UPSERT_ID), MARKS_ID) or 0
+        return self.identifier(self._accepted_snapshot(table, MARKS_ID, base_name=UPSERT_ID), MARKS_ID) or 0
 
     def identifier(self, table: "DeltaTable", name: str) -> int | None:
         """Return the value of a transaction identifier. It is cached, because delta-rs reads the log for each."""
@@ -101,13 +125,33 @@ class DeltaProgress:
         return known[name]
 
     def last_restore(self, table: "DeltaTable") -> int | None:
-        """Return the version of the snapshot's last RESTORE that is still in the log."""
-        version, checked = table.version(), self.identifier(table, _CHECKED_ID)
-        if checked is None:
-            candidates = self._versions_up_to(version)
-        else:
-            candidates = [self.identifier(table, _RESTORE_ID) or -1, *range(checked + 1, version + 1)]
-        return next((each for each in reversed(candidates) if each > 0 and self._is_restore(each)), None)
+        """Return the version of the snapshot's last RESTORE that is in the log or that an export has recorded."""
+        found = next((each for each in self._unchecked(table) if self._is_restore(each)), None)
+        recorded = self.identifier(table, _RESTORE_ID) or -1
+        return found or (recorded if recorded > 0 else None)
+
+    def current_checksum(self, table: "DeltaTable") -> int | None:
+        """Return the checksum of the rows, or None unless an export wrote the snapshot's last commit."""
+        is_own = self.identifier(table, _CHECKED_ID) == table.version() - 1
+        return self.identifier(table, CHECKSUM_ID) if is_own else None
+
+    def checksum_before_expired_commits(self, table: "DeltaTable") -> int | None:
+        """Return the last export's checksum if a later commit has left the log unread, and otherwise None."""
+        checked = self.identifier(table, _CHECKED_ID)
+        if checked is None or len(self._unchecked(table)) == table.version() - checked - 1:
+            return None
+        return self.identifier(table, CHECKSUM_ID)
+
+    def reject_changed_rows(self) -> None:
+        """Raise `TargetRestoredError` for rows that an expired commit has changed, unless the loss is accepted."""
+        self._reject(
+            TargetRestoredError(
+                f"cannot determine which rows {self._location} lacks: another program has changed its rows in a commit "
+                "that is no longer in the table's log, and that may have been a RESTORE",
+                hint="Export into a new directory. If it was no RESTORE, or to continue without the rows that it "
+                "removed, pass --allow-loss or fail_on_data_loss=False.",
+            )
+        )
 
     def bookkeeping(self, table: "DeltaTable") -> dict[str, int]:
         """Return the transaction identifiers that every commit on this snapshot holds."""
@@ -117,7 +161,27 @@ class DeltaProgress:
         """Carry the cached identifiers over to the version that this process has committed after `base`."""
         table_id = table.metadata().id
         self._identifiers = {(table_id, base + 1): {**self._identifiers.get((table_id, base), {}), **transactions}}
-        self._restores[base + 1] = False
+
+    def _reject(self, error: TargetRestoredError) -> None:
+        if not self._accepts_loss:
+            raise error
+        if str(error) not in self._accepted:
+            self._accepted.add(str(error))
+            _log.warning("data loss: %s", error)
+
+    def _accepted_snapshot(self, table: "DeltaTable", name: str, *, base_name: str) -> "DeltaTable":
+        try:
+            return self._in_effect(table, name, base_name=base_name)
+        except TargetRestoredError as error:
+            self._reject(error)
+            return table
+
+    def _unchecked(self, table: "DeltaTable") -> list[int]:
+        """List the versions after the last export's commit that can still be read, newest first."""
+        version, checked = table.version(), self.identifier(table, _CHECKED_ID)
+        if checked is None:
+            return sorted(self._versions_up_to(version), reverse=True)
+        return list(takewhile(lambda each: self._is_restore(each) is not None, range(version, checked + 1, -1)))
 
     def _in_effect(self, table: "DeltaTable", name: str, *, base_name: str) -> "DeltaTable":
         """Return the snapshot in which an identifier has the value that describes the rows of `table`."""
@@ -140,9 +204,10 @@ class DeltaProgress:
             self._listed_versions[version] = [int(stem) for stem in stems if stem.isdecimal() and int(stem) <= version]
         return self._listed_versions[version]
 
-    def _is_restore(self, version: int) -> bool:
+    def _is_restore(self, version: int) -> bool | None:
         if version not in self._restores:
-            self._restores[version] = (commit_info(self._location, version) or {}).get("operation") == "RESTORE"
+            info = commit_info(self._location, version)
+            self._restores[version] = None if info is None else info.get("operation") == "RESTORE"
         return self._restores[version]
 
     def _restored_version(self, restore: int) -> int:
@@ -175,5 +240,6 @@ class DeltaProgress:
     def _unknown(self, restore: int, reason: str) -> TargetRestoredError:
         return TargetRestoredError(
             f"cannot determine which rows {self._location} lacks: it was restored in version {restore}, and {reason}",
-            hint="Restore the table again while no export runs, or export into a new directory.",
+            hint="Restore the table again while no export runs, or export into a new directory. To continue without "
+            "the missing rows, pass --allow-loss or fail_on_data_loss=False.",
         )

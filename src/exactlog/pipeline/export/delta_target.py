@@ -21,14 +21,22 @@ from pyspark.sql.types import StructType
 
 from exactlog.pipeline.export import delta_files
 from exactlog.pipeline.export.columns import ExportColumns, ValueSchemaError
+from exactlog.pipeline.export.delta_checksum import MODULUS, checksum
 from exactlog.pipeline.export.delta_files import Rewrite
 from exactlog.pipeline.export.delta_log import Change, DeltaError, DeltaLog, StoredFile, first_line
-from exactlog.pipeline.export.delta_progress import MARKS_ID, UPSERT_ID, DeltaProgress, progress_transactions
+from exactlog.pipeline.export.delta_progress import (
+    CHECKSUM_ID,
+    MARKS_ID,
+    UPSERT_ID,
+    DeltaProgress,
+    progress_transactions,
+)
 from exactlog.pipeline.export.evolution import convert_rows, covers, needs_rewrite
 from exactlog.pipeline.export.files import FileLayout, FilesMissingError, WrittenFile, discard_files, require_visible
 from exactlog.pipeline.export.key_search import open_parquet
 from exactlog.pipeline.export.partitioning import log_names, partition_columns
 from exactlog.pipeline.export.plan import ExportedUpTo
+from exactlog.pipeline.export.table_events import truncated_offsets
 from exactlog.pipeline.export.target import (
     ExportConflictError,
     SchemaDiffersError,
@@ -56,12 +64,20 @@ class DeltaTarget:
 
     can_widen = True
 
-    def __init__(self, location: Location, *, is_upsert: bool = False, partition_by: Sequence[str] = ()) -> None:
+    def __init__(
+        self,
+        location: Location,
+        *,
+        is_upsert: bool = False,
+        partition_by: Sequence[str] = (),
+        accepts_loss: bool = False,
+    ) -> None:
         self._location = location
         self._is_upsert = is_upsert
         self._partition_by = partition_by
         self._log = DeltaLog(location)
-        self._progress = DeltaProgress(location)
+        self._progress = DeltaProgress(location, accepts_loss=accepts_loss)
+        self._planned: set[tuple[str, int]] = set()
         self._layout = FileLayout(location)
         self._upserts = Upserts(self._layout)
         self._columns: ExportColumns | None = None
@@ -88,6 +104,7 @@ class DeltaTarget:
                 make_directory(Path(self.layout().root.path))
 
     def exported(self, topic_id: str, partition: int) -> ExportedUpTo | None:
+        self._planned.add((topic_id, partition))
         return self._progress.exported(self._log.table, topic_id, partition)
 
     def layout(self) -> FileLayout:
@@ -112,7 +129,8 @@ class DeltaTarget:
             except FilesMissingError as error:
                 error.retryable = self._log.table.version() > planned_version  # That may have been a VACUUM.
                 raise
-            transactions = progress_transactions(reached, base=self._log.table.version())
+            restored = self._progress.restored_progress(self._log.table, self._planned)
+            transactions = progress_transactions({**restored, **reached}, base=self._log.table.version())
             if self._is_upsert:
                 return self._merge(files, transactions, rewrite)
             return Change(added=files, transactions=transactions)
@@ -161,20 +179,45 @@ class DeltaTarget:
             self._log.load()
             rewrite = Rewrite(self._layout, columns)
             try:
-                change = prepare(rewrite)
+                is_accepted = self._check_expired_commits()
+                change = prepare(rewrite) or (Change() if is_accepted else None)  # A commit records the acceptance.
+                if change is None:
+                    return
+                transactions = {CHECKSUM_ID: self._checksum_after(change)}
             except BaseException as error:
                 rewrite.discard()
                 if isinstance(error, StorageError) and self._log.has_newer_version():
                     continue  # An OPTIMIZE and a VACUUM may have deleted a file of the snapshot.
                 raise
-            if change is None:
-                return
-            base, transactions = self._log.table.version(), self._progress.bookkeeping(self._log.table)
+            base = self._log.table.version()
+            transactions |= self._progress.bookkeeping(self._log.table)
             change = replace(change, transactions={**change.transactions, **transactions})
             if self._log.commit(change):
                 self._progress.note_commit(self._log.table, base, change.transactions)
                 return
             rewrite.discard()
+
+    def _check_expired_commits(self) -> bool:
+        """Reject rows that a commit has changed which is no longer in the log. Return whether that was accepted."""
+        expected = self._progress.checksum_before_expired_commits(self._log.table)
+        if expected is None:
+            return False
+        self._require_same_mode()
+        if self._checksum(self._log.files()) == expected:
+            return False
+        self._progress.reject_changed_rows()
+        return True
+
+    def _checksum_after(self, change: Change) -> int:
+        total = self._progress.current_checksum(self._log.table)
+        if total is None:
+            total = self._checksum(self._log.files())
+        if change.is_data_change:
+            total += self._checksum(change.added) - self._checksum(change.removed)
+        return total % MODULUS
+
+    def _checksum(self, files: Sequence[StoredFile | WrittenFile]) -> int:
+        return checksum(files, self._layout, is_upsert=self._is_upsert)
 
     def _require_unchanged(self, before: Mapping[tuple[str, int], int | None], restore: int | None) -> None:
         """Check that the snapshot accepts files that were planned on an earlier one."""
@@ -228,7 +271,8 @@ class DeltaTarget:
         if staged:
             self._require_plain_files()
             new = pa.concat_tables(map(self._read_staged, staged))
-            removed, marks_id = self._upserts.merge(new, self._log.files(), marks_id, rewrite)
+            truncated = truncated_offsets([event for file in staged for event in file.events])
+            removed, marks_id = self._upserts.merge(new, self._log.files(), marks_id, rewrite, truncated)
         own = {UPSERT_ID: self._log.table.version(), MARKS_ID: marks_id}
         return Change(added=rewrite.added, removed=removed, transactions={**transactions, **own})
 

@@ -20,7 +20,7 @@ from exactlog.core.model.ids import TopicPartition
 from exactlog.pipeline.capabilities import parallelism
 from exactlog.pipeline.errors import InvalidOptionError, explain
 from exactlog.pipeline.export.columns import ExportColumns, export_columns, parse_value_type
-from exactlog.pipeline.export.files import FilesMissingError, WrittenFile
+from exactlog.pipeline.export.files import FilesMissingError, WrittenFile, discard_files
 from exactlog.pipeline.export.plan import (
     BYTES_PER_WAVE_DEFAULT,
     ExportedUpTo,
@@ -30,6 +30,7 @@ from exactlog.pipeline.export.plan import (
     pack_into_tasks,
 )
 from exactlog.pipeline.export.positions import ExportPositions
+from exactlog.pipeline.export.table_events import rejection_of
 from exactlog.pipeline.export.target import ExportConflictError as ExportConflictError  # noqa: PLC0414  a released path
 from exactlog.pipeline.export.target import ExportTarget, SchemaDiffersError
 from exactlog.pipeline.export.target import TargetError as TargetError  # noqa: PLC0414
@@ -246,6 +247,7 @@ class Export:
         self._parts: dict[TopicPartition, LogPart] = {}  # All that this run has planned.
         self._rows: Counter[TopicPartition] = Counter()
         self._reached: dict[TopicPartition, int] = {}
+        self._partition_counts: Counter[str] = Counter()
         self._waves = self._files = self._bytes = self._corrupt = 0
 
     def run_pass(self, is_stopping: Callable[[], bool]) -> bool:
@@ -380,6 +382,7 @@ class Export:
     def _plan(self) -> list[LogPart]:
         extents = dict(self._source.extents())
         histories = self._source.histories(extents)
+        self._partition_counts = Counter(name.topic for name in extents)
         if not self._settings.fail_on_data_loss:  # The extent of a past version can start at deleted records.
             for name, extent in extents.items():
                 oldest = max(extent.start_offset, histories[name].start_offset)
@@ -398,7 +401,7 @@ class Export:
         self._waves += 1
 
     def _run_wave(self, work: Wave) -> None:
-        files = self._write(work.slices)
+        files = self._with_applicable_events(self._write(work.slices))
         self._positions.check_tombstones(work.reached, self._source.histories)
         self._commit(files, work.reached)
         self._files += len(files)
@@ -416,6 +419,16 @@ class Export:
             for name, count in file.row_counts.items():
                 topic, _, number = name.rpartition("/")
                 self._rows[TopicPartition(topic, int(number))] += count
+
+    def _with_applicable_events(self, files: Sequence[WrittenFile]) -> list[WrittenFile]:
+        """Fail at a change event that the upsert cannot apply, or leave it out if the loss is accepted."""
+        errors = {event: rejection_of(event, self._partition_counts) for file in files for event in file.events}
+        for error in filter(None, errors.values()):
+            if self._settings.fail_on_data_loss:
+                discard_files(self._target.layout().root, files)
+                raise error
+            _log.warning("data loss: %s", error)
+        return [replace(file, events=tuple(each for each in file.events if errors[each] is None)) for file in files]
 
     def _tasks(self, slices: Sequence[Slice]) -> list[tuple[Slice, ...]]:
         return pack_into_tasks(slices, bytes_max=self._settings.options.bytes_per_partition_max, tasks_min=self._cores)

@@ -17,6 +17,7 @@ from typing import TYPE_CHECKING, Any, Final, Literal, TypeAlias
 from msgspec import Struct
 
 from exactlog.core.model.errors import ExactlogError
+from exactlog.pipeline.export.table_events import TableEvent
 from exactlog.pipeline.locations import Location, StorageError
 from exactlog.pipeline.typed.value_schema import CORRUPT
 from exactlog.storage.fs.sync import sync_descriptor
@@ -85,6 +86,7 @@ class WrittenFile(Struct, frozen=True):
         last_row: the topic, partition and offset of its last row.
         corrupt_count: the number of rows with a `_corrupt_record`.
         corrupt_example: a corrupt value of its task, and why it does not fit.
+        events: the change events of its task that an upsert cannot apply by key.
     """
 
     path: str
@@ -97,6 +99,7 @@ class WrittenFile(Struct, frozen=True):
     last_row: tuple[str, int, int]
     corrupt_count: int = 0
     corrupt_example: str | None = None
+    events: tuple[TableEvent, ...] = ()
 
 
 def write_files(rows: "Iterable[pa.RecordBatch | pa.Table]", layout: FileLayout) -> list[WrittenFile]:

@@ -10,6 +10,7 @@ from exactlog.pipeline.errors import preserve_hints
 from exactlog.pipeline.export.columns import ExportColumns
 from exactlog.pipeline.export.files import FileLayout, WrittenFile, write_files
 from exactlog.pipeline.export.partitioning import mark_unfit_values
+from exactlog.pipeline.export.table_events import TableEvents
 from exactlog.pipeline.read.arrow_rows import read_rows
 from exactlog.pipeline.read.read_options import ReadOptions
 from exactlog.pipeline.read.source import Slice
@@ -53,10 +54,13 @@ def write_rows(
     import pyarrow as pa  # noqa: PLC0415  optional dependency
 
     example: str | None = None
+    events = TableEvents(columns)
 
     def built(batch: "pa.RecordBatch") -> "pa.RecordBatch":
         nonlocal example
         typed = columns.build(_in_utc(batch))
+        if layout.style == "staging" and columns.value_format.unwrap is not None:  # An upsert of change events.
+            typed = events.take(batch, typed)
         example = example or columns.corrupt_example(typed)
         marked = typed if columns.value_type is None else mark_unfit_values(typed, batch["value"], columns, layout)
         if example is None and (unfit := columns.corrupt_example(marked)):
@@ -66,7 +70,8 @@ def write_rows(
     with preserve_hints():
         files = write_files(map(built, rows), layout)
     if files:
-        texts = [msgspec.json.encode(msgspec.structs.replace(file, corrupt_example=example)).decode() for file in files]
+        noted = [msgspec.structs.replace(file, corrupt_example=example, events=events.found()) for file in files]
+        texts = [msgspec.json.encode(file).decode() for file in noted]
         yield pa.RecordBatch.from_pydict({"written": texts})
 
 

@@ -102,7 +102,7 @@ def export_topics(
     if kind == "iceberg":
         arguments.setdefault("interval_s", ICEBERG_INTERVAL_S_DEFAULT)
     settings = export_settings(upsert=upsert, **arguments)
-    lake = _Lake(target, kind, catalog, upsert, arguments.get("partition_by", ()))
+    lake = _Lake(target, kind, catalog, upsert, arguments.get("partition_by", ()), not settings.fail_on_data_loss)
     lake.target_of("topic")  # This checks the arguments, and opens nothing.
     matcher = _compiled(pattern)
     names = topic_names(settings.options)
@@ -141,6 +141,7 @@ class _Lake(Struct, frozen=True):
     catalog: str | None
     is_upsert: bool
     partition_by: Sequence[str]
+    accepts_loss: bool
 
     def address_of(self, topic: str) -> str:
         if self.catalog is not None and isinstance(self.root, str) and "/" not in self.root:
@@ -154,7 +155,12 @@ class _Lake(Struct, frozen=True):
             raise InvalidOptionError("only an Iceberg table has a catalog")
         match self.kind:
             case "delta":
-                return delta_target(self.address_of(topic), upsert=self.is_upsert, partition_by=self.partition_by)
+                return delta_target(
+                    self.address_of(topic),
+                    upsert=self.is_upsert,
+                    partition_by=self.partition_by,
+                    accepts_loss=self.accepts_loss,
+                )
             case "iceberg":
                 return iceberg_target(self.address_of(topic), catalog=self.catalog, partition_by=self.partition_by)
             case "parquet":

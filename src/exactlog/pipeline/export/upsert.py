@@ -4,7 +4,8 @@ The table's files are small and sorted by key, and a merge rewrites only those i
 defines the latest record. A record without a key replaces nothing, so it is always added.
 """
 
-from collections.abc import Iterator, Sequence
+import logging
+from collections.abc import Iterator, Mapping, Sequence
 from concurrent.futures import ThreadPoolExecutor
 from functools import partial
 from typing import Final
@@ -18,8 +19,10 @@ from exactlog.pipeline.export.delta_log import StoredFile
 from exactlog.pipeline.export.files import FileLayout, LogNames
 from exactlog.pipeline.export.key_search import ROW, KeySearch
 from exactlog.pipeline.export.upsert_marks import Marks
-from exactlog.pipeline.export.upsert_order import KEY, RANKS, latest_records, ranks_of
+from exactlog.pipeline.export.upsert_order import KEY, RANKS, keys_in_several_partitions, latest_records, ranks_of
 from exactlog.pipeline.typed.value_schema import CORRUPT
+
+_log = logging.getLogger("exactlog.pipeline")
 
 _THREADS: Final = 4
 
@@ -35,9 +38,10 @@ class Upserts:
         self.marks = Marks(layout.root)
         self._names = layout.names
         self._search = KeySearch(layout.root, layout.names.key)
+        self._has_warned = False
 
     def merge(
-        self, new: pa.Table, files: Sequence[StoredFile], marks_id: int, rewrite: Rewrite
+        self, new: pa.Table, files: Sequence[StoredFile], marks_id: int, rewrite: Rewrite, truncated: Mapping[str, int]
     ) -> tuple[list[StoredFile], int]:
         """Write the files and marks that apply new records. Return the replaced files and the id of the new marks.
 
@@ -46,15 +50,20 @@ class Upserts:
             files: the table's files.
             marks_id: the table's marks.
             rewrite: receives the new files.
+            truncated: for each topic whose source table was truncated, the offset of that event among the records.
         """
-        names, is_keyless = self._names, new[self._names.key].is_null()
+        names = self._names
+        for topic, offset in truncated.items():
+            new = new.filter((pc.field(names.topic) != topic) | (pc.field(names.offset) > offset))
+        marks_id = self.marks.without(marks_id, truncated)
+        is_keyless = new[names.key].is_null()
         keyless, keyed = new.filter(is_keyless), new.filter(pc.invert(is_keyless))
         keys = pc.unique(keyed[names.key]).cast(pa.binary()).sort()
-        stored = self._stored_ranks(files, keys, rewrite)
+        stored = _without_topics(self._stored_ranks(files, keys, rewrite), "topic", truncated)
         known = pa.concat_tables([stored.select(RANKS.names), *self.marks.find(marks_id, keys)])
-        latest = latest_records(
-            _ranks(keyed, names, is_deleted=_is_deleted(keyed, rewrite)), keyed[names.offset], known
-        )
+        ranks = _ranks(keyed, names, is_deleted=_is_deleted(keyed, rewrite))
+        self._warn_of_clocks(pa.concat_tables([known, ranks]), keyed[rewrite.columns.name_of("timestamp_type")])
+        latest = latest_records(ranks, keyed[names.offset], known)
         winners = keyed.take(latest.rows).combine_chunks()
         is_deleted = _is_deleted(winners, rewrite)
         is_pending = ~is_deleted
@@ -62,7 +71,8 @@ class Upserts:
         numbered = latest.ranks.select(KEY).append_column("winner", pa.array(np.arange(winners.num_rows)))
         replaced = stored.join(numbered, KEY, join_type="inner")
         replaced = replaced.group_by("file", use_threads=False).aggregate([(ROW, "list"), ("winner", "list")])
-        changes = []
+        nothing = np.empty(0, np.int64)
+        changes = {number: (nothing, nothing) for number in range(len(files)) if truncated}
         for number, rows, members in zip(
             replaced["file"], replaced[f"{ROW}_list"], replaced["winner_list"], strict=True
         ):
@@ -70,14 +80,36 @@ class Upserts:
             file, staying = files[number.as_py()], np.unique(members.values.to_numpy())
             staying = staying[is_pending[staying] & _is_in_partition(winners, staying, file, rewrite)]
             is_pending[staying] = False
-            changes.append((file, rows.values.to_numpy(), staying))
+            changes[number.as_py()] = rows.values.to_numpy(), staying
 
         write = partial(rewrite.write_clustered, rows_per_file=rows_per_file(files, int(is_pending.sum())))
+        contents = [
+            (
+                _without_topics(rows, names.topic, truncated)
+                for rows in _changed(rewrite.read(files[number]), gone, winners, kept)
+            )
+            for number, (gone, kept) in changes.items()
+        ]
         with ThreadPoolExecutor(_THREADS) as pool:
-            list(pool.map(write, [_changed(rewrite.read(file), gone, winners, kept) for file, gone, kept in changes]))
+            list(pool.map(write, contents))
         write([winners.filter(is_pending), keyless.filter(~_is_deleted(keyless, rewrite))])
         hidden = latest.ranks.filter(pc.or_(latest.is_outranked, pa.array(is_deleted)))
-        return [file for file, _, _ in changes], self.marks.add(marks_id, hidden)
+        return [files[number] for number in changes], self.marks.add(marks_id, hidden)
+
+    def _warn_of_clocks(self, ranks: pa.Table, timestamp_types: pa.ChunkedArray) -> None:
+        """Say once that producers' clocks decide a key, because no reader can detect that they disagree."""
+        if self._has_warned or not pc.any(pc.equal(timestamp_types, "CreateTime")).as_py():
+            return
+        if (keys := keys_in_several_partitions(ranks)).num_rows:
+            self._has_warned = True
+            _log.warning(
+                "%d key(s) are in several partitions, such as %r of topic %s, so the producers' timestamps decide "
+                "which record is the latest; if their clocks can differ, use one partitioner or set the topic's "
+                "message.timestamp.type=LogAppendTime",
+                keys.num_rows,
+                keys["key"][0].as_py()[:100],
+                keys["topic"][0].as_py(),
+            )
 
     def _stored_ranks(self, files: Sequence[StoredFile], keys: pa.Array, rewrite: Rewrite) -> pa.Table:
         """Return the ranks of the table's rows with these keys, and the file number and position of each."""
@@ -104,6 +136,10 @@ def _ranks(rows: pa.Table, names: LogNames, *, is_deleted: "np.typing.NDArray[np
         timestamp=rows[names.timestamp],
         partition=rows[names.partition],
     )
+
+
+def _without_topics(rows: pa.Table, column: str, topics: Mapping[str, int]) -> pa.Table:
+    return rows.filter(~pc.field(column).isin(list(topics))) if topics else rows
 
 
 def _is_deleted(rows: pa.Table, rewrite: Rewrite) -> "np.typing.NDArray[np.bool_]":

@@ -10,12 +10,13 @@ not edited. docs/formats/export_state.md describes them.
 
 import secrets
 import uuid
-from collections.abc import Sequence
+from collections.abc import Collection, Sequence
 from pathlib import Path
 from typing import Final
 
 import msgspec
 import pyarrow as pa
+import pyarrow.compute as pc
 import pyarrow.parquet as pq
 from msgspec import Struct
 
@@ -66,9 +67,15 @@ class Marks:
         for similar in similar_sizes([file for file in files if file.size_bytes < _MERGED_BYTES_MAX]):
             merged = self._write(highest_ranks(pa.concat_tables(map(self._read, similar))))
             files = [*(file for file in files if file not in similar), merged]
-        new_id = 1 + secrets.randbelow(2**53)
-        self._put(f"{new_id}.json", msgspec.json.encode(_Manifest(_FORMAT_VERSION, tuple(files))))
-        return new_id
+        return self._write_manifest(files)
+
+    def without(self, manifest_id: int, topics: Collection[str]) -> int:
+        """Write a set that lacks the marks of some topics, and return its id. The old set remains readable."""
+        if not manifest_id or not topics:
+            return manifest_id
+        is_kept = ~pc.field("topic").isin(list(topics))
+        kept = (self._read(file).filter(is_kept) for file in self._files(manifest_id))
+        return self._write_manifest([self._write(ranks) for ranks in kept if ranks.num_rows])
 
     def vacuum(self, manifest_id: int, *, before_s: float) -> None:
         """Delete the files that neither the current set needs, nor any set that was current since a time."""
@@ -95,6 +102,11 @@ class Marks:
                 hint="Copy a table together with its directory _exactlog, or export into a new table.",
             )
         return manifest.files
+
+    def _write_manifest(self, files: Sequence[_File]) -> int:
+        new_id = 1 + secrets.randbelow(2**53)
+        self._put(f"{new_id}.json", msgspec.json.encode(_Manifest(_FORMAT_VERSION, tuple(files))))
+        return new_id
 
     def _read(self, file: _File) -> pa.Table:
         with open_parquet(self._folder.child(file.name)) as parquet:

@@ -61,6 +61,12 @@ def highest_ranks(ranks: pa.Table) -> pa.Table:
     return _last_of_each(ranks, KEY, by=["is_good", "timestamp", "partition"])
 
 
+def keys_in_several_partitions(ranks: pa.Table) -> pa.Table:
+    """Return the keys whose latest record depends on timestamps."""
+    bounds = ranks.group_by(KEY).aggregate([("partition", "min"), ("partition", "max")])
+    return bounds.filter(pc.not_equal(bounds["partition_min"], bounds["partition_max"])).select(KEY)
+
+
 def latest_records(new: pa.Table, offsets: pa.ChunkedArray, known: pa.Table) -> Latest:
     """Find the new records that become the latest of their keys.
 

@@ -32,7 +32,7 @@ def checked_batch(files: CheckpointFiles, options: ReadOptions, batch_id: int) -
     """Check the stored positions before a micro-batch, and store its end positions after it.
 
     Raises:
-        OtherLogError, StreamRecordsRemovedError: the source has changed, and the loss is not accepted.
+        OtherLogError, StreamRecordsRemovedError: the source has changed, and the loss is not accepted or cannot be.
     """
     try:
         stored = msgspec.json.decode(files.read(_NAME) or '{"positions": {}}', type=_State).positions
@@ -50,11 +50,15 @@ def checked_batch(files: CheckpointFiles, options: ReadOptions, batch_id: int) -
         change = check_position(position, history)
         if change is not None and change.kind is not ChangeKind.TRIMMED:  # Spark's source notices that itself.
             lost = rejection(topic_partition, Position(position.offset), change)
+            if change.resume.offset < position.offset:  # Accepting this would also skip records that exist.
+                lost.hint = (
+                    f"Spark's Kafka source cannot go back to offset {change.resume.offset}, so this loss cannot be "
+                    "accepted. Copy into a new topic, with a new checkpoint and id."
+                )
+                raise lost
             if options.fail_on_data_loss:
                 raise lost
-            _log.warning(
-                "data loss: %s; Spark's Kafka source does not go back to offset %d", lost, change.resume.offset
-            )
+            _log.warning("data loss: %s", lost)
             position = change.resume
         if (end := ends.get(topic, {}).get(partition)) is not None:
             stable_end = extents[topic_partition].end_offset

@@ -82,7 +82,7 @@ def load_records(
         options = replace(options, txn_version=recorded.version + 1)
     is_recorded = recorded is not None and fingerprint(contents) in recorded.inputs.values()
     if is_recorded or (aliases and fingerprint(contents) in _loaded_as(connection, topic, aliases)):
-        # The broker deletes an old record, and a regular load of a directory would then write this file again. An
+        # Apache Kafka deletes an old record, and a regular load of a directory would then write this file again. An
         # empty batch renews the record.
         write_alone(options, transaction, [], batch_input=None if is_recorded else fingerprint(contents))
         return LoadReport(topic, 0, is_skipped=True, skipped_files=1)

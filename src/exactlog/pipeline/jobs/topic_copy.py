@@ -109,7 +109,7 @@ def copy_topics(
     read = options_of_log(path, bootstrap, topics) | {"failOnDataLoss": str(fail_on_data_loss)}
     require_broker(parse_read_options(read), connector)
     found = _reject_loop(read, to, target_topic)
-    sink = exactly_once_sink(bootstrap=to, topic=target_topic, txn_app_id=txn_app_id)
+    sink = exactly_once_sink(bootstrap=to, topic=target_topic, txn_app_id=txn_app_id, consecutive=is_connect(spark))
 
     def write(batch: "DataFrame", batch_id: int) -> None:
         if is_stopping():

@@ -104,13 +104,23 @@ class ChangeReader:
         is_deleted = payload.op == "d"
         row = payload.before if is_deleted else payload.after
         if payload.op == "t":
-            return Change(None, problem="it truncates the source table, and no rows are deleted for that")
+            return Change(None, problem="it truncates the source table, which only an upsert applies")
         if not is_deleted and (row is None or payload.op not in {"c", "r", "u"}):
             return Change(None, problem="it is not a Debezium event that creates, reads, updates or deletes a row")
         if row is None:
             return Change(None, is_deleted=True)
         problem = _convert_row(row, row_type.converters)
         return Change(_encode(row), row_type.declaration, is_deleted, None if is_deleted else problem)
+
+
+def operation_of(value: bytes | None) -> str | None:
+    """Return the `op` of a change event, or None for any other value."""
+    try:
+        event = None if value is None else _decode_event(value)
+    except _FAILURES:
+        return None
+    payload = event if event is None or event.payload is msgspec.UNSET else event.payload
+    return None if payload is None else payload.op
 
 
 def _convert_row(row: dict[str, Any], converters: dict[str, _Convert]) -> str | None:

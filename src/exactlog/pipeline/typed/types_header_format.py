@@ -17,6 +17,7 @@ from exactlog.pipeline.typed.shapes import DECIMAL_DIGITS_MAX, Fields, MapOf, Sh
 
 HEADER_NAME: Final = "exactlog.types"
 
+_FORMAT_VERSION: Final = 1
 _MAP: Final = "map"
 _EVIDENT: Final = frozenset({"bigint", "string", "boolean"})
 _HEADERS: Final = pa.list_(pa.struct([("name", pa.string()), ("value", pa.binary())]))
@@ -25,7 +26,7 @@ _HEADERS: Final = pa.list_(pa.struct([("name", pa.string()), ("value", pa.binary
 def declare(types: Mapping[str, object]) -> bytes | None:
     """Encode the types that inference would not find. Return None if there are none."""
     hidden = {name: declared for name, declared in types.items() if not _is_evident(declared)}
-    return msgspec.json.encode(hidden) if hidden else None
+    return msgspec.json.encode({"v": _FORMAT_VERSION, "fields": hidden}) if hidden else None
 
 
 def types_of(rows: pa.RecordBatch) -> dict[str, object]:
@@ -57,6 +58,9 @@ def parse_declaration(declaration: bytes) -> Fields:
         types = msgspec.json.decode(declaration, type=dict[str, object])
     except (msgspec.DecodeError, RecursionError, UnicodeError):
         return {}
+    if isinstance(version := types.get("v"), int):  # In the short form, a field named v has a type, never a number.
+        fields = types.get("fields")
+        types = fields if version == _FORMAT_VERSION and isinstance(fields, dict) else {}
     return {name: shape for name, declared in types.items() if (shape := _shape(declared, depth=1)) is not None}
 
 

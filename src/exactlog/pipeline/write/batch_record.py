@@ -11,14 +11,17 @@ from typing import Final
 import msgspec
 
 from exactlog.client.groups import CommittedOffset
-from exactlog.core.model.errors import ExactlogError
+from exactlog.core.model.errors import ExactlogError, LogChangedError
 from exactlog.core.model.ids import TopicPartition
 from exactlog.pipeline.write.write_options import WriteOptions
 
 INPUTS_MAX: Final = 64
 """How many input fingerprints a record keeps. They must fit the broker's 4,096 bytes of offset metadata."""
 
-_FORMAT_VERSION: Final = 2
+TARGET_CHANGED_HINT: Final = (
+    "To write them again, restore a checkpoint from before the lost batches, or repeat their versions. To continue "
+    "without them, use a new txnAppId."
+)
 _OLDER_CHECKPOINT_HINT: Final = (
     "The checkpoint was probably deleted, or is older than the output. Restore the newest checkpoint, or use a new "
     "txnAppId, which writes the rows after this checkpoint again."
@@ -39,6 +42,12 @@ class InputChangedError(ExactlogError):
     """A batch number was already written, and the batch now has, or may have, different input."""
 
     code = "input-changed"
+
+
+class TargetChangedError(LogChangedError):
+    """The target of a sink was restored or recreated, and has lost batches that the job will not write again."""
+
+    code = "target-changed"
 
 
 class BatchId(msgspec.Struct, frozen=True):
@@ -64,17 +73,20 @@ class Recorded(msgspec.Struct, frozen=True):
         version: the number of the newest batch.
         query: the id of the streaming query that wrote it, if any.
         inputs: the input fingerprints of recent batches, by batch number.
+        is_consecutive: whether its writer records every batch number.
     """
 
     version: int
     query: str | None
     inputs: dict[int, str] = {}
+    is_consecutive: bool = False
 
 
 class _Metadata(msgspec.Struct, frozen=True, omit_defaults=True):
     query: str | None
     v: int = 1
     inputs: dict[int, str] = {}
+    consecutive: bool = False
 
 
 def parse_records(offsets: Mapping[TopicPartition, CommittedOffset]) -> dict[str, Recorded]:
@@ -87,17 +99,42 @@ def parse_records(offsets: Mapping[TopicPartition, CommittedOffset]) -> dict[str
             metadata = msgspec.json.decode(committed.metadata, type=_Metadata)
         except msgspec.DecodeError:  # An operator has set the offset. The batch number still applies.
             metadata = _Metadata(None)
-        records[topic_partition.topic] = Recorded(committed.offset - 1, metadata.query, metadata.inputs)
+        records[topic_partition.topic] = Recorded(
+            committed.offset - 1, metadata.query, metadata.inputs, metadata.consecutive
+        )
     return records
 
 
-def record_metadata(batch: BatchId, previous: Recorded | None) -> str:
-    """Encode the offset metadata that records a batch in one topic."""
+def record_metadata(batch: BatchId, previous: Recorded | None, *, is_consecutive: bool = False) -> str:
+    """Encode the offset metadata that records a batch in one topic, in the oldest format that holds it."""
     inputs = dict(previous.inputs) if previous is not None and previous.query == batch.query else {}
     if batch.version is not None and batch.input is not None:
         inputs[batch.version] = batch.input
     recent = dict(sorted(inputs.items())[-INPUTS_MAX:])
-    return msgspec.json.encode(_Metadata(batch.query, _FORMAT_VERSION if recent else 1, recent)).decode()
+    format_version = 3 if is_consecutive else 2 if recent else 1
+    return msgspec.json.encode(_Metadata(batch.query, format_version, recent, is_consecutive)).decode()
+
+
+def newest_record(options: WriteOptions, records: Mapping[str, Recorded]) -> tuple[str, Recorded] | None:
+    """Return the topic and the record of the newest batch among the possible targets of a write."""
+    own = [(topic, recorded) for topic, recorded in sorted(records.items()) if options.topic in {None, topic}]
+    return max(own, key=lambda each: each[1].version, default=None)
+
+
+def check_no_gap(options: WriteOptions, batch: BatchId, records: Mapping[str, Recorded]) -> None:
+    """Raise `TargetChangedError` if a writer that records every batch number finds the previous one missing.
+
+    A restore of the target rolls the record back together with the rows. This check needs no file in a checkpoint.
+    """
+    if not options.is_consecutive or batch.version is None or (newest := newest_record(options, records)) is None:
+        return
+    topic, recorded = newest
+    if recorded.is_consecutive and recorded.version < batch.version - 1:
+        raise TargetChangedError(
+            f"this is batch {batch.version} of txnAppId {options.txn_app_id}, but topic {topic} has only the batches "
+            f"up to {recorded.version}, so the target has lost rows; nothing was written now",
+            hint=TARGET_CHANGED_HINT,
+        )
 
 
 def is_recorded(options: WriteOptions, batch: BatchId, recorded: Recorded | None) -> bool:

@@ -28,7 +28,9 @@ from exactlog.pipeline.write.batch_record import (
     BatchId,
     Recorded,
     check_input,
+    check_no_gap,
     describe_skip,
+    newest_record,
     parse_records,
     record_metadata,
 )
@@ -195,6 +197,7 @@ def commit(options: WriteOptions, ends: Sequence[TaskOutcome | TaskFailure], bat
     Raises:
         ExactlogError: the error of a failed task.
         InputChangedError: the batch number was already written over other input.
+        TargetChangedError: the target lacks the previous batch of a writer that records every batch.
         SharedPartitionError: two tasks wrote to one partition.
         UnlikeReportError: a partition does not hold what its task reported.
         TakenOverError, TransactionTimedOutError, TransactionEndedError: the transaction had already ended.
@@ -205,20 +208,31 @@ def commit(options: WriteOptions, ends: Sequence[TaskOutcome | TaskFailure], bat
     written = require_one_writer_each(outcomes)
     skipped = {topic for outcome in outcomes for topic in outcome.skipped}
     check_input(options, batch, transaction.recorded, skipped)
+    check_no_gap(options, batch, transaction.recorded)
     if skipped:
         warn_from_worker(describe_skip(options, batch, skipped))
         if not written:
             return
+    topics = {each.topic_partition.topic for each in written} if options.topic is None else {options.topic}
+    if options.is_consecutive and batch.version:
+        newest = newest_record(options, transaction.recorded)
+        if newest is None and topics and batch.is_micro_batch:
+            warn_from_worker(
+                f"txnAppId {options.txn_app_id} has no record of the batches before {batch.version}; if it wrote any, "
+                "the target was restored or recreated and may have lost them"
+            )
+        elif newest is not None and not topics and newest[1].version < batch.version:
+            topics = {newest[0]}  # A batch without rows names no topic, but it must not leave a gap.
 
     async def work(client: Client) -> None:
         producer = client.resume_transaction(transaction.shared, timeout_ms=options.transaction_timeout_ms)
         try:
             await _verify_written_records(client, transaction, written)
             if options.group_id is not None and batch.version is not None:
-                topics = {each.topic_partition.topic for each in written} if options.topic is None else {options.topic}
                 for topic in sorted(topics):
                     offsets = {TopicPartition(topic, _IDENTITY_PARTITION): Offset(batch.version + 1)}
-                    metadata = record_metadata(batch, transaction.recorded.get(topic))
+                    previous = transaction.recorded.get(topic)
+                    metadata = record_metadata(batch, previous, is_consecutive=options.is_consecutive)
                     await producer.send_offsets(options.group_id, offsets, metadata=metadata)
             await producer.commit()
         except KafkaError as error:

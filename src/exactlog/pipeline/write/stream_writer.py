@@ -16,6 +16,7 @@ from pathlib import Path
 from typing import TYPE_CHECKING, Any
 
 import msgspec
+from msgspec.structs import replace
 from pyspark import SparkFiles
 from pyspark.sql import datasource
 from pyspark.sql.datasource import DataSourceArrowWriter, DataSourceStreamWriter, WriterCommitMessage
@@ -59,6 +60,8 @@ class StreamWriter(DataSourceStreamArrowWriter):
         options_hash = hashlib.sha256(json.dumps(sorted(options.items())).encode()).hexdigest()
         self._transaction_file_name = f".exactlog-sink-{options_hash}.json"
         self._checkpoint = {name.lower(): value for name, value in options.items()}.get("checkpointlocation")
+        if local_checkpoint(self._checkpoint) is None:  # Only a gap can then reveal a restored target.
+            self._options = replace(self._options, is_consecutive=True)
         self._transaction: SinkTransaction | None = None
 
     def __getstate__(self) -> dict[str, Any]:

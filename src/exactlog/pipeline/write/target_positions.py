@@ -1,8 +1,8 @@
 """Notices that a stream's target has lost batches which the stream's checkpoint counts as written.
 
 The sink's record is in the target, so a restore of the target or a recreated topic rolls it back together with the
-rows. Spark never writes a committed batch again. A gap in the batch numbers proves nothing, because a job may skip
-batches and the record expires. So the sink also keeps what it has written in a file in the checkpoint.
+rows. Spark never writes a committed batch again. A gap in the batch numbers does not reveal every loss, because a job
+may skip batches and the whole record may be missing. So the sink also keeps what it has written in the checkpoint.
 
 See docs/formats/spark_sink_state.md.
 """
@@ -16,9 +16,9 @@ from msgspec import Struct
 
 from exactlog.client.ports import Client
 from exactlog.core.log.positions import ChangeKind, PartitionHistory, ReadPosition, check_continuity
-from exactlog.core.model.errors import DamageError, LogChangedError
+from exactlog.core.model.errors import DamageError
 from exactlog.core.model.ids import TopicPartition
-from exactlog.pipeline.write.batch_record import parse_records
+from exactlog.pipeline.write.batch_record import TARGET_CHANGED_HINT, TargetChangedError, parse_records
 from exactlog.pipeline.write.checkpoint_files import CheckpointFiles
 from exactlog.pipeline.write.client_thread import ClientThread
 from exactlog.pipeline.write.sink_transaction import CONTACT_SETTINGS
@@ -26,12 +26,6 @@ from exactlog.pipeline.write.write_options import WriteOptions
 
 _FORMAT_VERSION: Final = 1
 _MISSING: Final = PartitionHistory(topic_id=None, start_offset=0, end_offset=0)
-
-
-class TargetChangedError(LogChangedError):
-    """The target of a stream was restored or recreated, and has lost batches that Spark will not write again."""
-
-    code = "target-changed"
 
 
 class _Topic(Struct, frozen=True):
@@ -113,8 +107,7 @@ class TargetPositions:
         return TargetChangedError(
             f"txnAppId {self._options.txn_app_id} had written up to batch {known.batch} to topic {topic}, but the "
             f"topic has lost rows: {reason}; nothing was written now",
-            hint="To write them again, restore a checkpoint from before the lost batches. To continue without them, "
-            "use a new txnAppId with this checkpoint.",
+            hint=TARGET_CHANGED_HINT,
         )
 
 

@@ -20,6 +20,7 @@ from msgspec import Struct
 from exactlog.client.adapters import bootstrap_addresses
 from exactlog.core.codec.compression import Compression
 from exactlog.core.config.definition import nearest_name
+from exactlog.core.group.limits import SINK_PREFIX as SINK_PREFIX  # noqa: PLC0414  its released import path
 from exactlog.core.model.errors import ExactlogError
 from exactlog.core.model.topic_name import reason_name_is_invalid
 from exactlog.pipeline.connection import Connection, split_client_options
@@ -48,11 +49,9 @@ WRITE_OPTION_NAMES: Final = (
     "keyColumn",
     "txnQuery",
     "txnTrustReplay",
+    "txnConsecutive",
     *_KAFKA_NAMES,
 )
-
-SINK_PREFIX: Final = "exactlog-sink-"
-"""The prefix of a sink's transactional id and group id."""
 
 _OF_SPARK: Final = frozenset({"checkpointlocation", "queryname"})  # Spark passes these along with ours.
 _NUMBER_MAX: Final = {"txnVersion": 2**63 - 2, "transactionTimeoutMs": 2**31 - 1}
@@ -88,6 +87,7 @@ class WriteOptions(Struct, frozen=True, kw_only=True):
         transaction_timeout_ms: how long a batch's transaction may stay open.
         txn_query: the id of the streaming query, for Spark Connect, whose tasks do not know it.
         trusts_replay: whether the newest recorded micro-batch is skipped even if its input cannot be compared.
+        is_consecutive: whether every batch number is written, so that a gap means that the target lost batches.
         is_typed: whether each row is encoded as a JSON value.
         key_column: the column of a typed row that is also its key.
         has_kafka_rules: whether the rules of Spark's Kafka sink apply.
@@ -103,6 +103,7 @@ class WriteOptions(Struct, frozen=True, kw_only=True):
     compression: Compression = Compression.NONE
     txn_query: str | None = None
     trusts_replay: bool = False
+    is_consecutive: bool = False
     is_typed: bool = False
     key_column: str | None = None
     has_kafka_rules: bool = False
@@ -146,8 +147,6 @@ def parse_write_options(options: Mapping[str, str], *, is_stream: bool = False) 
         raise InvalidOptionError(f"compression must be one of {', '.join(_CODECS)}, not {codec!r}")
     if given.get("valueFormat", "json").lower() != "json":
         raise InvalidOptionError(f"valueFormat must be json, not {given['valueFormat']!r}")
-    if (trust := given.get("txnTrustReplay", "false").lower()) not in {"true", "false"}:
-        raise InvalidOptionError(f"txnTrustReplay must be true or false, not {trust!r}")
     return WriteOptions(
         bootstrap=bootstrap,
         client_properties=properties,
@@ -158,7 +157,8 @@ def parse_write_options(options: Mapping[str, str], *, is_stream: bool = False) 
         transaction_timeout_ms=TRANSACTION_TIMEOUT_MS_DEFAULT if timeout_ms is None else timeout_ms,
         compression=_CODECS[codec],
         txn_query=given.get("txnQuery"),
-        trusts_replay=trust == "true",
+        trusts_replay=_flag(given, "txnTrustReplay"),
+        is_consecutive=_flag(given, "txnConsecutive"),
         is_typed="valueFormat" in given or "keyColumn" in given,
         key_column=given.get("keyColumn"),
         has_kafka_rules=has_kafka_rules,
@@ -273,6 +273,12 @@ def _check_identity(given: Mapping[str, str], *, is_stream: bool, needs_app_id: 
             f"{has} is given without {lacks}",
             hint="Set both to write the batch once, or neither to write it on every call.",
         )
+
+
+def _flag(given: Mapping[str, str], name: str) -> bool:
+    if (text := given.get(name, "false").lower()) not in {"true", "false"}:
+        raise InvalidOptionError(f"{name} must be true or false, not {text!r}")
+    return text == "true"
 
 
 def _number(given: Mapping[str, str], name: str, *, least: int) -> int | None:

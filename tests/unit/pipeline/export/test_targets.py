@@ -28,7 +28,7 @@ from exactlog.pipeline.export.driver import ExportConflictError, SchemaDiffersEr
 from exactlog.pipeline.export.files import write_files
 from exactlog.pipeline.export.iceberg import iceberg_target
 from exactlog.pipeline.export.plan import ExportedUpTo
-from exactlog.pipeline.export.target import target_location
+from exactlog.pipeline.export.target import TargetRestoredError, target_location
 from exactlog.pipeline.locations import parse_location
 from exactlog.pipeline.read.read_options import InvalidOptionError
 from tests.support import export_targets
@@ -542,6 +542,47 @@ def test_restore_during_an_export_fails_that_export_and_the_next_one_resumes(pat
     export_up_to(path, 12)
 
     assert Delta().offsets(path) == list(range(12))
+
+
+def test_restore_that_has_left_the_log_fails_until_the_loss_is_accepted(path):
+    version = export_up_to(path, 3)
+    export_up_to(path, 6)
+    DeltaTable(path).restore(version)
+    export_targets.Delta(path).expire_commits()
+
+    with pytest.raises(TargetRestoredError):
+        export_up_to(path, 9)
+    export_targets.Exporter(export_targets.Delta(path).target(accepts_loss=True), COLUMNS)
+    export_up_to(path, 9)
+
+    assert Delta().offsets(path) == [0, 1, 2, 6, 7, 8]
+
+
+def test_optimize_and_handled_restore_that_have_left_the_log_fail_no_export(path):
+    target = Delta().target(path)
+    commit(target, write(target, 0, 3), upto(3) | {("idle", 0): ExportedUpTo(7)})
+    export_up_to(path, 6)
+    DeltaTable(path).restore(1)
+    target = Delta().target(path)
+    assert target.exported("idle", 0) == ExportedUpTo(7)
+    commit(target, write(target, 3, 3), upto(6))
+    DeltaTable(path).optimize.compact()
+    export_targets.Delta(path).expire_commits()
+
+    export_up_to(path, 9)
+
+    assert (Delta().offsets(path), Delta().target(path).exported("idle", 0)) == (list(range(9)), ExportedUpTo(7))
+
+
+def test_partition_that_no_run_has_resumed_since_an_expired_restore_is_rejected(path):
+    version = export_up_to(path, 3)
+    export_up_to(path, 6)
+    DeltaTable(path).restore(version)
+    commit(Delta().target(path), [], {("other", 0): ExportedUpTo(1)})
+    export_targets.Delta(path).expire_commits()
+
+    with pytest.raises(TargetRestoredError):
+        export_up_to(path, 9)
 
 
 def test_export_creates_the_table_after_a_run_died_while_creating_it(path):

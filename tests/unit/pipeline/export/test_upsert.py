@@ -10,14 +10,16 @@ import pytest
 from deltalake import DeltaTable
 from pyspark.sql.types import StructType
 
-from exactlog.errors import DamageError, ExportConflictError, SchemaDiffersError
+from exactlog.errors import DamageError, ExportConflictError, SchemaDiffersError, TargetRestoredError
 from exactlog.pipeline.export import delta_log, upsert
 from exactlog.pipeline.export.columns import export_columns
+from exactlog.pipeline.typed.value_conventions import ValueFormat
 from tests.support.export_targets import DAY_MS, Delta, Exporter, Record
 
 FIELDS = StructType().add("n", "long").add("shop", "string")
 NESTED = export_columns(FIELDS, is_by_date=True)
 FLAT = export_columns(FIELDS, is_by_date=False, is_flat=True)
+CHANGES = export_columns(FIELDS, is_by_date=True, is_flat=True, value_format=ValueFormat(unwrap="debezium"))
 CORRUPT = b"no json"
 
 
@@ -194,6 +196,48 @@ def test_second_of_two_concurrent_upserts_conflicts(tmp_path):
     assert table_of(tmp_path) == {(b"a", 1): 1, (None, 2): 1}
     with pytest.raises(SchemaDiffersError):
         Exporter(Delta(tmp_path).target(), NESTED)
+
+
+@pytest.mark.parametrize("commit_size", [1, 9])
+def test_truncate_event_deletes_the_earlier_rows_for_any_commit_size(tmp_path, commit_size):
+    def change(op, key, n=None):
+        return Record(key, json.dumps({"op": op, "after": n and {"n": n}}).encode())
+
+    before = [change("c", b"a", 1), change("c", b"b", 2), change("c", None, 3), change("d", b"c")]
+    records = [*before, change("t", None), change("c", b"b", 4), Record(b"c", CORRUPT)]
+    export = exporter(tmp_path, CHANGES)
+
+    for start in range(0, len(records), commit_size):
+        export.commit(*records[start : start + commit_size])
+
+    assert table_of(tmp_path) == {(b"b", 4): 1, (b"c", CORRUPT): 1}
+
+
+def test_key_in_several_partitions_is_reported_once(tmp_path, caplog):
+    export = exporter(tmp_path)
+    export.commit_parts({0: [good(b"a", 1)], 1: [good(b"b", 2)]})
+    assert caplog.messages == []
+
+    for number in (3, 4):
+        export.commit(good(b"a", number, 10), partition=1)
+
+    assert ["b'a'" in message and "LogAppendTime" in message for message in caplog.messages] == [True]
+
+
+def test_expired_restore_that_keeps_the_row_count_is_rejected_but_an_optimize_is_not(tmp_path):
+    export = exporter(tmp_path)
+    export.commit(good(b"a", 1))
+    export.commit(good(b"b", 2))
+    export.commit(good(b"a", 3))
+    DeltaTable(tmp_path).optimize.compact()
+    Delta(tmp_path).expire_commits()
+    version = DeltaTable(tmp_path).version()
+    exporter(tmp_path).commit(good(b"b", 4))
+    DeltaTable(tmp_path).restore(version)
+    Delta(tmp_path).expire_commits()
+
+    with pytest.raises(TargetRestoredError):
+        exporter(tmp_path)
 
 
 def test_upsert_rejects_a_table_that_lost_its_marks(tmp_path):

@@ -138,7 +138,7 @@ def test_stated_notation_turns_whole_columns_into_numbers_and_dates(broker, topi
     first, second = (each.record for each in committed_in(broker.bootstrap_servers, topic)[0])
     assert first.value == b'{"price":1234.50,"day":"2024-12-31","at":"2024-12-31T09:00:00Z","n":"1","zip":"01067"}'
     assert second.value == b'{"price":null,"day":null,"at":"2024-12-31T23:30:00Z","n":"x","zip":"10115"}'
-    assert list(first.headers) == [("exactlog.types", b'{"day":"date","at":"timestamp"}')]
+    assert list(first.headers) == [("exactlog.types", b'{"v":1,"fields":{"day":"date","at":"timestamp"}}')]
     assert "column n stays text, because line 3 has 'x'" in load.messages
 
 
@@ -180,12 +180,12 @@ def test_each_file_is_loaded_once_from_any_directory_level(broker, topic, load, 
     assert committed_values(broker.bootstrap_servers, topic) == [b"1", b"2", b"3"]
 
 
-def test_regular_load_keeps_skipping_a_file_beyond_the_retention_of_offsets(tmp_path):
+def test_repeated_load_skips_a_file_after_a_pause_beyond_the_retention_of_offsets(tmp_path):
     write_tree(tmp_path, {"in/a.jsonl": "1"})
     with Broker(config={"in.memory": True, "retention.ms": -1}) as broker:
-        for _ in range(4):
+        for _ in range(3):
             assert main(["-b", broker.bootstrap_servers, "pipeline", "load", str(tmp_path / "in"), "t"]) == 0
-            broker.clock.advance_ms(5 * 24 * 3_600_000)
+            broker.clock.advance_ms(30 * 24 * 3_600_000)
 
         assert committed_values(broker.bootstrap_servers, "t") == [b"1"]
 

@@ -5,11 +5,11 @@ import uuid
 import pyarrow as pa
 import pytest
 from pyspark import SparkFiles, TaskContext, cloudpickle
-from pyspark.sql.types import BinaryType, IntegerType, StructField, StructType
+from pyspark.sql.types import BinaryType, IntegerType, StringType, StructField, StructType
 
 from exactlog.core.model.errors import ConfigError
 from exactlog.pipeline.read.read_options import InvalidOptionError
-from exactlog.pipeline.write.batch_record import InputChangedError, TwoQueriesError
+from exactlog.pipeline.write.batch_record import InputChangedError, TargetChangedError, TwoQueriesError
 from exactlog.pipeline.write.batch_writer import BatchWriter
 from exactlog.pipeline.write.sink_transaction import TaskFailure
 from exactlog.pipeline.write.stream_writer import StreamWriter
@@ -89,7 +89,7 @@ def test_micro_batch_begins_when_pickled_and_commits_in_a_new_writer(options, ta
     stream_writer(options).commit(messages, 7)
     assert values_of(options) == [b"0", b"1"]
     assert recorded_offsets(options["bootstrap"], options["topic"]) == {
-        (options["topic"], 0): (8, f'{{"query":"{QUERY}"}}')
+        (options["topic"], 0): (8, f'{{"query":"{QUERY}","v":3,"consecutive":true}}')
     }
 
 
@@ -157,6 +157,46 @@ def test_micro_batch_replanned_over_other_input_is_rejected(options, task, tmp_p
         with pytest.raises(InputChangedError):
             run(batch, 9, b"c")
     assert values_of(options) == [b"a", b"b"]
+
+
+def test_stream_with_a_remote_checkpoint_rejects_a_target_that_lacks_the_previous_batch(options, task, capsys):
+    topic = options.pop("topic")
+    options |= {"checkpointlocation": "hdfs:/checkpoint"}
+    schema = StructType([*SCHEMA, StructField("topic", StringType())])
+
+    def run(batch, *values):
+        task(batch=batch)
+        routed = [each.append_column("topic", pa.repeat(topic, len(each))) for each in rows(*values) if values]
+        writer = StreamWriter(schema, options, False)
+        messages = [sent(writer).write(iter(routed))]
+        try:
+            writer.commit(messages, batch)
+        except TargetChangedError:
+            writer.abort(messages, batch)
+            raise
+
+    run(4, b"a")
+    assert "no record of the batches before 4" in capsys.readouterr().err
+    run(5)
+    run(6, b"b")
+    with pytest.raises(TargetChangedError):
+        run(8, b"after a lost batch")
+    assert committed_values(options["bootstrap"], topic) == [b"a", b"b"]
+
+
+def test_batch_write_rejects_a_gap_only_between_consecutive_versions(options, task):
+    def run(version, **more):
+        task(batch=None, query=None)
+        writer = BatchWriter(SCHEMA, options | {"txnversion": str(version)} | more, False)
+        writer.commit([sent(writer).write(iter(rows(b"%d" % version)))])
+
+    run(1)
+    run(3, txnconsecutive="true")
+    with pytest.raises(TargetChangedError):
+        run(5, txnconsecutive="true")
+    run(4, txnconsecutive="true")
+    run(9)
+    assert values_of(options) == [b"1", b"3", b"4", b"9"]
 
 
 def test_other_query_with_the_same_txn_app_id_fails_on_the_driver(options, task):
