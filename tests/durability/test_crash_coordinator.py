@@ -11,7 +11,7 @@ from random import Random
 
 import pytest
 
-from exactlog.broker.coordinator import shard_runner
+from exactlog.broker.coordinator import log_rewrite, shard_runner
 from exactlog.broker.coordinator.loading import load_shard
 from exactlog.broker.coordinator.shard_runner import ShardRunner
 from exactlog.broker.timers import Timers
@@ -44,6 +44,7 @@ DECISIONS_A_ROUND = 2
 @pytest.fixture(autouse=True)
 def log_is_rewritten_often(monkeypatch):
     monkeypatch.setattr(shard_runner, "COORDINATOR_LOG_BYTES_MAX", 400)
+    monkeypatch.setattr(log_rewrite, "STEP_RECORDS_MAX", 2)
 
 
 def plain_script():

@@ -5,13 +5,14 @@ failure or restart, the shard must have the same committed offsets and the same 
 """
 
 import asyncio
+from contextlib import ExitStack
 from unittest import mock
 
 from hypothesis import settings
 from hypothesis import strategies as st
 from hypothesis.stateful import RuleBasedStateMachine, initialize, invariant, precondition, rule
 
-from exactlog.broker.coordinator import shard_runner
+from exactlog.broker.coordinator import log_rewrite, shard_runner
 from exactlog.broker.coordinator.loading import load_shard
 from exactlog.broker.coordinator.shard_runner import ShardRunner
 from exactlog.broker.timers import Timers
@@ -108,11 +109,14 @@ class OffsetsMachine(RuleBasedStateMachine):
     """One shard with its clients and its disk."""
 
     @initialize(
-        flush_mode=st.sampled_from([FlushMode.COMMIT, FlushMode.NONE]), log_bytes=st.sampled_from([1, 500, 2_000])
+        flush_mode=st.sampled_from([FlushMode.COMMIT, FlushMode.NONE]),
+        log_bytes=st.sampled_from([1, 500, 2_000]),
+        step_records=st.sampled_from([1, 2, 1_000]),
     )
-    def begin(self, flush_mode, log_bytes):
-        self.patch = mock.patch.object(shard_runner, "COORDINATOR_LOG_BYTES_MAX", log_bytes)
-        self.patch.start()
+    def begin(self, flush_mode, log_bytes, step_records):
+        self.patches = ExitStack()
+        self.patches.enter_context(mock.patch.object(shard_runner, "COORDINATOR_LOG_BYTES_MAX", log_bytes))
+        self.patches.enter_context(mock.patch.object(log_rewrite, "STEP_RECORDS_MAX", step_records))
         self.loop = asyncio.new_event_loop()
         self.directory = DataDirectory(config=CONFIG, flush_mode=flush_mode)
         self.flush_mode = flush_mode
@@ -122,7 +126,7 @@ class OffsetsMachine(RuleBasedStateMachine):
 
     def teardown(self):
         if hasattr(self, "loop"):
-            self.patch.stop()
+            self.patches.close()
             self.loop.close()
             self.directory.close()
 

@@ -122,13 +122,14 @@ class Numbers:
         return list(parked.values())
 
     def live_records(self):
-        return [Put(name, number) for name, number in self.head.items()]
+        return (Put(name, self.head[name]) for name in list(self.head) if name in self.head)
 
-    def pending_records(self):
+    def pending_records(self, live):
         return [
-            (producer_id, Put(name, number))
+            (producer_id, Put(record.name, numbers[record.name]))
+            for record in live
             for producer_id, numbers in self.pending.items()
-            for name, number in numbers.items()
+            if record.name in numbers
         ]
 
 

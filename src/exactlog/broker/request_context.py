@@ -2,7 +2,7 @@
 
 import logging
 import struct
-from collections.abc import Callable, Sequence
+from collections.abc import Callable, Hashable, Sequence
 from typing import Protocol
 
 from msgspec import Struct
@@ -71,6 +71,15 @@ class RequestContext(Struct, eq=False):
         return self.broker.allows_everything or self.broker.authorizer.is_allowed(
             self._requester(), operation, ResourceType.CLUSTER, CLUSTER_NAME
         )
+
+    def permissions(self) -> Hashable:
+        """Return a value that stays equal for as long as the client's permissions are certain to be the same."""
+        if self.broker.allows_everything:
+            return None
+        acls = self.broker.access.authorizer
+        return (
+            object() if acls is None else (acls.revision, self._requester())
+        )  # a custom authorizer may change any time
 
     def _requester(self) -> Requester:
         return Requester(self._connection.principal, self._connection.peer.host, self.client_id)

@@ -5,11 +5,18 @@ import uuid
 
 import pytest
 
+from exactlog.broker.apis import fetch
 from exactlog.core.model.error_code import ErrorCode
+from exactlog.core.protocol.messages.delete_records import (
+    DeleteRecordsPartition,
+    DeleteRecordsRequest,
+    DeleteRecordsTopic,
+)
 from exactlog.core.protocol.messages.delete_topics import DeleteTopicsRequest
 from exactlog.core.protocol.messages.fetch import FetchPartition, FetchRequest, FetchTopic, ForgottenTopic
 from exactlog.testing import Broker
 from tests.support.raw_client import BY_ID, BY_NAME, RawClient, Topic, base_offsets, batch_of
+from tests.support.waiting import wait_until
 from tests.support.watching import RequestCount
 
 BATCH = batch_of(b"v")
@@ -276,6 +283,61 @@ def test_full_session_cache_serves_without_a_session_until_a_slot_expires():
         assert second.is_in_session
         assert first.fetch() == (ErrorCode.FETCH_SESSION_ID_NOT_FOUND, {})
         assert broker.metrics()["exactlog_fetch_session_evictions"] == 1
+
+
+# --- cost -----------------------------------------------------------------------------------------------------------
+
+
+@pytest.fixture
+def reads(monkeypatch):
+    """Record the index of each partition that a fetch reads."""
+    found, read = [], fetch._Fetch._read_partition
+
+    def recording(self, partition, part, **limits):
+        found.append(part.partition)
+        return read(self, partition, part, **limits)
+
+    monkeypatch.setattr(fetch._Fetch, "_read_partition", recording)
+    return found
+
+
+def test_session_reads_only_the_partitions_that_changed(broker, raw, topic, reads):
+    reader, fetches = Reader(raw), RequestCount(broker, "Fetch")
+    reader.fetch(*((topic, partition, 0) for partition in range(3)))
+    reads.clear()
+
+    assert reader.fetch(max_wait_ms=5) == (OK, {})
+    reader.send(max_wait_ms=LONG_MS)
+    fetches.wait_for(3)
+    with RawClient(broker.port) as other:
+        other.produce(topic, BATCH, partition=1)
+
+    assert reader.receive() == (OK, {reader.key(topic, 1): (OK, [0])})
+    assert reads == [1]
+
+
+def test_fetch_without_a_session_reads_an_unchanged_partition_once(broker, raw, topic, reads):
+    reader, fetches = Reader(raw), RequestCount(broker, "Fetch")
+    reader.send(*((topic, partition, 0) for partition in range(3)), epoch=-1, max_wait_ms=LONG_MS)
+    fetches.wait_for(1)
+    wait_until(lambda: len(reads) == 3)
+    with RawClient(broker.port) as other:
+        other.produce(topic, BATCH, partition=1)
+
+    assert reader.receive() == (OK, {reader.key(topic, index): (OK, [0] if index == 1 else []) for index in range(3)})
+    assert reads == [0, 1, 2, 1]
+
+
+def test_idle_partition_reports_a_moved_log_start(raw, topic):
+    raw.produce(topic, batch_of(b"a", b"b"))
+    reader = Reader(raw)
+    reader.fetch((topic, 0, 2))
+    assert reader.fetch() == (OK, {})
+
+    removal = DeleteRecordsTopic(name=topic.name, partitions=(DeleteRecordsPartition(partition_index=0, offset=1),))
+    raw.ask(DeleteRecordsRequest(topics=(removal,)), 2)
+
+    assert reader.fetch() == (OK, {reader.key(topic, 0): (OK, [])})
 
 
 # --- partition errors -----------------------------------------------------------------------------------------------

@@ -5,7 +5,7 @@ from confluent_kafka import Consumer, Producer, TopicPartition
 from msgspec.structs import replace
 
 from exactlog.broker import maintenance
-from exactlog.broker.coordinator import shard_runner
+from exactlog.broker.coordinator import groups, shard_runner
 from exactlog.core.deltalog import compressed_format
 from exactlog.core.deltalog.append_conditions import AppendConditions, Committed
 from exactlog.core.model.errors import VersionExpiredError
@@ -165,6 +165,7 @@ def test_internal_topics_keep_a_bounded_number_of_files(tmp_path, monkeypatch):
     settings = node_module.NodeSettings
     monkeypatch.setattr(node_module, "NodeSettings", lambda **values: replace(settings(**values), pack_versions=10))
     monkeypatch.setattr(shard_runner, "COORDINATOR_LOG_BYTES_MAX", 2_000)
+    monkeypatch.setattr(groups, "READER_GRACE_MS", 0)
     config = {**SETTINGS, "commit.engine": "files", "offsets.topic.segment.bytes": 1_000}
     with Broker(tmp_path, config={**config, "retention.check.interval.ms": 50}) as broker:
         broker.create_topic("t")

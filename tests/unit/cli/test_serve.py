@@ -16,13 +16,13 @@ from exactlog.cli.commands.serve import (
     CannotStartError,
     StopRequests,
     announce,
-    collect_rarely,
     ready_line,
     serve_until_signalled,
 )
 from exactlog.cli.errors import InvalidUsageError
 from exactlog.cli.formats.output import OutputClosed
 from exactlog.cli.main import main
+from exactlog.cli.process_memory import collect_rarely
 from exactlog.cli.settings import Settings, split_assignment
 from exactlog.core.config.broker_configs import BrokerConfig
 from exactlog.core.model.errors import DirectoryLockedError

@@ -2,7 +2,8 @@
 
 Returns whole batches below the high watermark, starting with the batch that contains the fetch offset. It waits up to
 `max_wait_ms` for `min_bytes`. The first batch of a response may exceed the size limits, so that every consumer makes
-progress (KIP-74). In a fetch session, requests and responses carry only changes (KIP-227).
+progress (KIP-74). In a fetch session, requests and responses carry only changes (KIP-227), and the
+broker reads only the partitions that have changed.
 
 With read_committed (KIP-98), the last stable offset replaces the high watermark. The response also lists the aborted
 transactions that overlap its batches, and the consumer skips their records.
@@ -15,24 +16,30 @@ the session), TOPIC_AUTHORIZATION_FAILED, OFFSET_OUT_OF_RANGE, FENCED_LEADER_EPO
 KAFKA_STORAGE_ERROR, LEADER_NOT_AVAILABLE, INVALID_REQUEST (invalid isolation level), NOT_LEADER_OR_FOLLOWER (a fetch
 from a replica, or a storage error before version 6).
 
+The coordinators' topics are compacted by rewriting their live records and moving the log start. A read below their log
+start therefore continues there, as it would in a compacted topic.
+
 As in Kafka, an unknown or unauthorized partition does not end the wait for the others. Any other error does.
 
 In a cluster, the leader sends a consumer to an in-sync follower of its rack (KIP-392). A follower responds with
 OFFSET_NOT_AVAILABLE beyond its own end, and leaves every other error but TOPIC_AUTHORIZATION_FAILED to the leader.
 """
 
-from collections.abc import Coroutine, Sequence
+from collections.abc import Coroutine, Hashable, Sequence
+from functools import partial
+from typing import TypeGuard
 from uuid import UUID
 
 from msgspec import Struct
 from msgspec.structs import replace
 
-from exactlog.broker.handling.delayed_fetch import DelayedFetch, Watched
+from exactlog.broker.handling.delayed_fetch import DelayedFetch
 from exactlog.broker.handling.leader_epochs import leader_epoch_error
 from exactlog.broker.rejection import Rejection, reject
 from exactlog.broker.rejection_log import log_rejection
 from exactlog.broker.request_context import RequestContext
 from exactlog.broker.state.fetch_sessions import FetchScope, Partition, Read, needs_attention
+from exactlog.broker.state.idle_partitions import Watched
 from exactlog.broker.topics.partition_lookup import find_partition, open_partitions
 from exactlog.broker.topics.topic_registry import Topic
 from exactlog.core.codec.wire_types import Buffer
@@ -43,6 +50,7 @@ from exactlog.core.model.error_code import ErrorCode
 from exactlog.core.model.errors import DamageError
 from exactlog.core.model.ids import LeaderEpoch, Offset, TopicPartition
 from exactlog.core.model.isolation_level import IsolationLevel
+from exactlog.core.model.topic_name import is_internal
 from exactlog.core.protocol.messages.fetch import (
     AbortedTransaction,
     EpochEndOffset,
@@ -70,13 +78,17 @@ FOLLOWER_ERRORS = frozenset({ErrorCode.OFFSET_NOT_AVAILABLE, ErrorCode.TOPIC_AUT
 """The errors that a follower reports itself. Others may be due to its lag, and could make a consumer reset."""
 
 
-class _Resolved(Struct, frozen=True):
+class _Resolved(Struct, frozen=True, eq=False):
     """A requested partition, resolved to its log or to an error."""
 
     key: PartitionKey
     request: FetchPartition
     partition: PartitionLog | ErrorCode
     topic: Topic | None
+
+
+_Idle = dict[_Resolved, PartitionData]
+"""The results of the partitions whose consumer has all of their records."""
 
 
 def handle(
@@ -108,7 +120,16 @@ def _reject_isolation_level(request: FetchRequest, context: RequestContext) -> F
 class _Fetch:
     """A Fetch request in progress."""
 
-    __slots__ = ("context", "is_follower", "is_replica", "nearer", "request", "scope")
+    __slots__ = (
+        "conditions",
+        "context",
+        "is_committed_only",
+        "is_follower",
+        "is_replica",
+        "nearer",
+        "request",
+        "scope",
+    )
 
     def __init__(self, request: FetchRequest, context: RequestContext, scope: FetchScope) -> None:
         self.request = request
@@ -116,7 +137,13 @@ class _Fetch:
         self.scope = scope
         self.is_replica = max(request.replica_id, request.replica_state.replica_id) >= 0
         self.is_follower = context.broker.is_follower
+        self.is_committed_only = request.isolation_level == READ_COMMITTED
         self.nearer = _followers_in_rack(context, request.rack_id) if request.rack_id and not self.is_follower else ()
+        self.conditions: Hashable = None
+
+    def _current_conditions(self) -> Hashable:
+        """Return what the result of a read depends on, besides the partition and its entry in the request."""
+        return self.context.permissions(), self.is_committed_only, self.is_replica, self.nearer
 
     # --- resolving partitions ---
 
@@ -125,7 +152,8 @@ class _Fetch:
         found: list[_Resolved] = []
         topic: Topic | ErrorCode = ErrorCode.NONE
         current: str | UUID | None = None
-        for key, entry in self.scope.partitions.items():
+        self.conditions = self._current_conditions()
+        for key, entry in self.scope.to_read(self.conditions).items():
             if key[0] is not current:
                 current = key[0]
                 topic = self._find_topic(current, entry)
@@ -183,31 +211,37 @@ class _Fetch:
         found = self._read(requested)
         if found.bytes_read >= bytes_wanted or found.is_urgent or request.max_wait_ms <= 0:
             return self._response(found)
-        is_committed_only = request.isolation_level == READ_COMMITTED
-        watched = [
-            Watched(part.partition, max(part.request.fetch_offset, part.partition.last_stable_offset))
-            for part in requested
-            if isinstance(part.partition, PartitionLog)
-        ]
-        if not watched:
+        watched = [_watched(part.partition, part.request) for part in requested if _is_open(part.partition)]
+        if not watched and not self.scope.idle:
             return self._response(found)
         DelayedFetch(
             watched,
+            idle=self.scope.idle,
             bytes_wanted=bytes_wanted - found.bytes_read,
             wait_ms=request.max_wait_ms,
-            is_committed_only=is_committed_only,
-            then=lambda: self.context.respond(self._response(self._read(self.resolve()))),
+            is_committed_only=self.is_committed_only,
+            then=partial(self._respond_after_wait, requested, found.idle, self.context.broker.topics.version),
             context=self.context,
         )
         return None
 
-    def _read(self, requested: Sequence[_Resolved]) -> "_ReadResult":
+    def _respond_after_wait(self, requested: Sequence[_Resolved], idle: _Idle, topics_version: int) -> None:
+        """Read again. Without a session, keep the first result of each partition that is still idle."""
+        is_same = topics_version == self.context.broker.topics.version and self.conditions == self._current_conditions()
+        if self.scope.idle is None and is_same and all(_is_open(part.partition) for part in requested):
+            found = self._read(requested, idle)
+        else:
+            found = self._read(self.resolve())
+        self.context.respond(self._response(found))
+
+    def _read(self, requested: Sequence[_Resolved], idle_before: _Idle | None = None) -> "_ReadResult":
         """Read all partitions within the byte limits of the request and the broker."""
         bytes_left = self.context.broker.fetch_budget.clip(self.request.max_bytes)
         bytes_read = 0
         is_urgent = False
         read: list[Read] = []
         unknown: list[Read] = []
+        idle: _Idle = {}
         for part in requested:
             partition = part.partition
             if isinstance(partition, ErrorCode):
@@ -216,13 +250,21 @@ class _Fetch:
                 (unknown if waits else read).append((part.key, data))
                 is_urgent = is_urgent or not waits
                 continue
+            if idle_before and (before := idle_before.get(part)) is not None and _is_current(before, partition):
+                idle[part] = before
+                read.append((part.key, before))
+                continue
             data = self._read_partition(partition, part.request, bytes_left=bytes_left, is_first=bytes_read == 0)
             size = len(data.records) if data.records is not None else 0
             bytes_read += size
             bytes_left = max(0, bytes_left - size)
-            is_urgent = is_urgent or needs_attention(data)
+            end_offset = data.last_stable_offset if self.is_committed_only else data.high_watermark
+            if needs_attention(data):
+                is_urgent = True
+            elif part.request.fetch_offset >= end_offset:
+                idle[part] = data
             read.append((part.key, data))
-        return _ReadResult(read + unknown, bytes_read, is_urgent)
+        return _ReadResult(read + unknown, idle, bytes_read, is_urgent)
 
     def _read_partition(
         self, partition: PartitionLog, part: FetchPartition, *, bytes_left: int, is_first: bool
@@ -234,6 +276,8 @@ class _Fetch:
                 return self._failed(part, ErrorCode.OFFSET_NOT_AVAILABLE) if self.is_follower else diverged
         committed, log_start_offset = partition.committed, partition.log_start_offset
         high_watermark, stable_offset = committed.end_offset, committed.last_stable_offset
+        if 0 <= offset < log_start_offset and is_internal(partition.topic_partition.topic):
+            offset = log_start_offset
         if not log_start_offset <= offset <= high_watermark:
             is_lagging = self.is_follower and offset > high_watermark
             return self._failed(part, ErrorCode.OFFSET_NOT_AVAILABLE if is_lagging else ErrorCode.OFFSET_OUT_OF_RANGE)
@@ -245,7 +289,7 @@ class _Fetch:
                 log_start_offset=log_start_offset,
                 preferred_read_replica=self.nearer[part.partition % len(self.nearer)],
             )
-        is_committed_only = self.request.isolation_level == READ_COMMITTED
+        is_committed_only = self.is_committed_only
         aborted = None
         try:
             records: Buffer = committed.read(
@@ -313,6 +357,11 @@ class _Fetch:
 
     def _response(self, found: "_ReadResult") -> FetchResponse:
         response = self.scope.respond(found.partitions)
+        if (idle := self.scope.idle) is not None and response.error_code == ErrorCode.NONE:
+            idle.assume(self.conditions)
+            for part in found.idle:
+                if _is_open(part.partition):
+                    idle.rest(part.key, _watched(part.partition, part.request))
         if (
             found.is_urgent
             and not self.is_replica
@@ -324,6 +373,25 @@ class _Fetch:
             )
             return replace(response, node_endpoints=(endpoint,))
         return response
+
+
+def _is_open(partition: PartitionLog | ErrorCode) -> TypeGuard[PartitionLog]:
+    return isinstance(partition, PartitionLog) and partition.failure is None
+
+
+def _watched(partition: PartitionLog, part: FetchPartition) -> Watched:
+    committed = partition.committed
+    return Watched(partition, max(part.fetch_offset, committed.last_stable_offset), committed.size_bytes)
+
+
+def _is_current(data: PartitionData, partition: PartitionLog) -> bool:
+    """Return whether a partition still has the offsets that an earlier read found."""
+    committed = partition.committed
+    return (
+        data.high_watermark == committed.end_offset
+        and data.last_stable_offset == committed.last_stable_offset
+        and data.log_start_offset == committed.table.log_start_offset
+    )
 
 
 def _followers_in_rack(context: RequestContext, rack: str) -> tuple[int, ...]:
@@ -349,5 +417,6 @@ class _ReadResult(Struct, frozen=True):
     """The result of a read. `is_urgent` means that it must be sent without waiting for `min_bytes`."""
 
     partitions: list[Read]
+    idle: _Idle
     bytes_read: int
     is_urgent: bool

@@ -17,6 +17,8 @@ from exactlog.core.config.definition import InvalidConfig
 from exactlog.core.config.topic_configs import TopicConfig, validate_topic_config
 from exactlog.core.group.shard import GroupLimits, GroupShard
 from exactlog.core.model.clock import Clock
+from exactlog.core.model.decisions import Decision
+from exactlog.core.model.error_code import ErrorCode
 from exactlog.core.model.errors import InvariantError
 from exactlog.core.model.metrics import Registry
 from exactlog.core.model.topic_name import CONSUMER_OFFSETS
@@ -26,7 +28,14 @@ _logger = logging.getLogger(__name__)
 
 Runner = ShardRunner[GroupShard]
 
+READER_GRACE_MS = 10_000
+"""How long superseded records stay in `__consumer_offsets` after a rewrite, for lag monitors that follow the topic.
+
+A longer time would lengthen the next load, which replays them.
+"""
+
 _EXPIRY: Final = "offsets-expiry"
+_CLEANUP_OFFSETS_MAX: Final = 2_000  # per group commit; deleting them takes about 30 ms of the event loop
 
 
 class GroupCoordinator(Shards[GroupShard]):
@@ -60,6 +69,7 @@ class GroupCoordinator(Shards[GroupShard]):
             new_topic_id=new_topic_id,
             on_loaded=self._expire_regularly,
             on_dismissed=lambda runner: timers.cancel((_EXPIRY, runner)),
+            trim_delay_ms=READER_GRACE_MS,
         )
         self.regex_matches = RegexMatches(topics)
         self._expiry_interval_ms = config.offsets_retention_check_interval_ms
@@ -83,7 +93,7 @@ class GroupCoordinator(Shards[GroupShard]):
     def _expire_regularly(self, runner: Runner) -> None:
         def expire() -> None:
             if runner.is_usable:
-                runner.decide(lambda shard, now_ms: shard.expire_offsets(now_ms=now_ms))
+                _clean_up(runner, lambda shard, groups, now_ms: shard.expire_offsets(groups, now_ms=now_ms))
                 self._timers.set((_EXPIRY, runner), self._expiry_interval_ms, expire)
 
         self._timers.set((_EXPIRY, runner), self._expiry_interval_ms, expire)
@@ -102,11 +112,31 @@ class GroupCoordinator(Shards[GroupShard]):
                 "%s-%d: cannot remove offsets of deleted topic %s: %s", CONSUMER_OFFSETS, index, topic, error.name
             )
         for runner in loaded.runners:
-            runner.decide(lambda shard, now_ms: shard.delete_topic(topic, topic_id=topic_id, now_ms=now_ms))
+            _clean_up(
+                runner,
+                lambda shard, groups, now_ms: shard.delete_topic(topic, groups, topic_id=topic_id, now_ms=now_ms),
+            )
 
     def count_groups(self) -> int:
         """Count the groups of all loaded shards."""
         return sum(runner.machine.group_count for runner in self.runners())
+
+
+def _clean_up(runner: Runner, work: Callable[[GroupShard, list[str], int], Decision]) -> None:
+    """Apply a cleanup to all groups of a shard, a slice at a time. Other requests are served between the slices."""
+    loop, slices = asyncio.get_running_loop(), runner.machine.group_slices(offsets_max=_CLEANUP_OFFSETS_MAX)
+
+    def clean_next() -> None:
+        groups = next(slices, None)
+        if groups is not None and runner.is_usable:
+            runner.decide(lambda shard, now_ms: work(shard, groups, now_ms))
+            runner.when_committed(continue_soon)
+
+    def continue_soon(error: ErrorCode) -> None:
+        if error is ErrorCode.NONE:  # Otherwise the disk is failing, and the offsets stay until they expire.
+            loop.call_soon(clean_next)
+
+    clean_next()
 
 
 def _limits(config: BrokerConfig) -> GroupLimits:

@@ -49,14 +49,14 @@ class Machine(Protocol):
         """Give up the shard, and return all waiters that have no response yet."""
 
     def live_records(self) -> Iterable[CoordinatorRecord]:
-        """Return the records that reproduce the head state, excluding pending transactional records.
+        """Yield the records that reproduce the head state, excluding pending transactional records.
 
-        They are written after records of open transactions that remain in the log. Rewriting a live value must not
-        change the effect of those records.
+        The state may change between two records. Each record must have its key's current value, and no key that was
+        live throughout may be missing. Rewriting a live value must not change the effect of open transactions.
         """
 
-    def pending_records(self) -> Iterable[tuple[ProducerId, CoordinatorRecord]]:
-        """Return the records of open transactions that must be rewritten after the live records, in order."""
+    def pending_records(self, live: Iterable[CoordinatorRecord], /) -> Iterable[tuple[ProducerId, CoordinatorRecord]]:
+        """Return the records of open transactions that must be repeated after these live records."""
 
 
 AnyMachine = TypeVar("AnyMachine", bound=Machine)

@@ -1,13 +1,11 @@
 """Buffers and encodes a coordinator's decided records until they are appended as one batch."""
 
-from collections.abc import Iterable, Iterator, Sequence
-from typing import Final, Protocol
+from collections.abc import Iterable, Sequence
+from typing import Protocol
 
 from exactlog.core.model.decisions import CoordinatorRecord
 from exactlog.core.model.ids import TimestampMs
 from exactlog.core.record.batch_builder import NewRecord
-
-_BATCH_RECORDS: Final = 5_000  # About half a megabyte, so that no batch of a rewrite is too large for a reader.
 
 
 class DecidedRecord(NewRecord, frozen=True, kw_only=True):
@@ -97,9 +95,3 @@ def encode_records(records: Iterable[CoordinatorRecord], *, now_ms: TimestampMs)
         DecidedRecord(record.encode_value(), record.encode_key(), timestamp_ms=now_ms, decided=record)
         for record in records
     ]
-
-
-def batches_of(records: list[DecidedRecord]) -> Iterator[list[DecidedRecord]]:
-    """Split the records of a log rewrite into batches."""
-    for at in range(0, len(records), _BATCH_RECORDS):
-        yield records[at : at + _BATCH_RECORDS]

@@ -5,26 +5,24 @@ immediately, as a batch of their producer. A response is sent when everything de
 has no record of its own, because it may reveal an earlier uncommitted decision. When a round fails, all uncommitted
 decisions are rolled back and their waiters get a retriable error.
 
-The log's size is bounded. When it has grown enough, all live records are rewritten at its end. The log start then moves
-to the rewrite, or to the first open transaction. Replaying from there gives the same state.
+The log's size is bounded. When it has grown enough, all live records are rewritten at its end, one step in each round
+(`log_rewrite`). The log start then moves to the rewrite, or to the first transaction that was open when it began.
 """
 
 import logging
 from collections import deque
-from collections.abc import Callable, Hashable, Iterable, Iterator, Sequence
+from collections.abc import Callable, Hashable, Iterable, Sequence
 from functools import partial
-from itertools import chain, groupby
-from operator import itemgetter
 from typing import Final, Generic
 
 from msgspec import Struct
 
+from exactlog.broker.coordinator.log_rewrite import NO_PRODUCER, LogRewrite
 from exactlog.broker.coordinator.machine import AnyMachine
 from exactlog.broker.coordinator.pending_records import (
     DecidedRecord,
     KeepAllBuffer,
     RecordBuffer,
-    batches_of,
     encode_records,
 )
 from exactlog.broker.coordinator.waiters import NOTIFY_FAILED, fail_waiters, notify_all, send_responses, waiters_of
@@ -42,25 +40,18 @@ from exactlog.core.model.decisions import (
 )
 from exactlog.core.model.error_code import NO_ERROR, ErrorCode
 from exactlog.core.model.errors import EncodeError, InvariantError
-from exactlog.core.model.ids import (
-    NO_PRODUCER_EPOCH,
-    NO_PRODUCER_ID,
-    ProducerEpoch,
-    ProducerId,
-    TimestampMs,
-)
+from exactlog.core.model.ids import ProducerId, TimestampMs
 from exactlog.core.model.limits import COORDINATOR_LOG_BYTES_MAX
 from exactlog.core.record.batch_builder import build_batch
 from exactlog.core.record.batch_format import BATCH_OVERHEAD, decode_header
 from exactlog.core.record.control_record_format import TransactionMarker
 from exactlog.storage.group_commit.scheduler import CommitScheduler
-from exactlog.storage.partition.partition_log import Appended, AppendRejected, PartitionLog
+from exactlog.storage.partition.partition_log import AppendRejected, PartitionLog
 
 _logger = logging.getLogger(__name__)
 
 _MARKER_BYTES: Final = BATCH_OVERHEAD + 17
 _STOPPED: Final = "%s: the coordinator shard stopped after an internal error and will be reloaded"
-_NO_PRODUCER: Final = ProducerIdentity(NO_PRODUCER_ID, NO_PRODUCER_EPOCH)
 
 
 def expect_no_effect(effect: Struct) -> None:
@@ -79,6 +70,7 @@ class ShardRunner(Generic[AnyMachine]):
         on_effect: executes an effect, such as writing markers, after the decision is committed.
         on_broken: called after the runner has resigned because of an unexpected error.
         buffer: an empty buffer for the next batch. The default keeps every record.
+        trim_delay_ms: how long the records before a rewrite stay readable.
 
     Attributes:
         machine: the shard's rules and state.
@@ -95,6 +87,7 @@ class ShardRunner(Generic[AnyMachine]):
         on_effect: Callable[[Struct], None] = expect_no_effect,
         on_broken: Callable[[], None] = lambda: None,
         buffer: RecordBuffer | None = None,
+        trim_delay_ms: int = 0,
     ) -> None:
         self.machine = machine
         self._partition = partition
@@ -121,11 +114,12 @@ class ShardRunner(Generic[AnyMachine]):
         A failed round fails every pending batch. Without the term, the second failure would roll back again and discard
         decisions that the first failure's waiters have just made.
         """
-        self._end_offset: int = partition.high_watermark
         self._log_bytes = 0
+        """The bytes appended since the newest rewrite began."""
         self._live_bytes = 0
-        self._rewritten_from: int | None = None
-        """The offset of the newest rewrite, until the log start has moved there."""
+        """The bytes that the newest rewrite has appended."""
+        self._rewrite: LogRewrite | None = None
+        self._trim_delay_ms = trim_delay_ms
         self._is_resigned = False
 
     @property
@@ -355,7 +349,7 @@ class ShardRunner(Generic[AnyMachine]):
         )
         if isinstance(outcome, AppendRejected):
             return self._reason(outcome)
-        self._note_appended(outcome, count=1, size_bytes=_MARKER_BYTES)
+        self._log_bytes += _MARKER_BYTES
         self._await_commit(partial(self._on_marker_committed, identity.producer_id, marker))
         self.machine.replay_marker(identity.producer_id, is_commit=marker.is_commit)
         self._decided += 1
@@ -369,14 +363,14 @@ class ShardRunner(Generic[AnyMachine]):
         return ErrorCode.NOT_COORDINATOR
 
     def _append(
-        self, records: list[DecidedRecord], producer: ProducerIdentity = _NO_PRODUCER, *, then: Callable[[], None]
+        self, records: list[DecidedRecord], producer: ProducerIdentity = NO_PRODUCER, *, then: Callable[[], None]
     ) -> AppendRejected | None:
         """Append one batch and call `then` when it is committed. Return the rejection, if any."""
         batch = build_batch(
             records,
             producer_id=producer.producer_id,
             producer_epoch=producer.producer_epoch,
-            is_transactional=producer is not _NO_PRODUCER,
+            is_transactional=producer is not NO_PRODUCER,
         )
         now_ms = self._clock.now_ms()
         outcome = self._partition.append(
@@ -384,13 +378,9 @@ class ShardRunner(Generic[AnyMachine]):
         )
         if isinstance(outcome, AppendRejected):
             return outcome
-        self._note_appended(outcome, count=len(records), size_bytes=len(batch))
+        self._log_bytes += len(batch)
         self._await_commit(then)
         return None
-
-    def _note_appended(self, appended: Appended, *, count: int, size_bytes: int) -> None:
-        self._end_offset = appended.base_offset + count
-        self._log_bytes += size_bytes
 
     def _await_commit(self, then: Callable[[], None]) -> None:
         """Call `then` when the last append is committed, or roll back if it fails."""
@@ -413,7 +403,6 @@ class ShardRunner(Generic[AnyMachine]):
 
     def _on_marker_committed(self, producer_id: ProducerId, marker: TransactionMarker) -> None:
         self.machine.replay_marker_committed(producer_id, is_commit=marker.is_commit)
-        self._move_log_start()
         self._advance_committed(self._committed + 1)
 
     def _advance_committed(self, committed: int) -> None:
@@ -432,6 +421,7 @@ class ShardRunner(Generic[AnyMachine]):
         )
         self._term += 1
         self._decided = self._committed
+        self._rewrite = None
         self._buffer.clear()
         waiting, self._waiting = self._waiting, deque()
         self.decide(lambda machine, now_ms: machine.reset(now_ms=now_ms))
@@ -441,51 +431,51 @@ class ShardRunner(Generic[AnyMachine]):
     # --- bounding the log ---------------------------------------------------------------------------------------
 
     def _rewrite_if_due(self) -> bool:
-        """Rewrite the live records at the end of the log if it has grown too large. Return False if an append fails.
+        """Begin to rewrite the live records if the log has grown too large. Return False if an append fails.
 
         The rewrite only repeats existing values, so a crash at any point in it leaves the state unchanged.
         """
-        if self._log_bytes <= max(COORDINATOR_LOG_BYTES_MAX, 2 * self._live_bytes):
+        if self._log_bytes <= max(COORDINATOR_LOG_BYTES_MAX, 2 * self._live_bytes) or self._rewrite is not None:
             return True
-        start, term = self._end_offset, self._term
-        # Rewritten transactional records keep their order only if all of the originals are replayed, or none.
-        kept_from = min((entry.txn_start_offset or 0 for entry in self._partition.open_transactions()), default=start)
-        self._log_bytes = 0
-        live = encode_records(self.machine.live_records(), now_ms=self._clock.now_ms())
-        batches = [(_NO_PRODUCER, part) for part in batches_of(live)]
-        for producer, records in chain(batches, self._pending_batches()):
+        self._log_bytes = self._live_bytes = 0
+        self._rewrite = LogRewrite(self.machine, self._partition)
+        return self._append_step(self._rewrite)
+
+    def _append_step(self, rewrite: LogRewrite) -> bool:
+        """Append the next step of the rewrite. The buffer must be empty. Return False if an append fails."""
+        bytes_before = self._log_bytes
+        for producer, records in rewrite.take_step(now_ms=self._clock.now_ms()):
             rejected = self._append(records, producer, then=_nothing)
             if rejected is not None:
                 self._roll_back(rejected.error_code)
                 return False
-        self._live_bytes = self._log_bytes
-
-        def when_committed(error: ErrorCode) -> None:
-            if error is NO_ERROR and term == self._term:
-                self._partition.move_log_start(kept_from)
-                self._rewritten_from = start
-                self._move_log_start()
-
-        self._partition.when_committed(when_committed)
+        self._live_bytes += self._log_bytes - bytes_before
+        if rewrite.is_finished:
+            self._rewrite = None
+            self._await_commit(partial(self._trim_soon, rewrite.kept_from))
+        else:
+            self._await_commit(partial(self._rounds.with_next_round, partial(self._continue_rewrite, rewrite)))
         return True
 
-    def _pending_batches(self) -> Iterator[tuple[ProducerIdentity, list[DecidedRecord]]]:
-        """Yield the pending transactional records, each batch with the epoch of its open transaction."""
-        epochs: dict[ProducerId, ProducerEpoch] | None = None
-        for producer_id, pending in groupby(self.machine.pending_records(), key=itemgetter(0)):
-            if epochs is None:
-                epochs = {entry.producer_id: entry.producer_epoch for entry in self._partition.open_transactions()}
-            if producer_id not in epochs:
-                raise InvariantError(f"producer {producer_id} has pending records but no open transaction")
-            records = encode_records((record for _, record in pending), now_ms=self._clock.now_ms())
-            for part in batches_of(records):
-                yield ProducerIdentity(producer_id, epochs[producer_id]), part
+    def _continue_rewrite(self, rewrite: LogRewrite) -> None:
+        try:
+            if rewrite is self._rewrite and self._append_buffered():
+                self._append_step(rewrite)
+        except Exception:
+            _logger.critical(_STOPPED, self._partition.topic_partition, exc_info=True)
+            self._stop_after_error()
 
-    def _move_log_start(self) -> None:
-        """Drop the log before the newest rewrite, once no transaction that began there is still open."""
-        if self._rewritten_from is not None and self._partition.last_stable_offset >= self._rewritten_from:
-            self._partition.move_log_start(self._rewritten_from)
-            self._rewritten_from = None
+    def _trim_soon(self, offset: int) -> None:
+        """Delete the log before an offset, once the readers that follow the log have had time to pass it."""
+
+        def trim() -> None:
+            if not self._is_resigned:
+                self._partition.move_log_start(offset)
+
+        if self._trim_delay_ms:
+            self._timers.set(trim, self._trim_delay_ms, trim)
+        else:
+            trim()
 
     # --- stopping -----------------------------------------------------------------------------------------------
 
@@ -508,6 +498,7 @@ class ShardRunner(Generic[AnyMachine]):
         if self._is_resigned:
             return
         self._is_resigned = True
+        self._rewrite = None
         self._term += 1
         for key in self._timer_keys:
             self._timers.cancel((self, key))

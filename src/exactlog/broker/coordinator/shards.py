@@ -66,6 +66,7 @@ class Shards(Generic[AnyMachine]):
         on_dismissed: called when a started shard has resigned.
         make_buffer: creates a shard's record buffer.
         on_effect: executes the effects that the state machines decide.
+        trim_delay_ms: how long the records before a log rewrite stay readable.
     """
 
     def __init__(
@@ -84,6 +85,7 @@ class Shards(Generic[AnyMachine]):
         on_dismissed: Callable[[ShardRunner[AnyMachine]], None] = lambda _: None,
         on_effect: Callable[[Struct], None] = expect_no_effect,
         make_buffer: Callable[[], RecordBuffer] = KeepAllBuffer,
+        trim_delay_ms: int = 0,
     ) -> None:
         self._topic = topic
         self._partition_count = partition_count
@@ -98,6 +100,7 @@ class Shards(Generic[AnyMachine]):
         self._on_dismissed = on_dismissed
         self._on_effect = on_effect
         self._make_buffer = make_buffer
+        self._trim_delay_ms = trim_delay_ms
         self._runners: dict[int, ShardRunner[AnyMachine]] = {}
         self._count_found = 0
         """The topic's partition count as of the last load, or 0 before the first load."""
@@ -238,6 +241,7 @@ class Shards(Generic[AnyMachine]):
             on_effect=self._on_effect,
             on_broken=partial(self._schedule_background_load, index),
             buffer=self._make_buffer(),
+            trim_delay_ms=self._trim_delay_ms,
         )
         topic = self._topics.by_name(self._topic)
         self._count_found = 0 if topic is None else topic.partition_count

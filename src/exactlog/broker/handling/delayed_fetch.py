@@ -1,19 +1,11 @@
 """A fetch that waits until enough bytes are available or its timeout expires."""
 
-from collections.abc import Callable, Sequence
-
-from msgspec import Struct
+from collections.abc import Callable, Iterable
+from functools import partial
 
 from exactlog.broker.request_context import RequestContext
+from exactlog.broker.state.idle_partitions import IdlePartitions, Watched
 from exactlog.core.model.errors import DamageError
-from exactlog.storage.partition.partition_log import PartitionLog
-
-
-class Watched(Struct, frozen=True):
-    """A partition that a fetch waits on, and the offset from which stable data counts as new."""
-
-    partition: PartitionLog
-    end_offset: int
 
 
 class DelayedFetch:
@@ -22,57 +14,84 @@ class DelayedFetch:
     It only counts bytes, and the callback reads the records. A read_uncommitted fetch counts the bytes committed since
     it started to wait. A read_committed fetch counts the bytes that the last stable offset has passed, so records in an
     open transaction wake it only when their marker is written. If the connection closes, the wait is cancelled.
+
+    A change costs the same however many partitions the fetch has, because only the changed one is counted again.
+
+    Args:
+        watched: the partitions that the fetch has just read.
+        idle: the other partitions of its session. Each is watched here from its first change on.
     """
 
     def __init__(
         self,
-        watched: Sequence[Watched],
+        watched: Iterable[Watched],
         *,
+        idle: IdlePartitions | None = None,
         bytes_wanted: int,
         wait_ms: int,
         is_committed_only: bool,
         then: Callable[[], None],
         context: RequestContext,
     ) -> None:
-        self._watched = watched
+        self._callbacks: dict[Watched, Callable[[], None]] = {}
+        self._counted: dict[Watched, int] = {}
+        self._bytes_counted = 0
         self._bytes_wanted = bytes_wanted
-        self._bytes_before = sum(each.partition.committed.size_bytes for each in watched)
-        self._count = self._count_stable if is_committed_only else self._count_committed
+        self._is_committed_only = is_committed_only
+        self._idle = idle
         self._then = then
         self._context = context
+        self._is_waiting = True
         context.broker.timers.set(self, wait_ms, self._complete)
         for each in watched:
-            each.partition.committed.watch(self._check)
+            self._watch(each)
+        if idle is not None:
+            idle.on_changed = self._add_changed
         context.when_abandoned(self._stop_waiting)
 
-    def _check(self) -> None:
-        if any(each.partition.failure for each in self._watched) or self._count() >= self._bytes_wanted:
+    def _watch(self, watched: Watched) -> None:
+        callback = self._callbacks[watched] = partial(self._check, watched)
+        watched.partition.committed.watch(callback)
+
+    def _add_changed(self, watched: Watched) -> None:
+        self._watch(watched)
+        self._check(watched)
+
+    def _check(self, watched: Watched) -> None:
+        if not self._is_waiting:
+            return
+        size = self._count(watched)
+        self._bytes_counted += size - self._counted.get(watched, 0)
+        self._counted[watched] = size
+        if self._bytes_counted >= self._bytes_wanted:
             self._complete()
 
-    def _count_committed(self) -> int:
-        return sum(each.partition.committed.size_bytes for each in self._watched) - self._bytes_before
-
-    def _count_stable(self) -> int:
-        """Count the newly stable bytes. After a read error, end the wait so that the fetch reports the error."""
-        size = 0
-        for partition, end_offset in ((each.partition, each.end_offset) for each in self._watched):
-            stable_offset = partition.committed.last_stable_offset
-            if stable_offset <= end_offset:
-                continue
-            if self._bytes_wanted <= 1:
-                return 1
-            try:
-                size += partition.committed.bytes_between(end_offset, stable_offset)
-            except (DamageError, OSError):
-                return self._bytes_wanted
-        return size
+    def _count(self, watched: Watched) -> int:
+        """Count a partition's new bytes. After an error, end the wait so that the fetch reports the error."""
+        committed = watched.partition.committed
+        if watched.partition.failure:
+            return self._bytes_wanted
+        if not self._is_committed_only:
+            return committed.size_bytes - watched.size_bytes
+        if committed.last_stable_offset <= watched.end_offset:
+            return 0
+        if self._bytes_wanted <= 1:
+            return 1
+        try:
+            return committed.bytes_between(watched.end_offset, committed.last_stable_offset)
+        except (DamageError, OSError):
+            return self._bytes_wanted
 
     def _complete(self) -> None:
         self._stop_waiting()
         self._context.finish(self._then)
 
     def _stop_waiting(self) -> None:
+        self._is_waiting = False
         self._context.broker.timers.cancel(self)
-        for each in self._watched:
-            each.partition.committed.unwatch(self._check)
+        for watched, callback in self._callbacks.items():
+            watched.partition.committed.unwatch(callback)
+        self._callbacks.clear()
+        if self._idle is not None and self._idle.on_changed == self._add_changed:  # a newer request may have taken over
+            self._idle.on_changed = None
         self._context.forget_abandoned(self._stop_waiting)

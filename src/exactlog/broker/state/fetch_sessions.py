@@ -1,12 +1,13 @@
 """Determines which partitions a Fetch request reads and which its response includes (KIP-227)."""
 
 import secrets
-from collections.abc import Sequence
+from collections.abc import Hashable, Sequence
 from typing import TypeAlias
 from uuid import UUID
 
 from msgspec.structs import replace
 
+from exactlog.broker.state.idle_partitions import IdlePartitions
 from exactlog.broker.topics.topic_registry import TopicRegistry
 from exactlog.core.log.fetch_session import (
     FINAL_EPOCH,
@@ -49,7 +50,9 @@ class Sessions:
             sessions_max=sessions_max,
             partitions_max=FETCH_SESSION_PARTITIONS_MAX,
             new_id=lambda: 1 + secrets.randbelow(2**31 - 1),
+            on_ended=lambda session_id: self._idle.pop(session_id).close(),
         )
+        self._idle: dict[int, IdlePartitions] = {}
         metrics.gauge("exactlog_fetch_sessions", "Fetch sessions that are open.", read=lambda: len(self._cache))
         metrics.gauge(
             "exactlog_fetch_session_partitions",
@@ -71,17 +74,23 @@ class Sessions:
             if request.session_epoch == FINAL_EPOCH:
                 return FetchScope(requested)
             return NewSessionScope(requested, self, takes_ids=takes_ids)
+        forgotten = _forgotten(request, takes_ids=takes_ids)
         session = self._cache.resume(
             request.session_id,
             request.session_epoch,
             takes_ids=takes_ids,
             requested=requested,
-            forgotten=_forgotten(request, takes_ids=takes_ids),
+            forgotten=forgotten,
             now_ms=self._clock.now_ms(),
         )
         if session is None:
             return FetchScope(requested)
-        return session if isinstance(session, ErrorCode) else SessionScope(session)
+        if isinstance(session, ErrorCode):
+            return session
+        idle = self._idle[session.session_id]
+        idle.activate(requested)
+        idle.forget(forgotten)
+        return SessionScope(session, idle)
 
     def expand(self, request: FetchRequest) -> FetchRequest:
         """Expand an incremental request to all partitions of its session, without changing the session."""
@@ -107,10 +116,13 @@ class Sessions:
             ),
         )
 
-    def open(self, partitions: Partitions, *, takes_ids: bool) -> int:
-        """Open a session for the partitions of a full response. Return its id, or 0 if there is no room."""
+    def open(self, partitions: Partitions, *, takes_ids: bool) -> tuple[int, IdlePartitions | None]:
+        """Open a session for the partitions of a full response. Its id is 0 if there is no room."""
         session = self._cache.open(partitions, takes_ids=takes_ids, now_ms=self._clock.now_ms())
-        return NO_SESSION_ID if session is None else session.session_id
+        if session is None:
+            return NO_SESSION_ID, None
+        idle = self._idle[session.session_id] = IdlePartitions(partitions)
+        return session.session_id, idle
 
     def _requested(self, request: FetchRequest, *, takes_ids: bool) -> Partitions:
         """Return the partitions that a request lists. For a duplicate, the last entry wins."""
@@ -131,13 +143,18 @@ class FetchScope:
     """A sessionless request, which reads and returns exactly the partitions that it lists.
 
     Attributes:
-        partitions: the partitions in read order.
+        idle: the idle partitions of the request's session, if it has one.
     """
 
-    __slots__ = ("partitions",)
+    __slots__ = ("_partitions", "idle")
 
     def __init__(self, partitions: Partitions) -> None:
-        self.partitions = partitions
+        self._partitions = partitions
+        self.idle: IdlePartitions | None = None
+
+    def to_read(self, conditions: Hashable) -> Partitions:  # noqa: ARG002  a session uses it
+        """Return the partitions to read, in order. See `IdlePartitions.assume` for the argument."""
+        return self._partitions
 
     def respond(self, found: Sequence[Read]) -> FetchResponse:
         """Build the response from the read results."""
@@ -156,19 +173,29 @@ class NewSessionScope(FetchScope):
 
     def respond(self, found: Sequence[Read]) -> FetchResponse:
         for key, data in found:
-            self.partitions[key].last_sent = _sent_offsets(data)
-        return _response(found, session_id=self._sessions.open(self.partitions, takes_ids=self._takes_ids))
+            self._partitions[key].last_sent = _sent_offsets(data)
+        session_id, self.idle = self._sessions.open(self._partitions, takes_ids=self._takes_ids)
+        return _response(found, session_id=session_id)
 
 
 class SessionScope(FetchScope):
-    """An incremental request, which reads all partitions of its session and returns those that changed."""
+    """An incremental request, which reads the active partitions of its session and returns those that changed."""
 
     __slots__ = ("_epoch", "_session")
 
-    def __init__(self, session: FetchSession[FetchPartition]) -> None:
+    def __init__(self, session: FetchSession[FetchPartition], idle: IdlePartitions) -> None:
         super().__init__(session.partitions)
+        self.idle = idle
         self._session = session
         self._epoch = session.epoch
+
+    def to_read(self, conditions: Hashable) -> Partitions:
+        if self._session.epoch != self._epoch:
+            self.idle = None  # they belong to a newer request now
+        if self.idle is None:
+            return {}
+        self.idle.assume(conditions)
+        return self._session.select(key for key in self.idle.active if key in self._partitions)
 
     def respond(self, found: Sequence[Read]) -> FetchResponse:
         session = self._session

@@ -1,7 +1,6 @@
 """`exactlog serve`: runs a broker in the foreground."""
 
 import asyncio
-import gc
 import os
 import re
 import signal
@@ -15,6 +14,7 @@ from exactlog import __version__
 from exactlog.cli.errors import InvalidUsageError
 from exactlog.cli.exit_codes import ExitCode
 from exactlog.cli.formats.output import encode_json, flush_output, write_line
+from exactlog.cli.process_memory import collect_rarely, reuse_buffers
 from exactlog.cli.settings import Command, Settings, split_assignment
 from exactlog.core.config.broker_configs import BrokerConfig
 from exactlog.core.model.errors import ConfigError, ExactlogError
@@ -23,11 +23,6 @@ from exactlog.node.event_loop import new_event_loop
 
 STOP_SIGNALS: Final = (signal.SIGTERM, signal.SIGINT)
 KILL_AT: Final = "EXACTLOG_KILL_AT"
-COLLECTION_THRESHOLD: Final = 10_000
-"""The garbage collector's threshold for the youngest generation.
-
-The broker creates almost no reference cycles, and at Python's default of 700 the collector takes 5 to 7% of its time.
-"""
 ANY_ADDRESS: Final = frozenset({"0.0.0.0", "::", ""})  # noqa: S104  compared, not bound
 
 
@@ -125,6 +120,7 @@ def serve(
 
     def on_ready(node: RunningNode) -> None:
         collect_rarely()
+        reuse_buffers()
         announce(node, config, settings, is_ready_printed=print_ready is not None)
 
     with asyncio.Runner(loop_factory=new_event_loop) as runner:
@@ -133,16 +129,6 @@ def serve(
 
             return runner.run(_serve(ClusterNode(config), on_ready))
         return runner.run(_serve(Node(config), on_ready))
-
-
-def collect_rarely() -> None:
-    """Run the cyclic garbage collector less often, and exempt all existing objects from it.
-
-    This affects the whole process, so an embedded broker must not call it.
-    """
-    gc.collect()
-    gc.freeze()
-    gc.set_threshold(COLLECTION_THRESHOLD, *gc.get_threshold()[1:])
 
 
 def arm_kill(text: str, settings: Settings) -> None:

@@ -83,14 +83,18 @@ class GroupTable:
         return dict.fromkeys((*self.offsets(group_id), *self.pending.of_group(group_id)))
 
     def live_records(self) -> Iterator[GroupRecord]:
-        """Yield one record per live key. Replaying them rebuilds this table, except for pending offsets."""
-        for group_id, metadata in self._metadata.items():
+        """Yield one record per live key. Replaying them rebuilds this table, except for pending offsets.
+
+        The table may change between two records. Each record has its key's current value.
+        """
+        for group_id, metadata in _current_items(self._metadata):
             yield GroupMetadataRecord(group_id, metadata)
-        yield from self._consumer_records.values()
-        for group_id, offsets in self._offsets.items():
-            for topic_partition, committed in offsets.items():
+        for _, record in _current_items(self._consumer_records):
+            yield record
+        for group_id, offsets in _current_items(self._offsets):
+            for topic_partition, committed in _current_items(offsets):
                 yield OffsetCommitRecord(group_id, topic_partition, committed)
-        for key, value in self._unknown.items():
+        for key, value in _current_items(self._unknown):
             yield UnknownRecord(key, value)
 
     def _put_offset(self, group_id: str, topic_partition: TopicPartition, committed: CommittedOffset) -> None:
@@ -113,3 +117,10 @@ def _put(values: dict[K, V], key: K, value: V | None) -> None:
         values.pop(key, None)
     else:
         values[key] = value
+
+
+def _current_items(values: Mapping[K, V]) -> Iterator[tuple[K, V]]:
+    """Iterate over a mapping that may change meanwhile. Keys that are added later are left out."""
+    for key in list(values):
+        if (value := values.get(key)) is not None:
+            yield key, value

@@ -96,21 +96,13 @@ class PendingOffsets:
             self._remove(producer_id, group_id, topic_partition)
         return winners
 
-    def records(self) -> Iterator[tuple[ProducerId, OffsetCommitRecord]]:
-        """Yield the records to write after the committed offsets when the log is rewritten.
-
-        Superseded offsets are omitted. Records are grouped by producer. If several producers have an offset in one
-        partition, those are yielded in write order instead, so that the same one wins.
-        """
-        for keys in self._keys_by_producer.values():
-            for group_id, topic_partition in keys:
-                of_partition = self._groups[group_id][topic_partition]
-                if len(of_partition) == 1:
-                    yield from _records(group_id, topic_partition, of_partition)
-        for group_id, of_group in self._groups.items():
-            for topic_partition, of_partition in of_group.items():
-                if len(of_partition) > 1:
-                    yield from _records(group_id, topic_partition, of_partition)
+    def records(
+        self, group_id: str, topic_partition: TopicPartition
+    ) -> Iterator[tuple[ProducerId, OffsetCommitRecord]]:
+        """Yield the records of a partition's pending offsets that are not superseded."""
+        for producer_id, pending in self.of_group(group_id).get(topic_partition, {}).items():
+            if not pending.is_superseded:
+                yield producer_id, OffsetCommitRecord(group_id, topic_partition, pending.committed)
 
     def copy(self) -> "PendingOffsets":
         """Return a copy that can be modified independently. The immutable values are shared."""
@@ -137,11 +129,3 @@ class PendingOffsets:
             del of_group[topic_partition]
         if not of_group:
             del self._groups[group_id]
-
-
-def _records(
-    group_id: str, topic_partition: TopicPartition, of_partition: Mapping[ProducerId, PendingOffset]
-) -> Iterator[tuple[ProducerId, OffsetCommitRecord]]:
-    for producer_id, pending in of_partition.items():
-        if not pending.is_superseded:
-            yield producer_id, OffsetCommitRecord(group_id, topic_partition, pending.committed)

@@ -177,7 +177,7 @@ class DeleteOffsetsOutcome(Struct, frozen=True, kw_only=True):
     partitions: tuple[ErrorCode, ...] = ()
 
 
-class CommittedOffset(Struct, frozen=True):
+class CommittedOffset(Struct, frozen=True, gc=False):
     """A group's offset in one partition. It is immutable, so the uncommitted and committed tables share it."""
 
     offset: Offset

@@ -11,7 +11,7 @@ Offsets in a transaction stay pending until its marker. Until then they are invi
 as unstable.
 """
 
-from collections.abc import Callable, Hashable, Iterator, Mapping
+from collections.abc import Callable, Hashable, Iterable, Iterator, Mapping
 from uuid import UUID
 
 from exactlog.core.group.classic_group import ClassicGroup, GroupState
@@ -231,18 +231,36 @@ class GroupShard:
                 remove_consumer(group, member_id, draft)
         return draft.decision()
 
-    def expire_offsets(self, *, now_ms: int) -> Decision:
-        """Delete expired offsets, and groups that have neither members nor offsets."""
+    def group_slices(self, *, offsets_max: int) -> Iterator[list[str]]:
+        """Divide the groups into lists with about this many offsets, so that a cleanup can pause between them."""
+        found: list[str] = []
+        count = 0
+        for group_id in dict.fromkeys([*self._groups, *self._consumer_groups, *self._latest.groups_with_offsets()]):
+            found.append(group_id)
+            count += 1 + len(self._latest.offsets(group_id))
+            if count >= offsets_max:
+                yield found
+                found, count = [], 0
+        if found:
+            yield found
+
+    def expire_offsets(self, group_ids: Iterable[str] | None = None, *, now_ms: int) -> Decision:
+        """Delete expired offsets, and groups that have neither members nor offsets. None selects all groups."""
         draft = Draft(self._limits, now_ms=now_ms)
-        for group in self._all_groups():
+        groups = (
+            self._all_groups() if group_ids is None else [found for each in group_ids if (found := self._find(each))]
+        )
+        for group in groups:
             group_id = group.group_id
             expire_offsets(group, self._latest.offsets(group_id), self._latest.pending.of_group(group_id), draft)
         return draft.decision()
 
-    def delete_topic(self, topic: str, *, topic_id: UUID = ZERO_UUID, now_ms: int) -> Decision:
-        """Delete all offsets in a deleted topic. Offsets with the id of a recreated topic are kept."""
+    def delete_topic(
+        self, topic: str, group_ids: Iterable[str] | None = None, *, topic_id: UUID = ZERO_UUID, now_ms: int
+    ) -> Decision:
+        """Delete the offsets in a deleted topic, except those with a recreated topic's id. None selects all groups."""
         draft = Draft(self._limits, now_ms=now_ms)
-        for group_id in self._latest.groups_with_offsets():
+        for group_id in self._latest.groups_with_offsets() if group_ids is None else group_ids:
             for topic_partition in self._latest.partitions(group_id):
                 if topic_partition.topic == topic and not self._belongs_to_other_topic_id(
                     group_id, topic_partition, topic_id
@@ -345,9 +363,12 @@ class GroupShard:
         """Yield the latest value of each key. Rewriting them makes older records obsolete, except pending ones."""
         return self._latest.live_records()
 
-    def pending_records(self) -> Iterator[tuple[ProducerId, CoordinatorRecord]]:
-        """Yield the pending offsets that must be rewritten after `live_records`."""
-        return self._latest.pending.records()
+    def pending_records(self, live: Iterable[CoordinatorRecord], /) -> Iterator[tuple[ProducerId, CoordinatorRecord]]:
+        """Yield the pending offsets that must be repeated after these live records."""
+        pending = self._latest.pending
+        for record in live if pending else ():
+            if isinstance(record, OffsetCommitRecord):
+                yield from pending.records(record.group_id, record.topic_partition)
 
     def loaded(self, *, now_ms: int) -> Decision:
         """Start the members' session timers after the log has been loaded.

@@ -19,6 +19,7 @@ responses with session id 0.
 """
 
 from collections.abc import Callable, Iterable, Mapping
+from itertools import count
 from typing import Final, Generic, NamedTuple, TypeAlias, TypeVar
 from uuid import UUID
 
@@ -56,14 +57,16 @@ class SessionPartition(Generic[FetchParams]):
         requested: the client's latest fetch parameters.
         topic_name: the topic's name when it was first resolved, or None until then.
         last_sent: the offsets last sent to the client.
+        turn: increases along the session's read order.
     """
 
-    __slots__ = ("last_sent", "requested", "topic_name")
+    __slots__ = ("last_sent", "requested", "topic_name", "turn")
 
     def __init__(self, requested: FetchParams, topic_name: str | None) -> None:
         self.requested = requested
         self.topic_name = topic_name
         self.last_sent = NOTHING_SENT
+        self.turn = 0
 
 
 Partitions: TypeAlias = dict[PartitionKey, SessionPartition[FetchParams]]
@@ -89,7 +92,7 @@ class FetchSession(Generic[FetchParams]):
         partitions: the partitions in read order.
     """
 
-    __slots__ = ("created_ms", "epoch", "partitions", "session_id", "takes_ids", "used_ms")
+    __slots__ = ("_turns", "created_ms", "epoch", "partitions", "session_id", "takes_ids", "used_ms")
 
     def __init__(self, session_id: int, partitions: Partitions[FetchParams], *, takes_ids: bool, now_ms: int) -> None:
         self.session_id = session_id
@@ -98,6 +101,14 @@ class FetchSession(Generic[FetchParams]):
         self.partitions = partitions
         self.created_ms = now_ms
         self.used_ms = now_ms
+        self._turns = count()
+        for partition in partitions.values():
+            partition.turn = next(self._turns)
+
+    def select(self, keys: Iterable[PartitionKey]) -> Partitions[FetchParams]:
+        """Return some of the partitions in read order, at a cost that does not depend on the others."""
+        partitions = self.partitions
+        return {key: partitions[key] for key in sorted(keys, key=lambda key: partitions[key].turn)}
 
     def change(
         self, requested: Mapping[PartitionKey, SessionPartition[FetchParams]], forgotten: Iterable[PartitionKey]
@@ -107,6 +118,7 @@ class FetchSession(Generic[FetchParams]):
             known = self.partitions.get(key)
             if known is None:
                 self.partitions[key] = partition
+                partition.turn = next(self._turns)
             else:
                 known.requested = partition.requested
         for key in forgotten:
@@ -128,6 +140,7 @@ class FetchSession(Generic[FetchParams]):
             return False
         if has_records:
             self.partitions[key] = self.partitions.pop(key)
+            partition.turn = next(self._turns)
         elif offsets == partition.last_sent and not force:
             return False
         partition.last_sent = offsets
@@ -141,9 +154,18 @@ class FetchSessions(Generic[FetchParams]):
         sessions_max: the maximum number of sessions. 0 disables them.
         partitions_max: the maximum number of partitions across all sessions.
         new_id: returns a random positive id.
+        on_ended: called with the id of each session that is closed or evicted.
     """
 
-    def __init__(self, *, sessions_max: int, partitions_max: int, new_id: Callable[[], int]) -> None:
+    def __init__(
+        self,
+        *,
+        sessions_max: int,
+        partitions_max: int,
+        new_id: Callable[[], int],
+        on_ended: Callable[[int], None] = lambda _: None,
+    ) -> None:
+        self._on_ended = on_ended
         self._sessions_max = sessions_max
         self._partitions_max = partitions_max
         self._new_id = new_id
@@ -189,9 +211,9 @@ class FetchSessions(Generic[FetchParams]):
         if _has_oversized_name(requested):
             self.end(session_id)
             return ErrorCode.FETCH_SESSION_ID_NOT_FOUND
-        count = len(session.partitions)
+        count_before = len(session.partitions)
         session.change(requested, forgotten)
-        self.partition_count += len(session.partitions) - count
+        self.partition_count += len(session.partitions) - count_before
         if not session.partitions:
             self.end(session_id)
             return None
@@ -212,6 +234,7 @@ class FetchSessions(Generic[FetchParams]):
         session = self._sessions.pop(session_id, None)
         if session is not None:
             self.partition_count -= len(session.partitions)
+            self._on_ended(session_id)
 
     def _make_room(self, size: int, *, now_ms: int) -> bool:
         if self._sessions_max == 0 or size > self._partitions_max:

@@ -35,6 +35,11 @@ class AclAuthorizer:
         """Replace all ACLs atomically. Any thread may call this."""
         self._index = _Index(acls)
 
+    @property
+    def revision(self) -> object:
+        """An object that is replaced whenever the ACLs are."""
+        return self._index
+
     def is_allowed(self, requester: Requester, operation: Operation, resource_type: ResourceType, name: str) -> bool:
         """See `Authorizer`."""
         index, key = self._index, (requester.principal, requester.host, operation, resource_type, name)

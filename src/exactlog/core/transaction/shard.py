@@ -397,7 +397,7 @@ class TransactionShard:
         """Return the records that reproduce the head state. Rewriting them makes all earlier records obsolete."""
         return self._head.live_records()
 
-    def pending_records(self) -> Iterable[tuple[ProducerId, CoordinatorRecord]]:
+    def pending_records(self, _: Iterable[CoordinatorRecord], /) -> Iterable[tuple[ProducerId, CoordinatorRecord]]:
         """Return nothing, because this log never contains transactions."""
         return ()
 

@@ -48,10 +48,11 @@ class TransactionTable:
             self._unknown[record.key] = record.value
 
     def live_records(self) -> Iterator[AnyTransactionRecord]:
-        """Yield one record for each key that has a value. Replaying them rebuilds this table."""
-        for transactional_id, entry in self._entries.items():
-            yield TransactionRecord(transactional_id, entry)
-        for key, value in self._unknown.items():
+        """Yield one record for each key that has a value. The table may change between two records."""
+        for transactional_id in list(self._entries):
+            if (entry := self._entries.get(transactional_id)) is not None:
+                yield TransactionRecord(transactional_id, entry)
+        for key, value in self._unknown.items():  # only loading changes them
             yield UnknownRecord(key, value)
 
 

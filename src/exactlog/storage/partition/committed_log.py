@@ -152,7 +152,7 @@ class CommittedLog:
         return find_aborted(self.segments, start_offset, end_offset)
 
     def watch(self, callback: Callable[[], None]) -> None:
-        """Call back whenever the high watermark or last stable offset moves, or the partition fails."""
+        """Call back whenever the log start, high watermark or last stable offset moves, or the partition fails."""
         self._watchers[callback] = None
 
     def unwatch(self, callback: Callable[[], None]) -> None:
@@ -206,7 +206,6 @@ class CommittedLog:
         """
         self.table.replay(version.decoded)
         self.unpublished_bytes -= sum([group.size for group in version.pending.groups])
-        stable_before = self.last_stable_offset
         self._move_stable_end()
         self._checkpointer.count(len(version.write.content))
         change = version.pending.change
@@ -215,7 +214,7 @@ class CommittedLog:
         prepared = self.prepare_checkpoint(version, self.segments, now_ms=now_ms) if is_in_round else version.checkpoint
         if prepared is not None:
             self._checkpointer.write(self.table, prepared, now_ms=now_ms)
-        if self.last_stable_offset != stable_before:
+        if change is not None and change.log_start_offset is not None:  # only this can move the last stable offset here
             self.notify()
 
     def _change_segments(self, change: TableChange, *, now_ms: int) -> None:

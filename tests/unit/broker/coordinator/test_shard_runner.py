@@ -4,7 +4,7 @@ import asyncio
 
 import pytest
 
-from exactlog.broker.coordinator import shard_runner
+from exactlog.broker.coordinator import log_rewrite, shard_runner
 from exactlog.broker.coordinator.loading import load_shard
 from exactlog.broker.coordinator.pending_records import KeepAllBuffer, KeepLatestBuffer
 from exactlog.core.model.decisions import Decision, PendingResponse
@@ -236,6 +236,52 @@ async def test_log_is_bounded_by_rewriting_live_records(directory, shard, monkey
     again = await Shard(directory, directory.open()).load()
     assert again.machine.head == shard.machine.head
     assert len(again.machine.head) == 7
+
+
+@pytest.mark.parametrize("fails", [False, True])
+async def test_rewrite_takes_one_step_in_each_round_and_keeps_concurrent_changes(directory, shard, monkeypatch, fails):
+    expected = {f"name-{number}": number for number in range(40)}
+    for name, number in expected.items():
+        shard.put(name, number)
+    shard.rounds.run()
+    partition = shard.partition
+    monkeypatch.setattr(log_rewrite, "STEP_RECORDS_MAX", 5)
+    monkeypatch.setattr(shard_runner, "COORDINATOR_LOG_BYTES_MAX", 100)
+
+    for number in range(7):
+        before = partition.high_watermark
+        shard.put(f"name-{39 - number}", None)
+        shard.put(f"name-{5 * number}", -1)
+        shard.rounds.run()
+        assert partition.high_watermark - before <= 2 + 5
+        assert partition.log_start_offset == 0
+        expected[f"name-{5 * number}"] = -1
+        del expected[f"name-{39 - number}"]
+        if fails and number == 3:
+            shard.rounds.finish(shard.rounds.take(), [WriteFailed("no space left", 0)])
+            break
+    shard.rounds.run()
+    shard.rounds.run()
+
+    assert partition.log_start_offset == (0 if fails else 42)
+    directory.restart()
+    assert (await Shard(directory, directory.open()).load()).machine.committed == expected
+
+
+async def test_log_start_moves_only_after_the_trim_delay(directory, monkeypatch):
+    shard = await Shard(directory, directory.make(), trim_delay_ms=10_000).load()
+    monkeypatch.setattr(shard_runner, "COORDINATOR_LOG_BYTES_MAX", 1)
+    shard.put("a", 1)
+    shard.rounds.run()
+
+    starts = []
+    for elapsed_ms in (9_999, 1):
+        shard.clock.time_ms += elapsed_ms
+        shard.timers.fire_due()
+        shard.rounds.run()
+        starts.append(shard.partition.log_start_offset)
+
+    assert starts == [0, 1]
 
 
 async def test_failed_rewrite_changes_nothing(directory, shard, monkeypatch):

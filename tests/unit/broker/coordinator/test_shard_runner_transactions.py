@@ -318,7 +318,7 @@ async def test_load_restores_open_committed_and_aborted_transactions(directory, 
 
 async def test_rewrite_keeps_an_open_transaction_and_trims_the_log_after_it_ends(directory, shard, monkeypatch):
     monkeypatch.setattr(shard_runner, "COORDINATOR_LOG_BYTES_MAX", 1_000)
-    shard.put("before", 0)
+    shard.put("p", 0)
     shard.put_pending("p", 1, producer=1)
     for number in range(100):
         shard.put(f"name-{number % 3}", number)
@@ -331,24 +331,24 @@ async def test_rewrite_keeps_an_open_transaction_and_trims_the_log_after_it_ends
 
     again = await reloaded(directory)
     partition = again.partition
-    assert again.machine.head == {"before": 0, "name-0": 99, "name-1": 97, "name-2": 98}
+    assert again.machine.head == {"p": 0, "name-0": 99, "name-1": 97, "name-2": 98}
     assert again.machine.pending == {1: {"p": 1}}
     for number in range(100):  # causes a rewrite while the transaction is still open
         again.put("name-0", number)
         again.rounds.run()
+    assert partition.log_start_offset == 1
     again.end(producer=1)
-    again.rounds.run()
-    again.rounds.run()
-    assert partition.log_start_offset > 100
+    for _ in range(20):  # causes the next rewrite
+        again.put("name-0", 99)
+        again.rounds.run()
+    assert partition.log_start_offset > 200
     last = await reloaded(directory)
-    assert (
-        last.machine.head == last.machine.committed == {"before": 0, "name-0": 99, "name-1": 97, "name-2": 98, "p": 1}
-    )
+    assert last.machine.head == last.machine.committed == {"name-0": 99, "name-1": 97, "name-2": 98, "p": 1}
     assert last.machine.pending == {}
 
 
 @pytest.mark.parametrize("ended", [(), (1,), (2,), (1, 2), (1, 3), (1, 2, 3)])
-async def test_log_start_stays_until_all_rewritten_transactions_have_ended(shard, monkeypatch, ended):
+async def test_log_keeps_the_transactions_that_were_open_during_the_rewrite(shard, monkeypatch, ended):
     """Otherwise a load would see their records in another order, and the order decides which offset commit wins."""
     shard.put("before", 0)
     shard.put_pending("p", 1, producer=1)
@@ -361,7 +361,7 @@ async def test_log_start_stays_until_all_rewritten_transactions_have_ended(shard
     shard.rounds.run()
     shard.rounds.run()
 
-    assert shard.partition.log_start_offset == (4 if len(ended) == 3 else 1)
+    assert shard.partition.log_start_offset == 1
 
 
 async def test_log_with_only_transactional_records_is_bounded(directory, shard, monkeypatch):
@@ -381,7 +381,7 @@ async def test_rewrite_keeps_the_epoch_of_an_open_transaction(shard, monkeypatch
     shard.put_pending("p", 1, epoch=6)
     shard.rounds.run()
     monkeypatch.setattr(shard_runner, "COORDINATOR_LOG_BYTES_MAX", 10)
-    shard.put("a", 1)
+    shard.put("p", 0)
     shard.rounds.run()
     assert shard.machine.pending_committed == {1: {"p": 1}}
     (open_transaction,) = shard.partition.open_transactions()

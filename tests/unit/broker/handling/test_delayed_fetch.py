@@ -6,8 +6,9 @@ from types import SimpleNamespace
 
 import pytest
 
-from exactlog.broker.handling.delayed_fetch import DelayedFetch, Watched
+from exactlog.broker.handling.delayed_fetch import DelayedFetch
 from exactlog.broker.request_context import RequestContext, abandon_requests
+from exactlog.broker.state.idle_partitions import IdlePartitions, Watched
 from exactlog.broker.timers import Timers
 from exactlog.core.model.errors import DamageError
 from tests.support.partitions import ManualClock
@@ -93,10 +94,11 @@ def connection():
 def start(connection, context_of):
     """Return a function that starts a fetch for 100 bytes and returns a list with one entry per completion."""
 
-    def start(*partitions, wait_ms=NEVER_MS, then=None, is_committed_only=False, offset=0, bytes_wanted=100):
+    def start(*partitions, wait_ms=NEVER_MS, then=None, is_committed_only=False, offset=0, bytes_wanted=100, idle=None):
         went_off = []
         DelayedFetch(
-            [Watched(partition, offset) for partition in partitions],
+            [Watched(partition, offset, partition.size_bytes) for partition in partitions],
+            idle=idle,
             bytes_wanted=bytes_wanted,
             wait_ms=wait_ms,
             is_committed_only=is_committed_only,
@@ -187,7 +189,7 @@ async def test_failing_fetch_closes_its_connection_and_other_fetches_complete(st
     start(partition, then=fail)
     other_connection_went_off = []
     DelayedFetch(
-        [Watched(partition, 0)],
+        [Watched(partition, 0, 0)],
         bytes_wanted=1,
         wait_ms=NEVER_MS,
         is_committed_only=False,
@@ -211,6 +213,41 @@ async def test_fetch_does_not_wait_on_an_already_closed_connection(connection, s
 
     assert partition.watchers == []
     assert connection.session is None
+
+
+def resting(*partitions):
+    idle = IdlePartitions(range(len(partitions)))
+    for key, partition in enumerate(partitions):
+        idle.rest(key, Watched(partition, 0, partition.size_bytes))
+    return idle
+
+
+async def test_fetch_counts_every_change_of_its_sessions_idle_partitions(start):
+    one, two, three = FakePartition(), FakePartition(), FakePartition()
+    idle = resting(one, two, three)
+    went_off = start(idle=idle)
+
+    one.grow(30)
+    two.grow(30)
+    assert went_off == []
+    one.grow(40)
+
+    assert len(went_off) == 1
+    assert idle.active == {0, 1}
+    assert one.watchers == two.watchers == []
+
+
+async def test_fetch_still_wakes_after_its_session_was_evicted(start):
+    one, two = FakePartition(), FakePartition()
+    idle = resting(one, two)
+    went_off = start(idle=idle)
+
+    idle.close()
+    assert went_off == []
+    one.grow(100)
+
+    assert len(went_off) == 1
+    assert one.watchers == two.watchers == []
 
 
 # --- read_committed -----------------------------------------------------------------------------------------------

@@ -48,8 +48,9 @@ def last_stable(log):
 
 def rewrite(group):
     """Append what a log rewrite would: all live records, followed by the pending ones."""
-    group.log += [(record.encode_key(), record.encode_value()) for record in group.shard.live_records()]
-    group.log += [PendingRecord(record, producer_id) for producer_id, record in group.shard.pending_records()]
+    live = list(group.shard.live_records())
+    group.log += [(record.encode_key(), record.encode_value()) for record in live]
+    group.log += [PendingRecord(record, producer_id) for producer_id, record in group.shard.pending_records(live)]
 
 
 def errors_of(waiting):

@@ -88,7 +88,7 @@ def test_transactional_records_in_the_transaction_log_violate_an_invariant():
     ):
         with pytest.raises(InvariantError):
             call()
-    assert list(shard.pending_records()) == []
+    assert list(shard.pending_records(shard.live_records())) == []
 
 
 # --- failed group commits ---------------------------------------------------------------------------------------
