@@ -20,6 +20,7 @@ def test_stream_offset_of_format_2_is_read():
 
 def test_event_id_is_read():
     assert parse_event_id("344@86bb4d19a0bd4f818927246f0bab526a.3.400") == ReadPosition(345, TOPIC_ID, 3, 400)
+    assert parse_event_id("344@86bb4d19a0bd4f818927246f0bab526a.3..900") == ReadPosition(345, TOPIC_ID, 3, 0, 900)
 
 
 def test_delta_export_keeps_its_identifiers():

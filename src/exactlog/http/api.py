@@ -250,7 +250,7 @@ async def stream_records(
     else:
         position = event_ids.parse_event_id(last_event_id)
         start = reads.resolve_start(log, str(event_ids.resume_offset(log, position)), query.isolation)
-        position = event_ids.history_of(log).advance(position, start)
+        position = event_ids.history_of(log).advance(position, start, stable_end=position.stable_end)
     with exchange.server.waits.slot():
         await exchange.unless_disconnected(following.stream(exchange, log, position, query.isolation))
 

@@ -44,8 +44,11 @@ def resume_offset(log: PartitionLog, position: ReadPosition) -> int:
     change = check_position(position, history_of(log))
     if change is None:
         return max(position.offset, log.log_start_offset)
+    hint = f"To accept the loss, open the stream with from={change.resume.offset} and without Last-Event-ID."
     if change.kind is ChangeKind.TRIMMED:
-        raise OffsetOutOfRangeError(str(log.topic_partition), oldest=log.log_start_offset)
+        error = OffsetOutOfRangeError(str(log.topic_partition), oldest=log.log_start_offset)
+        error.hint = hint
+        raise error
     if change.kind is ChangeKind.RESTORED and position.topic_id is None:
         return position.offset  # A plain offset past the end gets the same problem as the parameter `from`.
     status, code = (409, "log-changed") if change.kind.is_other_log else (410, "data-loss")
@@ -53,5 +56,5 @@ def resume_offset(log: PartitionLog, position: ReadPosition) -> int:
         status,
         code,
         f"cannot resume the stream of {log.topic_partition}: {change.reason}",
-        hint=f"To accept the loss, open the stream with from={change.resume.offset} and without Last-Event-ID.",
+        hint=hint,
     )

@@ -10,7 +10,7 @@ from msgspec.structs import replace
 from exactlog.core.log.positions import ReadPosition
 from exactlog.core.model.authorization import Operation, ResourceType
 from exactlog.core.model.errors import ExactlogError, VersionUnknownError
-from exactlog.http.event_ids import print_event_id, resume_offset
+from exactlog.http.event_ids import history_of, print_event_id, resume_offset
 from exactlog.http.exchange import Exchange
 from exactlog.http.models import Isolation
 from exactlog.http.operations.reads import Page, check_online, publish, read_page, readable_end
@@ -64,8 +64,9 @@ async def stream(exchange: Exchange, log: PartitionLog, start: ReadPosition, iso
     read = partial(read_page, log, isolation=isolation, limit=_EVENTS_PER_WRITE_MAX, bytes_max=_BYTES_PER_WRITE_MAX)
     page = await read(resume_offset(log, start))  # can still fail with a status
     await send({"type": "http.response.start", "status": 200, "headers": _STREAM_HEADERS})
+    events = _Events(log, start)
     # An id without data sets the position to resume from, even if the client reconnects before the first record.
-    content, last = b"id: %b\n\n" % print_event_id(start).encode() + _events(log, page, start), b""
+    content, last = b"id: %b\n\n" % print_event_id(start).encode() + events.encode(page), b""
     try:
         while not waits.is_stopping and exchange.scope["method"] != "HEAD":
             await send({"type": "http.response.body", "body": content or b":\n\n", "more_body": True})
@@ -78,7 +79,7 @@ async def stream(exchange: Exchange, log: PartitionLog, start: ReadPosition, iso
                 offset = resume_offset(log, replace(start, offset=offset, epoch=None))
             page = await read(offset)
             _check_may_read(exchange, log)
-            content = _events(log, page, start)
+            content = events.encode(page)
     except (ExactlogError, OSError) as error:
         last = b"event: error\ndata: %b\n\n" % msgspec.json.encode(as_problem(error).problem)
     await send({"type": "http.response.body", "body": last})
@@ -89,12 +90,19 @@ def _check_may_read(exchange: Exchange, log: PartitionLog) -> None:
     exchange.caller.require(Operation.READ, ResourceType.TOPIC, log.topic_partition.topic)
 
 
-def _events(log: PartitionLog, page: Page, start: ReadPosition) -> bytes:
-    events = []
-    for each in page.found:
-        offset = each.record.offset + 1
-        compacted_end = start.compacted_end if start.compacted_end > offset else 0
-        event_id = print_event_id(ReadPosition(offset, start.topic_id, each.batch.leader_epoch, compacted_end))
-        data = msgspec.json.encode(json_record(log.topic_partition, each.record, each.batch))
-        events.append(b"id: %b\ndata: %b\n\n" % (event_id.encode(), data))
-    return b"".join(events)
+class _Events:
+    """Encodes the pages of one stream."""
+
+    def __init__(self, log: PartitionLog, start: ReadPosition) -> None:
+        self._log = log
+        self._position = start
+
+    def encode(self, page: Page) -> bytes:
+        history, events = history_of(self._log), []
+        for each in page.found:
+            # A restore that loses the marker of a transaction aborts it, so the id also covers that marker.
+            stable_end = page.end_offset if each.batch.is_transactional else self._position.stable_end
+            self._position = history.advance(self._position, each.record.offset + 1, stable_end=stable_end)
+            data = msgspec.json.encode(json_record(self._log.topic_partition, each.record, each.batch))
+            events.append(b"id: %b\ndata: %b\n\n" % (print_event_id(self._position).encode(), data))
+        return b"".join(events)

@@ -113,6 +113,41 @@ def test_stream_rejects_a_restore_that_aborts_a_transaction_of_which_it_has_read
     assert stream.attempt() is LogChangedError
 
 
+def test_event_stream_rejects_a_restore_that_aborts_a_transaction_that_it_has_sent(log):
+    events = start(log, "event-stream", "v1")
+
+    async def begin(client):
+        shared = await client.transactional_producer("slow").begin_shared()
+        await client.join_transaction(shared).produce(events.topic, [NewRecord(b"v2")], partition=0)
+        return shared
+
+    shared = log.run(begin)
+    restore = log.back_up()
+    log.run(lambda client: client.resume_transaction(shared).commit())
+    log.run(lambda client: settled(client, [events.topic]))
+    assert events.attempt() == ["v1", "v2"]
+    restore()
+    write(log, events, "w3")
+
+    assert events.attempt() is LogChangedError
+
+
+@pytest.mark.parametrize("name", ["stream-from-broker", pytest.param("event-stream", marks=pytest.mark.slow)])
+def test_restore_is_reported_after_the_new_records_were_trimmed_up_to_the_position(log, name):
+    reader = start(log, name, "v1")
+    restore = log.back_up()
+    write(log, reader, "v2")
+    assert reader.attempt() == ["v1", "v2"]
+    restore()
+    write(log, reader, "w2")
+    log.trim([reader.topic])
+    log.broker.restart()
+    write(log, reader, "w3")
+
+    assert reader.attempt() is LogChangedError
+    assert reader.resume(accepts_loss=True) == ["v1", "v2", "w3"]
+
+
 def test_checkpoint_of_format_1_resumes_and_is_protected_from_then_on(log):
     stream = start(log, "stream-from-broker", "v1")
     stream.resume()

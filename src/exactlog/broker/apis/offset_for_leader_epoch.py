@@ -80,6 +80,7 @@ def _find_end(
         leader_epoch=end.epoch,
         end_offset=end.end_offset,
         deleted_records_end=table.deleted_records_end if table.log_start_offset else -1,
+        deleted_records_epoch=table.deleted_records_epoch,
         removed_tombstones_end=table.removed_tombstones_end,
         compacted_end=compacted_end(table),
     )

@@ -94,6 +94,7 @@ class WireHistories:
                 end_offset=ends[topic_partition].offset or 0,
                 epochs=epochs,
                 deleted_records_end=None if extra.deleted_records_end < 0 else extra.deleted_records_end,
+                deleted_records_epoch=extra.deleted_records_epoch,
                 removed_tombstones_end=extra.removed_tombstones_end,
                 compacted_end=extra.compacted_end,
             )

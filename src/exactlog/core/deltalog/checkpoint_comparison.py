@@ -21,6 +21,8 @@ def find_table_difference(stored: TableSnapshot, replayed: TableSnapshot) -> str
     """Describe the first table field in which the checkpoint differs from the replay, or return None."""
     for name in TableSnapshot.__struct_fields__:
         stored_value, replayed_value = getattr(stored, name), getattr(replayed, name)
+        if name == "deleted_records_epoch" and 0 in {stored_value, replayed_value}:
+            continue  # The checkpoints of older releases lack it.
         if stored_value != replayed_value:
             return f"its {name} differs from the replay: {_shorten(stored_value)}, not {_shorten(replayed_value)}"
     return None

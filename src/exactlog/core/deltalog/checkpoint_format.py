@@ -166,6 +166,7 @@ class Checkpoint(JsonObject, frozen=True, kw_only=True, gc=False):
         txn_ids: the retained idempotency keys, oldest first.
         chain_crc: the `prev_crc` that the next version must have.
         deleted_records_end: see `TableState`. Absent if it equals `log_start_offset`.
+        deleted_records_epoch: see `TableState`. Absent if it is 0.
         removed_tombstones_end: see `TableState`. Absent if it is 0.
     """
 
@@ -195,6 +196,7 @@ class Checkpoint(JsonObject, frozen=True, kw_only=True, gc=False):
     metadata: TableMetadata
     chain_crc: Crc
     deleted_records_end: OffsetField | UnsetType = UNSET
+    deleted_records_epoch: LeaderEpochField | UnsetType = UNSET
     removed_tombstones_end: OffsetField | UnsetType = UNSET
 
 

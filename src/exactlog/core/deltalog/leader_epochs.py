@@ -38,6 +38,12 @@ def trim_epochs(entries: list[LeaderEpochEntry], *, log_start_offset: Offset) ->
         entries[0] = LeaderEpochEntry(epoch=entries[0].epoch, start_offset=log_start_offset)
 
 
+def epoch_at(entries: Sequence[LeaderEpochEntry], offset: int) -> LeaderEpoch:
+    """Return the epoch of an offset: the oldest one for an offset before all entries, and -1 without entries."""
+    index = bisect_right(entries, offset, key=lambda entry: entry.start_offset)
+    return entries[max(0, index - 1)].epoch if entries else LeaderEpoch(-1)
+
+
 def find_epoch_end(entries: Sequence[LeaderEpochEntry], epoch: int, *, log_end_offset: int) -> EpochEnd:
     """Find the end of an epoch: the start of the next known epoch, or the log end for the newest.
 

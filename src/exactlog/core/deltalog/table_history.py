@@ -38,6 +38,7 @@ def _history(
         end_offset=end_offset,
         epochs=tuple(EpochStart(entry.epoch, entry.start_offset) for entry in epochs),
         deleted_records_end=table.deleted_records_end,
+        deleted_records_epoch=table.deleted_records_epoch,
         removed_tombstones_end=table.removed_tombstones_end,
         compacted_end=compacted_end(table),
     )

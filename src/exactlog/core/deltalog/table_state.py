@@ -25,7 +25,7 @@ from exactlog.core.deltalog.checkpoint_format import (
     TxnIdEntry,
 )
 from exactlog.core.deltalog.commit_format import DecodedCommit, DeltaCommit, Operation, TableMetadata
-from exactlog.core.deltalog.leader_epochs import EpochEnd, begin_epoch, find_epoch_end, trim_epochs
+from exactlog.core.deltalog.leader_epochs import EpochEnd, begin_epoch, epoch_at, find_epoch_end, trim_epochs
 from exactlog.core.deltalog.log_path import SegmentFileKind, parse_segment_file_name
 from exactlog.core.deltalog.table_segments import TableSegment, check_removes_whole_segment, rewrite_segments
 from exactlog.core.model.errors import DamageError, InvariantError
@@ -64,6 +64,7 @@ class TableSnapshot(msgspec.Struct, frozen=True, kw_only=True):
     metadata: TableMetadata
     chain_crc: str
     deleted_records_end: Offset = Offset(0)
+    deleted_records_epoch: LeaderEpoch = LeaderEpoch(0)
     removed_tombstones_end: Offset = Offset(0)
 
     @property
@@ -102,6 +103,7 @@ class TableSnapshot(msgspec.Struct, frozen=True, kw_only=True):
             metadata=self.metadata,
             chain_crc=self.chain_crc,
             deleted_records_end=self.deleted_records_end if self.deleted_records_end < self.log_start_offset else UNSET,
+            deleted_records_epoch=self.deleted_records_epoch or UNSET,
             removed_tombstones_end=self.removed_tombstones_end or UNSET,
         )
 
@@ -124,12 +126,14 @@ class TableState:
         metadata: the table's identity and configuration, or None before version 0.
         chain_crc: the `prev_crc` that the next version must have.
         deleted_records_end: the deleted offsets from here to the log start held only markers and aborted records.
+        deleted_records_epoch: the leader epoch of the offset before `deleted_records_end`, or 0 if it is unknown.
         removed_tombstones_end: the offset after the last tombstone that compaction has removed, or 0.
     """
 
     __slots__ = (
         "chain_crc",
         "deleted_records_end",
+        "deleted_records_epoch",
         "last_stable_offset",
         "leader_epoch",
         "leader_epochs",
@@ -160,6 +164,7 @@ class TableState:
         self.metadata: TableMetadata | None = None
         self.chain_crc = NO_CRC
         self.deleted_records_end = self.removed_tombstones_end = Offset(0)
+        self.deleted_records_epoch = LeaderEpoch(0)
 
     @classmethod
     def from_checkpoint(cls, checkpoint: Checkpoint, *, table: str) -> "TableState":
@@ -182,6 +187,7 @@ class TableState:
         state.chain_crc = checkpoint.chain_crc
         records_end = checkpoint.deleted_records_end
         state.deleted_records_end = checkpoint.log_start_offset if records_end is UNSET else records_end
+        state.deleted_records_epoch = checkpoint.deleted_records_epoch or LeaderEpoch(0)
         state.removed_tombstones_end = checkpoint.removed_tombstones_end or Offset(0)
         return state
 
@@ -207,6 +213,7 @@ class TableState:
             metadata=self.metadata,
             chain_crc=self.chain_crc,
             deleted_records_end=self.deleted_records_end,
+            deleted_records_epoch=self.deleted_records_epoch,
             removed_tombstones_end=self.removed_tombstones_end,
         )
 
@@ -228,10 +235,11 @@ class TableState:
             begin_epoch(self.leader_epochs, commit.leader_epoch, start_offset=first_offset)
             self.leader_epoch = commit.leader_epoch
         if commit.log_start_offset > self.log_start_offset:
-            trim_epochs(self.leader_epochs, log_start_offset=commit.log_start_offset)
             records_end = commit.log_start_offset if commit.deleted_records_end is UNSET else commit.deleted_records_end
             if records_end > self.log_start_offset:  # otherwise this version deletes no committed record
                 self.deleted_records_end = records_end
+                self.deleted_records_epoch = epoch_at(self.leader_epochs, records_end - 1)
+            trim_epochs(self.leader_epochs, log_start_offset=commit.log_start_offset)
             self.log_start_offset = commit.log_start_offset
         if commit.removed_tombstones_end is not UNSET:
             self.removed_tombstones_end = max(self.removed_tombstones_end, commit.removed_tombstones_end)

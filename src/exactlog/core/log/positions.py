@@ -21,7 +21,7 @@ from exactlog.core.model.errors import DecodeError
 FORK_STEP_MIN: Final = 100
 """A broker that starts on a copy of its data directory raises its leader epoch by at least this much."""
 
-ORIGIN_PATTERN: Final = r"(?:@([0-9a-f]{32})?(?:\.([0-9]{1,10})?(?:\.([0-9]{1,19}))?)?)?"
+ORIGIN_PATTERN: Final = r"(?:@([0-9a-f]{32})?(?:\.([0-9]{1,10})?(?:\.([0-9]{1,19})?(?:\.([0-9]{1,19}))?)?)?)?"
 """Matches the result of `print_origin`."""
 
 
@@ -67,6 +67,7 @@ class PartitionHistory(Struct, frozen=True, kw_only=True):
         epochs: the leader epochs of the remaining offsets in ascending order. Empty if the broker does not report them.
         deleted_records_end: the offsets from here to `start_offset` held only transaction markers and aborted
             records. None if the broker does not report it.
+        deleted_records_epoch: the leader epoch of the offset before `deleted_records_end`, or 0 if it is unknown.
         removed_tombstones_end: the offset after the last tombstone that compaction has removed, or 0.
         compacted_end: the offset up to which the partition has been compacted, or 0.
     """
@@ -76,6 +77,7 @@ class PartitionHistory(Struct, frozen=True, kw_only=True):
     end_offset: int
     epochs: tuple[EpochStart, ...] = ()
     deleted_records_end: int | None = None
+    deleted_records_epoch: int = 0
     removed_tombstones_end: int = 0
     compacted_end: int = 0
 
@@ -168,12 +170,18 @@ def check_continuity(position: ReadPosition, history: PartitionHistory) -> LogCh
         return LogChange(ChangeKind.RECREATED, reason, history.begin(history.start_offset))
     is_checkable = position.epoch is not None and bool(history.epochs) and offset > history.epochs[0].start_offset
     if offset > history.end_offset:
-        found = f"but now ends at offset {history.end_offset}"
+        found = f"now ends at offset {history.end_offset}"
     elif is_checkable and history.epoch_before(offset) != position.epoch:
-        found = f"but now has other records from offset {_fork_offset(position, history)} on"
+        found = f"now has other records from offset {_fork_offset(position, history)} on"
+    elif (
+        position.epoch is not None
+        and position.epoch < history.deleted_records_epoch
+        and offset >= history.complete_from
+    ):
+        found = "has since had other records below that offset, which are deleted"
     else:
         return None
-    reason = f"the log had reached offset {offset}, {found}: it was restored from an older copy, or has lost records"
+    reason = f"the log was restored from an older copy or has lost records: it had reached offset {offset}, and {found}"
     resume_offset = max(history.start_offset, min(position.offset, _fork_offset(position, history)))
     return LogChange(ChangeKind.RESTORED, reason, history.begin(resume_offset))
 
@@ -204,10 +212,13 @@ def _start_of(entry: EpochStart) -> int:
 
 
 def print_origin(position: ReadPosition) -> str:
-    """Format the part of a cursor that follows its offset: `@TOPIC_ID.EPOCH.COMPACTED_END`, without unknown parts."""
+    """Format the part of a cursor that follows its offset: `@TOPIC_ID.EPOCH.COMPACTED_END.STABLE_END`.
+
+    Unknown parts are empty, and are omitted at the end.
+    """
     topic_id = "" if position.topic_id is None else UUID(position.topic_id).hex
     epoch = "" if position.epoch is None else position.epoch
-    return f"@{topic_id}.{epoch}.{position.compacted_end or ''}".rstrip(".@")
+    return f"@{topic_id}.{epoch}.{position.compacted_end or ''}.{position.stable_end or ''}".rstrip(".@")
 
 
 def parse_origin(text: str, *, offset: int) -> ReadPosition:
@@ -215,5 +226,11 @@ def parse_origin(text: str, *, offset: int) -> ReadPosition:
     found = re.fullmatch(ORIGIN_PATTERN, text)
     if found is None:
         raise DecodeError(f"{text!r} is not a topic id and an epoch")
-    topic_id, epoch, end = found.groups()
-    return ReadPosition(offset, topic_id and str(UUID(topic_id)), None if epoch is None else int(epoch), int(end or 0))
+    topic_id, epoch, compacted_end, stable_end = found.groups()
+    return ReadPosition(
+        offset,
+        topic_id and str(UUID(topic_id)),
+        None if epoch is None else int(epoch),
+        int(compacted_end or 0),
+        int(stable_end or 0),
+    )

@@ -1,6 +1,5 @@
 """Verifies the batches that each version adds, and replays their effect on producers and transactions."""
 
-from bisect import bisect_right
 from collections.abc import Iterator, Mapping, Sequence
 
 from msgspec import Struct
@@ -10,6 +9,7 @@ from exactlog.core.deltalog.canonical_json import print_crc
 from exactlog.core.deltalog.checkpoint_comparison import find_producers_difference
 from exactlog.core.deltalog.checkpoint_format import Checkpoint, LeaderEpochEntry
 from exactlog.core.deltalog.commit_format import DeltaCommit, Operation
+from exactlog.core.deltalog.leader_epochs import epoch_at
 from exactlog.core.log.producer_state import ProducerStates
 from exactlog.core.model.errors import DecodeError
 from exactlog.core.model.ids import Offset
@@ -215,7 +215,7 @@ class BatchVerifier:
 
 
 def _check_leader_epoch(walk: SegmentWalk, position: int, header: BatchHeader, reference: Reference) -> None:
-    leader_epoch = _epoch_at(reference.leader_epochs, header.base_offset)
+    leader_epoch = epoch_at(reference.leader_epochs, header.base_offset)
     if header.leader_epoch > leader_epoch:
         message = f"a batch has leader epoch {header.leader_epoch}, but its offset is in epoch {leader_epoch}"
         walk.report(Kind.LEADER_EPOCH_WRONG, message, version=reference.version, position=position)
@@ -223,12 +223,6 @@ def _check_leader_epoch(walk: SegmentWalk, position: int, header: BatchHeader, r
 
 def _base_offset(entry: tuple[str, SegmentWalk]) -> int:
     return entry[1].base_offset
-
-
-def _epoch_at(leader_epochs: Sequence[LeaderEpochEntry], offset: int) -> int:
-    """Return the leader epoch of an offset. Offsets before the known history get its first epoch."""
-    index = bisect_right(leader_epochs, offset, key=lambda entry: entry.start_offset)
-    return leader_epochs[max(0, index - 1)].epoch if leader_epochs else -1
 
 
 def _decode_all(walk: SegmentWalk, position: int, header: BatchHeader, reference: Reference) -> None:

@@ -46,6 +46,10 @@ def outcome(position, now):
         (history((0, 0), (1, 30), end=49), (ChangeKind.RESTORED, 49)),
         (history((0, 0), (1, 30), (900, 49)), (ChangeKind.RESTORED, 49)),
         (history((0, 0), (900, 20)), (ChangeKind.RESTORED, 20)),
+        (history((7, 50), start=50, deleted_records_epoch=1), None),
+        (history((7, 60), start=60, deleted_records_epoch=7), (ChangeKind.TRIMMED, 60)),
+        (history((900, 50), start=50, deleted_records_epoch=900), (ChangeKind.RESTORED, 50)),
+        (history((900, 52), start=52, deleted_records_end=50, deleted_records_epoch=900), (ChangeKind.RESTORED, 52)),
         (history((900, 40), start=40), (ChangeKind.RESTORED, 40)),
     ],
 )
@@ -100,7 +104,7 @@ def test_origin_text_round_trips(topic_id, epoch, compacted_end):
     assert parse_origin(print_origin(position), offset=7) == position
 
 
-@pytest.mark.parametrize("text", ["x", "@abc", "@.-1", "@.1.2.3"])
+@pytest.mark.parametrize("text", ["x", "@abc", "@.-1", "@.1.2.3.4"])
 def test_malformed_origin_is_rejected(text):
     with pytest.raises(DecodeError):
         parse_origin(text, offset=0)

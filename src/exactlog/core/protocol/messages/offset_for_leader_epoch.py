@@ -45,6 +45,7 @@ class EpochEndOffset(Structure):
     deleted_records_end: Annotated[Int64, Field("4+", tag=FIRST_TAG_OF_OUR_OWN, ignorable=True)] = -1
     removed_tombstones_end: Annotated[Int64, Field("4+", tag=FIRST_TAG_OF_OUR_OWN + 1, ignorable=True)] = 0
     compacted_end: Annotated[Int64, Field("4+", tag=FIRST_TAG_OF_OUR_OWN + 2, ignorable=True)] = 0
+    deleted_records_epoch: Annotated[Int32, Field("4+", tag=FIRST_TAG_OF_OUR_OWN + 3, ignorable=True)] = 0
 
 
 class OffsetForLeaderTopicResult(Structure):
