@@ -267,7 +267,6 @@ async def test_reader_keeps_its_version_until_the_files_are_deleted_and_then_get
             lambda: list(late.read(as_of_version=7)),
             lambda: late.size_between(1, 5),
             lambda: late.batch_bounds(1),
-            lambda: late.first_offset_at_or_after(0, 0, 8),
             lambda: node.records(as_of_version=8),
         ):
             with pytest.raises(VersionExpiredError) as raised:

@@ -81,19 +81,9 @@ def test_earlier_versions_keep_their_records(tmp_path, seed):
     newest = TableReader(OsFilesystem(), f"{tmp_path}/{NAME}").snapshot().version
     versions = range(0, newest + 1, 5)
     before = {version: everything(tmp_path, NAME, as_of_version=version) for version in versions}
-    times_before = [first_times(tmp_path, version) for version in versions]
     compact_at(tmp_path, NAME)
     for version in versions:
         assert everything(tmp_path, NAME, as_of_version=version) == before[version]
-    assert [first_times(tmp_path, version) for version in versions] == times_before
-
-
-def first_times(root, version):
-    """Return, for a sample of timestamps, the first offset of the version at or after each timestamp."""
-    table = TableReader(OsFilesystem(), f"{root}/{NAME}")
-    end = table.bounds(version).end_offset
-    times = sorted({record.timestamp_ms for record in everything(root, NAME, as_of_version=version)})[::7]
-    return [table.first_offset_at_or_after(time, 0, end, as_of_version=version) for time in times]
 
 
 @pytest.mark.parametrize("seed", SEEDS)

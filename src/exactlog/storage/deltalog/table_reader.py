@@ -290,34 +290,6 @@ class TableReader:
             return header.base_offset, header.next_offset
         return self._snapshot.next_offset, self._snapshot.next_offset
 
-    def first_offset_at_or_after(
-        self, timestamp_ms: int, start_offset: int, end_offset: int, *, as_of_version: int | None = None
-    ) -> int:
-        """Return the range's first offset whose batch has a timestamp at or after `timestamp_ms`, or `end_offset`.
-
-        Segments that the checkpoint covers completely are skipped by their recorded maximum timestamp. In the others,
-        batch headers are scanned.
-
-        Raises:
-            DamageError: a segment is corrupt.
-        """
-        version = self._snapshot.version if as_of_version is None else DeltaVersion(as_of_version)
-        with self._explaining_missing(start_offset):
-            for segment, entry in zip(*self._past.of(version, self._snapshot, self._segments), strict=True):
-                known = self._known_rows.get(entry.name)
-                if (
-                    known is not None
-                    and known.size == entry.size
-                    and known.max_timestamp < timestamp_ms
-                    and not segment.lacks_timestamps()
-                ):
-                    continue
-                start, end = max(start_offset, entry.base), min(end_offset, entry.next_offset)
-                for batch in _batches([segment], [entry], start, end):
-                    if _largest_timestamp(batch) >= timestamp_ms:
-                        return max(start_offset, batch.header.base_offset)
-        return end_offset
-
     def _extent(
         self,
         bounds: VersionBounds,
@@ -457,13 +429,6 @@ def _visible(extent: _Extent) -> Iterator[StoredBatch]:
         elif extent.is_committed_only and header.is_transactional and outcomes.is_aborted(batch):
             continue
         yield batch
-
-
-def _largest_timestamp(batch: StoredBatch) -> int:
-    segment, position, header = batch
-    if not header.lacks_max_timestamp:
-        return header.max_timestamp
-    return max((record.timestamp_ms for record in decode_records(segment.read_batch(position, header))), default=-1)
 
 
 def _batches(
