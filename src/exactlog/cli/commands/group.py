@@ -1,26 +1,26 @@
 """`exactlog group`: list, describe, reset and delete consumer groups."""
 
 import time
-from collections.abc import Iterable, Mapping, Sequence
+from collections.abc import Iterable, Sequence
 from functools import partial
 from typing import Final
 
 import click
 from msgspec import Struct
+from msgspec.structs import asdict
 
 from exactlog.cli.arguments.completion_names import complete_groups, complete_topics
-from exactlog.cli.arguments.offsets import ends_of, find_partitions, resolve, starts_of
-from exactlog.cli.arguments.positions import Position, parse_position
+from exactlog.cli.arguments.offsets import ends_of, find_partitions
+from exactlog.cli.arguments.positions import AtOffset, AtTime, End, Position, Start, parse_position
 from exactlog.cli.arguments.targets import split_target
 from exactlog.cli.client import run_with_client
 from exactlog.cli.commands.group_copy import copy_offsets
 from exactlog.cli.errors import InvalidUsageError
 from exactlog.cli.formats.output import Row, write_line, write_object, write_rows
 from exactlog.cli.settings import Group, Settings
-from exactlog.client.groups import EMPTY, CommittedOffset, GroupDescription, GroupListing
+from exactlog.client import offset_reset
+from exactlog.client.groups import CommittedOffset, GroupDescription, GroupListing
 from exactlog.client.ports import Client, IsolationLevel
-from exactlog.core.model.error_code import ErrorCode
-from exactlog.core.model.errors import KafkaError, NotFoundError
 from exactlog.core.model.ids import Offset, TimestampMs, TopicPartition
 
 _GROUP_COLUMNS: Final = ("group", "state", "protocol_type", "type")
@@ -181,39 +181,24 @@ async def reset_group(
         KafkaError: NON_EMPTY_GROUP, if the group has members.
         NotFoundError: a topic or partition does not exist.
     """
-    await _check_is_empty(client, group_id)
     topic_partitions: set[TopicPartition] = set()
     for topic, partition in targets:
         topic_partitions.update(await find_partitions(client, topic, () if partition is None else (partition,)))
-    starts = await starts_of(client, topic_partitions)
-    ends = await ends_of(client, topic_partitions, isolation=IsolationLevel.READ_UNCOMMITTED)
-    wanted = await resolve(client, position, ends)
-    new = {
-        topic_partition: min(max(wanted[topic_partition], starts[topic_partition]), ends[topic_partition])
-        for topic_partition in sorted(topic_partitions)
-    }
-    committed = await client.list_committed_offsets(group_id)
-    if is_applied:
-        await client.commit_offsets(group_id, new)
-    return [
-        _reset_row(topic_partition, committed, new[topic_partition], end=ends[topic_partition], is_applied=is_applied)
-        for topic_partition in new
-    ]
+    wanted = dict.fromkeys(topic_partitions, _reset_target(position))
+    resets = await offset_reset.reset_offsets(client, group_id, wanted, is_applied=is_applied)
+    return [{**asdict(each), "applied": is_applied} for each in resets]
 
 
-async def _check_is_empty(client: Client, group_id: str) -> None:
-    try:
-        described = await client.describe_group(group_id)
-    except NotFoundError:
-        return  # committing the offsets creates the group
-    if described.state != EMPTY:
-        raise KafkaError(
-            ErrorCode.NON_EMPTY_GROUP,
-            f"cannot reset the offsets of group {group_id}: it is {described.state} and has members, which would "
-            "overwrite the new offsets",
-            hint=f"Stop its members first; `exactlog group describe {group_id}` lists them. A crashed member is "
-            "removed when its session times out.",
-        )
+def _reset_target(position: Position) -> offset_reset.ResetTarget:
+    match position:
+        case Start():
+            return offset_reset.TO_START
+        case End():
+            return offset_reset.TO_END
+        case AtOffset(offset=offset):
+            return offset_reset.ResetTarget(offset=offset)
+        case AtTime(timestamp_ms=timestamp_ms):
+            return offset_reset.ResetTarget(timestamp_ms=timestamp_ms)
 
 
 def _summary(described: GroupDescription) -> dict[str, object]:
@@ -244,24 +229,6 @@ def _offset_row(
         "lag": lag,
         "member_id": reader,
         "metadata": None if committed is None else committed.metadata,
-    }
-
-
-def _reset_row(
-    topic_partition: TopicPartition,
-    committed: Mapping[TopicPartition, CommittedOffset],
-    new_offset: Offset,
-    *,
-    end: Offset,
-    is_applied: bool,
-) -> Row:
-    return {
-        "topic": topic_partition.topic,
-        "partition": topic_partition.partition,
-        "committed_offset": committed[topic_partition].offset if topic_partition in committed else None,
-        "new_offset": new_offset,
-        "end_offset": end,
-        "applied": is_applied,
     }
 
 

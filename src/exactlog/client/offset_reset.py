@@ -1,0 +1,74 @@
+"""Resets the committed offsets of a consumer group, for the command line and for HTTP."""
+
+from collections.abc import Mapping
+from typing import Final
+
+from msgspec import Struct
+
+from exactlog.client.groups import EMPTY
+from exactlog.client.ports import EARLIEST, LATEST, Client
+from exactlog.core.model.error_code import ErrorCode
+from exactlog.core.model.errors import KafkaError, NotFoundError
+from exactlog.core.model.ids import Offset, TimestampMs, TopicPartition
+
+
+class ResetTarget(Struct, frozen=True, kw_only=True):
+    """The first record at or after `timestamp_ms` if that is set, and otherwise `offset`."""
+
+    offset: int = 0
+    timestamp_ms: int | None = None
+
+
+TO_START: Final = ResetTarget(offset=0)
+TO_END: Final = ResetTarget(offset=2**63 - 1)
+
+
+class OffsetReset(Struct, frozen=True):
+    """A group's offset in one partition, before and after a reset."""
+
+    topic: str
+    partition: int
+    committed_offset: int | None
+    new_offset: int
+    end_offset: int
+
+
+async def reset_offsets(
+    client: Client, group_id: str, targets: Mapping[TopicPartition, ResetTarget], *, is_applied: bool
+) -> list[OffsetReset]:
+    """Compute a group's new offsets, each clamped to its partition's range, and commit them if `is_applied`.
+
+    Raises:
+        KafkaError: NON_EMPTY_GROUP, if the group has members.
+    """
+    await _check_is_empty(client, group_id)
+    starts = await client.list_offsets(dict.fromkeys(targets, EARLIEST))
+    ends = await client.list_offsets(dict.fromkeys(targets, LATEST))
+    times = {key: TimestampMs(each.timestamp_ms) for key, each in targets.items() if each.timestamp_ms is not None}
+    by_time = await client.list_offsets(times) if times else {}
+    committed = await client.list_committed_offsets(group_id)
+    resets = []
+    for key in sorted(targets):
+        start, end = starts[key].offset or 0, ends[key].offset or 0
+        wanted = by_time[key].offset if key in times else targets[key].offset
+        new = end if wanted is None else min(max(wanted, start), end)
+        resets.append(OffsetReset(*key, committed[key].offset if key in committed else None, new, end))
+    if is_applied:
+        offsets = {TopicPartition(each.topic, each.partition): Offset(each.new_offset) for each in resets}
+        await client.commit_offsets(group_id, offsets)
+    return resets
+
+
+async def _check_is_empty(client: Client, group_id: str) -> None:
+    try:
+        described = await client.describe_group(group_id)
+    except NotFoundError:
+        return  # committing the offsets creates the group
+    if described.state != EMPTY:
+        raise KafkaError(
+            ErrorCode.NON_EMPTY_GROUP,
+            f"cannot reset the offsets of group {group_id}: it is {described.state} and has members, which would "
+            "overwrite the new offsets",
+            hint=f"Stop its members first; `exactlog group describe {group_id}` lists them. A crashed member is "
+            "removed when its session times out.",
+        )
