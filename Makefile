@@ -123,6 +123,10 @@ bench-journal-spark: $(VENV)/.dev ## event journal jobs on Spark, compared with 
 bench-http: $(VENV)/.run ## appends over HTTP as a ratio to the Kafka protocol; idle memory with and without HTTP
 	@$(BIN)/python -m bench.http $(ARGS)
 
+.PHONY: bench-console
+bench-console: $(VENV)/.dev ## the console's first pages at ten times the size; commit P99 during a search
+	@$(BIN)/python -m bench.console $(ARGS)
+
 .PHONY: bench-security
 bench-security: $(VENV)/.dev ## transaction rate with SASL_SSL and 1,000 ACLs as a ratio to plaintext (Go)
 	@$(BIN)/python -m bench.security $(ARGS)

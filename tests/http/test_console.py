@@ -2,65 +2,19 @@
 
 import json
 import re
+from urllib.parse import quote
 
 import pytest
 
-from exactlog.testing import Broker
+from exactlog.testing import Broker, Security
 from tests.http.support import commit_offset, transact
-from tests.peers.debian_programs import chromium
-from tests.peers.gate import skip_without_peer
-from tests.peers.toolchain import PeerMissingError
+from tests.security.support import QUICK, USERS, acl, connected
 
 pytestmark = [pytest.mark.peer, pytest.mark.xdist_group("browser")]
 
-CHROMIUM_FLAGS = ["--disable-gpu", "--disable-quic", "--disable-background-networking", "--disable-component-update"]
 HOSTILE = (
     """</td><script>window.hacked=1</script><img src=x onerror="window.hacked=1"><b hx-get="/" hx-trigger="load">"""
 )
-
-
-@pytest.fixture(scope="module")
-def playwright():
-    with skip_without_peer():
-        try:
-            from playwright import sync_api
-        except ModuleNotFoundError as error:
-            raise PeerMissingError("Playwright is not installed; make test-full installs it") from error
-    sync_api.expect.set_options(timeout=30_000)
-    return sync_api
-
-
-@pytest.fixture(scope="module")
-def expect(playwright):
-    return playwright.expect
-
-
-@pytest.fixture(scope="module")
-def browser(playwright):
-    with skip_without_peer():
-        executable, environment = chromium()
-    with playwright.sync_playwright() as driver:
-        launched = driver.chromium.launch(executable_path=executable, args=CHROMIUM_FLAGS, env=environment)
-        yield launched
-        launched.close()
-
-
-@pytest.fixture
-def errors():
-    """Script errors, policy violations and failed loads. A test that expects some must clear them."""
-    found = []
-    yield found
-    assert found == []
-
-
-@pytest.fixture
-def page(browser, broker, errors):
-    context = browser.new_context(base_url=broker.http_url, viewport={"width": 1200, "height": 760})
-    opened = context.new_page()
-    opened.on("pageerror", lambda error: errors.append(str(error)))
-    opened.on("console", lambda message: errors.append(message.text) if message.type == "error" else None)
-    yield opened
-    context.close()
 
 
 def order(number, status):
@@ -94,6 +48,15 @@ def test_every_screen_shows_its_data_in_light_and_dark_and_fits_a_phone(broker, 
         "overview": ("/", r"Throughput.*records/s.*Commit latency.*refunds-1\s+Ongoing.*shipping"),
         "topics": ("/topics", r"orders\s+3\s+9\s+1\s"),
         "records": ("/topics/orders", r"8\s+open.*7\s+abort marker.*6\s+aborted.*5\s+commit marker.*4\s+committed"),
+        "search": ("/topics/orders?contains=1041&header=source", r"Left to search\s+0.*customer-1"),
+        "record": ("/topics/orders/record?partition=0&offset=1", r'customer-1.*\n  "status": "placed",.*source\s+web'),
+        "consumers": ("/topics/orders/consumers", r"analytics.*shipping"),
+        "setting": ("/topics/orders/setting?key=retention.ms", r"604800000.*can make the broker delete records"),
+        "grow": ("/topics/orders/grow", r"It has 3 now"),
+        "delete-topic": ("/topics/orders/delete", r"3 partitions.*analytics, shipping"),
+        "reset": ("/group/reset?id=shipping&to=start", r"orders:0\s+8\s+0\s+9\s+Reads 8 again"),
+        "delete-group": ("/group/delete?id=shipping", r"Delete the group shipping\?"),
+        "access": ("/access", r"not logged in.*There are no users.*not enforced"),
         "versions": ("/topics/orders/versions", r"Appended offset 2\s+order-1042.*Created the partition"),
         "details": ("/topics/orders/details", r"orders:2.*retention\.ms"),
         "transactions": ("/transactions", r"refunds-1\s+Ongoing.*orders:0\s+shipping.*checkout-2"),
@@ -155,12 +118,53 @@ def test_live_tail_shows_hostile_records_as_text_and_updates_their_state(broker,
     )
     transact(broker, HOSTILE, topic, "pending", end=None)
 
-    expect(page.locator("#offset-0 .data")).to_have_text([HOSTILE] * 4)
-    expect(page.locator("#offset-1 .owner")).to_have_text(HOSTILE)
+    expect(page.locator("#record-0-0 .data")).to_have_text([HOSTILE] * 4)
+    expect(page.locator("#record-0-1 .owner")).to_have_text(HOSTILE)
     transact(broker, HOSTILE, topic, "replacement", end="commit")
-    expect(page.locator("#offset-1 .badge")).to_have_text("aborted")
+    expect(page.locator("#record-0-1 .badge")).to_have_text("aborted")
     assert page.locator("main script, main img, main b").count() == 0
     assert page.evaluate("window.hacked") is None
+
+
+def test_hostile_text_stays_text_on_the_pages_of_records_searches_and_groups(broker, http, page, expect, topic):
+    record = {"key": HOSTILE, "value": {"json": {"note": HOSTILE}}, "headers": {HOSTILE: HOSTILE}}
+    http.post(f"topics/{topic}/records", {"records": [record]})
+    commit_offset(broker, HOSTILE, topic, 1)
+    text = quote(HOSTILE, safe="")
+
+    for path in (
+        f"/topics/{topic}/record?partition=0&offset=0",
+        f"/topics/{topic}?contains={text}&key={text}",
+        f"/topics/{topic}/consumers?search={text}",
+        f"/topics/{topic}/delete",
+        f"/groups?search={text}",
+        f"/group/reset?id={text}&to=start",
+        f"/group/delete?id={text}",
+    ):
+        page.goto(path)
+        expect(page.locator("main")).to_contain_text(HOSTILE)
+        assert page.locator("main script, main img, main b").count() == 0
+        assert page.evaluate("window.hacked") is None
+    page.get_by_role("button", name="Delete the group").click()
+    expect(page.get_by_role("status")).to_have_text("The group was deleted.")
+
+
+def test_logged_in_user_sees_its_name_the_users_and_the_acls(browser, expect, tmp_path):
+    with Broker(http=True, config=QUICK, security=Security(USERS, acls=True)) as secured:
+        with connected(secured) as admin:
+            admin.add_acls(acl("alice", "READ", "TOPIC", "orders"), acl("bob", "WRITE", "TOPIC", HOSTILE))
+        credentials = {"username": "admin", "password": USERS["admin"]}
+        with browser.new_context(http_credentials=credentials, ignore_https_errors=True) as context:
+            page = context.new_page()
+            page.goto(f"{secured.http_url}/access")
+
+            expect(page.locator("header")).to_contain_text("Logged in as admin")
+            expect(page.get_by_role("region", name="Users").get_by_role("rowheader")).to_have_text(sorted(USERS))
+            page.screenshot(path=tmp_path / "access.png", caret="initial")
+            page.get_by_role("searchbox").fill("bob")
+            page.keyboard.press("Enter")
+            row = page.get_by_role("region", name="ACLs").locator("tbody th, tbody td")
+            expect(row).to_have_text(["User:bob", "allow", "write", "topic", HOSTILE, "literal", "*"])
 
 
 def tab_to(page, target):

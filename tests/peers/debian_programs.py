@@ -1,4 +1,4 @@
-"""Find kcat and Chromium on the PATH, or unpack their Debian packages into `.cache/`, which does not need root."""
+"""Find kcat, Chromium and nginx on the PATH, or unpack their Debian packages into `.cache/` without root."""
 
 import os
 import shutil
@@ -21,6 +21,13 @@ def chromium() -> tuple[str, Mapping[str, str]]:
     if installed := os.environ.get("CHROMIUM") or shutil.which("chromium") or shutil.which("google-chrome"):
         return installed, dict(os.environ)
     return unpacked("chromium", "usr/lib/chromium/chromium")
+
+
+def nginx() -> tuple[str, Mapping[str, str]]:
+    """Return the nginx program and the environment to run it in."""
+    if installed := shutil.which("nginx"):
+        return installed, dict(os.environ)
+    return unpacked("nginx", "usr/sbin/nginx")
 
 
 def unpacked(package: str, program: str) -> tuple[str, Mapping[str, str]]:

@@ -41,6 +41,7 @@ NEEDS = {
             "offsets": [{"group": "NAME-new", "topic": "NAME", "partition": 0, "offset": 0}],
         },
     ),
+    "GET /api/v1/topics/{topic}/records": (READ, None),
     f"GET {PARTITION}/records": (READ, None),
     f"GET {PARTITION}/stream": (READ, None),
     f"GET {PARTITION}/versions": (READ, None),
@@ -55,6 +56,11 @@ NEEDS = {
     "GET /api/v1/transactions/{id:path}": ([("DESCRIBE", ID)], None),
     "GET /api/v1/groups": (LISTS[GROUP], None),
     "GET /api/v1/groups/{group:path}": ([("DESCRIBE", GROUP)], None),
+    "PUT /api/v1/groups/{group:path}/offsets": (
+        [*READ, ("READ", GROUP)],
+        {"offsets": [{"topic": "NAME", "offset": "end"}]},
+    ),
+    "DELETE /api/v1/groups/{group:path}": ([("DELETE", GROUP)], None),
     "GET /api/v1/cluster": ([], None),
     "GET /metrics": ([("DESCRIBE", CLUSTER), *LISTS[TOPIC]], None),
     "GET /livez": ([], None),
@@ -67,16 +73,40 @@ NEEDS = {
     "POST /topics/{topic}": (WRITE, "partition=0&value=a"),
     "GET /topics/{topic}/versions": (READ, None),
     "GET /topics/{topic}/details": (DESCRIBE, None),
+    "GET /topics/{topic}/record": (READ, None),
+    "GET /topics/{topic}/download": (READ, None),
+    "GET /topics/{topic}/consumers": (DESCRIBE, None),
+    "GET /topics/{topic}/setting": ([*DESCRIBE, ("DESCRIBE_CONFIGS", TOPIC)], None),
+    "POST /topics/{topic}/setting": ([*DESCRIBE, ("ALTER_CONFIGS", TOPIC)], "value=5000"),
+    "GET /topics/{topic}/grow": (DESCRIBE, None),
+    "POST /topics/{topic}/grow": ([("ALTER", TOPIC)], "partitions=9"),
+    "GET /topics/{topic}/delete": (DESCRIBE, None),
+    "POST /topics/{topic}/delete": ([("DELETE", TOPIC)], "name=NAME&topic_id=TOPIC_ID"),
     "GET /transactions": (LISTS[ID], None),
     "GET /transaction": ([("DESCRIBE", ID)], None),
     "GET /transaction/abort": ([("DESCRIBE", ID)], None),
     "POST /transaction/abort": ([("WRITE", ID)], "started_at=STARTED"),
     "GET /groups": (LISTS[GROUP], None),
     "GET /group": ([("DESCRIBE", GROUP)], None),
+    "GET /group/reset": ([("DESCRIBE", GROUP), *DESCRIBE], None),
+    "POST /group/reset": ([*READ, ("READ", GROUP)], 'offsets=[{"topic":"NAME","offset":0}]'),
+    "GET /group/delete": ([("DESCRIBE", GROUP)], None),
+    "POST /group/delete": ([("DELETE", GROUP)], None),
+    "GET /access": ([("DESCRIBE", CLUSTER)], None),
     "GET /cluster": ([("DESCRIBE", CLUSTER)], None),
     "GET /static/{name}": ([], None),
 }
 """For each route, its permissions and a valid body. Without a permission the status is 403, unless it is `HIDDEN`."""
+
+QUERIES = {
+    "GET /topics/{topic}/record": "partition=0&offset=0",
+    "GET /topics/{topic}/download": "partition=0&offset=0",
+    "GET /topics/{topic}/setting": "key=retention.ms",
+    "POST /topics/{topic}/setting": "key=retention.ms",
+    "GET /group/reset": "id=NAME-offsets&topic=NAME&to=end",
+    "POST /group/reset": "id=NAME-offsets",
+    "POST /group/delete": "id=NAME-offsets",
+}
 
 _numbers = count()
 
@@ -126,17 +156,21 @@ def user_with(admin):
     return create
 
 
-def call(http, route, name, started=0):
-    """Send the route's valid request for the topic, group and transactional id `name`. Return status and content."""
+def call(http, route, topic, started=0):
+    """Send the route's valid request for the topic and its group and transactional id. Return status and content."""
     method, path = route.split()
-    body = NEEDS[route][1]
+    name, body = topic.name, NEEDS[route][1]
     text = (
         (json.dumps(body) if isinstance(body, dict) else body or "")
         .replace("NAME", name)
         .replace("STARTED", str(started))
+        .replace("TOPIC_ID", str(topic.topic_id))
     )
-    query = f"?id={name}" if path in {"/transaction", "/transaction/abort", "/group"} else ""
-    path = path.replace(":path", "").format(topic=name, id=name, group=name, partition=0, version=0, name="icon.svg")
+    query = "?" + QUERIES.get(route, "id=NAME" if re.match(r"/(transaction|group)\b", path) else "").replace(
+        "NAME", name
+    )
+    group = name if method == "GET" else f"{name}-offsets"  # only a group without members can be changed
+    path = path.replace(":path", "").format(topic=name, id=name, group=group, partition=0, version=0, name="icon.svg")
     with http.open(method, path + query, text.encode() or None) as response:
         return response.status, b"" if path.endswith("/stream") else response.read()
 
@@ -149,14 +183,16 @@ def test_every_route_has_a_row():
 def test_route_needs_a_password_and_exactly_its_permissions(broker, admin, user_with, route):
     needs, topic = NEEDS[route][0], admin.create_topic()
     prepare(admin, topic)
+    if "offset=0" in QUERIES.get(route, ""):
+        admin.produce(topic, batch_of(b"a"))
     started = Https(broker, "admin").get(f"transactions/{topic.name}").json["started_at"] if "abort" in route else 0
 
-    assert call(Https(broker), route, topic.name)[0] == (200 if route in PROBES else 401)
+    assert call(Https(broker), route, topic)[0] == (200 if route in PROBES else 401)
     for missing in needs:
         user = user_with(*(need[:2] for need in needs if need != missing))
-        status, content = call(Https(broker, user), route, topic.name, started)
+        status, content = call(Https(broker, user), route, topic, started)
         assert (status, NAME.search(content)) == (200, None) if HIDDEN in missing else status == 403, missing
-    status, content = call(Https(broker, user_with(*(need[:2] for need in needs))), route, topic.name, started)
+    status, content = call(Https(broker, user_with(*(need[:2] for need in needs))), route, topic, started)
     assert status in {200, 201, 204, 303}, content
     assert NAME.search(content) or not any(HIDDEN in need for need in needs)
 

@@ -23,6 +23,7 @@ from exactlog.backup.cut import (
 from exactlog.backup.errors import BackupConflictError, BackupUnavailableError
 from exactlog.backup.object_store import ObjectStore
 from exactlog.backup.writer import BackupWriter
+from exactlog.broker.backups import BackupSummary
 from exactlog.broker.coordinator.shards import LoadedShards
 from exactlog.broker.coordinator.transactions import TransactionCoordinator
 from exactlog.broker.timers import Timers
@@ -124,6 +125,11 @@ class ContinuousBackup:
         """Take the first cut, and then one at each interval."""
         self._is_due.set()
         self._task = asyncio.ensure_future(self._run())
+
+    def summary(self) -> BackupSummary:
+        """See `Backups`."""
+        newest = self._writer.newest
+        return BackupSummary(self._current_ms or (None if newest is None else newest.time_ms), self._error)
 
     async def status(self, ticket: int) -> BackupStatus:
         """See `Backups`."""

@@ -2,11 +2,28 @@
 
 from typing import Protocol
 
+from msgspec import Struct
+
 from exactlog.core.protocol.messages.describe_log_dirs import BackupStatus
+
+
+class BackupSummary(Struct, frozen=True):
+    """The state of a backup.
+
+    Attributes:
+        complete_ms: the backup has everything that was acknowledged before this time. None without any cut.
+        error: why the last attempt failed, or empty.
+    """
+
+    complete_ms: int | None
+    error: str
 
 
 class Backups(Protocol):
     """The continuous backup of a running broker."""
+
+    def summary(self) -> BackupSummary:
+        """Report on the backup without requesting a cut."""
 
     async def status(self, ticket: int) -> BackupStatus:
         """Wait briefly for a cut and report on it.

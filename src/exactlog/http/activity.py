@@ -42,6 +42,10 @@ class Activity:
         self._last = self._totals()
         services.timers.set(self, INTERVAL_MS, self._sample)
 
+    def count_commits(self) -> int:
+        """Return the number of Produce and EndTxn requests so far."""
+        return sum(latency.count for latency in self._latencies)
+
     def _sample(self) -> None:
         self._services.timers.set(self, INTERVAL_MS, self._sample)
         before, now = self._last, self._totals()
@@ -62,6 +66,6 @@ class Activity:
             self._services.clock.monotonic_ms(),
             sum(log.end_offset - log.opened_end_offset for log in logs),
             sum(log.size_bytes for log in logs),
-            sum(latency.count for latency in self._latencies),
+            self.count_commits(),
             sum(latency.sum for latency in self._latencies),
         )

@@ -3,22 +3,25 @@
 import asyncio
 import re
 from collections.abc import Awaitable, Callable, Mapping
-from datetime import UTC, datetime, timedelta
 from functools import cache
 from typing import Annotated, Any, Final, TypeVar
 
 from msgspec import UNSET, Meta, Struct, defstruct
-from msgspec.structs import asdict
+from msgspec.structs import asdict, replace
 from starlette.responses import Response
 
 from exactlog.core.model.authorization import Operation
+from exactlog.core.model.ids import TopicPartition
 from exactlog.http import event_ids, following, models
 from exactlog.http.exchange import Exchange, convert, json_response
 from exactlog.http.limits import FOLLOWER_LAG_WAIT_S, WAIT_S_MAX
-from exactlog.http.operations import appends, cluster, groups, reads, topics, transactions, versions
+from exactlog.http.operations import appends, browsing, cluster, groups, reads, topics, transactions, versions
+from exactlog.http.operations.listing import page_of
+from exactlog.http.operations.selection import Cursor, Selection, parse_cursor, print_cursor
 from exactlog.http.operations.transaction_runner import TopicRecord
 from exactlog.http.problems import invalid
 from exactlog.http.record_json import json_record, new_record
+from exactlog.http.times import parse_time
 from exactlog.storage.partition.partition_log import PartitionLog
 
 PREFIX: Final = "/api/v1"
@@ -43,7 +46,6 @@ HEADER_PARAMETERS: Final[Mapping[str, Any]] = {
 }
 
 _PARTITION: Final = "/topics/{topic}/partitions/{partition}"
-_EPOCH: Final = datetime(1970, 1, 1, tzinfo=UTC)
 
 Function = TypeVar("Function", bound=Callable[..., Awaitable[Any]])
 
@@ -166,7 +168,7 @@ async def append_records(
     """Append records to the partitions that their keys select. With an Idempotency-Key, this is one transaction."""
     records = [new_record(record) for record in body.records]
     if idempotency_key is None:
-        return await appends.append_by_key(exchange.caller, topic, records)
+        return await appends.append_records(exchange.caller, topic, records)
     addressed = [TopicRecord(topic, None, record) for record in records]
     return await exchange.server.transactions.run(exchange.caller, addressed, (), idempotency_key)
 
@@ -188,6 +190,30 @@ async def run_transaction(
 
 
 # --- reads ---
+
+
+@_endpoint("GET", "/topics/{topic}/records", models.TopicRecordPage, query=models.BrowseQuery)
+async def browse_records(exchange: Exchange, *, topic: str, query: models.BrowseQuery) -> models.TopicRecordPage:
+    """Read or search the records of all partitions, newest or oldest first."""
+    reading = browsing.browse(exchange.caller, exchange.server.pacer, topic, _start_of(query), limit=query.limit)
+    page = await exchange.unless_disconnected(reading)
+    records = [json_record(TopicPartition(topic, partition), each.record, each.batch) for partition, each in page.found]
+    cursor = print_cursor(page.cursor)
+    tail_cursor = cursor if not page.remaining and page.cursor.selection.order == "oldest" else None
+    return models.TopicRecordPage(
+        records, cursor if page.remaining else None, tail_cursor, page.scanned, page.remaining
+    )
+
+
+def _start_of(query: models.BrowseQuery) -> Selection | Cursor:
+    given = {name: value for name in Selection.__struct_fields__ if (value := getattr(query, name)) is not UNSET}
+    given |= {name: parse_time(name, given[name]) for name in ("since", "until") if name in given}
+    if not query.cursor:
+        return Selection(**given)
+    cursor = parse_cursor(query.cursor)
+    if replace(cursor.selection, **given) != cursor.selection:
+        raise invalid("the cursor belongs to another order or other filters", "Start again without the cursor.")
+    return cursor
 
 
 @_endpoint("GET", f"{_PARTITION}/records", models.RecordPage, query=models.ReadQuery)
@@ -225,18 +251,8 @@ async def _read(exchange: Exchange, log: PartitionLog, query: models.ReadQuery, 
         isolation=query.isolation,
         limit=query.limit,
         version=None if query.version is UNSET else query.version,
-        timestamp_ms=None if query.as_of is UNSET else _parse_time(query.as_of),
+        timestamp_ms=None if query.as_of is UNSET else parse_time("as_of", query.as_of),
     )
-
-
-def _parse_time(text: str) -> int:
-    if re.fullmatch(r"[0-9]{1,18}", text):
-        return int(text)
-    try:
-        return (datetime.fromisoformat(text) - _EPOCH) // timedelta(milliseconds=1)
-    except (ValueError, TypeError) as error:  # TypeError: it has no time zone
-        hint = "Write milliseconds since 1970, or a time such as 2026-11-27T10:00:00Z. Encode + as %2B."
-        raise invalid(f"as_of={text} is not a time with a time zone", hint) from error
 
 
 @_endpoint("GET", f"{_PARTITION}/stream", EVENT_STREAM, query=models.StreamQuery, headers=("Last-Event-ID",))
@@ -278,7 +294,9 @@ async def describe_version(exchange: Exchange, *, topic: str, partition: int, ve
 @_endpoint("GET", "/topics", models.TopicList, query=models.TopicsQuery)
 async def list_topics(exchange: Exchange, *, query: models.TopicsQuery) -> models.TopicList:
     """List the topics."""
-    return models.TopicList(await topics.list_topics(exchange.caller, include_internal=query.internal))
+    listed = topics.list_topics(exchange.caller, include_internal=query.internal)
+    page, next_cursor = page_of(listed, query, lambda each: each.name)
+    return models.TopicList(list(map(topics.summary_of, page)), next_cursor)
 
 
 @_endpoint("POST", "/topics", models.Topic, status=201, body=models.NewTopic)
@@ -296,7 +314,8 @@ async def describe_topic(exchange: Exchange, *, topic: str) -> models.TopicDetai
 @_endpoint("PATCH", "/topics/{topic}", models.TopicDetail, body=models.TopicChange)
 async def change_topic(exchange: Exchange, *, topic: str, body: models.TopicChange) -> models.TopicDetail:
     """Change a topic's configuration, or add partitions."""
-    return await topics.change_topic(exchange.caller, topic, body)
+    await topics.change_topic(exchange.caller, topic, body)
+    return await topics.describe_topic(exchange.caller, topic)
 
 
 @_endpoint("DELETE", "/topics/{topic}", None, status=204)
@@ -305,10 +324,12 @@ async def delete_topic(exchange: Exchange, *, topic: str) -> None:
     await topics.delete_topic(exchange.caller, topic)
 
 
-@_endpoint("GET", "/transactions", models.TransactionList)
-async def list_transactions(exchange: Exchange) -> models.TransactionList:
+@_endpoint("GET", "/transactions", models.TransactionList, query=models.ListQuery)
+async def list_transactions(exchange: Exchange, *, query: models.ListQuery) -> models.TransactionList:
     """List the transactional ids and their open transactions."""
-    return models.TransactionList(await transactions.list_transactions(exchange.caller))
+    listed = await transactions.list_transactions(exchange.caller)
+    page, next_cursor = page_of(listed, query, lambda each: each.transactional_id)
+    return models.TransactionList(await transactions.with_partitions(exchange.caller, page), next_cursor)
 
 
 @_endpoint("POST", "/transactions/{id:path}:abort", models.AbortResult)
@@ -323,16 +344,28 @@ async def describe_transaction(exchange: Exchange, *, id: str) -> models.Transac
     return await transactions.describe_transaction(exchange.caller, id)
 
 
-@_endpoint("GET", "/groups", models.GroupList)
-async def list_groups(exchange: Exchange) -> models.GroupList:
+@_endpoint("GET", "/groups", models.GroupList, query=models.ListQuery)
+async def list_groups(exchange: Exchange, *, query: models.ListQuery) -> models.GroupList:
     """List the consumer groups."""
-    return models.GroupList(await groups.list_groups(exchange.caller))
+    return models.GroupList(*page_of(await groups.list_groups(exchange.caller), query, lambda each: each.group))
+
+
+@_endpoint("PUT", "/groups/{group:path}/offsets", models.ResetResult, body=models.OffsetsInput)
+async def reset_offsets(exchange: Exchange, *, group: str, body: models.OffsetsInput) -> models.ResetResult:
+    """Set the offsets of a group that has no members, or preview that."""
+    return await groups.reset_group(exchange.caller, group, body.offsets, is_applied=not body.dry_run)
 
 
 @_endpoint("GET", "/groups/{group:path}", models.GroupDetail)
 async def describe_group(exchange: Exchange, *, group: str) -> models.GroupDetail:
     """Describe a group's members, offsets and lag."""
     return await groups.describe_group(exchange.caller, group)
+
+
+@_endpoint("DELETE", "/groups/{group:path}", None, status=204)
+async def delete_group(exchange: Exchange, *, group: str) -> None:
+    """Delete a group that has no members, and its offsets."""
+    await groups.delete_group(exchange.caller, group)
 
 
 @_endpoint("GET", "/cluster", models.Cluster)

@@ -25,10 +25,12 @@ from exactlog.http.authentication import Authenticator
 from exactlog.http.caller import Caller
 from exactlog.http.cluster_routing import check_users_are_current, serve_as_member
 from exactlog.http.console import pages
+from exactlog.http.console.rendering import error_page
 from exactlog.http.exchange import ClientGoneError, Exchange, Handler, ServerState, problem_response
 from exactlog.http.guard import SECURITY_HEADERS, check_request
 from exactlog.http.limits import REQUESTS_IN_FLIGHT_MAX
 from exactlog.http.local_connection import LocalBroker
+from exactlog.http.pacing import Pacer
 from exactlog.http.problems import ProblemError, as_problem, unavailable
 from exactlog.network.connection import Peer
 from exactlog.storage.fs.filesystem import Filesystem
@@ -49,7 +51,8 @@ class Application:
     """Serves the API, the console and monitoring for one broker."""
 
     def __init__(self, services: BrokerServices, broker: LocalBroker, filesystem: Filesystem) -> None:
-        self.state = ServerState(Activity(services))
+        activity = Activity(services)
+        self.state = ServerState(activity, Pacer(activity.count_commits))
         self._services = services
         self._broker = broker
         self._filesystem = filesystem
@@ -128,14 +131,15 @@ class Application:
     def _find_handler(self, exchange: Exchange) -> tuple[str, Handler]:
         """Return the route's template and handler, and store the path parameters in the exchange."""
         method, path = exchange.scope["method"], exchange.scope["path"]
-        for route in self._routes:
+        methods: list[str] = []
+        for route in self._routes:  # several can match, because a group's name may end in /offsets
             if match := route.pattern.fullmatch(path):
-                handler = route.handlers.get("GET" if method == "HEAD" else method)
-                if handler is None:
-                    allowed = ", ".join(route.handlers)
-                    raise ProblemError(405, "usage", f"{path} supports only {allowed}", headers={"allow": allowed})
-                exchange.path = match.groupdict()
-                return route.template, handler
+                if handler := route.handlers.get("GET" if method == "HEAD" else method):
+                    exchange.path = match.groupdict()
+                    return route.template, handler
+                methods += route.handlers
+        if allowed := ", ".join(methods):
+            raise ProblemError(405, "usage", f"{path} supports only {allowed}", headers={"allow": allowed})
         raise ProblemError(404, "not-found", f"there is no route {path}", hint="/openapi.json lists the routes.")
 
     def _measure(self, method: str, route: str, status: int, seconds: float) -> None:
@@ -168,7 +172,7 @@ def _error_response(exchange: Exchange, error: Exception) -> Response:
     if problem.problem.status == 500:
         _logger.error("%s %r failed", exchange.scope["method"], path, exc_info=error)
     wants_page = not path.startswith(PREFIX) and b"text/html" in exchange.headers.get(b"accept", b"")
-    return pages.error_page(problem) if wants_page else problem_response(problem)
+    return error_page(exchange, problem) if wants_page else problem_response(problem)
 
 
 async def _openapi(_: Exchange) -> Response:

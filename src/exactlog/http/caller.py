@@ -117,11 +117,11 @@ class Caller(Struct, frozen=True):
             raise unavailable(self.why_unusable(key))
         return found
 
-    async def open(self, keys: list[TopicPartition]) -> None:
-        """Open as many closed partitions as `OPENING_WAIT_S` allows, one at a time so that clients can open theirs."""
-        if closed := closed_partitions(self.services.topics, keys):
+    async def open(self, keys: list[TopicPartition], *, wait_s: float = OPENING_WAIT_S) -> None:
+        """Open as many closed partitions as `wait_s` allows, one at a time so that clients can open theirs."""
+        if wait_s > 0 and (closed := closed_partitions(self.services.topics, keys)):
             with suppress(TimeoutError):
-                async with asyncio.timeout(OPENING_WAIT_S):
+                async with asyncio.timeout(wait_s):
                     for key in closed:
                         await self.services.topics.open(*key)
 

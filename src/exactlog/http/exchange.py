@@ -17,6 +17,7 @@ from exactlog.http.item_counts import check_item_counts
 from exactlog.http.limits import BODY_BYTES_IN_FLIGHT_MAX, BODY_BYTES_MAX, RECEIVE_TIMEOUT_S
 from exactlog.http.operations.reads import Waits
 from exactlog.http.operations.transaction_runner import TransactionRunner
+from exactlog.http.pacing import Pacer
 from exactlog.http.problems import MEDIA_TYPE, RETRY_AFTER_S, ProblemError, invalid, unavailable
 from exactlog.http.record_json import too_deep
 
@@ -34,6 +35,7 @@ class ServerState(msgspec.Struct):
     """What all requests of a server share."""
 
     activity: Activity
+    pacer: Pacer
     waits: Waits = msgspec.field(default_factory=Waits)
     transactions: TransactionRunner = msgspec.field(default_factory=TransactionRunner)
     requests_in_flight: int = 0
@@ -64,14 +66,14 @@ class Exchange(msgspec.Struct):
         except UnicodeDecodeError as error:
             raise invalid(f"the header {name.decode()} is not valid UTF-8") from error
 
-    def query(self, kind: type[T]) -> T:
-        """Parse and validate the query string."""
-        query: T = convert(_fields(self.scope["query_string"]), kind, "query")
+    def query(self, kind: type[T], *, is_form: bool = False) -> T:
+        """Parse and validate the query string. If a form has sent it, blank fields count as absent."""
+        query: T = convert(_fields(self.scope["query_string"], keeps_blank=not is_form), kind, "query")
         return query
 
     async def form(self, kind: type[T]) -> T:
-        """Read and validate an HTML form."""
-        form: T = convert(_fields(await self._body()), kind, "form")
+        """Read and validate an HTML form. Blank fields count as absent."""
+        form: T = convert(_fields(await self._body(), keeps_blank=False), kind, "form")
         return form
 
     async def json(self, kind: type[T]) -> T:
@@ -193,11 +195,11 @@ def _syntax_error(text: str, error: msgspec.DecodeError) -> ProblemError:
     )
 
 
-def _fields(encoded: bytes) -> dict[str, str]:
+def _fields(encoded: bytes, *, keeps_blank: bool) -> dict[str, str]:
     if not encoded:
         return {}
     try:
-        pairs = parse_qsl(encoded.decode(), keep_blank_values=True, errors="strict", max_num_fields=_FIELDS_MAX)
+        pairs = parse_qsl(encoded.decode(), keep_blank_values=keeps_blank, errors="strict", max_num_fields=_FIELDS_MAX)
     except ValueError as error:
         raise invalid(f"invalid parameters: {error}") from error
     if len(fields := dict(pairs)) != len(pairs):

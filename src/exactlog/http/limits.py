@@ -13,9 +13,12 @@ JSON_DEPTH_MAX: Final = 64
 RECORDS_PER_REQUEST_MAX: Final = 10_000
 HEADERS_PER_REQUEST_MAX: Final = 100_000  # of all records together
 RECORD_BYTES_PER_READ_MAX: Final = 4 * MIB  # a read stops after the record that reaches this
+SEARCH_BYTES_HELD_MAX: Final = 64 * MIB  # matches that a read of a whole topic loads to merge its partitions
 NAME_LENGTH_MAX: Final = 1_000  # characters of a group id, transactional id, header name or configuration text
 
 WAIT_S_MAX: Final = 60  # for a long poll
+SEARCH_S_MAX: Final = 3  # a read of a whole topic then returns its matches so far, and a cursor
+SEARCHES_MAX: Final = 16  # reads of whole topics at a time; further ones wait
 FOLLOWER_LAG_WAIT_S: Final = 2  # a follower waits at least this long for `min_version` before it redirects
 RECEIVE_TIMEOUT_S: Final = 30  # for a request's head, and again for its body
 IDLE_TIMEOUT_S: Final = 75  # between requests; above the 60 s after which common proxies drop idle connections

@@ -20,6 +20,7 @@ Name = Annotated[str, Meta(min_length=1, max_length=NAME_LENGTH_MAX)]
 ShortText = Annotated[str, Meta(max_length=NAME_LENGTH_MAX)]
 IdempotencyKey = Annotated[str, Meta(min_length=1, max_length=TXN_ID_LENGTH_MAX)]
 Isolation = Literal["read_committed", "read_uncommitted"]
+Order = Literal["newest", "oldest"]
 Limit = Annotated[int, Meta(ge=1, le=RECORDS_PER_REQUEST_MAX)]
 Start = Annotated[str, Meta(pattern=r"^(start|end|[0-9]{1,19})$", description="An offset, `start` or `end`.")]
 
@@ -109,6 +110,26 @@ class TopicChange(Input, frozen=True):
     config: Annotated[dict[Name, ShortText | bool | int | float | None], Meta(max_length=100)] = {}
 
 
+class NewOffset(Input, frozen=True):
+    """A group's new position in a partition or, without `partition`, in every partition of the topic.
+
+    Set either `offset`, which is clamped to the partition's range, or `time` (RFC 3339, or ms since 1970), which
+    selects the first record at or after it.
+    """
+
+    topic: TopicName
+    partition: PartitionIndex | None = None
+    offset: Count | Literal["start", "end"] | None = None
+    time: Count | ShortText | None = None
+
+
+class OffsetsInput(Input, frozen=True):
+    """New offsets for a group without members. With `dry_run`, they are computed but not committed."""
+
+    offsets: Annotated[list[NewOffset], _ONE_OR_MORE]
+    dry_run: bool = False
+
+
 # --- query parameters ---
 
 
@@ -116,7 +137,13 @@ class NoQuery(Input, frozen=True):
     """The parameters of an operation that has none."""
 
 
-class TopicsQuery(Input, frozen=True):
+class ListQuery(Input, frozen=True):
+    search: Annotated[ShortText, Meta(description="List only the names that contain this text, in any case.")] = ""
+    limit: Annotated[Limit, Meta(description="The size of a page. The default is the whole list.")] | UnsetType = UNSET
+    cursor: Annotated[str, Meta(description="The `next_cursor` of the previous page.")] = ""
+
+
+class TopicsQuery(ListQuery, frozen=True):
     internal: Annotated[bool, Meta(description="Include the broker's internal topics.")] = False
 
 
@@ -146,6 +173,19 @@ class ReadQuery(StreamQuery, frozen=True):
     ] = "0"
 
 
+class BrowseQuery(Input, frozen=True):
+    order: Annotated[Order, Meta(description="The default is `newest` first.")] | UnsetType = UNSET
+    isolation: Annotated[Isolation, Meta(description="The default is `read_committed`.")] | UnsetType = UNSET
+    partition: Annotated[PartitionIndex, Meta(description="Read only this partition.")] | UnsetType = UNSET
+    since: Annotated[str, Meta(description="The earliest timestamp: RFC 3339, or ms since 1970.")] | UnsetType = UNSET
+    until: Annotated[str, Meta(description="Only timestamps before this one.")] | UnsetType = UNSET
+    key: Annotated[ShortText, Meta(description="The whole key.")] | UnsetType = UNSET
+    contains: Annotated[ShortText, Meta(description="Text in the key, the value or a header.")] | UnsetType = UNSET
+    header: Annotated[Name, Meta(description="A header's `NAME`, or `NAME=VALUE`.")] | UnsetType = UNSET
+    limit: Limit = 100
+    cursor: Annotated[str, Meta(description="From the previous page. It includes the order and the filters.")] = ""
+
+
 class VersionsQuery(Input, frozen=True):
     limit: Annotated[int, Meta(ge=1, le=1_000)] = 100
     before: Annotated[Count, Meta(description="List only versions below this one.")] | UnsetType = UNSET
@@ -161,6 +201,7 @@ class Base64(Struct, frozen=True):
 
 
 Stored = str | Base64 | None
+NextCursor = Annotated[str, Meta(description="Present with `limit`, and null on the last page.")] | UnsetType | None
 
 
 class Record(Struct, frozen=True, kw_only=True):
@@ -189,6 +230,20 @@ class RecordPage(Struct, frozen=True):
     next_offset: int
     version: int
     end_offset: int
+
+
+class TopicRecordPage(Struct, frozen=True):
+    """Records of a whole topic. A page may be short or empty; more can follow until `next_cursor` is null.
+
+    `scanned` and `remaining` count the offsets that this page and the later ones cover. The last page of
+    `order=oldest` has a `tail_cursor`, which returns the records that are written afterwards.
+    """
+
+    records: list[Record]
+    next_cursor: str | None
+    tail_cursor: str | None
+    scanned: int
+    remaining: int
 
 
 class BatchResult(Struct, frozen=True):
@@ -252,6 +307,7 @@ class Topic(Struct, frozen=True):
 
 class TopicList(Struct, frozen=True):
     topics: list[Topic]
+    next_cursor: NextCursor = UNSET
 
 
 class Partition(Struct, frozen=True, kw_only=True):
@@ -264,6 +320,7 @@ class Partition(Struct, frozen=True, kw_only=True):
     end_offset: int | None = None
     size_bytes: int | None = None
     error: str | None = None
+    offline: bool = False
 
 
 class TopicConfig(Struct, frozen=True):
@@ -295,6 +352,7 @@ class Group(Struct, frozen=True):
 
 class GroupList(Struct, frozen=True):
     groups: list[Group]
+    next_cursor: NextCursor = UNSET
 
 
 class Member(Struct, frozen=True):
@@ -322,6 +380,8 @@ class GroupOffset(PartitionName, frozen=True, kw_only=True):
 
 
 class GroupDetail(Struct, frozen=True, kw_only=True):
+    """A consumer group. `lag` is null if it has no offsets, or if one of its partitions cannot be read yet."""
+
     group: str
     state: str
     protocol_type: str
@@ -329,6 +389,22 @@ class GroupDetail(Struct, frozen=True, kw_only=True):
     lag: int | None
     members: list[Member]
     offsets: list[GroupOffset]
+
+
+class ResetOffset(PartitionName, frozen=True):
+    """A group's offset in a partition, before and after a reset."""
+
+    committed_offset: int | None
+    new_offset: int
+    end_offset: int
+
+
+class ResetResult(Struct, frozen=True):
+    """The result of a reset. `applied` is false after a dry run."""
+
+    group: str
+    applied: bool
+    offsets: list[ResetOffset]
 
 
 class TransactionPartition(PartitionName, frozen=True, kw_only=True):
@@ -359,6 +435,7 @@ class Transaction(Struct, frozen=True, kw_only=True):
 
 class TransactionList(Struct, frozen=True):
     transactions: list[Transaction]
+    next_cursor: NextCursor = UNSET
 
 
 class AbortResult(Struct, frozen=True, kw_only=True):

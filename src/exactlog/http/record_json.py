@@ -66,18 +66,19 @@ def _to_bytes(content: Content) -> bytes | None:
     if content.base64 is not UNSET:
         return content.base64
     compact = msgspec.json.format(bytes(content.json), indent=-1)
-    if _is_too_deep(compact):
+    if is_too_deep(compact, JSON_DEPTH_MAX):
         raise too_deep()
     return compact
 
 
-def _is_too_deep(compact: bytes) -> bool:
-    if compact.count(b"[") + compact.count(b"{") <= JSON_DEPTH_MAX:
+def is_too_deep(compact: bytes, depth_max: int) -> bool:
+    """Return whether JSON text is nested more than `depth_max` levels deep."""
+    if compact.count(b"[") + compact.count(b"{") <= depth_max:
         return False
     # Remove the strings, then repeatedly remove the innermost brackets. Each step runs in C.
     unescaped = compact.replace(b"\\\\", b"").replace(b'\\"', b"")
     brackets = b"".join(unescaped.split(b'"')[::2]).translate(_AS_SQUARE, _NOT_BRACKETS)
-    for _ in range(JSON_DEPTH_MAX):
+    for _ in range(depth_max):
         brackets = brackets.replace(b"[]", b"")
     return bool(brackets)
 

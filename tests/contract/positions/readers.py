@@ -303,6 +303,22 @@ class EventStream(Reader):
                     return list(self.values)
 
 
+class TopicCursor(Reader):
+    def __init__(self, log, name):
+        super().__init__(log, name)
+        self.cursor = ""
+        self.values = []
+
+    def resume(self, *, accepts_loss=False):
+        http = Http(self.log.broker.http_url)
+        reply = http.get(f"topics/{self.topic}/records?order=oldest&cursor={'' if accepts_loss else self.cursor}")
+        if reply.status != 200:
+            raise _PROBLEMS[reply.json["code"]](reply.json["detail"])
+        self.cursor = reply.json["tail_cursor"]
+        self.values += [each["value"] for each in reply.json["records"] if each["value"]]
+        return list(self.values)
+
+
 class Receipts(Reader):
     """Sends one more request for each call, and retries all earlier ones."""
 
@@ -337,5 +353,6 @@ READERS = {
     "subscription": Subscription,
     "wal": Region,
     "event-stream": EventStream,
+    "topic-cursor": TopicCursor,
     "receipts": Receipts,
 }

@@ -1,4 +1,4 @@
-"""Assigns records to partitions and splits them into batches, for both kinds of producer."""
+"""Assigns records to partitions and splits them into batches, for both kinds of producer and for HTTP."""
 
 import asyncio
 import random
@@ -89,8 +89,10 @@ class RecordDistributor:
 
         async def produce_to(topic_partition: TopicPartition, indexes: list[int]) -> None:
             async with self._locks[topic_partition]:
-                for batch in _in_batches(indexes, stamped, bytes_max=self._settings.batch_bytes_max):
-                    await _produce_or_halve(topic_partition, batch, stamped, produce_batch, produced)
+                bytes_max = self._settings.batch_bytes_max
+                await produce_in_batches(
+                    topic_partition, indexes, stamped, produce_batch, produced, bytes_max=bytes_max
+                )
 
         outcomes = await asyncio.gather(
             *(produce_to(topic_partition, indexes) for topic_partition, indexes in by_partition.items()),
@@ -107,12 +109,33 @@ class RecordDistributor:
         sticky = self._sticky.get(topic.name)
         if sticky is None:
             sticky = self._sticky[topic.name] = StickyPartitioner(self._choose_start())
-        return [
-            sticky.choose(led, record_bytes=_size_of(record))
-            if record.key is None
-            else every[partition_of_key(record.key, partition_count=len(every))]
-            for record in records
-        ]
+        return choose_partitions(records, sticky, every=every, available=led)
+
+
+def choose_partitions(
+    records: Sequence[NewRecord], sticky: StickyPartitioner, *, every: Sequence[int], available: Sequence[int]
+) -> list[int]:
+    """Return each record's partition: one of `every` by its key, or else one of `available` from `sticky`."""
+    return [
+        sticky.choose(available, record_bytes=_size_of(record))
+        if record.key is None
+        else every[partition_of_key(record.key, partition_count=len(every))]
+        for record in records
+    ]
+
+
+async def produce_in_batches(
+    topic_partition: TopicPartition,
+    indexes: Iterable[int],
+    records: Sequence[NewRecord],
+    produce_batch: ProduceBatch,
+    produced: dict[int, ProducedRecord],
+    *,
+    bytes_max: int,
+) -> None:
+    """Send the records at `indexes` in order and add them to `produced`. The first failed batch ends it."""
+    for batch in _in_batches(indexes, records, bytes_max=bytes_max):
+        await _produce_or_halve(topic_partition, batch, records, produce_batch, produced)
 
 
 def stamp(record: NewRecord, *, now_ms: int) -> NewRecord:

@@ -1,18 +1,34 @@
 """Formats values as plain text for the templates, which escape all of it."""
 
-from typing import Final
+from contextlib import suppress
+from typing import Final, Literal
+
+import msgspec
 
 from exactlog.core.deltalog.timestamps import TIMESTAMP_MS_MAX, format_timestamp
 from exactlog.core.model.ids import TimestampMs
+from exactlog.http.limits import JSON_DEPTH_MAX, MIB
+from exactlog.http.record_json import is_too_deep
 
 MISSING: Final = "\N{EN DASH}"
-_SHOWN_BYTES_MAX: Final = 2_000
+_SHOWN_BYTES_MAX: Final = 300
+_WHOLE_BYTES_MAX: Final = 4 * MIB
+_INDENT_BYTES_MAX: Final = 16 * MIB
 # Control characters and bidirectional overrides would let a record hide or reorder the text around it.
 _VISIBLE: Final = {
     code: f"\\u{code:04x}"
     for code in (*range(0x20), *range(0x7F, 0xA0), *range(0x202A, 0x202F), *range(0x2066, 0x206A))
     if chr(code) not in "\n\t"
 }
+
+
+class Whole(msgspec.Struct, frozen=True):
+    """A key or value for the page of its record. `is_cut` says that it was too large even for that."""
+
+    text: str
+    kind: Literal["JSON", "text", "binary"]
+    size_bytes: int
+    is_cut: bool
 
 
 def number(value: float | None) -> str:
@@ -58,13 +74,38 @@ def time(value: int | str | None) -> str:
 
 def content(value: bytes | str) -> str:
     """Show the start of a key, value or header name: as text if it is UTF-8, and otherwise in hex."""
-    whole = value.encode() if isinstance(value, str) else value
-    start = whole[:_SHOWN_BYTES_MAX]
-    try:
-        whole.decode()
-    except UnicodeDecodeError:
-        start = whole[: _SHOWN_BYTES_MAX // 10]
-        text = f"0x{start.hex()}"
+    stored = value.encode() if isinstance(value, str) else value
+    if _is_text(stored):
+        start = stored[:_SHOWN_BYTES_MAX]
+        text = _visible(start)
     else:
-        text = start.decode(errors="ignore").translate(_VISIBLE)  # the cut may split a character
-    return text if len(start) == len(whole) else f"{text}\N{HORIZONTAL ELLIPSIS} ({size(len(whole))})"
+        start = stored[: _SHOWN_BYTES_MAX // 3]
+        text = f"0x{start.hex()}"
+    return text if len(start) == len(stored) else f"{text}\N{HORIZONTAL ELLIPSIS} ({size(len(stored))})"
+
+
+def whole(stored: bytes | None) -> Whole | None:
+    """Show all of a key or value: as indented JSON, as text, or in hex. Numbers and strings keep their spelling."""
+    if stored is None:
+        return None
+    start, is_cut = stored[:_WHOLE_BYTES_MAX], len(stored) > _WHOLE_BYTES_MAX
+    if not _is_text(stored):
+        return Whole(start.hex(" ", -4), "binary", len(stored), is_cut)
+    if not is_cut and stored.lstrip()[:1] in {b"{", b"["}:
+        line_count = sum(map(stored.count, (b",", b"{", b"}", b"[", b"]")))
+        if not is_too_deep(stored, min(JSON_DEPTH_MAX, _INDENT_BYTES_MAX // (2 * line_count))):
+            with suppress(msgspec.DecodeError, RecursionError):  # it only starts like JSON
+                return Whole(_visible(msgspec.json.format(stored, indent=2)), "JSON", len(stored), is_cut=False)
+    return Whole(_visible(start), "text", len(stored), is_cut)
+
+
+def _is_text(stored: bytes) -> bool:
+    try:
+        stored.decode()
+    except UnicodeDecodeError:
+        return False
+    return True
+
+
+def _visible(text: bytes) -> str:
+    return text.decode(errors="ignore").translate(_VISIBLE)  # a cut may have split a character

@@ -1,19 +1,22 @@
-"""Writes outside transactions. Each is one Produce request, and is never retried here."""
+"""Writes outside transactions. Each batch is one Produce request, and is never retried here."""
 
+import asyncio
 import random
 from collections import defaultdict
-from collections.abc import Mapping, Sequence
+from collections.abc import Sequence
 from typing import Final
 
 from exactlog.broker.topics.topic_registry import Topic
-from exactlog.client.ports import ACKS_ALL
-from exactlog.client.wire.partitioner import partition_of_key
+from exactlog.client.ports import ACKS_ALL, ClientSettings
+from exactlog.client.produced import ProducedRecord
+from exactlog.client.wire import record_distributor
+from exactlog.client.wire.partitioner import StickyPartitioner
 from exactlog.client.wire.produce_exchange import detail_of
-from exactlog.client.wire.record_distributor import stamp
 from exactlog.client.wire.rejections import rejection
 from exactlog.core.model.authorization import Operation
 from exactlog.core.model.error_code import ErrorCode
-from exactlog.core.model.errors import UnavailableError
+from exactlog.core.model.errors import ExactlogError, KafkaError, UnavailableError
+from exactlog.core.model.ids import Offset, TopicPartition
 from exactlog.core.protocol.messages.produce import (
     NO_DELTA_VERSION,
     PartitionProduceData,
@@ -32,6 +35,7 @@ from exactlog.http.operations.idempotency_keys import KEYS_TOPIC
 from exactlog.http.problems import ProblemError, as_problem, invalid, outcome_unknown
 
 _PRODUCE_VERSION: Final = 12  # the last with topic names
+_BATCH_BYTES_MAX: Final = ClientSettings().batch_bytes_max
 _MAY_BE_APPENDED: Final = frozenset(
     {ErrorCode.REQUEST_TIMED_OUT, ErrorCode.NOT_ENOUGH_REPLICAS_AFTER_APPEND, ErrorCode.UNKNOWN_SERVER_ERROR}
 )
@@ -46,10 +50,10 @@ def writable_topic(caller: Caller, name: str, partition: int | None = None) -> T
 
 
 def choose_partitions(topic: Topic, records: Sequence[NewRecord]) -> list[int]:
-    """Return each record's partition, by key as in Kafka's Java client. Records without a key share a random one."""
-    count = topic.partition_count
-    sticky = random.randrange(count)  # noqa: S311  spreads load; not a secret
-    return [sticky if record.key is None else partition_of_key(record.key, partition_count=count) for record in records]
+    """Return each record's partition, as a new producer would choose it."""
+    every = range(topic.partition_count)
+    sticky = StickyPartitioner(random.choice(every))  # noqa: S311  spreads load; not a secret
+    return record_distributor.choose_partitions(records, sticky, every=every, available=every)
 
 
 async def append_batch(
@@ -69,7 +73,7 @@ async def append_batch(
         txn_id=txn_id,
         payload_crc=0 if txn_id is None else int(payload_crc(records), 16),
     )
-    (response,) = await _produce(caller, topic, {partition: records}, conditions)
+    response = await _produce(caller, TopicPartition(topic, partition), records, conditions)
     code, version = response.error_code, response.delta_version
     if not code:
         return BatchResult(version, response.base_offset, response.base_offset + len(records) - 1)
@@ -85,29 +89,43 @@ async def append_batch(
         )
     if code == ErrorCode.INVALID_REQUEST and version != NO_DELTA_VERSION:
         raise ProblemError(422, "payload-differs", response.error_message or "", hint="Use a new key for new records.")
-    raise _error_of(response, topic, has_key=txn_id is not None)
+    raise _problem_of(_rejection_of(response, topic), has_key=txn_id is not None)
 
 
-async def append_by_key(caller: Caller, topic: str, records: Sequence[NewRecord]) -> WriteResult:
-    """Append records to the partitions that their keys select. This is atomic only within each partition."""
-    partitions = choose_partitions(writable_topic(caller, topic), records)
-    batches: defaultdict[int, list[NewRecord]] = defaultdict(list)
-    for partition, record in zip(partitions, records, strict=True):
-        batches[partition].append(record)
-    responses = await _produce(caller, topic, batches, None)
-    next_offsets = {response.index: response.base_offset for response in responses if not response.error_code}
-    written: list[Written | None] = []
-    for partition in partitions:
-        if partition in next_offsets:
-            written.append(Written(topic, partition, next_offsets[partition]))
-            next_offsets[partition] += 1
-        else:
-            written.append(None)
-    errors = [_error_of(response, topic, has_key=False) for response in responses if response.error_code]
+async def append_records(
+    caller: Caller, topic: str, records: Sequence[NewRecord], *, partition: int | None = None
+) -> WriteResult:
+    """Append records to `partition`, or to the partitions that their keys select. Only each batch is atomic."""
+    found = writable_topic(caller, topic, partition)
+    by_partition: defaultdict[int, list[int]] = defaultdict(list)
+    for index, chosen in enumerate(
+        choose_partitions(found, records) if partition is None else [partition] * len(records)
+    ):
+        by_partition[chosen].append(index)
+    produced: dict[int, ProducedRecord] = {}
+    errors: list[ProblemError] = []
+
+    async def produce_batch(key: TopicPartition, batch: Sequence[NewRecord]) -> Offset:
+        response = await _produce(caller, key, batch, None)
+        if response.error_code:
+            raise _rejection_of(response, topic)
+        return Offset(response.base_offset)
+
+    async def produce_to(chosen: int, indexes: list[int]) -> None:
+        try:
+            await record_distributor.produce_in_batches(
+                TopicPartition(topic, chosen), indexes, records, produce_batch, produced, bytes_max=_BATCH_BYTES_MAX
+            )
+        except ExactlogError as error:
+            errors.append(_problem_of(error, has_key=False))
+
+    writes = [produce_to(*each) for each in by_partition.items()]
+    await (writes[0] if len(writes) == 1 else asyncio.gather(*writes))  # a task would slow small requests
+    written = [_written(topic, produced.get(index)) for index in range(len(records))]
     if not errors:
         return WriteResult([position for position in written if position is not None])
-    error = max(errors, key=lambda found: found.problem.status)  # an unknown outcome has the highest status
-    if not next_offsets:
+    error = max(errors, key=lambda each: each.problem.status)  # an unknown outcome has the highest status
+    if not produced:
         raise error
     raise ProblemError(
         error.problem.status,
@@ -119,22 +137,20 @@ async def append_by_key(caller: Caller, topic: str, records: Sequence[NewRecord]
     )
 
 
+def _written(topic: str, record: ProducedRecord | None) -> Written | None:
+    return None if record is None or record.offset is None else Written(topic, record.partition, record.offset)
+
+
 async def _produce(
-    caller: Caller, topic: str, batches: Mapping[int, Sequence[NewRecord]], conditions: ProduceConditions | None
-) -> Sequence[PartitionProduceResponse]:
+    caller: Caller, key: TopicPartition, records: Sequence[NewRecord], conditions: ProduceConditions | None
+) -> PartitionProduceResponse:
     now_ms = caller.services.clock.now_ms()
-    data = [
-        PartitionProduceData(
-            index=partition,
-            records=build_batch([stamp(record, now_ms=now_ms) for record in records]),
-            conditions=conditions,
-        )
-        for partition, records in batches.items()
-    ]
+    batch = build_batch([record_distributor.stamp(record, now_ms=now_ms) for record in records])
+    data = PartitionProduceData(index=key.partition, records=batch, conditions=conditions)
     request = ProduceRequest(
         acks=ACKS_ALL,
         timeout_ms=BROKER_TIMEOUT_MS,
-        topic_data=(TopicProduceData(name=topic, partition_data=tuple(data)),),
+        topic_data=(TopicProduceData(name=key.topic, partition_data=(data,)),),
     )
     try:
         response = await caller.broker.request(
@@ -142,9 +158,13 @@ async def _produce(
         )
     except UnavailableError as error:
         raise outcome_unknown(error, has_key=conditions is not None and conditions.txn_id is not None) from error
-    return response.responses[0].partition_responses
+    return response.responses[0].partition_responses[0]
 
 
-def _error_of(response: PartitionProduceResponse, topic: str, *, has_key: bool) -> ProblemError:
-    error = rejection(response.error_code, f"cannot append to {topic}-{response.index}", detail_of(response))
-    return outcome_unknown(error, has_key=has_key) if error.error_code in _MAY_BE_APPENDED else as_problem(error)
+def _rejection_of(response: PartitionProduceResponse, topic: str) -> KafkaError:
+    return rejection(response.error_code, f"cannot append to {topic}-{response.index}", detail_of(response))
+
+
+def _problem_of(error: ExactlogError, *, has_key: bool) -> ProblemError:
+    is_unknown = isinstance(error, KafkaError) and error.error_code in _MAY_BE_APPENDED
+    return outcome_unknown(error, has_key=has_key) if is_unknown else as_problem(error)

@@ -1,9 +1,15 @@
-"""Describes consumer groups, with lag in records instead of offsets."""
+"""Describes, resets and deletes consumer groups. Their lag is in records instead of offsets."""
 
 import asyncio
+from collections.abc import Iterable, Sequence
+from time import monotonic
 from typing import Final
 
-from exactlog.client.groups import CommittedOffset
+from msgspec.structs import astuple
+
+from exactlog.broker.topics.partition_lookup import OPENING_WAIT_S
+from exactlog.client.groups import EMPTY, CommittedOffset
+from exactlog.client.offset_reset import TO_END, TO_START, ResetTarget, reset_offsets
 from exactlog.client.ports import Client
 from exactlog.core.model.authorization import Operation, ResourceType
 from exactlog.core.model.error_code import ErrorCode
@@ -12,8 +18,19 @@ from exactlog.core.model.ids import TopicPartition
 from exactlog.core.model.topic_name import CONSUMER_OFFSETS
 from exactlog.http.caller import Caller
 from exactlog.http.limits import LAG_BATCHES_MAX
-from exactlog.http.models import Group, GroupDetail, GroupOffset, Member, PartitionName
+from exactlog.http.models import (
+    Group,
+    GroupDetail,
+    GroupOffset,
+    Member,
+    NewOffset,
+    PartitionName,
+    ResetOffset,
+    ResetResult,
+)
 from exactlog.http.operations.log_scan import count_committed
+from exactlog.http.problems import invalid
+from exactlog.http.times import parse_time
 
 _BATCHES_PER_PARTITION_MAX: Final = LAG_BATCHES_MAX // 5  # scanned without yielding to the event loop
 
@@ -30,18 +47,20 @@ async def list_groups(caller: Caller) -> list[Group]:
     ]
 
 
-async def describe_group(caller: Caller, group_id: str) -> GroupDetail:
-    """Return a group's members, offsets and lag."""
-    return await _Describer(caller, await caller.client()).describe(group_id)
+async def describe_group(caller: Caller, group_id: str, *, wait_s: float = OPENING_WAIT_S) -> GroupDetail:
+    """Return a group's members, offsets and lag. Partitions that do not open within `wait_s` have no lag."""
+    return await _Describer(caller, await caller.client(), wait_s).describe(group_id)
 
 
-async def describe_groups(caller: Caller) -> list[GroupDetail]:
-    """Describe all groups that the caller may describe."""
-    describer = _Describer(caller, await caller.client())
+async def describe_groups(
+    caller: Caller, groups: Iterable[Group] | None = None, *, topic: str | None = None, wait_s: float = OPENING_WAIT_S
+) -> list[GroupDetail]:
+    """Describe groups of `list_groups`, by default all of them. With `topic`, only its offsets are included."""
+    describer = _Describer(caller, await caller.client(), wait_s)
     described = []
-    for group in await list_groups(caller):
+    for group in await list_groups(caller) if groups is None else groups:
         try:
-            described.append(await describer.describe(group.group))
+            described.append(await describer.describe(group.group, topic))
         except NotFoundError:
             pass  # it was deleted after the listing
         except KafkaError as error:
@@ -51,23 +70,77 @@ async def describe_groups(caller: Caller) -> list[GroupDetail]:
     return described
 
 
-class _Describer:
-    """Describes the groups of one request, which share a budget for counting lag."""
+async def consumers_of(caller: Caller, topic: str) -> list[Group]:
+    """Return the groups that have an offset or an assignment in a topic."""
+    caller.topic(topic, Operation.DESCRIBE)
+    client, found = await caller.client(), []
+    for group in await list_groups(caller):
+        keys = list(await client.list_committed_offsets(group.group))
+        if group.state != EMPTY and not any(key.topic == topic for key in keys):
+            described = await describe_groups(caller, [group], topic=topic, wait_s=0)
+            keys = [TopicPartition(topic, offset.partition) for each in described for offset in each.offsets]
+        if any(key.topic == topic for key in keys):
+            found.append(group)
+        await asyncio.sleep(0)
+    return found
 
-    def __init__(self, caller: Caller, client: Client) -> None:
+
+async def reset_group(caller: Caller, group_id: str, offsets: Sequence[NewOffset], *, is_applied: bool) -> ResetResult:
+    """Compute a group's new offsets, and commit them if `is_applied`. All entries are checked first."""
+    operation = Operation.READ if is_applied else Operation.DESCRIBE
+    caller.require(operation, ResourceType.GROUP, group_id)
+    targets: dict[TopicPartition, ResetTarget] = {}
+    for each in offsets:
+        count, target = caller.topic(each.topic, operation, each.partition).partition_count, _target_of(each)
+        for partition in range(count) if each.partition is None else (each.partition,):
+            if (key := TopicPartition(each.topic, partition)) in targets:
+                raise invalid(f"partition {key} is given more than once")
+            targets[key] = target
+    if is_applied:
+        async with caller.changing() as client:
+            resets = await reset_offsets(client, group_id, targets, is_applied=True)
+    else:
+        resets = await reset_offsets(await caller.client(), group_id, targets, is_applied=False)
+    return ResetResult(group_id, is_applied, [ResetOffset(*astuple(each)) for each in resets])
+
+
+def _target_of(new: NewOffset) -> ResetTarget:
+    if (new.offset is None) == (new.time is None):
+        raise invalid(f"the entry for topic {new.topic} must have exactly one of offset and time")
+    if new.offset is None:
+        return ResetTarget(timestamp_ms=parse_time("time", str(new.time)))
+    if isinstance(new.offset, int):
+        return ResetTarget(offset=new.offset)
+    return TO_START if new.offset == "start" else TO_END
+
+
+async def delete_group(caller: Caller, group_id: str) -> None:
+    """Delete a group that has no members, and its offsets."""
+    async with caller.changing() as client:
+        await client.delete_group(group_id)
+
+
+class _Describer:
+    """Describes the groups of one request, which share budgets for opening partitions and counting lag."""
+
+    def __init__(self, caller: Caller, client: Client, wait_s: float) -> None:
+        self._opening_deadline = monotonic() + wait_s
         self._caller = caller
         self._client = client
         self._batches_left = LAG_BATCHES_MAX
 
-    async def describe(self, group_id: str) -> GroupDetail:
+    async def describe(self, group_id: str, topic: str | None = None) -> GroupDetail:
         group = await self._client.describe_group(group_id)
         committed = await self._client.list_committed_offsets(group_id)
         readers = {key: member.member_id for member in group.members for key in member.assigned or ()}
         may_describe = self._caller.may_describe
-        keys = sorted(key for key in committed.keys() | readers if may_describe(key.topic))
-        await self._caller.open(keys)
+        keys = sorted(
+            key for key in committed.keys() | readers if topic in {None, key.topic} and may_describe(key.topic)
+        )
+        await self._caller.open(keys, wait_s=self._opening_deadline - monotonic())
         offsets = [await self._offset(key, committed.get(key), readers.get(key)) for key in keys]
         lags = [offset.lag for offset in offsets if offset.lag is not None]
+        is_known = len(lags) == sum(offset.committed_offset is not None for offset in offsets)
         members = [
             Member(
                 member.member_id,
@@ -85,7 +158,7 @@ class _Describer:
             state=group.state,
             protocol_type=group.protocol_type,
             protocol=group.protocol or None,
-            lag=sum(lags) if lags else None,
+            lag=sum(lags) if lags and is_known else None,
             members=members,
             offsets=offsets,
         )

@@ -7,13 +7,16 @@ from typing import Final, Literal
 from msgspec import Struct
 
 from exactlog.client.wire.fetched_batches import classify_batches
+from exactlog.core.codec.compression import decompress
+from exactlog.core.codec.wire_types import Buffer
 from exactlog.core.log.aborted_index_format import AbortedTransaction
-from exactlog.core.model.errors import OffsetOutOfRangeError
+from exactlog.core.model.errors import DamageError, OffsetOutOfRangeError
 from exactlog.core.model.ids import Offset
 from exactlog.core.model.isolation_level import IsolationLevel
-from exactlog.core.record.batch_format import BatchHeader
+from exactlog.core.record.batch_format import BATCH_OVERHEAD, BatchHeader
 from exactlog.core.record.control_record_format import decode_marker
 from exactlog.core.record.record_format import Record
+from exactlog.core.record.record_scan import RecordCursor, build_records
 from exactlog.http.limits import RECORD_BYTES_PER_READ_MAX
 from exactlog.storage.partition.partition_log import PartitionLog
 from exactlog.storage.segments.lookup import segment_of
@@ -36,6 +39,14 @@ class Found(Struct, frozen=True):
     delta_version: int | None = None
 
 
+class Batch(Struct, frozen=True, gc=False):
+    """A batch with a valid checksum. `stored` holds its encoded records, which may be compressed."""
+
+    header: BatchHeader
+    state: State
+    stored: memoryview
+
+
 def size_of(record: Record) -> int:
     """Estimate a record's share of a response."""
     headers = sum(len(name) + len(value or b"") + 8 for name, value in record.headers)
@@ -53,34 +64,74 @@ def scan(log: PartitionLog, start: int, end: int, *, states: frozenset[State], l
     """
     if start < log.log_start_offset:
         raise OffsetOutOfRangeError(str(log.topic_partition), oldest=log.log_start_offset)
-    content = log.committed.read(start, end_offset=end, bytes_max=_CHUNK_BYTES, at_least_one_batch=True)
+    batches, chunk_end = batches_from(log, start, end, bytes_max=_CHUNK_BYTES)
+    found: list[Found] = []
+    size = 0
+    for batch in batches:
+        if batch.state not in states or not batch.header.record_count:
+            continue
+        for record in records_of(batch.header, decompress(batch.header.compression, batch.stored)):
+            if record.offset < start:
+                continue
+            if len(found) >= limit or size >= RECORD_BYTES_PER_READ_MAX:
+                return found, record.offset
+            found.append(Found(record, batch.header, batch.state))
+            size += size_of(record)
+    return found, chunk_end
+
+
+def batches_from(log: PartitionLog, start: int, end: int, *, bytes_max: int) -> tuple[list[Batch], int]:
+    """Return the next batches from `start` on, and the offset after them. Arguments and errors are those of `scan`."""
+    content = log.committed.read(start, end_offset=end, bytes_max=bytes_max, at_least_one_batch=True)
     if not len(content):  # compaction has removed the rest
         return [], end
     chunk_end = log.committed.end_of_batches(start, content)
-    outcomes = _Outcomes(log, start, chunk_end)
-    found: list[Found] = []
-    size = 0
-    for batch in classify_batches(
+    return _batches(log, content, start, chunk_end), min(chunk_end, end)
+
+
+def batches_before(log: PartitionLog, end: int, *, bytes_max: int) -> tuple[list[Batch], int]:
+    """Return the last batches that start below `end`, in offset order, and the offset at which they begin."""
+    segment = log.segments[segment_of(log.segments, end - 1)] if log.segments else None
+    if segment is None or segment.base_offset >= end:  # compaction has removed the rest
+        return [], log.log_start_offset
+    content, start = segment.read_before(end, bytes_max=bytes_max)
+    return _batches(log, content, start, end), start
+
+
+def header_at(log: PartitionLog, offset: int) -> BatchHeader | None:
+    """Return the header of the batch that holds an offset, or None if no batch does."""
+    segment = log.segments[segment_of(log.segments, offset)] if log.segments else None
+    if segment is None or not segment.base_offset <= offset < segment.next_offset:
+        return None
+    header = segment.locate(offset)[1]
+    return header if header.base_offset <= offset else None
+
+
+def records_of(header: BatchHeader, content: bytes) -> Iterator[Record]:
+    """Decode the decompressed records of a batch."""
+    append_time_ms = header.max_timestamp if header.is_log_append_time else None
+    cursor = RecordCursor(content, 0, header.record_count)
+    return build_records(cursor, header.base_offset, header.base_timestamp, append_time_ms, Record)
+
+
+def _batches(log: PartitionLog, content: Buffer, start: int, end: int) -> list[Batch]:
+    """Verify the batches that were read for an offset range, and determine their states."""
+    outcomes, view = _Outcomes(log, start, end), memoryview(content)
+    batches, position = [], 0
+    for each in classify_batches(
         content,
         (),
         topic_partition=log.topic_partition,
         from_offset=Offset(start),
         isolation=IsolationLevel.READ_UNCOMMITTED,
     ):
-        header = batch.header
-        if header.is_control and states is not ALL_STATES:
-            continue
-        state = _marker_state(batch.records()) if header.is_control else outcomes.state(header)
-        if state not in states:
-            continue
-        for record in batch.records():
-            if record.offset < start:
-                continue
-            if len(found) >= limit or size >= RECORD_BYTES_PER_READ_MAX:
-                return found, record.offset
-            found.append(Found(record, header, state))
-            size += size_of(record)
-    return found, min(chunk_end, end)
+        header = each.header
+        state = _marker_state(each.records()) if header.is_control else outcomes.state(header)
+        batches.append(Batch(header, state, view[position + BATCH_OVERHEAD : position + header.size_bytes]))
+        position += header.size_bytes
+    if position != len(content):
+        raise DamageError(f"{log.topic_partition}: the batch before offset {end} has a wrong length")
+    return batches
 
 
 def count_committed(log: PartitionLog, start: int, *, batches_max: int) -> tuple[int, bool, int]:

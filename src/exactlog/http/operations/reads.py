@@ -10,12 +10,12 @@ from msgspec import Struct
 from exactlog.core.model.errors import NotFoundError
 from exactlog.http.limits import RECORD_BYTES_PER_READ_MAX, STREAMS_MAX
 from exactlog.http.models import Isolation
-from exactlog.http.operations.log_scan import COMMITTED_ONLY, DATA_STATES, Found, State, scan, size_of
+from exactlog.http.operations.log_scan import ALL_STATES, COMMITTED_ONLY, DATA_STATES, Found, scan, size_of
 from exactlog.http.problems import ProblemError, unavailable
 from exactlog.storage.partition.partition_log import DELETED, PartitionLog
 from exactlog.storage.partition.waiters import await_callback
 
-_STATES: Final = {"read_committed": COMMITTED_ONLY, "read_uncommitted": DATA_STATES}
+STATES: Final = {"read_committed": COMMITTED_ONLY, "read_uncommitted": DATA_STATES}
 
 
 class Page(Struct, frozen=True):
@@ -108,16 +108,25 @@ async def publish(log: PartitionLog) -> None:
         await await_callback(log.when_published)
 
 
+def read_record(log: PartitionLog, offset: int) -> Found:
+    """Return the record or marker at an offset, whatever its state. Raise a 404 or 410 problem if there is none."""
+    end = log.high_watermark
+    found = scan(log, offset, end, states=ALL_STATES, limit=1)[0] if offset < end else []
+    if not found or found[0].record.offset != offset:
+        reason = "compaction has removed it" if offset < end else f"the partition ends at offset {end}"
+        raise NotFoundError(f"{log.topic_partition} has no record at offset {offset}: {reason}")
+    return found[0]
+
+
 async def read_page(
     log: PartitionLog,
     start: int,
     *,
     isolation: Isolation,
     limit: int,
-    states: frozenset[State] | None = None,
     bytes_max: int = RECORD_BYTES_PER_READ_MAX,
 ) -> Page:
-    """Read up to `limit` records from `start`. `states` overrides those that the isolation level selects.
+    """Read up to `limit` records from `start`.
 
     The version is taken first, so it never includes an offset above the end that the records were read to.
     """
@@ -129,7 +138,7 @@ async def read_page(
         if position != start:
             await asyncio.sleep(0)
             check_online(log)
-        chunk, position = scan(log, position, end, states=states or _STATES[isolation], limit=limit - len(found))
+        chunk, position = scan(log, position, end, states=STATES[isolation], limit=limit - len(found))
         found += chunk
         size += sum(size_of(each.record) for each in chunk)
     return Page(found, position, version, end)

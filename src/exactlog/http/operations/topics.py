@@ -1,8 +1,7 @@
 """Lists, describes, creates, changes and deletes topics."""
 
-from collections.abc import Mapping
-
-from exactlog.client.ports import TopicListing
+from exactlog.broker.topics.partition_lookup import offline_reason
+from exactlog.broker.topics.topic_registry import Topic as StoredTopic
 from exactlog.core.config.definition import format_config_value
 from exactlog.core.model.authorization import Operation, ResourceType
 from exactlog.core.model.errors import ExactlogError
@@ -14,29 +13,46 @@ from exactlog.http.operations.idempotency_keys import KEYS_TOPIC
 from exactlog.http.problems import ProblemError, as_problem, invalid
 
 
-async def list_topics(caller: Caller, *, include_internal: bool = False) -> list[Topic]:
-    """Return the topics that the caller may describe, sorted by name."""
-    listings = await (await caller.client()).list_topics(include_internal=True)
-    return [topic for topic in map(_topic_of, listings) if include_internal or not topic.internal]
+def list_topics(caller: Caller, *, include_internal: bool = False) -> list[StoredTopic]:
+    """Return the topics that the caller may describe, sorted by name. This opens no partitions."""
+    return [
+        topic
+        for topic in caller.services.topics.topics()
+        if (include_internal or not is_internal(topic)) and caller.may_describe(topic.name)
+    ]
+
+
+def is_internal(topic: StoredTopic) -> bool:
+    """Return whether only the broker writes to the topic."""
+    return topic.is_internal or topic.name == KEYS_TOPIC
+
+
+def summary_of(topic: StoredTopic) -> Topic:
+    """Return a topic's entry in a list."""
+    return Topic(topic.name, str(topic.topic_id), topic.partition_count, is_internal(topic))
 
 
 async def describe_topic(caller: Caller, name: str) -> TopicDetail:
     """Return a topic's partitions, and its configuration if the caller may describe that too."""
     topic = caller.topic(name, Operation.DESCRIBE)
+    configs = await describe_configs(caller, name)
+    keys = partitions_of(topic)
+    await caller.open(keys)
+    partitions = [describe_partition(caller, key) for key in keys]
+    return TopicDetail(name, str(topic.topic_id), is_internal(topic), partitions, configs)
+
+
+async def describe_configs(caller: Caller, name: str) -> list[TopicConfig]:
+    """Return a topic's configuration, which is empty if the caller may not describe it."""
     if not caller.allows(Operation.DESCRIBE_CONFIGS, ResourceType.TOPIC, name):
-        partitions = (await describe_partitions(caller, {name: topic.partition_count}))[name]
-        return TopicDetail(name, str(topic.topic_id), topic.is_internal or name == KEYS_TOPIC, partitions, [])
+        return []
     found = await (await caller.client()).describe_topic(name)
-    configs = [TopicConfig(each.name, each.value, each.source.name.lower(), each.is_default) for each in found.configs]
-    partitions = (await describe_partitions(caller, {name: len(found.partitions)}))[name]
-    return TopicDetail(name, str(found.topic_id), found.is_internal or name == KEYS_TOPIC, partitions, configs)
+    return [TopicConfig(each.name, each.value, each.source.name.lower(), each.is_default) for each in found.configs]
 
 
-async def describe_partitions(caller: Caller, counts: Mapping[str, int]) -> dict[str, list[Partition]]:
-    """Return the state of the partitions of topics with these partition counts. This does not check permissions."""
-    keys = {name: [TopicPartition(name, index) for index in range(count)] for name, count in counts.items()}
-    await caller.open([key for of_topic in keys.values() for key in of_topic])
-    return {name: [_partition_of(caller, key) for key in of_topic] for name, of_topic in keys.items()}
+def partitions_of(topic: StoredTopic) -> list[TopicPartition]:
+    """Return all partitions of a topic."""
+    return [TopicPartition(topic.name, index) for index in range(topic.partition_count)]
 
 
 async def create_topic(caller: Caller, new: NewTopic) -> Topic:
@@ -46,10 +62,11 @@ async def create_topic(caller: Caller, new: NewTopic) -> Topic:
     caller.require(Operation.DESCRIBE, ResourceType.TOPIC, new.name)  # now, because the response describes the topic
     configs = {name: format_config_value(value) for name, value in new.config.items()}
     async with caller.changing(TOPIC_CHANGE_TIMEOUT_MS) as client:
-        return _topic_of(await client.create_topic(new.name, partition_count=new.partitions or -1, configs=configs))
+        created = await client.create_topic(new.name, partition_count=new.partitions or -1, configs=configs)
+    return Topic(created.name, str(created.topic_id), created.partition_count, created.is_internal)
 
 
-async def change_topic(caller: Caller, name: str, change: TopicChange) -> TopicDetail:
+async def change_topic(caller: Caller, name: str, change: TopicChange) -> None:
     """Change a topic's configuration, then add partitions. The second step comes last because it cannot be undone."""
     count = caller.topic(name, Operation.DESCRIBE).partition_count
     if change.partitions is not None and change.partitions < count:
@@ -67,26 +84,22 @@ async def change_topic(caller: Caller, name: str, change: TopicChange) -> TopicD
                 raise
             detail = f"the configuration of topic {name} was changed, but adding partitions failed: {error}"
             raise ProblemError(as_problem(error).problem.status, "partly-done", detail, hint=error.hint) from error
-    return await describe_topic(caller, name)
 
 
 async def delete_topic(caller: Caller, name: str) -> None:
     """Delete a topic and its records."""
-    if caller.topic(name, Operation.DELETE).is_internal or name == KEYS_TOPIC:
+    if is_internal(caller.topic(name, Operation.DELETE)):
         raise invalid(f"topic {name} is internal, so it cannot be deleted over HTTP")
     async with caller.changing(TOPIC_CHANGE_TIMEOUT_MS) as client:
         await client.delete_topic(name)
 
 
-def _topic_of(listing: TopicListing) -> Topic:
-    is_internal = listing.is_internal or listing.name == KEYS_TOPIC
-    return Topic(listing.name, str(listing.topic_id), listing.partition_count, is_internal)
-
-
-def _partition_of(caller: Caller, key: TopicPartition) -> Partition:
+def describe_partition(caller: Caller, key: TopicPartition) -> Partition:
+    """Return the state of a partition, without opening it or checking permissions."""
     log = caller.open_log(key)
     if log is None:
-        return Partition(partition=key.partition, error=caller.why_unusable(key))
+        is_offline = offline_reason(caller.services.topics, *key) is not None
+        return Partition(partition=key.partition, error=caller.why_unusable(key), offline=is_offline)
     return Partition(
         partition=key.partition,
         version=log.table.version,

@@ -3,7 +3,6 @@
 from collections import defaultdict
 from collections.abc import Collection
 
-from exactlog.client.ports import Client
 from exactlog.client.transactions import ONGOING, TransactionDescription
 from exactlog.core.model.errors import NotFoundError
 from exactlog.core.model.ids import TopicPartition
@@ -20,14 +19,14 @@ _Positions = dict[TopicPartition, list[tuple[str, int]]]
 _BATCHES_BEFORE_WAITING_MAX = 32  # a consumer's offset usually precedes a few markers and aborted batches
 
 
-async def list_transactions(caller: Caller, states: Collection[str] = ()) -> list[Transaction]:
-    """Describe the transactional ids that the caller may describe, sorted by name."""
+async def list_transactions(caller: Caller, states: Collection[str] = ()) -> list[TransactionDescription]:
+    """Return the transactional ids that the caller may describe, sorted by name. This opens no partitions."""
     if not _has_transactions(caller):
         return []
     client = await caller.client()
     listings = await client.list_transactions(states=states)
     described = await client.describe_transactions([listing.transactional_id for listing in listings])
-    return await _with_partitions(caller, client, described.values())
+    return sorted(described.values(), key=lambda each: each.transactional_id)
 
 
 async def describe_transaction(caller: Caller, transactional_id: str) -> Transaction:
@@ -35,7 +34,7 @@ async def describe_transaction(caller: Caller, transactional_id: str) -> Transac
     if not _has_transactions(caller):
         raise NotFoundError(f"transactional id {transactional_id} does not exist")
     client = await caller.client()
-    return (await _with_partitions(caller, client, [await client.describe_transaction(transactional_id)]))[0]
+    return (await with_partitions(caller, [await client.describe_transaction(transactional_id)]))[0]
 
 
 async def abort_transaction(caller: Caller, transactional_id: str, *, started_at: int | None = None) -> AbortResult:
@@ -77,12 +76,12 @@ def _has_transactions(caller: Caller) -> bool:
     return services.transactions.is_enabled and services.topics.by_name(TRANSACTION_STATE) is not None
 
 
-async def _with_partitions(
-    caller: Caller, client: Client, descriptions: Collection[TransactionDescription]
-) -> list[Transaction]:
+async def with_partitions(caller: Caller, descriptions: Collection[TransactionDescription]) -> list[Transaction]:
+    """Add the state of each transaction's partitions, and the groups that wait on it."""
     keys = {key for each in descriptions for key in each.partitions}
     positions: _Positions = defaultdict(list)
     if keys:
+        client = await caller.client()
         await caller.open(list(keys))
         for group in await list_groups(caller):
             for key, committed in (await client.list_committed_offsets(group.group)).items():

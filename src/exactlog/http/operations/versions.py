@@ -5,6 +5,7 @@ acknowledged its version, so every result is limited to the version that the bro
 """
 
 import asyncio
+from collections import deque
 
 from msgspec import UNSET
 
@@ -87,6 +88,35 @@ async def read_as_of(
             found.append(Found(stored.record, stored.batch, "committed", stored.delta_version))
             size += size_of(stored.record)
         return Page(found, max(first, end), number, end)
+
+    return await asyncio.to_thread(work)
+
+
+async def read_newest_as_of(
+    caller: Caller, log: PartitionLog, *, version: int, below: int | None, limit: int, bytes_max: int
+) -> tuple[list[Found], bool]:
+    """Return a version's last committed records below an offset, newest first, and whether older ones may exist."""
+    end = (await read_as_of(caller, log, "end", isolation="read_committed", limit=1, version=version)).end_offset
+    oldest = log.log_start_offset
+
+    def work() -> tuple[list[Found], bool]:
+        table = TableReader(caller.filesystem, log.directory)
+        found: list[Found] = []
+        high, step, size = end if below is None else min(end, below), limit, 0
+        while high > oldest:  # markers and aborted records leave gaps, so the range grows until it fills a page
+            low = max(oldest, high - step)
+            last: deque[Found] = deque(maxlen=limit)
+            for stored in table.read_stored(low, as_of_version=version, isolation=IsolationLevel.READ_COMMITTED):
+                if stored.record.offset >= high:
+                    break
+                last.appendleft(Found(stored.record, stored.batch, "committed", stored.delta_version))
+            for each in last:
+                found.append(each)
+                size += size_of(each.record)
+                if len(found) == limit or size >= bytes_max:
+                    return found, each.record.offset > oldest
+            high, step = low, step * 4
+        return found, False
 
     return await asyncio.to_thread(work)
 

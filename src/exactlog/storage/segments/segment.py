@@ -215,6 +215,22 @@ class Segment:
             return content
         return memoryview(content)[: self._last_boundary(content, position)]
 
+    def read_before(self, offset: int, *, bytes_max: int) -> tuple[Buffer, int]:
+        """Read the last batches that start below `offset`: at least one, and otherwise about `bytes_max`.
+
+        Returns:
+            The batches, and the offset below which the segment's earlier batches lie.
+        """
+        end = self.size
+        if offset < self.next_offset:
+            position, header = self.locate(offset - 1)
+            end = position + header.size_bytes if header.base_offset < offset else position
+        start = self._query_index(lambda: self._floor_by_position(end - bytes_max)) if end > bytes_max else 0
+        content = self._file().read_at(end - start, start) if end else b""
+        if len(content) != end - start:
+            raise self._damage(start + len(content), "the file ends too early")
+        return content, self.offset_at(start) if start else self.base_offset
+
     def _last_boundary(self, content: bytes, position: int) -> int:
         """Return the end of the last complete batch in `content`, which was read at `position`."""
         end = len(content)

@@ -1,0 +1,117 @@
+"""The pages that list, describe, reset and delete consumer groups."""
+
+from collections.abc import Sequence
+from typing import Final, Literal
+
+import msgspec
+from starlette.responses import Response
+
+from exactlog.core.model.authorization import Operation, ResourceType
+from exactlog.http.console.rendering import OPENING_WAIT_S, IdQuery, ListQuery, paginate, redirect, render
+from exactlog.http.exchange import Exchange, Handler
+from exactlog.http.models import Count, GroupDetail, Input, Limit, NewOffset, PartitionIndex, ShortText, TopicName
+from exactlog.http.operations import groups
+from exactlog.http.operations.listing import name_matches
+from exactlog.http.problems import invalid
+from exactlog.http.times import parse_time
+
+
+class _GroupsQuery(ListQuery, frozen=True):
+    deleted: bool = False
+
+
+class _GroupQuery(IdQuery, frozen=True):
+    page: Limit = 1
+    reset: bool = False
+
+
+class _ResetQuery(IdQuery, frozen=True):
+    """The reset form. Without `to` there is no preview yet, and without `topic` it covers all of the group's topics."""
+
+    topic: TopicName | None = None
+    partition: PartitionIndex | None = None
+    to: Literal["start", "end", "offset", "time"] | None = None
+    offset: Count | None = None
+    time: ShortText = ""
+
+
+class _ResetForm(Input, frozen=True):
+    """The previewed offsets as JSON. They are committed as shown, even if the log has grown since."""
+
+    offsets: str
+
+
+async def _groups(exchange: Exchange) -> Response:
+    caller, query = exchange.caller, exchange.query(_GroupsQuery, is_form=True)
+    found = [each for each in await groups.list_groups(caller) if name_matches(each.group, query.search)]
+    page = paginate(found, query.page)
+    described = await groups.describe_groups(caller, page.items, wait_s=OPENING_WAIT_S)
+    return render(exchange, "groups", query=query, page=page, groups=described)
+
+
+async def _group(exchange: Exchange) -> Response:
+    caller, query = exchange.caller, exchange.query(_GroupQuery)
+    group = await groups.describe_group(caller, query.id, wait_s=OPENING_WAIT_S)
+    return render(
+        exchange,
+        "group",
+        group=group,
+        query=query,
+        page=paginate(group.offsets, query.page),
+        may_reset=caller.allows(Operation.READ, ResourceType.GROUP, query.id),
+        may_delete=caller.allows(Operation.DELETE, ResourceType.GROUP, query.id),
+    )
+
+
+async def _preview_reset(exchange: Exchange) -> Response:
+    caller, query = exchange.caller, exchange.query(_ResetQuery, is_form=True)
+    group = await groups.describe_group(caller, query.id, wait_s=0)
+    preview = []
+    if query.to is not None and not group.members:
+        preview = (await groups.reset_group(caller, query.id, _wanted(query, group), is_applied=False)).offsets
+    offsets = [{"topic": each.topic, "partition": each.partition, "offset": each.new_offset} for each in preview]
+    encoded = msgspec.json.encode(offsets).decode()
+    return render(exchange, "group_reset", group=group, query=query, preview=preview, offsets=encoded)
+
+
+def _wanted(query: _ResetQuery, group: GroupDetail) -> list[NewOffset]:
+    if (query.to == "offset") != (query.offset is not None) or (query.to == "time") != bool(query.time):
+        raise invalid("the new position does not match the fields", "Fill in an offset or a time only if you chose it.")
+    names = [query.topic] if query.topic else sorted({each.topic for each in group.offsets})
+    if not names:
+        raise invalid(f"group {group.group} has no offsets yet", "Enter a topic.")
+    time = parse_time("time", query.time, is_utc_default=True) if query.time else None
+    offset: int | Literal["start", "end"] | None = query.offset
+    if query.to in ("start", "end"):
+        offset = query.to
+    return [NewOffset(topic=name, partition=query.partition, offset=offset, time=time) for name in names]
+
+
+async def _reset(exchange: Exchange) -> Response:
+    group_id, form = exchange.query(IdQuery).id, await exchange.form(_ResetForm)
+    try:
+        offsets = msgspec.json.decode(form.offsets, type=list[NewOffset])
+    except msgspec.DecodeError as error:
+        raise invalid(f"invalid offsets: {error}") from error
+    await groups.reset_group(exchange.caller, group_id, offsets, is_applied=True)
+    return redirect(exchange, "/group", id=group_id, reset="true")
+
+
+async def _confirm_deletion(exchange: Exchange) -> Response:
+    group = await groups.describe_group(exchange.caller, exchange.query(IdQuery).id, wait_s=0)
+    return render(exchange, "group_deletion", group=group)
+
+
+async def _delete(exchange: Exchange) -> Response:
+    await groups.delete_group(exchange.caller, exchange.query(IdQuery).id)
+    return redirect(exchange, "/groups", deleted="true")
+
+
+ROUTES: Final[Sequence[tuple[str, str, Handler]]] = (
+    ("GET", "/groups", _groups),
+    ("GET", "/group", _group),
+    ("GET", "/group/reset", _preview_reset),
+    ("POST", "/group/reset", _reset),
+    ("GET", "/group/delete", _confirm_deletion),
+    ("POST", "/group/delete", _delete),
+)

@@ -1,0 +1,223 @@
+"""The pages that show, search and produce records."""
+
+import asyncio
+import re
+from collections.abc import Iterable, Sequence
+from typing import Final, Literal
+
+from msgspec.structs import asdict
+from starlette.responses import Response
+
+from exactlog.client.transactions import ONGOING
+from exactlog.core.model.authorization import Operation, ResourceType
+from exactlog.core.model.errors import NotFoundError
+from exactlog.core.record.batch_builder import NewRecord
+from exactlog.http.caller import Caller
+from exactlog.http.console import formats
+from exactlog.http.console.rendering import ROWS, redirect, render, topic_name
+from exactlog.http.exchange import Exchange, Handler
+from exactlog.http.limits import MIB
+from exactlog.http.models import Count, Input, Order, PartitionIndex, ShortText
+from exactlog.http.operations import appends, browsing, reads, topics, versions
+from exactlog.http.operations.log_scan import ALL_STATES, DATA_STATES, Found
+from exactlog.http.operations.selection import Selection, parse_cursor, print_cursor
+from exactlog.http.problems import invalid
+from exactlog.http.times import parse_time
+
+_PAGE_BYTES_MAX: Final = 16 * MIB  # of the records that are read; a page shows only the start of each
+_HEADERS_SHOWN_MAX: Final = 1_000
+
+
+class _BrowserQuery(Input, frozen=True, rename={"start": "from"}):
+    partition: PartitionIndex | None = None
+    start: Count | None = None
+    order: Order | None = None
+    since: ShortText = ""
+    until: ShortText = ""
+    key: ShortText = ""
+    contains: ShortText = ""
+    header: ShortText = ""
+    cursor: str = ""
+    version: Count | None = None
+    live: bool = False
+    written: Count | None = None
+    written_to: PartitionIndex = 0
+
+    @property
+    def is_search(self) -> bool:
+        return any((self.since, self.until, self.key, self.contains, self.header))
+
+
+class _RecordQuery(Input, frozen=True):
+    partition: PartitionIndex
+    offset: Count
+    version: Count | None = None
+
+
+class _DownloadQuery(_RecordQuery, frozen=True):
+    part: Literal["key", "value"] = "value"
+
+
+class _ProduceForm(Input, frozen=True):
+    partition: PartitionIndex | None = None
+    key: str = ""
+    value: str = ""
+    headers: str = ""
+    tombstone: bool = False
+
+
+async def _records(exchange: Exchange) -> Response:
+    caller, name, query = exchange.caller, topic_name(exchange), exchange.query(_BrowserQuery, is_form=True)
+    if query.version is not None:
+        return await _records_as_of(exchange, name, query, query.version)
+    selection = _selection_of(query)
+    reading = browsing.browse(
+        caller,
+        exchange.server.pacer,
+        name,
+        parse_cursor(query.cursor) if query.cursor else selection,
+        limit=ROWS,
+        offset=query.start,
+        states=DATA_STATES if query.is_search else ALL_STATES,
+        bytes_max=_PAGE_BYTES_MAX,
+    )
+    page = await exchange.unless_disconnected(reading)
+    topic = caller.topic(name, Operation.READ)
+    log = None
+    if query.partition is not None or topic.partition_count == 1:
+        log = await caller.log(name, query.partition or 0, Operation.READ)
+        await reads.publish(log)
+    kept = ("partition", "start", "order", "since", "until", "key", "contains", "header")
+    return render(
+        exchange,
+        "records",
+        topic=topic,
+        query=query,
+        filters={field: value for field, value in asdict(query).items() if field in kept},
+        order=selection.order,
+        page=page,
+        next_cursor=print_cursor(page.cursor) if page.remaining else None,
+        log=log,
+        owners=await _owners(caller, (each for _, each in page.found)),
+        may_write=not topics.is_internal(topic) and caller.allows(Operation.WRITE, ResourceType.TOPIC, name),
+    )
+
+
+def _selection_of(query: _BrowserQuery) -> Selection:
+    """Convert the search form. A read that starts at an offset or a time goes forwards, unless it has an order."""
+    return Selection(
+        order=query.order or ("newest" if query.start is None and not query.since else "oldest"),
+        isolation="read_uncommitted",
+        partition=query.partition,
+        since=parse_time("since", query.since, is_utc_default=True) if query.since else None,
+        until=parse_time("until", query.until, is_utc_default=True) if query.until else None,
+        key=query.key or None,
+        contains=query.contains or None,
+        header=query.header or None,
+    )
+
+
+async def _records_as_of(exchange: Exchange, name: str, query: _BrowserQuery, version: int) -> Response:
+    if query.is_search:
+        raise invalid("a version cannot be searched", "Remove the version or the search from the address.")
+    caller, partition = exchange.caller, query.partition or 0
+    found, has_older = await versions.read_newest_as_of(
+        caller,
+        await caller.log(name, partition, Operation.READ),
+        version=version,
+        below=None if query.start is None else query.start + 1,
+        limit=ROWS,
+        bytes_max=_PAGE_BYTES_MAX,
+    )
+    return render(
+        exchange,
+        "records_as_of",
+        topic=caller.topic(name, Operation.READ),
+        query=query,
+        partition=partition,
+        found=[(partition, each) for each in found],
+        older=found[-1].record.offset - 1 if has_older else None,
+    )
+
+
+async def _owners(caller: Caller, found: Iterable[Found]) -> dict[int, str]:
+    """Return the transactional ids of the open transactions on a page, by producer id."""
+    if not any(each.state == "open" for each in found):
+        return {}
+    listings = await (await caller.client()).list_transactions(states=[ONGOING])
+    return {listing.producer_id: listing.transactional_id for listing in listings}
+
+
+async def _find(caller: Caller, name: str, query: _RecordQuery) -> Found:
+    log = await caller.log(name, query.partition, Operation.READ)
+    if query.version is None:
+        return reads.read_record(log, query.offset)
+    page = await versions.read_as_of(
+        caller, log, str(query.offset), isolation="read_committed", limit=1, version=query.version
+    )
+    if not page.found or page.found[0].record.offset != query.offset:
+        raise NotFoundError(f"version {query.version} of {log.topic_partition} has no record at offset {query.offset}")
+    return page.found[0]
+
+
+async def _record(exchange: Exchange) -> Response:
+    caller, name, query = exchange.caller, topic_name(exchange), exchange.query(_RecordQuery)
+    found = await _find(caller, name, query)
+    record, headers = found.record, found.record.headers[:_HEADERS_SHOWN_MAX]
+
+    def format_all() -> tuple[formats.Whole | None, formats.Whole | None, list[tuple[str, formats.Whole | None]]]:
+        return formats.whole(record.key), formats.whole(record.value), [(n, formats.whole(v)) for n, v in headers]
+
+    key, value, shown_headers = await asyncio.to_thread(format_all)
+    return render(
+        exchange,
+        "record",
+        topic=caller.topic(name, Operation.READ),
+        query=query,
+        found=found,
+        key=key,
+        value=value,
+        headers=shown_headers,
+        owners=await _owners(caller, [found]),
+    )
+
+
+async def _download(exchange: Exchange) -> Response:
+    name, query = topic_name(exchange), exchange.query(_DownloadQuery)
+    record = (await _find(exchange.caller, name, query)).record
+    content = record.key if query.part == "key" else record.value
+    if content is None:
+        raise NotFoundError(f"the {query.part} of the record at offset {query.offset} is null")
+    disposition = f'attachment; filename="{name}-{query.partition}-{query.offset}-{query.part}.bin"'
+    return Response(content, headers={"content-disposition": disposition}, media_type="application/octet-stream")
+
+
+async def _produce(exchange: Exchange) -> Response:
+    name, form = topic_name(exchange), await exchange.form(_ProduceForm)
+    if form.tombstone and form.value:
+        raise invalid("a tombstone cannot have a value, so nothing was written", "Clear the value or the check box.")
+    value = form.value.replace("\r\n", "\n")  # browsers send every line break as CRLF
+    record = NewRecord(None if form.tombstone else value.encode(), form.key.encode() or None, _headers_of(form.headers))
+    (written,) = (await appends.append_records(exchange.caller, name, [record], partition=form.partition)).records
+    return redirect(
+        exchange, f"/topics/{name}", partition=form.partition, written=written.offset, written_to=written.partition
+    )
+
+
+def _headers_of(text: str) -> tuple[tuple[str, bytes], ...]:
+    headers = []
+    for number, line in enumerate(re.split(r"\r?\n", text), 1):
+        name, equals, value = line.partition("=")
+        if name and equals:
+            headers.append((name, value.encode()))
+        elif line.strip():
+            raise invalid(f"line {number} of the headers is not NAME=VALUE, so nothing was written")
+    return tuple(headers)
+
+
+ROUTES: Final[Sequence[tuple[str, str, Handler]]] = (
+    ("GET", "/topics/{topic}", _records),
+    ("POST", "/topics/{topic}", _produce),
+    ("GET", "/topics/{topic}/record", _record),
+    ("GET", "/topics/{topic}/download", _download),
+)

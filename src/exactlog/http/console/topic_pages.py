@@ -1,0 +1,181 @@
+"""The pages that list, describe, create, configure and delete topics."""
+
+from collections.abc import Sequence
+from typing import Final, Literal
+
+from starlette.responses import Response
+
+from exactlog.broker.topics.topic_registry import Topic
+from exactlog.core.config.topic_configs import find_topic_config_key
+from exactlog.core.model.authorization import Operation, ResourceType
+from exactlog.core.model.errors import NotFoundError
+from exactlog.http.caller import Caller
+from exactlog.http.console.rendering import OPENING_WAIT_S, ROWS, ListQuery, paginate, redirect, render, topic_name
+from exactlog.http.exchange import Exchange, Handler
+from exactlog.http.models import (
+    Count,
+    Input,
+    Limit,
+    Name,
+    NewTopic,
+    PartitionCount,
+    PartitionIndex,
+    ShortText,
+    TopicChange,
+    TopicName,
+)
+from exactlog.http.operations import groups, topics, versions
+from exactlog.http.operations.listing import name_matches
+from exactlog.http.problems import ProblemError, invalid
+
+_DELETING_KEYS: Final = ("retention", "cleanup", "compact")  # parts of the names of settings that can delete records
+
+
+class _TopicsQuery(ListQuery, frozen=True):
+    deleted: bool = False
+
+
+class _VersionsQuery(Input, frozen=True):
+    partition: PartitionIndex = 0
+    before: Count | None = None
+
+
+class _DetailsQuery(Input, frozen=True):
+    partition: PartitionIndex | None = None
+    page: Limit = 1
+    changed: bool = False
+
+
+class _SettingQuery(Input, frozen=True):
+    key: Name
+
+
+class _SettingForm(Input, frozen=True):
+    value: ShortText = ""
+    action: Literal["set", "restore"] = "set"
+
+
+class _TopicForm(Input, frozen=True):
+    name: TopicName
+    partitions: PartitionCount
+
+
+class _PartitionsForm(Input, frozen=True):
+    partitions: PartitionCount
+
+
+class _DeleteForm(Input, frozen=True):
+    topic_id: Name
+    name: ShortText = ""
+
+
+async def _topics(exchange: Exchange) -> Response:
+    caller, query = exchange.caller, exchange.query(_TopicsQuery, is_form=True)
+    page = paginate([each for each in topics.list_topics(caller) if name_matches(each.name, query.search)], query.page)
+    keys = [topics.partitions_of(topic) for topic in page.items]
+    await caller.open([key for of_topic in keys for key in of_topic], wait_s=OPENING_WAIT_S)
+    partitions = [[topics.describe_partition(caller, key) for key in of_topic] for of_topic in keys]
+    return render(exchange, "topics", query=query, page=page, rows=zip(page.items, partitions, strict=True))
+
+
+async def _create(exchange: Exchange) -> Response:
+    form = await exchange.form(_TopicForm)
+    await topics.create_topic(exchange.caller, NewTopic(name=form.name, partitions=form.partitions))
+    return redirect(exchange, f"/topics/{form.name}")
+
+
+async def _versions(exchange: Exchange) -> Response:
+    caller, name, query = exchange.caller, topic_name(exchange), exchange.query(_VersionsQuery)
+    log = await caller.log(name, query.partition, Operation.READ)
+    listed = await versions.list_versions(caller, log, limit=ROWS, before=query.before)
+    return render(exchange, "versions", topic=caller.topic(name, Operation.READ), query=query, listed=listed)
+
+
+async def _consumers(exchange: Exchange) -> Response:
+    caller, name, query = exchange.caller, topic_name(exchange), exchange.query(ListQuery, is_form=True)
+    found = [each for each in await groups.consumers_of(caller, name) if name_matches(each.group, query.search)]
+    page = paginate(found, query.page)
+    described = await groups.describe_groups(caller, page.items, topic=name, wait_s=OPENING_WAIT_S)
+    topic = caller.topic(name, Operation.DESCRIBE)
+    return render(exchange, "topic_consumers", topic=topic, query=query, page=page, groups=described)
+
+
+async def _details(exchange: Exchange) -> Response:
+    caller, name, query = exchange.caller, topic_name(exchange), exchange.query(_DetailsQuery)
+    topic = caller.topic(name, Operation.DESCRIBE)
+    page = paginate(topics.partitions_of(topic), query.page)
+    await caller.open(list(page.items), wait_s=OPENING_WAIT_S)
+    return render(
+        exchange,
+        "topic_details",
+        topic=topic,
+        query=query,
+        page=page,
+        partitions=[topics.describe_partition(caller, key) for key in page.items],
+        configs=await topics.describe_configs(caller, name),
+        may_configure=caller.allows(Operation.ALTER_CONFIGS, ResourceType.TOPIC, name),
+        may_grow=_may_change(caller, Operation.ALTER, topic),
+        may_delete=_may_change(caller, Operation.DELETE, topic),
+    )
+
+
+def _may_change(caller: Caller, operation: Operation, topic: Topic) -> bool:
+    return not topics.is_internal(topic) and caller.allows(operation, ResourceType.TOPIC, topic.name)
+
+
+async def _edit_setting(exchange: Exchange) -> Response:
+    caller, name, wanted = exchange.caller, topic_name(exchange), exchange.query(_SettingQuery).key
+    topic, key = caller.topic(name, Operation.DESCRIBE_CONFIGS), find_topic_config_key(wanted)
+    current = next((each for each in await topics.describe_configs(caller, name) if each.name == wanted), None)
+    if key is None or current is None:
+        raise NotFoundError(f"a topic has no setting {wanted}")
+    can_delete = any(part in key.name for part in _DELETING_KEYS)
+    return render(exchange, "topic_setting", topic=topic, key=key, current=current, can_delete=can_delete)
+
+
+async def _change_setting(exchange: Exchange) -> Response:
+    name, key, form = topic_name(exchange), exchange.query(_SettingQuery).key, await exchange.form(_SettingForm)
+    change = TopicChange(config={key: form.value if form.action == "set" else None})
+    await topics.change_topic(exchange.caller, name, change)
+    return redirect(exchange, f"/topics/{name}/details", changed="true")
+
+
+async def _confirm_growth(exchange: Exchange) -> Response:
+    return render(exchange, "topic_growth", topic=exchange.caller.topic(topic_name(exchange), Operation.DESCRIBE))
+
+
+async def _grow(exchange: Exchange) -> Response:
+    name, form = topic_name(exchange), await exchange.form(_PartitionsForm)
+    await topics.change_topic(exchange.caller, name, TopicChange(partitions=form.partitions))
+    return redirect(exchange, f"/topics/{name}/details", changed="true")
+
+
+async def _confirm_deletion(exchange: Exchange) -> Response:
+    caller, name = exchange.caller, topic_name(exchange)
+    consumers = [each.group for each in await groups.consumers_of(caller, name)]
+    return render(exchange, "topic_deletion", topic=caller.topic(name, Operation.DESCRIBE), consumers=consumers)
+
+
+async def _delete(exchange: Exchange) -> Response:
+    name, form = topic_name(exchange), await exchange.form(_DeleteForm)
+    if str(exchange.caller.topic(name, Operation.DELETE).topic_id) != form.topic_id:
+        raise ProblemError(409, "log-changed", f"topic {name} was recreated in the meantime, so nothing was deleted")
+    if form.name.strip() != name:
+        raise invalid(f"the name that you typed is not {name}, so nothing was deleted")
+    await topics.delete_topic(exchange.caller, name)
+    return redirect(exchange, "/topics", deleted="true")
+
+
+ROUTES: Final[Sequence[tuple[str, str, Handler]]] = (
+    ("GET", "/topics", _topics),
+    ("POST", "/topics", _create),
+    ("GET", "/topics/{topic}/versions", _versions),
+    ("GET", "/topics/{topic}/consumers", _consumers),
+    ("GET", "/topics/{topic}/details", _details),
+    ("GET", "/topics/{topic}/setting", _edit_setting),
+    ("POST", "/topics/{topic}/setting", _change_setting),
+    ("GET", "/topics/{topic}/grow", _confirm_growth),
+    ("POST", "/topics/{topic}/grow", _grow),
+    ("GET", "/topics/{topic}/delete", _confirm_deletion),
+    ("POST", "/topics/{topic}/delete", _delete),
+)

@@ -1,0 +1,120 @@
+"""Which records of a topic a client wants, and the cursor with which it continues to read them."""
+
+import base64
+import zlib
+from typing import Final
+
+import msgspec
+from msgspec import Struct
+
+from exactlog.core.log.positions import ReadPosition
+from exactlog.core.record.batch_format import BatchHeader
+from exactlog.core.record.record_format import Record
+from exactlog.http.limits import MIB
+from exactlog.http.models import Count, Isolation, Order, PartitionIndex
+from exactlog.http.problems import invalid
+
+_CURSOR_VERSION: Final = 1
+_CURSOR_BYTES_MAX: Final = MIB  # after decompression
+
+
+class Selection(Struct, frozen=True, kw_only=True, array_like=True):
+    """The order and filters of a read, named as the API's parameters. A record must pass every filter that is set."""
+
+    order: Order = "newest"
+    isolation: Isolation = "read_committed"
+    partition: PartitionIndex | None = None
+    since: Count | None = None
+    until: Count | None = None
+    key: str | None = None
+    contains: str | None = None
+    header: str | None = None
+
+
+class RecordFilter:
+    """Tests records against a selection, and rules out whole batches without decoding them.
+
+    Attributes:
+        needles: byte strings that the encoded records of a batch must all contain for one of them to match.
+    """
+
+    def __init__(self, selection: Selection) -> None:
+        self._since, self._until = selection.since, selection.until
+        self._key = None if selection.key is None else selection.key.encode()
+        self._text = selection.contains.encode() if selection.contains else None
+        name, equals, value = (selection.header or "").partition("=")
+        self._header_name = name if selection.header else None
+        self._header_value = value.encode() if equals else None
+        self.needles = [each for each in (self._key, self._text, self._header_value, name.encode()) if each]
+
+    def may_match(self, batch: BatchHeader) -> bool:
+        """Return whether the batch's header allows a matching record."""
+        is_too_old = self._since is not None and batch.max_timestamp < self._since and not batch.lacks_max_timestamp
+        return batch.record_count > 0 and not is_too_old
+
+    def matches(self, record: Record) -> bool:
+        """Return whether the record passes every filter."""
+        return (
+            (self._key is None or record.key == self._key)
+            and (self._since is None or record.timestamp_ms >= self._since)
+            and (self._until is None or record.timestamp_ms < self._until)
+            and (self._text is None or _contains(record, self._text))
+            and (self._header_name is None or self._has_header(record))
+        )
+
+    def _has_header(self, record: Record) -> bool:
+        return any(name == self._header_name and self._header_value in {None, value} for name, value in record.headers)
+
+
+def _contains(record: Record, text: bytes) -> bool:
+    if text in (record.value or b"") or text in (record.key or b""):
+        return True
+    return bool(record.headers) and any(
+        text in (value or b"") or text in name.encode() for name, value in record.headers
+    )
+
+
+class Cursor(Struct, frozen=True, array_like=True, tag=_CURSOR_VERSION):
+    """A selection, and a `ReadPosition` for each of its partitions. They are stored by column, which compresses well.
+
+    Newest first, an offset is the exclusive end of the unread records.
+    """
+
+    selection: Selection
+    topic_id: str | None
+    offsets: list[Count]
+    epochs: list[Count | None]
+    compacted_ends: list[Count]
+
+    def __post_init__(self) -> None:
+        if not len(self.offsets) == len(self.epochs) == len(self.compacted_ends):
+            raise ValueError("its columns differ in length")
+
+    @classmethod
+    def at(cls, selection: Selection, positions: list[ReadPosition]) -> "Cursor":
+        """Return the cursor for these positions, which are in partition order."""
+        offsets, epochs = [each.offset for each in positions], [each.epoch for each in positions]
+        return cls(selection, positions[0].topic_id, offsets, epochs, [each.compacted_end for each in positions])
+
+    def position(self, index: int) -> ReadPosition:
+        """Return the position in a partition. Nothing was read of a partition that was added later."""
+        if index >= len(self.offsets):
+            return ReadPosition(0, self.topic_id)
+        return ReadPosition(self.offsets[index], self.topic_id, self.epochs[index], self.compacted_ends[index])
+
+
+def print_cursor(cursor: Cursor) -> str:
+    """Encode a cursor as text that needs no escaping in a URL."""
+    return base64.urlsafe_b64encode(zlib.compress(msgspec.msgpack.encode(cursor))).decode().rstrip("=")
+
+
+def parse_cursor(text: str) -> Cursor:
+    """Decode the result of `print_cursor`, or raise a 400 problem."""
+    try:
+        inflater = zlib.decompressobj()
+        content = inflater.decompress(base64.urlsafe_b64decode(text + "=="), _CURSOR_BYTES_MAX)
+        if not inflater.eof:
+            raise ValueError("it is incomplete")
+        return msgspec.msgpack.decode(content, type=Cursor)
+    except (ValueError, RecursionError, zlib.error, msgspec.DecodeError) as error:
+        raise invalid("the cursor is not valid", "Pass the next_cursor of a response unchanged.") from error
