@@ -170,7 +170,7 @@ class _PartitionReader:
         self._log = log
         self._search = search
         self._is_backward = search.selection.order == "newest"
-        self._low = self._high = self._loaded_to = 0
+        self._low = self._high = self._loaded_to = self._stable_end = 0
         self._origin = ReadPosition(0)
 
     @property
@@ -185,6 +185,7 @@ class _PartitionReader:
         self._low, self._high = log.log_start_offset, readable_end(log, search.selection.isolation)
         if position is not None:
             self._check(position)
+            self._stable_end = position.stable_end
         if position is not None and self._is_backward:
             self._high = min(self._high, position.offset)
         elif position is not None:
@@ -205,7 +206,7 @@ class _PartitionReader:
         history = history_of(self._log)
         if self._is_backward:
             return replace(history.begin(self._high if self.remaining else 0), compacted_end=0)
-        return history.advance(self._origin, self._low)
+        return history.advance(self._origin, self._low, stable_end=self._stable_end)
 
     def rank(self) -> float:
         """Return the partition's key in the heap, which is lowest for the one that comes next."""
@@ -225,6 +226,8 @@ class _PartitionReader:
     def take(self) -> Found:
         """Return the next loaded match, and move past it."""
         found = self.matches.popleft()
+        if found.batch.is_transactional:  # a restore that loses its marker aborts it, so the cursor covers the marker
+            self._stable_end = self._high
         self._move(self._past(found) if self.matches else self._loaded_to)
         return found
 

@@ -85,22 +85,26 @@ class Cursor(Struct, frozen=True, array_like=True, tag=_CURSOR_VERSION):
     offsets: list[Count]
     epochs: list[Count | None]
     compacted_ends: list[Count]
+    stable_ends: list[Count]
 
     def __post_init__(self) -> None:
-        if not len(self.offsets) == len(self.epochs) == len(self.compacted_ends):
+        if not len(self.offsets) == len(self.epochs) == len(self.compacted_ends) == len(self.stable_ends):
             raise ValueError("its columns differ in length")
 
     @classmethod
     def at(cls, selection: Selection, positions: list[ReadPosition]) -> "Cursor":
         """Return the cursor for these positions, which are in partition order."""
         offsets, epochs = [each.offset for each in positions], [each.epoch for each in positions]
-        return cls(selection, positions[0].topic_id, offsets, epochs, [each.compacted_end for each in positions])
+        compacted, stable = [each.compacted_end for each in positions], [each.stable_end for each in positions]
+        return cls(selection, positions[0].topic_id, offsets, epochs, compacted, stable)
 
     def position(self, index: int) -> ReadPosition:
         """Return the position in a partition. Nothing was read of a partition that was added later."""
         if index >= len(self.offsets):
             return ReadPosition(0, self.topic_id)
-        return ReadPosition(self.offsets[index], self.topic_id, self.epochs[index], self.compacted_ends[index])
+        return ReadPosition(
+            self.offsets[index], self.topic_id, self.epochs[index], self.compacted_ends[index], self.stable_ends[index]
+        )
 
 
 def print_cursor(cursor: Cursor) -> str:
