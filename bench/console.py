@@ -63,7 +63,8 @@ def page_ms(url: str) -> float:
 
 def search(url: str, query: str, match_count: int) -> float:
     """Search all of `orders`, check the result, and return the seconds that it took."""
-    began, cursor, found, scanned = time.perf_counter(), "", 0, 0
+    began, found, scanned = time.perf_counter(), 0, 0
+    cursor: str | None = ""
     while cursor is not None:
         with urlopen(f"{url}/api/v1/topics/orders/records?{query}&cursor={cursor}") as response:
             page = json.load(response)
