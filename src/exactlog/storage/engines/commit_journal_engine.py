@@ -7,14 +7,15 @@ A round has three steps:
 3. Give the commit files their final names.
 
 After a power cut, startup restores the missing data from the commit journal (`commit_journal_replay`). A large write is
-not copied into the commit journal: its segment is synced directly, and the record holds only its position and CRC. The
-cleaner periodically syncs the partition files that a commit journal file covers, and deletes that file.
+not copied into the commit journal: its segment is synced directly, and the record holds only its position and CRC.
+These syncs run concurrently, and all of them end before the record is written. The cleaner periodically syncs the
+partition files that a commit journal file covers, and deletes that file.
 
 Writes that need not be durable, and writes that only sync, are passed to the files engine.
 """
 
 import time
-from collections.abc import Collection, Iterator, Sequence
+from collections.abc import Collection, Iterator, Mapping, Sequence
 
 import crc32c
 from msgspec import Struct, field
@@ -237,7 +238,9 @@ class CommitJournalEngine:
             if any(errors):
                 accepted = [write for write, error_outcome in zip(writes, errors, strict=True) if error_outcome is None]
             if accepted:
-                partitions, content = self._describe(accepted)
+                partitions, content, direct = self._describe(accepted)
+                if direct:
+                    self._sync_directly(direct)
                 began = time.perf_counter()
                 self._journal.append(JournaledRound(tuple(partitions)), content)
                 self._sync_seconds.append(time.perf_counter() - began)
@@ -275,14 +278,13 @@ class CommitJournalEngine:
             return WriteFailed(f"{write.name}: {error}", 0)
         return None
 
-    def _describe(self, writes: Sequence[PartitionWrite]) -> tuple[list[JournaledPartition], list[Buffer]]:
-        """Build the commit journal record of a round, and sync the segments of its large writes directly.
-
-        Raises:
-            SyncFailedError: it is unknown whether a large write is durable.
-        """
+    def _describe(
+        self, writes: Sequence[PartitionWrite]
+    ) -> tuple[list[JournaledPartition], list[Buffer], dict[str, Collection[str]]]:
+        """Build the commit journal record of a round. Also return the segments of its large writes, by directory."""
         partitions: list[JournaledPartition] = []
         content: list[Buffer] = []
+        direct_by_directory: dict[str, Collection[str]] = {}
         touched = self._touched
         for write in writes:
             direct = _find_direct_segments(write) if write.size_bytes >= DIRECT_BYTES_MIN else ()
@@ -304,18 +306,27 @@ class CommitJournalEngine:
                     commits.append(self._describe_commit(write, group.commit))
                     commit_files.append(group.commit.content)
             if direct:
-                self._sync_direct_segments(write, direct)
+                direct_by_directory[write.directory] = direct
             content += commit_files
             name = write.directory.rpartition("/")[2]
             partitions.append(JournaledPartition(name, write.topic_id, tuple(described), tuple(commits)))
-        return partitions, content
+        return partitions, content, direct_by_directory
 
-    def _sync_direct_segments(self, write: PartitionWrite, direct: Collection[str]) -> None:
-        for path in direct:
-            self._sync_segment(path)
-        if write.directory in self._unsynced_names:  # An earlier round may have created the segment.
-            sync_names(self._filesystem, write.directory)
-            self._unsynced_names.remove(write.directory)
+    def _sync_directly(self, segments_by_directory: Mapping[str, Collection[str]]) -> None:
+        """Sync the segments of a round's large writes, all partitions concurrently.
+
+        Raises:
+            SyncFailedError: it is unknown whether a large write is durable.
+        """
+
+        def sync(directory: str) -> None:
+            for path in segments_by_directory[directory]:
+                self._sync_segment(path)
+            if directory in self._unsynced_names:  # An earlier round may have created the segment.
+                sync_names(self._filesystem, directory)
+
+        self._plain.run_concurrently(sync, list(segments_by_directory))
+        self._unsynced_names.difference_update(segments_by_directory)
 
     def _describe_commit(self, write: PartitionWrite, commit: CommitWrite) -> JournaledCommit:
         delta_log = delta_log_of(write)

@@ -13,8 +13,9 @@ them in order, and skips the tied writes if a leading write fails.
 """
 
 import time
-from collections.abc import Sequence
-from concurrent.futures import ThreadPoolExecutor
+from collections.abc import Callable, Sequence
+from concurrent.futures import ThreadPoolExecutor, wait
+from typing import TypeVar
 
 from exactlog.storage.engines.port import (
     CommitWrite,
@@ -32,6 +33,9 @@ from exactlog.storage.fault_points import (
 from exactlog.storage.fs.atomic_write import SyncFailedError, publish_temporary, write_temporary
 from exactlog.storage.fs.filesystem import Filesystem
 from exactlog.storage.fs.open_files import OpenFiles
+
+T = TypeVar("T")
+R = TypeVar("R")
 
 _THREADS = 8  # More parallel syncs than this do not merge into fewer device flushes.
 
@@ -57,9 +61,17 @@ class FilesEngine:
         return taken
 
     def commit(self, writes: Sequence[PartitionWrite]) -> list[WriteOutcome]:
-        if len(writes) > 1 and any(write.durable for write in writes):
-            return list(self._threads.map(self._commit_partition, writes))
+        if any(write.durable for write in writes):
+            return self.run_concurrently(self._commit_partition, writes)
         return self._commit_in_order(writes)
+
+    def run_concurrently(self, work: Callable[[T], R], items: Sequence[T]) -> list[R]:
+        """Call `work` for each item on the sync threads. Return the results, or raise, after all calls have ended."""
+        if len(items) == 1:
+            return [work(items[0])]
+        calls = [self._threads.submit(work, item) for item in items]
+        wait(calls)
+        return [call.result() for call in calls]
 
     def _commit_in_order(self, writes: Sequence[PartitionWrite]) -> list[WriteOutcome]:
         outcomes: list[WriteOutcome] = []

@@ -1,6 +1,7 @@
 """The commit journal engine commits a round with one sync, atomically across partitions."""
 
 import errno
+import threading
 
 import pytest
 from msgspec.structs import replace
@@ -202,6 +203,41 @@ def test_direct_write_to_a_segment_from_an_earlier_round_syncs_the_directory_onc
         ("sync_data", SEGMENT),
         ("sync_data", journal_path()),
     ]
+
+
+def test_direct_writes_of_a_round_are_synced_concurrently_before_the_record(
+    runs_of_20_are_long, engine, filesystem, rounds, other
+):
+    clean(engine, filesystem, rounds, other)
+    both_syncing = threading.Barrier(2)
+
+    def before(operation):
+        if operation.name == "sync_data" and operation.path != journal_path():
+            both_syncing.wait(timeout=30)
+            assert len(journaled(filesystem)) == 1
+
+    filesystem.before = before
+
+    assert engine.commit([rounds.write(rounds.group(20)), other.write(other.group(20))]) == [Stored()] * 2
+    assert syncs(filesystem)[-1] == ("sync_data", journal_path())
+    assert len(journaled(filesystem)) == 2
+
+
+@pytest.mark.parametrize("directory", [DIRECTORY, OTHER_DIRECTORY])
+def test_one_failed_sync_among_concurrent_ones_fails_the_round_without_a_record(
+    runs_of_20_are_long, engine, filesystem, rounds, other, directory
+):
+    clean(engine, filesystem, rounds, other)
+
+    def before(operation):
+        if operation.name == "sync_data" and operation.path.startswith(directory):
+            raise BROKEN
+
+    filesystem.before = before
+    outcomes = engine.commit([rounds.write(rounds.group(20)), other.write(other.group(20))])
+
+    assert [type(outcome) for outcome in outcomes] == [SyncFailed] * 2
+    assert len(journaled(filesystem)) == 1
 
 
 # --- failed writes -----------------------------------------------------------------------------------------------
