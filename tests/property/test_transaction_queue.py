@@ -69,7 +69,7 @@ class Pipeline:
         if self.expected:
             request, waiter = self.expected.pop(0)
             decision = self.runtime.shard.end(
-                request, waiter, was_expected=True, append_markers=append_markers, now_ms=self.runtime.now_ms
+                [(request, waiter)], append_markers=append_markers, now_ms=self.runtime.now_ms
             )
             self.runtime.carry_out(decision)
 

@@ -154,7 +154,8 @@ class TransactionRuntime:
             is_commit=is_commit,
             transaction_version=version,
         )
-        return self.decide(lambda waiter: self.shard.end(request, waiter, now_ms=self.now_ms, **options), "end")
+        self.shard.expect_end(transactional_id)
+        return self.decide(lambda waiter: self.shard.end([(request, waiter)], now_ms=self.now_ms, **options), "end")
 
     def fence(self, transactional_id=ID):
         return self.decide(lambda waiter: self.shard.fence(transactional_id, waiter, now_ms=self.now_ms)).error_code

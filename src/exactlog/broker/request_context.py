@@ -120,6 +120,15 @@ class RequestContext(Struct, eq=False):
         parts[0] = form.header.pack(self._correlation_id) + parts[0]
         self._reply.send(parts)
 
+    def respond_after_wait(self, response: Message) -> None:
+        """Like `respond`, for a request that has waited. See `finish`."""
+        if self._connection.is_closing:
+            return
+        try:
+            self.respond(response)
+        except Exception as error:  # noqa: BLE001  it is logged, and the code that ended the wait must continue
+            self._fail(error)
+
     def skip(self) -> None:
         """Complete the request without a response (Produce with acks=0)."""
         self._reply.skip()
@@ -146,11 +155,13 @@ class RequestContext(Struct, eq=False):
             return
         try:
             work()
-        except Exception:  # the code that ended the wait must continue
-            _logger.exception(
-                "%s: the handler of API %d failed; closing the connection", self._connection.peer, self.api_key
-            )
-            self._connection.close("handler-error")
+        except Exception as error:  # noqa: BLE001  it is logged, and the code that ended the wait must continue
+            self._fail(error)
+
+    def _fail(self, error: Exception) -> None:
+        peer = self._connection.peer
+        _logger.error("%s: the handler of API %d failed; closing the connection", peer, self.api_key, exc_info=error)
+        self._connection.close("handler-error")
 
     def when_abandoned(self, callback: Callable[[], None]) -> None:
         """Register a callback that cancels a wait if the connection closes before `forget_abandoned`.

@@ -78,8 +78,8 @@ class FaultPoint:
         self.reach = _nothing
 
 
-def _nothing() -> None:
-    pass
+_nothing: Final[Action] = type(None)
+"""Returns None. Calling a built-in type is several times faster than calling an empty function."""
 
 
 _points: Final[dict[str, FaultPoint]] = {}

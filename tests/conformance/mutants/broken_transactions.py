@@ -97,14 +97,15 @@ def tear_transactions(patch, hit):
 @mutant("an abort commits", "wrong-marker", "aborted-read")
 def commit_aborts(patch, hit):
     def make(real):
-        def effect(self, effect):
-            if not effect.is_commit:
+        def markers_of(self, entry):
+            markers = real(self, entry)
+            if not markers.is_commit:
                 hit()
-            real(self, replace(effect, is_commit=True))
+            return replace(markers, is_commit=True)
 
-        return effect
+        return markers_of
 
-    wrap(patch, Draft, "effect", make)
+    wrap(patch, Draft, "markers_of", make)
 
 
 @mutant(

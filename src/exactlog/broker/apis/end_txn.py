@@ -14,7 +14,8 @@ import logging
 from collections.abc import Coroutine
 from typing import Final
 
-from exactlog.broker.handling.coordinator_requests import RequestWaiter
+from msgspec import Struct
+
 from exactlog.broker.handling.error_versions import error_for_version
 from exactlog.broker.request_context import RequestContext
 from exactlog.core.model.authorization import Operation, ResourceType
@@ -45,25 +46,33 @@ def handle(request: EndTxnRequest, context: RequestContext) -> EndTxnResponse | 
         is_commit=request.committed,
         transaction_version=2 if context.api_version >= NEXT_PRODUCER_SINCE else 1,
     )
-
-    def respond(outcome: EndOutcome) -> EndTxnResponse:
-        if outcome.error_code is not NO_ERROR:
-            return reject(outcome.error_code)
-        return EndTxnResponse(producer_id=outcome.producer_id, producer_epoch=outcome.producer_epoch)
-
-    def reject(error: ErrorCode) -> EndTxnResponse:
-        return EndTxnResponse(error_code=error_for_version(context.api_version, error, fenced_since=FENCED_SINCE))
-
-    waiter = RequestWaiter(context, respond, reject)
     broker = context.broker
     runner = broker.transactions.find(request.transactional_id)
     if runner is None or broker.producer_ids.is_empty:
-        return _end_when_ready(ending, waiter, context)
-    broker.transactions.end(ending, waiter, runner=runner)
+        return _end_when_ready(ending, _Waiter(context), context)
+    broker.transactions.ends.submit(runner, ending, _Waiter(context))
     return None
 
 
-async def _end_when_ready(ending: EndRequest, waiter: RequestWaiter, context: RequestContext) -> None:
+class _Waiter(Struct, eq=False):
+    """Sends the coordinator's outcome to the client."""
+
+    _context: RequestContext
+
+    def respond(self, outcome: Struct) -> None:
+        assert isinstance(outcome, EndOutcome)
+        if outcome.error_code is NO_ERROR:
+            response = EndTxnResponse(producer_id=outcome.producer_id, producer_epoch=outcome.producer_epoch)
+            self._context.respond_after_wait(response)
+        else:
+            self.fail(outcome.error_code)
+
+    def fail(self, error_code: ErrorCode) -> None:
+        error_code = error_for_version(self._context.api_version, error_code, fenced_since=FENCED_SINCE)
+        self._context.respond_after_wait(EndTxnResponse(error_code=error_code))
+
+
+async def _end_when_ready(ending: EndRequest, waiter: _Waiter, context: RequestContext) -> None:
     """End the transaction once its shard is loaded and a spare producer id exists, in case the epoch is exhausted."""
     try:
         await context.broker.producer_ids.fill()
@@ -75,4 +84,4 @@ async def _end_when_ready(ending: EndRequest, waiter: RequestWaiter, context: Re
     if isinstance(found, ErrorCode):
         waiter.fail(found)
     else:
-        context.broker.transactions.end(ending, waiter, runner=found)
+        context.broker.transactions.ends.submit(found, ending, waiter)

@@ -9,13 +9,14 @@ An outcome must never survive without the data that it commits. The more a round
     SyncedFilesEnd   commit.engine=files           round < n     n         round > n  after the markers
 
 In each case the EndTxn response is sent when round n is committed. `AtomicEnd` writes a Prepare record in round n only
-if a partition cannot take its marker yet.
+if a partition cannot take its marker yet. The first two strategies decide all outcomes of a round in one decision.
 """
 
 from abc import ABC, abstractmethod
-from collections.abc import Callable, Mapping, Sequence
+from collections import defaultdict
+from collections.abc import Callable, Collection, Mapping, Sequence
 from functools import partial
-from typing import Final, Protocol
+from typing import Final, Protocol, TypeAlias
 
 from msgspec import Struct
 
@@ -31,6 +32,8 @@ from exactlog.storage.partition.waiters import WaitFunction
 
 TransactionRunner = ShardRunner[TransactionShard]
 AppendMarkers = Callable[[WriteMarkers], bool]
+End: TypeAlias = tuple[EndRequest, Waiter]
+"""An EndTxn request whose outcome is not decided yet, and the receiver of that outcome."""
 
 
 class Coordinator(Protocol):
@@ -53,25 +56,48 @@ class EndTxnStrategy(ABC):
         self._coordinator = coordinator
         self._rounds = rounds
 
-    def begin(self, end: "PendingEnd") -> None:
-        """Wait until the transaction's writes are committed, then `prepare`."""
-        uncommitted = self._coordinator.uncommitted_writes(end.runner, end.request)
-        if uncommitted:
-            end.wait(uncommitted)
-        else:
-            self.prepare(end)
+    def submit(self, runner: TransactionRunner, request: EndRequest, waiter: Waiter) -> None:
+        """End a transaction, after the earlier requests of its transactional id."""
+        shard = runner.machine
+        if request.transactional_id in shard.ids_with_deferred_requests:
+            queued = _QueuedEnd(self, runner, request, waiter)
+            runner.decide(lambda _, now_ms: shard.queue_end(request, queued, now_ms=now_ms), request_waiter=queued)
+            return
+        # This comes before any wait. Otherwise a pipelined write of the next transaction would join this one.
+        shard.expect_end(request.transactional_id)
+        self.begin(runner, (request, waiter))
+
+    def begin(self, runner: TransactionRunner, end: End) -> None:
+        """Wait until the transaction's writes are committed, then `prepare`.
+
+        A write that fails does not stop the request. Its producer got an error, so it is not part of the transaction.
+        """
+        uncommitted = self._coordinator.uncommitted_writes(runner, end[0])
+        missing = len(uncommitted)
+        if not missing:
+            self.prepare(runner, end)
+            return
+
+        def on_write_finished(_: ErrorCode) -> None:
+            nonlocal missing
+            missing -= 1
+            if not missing:
+                self.prepare(runner, end)
+
+        for when_committed in uncommitted:
+            when_committed(on_write_finished)
 
     @abstractmethod
-    def prepare(self, end: "PendingEnd") -> None:
+    def prepare(self, runner: TransactionRunner, end: End) -> None:
         """Arrange for the outcome to be decided and appended."""
 
 
 class SyncedFilesEnd(EndTxnStrategy):
     """Commits the outcome before it appends any marker, because a crash can keep any subset of a round."""
 
-    def prepare(self, end: "PendingEnd") -> None:
+    def prepare(self, runner: TransactionRunner, end: End) -> None:
         """Decide the outcome now. The shard runner starts the markers when it is committed."""
-        end.decide()
+        _decide(runner, [end])
 
 
 class OrderedEnd(EndTxnStrategy):
@@ -79,28 +105,27 @@ class OrderedEnd(EndTxnStrategy):
 
     def __init__(self, coordinator: Coordinator, rounds: CommitScheduler) -> None:
         super().__init__(coordinator, rounds)
-        self._ends: list[PendingEnd] = []
-        """The requests to decide when the next round is gathered.
+        self._ends: defaultdict[TransactionRunner, list[End]] = defaultdict(list)
+        """The requests to decide when the next round is gathered, by shard.
 
         Deciding there guarantees that the outcome and the markers share a round, and that a failure between the two
         cancels it (`CommitScheduler.mark_incomplete`).
         """
         self._append_markers: AppendMarkers | None = None
 
-    def prepare(self, end: "PendingEnd") -> None:
+    def prepare(self, runner: TransactionRunner, end: End) -> None:
         """Queue the request for the next round."""
-        end.expect()
         if not self._ends:
             self._rounds.before_next_round(self._decide_all)
-        self._ends.append(end)
+        self._ends[runner].append(end)
 
     def _decide_all(self) -> None:
-        ends, self._ends = self._ends, []
-        for end in ends:
-            end.decide(partial(self._write_markers, end.runner), self._append_markers)
-
-    def _write_markers(self, runner: TransactionRunner, effect: Struct) -> None:
-        self._coordinator.write_markers(effect, in_round_of=runner)
+        by_runner, self._ends = self._ends, defaultdict(list)
+        for runner, ends in by_runner.items():
+            write_markers = partial(self._coordinator.write_markers, in_round_of=runner)
+            deferring = runner.machine.ids_with_deferred_requests
+            for together in _split(ends, deferring) if deferring else [ends]:
+                _decide(runner, together, write_markers, self._append_markers)
 
 
 class AtomicEnd(OrderedEnd):
@@ -110,9 +135,8 @@ class AtomicEnd(OrderedEnd):
         super().__init__(coordinator, rounds)
         self._append_markers = coordinator.append_markers
 
-    def begin(self, end: "PendingEnd") -> None:
-        """Do not wait: each write of the transaction is committed, is in the same round, or has got an error."""
-        self.prepare(end)
+    begin = OrderedEnd.prepare
+    """There is no wait: each write of the transaction is committed, is in the same round, or has got an error."""
 
 
 STRATEGIES: Final[Mapping[RoundGuarantee, type[EndTxnStrategy]]] = {
@@ -122,73 +146,44 @@ STRATEGIES: Final[Mapping[RoundGuarantee, type[EndTxnStrategy]]] = {
 }
 
 
-class PendingEnd(Struct, eq=False):
-    """An EndTxn request whose outcome is not decided yet.
+def _split(ends: Sequence[End], deferring: Collection[str]) -> list[list[End]]:
+    """Group requests into decisions. Those of an id with deferred requests are decided singly."""
+    together = [end for end in ends if end[0].transactional_id not in deferring]
+    return [together, *([end] for end in ends if end[0].transactional_id in deferring)]
 
-    While it is queued behind earlier requests of its transactional id, it is the `Waiter` of that queue entry.
-    """
+
+def _decide(
+    runner: TransactionRunner,
+    ends: Sequence[End],
+    on_effect_now: Callable[[Struct], None] | None = None,
+    append_markers: AppendMarkers | None = None,
+) -> None:
+    """Decide the outcomes. See `ShardRunner.decide` and `TransactionShard.end` for the arguments."""
+
+    def end_all(shard: TransactionShard, now_ms: int) -> Decision:
+        for _ in ends:
+            END_BEFORE_PREPARE.reach()
+        return shard.end(ends, append_markers=append_markers, now_ms=now_ms)
+
+    runner.decide(end_all, waiters=(waiter for _, waiter in ends), on_effect_now=on_effect_now)
+
+
+class _QueuedEnd(Struct, eq=False):
+    """The `Waiter` of an EndTxn request that is queued behind earlier requests of its transactional id."""
 
     _strategy: EndTxnStrategy
-    runner: TransactionRunner
-    request: EndRequest
+    _runner: TransactionRunner
+    _request: EndRequest
     _waiter: Waiter
-    _missing: int = 0
-    _is_expected: bool = False
-    """Whether the shard counts this request in `expect_end`, and so defers later requests of the transactional id.
-
-    It must be set before any wait. Otherwise a pipelined write of the next transaction would join this one.
-    """
-
-    def queue(self) -> None:
-        """Wait behind the deferred requests of the same transactional id."""
-        self.runner.decide(
-            lambda shard, now_ms: shard.queue_end(self.request, self, now_ms=now_ms), request_waiter=self
-        )
 
     def respond(self, outcome: Struct) -> None:
         """Leave the queue, because the earlier requests are done or the wait timed out."""
         error = outcome.error_code if isinstance(outcome, ErrorOutcome) else ErrorCode.UNKNOWN_SERVER_ERROR
-        if error is NO_ERROR:
-            self._is_expected = True
-            self._strategy.begin(self)
+        if error is NO_ERROR:  # The shard has called `expect_end`.
+            self._strategy.begin(self._runner, (self._request, self._waiter))
         else:
             self._waiter.respond(EndOutcome(error_code=error))
 
     def fail(self, error_code: ErrorCode) -> None:
         """Fail the request, because the shard has stopped."""
         self._waiter.fail(error_code)
-
-    def expect(self) -> None:
-        """Close the transaction to requests that arrive from now on."""
-        if not self._is_expected:
-            self._is_expected = True
-            self.runner.machine.expect_end(self.request.transactional_id)
-
-    def wait(self, uncommitted: Sequence[WaitFunction]) -> None:
-        """Close the transaction, wait for its uncommitted writes, and then prepare it.
-
-        A write that fails does not stop the request. Its producer got an error, so it is not part of the transaction.
-        """
-        self.expect()
-        self._missing = 1 + len(uncommitted)
-        for when_committed in uncommitted:
-            when_committed(self._on_write_finished)
-        self._on_write_finished(NO_ERROR)
-
-    def decide(
-        self, on_effect_now: Callable[[Struct], None] | None = None, append_markers: AppendMarkers | None = None
-    ) -> None:
-        """Decide the outcome. See `ShardRunner.decide` and `TransactionShard.end` for the arguments."""
-
-        def end(shard: TransactionShard, now_ms: int) -> Decision:
-            END_BEFORE_PREPARE.reach()
-            return shard.end(
-                self.request, self._waiter, was_expected=self._is_expected, append_markers=append_markers, now_ms=now_ms
-            )
-
-        self.runner.decide(end, request_waiter=self._waiter, on_effect_now=on_effect_now)
-
-    def _on_write_finished(self, _: ErrorCode) -> None:
-        self._missing -= 1
-        if not self._missing:
-            self._strategy.prepare(self)

@@ -144,18 +144,20 @@ class ShardRunner(Generic[AnyMachine]):
         work: Callable[[AnyMachine, int], Decision],
         *,
         request_waiter: Waiter | None = None,
+        waiters: Iterable[Waiter] = (),
         on_effect_now: Callable[[Struct], None] | None = None,
     ) -> None:
         """Call the state machine and execute its decision. An unexpected error stops only this shard.
 
         Args:
             request_waiter: the waiter of the request. It is failed if the shard can no longer decide.
+            waiters: the same for a decision on several requests.
             on_effect_now: if given, it executes the effects immediately, instead of `on_effect` after the commit. Use
                 it only while a round is being gathered, and only if that round cannot store the effects without the
                 decision.
         """
         if self._is_resigned or (on_effect_now is not None and self._partition.failure is not None):
-            fail_waiters([] if request_waiter is None else [request_waiter])
+            fail_waiters(waiters if request_waiter is None else [request_waiter])
             return
         decision = NOTHING
         now_ms = self._clock.now_ms()
@@ -175,11 +177,22 @@ class ShardRunner(Generic[AnyMachine]):
                 self.when_committed(partial(self._on_decision_committed, responses, effects))
         except Exception:
             _logger.critical(_STOPPED, self._partition.topic_partition, exc_info=True)
-            pending = [] if request_waiter is None else [request_waiter]
+            pending = waiters if request_waiter is None else [request_waiter]
             self._stop_after_error((*pending, *waiters_of(decision)))
             return
         if decision.immediate_responses:
             send_responses(decision.immediate_responses, request_waiter=request_waiter)
+
+    def write(self, records: Sequence[CoordinatorRecord], *, now_ms: TimestampMs) -> bool:
+        """Execute a decision that has only non-transactional records. Return False if that stopped the shard."""
+        try:
+            self._buffer.add(records, now_ms=now_ms)
+            self._gather(records)
+        except Exception:
+            _logger.critical(_STOPPED, self._partition.topic_partition, exc_info=True)
+            self._stop_after_error()
+            return False
+        return True
 
     def _record(self, decision: Decision, now_ms: TimestampMs) -> bool:
         """Buffer or append the decision's records. On failure, fail its waiters and return False."""

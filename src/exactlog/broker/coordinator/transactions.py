@@ -14,7 +14,7 @@ from uuid import UUID
 
 from msgspec import Struct
 
-from exactlog.broker.coordinator.end_txn_strategy import STRATEGIES, PendingEnd
+from exactlog.broker.coordinator.end_txn_strategy import STRATEGIES
 from exactlog.broker.coordinator.groups import GroupCoordinator
 from exactlog.broker.coordinator.pending_records import KeepLatestBuffer
 from exactlog.broker.coordinator.shard_runner import ShardRunner
@@ -29,7 +29,7 @@ from exactlog.core.config.broker_configs import BrokerConfig
 from exactlog.core.config.definition import InvalidConfig
 from exactlog.core.config.topic_configs import TopicConfig, validate_topic_config
 from exactlog.core.model.clock import Clock
-from exactlog.core.model.decisions import Decision, Waiter
+from exactlog.core.model.decisions import Decision
 from exactlog.core.model.error_code import NO_ERROR, ErrorCode
 from exactlog.core.model.errors import InvariantError
 from exactlog.core.model.ids import ProducerId, TopicPartition
@@ -64,6 +64,7 @@ class TransactionCoordinator(Shards[TransactionShard]):
         is_enabled: the value of `transactions.enabled`.
         markers: writes transaction markers.
         writes: admits transactional data to partitions.
+        ends: takes the EndTxn requests.
     """
 
     def __init__(
@@ -116,7 +117,7 @@ class TransactionCoordinator(Shards[TransactionShard]):
         if self.is_enabled:
             topics.before_use(self._orphans.end_in)
         self._groups = groups
-        self._end_strategy = STRATEGIES[rounds.guarantee](self, rounds)
+        self.ends = STRATEGIES[rounds.guarantee](self, rounds)
         self._tasks: set[asyncio.Task[None]] = set()
 
     def _count(self, metrics: Registry) -> None:
@@ -182,16 +183,6 @@ class TransactionCoordinator(Shards[TransactionShard]):
             then: called once with NONE or an error, if possible before the registration is committed. The data that it
                 appends then shares a round with the registration. It must wait for that commit before it responds.
         """
-        runner = self.find(writer.transactional_id)
-        if (
-            not writer.may_add
-            and runner is not None
-            and runner.machine.accepts_write(
-                writer.transactional_id, writer.producer_id, writer.producer_epoch, partitions
-            )
-        ):
-            then(NO_ERROR, _succeed_immediately)
-            return
         request = AddPartitionsRequest(
             transactional_id=writer.transactional_id,
             producer_id=writer.producer_id,
@@ -201,10 +192,20 @@ class TransactionCoordinator(Shards[TransactionShard]):
             responds_before_commit=True,
             transaction_version=2 if writer.may_add else 1,
         )
+        runner = self.find(writer.transactional_id)
         if runner is None:
             self._spawn(self._add_when_loaded(request, then))
-        else:
+            return
+        now_ms = self._clock.now_ms()
+        records = runner.machine.add_without_waiting(request, now_ms=now_ms)
+        if records is None:
             _add(runner, request, then)
+        elif not records and runner.machine.is_settled(writer.transactional_id):
+            then(NO_ERROR, _succeed_immediately)
+        elif runner.write(records, now_ms=now_ms):
+            then(NO_ERROR, runner.when_committed)
+        else:
+            then(ErrorCode.NOT_COORDINATOR, _fail_immediately)
 
     async def _add_when_loaded(self, request: AddPartitionsRequest, then: AddCallback) -> None:
         loaded: TransactionRunner | ErrorCode
@@ -243,14 +244,6 @@ class TransactionCoordinator(Shards[TransactionShard]):
         if not self._is_resigned:  # After resigning, the next startup finds the orphans.
             self._spawn(self._orphans.abort_blocked(blocked, then))
 
-    def end(self, request: EndRequest, waiter: Waiter, *, runner: TransactionRunner) -> None:
-        """End a transaction, after the earlier requests of its transactional id. See `end_txn_strategy`."""
-        end = PendingEnd(self._end_strategy, runner, request, waiter)
-        if request.transactional_id in runner.machine.ids_with_deferred_requests:
-            end.queue()
-        else:
-            self._end_strategy.begin(end)
-
     def uncommitted_writes(self, runner: TransactionRunner, request: EndRequest) -> list[WaitFunction]:
         """Return one wait function for each log that holds uncommitted writes of the transaction."""
         entry = runner.machine.entry(request.transactional_id)
@@ -286,7 +279,7 @@ class TransactionCoordinator(Shards[TransactionShard]):
         """Try to append the markers of an outcome to an atomic round. See `MarkerWriter.append_all`."""
         is_appended = self.markers.append_all(effect)
         if is_appended:
-            (self._committed if effect.is_commit else self._aborted).inc()
+            (self._committed if effect.is_commit else self._aborted).value += 1
         return is_appended
 
     def write_markers(self, effect: Struct, *, in_round_of: TransactionRunner | None = None) -> None:

@@ -27,6 +27,7 @@ class Draft(Struct, eq=False):
         coordinator_epoch: the epoch that markers carry.
         new_producer_id: returns an unused producer id, or None if none is available yet.
         now_ms: the time of the decision.
+        append_markers: see `TransactionShard.end`.
     """
 
     limits: TransactionLimits
@@ -34,64 +35,56 @@ class Draft(Struct, eq=False):
     coordinator_epoch: int
     new_producer_id: Callable[[], ProducerId | None]
     now_ms: int
-    # Tuples are cheaper than lists here, because nearly every decision has at most one of each.
-    _records: tuple[TransactionRecord, ...] = ()
-    _responses: tuple[PendingResponse, ...] = ()
-    _immediate_responses: tuple[PendingResponse, ...] = ()
-    _effects: tuple[WriteMarkers, ...] = ()
+    append_markers: Callable[[WriteMarkers], bool] | None = None
+    _entries: dict[str, TransactionEntry | None] = {}
+    _records: list[TransactionRecord] = []
+    _responses: list[PendingResponse] = []
+    _immediate_responses: list[PendingResponse] = []
+    _effects: list[WriteMarkers] = []
     _timers: dict[Hashable, SetTimer | CancelTimer] = {}
 
     def entry(self, transactional_id: str) -> TransactionEntry | None:
         """Return an entry, including the changes of this draft."""
-        for record in reversed(self._records):
-            if record.transactional_id == transactional_id:
-                return record.entry
+        if transactional_id in self._entries:
+            return self._entries[transactional_id]
         return self.head.get(transactional_id)
 
     def put(self, entry: TransactionEntry) -> None:
-        """Write an entry. For a prepared entry, also write its markers."""
-        self._records += (TransactionRecord(entry.transactional_id, entry),)
+        """Write an entry. A prepared one needs its markers, and is written as complete if they are appended now."""
         if entry.state.is_prepared:
-            self.write_markers(entry)
-
-    def complete_if(self, append_markers: Callable[[WriteMarkers], bool]) -> None:
-        """Write the prepared entry, if this draft has one, as complete instead, provided its markers are appended."""
-        if self._effects and append_markers(self._effects[0]):
-            (record,) = self._records
-            assert record.entry is not None
-            completed = complete(record.entry, now_ms=self.now_ms)
-            self._records, self._effects = (TransactionRecord(record.transactional_id, completed),), ()
+            markers = self.markers_of(entry)
+            if self.append_markers is not None and self.append_markers(markers):
+                entry = complete(entry, now_ms=self.now_ms)
+            else:
+                self.effect(markers)
+        self._entries[entry.transactional_id] = entry
+        self._records.append(TransactionRecord(entry.transactional_id, entry))
 
     def remove(self, entry: TransactionEntry) -> None:
         """Write a tombstone for a transactional id."""
         check_transition(entry.state, DEAD)
-        self._records += (TransactionRecord(entry.transactional_id, None),)
+        self._entries[entry.transactional_id] = None
+        self._records.append(TransactionRecord(entry.transactional_id, None))
 
-    def write_markers(self, entry: TransactionEntry) -> None:
-        """Request the markers of a prepared entry."""
-        self.effect(
-            WriteMarkers(
-                transactional_id=entry.transactional_id,
-                producer_id=entry.producer_id,
-                producer_epoch=entry.producer_epoch,
-                is_commit=entry.state is PREPARE_COMMIT,
-                coordinator_epoch=self.coordinator_epoch,
-                partitions=entry.partitions,
-                transaction_version=entry.client_transaction_version,
-            )
+    def markers_of(self, entry: TransactionEntry) -> WriteMarkers:
+        """Return the markers that a prepared entry needs."""
+        return WriteMarkers(
+            transactional_id=entry.transactional_id,
+            producer_id=entry.producer_id,
+            producer_epoch=entry.producer_epoch,
+            is_commit=entry.state is PREPARE_COMMIT,
+            coordinator_epoch=self.coordinator_epoch,
+            partitions=entry.partitions,
+            transaction_version=entry.client_transaction_version,
         )
 
     def effect(self, effect: WriteMarkers) -> None:
         """Add an effect for the runner to execute."""
-        self._effects += (effect,)
+        self._effects.append(effect)
 
     def respond(self, waiter: Waiter, outcome: Struct, *, at_once: bool = False) -> None:
         """Add a response. Set `at_once` only if the waiter itself waits for the commit before it responds."""
-        response = (PendingResponse(waiter, outcome),)
-        if at_once:
-            self._immediate_responses += response
-        else:
-            self._responses += response
+        (self._immediate_responses if at_once else self._responses).append(PendingResponse(waiter, outcome))
 
     def set_timer(self, key: Hashable, delay_ms: int) -> None:
         """Set a timer, replacing any earlier change to the same key."""
@@ -102,10 +95,10 @@ class Draft(Struct, eq=False):
 
     def decision(self) -> Decision:
         return Decision(
-            self._records,
-            self._responses,
-            tuple(self._timers.values()) if self._timers else (),
+            tuple(self._records),
+            tuple(self._responses),
+            tuple(self._timers.values()),
             None,
-            self._immediate_responses,
-            self._effects,
+            tuple(self._immediate_responses),
+            tuple(self._effects),
         )

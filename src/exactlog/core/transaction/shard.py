@@ -8,7 +8,7 @@ committed state once they are committed. It then sends the responses and execute
 it calls `reset`.
 """
 
-from collections.abc import Callable, Collection, Hashable, Iterable, Iterator
+from collections.abc import Callable, Collection, Hashable, Iterable, Iterator, Sequence
 from typing import Final
 
 from exactlog.core.model.decisions import NOTHING, CoordinatorRecord, Decision, Waiter
@@ -17,7 +17,7 @@ from exactlog.core.model.errors import InvariantError
 from exactlog.core.model.ids import ProducerEpoch, ProducerId, TopicPartition
 from exactlog.core.model.limits import DEFERRED_REQUESTS_PER_TRANSACTION_MAX, TRANSACTIONS_PER_CHECK_MAX
 from exactlog.core.transaction.aborting import abort, abort_orphan
-from exactlog.core.transaction.adding import add_partitions, is_current_epoch
+from exactlog.core.transaction.adding import add_partitions
 from exactlog.core.transaction.deferred_requests import DeferredRequests
 from exactlog.core.transaction.draft import NO_PRODUCER_ID_YET, Draft
 from exactlog.core.transaction.ending import end_transaction
@@ -87,37 +87,64 @@ class TransactionShard:
     def add_partitions(self, request: AddPartitionsRequest, waiter: Waiter, *, now_ms: int) -> Decision:
         """Add or verify partitions. The waiter gets an `ErrorOutcome`, now or after the previous transaction ends."""
         draft = self._draft(now_ms)
-        error = None if request.transactional_id in self._ending else add_partitions(request, draft)
+        error = None if request.transactional_id in self._ending else self._add(request, draft)
         if error is None and not self._deferred.defer(request, waiter, draft):
             error = ErrorCode.CONCURRENT_TRANSACTIONS
         if error is not None:
             self._answer(request, waiter, error, draft)
         return draft.decision()
 
+    def add_without_waiting(self, request: AddPartitionsRequest, *, now_ms: int) -> Sequence[TransactionRecord] | None:
+        """Return the records with which a write may be appended now. They are none if its partitions were added.
+
+        Return None if the request has an error or must wait. `add_partitions` then finds out which.
+        """
+        transactional_id = request.transactional_id
+        if transactional_id in self._ending or self._is_ambiguous(transactional_id):
+            return None
+        entry = self._head.get(transactional_id)
+        added = add_partitions(request, entry, self._head, self._limits, now_ms)
+        if not isinstance(added, TransactionEntry):
+            return None
+        return () if added is entry else (TransactionRecord(transactional_id, added),)
+
+    def _add(self, request: AddPartitionsRequest, draft: Draft) -> ErrorCode | None:
+        entry = draft.entry(request.transactional_id)
+        added = add_partitions(request, entry, self._head, self._limits, draft.now_ms)
+        if not isinstance(added, TransactionEntry):
+            return added
+        if added is not entry:
+            draft.put(added)
+        return NO_ERROR
+
     def end(
         self,
-        request: EndRequest,
-        waiter: Waiter,
+        ends: Iterable[tuple[EndRequest, Waiter]],
         *,
-        was_expected: bool = False,
         append_markers: Callable[[WriteMarkers], bool] | None = None,
         now_ms: int,
     ) -> Decision:
-        """Handle EndTxn. The waiter gets an `EndOutcome`.
+        """Handle EndTxn requests in order, each of which `expect_end` has announced. Each waiter gets an `EndOutcome`.
 
-        Call it only when the transaction's partitions and data are committed or in the same atomic group commit. If
-        that means waiting, call `expect_end` first and pass `was_expected`.
+        Call it only when the transactions' partitions and data are committed or in the same atomic group commit. An id
+        with deferred requests needs its own call, because their limits are checked against the head state.
 
         Args:
-            append_markers: tries to append all markers to the atomic group commit that will hold this decision, and
-                returns whether it did. The transaction is then complete at once, and needs no Prepare record.
+            append_markers: tries to append all markers of one transaction to the atomic group commit that will hold
+                this decision, and returns whether it did. That transaction then needs no Prepare record.
         """
-        draft = self._draft(now_ms)
-        draft.respond(waiter, end_transaction(request, draft))
-        if append_markers is not None:
-            draft.complete_if(append_markers)
-        if was_expected:
-            self._end_is_decided(request.transactional_id, draft)
+        draft = Draft(self._limits, self._head, self._coordinator_epoch, self._new_producer_id, now_ms, append_markers)
+        ending, deferred = self._ending, self._deferred.by_id
+        for request, waiter in ends:
+            draft.respond(waiter, end_transaction(request, draft))
+            transactional_id = request.transactional_id
+            announced = ending.pop(transactional_id)
+            if announced > 1:
+                ending[transactional_id] = announced - 1
+            elif transactional_id in deferred:
+                entry = draft.entry(transactional_id)
+                if entry is None or not entry.state.is_prepared:
+                    self._resume_deferred(transactional_id, draft)
         return draft.decision()
 
     def queue_end(self, request: EndRequest, waiter: Waiter, *, now_ms: int) -> Decision:
@@ -132,7 +159,7 @@ class TransactionShard:
         return draft.decision()
 
     def expect_end(self, transactional_id: str) -> None:
-        """Announce a call to `end`. Until then, new requests for the id are deferred to the next transaction."""
+        """Announce a request for `end`. Until then, new requests for the id are deferred to the next transaction."""
         self._ending[transactional_id] = self._ending.get(transactional_id, 0) + 1
 
     def is_ending(self, transactional_id: str) -> bool:
@@ -147,16 +174,6 @@ class TransactionShard:
             return False
         return (entry.producer_id, entry.producer_epoch) == (producer_id, producer_epoch)
 
-    def _end_is_decided(self, transactional_id: str, draft: Draft) -> None:
-        left = self._ending.pop(transactional_id) - 1
-        if left:
-            self._ending[transactional_id] = left
-        if not self._deferred.by_id:
-            return
-        entry = draft.entry(transactional_id)
-        if entry is None or not entry.state.is_prepared:
-            self._resume_deferred(transactional_id, draft)
-
     def _resume_deferred(self, transactional_id: str, draft: Draft) -> None:
         """Resume the id's deferred requests in order, up to and including the next EndTxn."""
         while transactional_id not in self._ending:
@@ -167,7 +184,7 @@ class TransactionShard:
                 self.expect_end(transactional_id)
                 draft.respond(deferred.waiter, ErrorOutcome(), at_once=True)
                 return
-            error = add_partitions(deferred.request, draft)
+            error = self._add(deferred.request, draft)
             if error is None:
                 raise InvariantError(f"transactional id {transactional_id} has ended but is still prepared")
             self._answer(deferred.request, deferred.waiter, error, draft)
@@ -284,28 +301,6 @@ class TransactionShard:
     def is_settled(self, transactional_id: str) -> bool:
         """Return whether the id has no uncommitted decisions, in which case both states share its entry object."""
         return self._head.get(transactional_id) is self._committed.get(transactional_id)
-
-    def accepts_write(
-        self,
-        transactional_id: str,
-        producer_id: ProducerId,
-        producer_epoch: ProducerEpoch,
-        partitions: tuple[TopicPartition, ...],
-    ) -> bool:
-        """Return whether the partitions are durably part of the producer's ongoing transaction.
-
-        A write then needs no decision. Otherwise `add_partitions` finds the error, or what the write must wait for.
-        """
-        entry = self._head.get(transactional_id)
-        return (
-            entry is not None
-            and entry.state is ONGOING
-            and entry.producer_id == producer_id
-            and is_current_epoch(producer_epoch, entry.producer_epoch)
-            and entry is self._committed.get(transactional_id)
-            and transactional_id not in self._ending
-            and set(entry.partitions).issuperset(partitions)
-        )
 
     def exceeded_limit(self, transactional_id: str, error: ErrorCode, *, partition_count: int) -> str | None:
         """Describe the limit behind the error of a request that just tried to add partitions. None if there is none."""
@@ -440,21 +435,28 @@ class TransactionShard:
             entry = self._head.get(transactional_id)
             if entry is not None and entry.state.is_prepared and transactional_id not in self._marking:
                 self._marking[transactional_id] = entry
-                draft.write_markers(entry)
+                draft.effect(draft.markers_of(entry))
 
     def _answer(
         self, request: AddPartitionsRequest | EndRequest, waiter: Waiter, error: ErrorCode, draft: Draft
     ) -> None:
-        """Respond to a request, before the commit if the request allows it and that is safe.
-
-        It is unsafe in protocol version 1 while the previous transaction's Complete record is uncommitted. A crash
-        could lose that record and keep the new data. The old markers would then be written again with the same epoch,
-        and would commit or abort the new data as part of the old transaction.
-        """
-        before = self._committed.get(request.transactional_id)
-        is_ambiguous = before is not None and before.state.is_prepared and not before.has_epoch_per_transaction
-        at_once = isinstance(request, AddPartitionsRequest) and request.responds_before_commit and not is_ambiguous
+        """Respond to a request, before the commit if the request allows it and that is safe."""
+        at_once = (
+            isinstance(request, AddPartitionsRequest)
+            and request.responds_before_commit
+            and not self._is_ambiguous(request.transactional_id)
+        )
         draft.respond(waiter, _DONE if error is NO_ERROR else ErrorOutcome(error), at_once=at_once)
+
+    def _is_ambiguous(self, transactional_id: str) -> bool:
+        """Return whether data must not be appended before the id's decisions are committed.
+
+        That is so in protocol version 1 while the previous transaction's Complete record is uncommitted. A crash could
+        lose that record and keep the new data. The old markers would then be written again with the same epoch, and
+        would commit or abort the new data as part of the old transaction.
+        """
+        before = self._committed.get(transactional_id)
+        return before is not None and before.state.is_prepared and not before.has_epoch_per_transaction
 
     def _draft(self, now_ms: int) -> Draft:
         return Draft(self._limits, self._head, self._coordinator_epoch, self._new_producer_id, now_ms)

@@ -5,6 +5,7 @@ import pytest
 from exactlog.core.model.error_code import ErrorCode
 from exactlog.core.model.ids import TopicPartition
 from exactlog.core.model.limits import DEFERRED_REQUESTS_PER_TRANSACTION_MAX
+from exactlog.core.transaction.requests import AddPartitionsRequest
 from tests.support.transaction_runtime import BILLS, ID, ORDERS, START_MS, TransactionRuntime, identity
 
 
@@ -256,31 +257,53 @@ def test_exceeded_limit_is_none_while_a_request_only_waits_for_markers():
     assert runtime.shard.exceeded_limit(transactional_id, ErrorCode.CONCURRENT_TRANSACTIONS, partition_count=1) is None
 
 
-# --- writes that need no decision -------------------------------------------------------------------------------
+# --- writes that need not wait ----------------------------------------------------------------------------------
 
 
-def test_write_is_accepted_only_between_the_commit_of_its_partition_and_the_end():
+def add_without_waiting(runtime, producer, *partitions, verify_only=False):
+    request = AddPartitionsRequest(
+        transactional_id=ID,
+        producer_id=producer[0],
+        producer_epoch=producer[1],
+        partitions=partitions or (ORDERS,),
+        verify_only=verify_only,
+    )
+    return runtime.shard.add_without_waiting(request, now_ms=runtime.now_ms)
+
+
+def test_write_without_waiting_gets_the_records_that_add_partitions_decides():
+    runtime = TransactionRuntime()
+    producer = runtime.producer()
+
+    for partitions in [(ORDERS,), (ORDERS, BILLS)]:
+        before = runtime.entry()
+        (record,) = add_without_waiting(runtime, producer, *partitions)
+        assert runtime.entry() is before
+        runtime.add(producer, *partitions)
+        assert record.entry == runtime.entry()
+
+
+def test_write_is_verified_only_between_the_add_of_its_partition_and_the_end():
     runtime = TransactionRuntime()
     producer_id, epoch = producer = runtime.producer()
-    runtime.commits_at_once = False
 
-    def accepts(producer_id=producer_id, epoch=epoch, partitions=(ORDERS,)):
-        return runtime.shard.accepts_write(ID, producer_id, epoch, partitions)
-
-    assert not accepts()
+    assert add_without_waiting(runtime, producer, verify_only=True) is None
     runtime.add(producer, ORDERS)
-    assert not accepts()
-    runtime.commit()
-    assert accepts()
-    assert not accepts(producer_id=producer_id + 1)
-    assert not accepts(epoch=epoch + 1)
-    assert not accepts(partitions=(BILLS, ORDERS))
+    assert add_without_waiting(runtime, producer, verify_only=True) == ()
+    assert add_without_waiting(runtime, (producer_id + 1, epoch)) is None
+    assert add_without_waiting(runtime, (producer_id, epoch + 1)) is None
+    assert add_without_waiting(runtime, producer, BILLS, ORDERS, verify_only=True) is None
     runtime.shard.expect_end(ID)
-    assert not accepts()
+    assert add_without_waiting(runtime, producer) is None
 
 
-def test_write_is_not_accepted_in_a_prepared_transaction():
+def test_write_waits_until_the_complete_record_of_protocol_1_is_committed():
     runtime = TransactionRuntime()
     producer = prepared(runtime, version=1)
+    runtime.commits_at_once = False
 
-    assert not runtime.shard.accepts_write(ID, *producer, (ORDERS,))
+    assert add_without_waiting(runtime, producer) is None
+    runtime.write_markers()
+    assert add_without_waiting(runtime, producer) is None
+    runtime.commit()
+    assert add_without_waiting(runtime, producer)

@@ -3,6 +3,8 @@
 import pytest
 
 from exactlog.core.model.error_code import ErrorCode
+from exactlog.core.transaction.requests import EndRequest
+from tests.support.group_runtime import Waiting
 from tests.support.transaction_runtime import BILLS, ORDERS, TransactionRuntime, identity
 
 NOBODY = (-1, -1)
@@ -60,6 +62,39 @@ def test_end_is_prepared_if_its_markers_cannot_be_appended():
     runtime.end(producer, append_markers=lambda _: False)
 
     assert (runtime.state(), len(runtime.effects)) == ("PrepareCommit", 1)
+
+
+def test_ends_in_one_decision_have_the_results_of_separate_decisions():
+    """The requests are two commits, an abort whose markers must wait, a retry and a fenced commit."""
+    results = []
+    for together in (False, True):
+        runtime = TransactionRuntime()
+        producers = {name: runtime.producer(name) for name in "abc"}
+        for name, producer in producers.items():
+            runtime.add(producer, transactional_id=name)
+        ends = [
+            (
+                EndRequest(
+                    transactional_id=name,
+                    producer_id=producers[name][0],
+                    producer_epoch=producers[name][1] + ahead,
+                    is_commit=name != "c",
+                    transaction_version=2,
+                ),
+                Waiting(name),
+            )
+            for name, ahead in [("a", 0), ("c", 0), ("b", 0), ("a", 0), ("b", 5)]
+        ]
+        for request, _ in ends:
+            runtime.shard.expect_end(request.transactional_id)
+        for part in [ends] if together else [[end] for end in ends]:
+            decision = runtime.shard.end(part, append_markers=lambda markers: markers.is_commit, now_ms=runtime.now_ms)
+            runtime.carry_out(decision)
+        assert [runtime.shard.is_ending(name) for name in "abc"] == [False, False, True]
+        results.append(([waiting.outcome for _, waiting in ends], runtime.log, runtime.effects))
+
+    assert results[0] == results[1]
+    assert [outcome.error_code.name for outcome in results[1][0]] == ["NONE"] * 4 + ["PRODUCER_FENCED"]
 
 
 def test_rejected_end_appends_no_markers():

@@ -18,9 +18,7 @@ def end_that_was_expected(runtime, producer, *, is_commit=True, version=1):
         is_commit=is_commit,
         transaction_version=version,
     )
-    return runtime.decide(
-        lambda waiting: runtime.shard.end(request, waiting, was_expected=True, now_ms=runtime.now_ms), "end"
-    )
+    return runtime.decide(lambda waiting: runtime.shard.end([(request, waiting)], now_ms=runtime.now_ms), "end")
 
 
 def queue_end(runtime, producer):

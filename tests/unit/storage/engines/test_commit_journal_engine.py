@@ -224,8 +224,9 @@ def test_direct_writes_of_a_round_are_synced_concurrently_before_the_record(
 
 
 @pytest.mark.parametrize("directory", [DIRECTORY, OTHER_DIRECTORY])
+@pytest.mark.usefixtures("runs_of_20_are_long")
 def test_one_failed_sync_among_concurrent_ones_fails_the_round_without_a_record(
-    runs_of_20_are_long, engine, filesystem, rounds, other, directory
+    engine, filesystem, rounds, other, directory
 ):
     clean(engine, filesystem, rounds, other)
 
