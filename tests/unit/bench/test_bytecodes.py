@@ -1,6 +1,6 @@
 import sys
 
-from bench.bytecodes import BytecodeCounts
+from bench.traced_broker import BytecodeCounts
 
 
 def inner(number):
