@@ -6,7 +6,7 @@ import os
 
 import pytest
 
-from exactlog.broker.apis import produce
+from exactlog.broker.handling import pending_produce
 from exactlog.core.model.error_code import ErrorCode
 from exactlog.storage.rate_limited_log import RateLimitedLog
 from tests.support.faulty_broker import FaultyBroker
@@ -19,8 +19,8 @@ NO_SPACE = os.strerror(errno.ENOSPC)
 @pytest.fixture
 def logged(monkeypatch, caplog):
     """Return a function that lists the logged rejections. The limiter's clock is stopped."""
-    logger = logging.getLogger(produce.__name__)
-    monkeypatch.setattr(produce, "_rejections", RateLimitedLog(logger, logging.WARNING, now_s=lambda: 0.0))
+    logger = logging.getLogger(pending_produce.__name__)
+    monkeypatch.setattr(pending_produce, "_rejections", RateLimitedLog(logger, logging.WARNING, now_s=lambda: 0.0))
     return lambda: [record.getMessage() for record in caplog.records if record.name == logger.name]
 
 

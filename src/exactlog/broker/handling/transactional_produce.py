@@ -1,4 +1,4 @@
-"""Authorizes the transactional batches of a Produce request, and translates coordinator errors for its response.
+"""The transactional batches of a Produce request: their authorization, their append, and the coordinator's errors.
 
     coordinator error          version 12 and later      version 11              version 10 and earlier
     PRODUCER_FENCED            INVALID_PRODUCER_EPOCH    INVALID_PRODUCER_EPOCH  INVALID_PRODUCER_EPOCH
@@ -9,14 +9,17 @@
 This matches Apache Kafka's ``ReplicaManager``, which uses NOT_ENOUGH_REPLICAS because all clients retry it.
 """
 
-from typing import Final, TypeAlias
+import logging
+from collections.abc import Sequence
+from typing import Final
 
 from exactlog.broker.coordinator.transaction_writes import Writer
+from exactlog.broker.handling.pending_produce import ProducedBatch, Result, log_rejection
 from exactlog.broker.request_context import RequestContext
 from exactlog.core.model.authorization import Operation, ResourceType
-from exactlog.core.model.error_code import ErrorCode
-from exactlog.core.model.errors import InvariantError, KafkaError
-from exactlog.core.protocol.messages.produce import PartitionProduceData, ProduceRequest
+from exactlog.core.model.error_code import NO_ERROR, ErrorCode
+from exactlog.core.model.errors import InvariantError
+from exactlog.core.protocol.messages.produce import ProduceRequest
 from exactlog.core.record.batch_format import (
     ATTRIBUTES_POSITION,
     BATCH_OVERHEAD,
@@ -25,8 +28,10 @@ from exactlog.core.record.batch_format import (
     PRODUCER,
     PRODUCER_POSITION,
     TRANSACTIONAL_BIT,
-    BatchHeader,
 )
+from exactlog.storage.partition.partition_log import Appended, AppendRejected
+
+_logger = logging.getLogger(__name__)
 
 ADDS_PARTITIONS_SINCE: Final = 12
 """From this Produce version on, with `transaction.version` 2, a write adds its own partitions (KIP-890)."""
@@ -49,13 +54,10 @@ _FLAGS_POSITION: Final = ATTRIBUTES_POSITION + 1
 _WRITE: Final = Operation.WRITE
 _TRANSACTIONAL_ID: Final = ResourceType.TRANSACTIONAL_ID
 
-Producer: TypeAlias = tuple[int, int]
-"""A producer id and epoch, as read from a batch header."""
 
-
-def transactional_producers(request: ProduceRequest) -> set[Producer]:
-    """Return the producers of the request's transactional batches."""
-    producers: set[Producer] = set()
+def check_transactional_request(request: ProduceRequest, context: RequestContext) -> ErrorCode | None:
+    """Return the error that rejects the whole request, or None if its transactional batches, if any, are allowed."""
+    producers: set[tuple[int, int]] = set()
     for data in request.topic_data:
         for part in data.partition_data:
             records = part.records
@@ -66,44 +68,121 @@ def transactional_producers(request: ProduceRequest) -> set[Producer]:
                 and records[MAGIC_POSITION] == MAGIC
             ):
                 producers.add(PRODUCER.unpack_from(records, PRODUCER_POSITION))
-    return producers
-
-
-def check_transactional_request(
-    request: ProduceRequest, context: RequestContext, producers: set[Producer]
-) -> ErrorCode | None:
-    """Return the error that rejects the whole request, or None if its transactional batches are allowed."""
+    if not producers:
+        return None
     transactional_id = request.transactional_id
     if transactional_id is None or not context.allows(_WRITE, _TRANSACTIONAL_ID, transactional_id):
         return ErrorCode.TRANSACTIONAL_ID_AUTHORIZATION_FAILED
-    if len(producers) > 1:
-        return ErrorCode.INVALID_PRODUCER_ID_MAPPING
-    return None
+    return ErrorCode.INVALID_PRODUCER_ID_MAPPING if len(producers) > 1 else None
 
 
-def check_direct_request(request: ProduceRequest, part: PartitionProduceData, context: RequestContext) -> None:
-    """Raise `KafkaError` unless the client may use the transactional id, and the batch suits a direct append."""
-    transactional_id, records = request.transactional_id, part.records or b""
-    if transactional_id is None or not context.allows(_WRITE, _TRANSACTIONAL_ID, transactional_id):
-        message = "A direct append needs a transactional id that the client may write with."
-        raise KafkaError(ErrorCode.TRANSACTIONAL_ID_AUTHORIZATION_FAILED, message)
-    is_plain = len(records) < BATCH_OVERHEAD or not records[_FLAGS_POSITION]  # validation rejects a short batch
-    if not is_plain or request.acks == 0 or part.conditions is not None:
-        message = "A direct append needs acks, a batch that is neither compressed nor transactional, and no txn_id."
-        raise KafkaError(ErrorCode.INVALID_REQUEST, message)
-
-
-def writer_of(request: ProduceRequest, context: RequestContext, header: BatchHeader) -> Writer:
-    if request.transactional_id is None:
+def append_in_transaction(batches: "Sequence[TransactionalBatch]") -> None:
+    """Pass a request's transactional batches to the coordinator, which admits each of them now or later."""
+    produce, header = batches[0].produce, batches[0].header
+    context, transactional_id = produce.context, produce.request.transactional_id
+    if transactional_id is None:
         raise InvariantError("a transactional batch without a transactional id passed validation")
-    return Writer(
-        transactional_id=request.transactional_id,
+    # With KIP-890, the client adds no partitions beforehand and restarts at sequence 0 in each transaction.
+    may_add = (
+        context.api_version >= ADDS_PARTITIONS_SINCE
+        and context.broker.running.current.transaction_version >= EPOCHS_PER_TRANSACTION
+    )
+    writer = Writer(
+        transactional_id=transactional_id,
         producer_id=header.producer_id,
         producer_epoch=header.producer_epoch,
-        # With KIP-890, the client adds no partitions beforehand and restarts at sequence 0 in each transaction.
-        may_add=context.api_version >= ADDS_PARTITIONS_SINCE
-        and context.broker.config.transaction_version >= EPOCHS_PER_TRANSACTION,
+        may_add=may_add,
     )
+    for batch in batches:
+        batch.may_add = may_add
+    context.broker.transactions.writes.write(writer, batches)
+    for batch in batches:
+        if batch.is_queued:
+            batch.is_deferred = True
+            produce.count_deferred(len(batch.records))
+
+
+class TransactionalBatch(ProducedBatch, eq=False):
+    """A batch that is appended when the coordinator admits it. It implements `transaction_writes.Write`.
+
+    Its result waits for two commits: its own, and that of the partition's registration in the transaction. Responding
+    without the second could acknowledge data that is later aborted as an orphan.
+
+    Attributes:
+        may_add: see `Writer`.
+        is_queued: whether it is neither appended nor rejected yet.
+        is_deferred: whether it was still queued when the handler returned, so that its connection counts its bytes.
+    """
+
+    may_add: bool = False
+    is_queued: bool = True
+    is_deferred: bool = False
+    _outcome: Appended | AppendRejected | None = None
+    _result: Result | None = None
+    _commits_missing: int = 2
+
+    def append(self) -> None:
+        """Append the batch, even if the client has disconnected, as an acks=0 client may have."""
+        broker = self.produce.context.broker
+        self.is_queued = False
+        try:
+            self._outcome = self.partition.append(
+                self.header,
+                self.records,
+                now_ms=broker.clock.now_ms(),
+                is_verified=True,
+                first_sequence_max=0 if self.may_add else broker.first_sequences.lowest(self.sender),
+            )
+            self.partition.when_committed(self._on_committed)
+            if self.is_deferred:
+                self.produce.release_deferred(len(self.records))
+        except Exception:  # The request would never get a response, so close its connection.
+            _logger.exception("cannot append a transactional batch to %s", self.partition.topic_partition)
+            self.produce.context.close("handler-error")
+
+    def _on_committed(self, error: ErrorCode) -> None:
+        outcome = self._outcome
+        assert outcome is not None
+        if self.may_add and error is NO_ERROR and isinstance(outcome, AppendRejected):
+            self.produce.context.broker.first_sequences.end(self.sender)  # Its retry must start at sequence 0 anyway.
+        result = self.result_of(outcome, error)
+        self._result = result = self._result or result  # The error of a failed registration takes precedence.
+        self._commits_missing -= 1
+        if not self._commits_missing:
+            self.produce.set_result(self.result_index, result)
+
+    def on_joined(self, error: ErrorCode) -> None:
+        """Handle the commit or failure of the partition's registration in the transaction."""
+        if error is not NO_ERROR:
+            self._result = self._coordinator_rejection(error)
+        self._commits_missing -= 1
+        if not self._commits_missing:
+            assert self._result is not None
+            self.produce.set_result(self.result_index, self._result)
+
+    def reject(self, error: ErrorCode) -> None:
+        """Reject the batch with the coordinator's error."""
+        self.is_queued = False
+        if not error.is_retriable:
+            self.produce.context.broker.first_sequences.end(self.sender)
+        self.produce.set_result(self.result_index, self._coordinator_rejection(error))
+        if self.is_deferred:
+            self.produce.release_deferred(len(self.records))
+
+    def _coordinator_rejection(self, error: ErrorCode) -> Result:
+        """Build the result for a coordinator's error, and log a broker-side cause."""
+        request, context = self.produce.request, self.produce.context
+        reason = context.broker.transactions.explain_rejection(
+            request.transactional_id or "",
+            error,
+            may_add=self.may_add,
+            partition_count=sum(len(data.partition_data) for data in request.topic_data),
+        )
+        error_code = error_for_produce_version(error, context.api_version)
+        if reason is not None:
+            log_rejection(self.partition.topic_partition, error_code, reason)
+        detail = "" if reason is None else f": {reason}"
+        return self.rejection(error_code, f"The transaction coordinator rejected the batch with {error.name}{detail}.")
 
 
 def error_for_produce_version(error: ErrorCode, version: int) -> ErrorCode:
