@@ -1,11 +1,12 @@
 """Run `exactlog` and count its bytecodes for `bench.bytecodes`: python -m bench.traced_broker FILE ARGUMENT...
 
 The traced broker is about 60 times slower than usual. It starts counting at SIGUSR1, and writes the counts to FILE when
-it stops. This module imports nothing else from the project, so that it can trace another checkout.
+it stops. This module imports no other benchmark, so that it can trace another checkout.
 """
 
 import dis
 import json
+import math
 import signal
 import sys
 from collections import Counter
@@ -13,6 +14,7 @@ from pathlib import Path
 from types import CodeType, FrameType
 from typing import Any, Final
 
+from exactlog.broker import dispatch
 from exactlog.cli.main import main as run_exactlog
 
 _IGNORED_OPCODES: Final = frozenset(
@@ -76,6 +78,7 @@ def _is_callback(frame: FrameType) -> bool:
 
 def serve(counts_file: Path, arguments: list[str]) -> None:
     """Run `exactlog` with these arguments under the tracer."""
+    dispatch.TURN_S = math.inf  # Otherwise the slow broker would interrupt most socket reads.
     counts = BytecodeCounts()
     signal.signal(signal.SIGUSR1, lambda *_: counts.begin())
     sys.argv = ["exactlog", *arguments]

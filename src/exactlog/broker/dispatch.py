@@ -16,7 +16,7 @@ from exactlog.broker.api_table import ADVERTISED_VERSIONS, API_TABLE, Handler, R
 from exactlog.broker.apis.api_versions import unsupported_version_response
 from exactlog.broker.faults.response_faults import Call, ResponseFaults
 from exactlog.broker.rejection_log import log_rejection
-from exactlog.broker.request_context import RequestContext, ResponseFormat, ResponseSlot, abandon_requests, context_of
+from exactlog.broker.request_context import RequestContext, ResponseFormat, ResponseSlot, abandon_requests
 from exactlog.broker.request_limits import MentionLimit, entries_for_all_resources, mention_limit_of
 from exactlog.broker.services import BrokerServices
 from exactlog.core.codec.message_codec import decoder, encode, encoder
@@ -151,13 +151,8 @@ class Dispatcher:
                 reply.send([head, *encode(unsupported_version_response(ADVERTISED_VERSIONS), 0)])
                 return
             request = route.read(frame, body, self._broker)
-        except RequestLimitError as error:
-            log_rejection(APIS[int.from_bytes(frame[:2])].name, "connection closed", f"{connection.peer}: {error}")
-            connection.close("malformed-request")
-            return
         except DecodeError as error:
-            _logger.info("%s: closing the connection: %s", connection.peer, error)
-            connection.close("malformed-request")
+            _close_malformed(connection, frame, error)
             return
         route.requests.value += 1
         slot: ResponseSlot = reply
@@ -169,26 +164,25 @@ class Dispatcher:
             slot = wrapped
         if route.latency is not None:
             slot = _TimedSlot(slot, route.latency, perf_counter())
-        context = context_of(header, self._broker, connection, slot, route.response_format)
-        if not route.has_records and len(frame) > LARGE_REQUEST_BYTES:
-            self._handle_response(_handle_large(route, request, context, slot, header), context, connection)
-        else:
-            self._handle_response(route.handler(request, context), context, connection)
-
-    def _handle_response(
-        self, response: Response | Coroutine[None, None, Response], context: RequestContext, connection: RequestSource
-    ) -> None:
-        if response is None or isinstance(response, Message):
-            if response is not None:  # otherwise the handler responds later
-                context.respond(response)
-            if perf_counter() > self._turn_ends:
-                connection.hold()
-                asyncio.get_running_loop().call_soon(connection.release)
-        else:
+        context = RequestContext(self._broker, header.api_version, header, connection, slot, route.response_format)
+        is_large = len(frame) > LARGE_REQUEST_BYTES and not route.has_records
+        response = _handle_large(route, request, context, slot, header) if is_large else route.handler(request, context)
+        if response is not None:  # otherwise the handler responds later
+            if not isinstance(response, Message):
+                self._start_task(response, context, connection)
+                return
+            context.respond(response)
+        if perf_counter() > self._turn_ends:
             connection.hold()
-            task = asyncio.get_running_loop().create_task(self._finish(response, context, connection))
-            self._tasks.add(task)
-            task.add_done_callback(self._tasks.discard)
+            asyncio.get_running_loop().call_soon(connection.release)
+
+    def _start_task(
+        self, handling: Coroutine[None, None, Response], context: RequestContext, connection: RequestSource
+    ) -> None:
+        connection.hold()
+        task = asyncio.get_running_loop().create_task(self._finish(handling, context, connection))
+        self._tasks.add(task)
+        task.add_done_callback(self._tasks.discard)
 
     def _find_route(self, header: RequestHeader) -> _Route | None:
         """Build and cache the route of a request. Return None for an unknown version of ApiVersions.
@@ -244,6 +238,14 @@ class Dispatcher:
             task.cancel()
         if self._tasks:
             await asyncio.wait(self._tasks)
+
+
+def _close_malformed(connection: RequestSource, frame: bytearray, error: DecodeError) -> None:
+    if isinstance(error, RequestLimitError):
+        log_rejection(APIS[int.from_bytes(frame[:2])].name, "connection closed", f"{connection.peer}: {error}")
+    else:
+        _logger.info("%s: closing the connection: %s", connection.peer, error)
+    connection.close("malformed-request")
 
 
 async def _handle_large(

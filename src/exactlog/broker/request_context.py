@@ -44,14 +44,11 @@ class RequestContext(Struct, eq=False):
     Attributes:
         broker: the services that all handlers share.
         api_version: the version of the request and of its response.
-        client_id: the name that the client chose for itself.
     """
 
     broker: BrokerServices
-    api_key: int
     api_version: int
-    client_id: str | None
-    _correlation_id: int
+    _header: RequestHeader
     _connection: RequestSource
     _reply: ResponseSlot
     _form: ResponseFormat
@@ -100,6 +97,15 @@ class RequestContext(Struct, eq=False):
         return self.broker.view(self.listener)
 
     @property
+    def api_key(self) -> int:
+        return self._header.api_key
+
+    @property
+    def client_id(self) -> str | None:
+        """The name that the client chose for itself."""
+        return self._header.client_id
+
+    @property
     def principal(self) -> str:
         return self._connection.principal
 
@@ -117,8 +123,12 @@ class RequestContext(Struct, eq=False):
         """Send the response after those of all earlier requests on the connection."""
         form = self._form
         parts = form.encode(response)
-        parts[0] = form.header.pack(self._correlation_id) + parts[0]
+        parts[0] = form.header.pack(self._header.correlation_id) + parts[0]
         self._reply.send(parts)
+
+    def respond_encoded(self, body: bytes) -> None:
+        """Like `respond`, for a response that is already encoded in the request's version."""
+        self._reply.send((self._form.header.pack(self._header.correlation_id) + body,))
 
     def respond_after_wait(self, response: Message) -> None:
         """Like `respond`, for a request that has waited. See `finish`."""
@@ -184,19 +194,3 @@ def abandon_requests(connection: RequestSource) -> None:
     """Run the `when_abandoned` callbacks of a closed connection."""
     for callback in list(connection.session or ()):
         callback()
-
-
-def context_of(
-    header: RequestHeader, broker: BrokerServices, connection: RequestSource, reply: ResponseSlot, form: ResponseFormat
-) -> RequestContext:
-    """Create the context of a request."""
-    return RequestContext(
-        broker,
-        header.api_key,
-        header.api_version,
-        header.client_id,
-        header.correlation_id,
-        connection,
-        reply,
-        form,
-    )

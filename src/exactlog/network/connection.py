@@ -453,20 +453,16 @@ class Connection(asyncio.BufferedProtocol):
         """Move the finished responses at the front of the queue to the outgoing list."""
         replies, outgoing = self._replies, self._outgoing
         response_count = byte_count = 0
-        while replies:
-            reply = replies.popleft()
-            parts = reply.parts
-            if parts is None:
-                replies.appendleft(reply)
-                break
-            size = reply.size
+        while replies and (parts := replies[0].parts) is not None:
+            size = replies.popleft().size
             if size != SKIPPED:
                 outgoing.append(pack_size(size))
                 outgoing += parts
                 byte_count += size
                 response_count += 1
-        self._outgoing_bytes += byte_count + response_count * SIZE_BYTES
-        self._owner.metrics.responses_sent.value += response_count
+        if response_count:
+            self._outgoing_bytes += byte_count + response_count * SIZE_BYTES
+            self._owner.metrics.responses_sent.value += response_count
 
     def _write(self) -> None:
         transport, parts, byte_count = self._transport, self._outgoing, self._outgoing_bytes

@@ -77,9 +77,12 @@ class KeepLatestBuffer:
 
     def take(self) -> list[DecidedRecord]:
         """Return the latest records, in the order in which their keys were first added, and empty the buffer."""
-        newest = self._newest
+        newest, now_ms = self._newest, self._now_ms
         self.clear()
-        return encode_records(newest.values(), now_ms=self._now_ms)
+        return [
+            DecidedRecord(record.encode_value(), key, timestamp_ms=now_ms, decided=record)
+            for key, record in newest.items()
+        ]
 
     def clear(self) -> None:
         self._newest, self.count = {}, 0

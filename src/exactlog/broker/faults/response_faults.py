@@ -18,7 +18,7 @@ from exactlog.broker.api_table import API_TABLE
 from exactlog.broker.faults.intercepted_replies import DelayedResponse, DroppedResponse, ReplacedResponse
 from exactlog.broker.faults.request_names import TopicKey, names_of
 from exactlog.broker.rejection import Rejection, reject
-from exactlog.broker.request_context import ResponseFormat, ResponseSlot, context_of
+from exactlog.broker.request_context import RequestContext, ResponseFormat, ResponseSlot
 from exactlog.broker.services import BrokerServices
 from exactlog.core.codec.message_schema import Message
 from exactlog.core.config.definition import nearest_name_hint
@@ -301,7 +301,9 @@ def _slot_for(call: Call, outcome: Outcome | None) -> ResponseSlot:
         case Drop() | DropResponse():
             return DroppedResponse(call.connection)
         case Fail(error_code) | FailAfter(error_code):
-            context = context_of(call.header, call.broker, call.connection, call.slot, call.form)
+            context = RequestContext(
+                call.broker, call.header.api_version, call.header, call.connection, call.slot, call.form
+            )
             return ReplacedResponse(call.connection, lambda: context.respond(_error_response(call, error_code)))
         case _:
             assert_never(outcome)

@@ -10,6 +10,7 @@ from exactlog.broker.request_context import RequestContext
 from exactlog.core.model.error_code import NO_ERROR, ErrorCode
 from exactlog.core.model.ids import ProducerId, TopicPartition
 from exactlog.core.protocol.messages.produce import (
+    NO_DELTA_VERSION,
     BatchIndexAndErrorMessage,
     PartitionProduceData,
     PartitionProduceResponse,
@@ -17,6 +18,7 @@ from exactlog.core.protocol.messages.produce import (
     ProduceResponse,
     TopicProduceResponse,
 )
+from exactlog.core.protocol.produce_success import encode_success
 from exactlog.core.record.batch_format import BatchHeader
 from exactlog.storage.partition.partition_log import Appended, AppendRejected, PartitionLog
 from exactlog.storage.rate_limited_log import RateLimitedLog
@@ -154,6 +156,11 @@ def respond(request: ProduceRequest, context: RequestContext, results: Sequence[
     if request.acks == 0:
         context.skip()
         return
+    if len(results) == 1 == len(request.topic_data):
+        result = results[0]
+        if not result.error_code and result.delta_version == NO_DELTA_VERSION and result.direct is None:
+            context.respond_encoded(encode_success(context.api_version, request.topic_data[0], result))
+            return
     topics, start = [], 0
     for data in request.topic_data:
         if data.partition_data:

@@ -340,10 +340,13 @@ class ProducerStates(KnownProducers):
             coordinator_epoch, txn_start_offset = known.coordinator_epoch, known.txn_start_offset
             batches = known.batches if known.producer_epoch == producer_epoch else ()
         # A coordinator's batches have no sequence, so they cannot be deduplicated.
-        if header.base_sequence != NO_SEQUENCE:
-            batches = (*batches[1 - BATCHES_REMEMBERED_PER_PRODUCER :], _remember(header))
+        sequence, offset, delta = header.base_sequence, header.base_offset, header.last_offset_delta
+        if sequence != NO_SEQUENCE:
+            last_sequence = add_to_sequence(sequence, delta)
+            newest = RememberedBatch(sequence, last_sequence, offset, Offset(offset + delta), header.max_timestamp)
+            batches = (*batches[1 - BATCHES_REMEMBERED_PER_PRODUCER :], newest)
         if txn_start_offset is None and attributes & TRANSACTIONAL_BIT:
-            self._open[producer_id] = txn_start_offset = header.base_offset
+            self._open[producer_id] = txn_start_offset = offset
             if self.first_undecided_offset is None:
                 self.first_undecided_offset = txn_start_offset
         entry = self._entries[producer_id] = ProducerEntry(
@@ -389,17 +392,6 @@ class ProducerStates(KnownProducers):
 def _open_transactions(entries: Iterable[ProducerEntry]) -> list[tuple[ProducerId, Offset]]:
     found = [(entry.txn_start_offset, entry.producer_id) for entry in entries if entry.txn_start_offset is not None]
     return [(producer_id, first_offset) for first_offset, producer_id in sorted(found)]
-
-
-def _remember(header: BatchHeader) -> RememberedBatch:
-    first_sequence, delta = header.base_sequence, header.last_offset_delta
-    return RememberedBatch(
-        first_sequence,
-        add_to_sequence(first_sequence, delta),
-        header.base_offset,
-        Offset(header.base_offset + delta),
-        header.max_timestamp,
-    )
 
 
 def _is_in_order(header: BatchHeader, entry: ProducerEntry) -> bool:

@@ -86,8 +86,8 @@ _INT64_TAG: Final = struct.Struct(">BBq")
 _INT16_TAG: Final = struct.Struct(">BBh")
 _LAST_EPOCH_TAG: Final = struct.Struct(">3sh")
 _LAST_EPOCH_PREFIX: Final = encode_uvarint(10_000) + b"\x02"
-_USUAL_END: Final = struct.Struct(">qqBBBqBBh3sh")
-"""The timestamps and tags 0, 2 and 10000, which is how nearly every value ends."""
+_USUAL_END: Final = struct.Struct(">qq3sq2sh")
+"""The timestamps, the number of tags, and tags 0 and 2. Nearly every value ends so, or with tag 10000 after that."""
 _KEYS_CACHED_MAX: Final = 4_096
 _SETS_CACHED_MAX: Final = 1_024
 # The largest cached set. With the longest names, a set takes about 5 KB and the cache 5 MB.
@@ -120,15 +120,15 @@ def encode_transaction_value(entry: TransactionEntry) -> bytes:
         encoded_partitions = _encode_small_set(partitions)
     else:
         encoded_partitions = _encode_set(partitions)
-    previous, last_epoch = entry.previous_producer_id, entry.last_producer_epoch
-    version = entry.client_transaction_version
-    has_all_usual_tags = previous != NO_PRODUCER_ID and version and last_epoch != NO_PRODUCER_EPOCH
-    if has_all_usual_tags and entry.next_producer_id == NO_PRODUCER_ID:
-        times, tag_count = (entry.last_update_ms, entry.start_time_ms), 3
-        end = _USUAL_END.pack(*times, tag_count, 0, 8, previous, 2, 2, version, _LAST_EPOCH_PREFIX, last_epoch)
+    previous, version = entry.previous_producer_id, entry.client_transaction_version
+    if previous == NO_PRODUCER_ID or not version or entry.next_producer_id != NO_PRODUCER_ID:
+        return head + encoded_partitions + _encode_end(entry)
+    if entry.last_producer_epoch == NO_PRODUCER_EPOCH:
+        count_and_tag, last_tag = b"\x02\x00\x08", b""
     else:
-        end = _encode_end(entry)
-    return head + encoded_partitions + end
+        count_and_tag, last_tag = b"\x03\x00\x08", _LAST_EPOCH_TAG.pack(_LAST_EPOCH_PREFIX, entry.last_producer_epoch)
+    end = _USUAL_END.pack(entry.last_update_ms, entry.start_time_ms, count_and_tag, previous, b"\x02\x02", version)
+    return head + encoded_partitions + end + last_tag
 
 
 def _encode_end(entry: TransactionEntry) -> bytes:

@@ -87,12 +87,10 @@ class DecidedTransactions(TransactionTable):
             return
         self._entries[transactional_id] = entry
         self.open_partitions += len(entry.partitions) - len(before.partitions)
-        is_open = entry.state.is_open
-        if is_open is not before.state.is_open:
-            if is_open:
-                self._open[transactional_id] = None
-            else:
-                del self._open[transactional_id]
+        if entry.state.is_open:
+            self._open[transactional_id] = None
+        else:
+            self._open.pop(transactional_id, None)
 
     def _change_producer(
         self, transactional_id: str, before: TransactionEntry | None, entry: TransactionEntry | None

@@ -5,7 +5,7 @@ import sys
 from exactlog.core.log.index_format import POSITION_MAX, RELATIVE_OFFSET_MAX
 from exactlog.core.model.errors import DamageError
 from exactlog.core.model.ids import NO_TIMESTAMP
-from exactlog.core.record.batch_format import LENGTH_OVERHEAD, BatchHeader
+from exactlog.core.record.batch_format import BatchHeader
 from exactlog.storage.segments.segment import Segment
 from exactlog.storage.settings import LogSettings
 
@@ -44,27 +44,23 @@ class ActiveSegment:
         """Record the segment's first batch."""
         self._first_timestamp = header.max_timestamp
 
-    def has_room_for(self, header: BatchHeader) -> bool:
+    def has_room_for(self, header: BatchHeader, size_bytes: int) -> bool:
         """Return whether a batch fits within `segment.bytes`, `segment.ms` and the index's offset range.
 
         The first batch always fits. As in Kafka, `segment.ms` compares the batch's timestamp with that of the segment's
         first batch, not with the clock. If the first batch has no timestamp, the segment never rolls by time.
         """
-        if not self.position:
-            return True
-        timestamp_max = self._timestamp_max
-        if timestamp_max is None:
-            timestamp_max = self._timestamp_max = self._find_timestamp_max()
-        return (
-            self.position + header.batch_length + LENGTH_OVERHEAD <= self._end_max
-            and header.max_timestamp <= timestamp_max
+        return not self.position or (
+            self.position + size_bytes <= self._end_max
+            and header.max_timestamp <= (self._timestamp_max or self._find_timestamp_max())
             and header.base_offset + header.last_offset_delta <= self._last_offset_max
         )
 
     def _find_timestamp_max(self) -> int:
         if self._first_timestamp is None:
             self._first_timestamp = self._read_first_timestamp()
-        return sys.maxsize if self._first_timestamp < 0 else self._first_timestamp + self._segment_ms
+        self._timestamp_max = sys.maxsize if self._first_timestamp < 0 else self._first_timestamp + self._segment_ms
+        return self._timestamp_max
 
     def _read_first_timestamp(self) -> int:
         """Read the first batch's timestamp from disk, for a segment that existed before this object."""

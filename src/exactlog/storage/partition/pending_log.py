@@ -117,14 +117,13 @@ class PendingLog:
 
     def _join(self, header: BatchHeader, batch: Buffer, producer: ProducerEntry | None) -> WriteGroup:
         """Add a batch to the open group or a new one. Roll the segment first if the batch does not fit."""
-        if not self._segment.has_room_for(header):
+        size_bytes = len(batch)
+        if not self._segment.has_room_for(header, size_bytes):
             self.begin_segment(header.base_offset)
-        group = self.open_group
-        if group is None:
-            group = self._begin_group(header)
+        group = self.open_group or self._begin_group(header)
         group.add(header, batch, producer)
         group.first_undecided_offset = self.producers.first_undecided_offset
-        self.forming_bytes += len(batch)
+        self.forming_bytes += size_bytes
         self._segment.position = group.end_position
         self.offset = group.end_offset
         return group

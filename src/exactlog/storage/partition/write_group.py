@@ -3,6 +3,8 @@
 Appends join a group until a round takes it. One or more groups are published as one delta version.
 """
 
+from typing import Final
+
 import crc32c
 from msgspec import Struct
 
@@ -14,6 +16,8 @@ from exactlog.core.record.batch_format import LENGTH_OVERHEAD, BatchHeader
 from exactlog.storage.engines.port import SegmentWrite
 from exactlog.storage.fs.filesystem import Buffer
 from exactlog.storage.segments.segment import Segment
+
+JOINED_BYTES_MAX: Final = 32 * 1024
 
 
 class AddRange(Struct, frozen=True, gc=False):
@@ -114,6 +118,9 @@ class WriteGroup:
         return ranges
 
     def segment_write(self) -> SegmentWrite:
+        """Return the write for a round. Small batches are joined, because each buffer costs several checksum calls."""
+        if len(self.buffers) > 1 and self.end_position - self.position <= JOINED_BYTES_MAX:
+            self.buffers = [b"".join(self.buffers)]
         return SegmentWrite(self.segment.path, self.position, self.buffers, self.is_new_segment)
 
     def data_crc(self, crc: int = 0) -> int:

@@ -163,7 +163,8 @@ class Segment:
         for header in headers:
             timestamp = header.max_timestamp
             if timestamp > self.data_max_timestamp:
-                self.max_timestamp = max(self.max_timestamp, timestamp)
+                if timestamp > self.max_timestamp:  # noqa: PLR1730  faster than max()
+                    self.max_timestamp = timestamp
                 if header.record_count and not header.attributes & CONTROL_BIT:
                     self.data_max_timestamp = timestamp
                     self._newest_batch = header

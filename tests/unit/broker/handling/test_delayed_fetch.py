@@ -11,6 +11,7 @@ from exactlog.broker.request_context import RequestContext, abandon_requests
 from exactlog.broker.state.idle_partitions import IdlePartitions, Watched
 from exactlog.broker.timers import Timers
 from exactlog.core.model.errors import DamageError
+from exactlog.core.protocol.headers import RequestHeader
 from tests.support.partitions import ManualClock
 
 NEVER_MS = 3_600_000
@@ -80,7 +81,7 @@ def context_of(timers):
     """Return a factory for request contexts on a connection. No real response is sent."""
 
     def context_of(connection):
-        return RequestContext(SimpleNamespace(timers=timers), 1, 12, None, 1, connection, None, None)
+        return RequestContext(SimpleNamespace(timers=timers), 12, RequestHeader(1, 12, 1), connection, None, None)
 
     return context_of
 
