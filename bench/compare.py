@@ -82,6 +82,12 @@ def measure_all(rows: Sequence[Row], durations: Durations, *, runs: int) -> list
     return results
 
 
+def markdown_table(lines: Sequence[Sequence[str]]) -> str:
+    """Format the cells of results below `HEADING`."""
+    rule = ("---", "---", "---", "--:", "--:", "--:", "--:", "---")
+    return "\n".join(f"| {' | '.join(cells)} |" for cells in [HEADING, rule, *lines])
+
+
 def write_page(page: Path, rows: Sequence[Row], results: Sequence[Result], *, runs: int) -> None:
     """Update the page's table and chart. A row without a new result keeps its line."""
     old_table = page.read_text(encoding="utf-8").partition(Table.COMPARISON.begin)[2].partition(END)[0]
@@ -93,8 +99,7 @@ def write_page(page: Path, rows: Sequence[Row], results: Sequence[Result], *, ru
         for row, cells in shown
         if row.goal is Goal.RATIO_AT_LEAST
     ]
-    rule = ("---", "---", "---", "--:", "--:", "--:", "--:", "---")
-    table = "\n".join(f"| {' | '.join(cells)} |" for cells in [HEADING, rule, *(cells for _, cells in shown)])
+    table = markdown_table([cells for _, cells in shown])
     image = f"![The ratios of the table as a bar chart]({CHART.as_posix()})"
     put_table(page, f"{table}\n\n{image}", table=Table.COMPARISON, machine=describe_machine(), repetitions=runs)
     (page.parent / CHART).write_text(bar_chart(bars), encoding="utf-8")

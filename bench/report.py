@@ -23,6 +23,7 @@ class Table(StrEnum):
     """The tables of the results pages, each identified by the command that writes it."""
 
     COMPARISON = "make bench ARGS=--markdown"
+    SPEEDUP = "python -m bench.speedup BASELINE --markdown"
     LOG = "make bench-broker ARGS=--markdown"
     REQUESTS = "make bench-broker ARGS='--only requests --markdown'"
     TRANSACTIONS = "make bench-transactions ARGS=--markdown"

@@ -101,15 +101,15 @@ class KafkaServer:
 
 
 class ExactlogServer:
-    """`exactlog serve` as a new process."""
+    """`exactlog serve` as a new process, optionally with another interpreter or the source of another checkout."""
 
-    def __init__(self, options: tuple[str, ...], *, python: Path | None = None) -> None:
+    def __init__(self, options: tuple[str, ...], *, python: Path | None = None, checkout: Path = PROJECT) -> None:
         self._options = options
         self._command: tuple[str, ...] = (str(EXACTLOG),)
         self._environment: dict[str, str] = {}
-        if python is not None:
-            packages = os.pathsep.join([str(PROJECT / "src"), sysconfig.get_path("purelib")])
-            self._command, self._environment = (str(python), "-m", "exactlog.cli.main"), {"PYTHONPATH": packages}
+        if python is not None or checkout != PROJECT:
+            self._command = (str(python or sys.executable), "-m", "exactlog.cli.main")
+            self._environment = {"PYTHONPATH": os.pathsep.join([str(checkout / "src"), sysconfig.get_path("purelib")])}
         self._stack = ExitStack()
 
     def __enter__(self) -> Self:
