@@ -116,7 +116,9 @@ class Life:
         self.rounds = RoundsByHand(self.disk)
         self.shard = GroupShard(GroupLimits(), new_id=lambda: "id")
         timers = Timers(asyncio.get_running_loop(), self.disk.clock)
-        self.runner = ShardRunner(self.partition, self.shard, rounds=self.rounds, timers=timers, clock=self.disk.clock)
+        self.runner = ShardRunner(
+            self.partition, self.shard, scheduler=self.rounds, timers=timers, clock=self.disk.clock
+        )
         size_bytes = await load_shard(self.partition, self.shard, is_wanted=lambda: True)
         self.runner.start(loaded_bytes=size_bytes)
 

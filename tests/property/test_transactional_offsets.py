@@ -137,7 +137,7 @@ class OffsetsMachine(RuleBasedStateMachine):
         self.shard = GroupShard(GroupLimits(), new_id=lambda: "id")
         clock = self.directory.clock
         timers = Timers(self.loop, clock)
-        self.runner = ShardRunner(partition, self.shard, rounds=self.rounds, timers=timers, clock=clock)
+        self.runner = ShardRunner(partition, self.shard, scheduler=self.rounds, timers=timers, clock=clock)
         size_bytes = self.loop.run_until_complete(load_shard(partition, self.shard, is_wanted=lambda: True))
         self.runner.start(loaded_bytes=size_bytes)
 

@@ -146,7 +146,7 @@ class Shard:
         self.runner = ShardRunner(
             partition,
             self.machine,
-            rounds=self.rounds,
+            scheduler=self.rounds,
             timers=self.timers,
             clock=self.clock,
             on_effect=self.effects.append,

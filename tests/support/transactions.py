@@ -148,7 +148,7 @@ class BrokerWriter:
             committed = asyncio.get_running_loop().create_future()
             partition.when_committed(committed.set_result)
             assert await committed is ErrorCode.NONE
-            await services.rounds.flush()
+            await services.scheduler.flush()
             return outcome.base_offset
 
         return self._broker._call(work)

@@ -15,7 +15,7 @@ def wait_published(broker):
     """
 
     async def flush():
-        await broker._running_node().services.rounds.flush()
+        await broker._running_node().services.scheduler.flush()
 
     broker._call(flush)
 

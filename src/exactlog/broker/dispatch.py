@@ -135,14 +135,14 @@ class Dispatcher:
     def frames_handled(self, connection: RequestSource) -> None:
         """Allow the group commit to start, now that all frames of one socket read are handled."""
         self._is_reading = False
-        self._broker.rounds.release(connection.id)
+        self._broker.scheduler.release(connection.id)
 
     def frame_received(self, connection: RequestSource, frame: bytearray, reply: Reply) -> None:
         """Decode and execute one request."""
         if not self._is_reading:  # first frame of a socket read: delay the group commit until the last one
             self._is_reading = True
             self._turn_ends = perf_counter() + TURN_S
-            self._broker.rounds.hold()
+            self._broker.scheduler.hold()
         try:
             header, body = decode_request_header(frame)
             route = self._routes.get((header.api_key, header.api_version)) or self._find_route(header)

@@ -153,7 +153,7 @@ class BrokerServices(Struct, frozen=True, kw_only=True):
     groups: GroupCoordinator
     transactions: TransactionCoordinator
     direct_appends: DirectAppends
-    rounds: CommitScheduler
+    scheduler: CommitScheduler
     producer_ids: ProducerIds
     fetch_budget: FetchBudget
     fetch_sessions: Sessions

@@ -68,7 +68,7 @@ class Durability:
     def start(
         self,
         topics: TopicRegistry,
-        rounds: CommitScheduler,
+        scheduler: CommitScheduler,
         *,
         executor: Executor,
         timers: Timers,
@@ -79,7 +79,7 @@ class Durability:
         if isinstance(self.engine, CommitJournalEngine):
             self._cleaner = CommitJournalCleaner(
                 self.engine,
-                rounds,
+                scheduler,
                 filesystem=self._filesystem,
                 root=self._root,
                 unopened=lambda: list(self.redone.tails),

@@ -339,13 +339,13 @@ class _Parts:
         self._open_files = OpenFiles(node.filesystem, files_max=config.open_files_max)
         self.durability = node.make_durability(self._root, self._open_files)
         self.engine = self.durability.engine
-        self.scheduler = self._make_committer()
+        self.scheduler = self._make_scheduler()
         self.topics = self._load_topics(leader_epoch)
         self.running.when_changed(lambda config: self.topics.set_defaults(config.topic_defaults))
         self.groups = GroupCoordinator(
             config=config,
             topics=self.topics,
-            rounds=self.scheduler,
+            scheduler=self.scheduler,
             timers=self.timers,
             clock=node.clock,
             metrics=node.metrics_registry,
@@ -357,7 +357,7 @@ class _Parts:
             leader_epoch=leader_epoch,
             topics=self.topics,
             groups=self.groups,
-            rounds=self.scheduler,
+            scheduler=self.scheduler,
             timers=self.timers,
             clock=node.clock,
             metrics=node.metrics_registry,
@@ -394,7 +394,7 @@ class _Parts:
         if config.log_cleaner_enable:
             self._every(max(config.log_cleaner_backoff_ms, _CLEANER_BACKOFF_MS_LEAST), self.upkeep.cleaner.start)
 
-    def _make_committer(self) -> CommitScheduler:
+    def _make_scheduler(self) -> CommitScheduler:
         node = self._node
         return CommitScheduler(
             self.engine,
@@ -513,7 +513,7 @@ class _Parts:
             groups=self.groups,
             transactions=self.transactions,
             direct_appends=DirectAppends(self.transactions, id_expiration_ms=config.transactional_id_expiration_ms),
-            rounds=self.scheduler,
+            scheduler=self.scheduler,
             producer_ids=self.producer_ids,
             fetch_budget=FetchBudget(
                 config.fetch_bytes_in_flight_max, bytes_in_flight=lambda: self.server.pending_bytes

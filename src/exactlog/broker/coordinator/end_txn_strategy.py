@@ -52,9 +52,9 @@ class Coordinator(Protocol):
 class EndTxnStrategy(ABC):
     """Decides when the outcome of an EndTxn request and its markers are appended."""
 
-    def __init__(self, coordinator: Coordinator, rounds: CommitScheduler) -> None:
+    def __init__(self, coordinator: Coordinator, scheduler: CommitScheduler) -> None:
         self._coordinator = coordinator
-        self._rounds = rounds
+        self._scheduler = scheduler
 
     def submit(self, runner: TransactionRunner, request: EndRequest, waiter: Waiter) -> None:
         """End a transaction, after the earlier requests of its transactional id."""
@@ -103,8 +103,8 @@ class SyncedFilesEnd(EndTxnStrategy):
 class OrderedEnd(EndTxnStrategy):
     """Puts the outcome and the markers in one round, which writes the coordinator's partition first."""
 
-    def __init__(self, coordinator: Coordinator, rounds: CommitScheduler) -> None:
-        super().__init__(coordinator, rounds)
+    def __init__(self, coordinator: Coordinator, scheduler: CommitScheduler) -> None:
+        super().__init__(coordinator, scheduler)
         self._ends: defaultdict[TransactionRunner, list[End]] = defaultdict(list)
         """The requests to decide when the next round is gathered, by shard.
 
@@ -116,7 +116,7 @@ class OrderedEnd(EndTxnStrategy):
     def prepare(self, runner: TransactionRunner, end: End) -> None:
         """Queue the request for the next round."""
         if not self._ends:
-            self._rounds.before_next_round(self._decide_all)
+            self._scheduler.before_next_round(self._decide_all)
         self._ends[runner].append(end)
 
     def _decide_all(self) -> None:
@@ -131,8 +131,8 @@ class OrderedEnd(EndTxnStrategy):
 class AtomicEnd(OrderedEnd):
     """Puts the markers, the Complete record and any remaining data in one all-or-nothing round."""
 
-    def __init__(self, coordinator: Coordinator, rounds: CommitScheduler) -> None:
-        super().__init__(coordinator, rounds)
+    def __init__(self, coordinator: Coordinator, scheduler: CommitScheduler) -> None:
+        super().__init__(coordinator, scheduler)
         self._append_markers = coordinator.append_markers
 
     begin = OrderedEnd.prepare

@@ -81,7 +81,7 @@ class ShardRunner(Generic[AnyMachine]):
         partition: PartitionLog,
         machine: AnyMachine,
         *,
-        rounds: CommitScheduler,
+        scheduler: CommitScheduler,
         timers: Timers,
         clock: Clock,
         on_effect: Callable[[Struct], None] = expect_no_effect,
@@ -92,7 +92,7 @@ class ShardRunner(Generic[AnyMachine]):
         self.machine = machine
         self._partition = partition
         partition.is_always_tied = True
-        self._rounds = rounds
+        self._scheduler = scheduler
         self._timers = timers
         self._clock = clock
         self._on_effect = on_effect
@@ -240,7 +240,7 @@ class ShardRunner(Generic[AnyMachine]):
         else:
             self._waiting.append((self._decided, callback))
             if self._buffer.count:
-                self._rounds.expedite_deferred()
+                self._scheduler.expedite_deferred()
 
     def write_marker(
         self,
@@ -309,7 +309,7 @@ class ShardRunner(Generic[AnyMachine]):
         self._decided += len(records)
         if not self._is_gathering:
             self._is_gathering = True
-            self._rounds.with_next_round(self._append_gathered)
+            self._scheduler.with_next_round(self._append_gathered)
 
     def _append_gathered(self) -> None:
         """Append the buffer as a round is gathered. An error here stops this shard and does not propagate."""
@@ -467,7 +467,7 @@ class ShardRunner(Generic[AnyMachine]):
             self._rewrite = None
             self._await_commit(partial(self._trim_soon, rewrite.kept_from))
         else:
-            self._await_commit(partial(self._rounds.with_next_round, partial(self._continue_rewrite, rewrite)))
+            self._await_commit(partial(self._scheduler.with_next_round, partial(self._continue_rewrite, rewrite)))
         return True
 
     def _continue_rewrite(self, rewrite: LogRewrite) -> None:
@@ -494,7 +494,7 @@ class ShardRunner(Generic[AnyMachine]):
 
     def _stop_after_error(self, pending: Iterable[Waiter] = ()) -> None:
         """Resign after an unexpected error, and cancel the round if it is being gathered."""
-        self._rounds.mark_incomplete()
+        self._scheduler.mark_incomplete()
         self.resign(pending)
         self._on_broken()
 

@@ -77,7 +77,7 @@ class Shards(Generic[AnyMachine]):
         config: Callable[[], TopicConfig],
         make_machine: Callable[[int], AnyMachine],
         topics: TopicRegistry,
-        rounds: CommitScheduler,
+        scheduler: CommitScheduler,
         timers: Timers,
         clock: Clock,
         new_topic_id: Callable[[], UUID],
@@ -92,7 +92,7 @@ class Shards(Generic[AnyMachine]):
         self._config = config
         self._make_machine = make_machine
         self._topics = topics
-        self._rounds = rounds
+        self._scheduler = scheduler
         self._timers = timers
         self._clock = clock
         self._new_topic_id = new_topic_id
@@ -235,7 +235,7 @@ class Shards(Generic[AnyMachine]):
         runner = ShardRunner(
             partition,
             machine,
-            rounds=self._rounds,
+            scheduler=self._scheduler,
             timers=self._timers,
             clock=self._clock,
             on_effect=self._on_effect,

@@ -74,7 +74,7 @@ class TransactionCoordinator(Shards[TransactionShard]):
         leader_epoch: int,
         topics: TopicRegistry,
         groups: GroupCoordinator,
-        rounds: CommitScheduler,
+        scheduler: CommitScheduler,
         timers: Timers,
         clock: Clock,
         metrics: Registry,
@@ -94,7 +94,7 @@ class TransactionCoordinator(Shards[TransactionShard]):
                 timed_out=self._timed_out,
             ),
             topics=topics,
-            rounds=rounds,
+            scheduler=scheduler,
             timers=timers,
             clock=clock,
             new_topic_id=new_topic_id,
@@ -117,7 +117,7 @@ class TransactionCoordinator(Shards[TransactionShard]):
         if self.is_enabled:
             topics.before_use(self._orphans.end_in)
         self._groups = groups
-        self.ends = STRATEGIES[rounds.guarantee](self, rounds)
+        self.ends = STRATEGIES[scheduler.guarantee](self, scheduler)
         self._tasks: set[asyncio.Task[None]] = set()
 
     def _count(self, metrics: Registry) -> None:

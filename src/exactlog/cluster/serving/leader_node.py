@@ -109,14 +109,14 @@ class _ReplicatedDurability(Durability):
     def start(
         self,
         topics: TopicRegistry,
-        rounds: CommitScheduler,
+        scheduler: CommitScheduler,
         *,
         executor: Executor,
         timers: Timers,
         clock: Clock,
         on_sync_failed: Callable[[str], None],
     ) -> None:
-        del rounds, clock, on_sync_failed
+        del scheduler, clock, on_sync_failed
         loop = asyncio.get_running_loop()
 
         def tick() -> None:

@@ -37,7 +37,7 @@ class CommitJournalCleaner:
     def __init__(
         self,
         engine: CommitJournalEngine,
-        rounds: CommitScheduler,
+        scheduler: CommitScheduler,
         *,
         filesystem: Filesystem,
         root: str,
@@ -50,7 +50,7 @@ class CommitJournalCleaner:
         self._filesystem = filesystem
         self._root = root
         self._unopened = unopened
-        self._rounds = rounds
+        self._scheduler = scheduler
         self._executor = executor
         self._clock = clock
         self._on_sync_failed = on_sync_failed
@@ -106,7 +106,7 @@ class CommitJournalCleaner:
             _logger.error("cannot delete a commit journal file, will retry: %s", error)
 
     async def _end_file(self) -> None:
-        ended = await self._rounds.between_rounds(self._engine.end_file)
+        ended = await self._scheduler.between_rounds(self._engine.end_file)
         self._began_ms = None
         if ended is not None:
             self._ended.append(ended)
@@ -114,7 +114,7 @@ class CommitJournalCleaner:
     async def _delete_ended_files(self) -> None:
         loop = asyncio.get_running_loop()
         while self._ended:
-            stalled = await self._rounds.published()
+            stalled = await self._scheduler.published()
             if stalled is None:  # The broker is stopping. The next startup publishes the missing versions.
                 return
             part = self._ended[0]
@@ -139,6 +139,6 @@ class CommitJournalCleaner:
         wanted = {directory: carried.get(directory, 0) for directory in directories}
         rounds = read_carryover(self._filesystem, self._root, number, wanted)
         while (found := await loop.run_in_executor(self._executor, next, rounds, None)) is not None:
-            await self._rounds.between_rounds(partial(self._engine.keep, found.round, found.content))
+            await self._scheduler.between_rounds(partial(self._engine.keep, found.round, found.content))
             for directory in wanted:
                 carried[directory] = max(carried.get(directory, 0), found.last_sequence)

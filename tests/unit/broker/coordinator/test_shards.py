@@ -71,7 +71,7 @@ class Coordinator:
             config=lambda: None,
             make_machine=lambda index: Numbers(),
             topics=self.topics,
-            rounds=self.rounds,
+            scheduler=self.rounds,
             timers=self.timers,
             clock=self.clock,
             new_topic_id=lambda: None,
