@@ -3,7 +3,7 @@
 Does: validates every record of each batch, stores the batch in the topic's codec, and responds after the commit. A
 duplicate batch of an idempotent producer gets its original offsets (KIP-98). A transactional batch is appended once the
 coordinator has registered its partition. A conditional append (feature `exactlog.append`) is appended if its conditions
-hold; see `handling/conditional_produce.py`.
+hold. `broker/handling/conditional_produce.py` describes it, and the direct append.
 Errors: UNKNOWN_TOPIC_OR_PARTITION, UNKNOWN_TOPIC_ID, TOPIC_AUTHORIZATION_FAILED, TRANSACTIONAL_ID_AUTHORIZATION_FAILED
 (for the whole request: the transactional id is missing or not allowed), INVALID_PRODUCER_ID_MAPPING (the producer id is
 not the transactional id's; or, for the whole request, transactional batches of several producers),
