@@ -1,7 +1,8 @@
 """Run `exactlog` and count its bytecodes for `bench.bytecodes`: python -m bench.traced_broker FILE ARGUMENT...
 
-The traced broker is about 60 times slower than usual. It starts counting at SIGUSR1, and writes the counts to FILE when
-it stops. This module imports no other benchmark, so that it can trace another checkout.
+The traced broker is about 60 times slower than usual. After SIGUSR1 it counts from the first Produce or
+AddPartitionsToTxn request on, and it writes the counts to FILE when it stops. This module imports no other benchmark,
+so that it can trace another checkout.
 """
 
 import dis
@@ -21,6 +22,8 @@ _IGNORED_OPCODES: Final = frozenset(
     dis.opmap[name] for name in ("CACHE", "NOP", "RESUME", "PRECALL") if name in dis.opmap
 )
 """These opcodes only prepare others and cost almost nothing."""
+_FIRST_FILES: Final = ("/apis/produce.py", "/apis/add_partitions_to_txn.py")
+"""Counting starts in one of these handlers, which leaves out connecting and InitProducerId."""
 _PERIODIC_FILES: Final = ("/broker/timers.py", "/group_commit/publisher.py")
 """Calls from the event loop into these files are the work that follows the clock instead of the requests."""
 
@@ -80,9 +83,14 @@ def serve(counts_file: Path, arguments: list[str]) -> None:
     """Run `exactlog` with these arguments under the tracer."""
     dispatch.TURN_S = math.inf  # Otherwise the slow broker would interrupt most socket reads.
     counts = BytecodeCounts()
-    signal.signal(signal.SIGUSR1, lambda *_: counts.begin())
+
+    def await_transaction(frame: FrameType, _event: str, _argument: Any) -> None:
+        if frame.f_code.co_filename.endswith(_FIRST_FILES):
+            counts.begin()
+            sys.settrace(counts.trace)
+
+    signal.signal(signal.SIGUSR1, lambda *_: sys.settrace(await_transaction))
     sys.argv = ["exactlog", *arguments]
-    sys.settrace(counts.trace)
     try:
         run_exactlog()
     finally:

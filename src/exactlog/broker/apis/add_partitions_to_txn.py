@@ -20,7 +20,7 @@ from typing import Final
 
 from msgspec import Struct
 
-from exactlog.broker.handling.coordinator_requests import Later, OutcomeCollector, RequestWaiter, submit_to_shard
+from exactlog.broker.handling.coordinator_requests import Later, OutcomeCollector, submit_to_shard
 from exactlog.broker.handling.error_versions import error_for_version
 from exactlog.broker.handling.limit_rejections import log_transaction_rejection
 from exactlog.broker.request_context import RequestContext
@@ -87,14 +87,33 @@ def _submit_if_ready(request: AddPartitionsToTxnRequest, context: RequestContext
         partitions=tuple(partitions),
         transaction_version=1,
     )
-
-    def respond(outcome: Struct | ErrorCode) -> AddPartitionsToTxnResponse:
-        errors: _Errors = dict.fromkeys(partitions, _error_of(adding, outcome, context))
-        return AddPartitionsToTxnResponse(results_by_topic_v3_and_below=_topic_results(topics, errors))
-
-    waiter = RequestWaiter(context, respond, respond)
-    runner.decide(lambda shard, now_ms: shard.add_partitions(adding, waiter, now_ms=now_ms), request_waiter=waiter)
+    waiter = _ClientWaiter(adding, topics, context)
+    when_committed = context.broker.transactions.add_without_waiting(runner, adding)
+    if when_committed is None:
+        runner.decide(lambda shard, now_ms: _decide(adding, shard, waiter, now_ms), request_waiter=waiter)
+    else:
+        when_committed(waiter.send)
     return True
+
+
+class _ClientWaiter(Struct, eq=False):
+    """Sends the coordinator's result to a client, as the result of each partition."""
+
+    _request: AddPartitionsRequest
+    _topics: Sequence[AddPartitionsToTxnTopic]
+    _context: RequestContext
+
+    def respond(self, outcome: Struct) -> None:
+        self.send(outcome.error_code if isinstance(outcome, ErrorOutcome) else ErrorCode.UNKNOWN_SERVER_ERROR)
+
+    def send(self, error_code: ErrorCode) -> None:
+        if error_code is not NO_ERROR:
+            error_code = _error_of(self._request, error_code, self._context)
+        errors: _Errors = dict.fromkeys(self._request.partitions, error_code)
+        results = _topic_results(self._topics, errors)
+        self._context.respond_after_wait(AddPartitionsToTxnResponse(results_by_topic_v3_and_below=results))
+
+    fail = send
 
 
 async def _handle_slowly(

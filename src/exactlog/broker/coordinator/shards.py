@@ -120,10 +120,8 @@ class Shards(Generic[AnyMachine]):
 
     def find(self, key: str) -> ShardRunner[AnyMachine] | None:
         """Return the key's shard if it is loaded and usable. Otherwise return None; the caller should use `load`."""
-        if not self._count_found:
-            return None
-        # This inlines `find_index`, because every transactional write calls it.
-        runner = self._runners.get(coordinator_partition(key, self._count_found))
+        count = self._count_found  # Every transactional request comes here, so this avoids calls.
+        runner = self._runners.get(coordinator_partition(key, count) if count > 1 else 0)
         return runner if runner is not None and runner.is_usable else None
 
     def find_index(self, index: int) -> ShardRunner[AnyMachine] | None:

@@ -196,16 +196,24 @@ class TransactionCoordinator(Shards[TransactionShard]):
         if runner is None:
             self._spawn(self._add_when_loaded(request, then))
             return
+        when_committed = self.add_without_waiting(runner, request)
+        if when_committed is None:
+            _add(runner, request, then)
+        else:
+            then(NO_ERROR, when_committed)
+
+    def add_without_waiting(self, runner: TransactionRunner, request: AddPartitionsRequest) -> WaitFunction | None:
+        """Add or verify partitions, and return a function that waits for the commit of that.
+
+        Return None if the request has an error or must wait. It then needs `TransactionShard.add_partitions`.
+        """
         now_ms = self._clock.now_ms()
         records = runner.machine.add_without_waiting(request, now_ms=now_ms)
+        if records:
+            return runner.when_committed if runner.write(records, now_ms=now_ms) else None
         if records is None:
-            _add(runner, request, then)
-        elif not records and runner.machine.is_settled(writer.transactional_id):
-            then(NO_ERROR, _succeed_immediately)
-        elif runner.write(records, now_ms=now_ms):
-            then(NO_ERROR, runner.when_committed)
-        else:
-            then(ErrorCode.NOT_COORDINATOR, _fail_immediately)
+            return None
+        return _succeed_immediately if runner.machine.is_settled(request.transactional_id) else runner.when_committed
 
     async def _add_when_loaded(self, request: AddPartitionsRequest, then: AddCallback) -> None:
         loaded: TransactionRunner | ErrorCode

@@ -222,21 +222,7 @@ def assign_offset(
     The CRC covers neither field, so it stays valid.
     """
     OFFSET_LENGTH_EPOCH.pack_into(batch, 0, base_offset, header.batch_length, leader_epoch)
-    return BatchHeader(
-        base_offset,
-        header.batch_length,
-        leader_epoch,
-        header.magic,
-        header.crc,
-        header.attributes,
-        header.last_offset_delta,
-        header.base_timestamp,
-        header.max_timestamp,
-        header.producer_id,
-        header.producer_epoch,
-        header.base_sequence,
-        header.record_count,
-    )
+    return replace(header, base_offset=base_offset, leader_epoch=leader_epoch)
 
 
 def set_log_append_time(buffer: bytearray | memoryview, position: int, *, timestamp_ms: TimestampMs) -> None:

@@ -365,9 +365,9 @@ class TransactionShard:
         """Apply a decided record to the head state."""
         if producer_id is not None:
             raise _not_in_transactions(record, producer_id)
-        self._head.replay(record)
-        if isinstance(record, TransactionRecord) and record.entry is not None and record.entry.state.is_prepared:
-            self._marking[record.transactional_id] = record.entry
+        entry = self._head.replay(record)
+        if entry is not None and entry.state.is_prepared:
+            self._marking[entry.transactional_id] = entry
 
     def replay_committed(self, record: CoordinatorRecord, *, producer_id: ProducerId | None = None) -> None:
         """Apply a committed record to the committed state."""

@@ -27,18 +27,21 @@ class TransactionTable:
     def entries(self) -> ValuesView[TransactionEntry]:
         return self._entries.values()
 
-    def replay(self, record: CoordinatorRecord) -> None:
-        """Apply a record.
+    def replay(self, record: CoordinatorRecord) -> TransactionEntry | None:
+        """Apply a record, and return its entry if it has one.
 
         Raises:
             InvariantError: the record belongs to another kind of coordinator.
         """
         if not isinstance(record, TransactionRecord):
             self._replay_unknown(record)
-        elif record.entry is not None:
-            self._entries[record.transactional_id] = record.entry
+            return None
+        entry = record.entry
+        if entry is not None:
+            self._entries[record.transactional_id] = entry
         else:
             self._entries.pop(record.transactional_id, None)
+        return entry
 
     def _replay_unknown(self, record: CoordinatorRecord) -> None:
         if not isinstance(record, UnknownRecord):
@@ -76,21 +79,22 @@ class DecidedTransactions(TransactionTable):
         transactional_id = self._by_producer_id.get(producer_id)
         return None if transactional_id is None else self._entries.get(transactional_id)
 
-    def replay(self, record: CoordinatorRecord) -> None:
+    def replay(self, record: CoordinatorRecord) -> TransactionEntry | None:
         if not isinstance(record, TransactionRecord):
             self._replay_unknown(record)
-            return
+            return None
         transactional_id, entry = record.transactional_id, record.entry
         before = self._entries.get(transactional_id)
         if before is None or entry is None or before.producer_id != entry.producer_id:
             self._change_producer(transactional_id, before, entry)
-            return
+            return entry
         self._entries[transactional_id] = entry
         self.open_partitions += len(entry.partitions) - len(before.partitions)
         if entry.state.is_open:
             self._open[transactional_id] = None
         else:
             self._open.pop(transactional_id, None)
+        return entry
 
     def _change_producer(
         self, transactional_id: str, before: TransactionEntry | None, entry: TransactionEntry | None
