@@ -142,6 +142,85 @@ def corrupt_last_entry_that_no_follower_knows_to_be_committed(world):
     world.scheduler.run_for(8)
 
 
+def first_manifest_on_a_leader_that_restarts_without_a_third_member(world):
+    """A restarted leader has no digest until its last entry commits, so no follower could reject that entry."""
+    world.finish()
+    world.trust_damaged_files()
+    healthy, world.is_loaded = world.files(3), True
+    for _ in range(2):
+        stop_all(world)
+        world.start(2)
+        world.start(3, delay_s=1)
+        world.scheduler.run_for(4)
+        assert world.leader == 2
+    assert world.files(3) == healthy
+    world.start(1)
+
+
+def commit_without_notifying_node_3(world):
+    leader, follower = world.replicas[1], world.replicas[3]
+    world.run_until(lambda: follower.state.committed < leader.applier.applied == leader.state.last, step_s=0.001)
+
+
+def leave_an_entry_in_doubt(world, *, holders):
+    """Stop nodes 1 and 2 while only some members have the last entry, and let node 3 take over."""
+    commit_without_notifying_node_3(world)
+    world.network.cut_until.update({(1, each): world.scheduler.now + 3 for each in NODE_IDS if each not in holders})
+
+    def is_in_doubt():
+        ahead = [each for each in NODE_IDS if world.replicas[each].log.last > world.replicas[2].log.last]
+        return ahead == holders
+
+    world.run_until(is_in_doubt, step_s=0.001, seconds_max=1)
+    fail_over_to_node_3(world)
+
+
+def fail_over_to_node_3(world):
+    for node_id in (1, 2):
+        world.stop(node_id, is_silent=True)
+    world.run_until(lambda: world.leader == 3)
+    assert world.in_sync == [2, 3]
+
+
+def assert_node_1_replaces_node_2(world):
+    world.start(1)
+    before = world.acknowledged
+    world.run_until(lambda: world.acknowledged > before, seconds_max=10)
+    world.start(2)
+
+
+def entry_in_doubt_and_a_first_manifest_with_a_damaged_file(world):
+    leave_an_entry_in_doubt(world, holders=[1, 3])
+    world.upgrade_with_damage()
+    for node_id in (1, 2):
+        world.start(node_id)
+
+
+def entry_in_doubt_on_the_only_reachable_follower(world):
+    leave_an_entry_in_doubt(world, holders=[1, 3])
+    assert_node_1_replaces_node_2(world)
+
+
+def entry_that_only_the_old_leader_has(world):
+    leave_an_entry_in_doubt(world, holders=[1])
+    assert_node_1_replaces_node_2(world)
+
+
+def entry_that_only_the_old_leader_knows_to_be_committed(world):
+    commit_without_notifying_node_3(world)
+    fail_over_to_node_3(world)
+    world.replicas[1].applier.settle()
+    assert_node_1_replaces_node_2(world)
+
+
+def temporary_files_of_interrupted_writes(world):
+    world.finish()
+    world.stop(2, is_silent=False)
+    for directory in (ROOT, f"{ROOT}/topic=a-part=0/_delta_log"):
+        world.disks[2].open(f"{directory}/.interrupted.tmp", create=True)
+    world.start(2)
+
+
 def assert_keeps_its_speed(world):
     """After one pause, the set stays the same and entries commit at about the usual rate."""
     world.scheduler.run_for(15)
@@ -189,24 +268,39 @@ def nothing(*_, **__):
     return None
 
 
+def compare_unless_in_doubt(replica, digest, compare=Replica.compare_digest):
+    return None if replica.files.in_doubt else compare(replica, digest)
+
+
+def apply_once_established(leader, apply=Leader._apply_inherited):
+    if leader.is_established:
+        apply(leader)
+
+
 MUTANTS = [
     (flipped_bits_on_the_next_leader, Checksums, "matches", lambda *_: True),
     (flipped_bit_that_nothing_reads, Inspection, "is_damaged", nothing),
     (extra_file_in_a_partition, Inspection, "wrong_shape", nothing),
     (missing_file_keeps_a_member_out_of_the_set, Repairer, "health", Health("ok")),
-    (first_manifest_with_a_damaged_file, Replica, "digest", property(lambda replica: (replica.applier.applied, 0))),
+    (first_manifest_with_a_damaged_file, Replica, "compare_digest", lambda *_: True),
     (first_manifest_with_a_damaged_file_on_the_next_leader, Leader, "is_outvoted", False),
     (old_snapshot_and_an_outdated_peer, Tail, "reaches", lambda *_: True),
     (snapshot_from_just_before_a_member_left, Leader, "is_position_due", False),
     (snapshot_newer_than_the_stored_position, _Feed, "_on_lost", lambda feed, _: feed._wait_until(bool)),
     (corrupt_last_entry_that_no_follower_knows_to_be_committed, _Feed, "_adopt_last_entry", nothing),
+    (first_manifest_on_a_leader_that_restarts_without_a_third_member, Leader, "_has_proven_files", lambda _: True),
+    (entry_in_doubt_and_a_first_manifest_with_a_damaged_file, Replica, "compare_digest", compare_unless_in_doubt),
+    (entry_in_doubt_on_the_only_reachable_follower, Replica, "compare_digest", compare_unless_in_doubt),
+    (entry_that_only_the_old_leader_has, Leader, "_apply_inherited", apply_once_established),
+    (entry_that_only_the_old_leader_knows_to_be_committed, _Feed, "_learn_commit", nothing),
+    (temporary_files_of_interrupted_writes, Inspection, "_remove_leftover", nothing),
     (follower_with_a_hung_disk, Progress, "mark_slow", nothing),
     (follower_with_a_slow_disk, Progress, "on_write", nothing),
     (leader_with_a_slow_disk, Leader, "is_slow", False),
     (slow_etcd_while_all_members_start, network, "ETCD_WRITE_TIMEOUT_S", 0.5),
 ]
 SCENARIOS = [each[0] for each in MUTANTS]
-QUICK = SCENARIOS[:10]
+QUICK = SCENARIOS[:11]
 """Those that are about lost data."""
 
 

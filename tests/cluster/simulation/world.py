@@ -17,7 +17,7 @@ from exactlog.broker import log_cleaner
 from exactlog.broker.topics import topic_registry
 from exactlog.cluster.disk import applier, checked_filesystem, replica, replication_log
 from exactlog.cluster.disk.member_file import MemberFile, read_member_file, write_member_file
-from exactlog.cluster.disk.names import is_directory, is_leftover
+from exactlog.cluster.disk.names import is_directory
 from exactlog.cluster.protocol import etcd_access, feed, follower, leader, member, peer_blocks, repairer
 from exactlog.cluster.serving import leader_node, membership, replicated_filesystem
 from exactlog.core.cluster.cluster_state_format import ClusterState, MemberEntry
@@ -368,9 +368,12 @@ class World:
         """Start the victim as after an upgrade, so that its first manifest has the checksum of a damaged segment."""
         if len(self.in_sync) == len(NODE_IDS) and not self.replicas[self.victim].member.unfinished:
             self.kill(self.victim)
-            self.damage(damage.flip_bit, ".log")
-            with instantly(self.disks[self.victim]) as disk:
-                write_member_file(disk, ROOT, replace(read_member_file(disk, ROOT), format=1))
+            self.upgrade_with_damage()
+
+    def upgrade_with_damage(self):
+        self.damage(damage.flip_bit, ".log")
+        with instantly(self.disks[self.victim]) as disk:
+            write_member_file(disk, ROOT, replace(read_member_file(disk, ROOT), format=1))
 
     def lose_disk(self):
         """Replace the disk, under the condition of `cluster join --replace`: another member is in sync."""
@@ -401,7 +404,7 @@ class World:
 
     def files(self, node_id):
         with instantly(self.disks[node_id]) as disk:
-            return {name: content for name, content in contents(disk, ROOT).items() if not is_leftover(name)}
+            return contents(disk, ROOT)
 
     def heal(self):
         """Wait until a leader has finished its work, and all members are in sync and have the same files."""

@@ -40,7 +40,10 @@ class Inspection:
         self._disk = files.disk
 
     def wrong_shape(self, path: str) -> str | None:
-        """Describe how a file's size or a directory's names differ from the manifest, or return None."""
+        """Describe how a file's size or a directory's names differ from the manifest, or return None.
+
+        A temporary file that a crash left is not a difference, and is removed.
+        """
         if self._compare_shape(path) is None:
             return None
         with self._files.lock:
@@ -57,9 +60,17 @@ class Inspection:
                 for name in extra:
                     if not is_leftover(name):
                         return f"{path}/{name} should not exist"
+                    self._remove_leftover(f"{path}/{name}")
         except WRONG_NAME_ERRORS:
             return f"{path} is missing"
         return None
+
+    def _remove_leftover(self, path: str) -> None:
+        """Remove the temporary file of an interrupted write. The broker cannot, because it sees only the manifest."""
+        files = self._files
+        with files.lock:  # the applier holds it for as long as one of its own temporary files exists
+            if path not in files.manifest and self._disk.exists(full := f"{files.root}/{path}"):
+                remove_path(self._disk, full)
 
     def pieces(self, path: str) -> Iterator[Piece]:
         """Yield the pieces of a file. A directory has none."""

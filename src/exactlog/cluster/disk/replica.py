@@ -10,7 +10,7 @@ from exactlog.cluster.disk.applier import Applier
 from exactlog.cluster.disk.checked_filesystem import CheckedFilesystem
 from exactlog.cluster.disk.manifest_file import ManifestFile, scan_files
 from exactlog.cluster.disk.member_file import MANIFEST_FORMAT, MemberFile, write_member_file
-from exactlog.cluster.disk.names import remove_replicated_files
+from exactlog.cluster.disk.names import is_leftover, remove_path, remove_replicated_files, replicated_names
 from exactlog.cluster.disk.replication_log import FILE_BYTES, REJOIN_HINT, ReplicationLog, create_log
 from exactlog.core.cluster.cluster_state_format import Position
 from exactlog.core.cluster.manifest import Manifest, top_name
@@ -84,6 +84,8 @@ class Replica:
         if settled != self.member.settled:
             self._store(settled=settled)
         self._open(self.filesystem, manifest, settled=settled)
+        for name in filter(is_leftover, replicated_names(self.filesystem, self.root)):
+            remove_path(self.filesystem, f"{self.root}/{name}")  # the repairer removes those in the directories
         self.apply_through(self.state.committed)
         for entry in self.log.read(self.applier.applied + 1):
             changes = decode_changes(entry.payload)
@@ -141,6 +143,16 @@ class Replica:
         A first manifest is computed from the disk, which can already hold an entry that is in doubt.
         """
         return None if self.files.in_doubt or not self.has_data else self.applier.digest
+
+    def compare_digest(self, digest: tuple[int, int]) -> bool | None:
+        """Return whether the manifest is another member's, or None if the two cannot be compared.
+
+        While an entry is in doubt, a difference proves nothing (see `digest`), but a match does.
+        """
+        own = self.applier.digest
+        if not self.has_data or own[0] != digest[0] or (own != digest and self.files.in_doubt):
+            return None
+        return own == digest
 
     def accept_epoch(self, epoch: int) -> None:
         """Store an epoch durably, and give up any leadership."""

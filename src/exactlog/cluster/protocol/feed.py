@@ -90,6 +90,7 @@ class _Feed:
             case Verdict.LOST:
                 self._on_lost(tail)
             case Verdict.RESUME if not self._progress.needs_copy:
+                self._learn_commit(tail)
                 self._send_entries(tail.sequence)
         while True:
             self._send_entries(self._send_manifest())
@@ -144,6 +145,15 @@ class _Feed:
         is_newest = newest is not None and newest.sequence == tail.sequence
         return state.reconcile(tail, state.epoch if is_newest else self._replica.log.epoch_of(tail.sequence))
 
+    def _learn_commit(self, tail: Tail) -> None:
+        """End the doubt about the inherited entry, if the follower has the same one and knows that it is committed."""
+        leader = self._leader
+        with leader.changed:
+            leader.check_open()
+            state = self._replica.state
+            if tail.is_committed and tail.sequence > state.committed:
+                leader.set_state(state.on_entries(last=state.last, leader_committed=tail.sequence))
+
     def _on_lost(self, tail: Tail) -> None:
         """Handle a follower that has a committed entry which the leader lacks."""
         leader, replica, node_id = self._leader, self._replica, self._leader.node_id(self._follower)
@@ -194,7 +204,8 @@ class _Feed:
                 progress.is_caught_up = is_at_end or synced == replica.state.last
                 if progress.is_caught_up:
                     progress.first_needed = math.inf
-                is_news_due = notified < min(synced, replica.state.committed + 1) or not is_proven
+                is_open = not is_proven or (self._has_manifest and progress.agrees is None)
+                is_news_due = notified < min(synced, replica.state.committed + 1) or is_open
                 self._wait_for_entry(synced + 1, IDLE_NOTICE_S if is_news_due else leader.timing.takeover_s)
                 digest = replica.digest  # before `state`, so that its entry is known to be committed
                 state, newest = replica.state, leader.newest
@@ -278,8 +289,7 @@ class _Feed:
         """Return whether the follower's data may be replaced. The caller holds `changed`."""
         leader, state = self._leader, self._replica.state
         is_alone = state.leadership.in_sync == {state.directory_id}
-        is_disputed = any(each.agrees is False for each in leader.progress.values())
-        if not self._has_manifest or (is_disputed and not leader.has_second_opinion and not is_alone):
+        if not self._has_manifest or (leader.is_disputed and not is_alone):
             return False  # the leader may be the one that is wrong
         # A member that cannot leave the set gets its copy inside it, and may lead only when that copy is complete.
         is_needed = self._follower in state.leadership.in_sync and len(state.leadership.in_sync) <= state.min_in_sync

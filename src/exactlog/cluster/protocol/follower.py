@@ -152,8 +152,7 @@ class Follower:
             sequence, earlier = message.digest[0], max(0, message.digest[0] - replica.state.last)
             self._append(entries[:earlier], message.committed)
             self._apply_through(min(sequence, replica.state.committed))
-            entries, own = entries[earlier:], replica.digest
-            agrees = own == message.digest if own is not None and own[0] == sequence else None
+            entries, agrees = entries[earlier:], replica.compare_digest(message.digest)
         if agrees is not False:
             self._append(entries, message.committed)
         return agrees

@@ -239,16 +239,37 @@ class Leader:
                 self.changed.wait(IDLE_NOTICE_S)
 
     def finish_takeover(self) -> bool:
-        """Apply the inherited last entry once every awaited member has it. Return whether the broker may start."""
+        """Apply the inherited entries as they commit. Return whether the broker may start."""
         with self.changed:
+            if self.is_closed or self.is_adopting:
+                return False
             state = self.replica.state
-            if self.is_closed or self.is_adopting or time.monotonic() >= self.lease_until:
-                return False
-            if any(state.leadership.synced_by(each) < state.last for each in state.awaited):
-                return False
-            self.is_established = True
-        self.write(lambda: self.replica.apply_through(state.committed))
-        return True
+            is_synced = all(state.leadership.synced_by(each) >= state.last for each in state.awaited)
+            is_confirmed = is_synced and time.monotonic() < self.lease_until
+            self.is_established |= is_confirmed
+        self._apply_inherited()
+        with self.changed:
+            return is_confirmed and not self.is_closed and self._has_proven_files()
+
+    def _apply_inherited(self) -> None:
+        """Apply what is known to be committed, even while an awaited member is missing.
+
+        A follower can replace that member only after comparing manifests, which needs the two at the same entry.
+        """
+        replica = self.replica
+        if replica.applier.applied < replica.state.committed:
+            with self.writing:
+                self.write(lambda: replica.apply_through(replica.state.committed))
+
+    def _has_proven_files(self) -> bool:
+        """Return whether a follower has the leader's manifest, or no awaited one runs a release that can compare it.
+
+        Until then the broker must write nothing. After a restart the leader would have no digest for that entry, and
+        the followers would accept it although it was derived from other files than theirs.
+        """
+        state = self.replica.state
+        followers = (self.progress[each] for each in state.awaited if each != state.directory_id)
+        return self.has_second_opinion or all(each.health is None for each in followers)
 
     @property
     def has_lost_lease(self) -> bool:
@@ -424,3 +445,9 @@ class Leader:
     def has_second_opinion(self) -> bool:
         """Whether some follower has the leader's manifest."""
         return any(each.agrees for each in self.progress.values())
+
+    @property
+    def is_disputed(self) -> bool:
+        """Whether some follower has another manifest than the leader, and none has the same."""
+        with self.changed:
+            return not self.has_second_opinion and any(each.agrees is False for each in self.progress.values())

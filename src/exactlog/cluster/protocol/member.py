@@ -368,7 +368,7 @@ class Member:
                     is_serving = True
                     self._on_leading(leader)
                 if time.monotonic() - began_at > self._timing.resign_s:
-                    self._warn_of_small_set(is_serving=is_serving)
+                    self._warn_of_small_set(leader, is_serving=is_serving)
                 self._stopping.wait(_TICK_S)
         except DeposedError as error:
             _logger.debug("the takeover failed: %s", error)
@@ -424,9 +424,11 @@ class Member:
         if any(each.node_id == self.frozen_leader and each.directory_id in cluster.in_sync for each in cluster.members):
             self.frozen_leader = None
 
-    def _warn_of_small_set(self, *, is_serving: bool) -> None:
+    def _warn_of_small_set(self, leader: Leader, *, is_serving: bool) -> None:
         size, minimum = len(self.stored.cluster.in_sync), self._config.cluster_min_in_sync
-        if not is_serving:
+        if not is_serving and leader.is_disputed:
+            self._warn("not serving clients until a third member shows whose files are right. See docs/cluster.md")
+        elif not is_serving:
             self._warn("not serving clients until %d members are in sync (cluster.min.in.sync)", min(size, minimum))
         elif size < minimum:
             self._warn("only %d of %d members are in sync (cluster.min.in.sync); join another", size, minimum)
