@@ -1,7 +1,5 @@
 """The leader's process is killed at each step between a write and its commit, and the followers stay valid."""
 
-import time
-
 import pytest
 
 from demo.cluster_failover import TOPICS, Transfers, read_numbers
@@ -35,12 +33,9 @@ def log_files(directory):
     return {path.relative_to(directory): path.read_bytes() for path in paths}
 
 
-def log_files_at_rest(directory):
-    before = None
-    while (found := log_files(directory)) != before:
-        before = found
-        time.sleep(0.3)
-    return found
+def lost_leaders(folder, node_id):
+    """Count a follower's warnings about a lost leader. It logs one only after it has stopped applying entries."""
+    return (folder / f"node-{node_id}.log").read_text().count("cannot follow the leader")
 
 
 @pytest.mark.parametrize("point", POINTS)
@@ -48,10 +43,12 @@ def test_followers_hold_only_committed_data_when_the_leader_dies(tmp_path, etcd,
     with ServedCluster(tmp_path, etcd.url, kill_at=f"{point}:{PASSES}") as cluster:
         assert cluster.leader == 1
         etcd.kill()  # without etcd no follower takes over, so their directories stay as the leader left them
+        before = {node_id: lost_leaders(tmp_path, node_id) for node_id in (2, 3)}
         with Transfers(cluster.bootstrap_servers) as transfers:
             wait_until(lambda: cluster.members[1].has_ended)
             cluster.members[1].wait_killed()
-            left = [log_files_at_rest(cluster.directories[node_id]) for node_id in (2, 3)]
+            wait_until(lambda: all(lost_leaders(tmp_path, node_id) > count for node_id, count in before.items()))
+            left = [log_files(cluster.directories[node_id]) for node_id in (2, 3)]
             for node_id in (2, 3):
                 report = verify_data_directory(OsFilesystem(), str(cluster.directories[node_id]), is_deep=True)
                 findings = [*report.findings, *(each for table in report.tables for each in table.findings)]

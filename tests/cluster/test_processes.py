@@ -19,6 +19,7 @@ from demo.served_broker import EXACTLOG
 from demo.served_cluster import HANDOVER, NODE_IDS, ServedCluster
 from exactlog.cluster.protocol.state_store import EtcdStateStore
 from exactlog.core.cluster.cluster_state_format import ClusterState
+from exactlog.core.cluster.replication_log_format import HEADER_BYTES, decode_log_header, scan_entries
 from tests.cluster.support import assert_identical_and_clean
 from tests.support.tcp_proxy import TcpProxy
 from tests.support.waiting import wait_until
@@ -38,6 +39,18 @@ def under_load(tmp_path, etcd, **options):
             assert read_numbers(cluster.bootstrap_servers, topic) == list(range(len(transfers.commit_times)))
         cluster.stop()
         assert_identical_and_clean(list(cluster.directories.values()))
+
+
+def last_entry(directory):
+    content = max(directory.glob("cluster/log/*.entries")).read_bytes()
+    header = decode_log_header(content)
+    found = scan_entries(content, salt=header.salt, sequence=header.first_sequence, position=HEADER_BYTES)
+    return header.first_sequence - 1 + len(list(found))
+
+
+def has_unreplicated_entry(cluster, leader):
+    own = last_entry(cluster.directories[leader])
+    return all(last_entry(cluster.directories[each]) < own for each in NODE_IDS if each != leader)
 
 
 def test_etcd_store_writes_only_at_the_expected_revision(etcd):
@@ -121,7 +134,8 @@ def test_leader_cut_off_by_the_network_is_replaced(tmp_path, etcd, cut):
             for proxy in proxies:
                 proxy.cut()
             if "killed" in cut:
-                time.sleep(0.3)  # under load, the leader writes an entry in this time that it cannot commit
+                # If the cut lost only the acknowledgements of an entry, the leader writes no further one.
+                wait_until(lambda: has_unreplicated_entry(cluster, old) or cluster.leader != old)
                 cluster.members[old].kill()
             wait_until(lambda: cluster.leader != old)
             transfers.wait_for(10)
