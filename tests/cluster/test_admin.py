@@ -30,8 +30,13 @@ from exactlog.cluster.protocol.state_store import EtcdStateStore, MemoryStateSto
 from exactlog.cluster.protocol.timing import Timing
 from exactlog.core.config.broker_configs import BrokerConfig
 from exactlog.core.model.errors import ConfigError, DamageError, NotFoundError
+from exactlog.log import open_partition
+from exactlog.pipeline.read.path_source import PathSource
+from exactlog.pipeline.read.read_options import ReadOptions
+from exactlog.pipeline.read.source import Slice
 from exactlog.storage.catalog.catalog import Catalog
 from exactlog.storage.fs.filesystem import OsFilesystem
+from exactlog.storage.verify.data_directory import verify_partitions
 from exactlog.testing import Broker
 from exactlog.testing.loop_thread import LoopThread
 from tests.cluster.support import new_producer, numbered, produce, replicated_files, values_of
@@ -261,14 +266,38 @@ def test_single_node_loads_no_cluster_code():
     assert [name for name in loaded if name.startswith(("exactlog.cluster", "exactlog.core.cluster"))] == []
 
 
-@pytest.mark.parametrize("command", ["verify", "read"])
-def test_damage_in_a_members_directory_gets_no_advice_to_restore(tmp_path, capsys, command):
-    with Broker(data_dir=tmp_path) as broker:
-        produce(new_producer(broker.bootstrap_servers), "orders", [b"x"])
-    init_cluster(tmp_path, MemoryStateStore(), node_id=None)
-    (segment,) = tmp_path.glob("topic=orders-part=0/*.log")
-    segment.unlink()
-    assert main(["log", command, str(segment.parent)]) == ExitCode.DAMAGE
-    printed = "".join(capsys.readouterr())
-    assert "backup" not in printed
-    assert "cluster status" in printed
+def read_with_the_table_api(partition):
+    with open_partition(partition, read_only=True) as table:
+        list(table.read())
+
+
+def read_as_spark_does(partition):
+    source = PathSource(ReadOptions(path=str(partition)))
+    for key, extent in source.extents().items():
+        list(source.batches(Slice(key.topic, key.partition, 0, extent.end_offset, None)))
+
+
+@pytest.mark.parametrize("pattern", ["*.log", "_delta_log/*0.json"])
+@pytest.mark.parametrize("is_member", [True, False])
+def test_damage_gets_the_advice_to_restore_only_outside_a_members_directory(tmp_path, capsys, pattern, is_member):
+    partition = tmp_path / "topic=orders-part=0"
+    with open_partition(partition) as table:
+        table.append([b"x"])
+    if is_member:
+        (tmp_path / "cluster").mkdir()
+        (tmp_path / "cluster/member.json").touch()
+    (damaged,) = partition.glob(pattern)
+    damaged.unlink()
+    advice = []
+    for command in ("verify", "read"):
+        assert main(["log", command, str(partition)]) == ExitCode.DAMAGE
+        advice.append("".join(capsys.readouterr()))
+    for read in (read_with_the_table_api, read_as_spark_does):
+        with pytest.raises(DamageError) as raised:
+            read(partition)
+        advice.append(raised.value.hint)
+    (report,) = verify_partitions(OsFilesystem(), str(tmp_path), [partition.name])
+    advice += [each.next_step for each in report.findings if each.is_damage]
+    assert [("cluster status" in each, "backup" in each) for each in advice] == [(is_member, not is_member)] * len(
+        advice
+    )

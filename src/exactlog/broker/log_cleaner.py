@@ -20,6 +20,7 @@ from exactlog.storage.fault_points import COMPACTION_AFTER_PUBLISH, COMPACTION_B
 from exactlog.storage.fs.atomic_write import SyncFailedError
 from exactlog.storage.maintenance.compaction import Compaction, CompactionRules, CompactionSource, compactable_segments
 from exactlog.storage.maintenance.pacing import AbandonedError, Pacer
+from exactlog.storage.member_advice import correcting_advice
 from exactlog.storage.partition.partition_log import PartitionLog
 from exactlog.storage.partition.pending_versions import TableChange
 from exactlog.storage.partition.waiters import await_callback
@@ -137,7 +138,8 @@ class LogCleaner:
         try:
             await self._roll_if_overdue(partition, config, now_ms=now_ms)
             if _is_due(partition, config, progress, rules):
-                await self._compact(partition, progress, rules)
+                with correcting_advice(partition.directory):
+                    await self._compact(partition, progress, rules)
         except AbandonedError:
             _logger.info("%s: compaction was abandoned because the partition changed or a disk is nearly full", name)
         except SyncFailedError as error:

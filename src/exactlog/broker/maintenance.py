@@ -12,6 +12,7 @@ from exactlog.core.deltalog.version_cleanup import PACK_VERSIONS
 from exactlog.core.model.errors import DamageError
 from exactlog.core.model.limits import MAINTENANCE_PARTITIONS_PER_COMMIT_MAX
 from exactlog.storage.maintenance.vacuum import expire_obsolete
+from exactlog.storage.member_advice import correct_advice
 from exactlog.storage.partition.partition_log import PartitionLog
 from exactlog.storage.partition.retention import Retention
 from exactlog.storage.partition.waiters import await_callback
@@ -115,6 +116,7 @@ class TopicMaintenance:
                     before_ms=before_ms,
                 ).versions_expired
             except DamageError as error:
+                correct_advice(error, partition.directory)
                 _logger.error("cannot expire the versions of %s: %s; %s", partition.topic_partition, error, error.hint)
                 return 0
 

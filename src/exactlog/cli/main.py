@@ -100,11 +100,11 @@ def main(arguments: Sequence[str] | None = None) -> int:
 
 def _correct_advice(error: ExactlogError, arguments: Sequence[str]) -> None:
     """Keep a command that read a cluster member's directory from advising a restore into it."""
-    if error.code == "damage" and "backup" in error.hint:
-        from exactlog.storage.member_advice import MEMBER_ADVICE, is_in_member  # noqa: PLC0415  keeps startup fast
+    if error.code == "damage":
+        from exactlog.storage.member_advice import correct_advice  # noqa: PLC0415  keeps startup fast
 
-        if any(is_in_member(argument.removeprefix("file://")) for argument in arguments if argument):
-            error.hint = MEMBER_ADVICE
+        for argument in filter(None, arguments):
+            correct_advice(error, argument.removeprefix("file://"))
 
 
 def _flush_or_discard_output() -> None:

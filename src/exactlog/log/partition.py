@@ -11,7 +11,7 @@ from weakref import WeakSet
 from exactlog.core.codec.compression import Compression
 from exactlog.core.deltalog.append_conditions import AppendConditions, Committed, Unavailable
 from exactlog.core.deltalog.table_state import TableSnapshot
-from exactlog.core.model.errors import NotFoundError
+from exactlog.core.model.errors import DamageError, NotFoundError
 from exactlog.core.model.isolation_level import IsolationLevel
 from exactlog.core.record.batch_builder import NewRecord
 from exactlog.core.record.payload_crc import payload_crc
@@ -23,6 +23,7 @@ from exactlog.log.table_location import parse_directory_name, parse_new_partitio
 from exactlog.log.table_writer import Outcome, TableWriter
 from exactlog.storage.deltalog.table_reader import TableReader
 from exactlog.storage.fs.filesystem import Filesystem, OsFilesystem
+from exactlog.storage.member_advice import correct_advice, correcting_advice
 
 Isolation = Literal["read_committed", "read_uncommitted"]
 
@@ -99,7 +100,8 @@ class Partition:
         if claim is None:
             if not filesystem.exists(directory):
                 raise NotFoundError(f"{directory} does not exist")
-            self._table = TableReader(filesystem, directory)
+            with correcting_advice(directory):
+                self._table = TableReader(filesystem, directory)
         _handles.add(self)
 
     @property
@@ -118,7 +120,7 @@ class Partition:
         self._check_open()
         if self._claim is not None:
             return self._claim.writer.snapshot()
-        with self._reading:
+        with self._reading, correcting_advice(self.directory):
             return self._newest_table().snapshot()
 
     def read(
@@ -163,7 +165,7 @@ class Partition:
             )
         if self._claim is not None:
             self._claim.writer.check()
-        with self._reading:
+        with self._reading, correcting_advice(self.directory):
             records = self._newest_table().read(
                 from_offset,
                 to_offset,
@@ -192,7 +194,11 @@ class Partition:
                 )
             with lock:
                 self._check_open()
-                record = next(records, None)
+                try:  # a context manager for each record would slow the read
+                    record = next(records, None)
+                except DamageError as error:
+                    correct_advice(error, self.directory)
+                    raise
             if record is None:
                 return
             yield record

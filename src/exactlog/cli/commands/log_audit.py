@@ -18,7 +18,6 @@ from exactlog.storage.catalog.catalog import CATALOG_NAME
 from exactlog.storage.engines.commit_journal_replay import replay_commit_journal
 from exactlog.storage.fs.directory_lock import DirectoryLock
 from exactlog.storage.fs.filesystem import OsFilesystem
-from exactlog.storage.member_advice import MEMBER_ADVICE, is_in_member
 from exactlog.storage.verify.data_directory import verify_data_directory, verify_partition
 from exactlog.storage.verify.findings import Finding, TableReport, VerificationReport
 from exactlog.storage.verify.repair import RepairReport, TableRepair
@@ -87,18 +86,6 @@ def audit(path: Path, *, is_deep: bool) -> VerificationReport:
         NotFoundError: the path is neither.
     """
     require_log_path(path)
-    report = _verify(path, is_deep=is_deep)
-    if not is_in_member(path):
-        return report
-    tables = tuple(replace(table, findings=_for_member(table.findings)) for table in report.tables)
-    return replace(report, tables=tables, findings=_for_member(report.findings))
-
-
-def _for_member(findings: Iterable[Finding]) -> tuple[Finding, ...]:
-    return tuple(replace(each, next_step=MEMBER_ADVICE) if each.is_damage else each for each in findings)
-
-
-def _verify(path: Path, *, is_deep: bool) -> VerificationReport:
     if is_partition(path):
         location = path.resolve()
         report = verify_partition(OsFilesystem(), os.fspath(location.parent), location.name, is_deep=is_deep)

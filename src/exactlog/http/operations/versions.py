@@ -22,6 +22,7 @@ from exactlog.http.problems import ProblemError
 from exactlog.storage.deltalog.files import DeltaLogFiles
 from exactlog.storage.deltalog.table_reader import TableReader
 from exactlog.storage.deltalog.table_versions import TableVersions
+from exactlog.storage.member_advice import correcting_advice
 from exactlog.storage.partition.partition_log import PartitionLog
 
 
@@ -89,7 +90,8 @@ async def read_as_of(
             size += size_of(stored.record)
         return Page(found, max(first, end), number, end)
 
-    return await asyncio.to_thread(work)
+    with correcting_advice(log.directory):
+        return await asyncio.to_thread(work)
 
 
 async def read_newest_as_of(

@@ -41,6 +41,7 @@ from exactlog.pipeline.schema import COLUMN_NAMES, COLUMNS, VERSION_COLUMNS
 from exactlog.storage.catalog.catalog import CATALOG_NAME
 from exactlog.storage.deltalog.table_reader import TableReader, find_tables, open_table
 from exactlog.storage.deltalog.table_versions import VersionBounds
+from exactlog.storage.member_advice import correcting_advice
 
 _IN_RECORDS: Final = frozenset(column.name for column in COLUMNS if column.is_in_records)
 
@@ -83,14 +84,15 @@ class PathSource:
             VersionExpiredError, VersionUnknownError: the requested version of a partition cannot be read.
             DamageError: a table is corrupt.
         """
-        self._find_tables()
-        self._options.require_assigned(self._tables)
-        if self._reads_newest:
-            self._find_tails()
-        found = {
-            topic_partition: self._extent(topic_partition, self._tables[topic_partition])
-            for topic_partition in sorted(filter(self._options.selects, self._tables))
-        }
+        with correcting_advice(self._path):
+            self._find_tables()
+            self._options.require_assigned(self._tables)
+            if self._reads_newest:
+                self._find_tails()
+            found = {
+                topic_partition: self._extent(topic_partition, self._tables[topic_partition])
+                for topic_partition in sorted(filter(self._options.selects, self._tables))
+            }
         extents = {topic_partition: extent for topic_partition, extent in found.items() if extent is not None}
         if found and not extents:
             topic_partition, created = min(
@@ -103,18 +105,19 @@ class PathSource:
         return extents
 
     def histories(self, topic_partitions: Collection[TopicPartition]) -> Mapping[TopicPartition, PartitionHistory]:
-        return {
-            name: table_history((self._with_tails.get(name) or self._open(name)).snapshot())
-            for name in topic_partitions
-        }
+        with correcting_advice(self._path):
+            return {
+                name: table_history((self._with_tails.get(name) or self._open(name)).snapshot())
+                for name in topic_partitions
+            }
 
     def split(self, piece: Slice, *, bytes_max: int) -> list[Slice]:
         """Halve a slice repeatedly, until each part is small enough or is a single batch."""
-        with _naming(piece):
+        with correcting_advice(self._path), _naming(piece):
             return list(_halve(self._locate(piece)[0], piece, bytes_max))
 
     def count_rows(self, piece: Slice) -> int:
-        with _naming(piece):
+        with correcting_advice(self._path), _naming(piece):
             table, version = self._locate(piece)
             return table.count_records(
                 piece.start_offset,
@@ -125,7 +128,7 @@ class PathSource:
             )
 
     def batches(self, piece: Slice) -> Iterator[VisibleBatch]:
-        with _naming(piece) as reached:
+        with correcting_advice(self._path), _naming(piece) as reached:
             table, as_of_version = self._locate(piece)
             adds = _Adds(table, newest=piece.version) if self._needs_versions else None
             found = table.read_batches(
@@ -149,7 +152,7 @@ class PathSource:
         Raises:
             VersionExpiredError, VersionUnknownError: the version has been vacuumed or does not exist yet.
         """
-        with _naming_version(topic_partition, version):
+        with correcting_advice(self._path), _naming_version(topic_partition, version):
             return self._open(topic_partition).first_added(version)
 
     def close(self) -> None:

@@ -30,6 +30,7 @@ from exactlog.storage.engines.commit_journal_replay import JournaledTail, Replay
 from exactlog.storage.fs.directory_lock import LOCK_NAME, MEMBER_FILE
 from exactlog.storage.fs.filesystem import Filesystem
 from exactlog.storage.fs.overlay_filesystem import OverlayFilesystem
+from exactlog.storage.member_advice import MEMBER_ADVICE, is_in_member
 from exactlog.storage.verify.findings import (
     Finding,
     Findings,
@@ -100,7 +101,7 @@ def verify_data_directory(
         for name in sorted(filesystem.list_names(f"{directory}/{folder}")) if folder in names else ():
             message = "this partition was being created or deleted"
             findings.add(make_finding(Kind.PARTITION_UNFINISHED, f"{folder}/{name}", message))
-    return summarise(tuple(tables), findings.all())
+    return summarise(tuple(tables), _advise(findings.all(), directory))
 
 
 def verify_partition(
@@ -127,6 +128,13 @@ def verify_partitions(
     journal = _ReplayedCommitJournal(filesystem, data_directory, Findings())  # the driver reports these findings
     for name in names:
         yield journal.verify_table(name, is_deep=is_deep)
+
+
+def _advise(findings: tuple[Finding, ...], directory: str) -> tuple[Finding, ...]:
+    """Replace the next steps for damage, if a cluster member repairs it by itself."""
+    if not any(each.is_damage for each in findings) or not is_in_member(directory):
+        return findings
+    return tuple(replace(each, next_step=MEMBER_ADVICE) if each.is_damage else each for each in findings)
 
 
 class _ReplayedCommitJournal:
@@ -178,6 +186,7 @@ class _ReplayedCommitJournal:
         """Verify one partition as the next startup would find it."""
         directory, tail = f"{self._directory}/{name}", self._tails.get(name, JournaledTail())
         report = verify_table(self._seen, directory, is_deep=is_deep)
+        report = replace(report, findings=_advise(report.findings, directory))
         findings = Findings()
         if tail.damage is not None:
             findings.add(make_finding(Kind.JOURNAL_DIFFERS, "", tail.damage))
