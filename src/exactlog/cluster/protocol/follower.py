@@ -61,6 +61,8 @@ class Follower:
         self._lock = threading.Lock()
         self._links: list[Link] = []
         self._unapplied: list[Entry] = []
+        self._has_agreed = False
+        """Whether the manifest was the leader's at the last comparison in this session."""
         self.is_ended = False
         self.responded_at = 0.0
         self.link_error: LinkError | None = None
@@ -125,6 +127,8 @@ class Follower:
                     agrees = self._sync(message)
                     link.send(Synced(replica.state.last, agrees, self._health().condition == "ok"))
                     self._apply_through(replica.state.committed)
+                    if self._has_agreed and message.digest is not None:
+                        self._has_agreed = replica.compare_digest(message.digest) is not False
                 case Drop():
                     _logger.info("dropping entry %d, which was never committed", replica.state.last)
                     replica.drop_last()
@@ -142,17 +146,21 @@ class Follower:
     def _sync(self, message: Entries) -> bool | None:
         """Sync the entries, but none that was derived from other files than this member has.
 
+        Equal manifests stay equal under the same entries. So after one match, the previous entry is applied and
+        compared after the response, where it does not delay the commit.
+
         Returns:
-            Whether this member's manifest is the leader's, or None if the two are not at the same entry.
+            Whether this member's manifest is the leader's, or None if it was not compared.
         """
         replica, entries, agrees = self._replica, message.entries, None
         if replica.has_data and replica.member.lead_from <= replica.state.last + len(entries) < message.committed:
             replica.require_entry(message.committed)  # after going back in time, it may still be in the set
-        if message.digest is not None and message.digest[0] <= replica.state.last + len(entries):
+        if not self._has_agreed and message.digest and message.digest[0] <= replica.state.last + len(entries):
             sequence, earlier = message.digest[0], max(0, message.digest[0] - replica.state.last)
             self._append(entries[:earlier], message.committed)
             self._apply_through(min(sequence, replica.state.committed))
             entries, agrees = entries[earlier:], replica.compare_digest(message.digest)
+            self._has_agreed = agrees is True
         if agrees is not False:
             self._append(entries, message.committed)
         return agrees
@@ -173,7 +181,7 @@ class Follower:
         if not isinstance(message, CopyEnd):
             raise LinkError(f"unexpected message {type(message).__name__} during a copy")
         _logger.warning("replacing the contents of %s with a copy from the other members", replica.root)
-        self._unapplied = []
+        self._unapplied, self._has_agreed = [], False
         replica.install(Manifest(rows), sequence=message.sequence, epoch=message.epoch, lead_from=message.last)
         link.send(Synced(message.sequence))
 
