@@ -1,0 +1,88 @@
+"""A member's files, the cluster state and the link's messages, as `write_cluster_2_fixtures.py` describes them."""
+
+import tarfile
+from pathlib import Path
+
+import pytest
+from msgspec.structs import replace
+
+from exactlog.cluster.admin import detach_directory
+from exactlog.cluster.disk.inspection import Inspection
+from exactlog.cluster.disk.member_file import read_member_file
+from exactlog.cluster.disk.replica import Replica
+from exactlog.core.cluster import link_format as link
+from exactlog.core.cluster.cluster_state_format import decode_state, encode_state
+from exactlog.core.cluster.replication_log_format import Truncate, Write, decode_changes, encode_changes
+from exactlog.log import open_partition
+from exactlog.storage.fs.filesystem import OsFilesystem
+from tests.cluster.support import numbered
+from tests.compatibility.cluster_values import CHANGES, KNOWN_TO_VERSION_1, MEMBER, MESSAGES, STATE
+
+HERE = Path(__file__).parent
+DIGEST = 4826429442058633
+
+
+@pytest.fixture
+def member(tmp_path):
+    with tarfile.open(HERE / "cluster_member_2.tar.gz") as archive:
+        archive.extractall(tmp_path, filter="data")
+    return tmp_path / "member"
+
+
+def open_replica(directory):
+    identity = read_member_file(OsFilesystem(), str(directory))
+    assert identity.format == 2
+    replica = Replica(OsFilesystem(), str(directory), identity, min_in_sync=2)
+    replica.apply_through(replica.log.last)
+    return replica
+
+
+def messages_in(name):
+    content, found = (HERE / name).read_bytes(), []
+    while content:
+        size, crc = link.FRAME.unpack_from(content)
+        found.append(link.decode_message(content[link.FRAME.size :][:size], crc))
+        content = content[link.FRAME.size + size :]
+    return found
+
+
+def test_member_matches_its_manifest_and_has_the_digest_that_its_peers_expect(member):
+    replica = open_replica(member)
+    assert Inspection(replica.files).first_problem("") is None
+    assert replica.files.manifest.digest == DIGEST
+
+
+def test_stored_manifest_reveals_a_changed_byte(member):
+    (segment,) = member.glob("topic=orders-part=0/*.log")
+    segment.write_bytes(segment.read_bytes().replace(b"7 ", b"8 ", 1))
+    assert segment.name in Inspection(open_replica(member).files).first_problem("")
+
+
+def test_member_keeps_its_records_as_a_single_node(member):
+    detach_directory(member, None)
+    with open_partition(member / "topic=orders-part=0", read_only=True) as table:
+        assert [record.value for record in table.read()] == numbered(0, 30, 10_000)
+
+
+def test_state_and_messages_keep_their_bytes():
+    stored = (HERE / "cluster_state_2.json").read_bytes()
+    assert (decode_state(stored), encode_state(STATE)) == (STATE, stored)
+    assert messages_in("cluster_link_2.bin") == MESSAGES
+    assert b"".join(map(link.encode_message, MESSAGES)) == (HERE / "cluster_link_2.bin").read_bytes()
+
+
+def test_release_0_1_keeps_all_of_the_state_but_the_added_fields():
+    members = (replace(MEMBER, settings={}), *STATE.members[1:])
+    rewritten = decode_state((HERE / "cluster_state_2_read_by_0_1.json").read_bytes())
+    assert rewritten == replace(STATE, committed=None, members=members)
+
+
+def test_release_0_1_keeps_all_of_the_messages_and_changes_but_the_added_fields():
+    hello, heartbeat, entries, synced, *rest = messages_in("cluster_link_1.bin")
+    assert (hello, heartbeat, synced) == (replace(MESSAGES[0], version=1), link.Heartbeat(1000), link.Synced(8))
+    known = MESSAGES[4:KNOWN_TO_VERSION_1]
+    assert rest == [replace(each, last=0) if isinstance(each, link.CopyEnd) else each for each in known]
+    assert (entries.committed, entries.digest, entries.entries[1]) == (7, None, MESSAGES[2].entries[1])
+    without_crcs = [replace(each, crcs=None) if isinstance(each, Write | Truncate) else each for each in CHANGES]
+    assert decode_changes(entries.entries[0].payload) == without_crcs
+    assert entries.entries[0].payload != encode_changes(without_crcs)  # its arrays are shorter
