@@ -77,6 +77,7 @@ def test_kafka_gets_the_partitions_settings_and_acls_and_a_rejected_setting_is_r
         expected = [("GROUP", "billing", "User:app", "READ"), ("TOPIC", "orders", "User:app", "READ")]
         wait_until(lambda: acls_of(client) == expected)
         assert copy("orders", "--final") == (0, [])
+        assert [step["change"].partition(",")[0] for step in copy("orders")[1]] == ["none"]
 
         code, steps = copy("other", "--final")
         rejected = [step["change"] for step in steps if step["error"]]

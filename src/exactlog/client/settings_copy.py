@@ -58,11 +58,14 @@ async def copy_settings(
         if new is not None and len(new.partitions) != len(old.partitions):
             raise ConfigError(
                 f"topic {old.name} has {len(old.partitions)} partitions, but {len(new.partitions)} on the target",
-                hint="Delete it on the target, or add partitions there.",
+                hint="Delete it on the target, or add partitions to the topic that has fewer.",
             )
     acls = await _missing_acls(source, target, topics) if has_acls else []
     steps = []
     for old, new in pairs:
+        if new is not None and not is_final and _has_final_settings(new):
+            steps.append(Step("topic", old.name, "none, because it has its final settings; --final updates them"))
+            continue
         if new is None:
             steps.append(Step("topic", old.name, f"create with {len(old.partitions)} partitions"))
             if not is_dry_run:
@@ -84,6 +87,17 @@ async def _find(client: Client, name: str) -> TopicDescription | None:
         return None
 
 
+def _own_settings(topic: TopicDescription | None) -> dict[str, str | None]:
+    entries = () if topic is None else topic.configs
+    return {entry.name: entry.value for entry in entries if entry.source is ConfigSource.DYNAMIC_TOPIC_CONFIG}
+
+
+def _has_final_settings(topic: TopicDescription) -> bool:
+    """Return whether a target topic has been moved. Every run sets these keys, and only the last to other values."""
+    own = _own_settings(topic)
+    return own.keys() >= _DURING_THE_MOVE.keys() and not own.items() >= _DURING_THE_MOVE.items()
+
+
 def _changes(old: TopicDescription, new: TopicDescription | None, *, is_final: bool) -> dict[str, str]:
     """Return the settings to write. Those that a topic inherits from its broker's configuration count too."""
     wanted = {
@@ -93,7 +107,7 @@ def _changes(old: TopicDescription, new: TopicDescription | None, *, is_final: b
         and entry.name not in _NEVER_COPIED
         and (entry.source is not ConfigSource.DEFAULT_CONFIG or entry.name in _ALWAYS_COPIED)
     }
-    present = {} if new is None else {entry.name: entry.value for entry in new.configs if not entry.is_default}
+    present = _own_settings(new)
     wanted |= {} if is_final else _DURING_THE_MOVE
     return {key: value for key, value in sorted(wanted.items()) if present.get(key) != value}
 

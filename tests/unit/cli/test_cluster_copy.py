@@ -39,7 +39,7 @@ def state_of(run, broker):
     return len(topic["partitions"]), configs["cleanup.policy"], configs["retention.ms"], configs["segment.ms"], acls
 
 
-def test_retention_compaction_and_acls_arrive_only_with_final(run, copy):
+def test_retention_compaction_and_acls_arrive_only_with_final_and_stay(run, copy):
     with Broker(config=OPEN_WITH_ACLS) as target:
         assert copy(target, "--dry-run").value
         assert run("topic", "list", "-b", target.bootstrap_servers).value == []
@@ -48,6 +48,16 @@ def test_retention_compaction_and_acls_arrive_only_with_final(run, copy):
         assert copy(target, "--final").code == 0
         assert state_of(run, target) == (3, "compact", "123000", "60000", ["orders"])
         assert copy(target, "--final").value == []
+        assert copy(target).code == 0
+        assert state_of(run, target) == (3, "compact", "123000", "60000", ["orders"])
+
+
+def test_topic_that_exists_on_the_target_keeps_all_records_until_final(run, copy):
+    with Broker(config=OPEN_WITH_ACLS) as target:
+        options = ("--config", "retention.ms=1000", "-b", target.bootstrap_servers)
+        assert run("topic", "create", "orders", "-p", 3, *options).code == 0
+        assert copy(target).code == 0
+        assert state_of(run, target) == (3, "delete", "-1", "60000", [])
 
 
 def test_target_without_an_authorizer_or_with_other_partitions_is_not_changed(run, copy):

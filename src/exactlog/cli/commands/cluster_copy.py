@@ -58,4 +58,6 @@ def copy_settings(
         cause = ConfigError("", hint="Everything else was copied. Choose values for these that the target accepts.")
         raise PartlyDoneError(f"the target rejected {', '.join(rejected)}", cause)
     if not final and not dry_run:
-        settings.say("the target keeps all records of these topics until you run this again with --final")
+        settings.say(
+            "the target keeps all records of a topic that is being moved until you run this again with --final"
+        )
