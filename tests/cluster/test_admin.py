@@ -14,13 +14,14 @@ from exactlog.cli.exit_codes import ExitCode
 from exactlog.cli.main import main
 from exactlog.cluster.admin import (
     detach_directory,
+    force_leader,
     init_cluster,
     join_cluster,
     read_state,
     remove_member,
     update_state,
 )
-from exactlog.cluster.disk.member_file import read_member_file
+from exactlog.cluster.disk.member_file import read_member_file, write_member_file
 from exactlog.cluster.disk.replica import Replica
 from exactlog.cluster.disk.replication_log import create_log
 from exactlog.cluster.errors import EtcdUnavailableError
@@ -166,6 +167,38 @@ def test_join_never_discards_foreign_files_or_an_in_sync_directory(tmp_path, sto
         with pytest.raises(ConfigError):
             join_cluster(tmp_path / name, store, node_id=2, replaces=False, discards=True)
         assert replicated_files(tmp_path / name) == before
+
+
+def test_members_of_a_cluster_that_etcd_has_lost_keep_their_data_after_another_init(tmp_path):
+    old, emptied = tmp_path / "old", MemoryStateStore()
+    with Broker(data_dir=old) as broker:
+        produce(new_producer(broker.bootstrap_servers), "orders", [b"x"])
+    init_cluster(old, MemoryStateStore(), node_id=2)
+    write_member_file(OsFilesystem(), str(old), replace(read_member_file(OsFilesystem(), str(old)), epoch=2))
+    before = replicated_files(old)
+
+    def assert_advises_force_leader(command):
+        with pytest.raises((ConfigError, NotFoundError)) as raised:
+            command()
+        assert "force-leader" in raised.value.hint
+
+    assert_advises_force_leader(lambda: read_state(emptied))
+    assert_advises_force_leader(lambda: init_cluster(old, emptied, node_id=2))
+    init_cluster(tmp_path / "new", emptied, node_id=1)
+    assert_advises_force_leader(lambda: join_cluster(old, emptied, node_id=2, replaces=False, discards=True))
+    assert_advises_force_leader(lambda: force_leader(old, lambda _: emptied))
+    assert replicated_files(old) == before
+
+
+def test_directory_with_a_corrupt_member_file_joins_again_with_discard(tmp_path, store):
+    directory = tmp_path / "two"
+    join_cluster(directory, store, node_id=2, replaces=False, discards=False)
+    (directory / "topic=orders-part=0").mkdir()
+    for name in ("cluster/member.json", "catalog.db"):
+        (directory / name).write_text("corrupt")
+    join_cluster(directory, store, node_id=2, replaces=True, discards=True)
+    assert read_member_file(OsFilesystem(), str(directory)).node_id == 2
+    assert replicated_files(directory) == {}
 
 
 def test_discard_removes_a_symbolic_link_but_not_the_files_that_it_points_to(tmp_path, store):

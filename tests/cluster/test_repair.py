@@ -3,15 +3,20 @@
 import errno
 import os
 import shutil
+import threading
 
 import pytest
 
 from exactlog.cluster.admin import detach_directory, read_state
+from exactlog.cluster.disk.member_file import read_member_file
+from exactlog.cluster.disk.replica import Replica
+from exactlog.cluster.serving.replicated_catalog import CatalogCopy
 from exactlog.core.model.errors import DamageError, UnsafeDiskError
-from exactlog.storage.fs.filesystem import OsFile
+from exactlog.storage.fs.filesystem import OsFile, OsFilesystem
 from exactlog.testing import Cluster
 from tests.cluster.support import (
     FAST,
+    WAIT_S,
     new_producer,
     numbered,
     produce,
@@ -209,3 +214,30 @@ def test_partition_without_an_intact_copy_returns_with_the_member_that_has_one()
         write(cluster, 20, 30)
         assert values_of(cluster.bootstrap_servers, "orders") == numbered(0, 30)
         stop_and_compare(cluster)
+
+
+def test_new_follower_whose_first_read_of_the_catalog_fails_logs_no_error_and_waits_for_the_next(monkeypatch, caplog):
+    is_reading, has_failed, may_read = threading.Event(), threading.Event(), threading.Event()
+    finish_repair = Replica.finish_repair
+
+    def read_catalog(files, root):
+        if not is_reading.is_set():
+            is_reading.set()
+            wait_until(lambda: not read_member_file(OsFilesystem(), root).unfinished)
+            has_failed.set()
+            raise OSError(errno.EIO, "no reachable member has it")
+        may_read.wait(WAIT_S)
+        return CatalogCopy(files, root)
+
+    with Cluster(config=FAST) as cluster:
+        cluster.wipe(3)
+        monkeypatch.setattr(Replica, "finish_repair", lambda replica: is_reading.is_set() and finish_repair(replica))
+        monkeypatch.setattr("exactlog.cluster.serving.follower_node.CatalogCopy", read_catalog)
+        cluster.restart(3)
+        wait_until(lambda: has_failed.is_set() and cluster.in_sync == [1, 2, 3])
+        view = cluster._running[3][0]._view
+        wait_until(lambda: view.member.heard_leader and len(view.cluster.in_sync) == 3)
+        assert not view.is_current
+        may_read.set()
+        cluster.wait_in_sync()
+    assert "serves no topics" not in caplog.text

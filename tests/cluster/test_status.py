@@ -12,13 +12,15 @@ from msgspec.structs import replace
 from demo.etcd import Etcd
 from exactlog.cli.exit_codes import ExitCode
 from exactlog.cli.main import main
+from exactlog.cluster.admin import update_state
 from exactlog.cluster.errors import EtcdUnavailableError
 from exactlog.cluster.protocol.etcd_access import EtcdAccess
 from exactlog.cluster.protocol.state_store import EtcdLogin, EtcdStateStore, split_login
-from exactlog.core.cluster.cluster_state_format import ClusterState
+from exactlog.core.cluster.cluster_state_format import ClusterState, Position
 from exactlog.core.model.errors import ConfigError
 from exactlog.testing import Cluster
 from tests.cluster.support import FAST, new_producer, numbered, produce
+from tests.cluster.test_repair import flip_bit, segment_of, wait_until_applied, write
 from tests.support.waiting import wait_until
 
 STATE = ClusterState(cluster_id="c", history="h", epoch=1, leader=None, in_sync=("a",), members=())
@@ -75,6 +77,40 @@ def test_copy_is_throttled_shows_its_progress_and_does_not_hold_up_writes(status
         assert copying["condition"] == "copying"
         assert status(cluster=cluster)[1]["members"][2]["copy_bytes_left"] > 2_000_000
         assert cluster.in_sync == [1, 2]
+
+
+@pytest.mark.slow
+def test_status_fails_and_names_a_file_that_is_damaged_on_all_members(status, monkeypatch):
+    monkeypatch.setattr("exactlog.cluster.protocol.repairer._SCRUB_PAUSE_S", 0.1)
+    with Cluster(size=2, config=FAST) as cluster:
+        write(cluster, 0, 20)
+        wait_until_applied(cluster, 2)
+        name = str(segment_of(cluster, 1).relative_to(cluster.data_dir(1)))
+        intact = segment_of(cluster, 1).read_bytes()
+        for node_id in (1, 2):
+            cluster.stop(node_id)  # after a kill, the member would write the last entries again
+            flip_bit(segment_of(cluster, node_id), 70)
+        for node_id in (1, 2):
+            cluster.restart(node_id)
+        code, report = wait_until(
+            lambda: status("--timeout", "1ms", cluster=cluster),
+            accept=lambda result: name in (result[1]["problem"] or "") and len(result[1]["warnings"]) == 2,
+        )
+        assert (code, [name in each for each in report["warnings"]]) == (ExitCode.UNAVAILABLE, [True, True])
+        segment_of(cluster, 2).write_bytes(intact)
+        wait_until(lambda: status("--timeout", "1ms", cluster=cluster)[0] == 0)
+
+
+@pytest.mark.slow
+def test_status_shows_a_member_that_lacks_committed_entries_as_outdated(status, capsys):
+    with Cluster(size=2, config=FAST) as cluster:
+        cluster.kill(1)
+        cluster.kill(2)
+        update_state(cluster._store, lambda state: state.with_committed(Position(10**6, state.epoch)))
+        cluster.restart(1)
+        wait_until(lambda: conditions(status("--timeout", "1ms", cluster=cluster)[1]) == ["outdated", "unreachable"])
+        assert main(["cluster", "status", "-b", cluster.address(1), "--timeout", "1s"]) == ExitCode.UNAVAILABLE
+        assert "--etcd" in capsys.readouterr().err
 
 
 def test_status_of_a_single_node_is_a_usage_error(status, exactlog_broker):

@@ -69,7 +69,7 @@ class MemberStatus(Struct, frozen=True, kw_only=True):
     Only the leader knows the rest for all members. A follower knows it for itself.
 
     Attributes:
-        condition: `ok`, `checking`, `repairing`, `copying`, `slow`, `diverged` or `unreachable`.
+        condition: `ok`, `checking`, `repairing`, `copying`, `slow`, `outdated`, `diverged` or `unreachable`.
         copy_bytes_left: how much of `copy_bytes` a copy or a repair has yet to compare or fetch.
     """
 
@@ -97,6 +97,7 @@ class ClusterStatus(Struct, frozen=True, kw_only=True):
         etcd_problem: why this member cannot read or write etcd.
         differing_settings: the settings that are not the same on all members.
         damage_count: how often this member has found damage in its files since it started.
+        unrepaired_file: a damaged file of this member for which no reachable member has the right bytes.
     """
 
     epoch: int
@@ -109,6 +110,7 @@ class ClusterStatus(Struct, frozen=True, kw_only=True):
     etcd_problem: str | None = None
     differing_settings: tuple[str, ...] = ()
     damage_count: int = 0
+    unrepaired_file: str | None = None
 
 
 class Membership(Protocol):

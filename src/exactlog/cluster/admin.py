@@ -3,6 +3,7 @@
 import asyncio
 import secrets
 import socket
+import sqlite3
 import time
 import uuid
 from collections.abc import Callable
@@ -27,9 +28,9 @@ from exactlog.cluster.disk.names import remove_replicated_files, replicated_name
 from exactlog.cluster.disk.partitions import committed_tails
 from exactlog.cluster.disk.replica import Replica
 from exactlog.cluster.disk.replication_log import create_log
-from exactlog.cluster.errors import EtcdUnavailableError
+from exactlog.cluster.errors import LOST_STATE_HINT, EtcdUnavailableError
 from exactlog.cluster.protocol.state_store import StateStore, StoredState
-from exactlog.core.cluster.cluster_state_format import FORMAT_VERSION, ClusterState, MemberEntry
+from exactlog.core.cluster.cluster_state_format import FORMAT_VERSION, ClusterState, MemberEntry, state_key
 from exactlog.core.cluster.replication_log_format import parse_log_name
 from exactlog.core.config.broker_configs import BrokerConfig, parse_host_port
 from exactlog.core.deltalog.log_path import is_temporary_name
@@ -68,7 +69,8 @@ def read_state(store: StateStore) -> StoredState:
     if stored is None:
         raise NotFoundError(
             f"etcd has no cluster named {store.name!r}",
-            hint="Check the etcd address and the cluster name, or create the cluster with `exactlog cluster init`.",
+            hint=f"Check the etcd address and the cluster name. {LOST_STATE_HINT} Run `exactlog cluster init` only for "
+            "a cluster that has never existed.",
         )
     return stored
 
@@ -113,7 +115,7 @@ def init_cluster(data_dir: Path, store: StateStore, *, node_id: int | None) -> C
         elif (member.epoch, member.settled, member.cluster_name) != (0, 1, store.name) or member.is_detaching:
             raise ConfigError(
                 f"data directory {root} already belongs to cluster {member.cluster_name!r}",
-                hint="To create a new cluster from its data, run `exactlog cluster detach` first.",
+                hint=f"{LOST_STATE_HINT} To create another cluster from its data, run `exactlog cluster detach` first.",
             )
         cluster = _first_state(root, member, epoch=1)
         if store.compare_and_set(0, cluster) is None:
@@ -244,7 +246,7 @@ def join_cluster(data_dir: Path, store: StateStore, *, node_id: int, replaces: b
     with DirectoryLock(root, allow_member=True):
         _check_cluster_directory(root)
         if replicated_names(_DISK, root):
-            _check_discardable(root, cluster, node_id, discards=discards)
+            _check_discardable(root, store.name, cluster, node_id, discards=discards)
         member = _new_identity(root, store.name, cluster.history, node_id)
         entry = MemberEntry(node_id=node_id, directory_id=member.directory_id, format_max=FORMAT_VERSION)
 
@@ -274,7 +276,7 @@ def _check_node_id(cluster: ClusterState, node_id: int, *, replaces: bool) -> No
         )
 
 
-def _check_discardable(root: str, cluster: ClusterState, node_id: int, *, discards: bool) -> None:
+def _check_discardable(root: str, name: str, cluster: ClusterState, node_id: int, *, discards: bool) -> None:
     is_member = _DISK.exists(f"{root}/{MEMBER_FILE}")
     if not is_member and not _DISK.exists(f"{root}/{CATALOG_NAME}"):
         raise ConfigError(f"{root} is neither empty nor a broker's data directory", hint="Use an empty directory.")
@@ -283,7 +285,13 @@ def _check_discardable(root: str, cluster: ClusterState, node_id: int, *, discar
             f"data directory {root} is not empty, and joining replaces its data with the cluster's",
             hint="Use an empty directory, or add --discard to delete the data.",
         )
-    old = read_member_file(_DISK, root)
+    try:
+        old = read_member_file(_DISK, root)
+    except DamageError:  # it cannot start, so the in-sync set does not depend on it
+        old = None
+    if is_member and (old is None or old.cluster_name == name) and any(Path(root).glob("topic=*")):
+        with suppress(OSError, DamageError, sqlite3.Error):  # a damaged directory is the usual reason to discard one
+            _check_same_cluster(root, name, cluster)
     if old is None or old.node_id == node_id or old.directory_id not in cluster.in_sync:
         return
     if old.inode == inode_of(root):
@@ -404,14 +412,22 @@ def force_leader(data_dir: Path, open_store: Callable[[str], StateStore]) -> Clu
         return cluster
 
 
-def _check_is_abandoned(root: str, member: MemberFile, cluster: ClusterState) -> None:
+def _check_same_cluster(root: str, name: str, cluster: ClusterState) -> None:
+    """Reject a member of an earlier cluster of this name, because the cluster in etcd has none of its data."""
     with open_catalog_copy(_DISK.read_file(f"{root}/{CATALOG_NAME}")) as catalog:
-        (cluster_id,) = catalog.execute("SELECT value FROM settings WHERE name = 'cluster_id'").fetchone()
-    if cluster_id != cluster.cluster_id:
+        row = catalog.execute("SELECT value FROM settings WHERE name = 'cluster_id'").fetchone()
+    if row is not None and row[0] != cluster.cluster_id:
         raise ConfigError(
-            f"data directory {root} belongs to another cluster than the one that etcd has as {member.cluster_name!r}",
-            hint="Check --etcd.",
+            f"data directory {root} belongs to another cluster than the one that etcd has as {name!r}, and that "
+            "cluster has none of its data",
+            hint="Check --etcd. If `cluster init` created that cluster by mistake, stop its members, run `etcdctl del "
+            f"{state_key(name)}`, and run `exactlog cluster force-leader` on this directory. If you do not need "
+            "this directory's data, delete it yourself.",
         )
+
+
+def _check_is_abandoned(root: str, member: MemberFile, cluster: ClusterState) -> None:
+    _check_same_cluster(root, member.cluster_name, cluster)
     for other in cluster.members:
         address = parse_host_port(other.link_address)
         if other.directory_id in cluster.in_sync and address is not None:

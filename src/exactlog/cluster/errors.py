@@ -1,7 +1,14 @@
 """The errors of a cluster."""
 
+from typing import Final
+
 from exactlog.core.model.errors import ExactlogError, UnavailableError
 from exactlog.storage.fs.atomic_write import SyncFailedError
+
+LOST_STATE_HINT: Final = (
+    "If etcd has lost its data, keep the members' directories: stop the members, and run `exactlog cluster "
+    "force-leader` on the last leader's. See docs/cluster.md."
+)
 
 
 class EtcdUnavailableError(UnavailableError):

@@ -86,8 +86,11 @@ def ask_members(cluster: ClusterState, tls: ClusterTls | None) -> Report:
     for node_id, response in found.items():
         if isinstance(response, str):
             warnings.append(f"node {node_id} does not respond: {response}")
-        elif response is not None and response.etcd_problem is not None:
-            warnings.append(f"node {node_id} cannot use etcd: {response.etcd_problem}")
+        elif response is not None:
+            if response.etcd_problem is not None:
+                warnings.append(f"node {node_id} cannot use etcd: {response.etcd_problem}")
+            if response.unrepaired_file is not None:
+                warnings.append(f"node {node_id} finds no intact copy of {response.unrepaired_file}")
     of_leader = "etcd names no leader" if report.leader is None else found[report.leader]
     if isinstance(of_leader, str):
         problem = of_leader if report.leader is None else f"its leader, node {report.leader}, does not respond"

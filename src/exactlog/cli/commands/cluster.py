@@ -177,7 +177,16 @@ def status(settings: Settings, /, *, etcd: _Etcd | None, name: str) -> None:
     def ask() -> Report:
         if etcd is not None and store is not None:
             return ask_members(read_state(store).cluster, etcd.tls)
-        cluster_id, content = run_with_client(settings, lambda client: client.describe_members())
+        try:
+            cluster_id, content = run_with_client(
+                settings, lambda client: client.describe_members(), default_ms=_STATUS_WAIT_MS
+            )
+        except UnavailableError as error:
+            error.hint = error.hint or (
+                "No leader responds, as when most members are down. `exactlog cluster status --etcd URL` shows each "
+                "member's state."
+            )
+            raise
         if not content:
             raise InvalidUsageError(
                 f"the broker at {bootstrap_of(settings)} is not in a cluster, or its leader runs an older release",

@@ -61,7 +61,7 @@ def read_member_file(filesystem: Filesystem, root: str) -> MemberFile | None:
     except FileNotFoundError:
         return None
     except (msgspec.DecodeError, UnicodeDecodeError, RecursionError) as error:
-        hint = "Empty the directory and run `exactlog cluster join --replace`."
+        hint = "Run `exactlog cluster join --replace --discard` on this directory to get a new copy."
         raise DamageError(f"{path} is corrupt: {error}", hint=hint) from error
     if not 1 <= found.format <= MANIFEST_FORMAT:
         raise DamageError(

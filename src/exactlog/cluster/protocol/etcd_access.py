@@ -5,7 +5,7 @@ import time
 from collections.abc import Callable
 from typing import Final, TypeVar
 
-from exactlog.cluster.errors import EtcdUnavailableError
+from exactlog.cluster.errors import LOST_STATE_HINT, EtcdUnavailableError
 from exactlog.cluster.protocol.state_store import StateStore, StoredState
 from exactlog.core.cluster.cluster_state_format import ClusterState
 
@@ -36,7 +36,9 @@ class EtcdAccess:
         def read() -> StoredState:
             stored = self._store.read()
             if stored is None:
-                raise EtcdUnavailableError(f"etcd has lost the state of cluster {self._store.name!r}")
+                raise EtcdUnavailableError(
+                    f"etcd has lost the state of cluster {self._store.name!r}", hint=LOST_STATE_HINT
+                )
             return stored
 
         return self._attempt("read", read)

@@ -25,6 +25,10 @@ class LinkError(Exception):
     """A link failed. It is not an `OSError`, so that it cannot be mistaken for a failure of the disk."""
 
 
+class LinkClosedError(LinkError):
+    """The other end closed the connection."""
+
+
 class Link:
     """One thread sends, receives and closes. Any thread may `interrupt`."""
 
@@ -91,7 +95,7 @@ class Link:
     def _read(self, size: int) -> bytes:
         content = self._reader.read(size)
         if len(content) < size:
-            raise LinkError("the other member closed the connection")
+            raise LinkClosedError("the other member closed the connection")
         return content
 
     def interrupt(self) -> None:

@@ -23,7 +23,7 @@ from exactlog.cluster.protocol.etcd_access import EtcdAccess
 from exactlog.cluster.protocol.feed import serve_follower
 from exactlog.cluster.protocol.follower import Follower
 from exactlog.cluster.protocol.leader import Leader
-from exactlog.cluster.protocol.link import TRANSFER_TIMEOUT_S, Dial, Link, LinkError
+from exactlog.cluster.protocol.link import TRANSFER_TIMEOUT_S, Dial, Link, LinkClosedError, LinkError
 from exactlog.cluster.protocol.peer_blocks import PeerBlocks, serve_blocks
 from exactlog.cluster.protocol.repairer import Repairer
 from exactlog.cluster.protocol.state_store import StateStore, StoredState
@@ -63,7 +63,9 @@ def check_membership(cluster: ClusterState, member: MemberFile, root: str) -> No
     if cluster.history != member.history:
         raise ConfigError(
             f"data directory {root} belongs to another cluster than the one that etcd has as {member.cluster_name!r}",
-            hint="Check cluster.etcd, or run `exactlog cluster join --discard` to delete its data and join this one.",
+            hint="Check cluster.etcd. If `cluster force-leader` was run on another member, run `exactlog cluster join "
+            "--discard` here. If `cluster init` was run again, this directory has data that the new cluster lacks: "
+            "keep it, and see 'Force a leader' in docs/cluster.md.",
         )
     if cluster.member(member.directory_id) is None:
         raise ConfigError(
@@ -189,6 +191,18 @@ class Member:
     def health(self) -> Health:
         """The state of this member's files."""
         return self._repairer.health
+
+    @property
+    def unrepaired_file(self) -> str | None:
+        """A damaged file for which no reachable member has the right bytes, or None."""
+        return self._repairer.unrepaired_file
+
+    @property
+    def has_lost_entries(self) -> bool:
+        """Whether this member's log lacks committed entries although the member is in the in-sync set."""
+        replica, cluster = self._replica, self.stored.cluster
+        is_short = not replica.tail.reaches(cluster.committed) or replica.state.last < replica.member.lead_from
+        return is_short and replica.member.directory_id in cluster.in_sync
 
     @property
     def heard_leader(self) -> MemberEntry | None:
@@ -337,12 +351,11 @@ class Member:
         return reason is None
 
     def _why_unfit_to_lead(self) -> str | None:
-        replica, committed = self._replica, self.stored.cluster.committed
-        tail = replica.tail
+        replica = self._replica
         if not replica.has_data or replica.member.unfinished == "copy":
             return "its copy of the data is incomplete"
-        if not tail.reaches(committed) or tail.sequence < replica.member.lead_from:
-            return f"its log ends at entry {tail.sequence}, so it has lost committed entries"
+        if self.has_lost_entries:
+            return f"its log ends at entry {replica.state.last}, so it has lost committed entries"
         return None
 
     # --- leading ---
@@ -460,7 +473,7 @@ class Member:
             first = link.receive(bytes_max=_FIRST_MESSAGE_BYTES_MAX)
             self._respond(link, first)
         except LinkError as error:
-            if first is None:
+            if first is None and not isinstance(error, LinkClosedError):  # a follower may give up before its hello
                 self._warn("rejected a connection to cluster.listen: %s", error)
             else:
                 _logger.debug("a link from another member ended: %s", error)

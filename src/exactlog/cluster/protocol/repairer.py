@@ -26,6 +26,7 @@ _SCRUB_STEP_BYTES: Final = 1024 * 1024
 _SCRUB_PAUSE_S: Final = 30.0
 _RETRY_S: Final = 0.25
 _RETRY_S_MAX: Final = 8.0
+_LASTING_RETRY_S: Final = 4.0
 _REPORT_INTERVAL_S: Final = 10.0
 
 
@@ -62,6 +63,8 @@ class Repairer:
         self._reported_at = self._retry_at = 0.0
         self._retry_s = _RETRY_S
         self._is_checking = True
+        self.unrepaired_file: str | None = None
+        """One of the files that several attempts in a row could not repair."""
         self.has_checked = False
         """Whether the check at startup has ended."""
 
@@ -118,13 +121,15 @@ class Repairer:
     def _retry(self) -> None:
         """Try the unrepaired files again, with a backoff, because each attempt reads them."""
         if not self._unrepaired:
-            self._retry_s = _RETRY_S
+            self._retry_s, self.unrepaired_file = _RETRY_S, None
         elif time.monotonic() >= self._retry_at:
             paths, self._unrepaired = sorted(self._unrepaired), set()
             self._repair(paths, is_counted=False)
             self._retry_at, self._retry_s = time.monotonic() + self._retry_s, min(2 * self._retry_s, _RETRY_S_MAX)
-            if self._unrepaired and self._retry_s == _RETRY_S_MAX:
-                self._report("no reachable member has the right bytes of %s", min(self._unrepaired))
+            # The first attempts can also fail because the other members have already changed the file.
+            self.unrepaired_file = min(self._unrepaired, default=None) if self._retry_s >= _LASTING_RETRY_S else None
+            if self.unrepaired_file is not None:
+                self._report("no reachable member has the right bytes of %s", self.unrepaired_file)
 
     def _check(self) -> None:
         """Confirm or dismiss what the applier and the readers suspect."""

@@ -45,11 +45,15 @@ class FollowerNode(Node):
         self._loop = asyncio.get_running_loop()
         self._has_new_catalog = asyncio.Event()
         self._reading_catalog = asyncio.Lock()
+        self._is_catalog_empty = True
+        """Whether the last attempt to read the catalog had to return an empty one."""
         self._tasks: list[asyncio.Task[None]] = []
 
     async def start(self) -> None:
         self._replica.on_applied = self._on_applied  # first, so that no change is missed while the catalog is read
+        self._membership.has_catalog = False
         await super().start()
+        self._membership.has_catalog = not self._is_catalog_empty
         self._tasks = [asyncio.ensure_future(work()) for work in (self._follow_catalog, self._watch_membership)]
 
     async def stop(self) -> None:
@@ -74,12 +78,17 @@ class FollowerNode(Node):
 
     def open_catalog(self) -> Catalog:
         """Return a copy of the catalog, or an empty one while the member has no data."""
-        if self._replica.has_data:
+        replica, self._is_catalog_empty = self._replica, True
+        if replica.has_data:
+            was_unfinished = bool(replica.member.unfinished)  # a copy can end during the read, which is then repeated
             try:
-                return CatalogCopy(self.filesystem, self._replica.root)
+                copy = CatalogCopy(self.filesystem, replica.root)
             except (DamageError, OSError) as error:
-                if not self._replica.member.unfinished:  # otherwise the repairer reports it
+                if not was_unfinished and not replica.member.unfinished:  # otherwise the repairer reports it
                     _logger.error("this follower serves no topics until the catalog changes: %s", error)
+            else:
+                self._is_catalog_empty = False
+                return copy
         catalog = Catalog(None)
         catalog.put("cluster_id", self._membership.cluster.cluster_id)
         return catalog
@@ -128,9 +137,11 @@ class FollowerNode(Node):
             try:
                 async with self._reading_catalog:
                     self._followed.adopt(await asyncio.to_thread(self._read_catalog))
+                    self._membership.has_catalog = not self._is_catalog_empty
             except (DamageError, OSError) as error:
                 _logger.error("this follower serves no topics until the catalog changes: %s", error)
                 self._followed.adopt(())
+                self._membership.has_catalog = False
 
     def _read_catalog(self) -> list[CatalogTopic]:
         """Return the topics, after switching to the users and ACLs that protect them."""

@@ -20,12 +20,14 @@ class MemberView:
 
     Attributes:
         leading: the leadership that the current broker serves, or None if that broker is a follower.
+        has_catalog: whether a follower's broker has the topics and users. It lacks them if their file was unreadable.
     """
 
     def __init__(self, member: Member, replica: Replica) -> None:
         self.member = member
         self.replica = replica
         self.leading: Leader | None = None
+        self.has_catalog = True
         self._first_epoch = max(member.stored.cluster.epoch, _FIRST_LEADERS_EPOCH)
         # After a restart, entries up to this one are applied a second time, which briefly restores older files.
         self._redo_until = replica.log.last
@@ -45,7 +47,7 @@ class MemberView:
             return time.monotonic() < self.leading.lease_until
         is_in_sync = self.replica.member.directory_id in self.cluster.in_sync
         is_whole = self.replica.applier.applied >= self._redo_until and not self.replica.member.unfinished
-        return is_in_sync and is_whole and self.member.heard_leader is not None
+        return is_in_sync and is_whole and self.has_catalog and self.member.heard_leader is not None
 
     @property
     def leader(self) -> MemberEntry | None:
@@ -93,6 +95,7 @@ class MemberView:
             etcd_problem=self.member.etcd.problem,
             differing_settings=tuple(cluster.differing_settings()),
             damage_count=self.member.health.damage_count,
+            unrepaired_file=self.member.unrepaired_file,
         )
 
     def describe(self) -> bytes:
@@ -107,6 +110,8 @@ class MemberView:
             return "the leader is starting"
         if leading is not None and leading.is_stalled:
             return "writes are waiting for a member that cannot leave the in-sync set"
+        if leading is not None and (path := self.member.unrepaired_file) is not None:
+            return f"{path} is damaged, and no reachable member has an intact copy"
         return self.disk_shortage
 
     def _status_of(self, member: MemberEntry) -> MemberStatus:
@@ -117,6 +122,8 @@ class MemberView:
         if member.directory_id == self.replica.member.directory_id:
             health = self.member.health
             condition = "slow" if condition == "slow" else health.condition
+            if leading is None and condition == "ok" and self.member.has_lost_entries:
+                condition = "outdated"
         return MemberStatus(
             node_id=member.node_id,
             bootstrap_servers=member.bootstrap_servers,
