@@ -239,7 +239,11 @@ class Leader:
                 self.changed.wait(IDLE_NOTICE_S)
 
     def finish_takeover(self) -> bool:
-        """Apply the inherited entries as they commit. Return whether the broker may start."""
+        """Apply the inherited entries as they commit. Return whether the broker may start.
+
+        Raises:
+            DeposedError: the leadership ended meanwhile.
+        """
         with self.changed:
             if self.is_closed or self.is_adopting:
                 return False
@@ -249,7 +253,8 @@ class Leader:
             self.is_established |= is_confirmed
         self._apply_inherited()
         with self.changed:
-            return is_confirmed and not self.is_closed and self._has_proven_files()
+            self.check_open()
+            return is_confirmed and self._has_proven_files()
 
     def _apply_inherited(self) -> None:
         """Apply what is known to be committed, even while an awaited member is missing.
