@@ -28,6 +28,11 @@ def transaction_error(number: int, what: str, detail: str | None = None) -> Kafk
     return ProducerFencedError(code, str(error), hint=hint) if code in _FENCED else error
 
 
+def aborted_by_coordinator(error: KafkaError) -> ProducerFencedError:
+    """Return the fencing error for a commit that came after the coordinator's own abort."""
+    return ProducerFencedError(ErrorCode.PRODUCER_FENCED, f"{error}: the coordinator has aborted it", hint=_HINT)
+
+
 def check_transaction(number: int, what: str, detail: str | None = None) -> None:
     """Raise the exception for the code, unless it is 0."""
     if number:

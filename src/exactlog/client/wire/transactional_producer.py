@@ -31,7 +31,7 @@ from exactlog.client.wire.transaction_part import (
     failed,
     transaction_version_of,
 )
-from exactlog.client.wire.transaction_rejections import check_transaction
+from exactlog.client.wire.transaction_rejections import aborted_by_coordinator, check_transaction
 from exactlog.core.codec.compression import Compression
 from exactlog.core.codec.wire_types import Buffer
 from exactlog.core.model.error_code import ErrorCode
@@ -394,6 +394,10 @@ class WireTransactionalProducer:
             self._stage, self._end_may_be_applied = _Stage.OPEN, False
             if not isinstance(error, KafkaError):
                 raise
+            if is_commit and await self._was_aborted_by_coordinator(part.transaction, error):
+                fenced = aborted_by_coordinator(error)
+                part.fail(fenced)
+                raise fenced from error
             if not await self._never_started(part.transaction, error, is_commit=is_commit):
                 part.fail(error)
                 raise
@@ -461,6 +465,22 @@ class WireTransactionalProducer:
         return IdempotentSession(
             ProducerIdentity(ProducerId(response.producer_id), ProducerEpoch(response.producer_epoch))
         )
+
+    async def _was_aborted_by_coordinator(self, transaction: SharedTransaction, error: KafkaError) -> bool:
+        """Return whether a commit failed because a timeout or a takeover had aborted the transaction.
+
+        With KIP-890 every abort bumps the epoch. Apache Kafka therefore takes such a commit for the retry of an EndTxn,
+        and returns INVALID_TXN_STATE instead of PRODUCER_FENCED.
+        """
+        if error.error_code is not ErrorCode.INVALID_TXN_STATE or self._is_shared:
+            return False
+        try:
+            current = await describe_with_coordinator(
+                self._transactions, transaction.transactional_id, settings=self._settings
+            )
+        except ExactlogError:  # the commit's own error is the one to report
+            return False
+        return ProducerIdentity(current.producer_id, current.producer_epoch) != transaction.identity
 
     async def _never_started(self, transaction: SharedTransaction, error: KafkaError, *, is_commit: bool) -> bool:
         """Return whether EndTxn failed only because nothing was written.
