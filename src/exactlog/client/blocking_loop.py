@@ -33,14 +33,21 @@ class BlockingLoop:
     Args:
         name: the thread's name.
         closed: creates the error for work that is submitted after `close`.
+        new_loop: creates the event loop.
     """
 
-    def __init__(self, name: str, *, closed: Callable[[], Exception]) -> None:
+    def __init__(
+        self,
+        name: str,
+        *,
+        closed: Callable[[], Exception],
+        new_loop: Callable[[], asyncio.AbstractEventLoop] = asyncio.new_event_loop,
+    ) -> None:
         self._closed = closed
         self._pid = os.getpid()
         self._is_closed = False
         self._submitting = threading.RLock()  # reentrant, because a finalizer may submit work
-        self._loop = asyncio.new_event_loop()
+        self._loop = new_loop()
         self._thread = threading.Thread(target=self._loop.run_forever, name=name, daemon=True)
         self._thread.start()
 

@@ -16,6 +16,7 @@ from exactlog.journal.journal import Journal
 from exactlog.journal.open_journals import JournalTransaction, OpenJournals
 from exactlog.journal.subscription import SubscribedEvent
 from exactlog.journal.transaction import PendingAppend
+from exactlog.node.event_loop import new_event_loop
 
 State = TypeVar("State")
 
@@ -118,7 +119,7 @@ WaitingJournal, WaitingJournals, WaitingTransaction = BlockingJournal, BlockingJ
 @contextmanager
 def open_blocking(opening: AbstractAsyncContextManager[OpenJournals]) -> Iterator[BlockingJournals]:
     """Open the journals on a new event loop thread. Leaving the context closes both."""
-    loop = BlockingLoop("exactlog-journals", closed=_closed)
+    loop = BlockingLoop("exactlog-journals", closed=_closed, new_loop=new_event_loop)
     with ExitStack() as opened:
         opened.callback(loop.close)
         try:

@@ -1,4 +1,4 @@
-"""The broker's event loop: uvloop if it is installed, else asyncio's default."""
+"""The event loop of a broker or a blocking library: uvloop if it is installed, else asyncio's default."""
 
 import asyncio
 

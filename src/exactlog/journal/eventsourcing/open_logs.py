@@ -36,6 +36,7 @@ from exactlog.journal.log.topic_guard import create_topic
 from exactlog.journal.replication.replicator import Replicator, ReplicatorSettings
 from exactlog.journal.settings import JournalSettings, ReadBarrier
 from exactlog.journal.store_binding import checked_topic, describe
+from exactlog.node.event_loop import new_event_loop
 from exactlog.node.log_url import InDirectory, InMemory, parse_log_url
 
 _log = logging.getLogger(__name__)
@@ -80,7 +81,7 @@ class OpenLog:
         self._lock = threading.Lock()
         self._topics: dict[str, TopicUse] = {}
         self._background = _Background()
-        self._loop = BlockingLoop(_THREAD_NAME, closed=closed_error)
+        self._loop = BlockingLoop(_THREAD_NAME, closed=closed_error, new_loop=new_event_loop)
         with ExitStack() as opening:
             opening.callback(self._loop.close)
             opened = self._loop.within(
