@@ -87,7 +87,8 @@ def event_record_of(key: JournalKey, row: EventRow, codec: EventCodec) -> EventR
     except DecodeError as error:
         raise UnreadableEventError(
             f"cannot read event {row.seq_nr} of journal {key}: {error}",
-            hint="change the class so that it accepts the stored event; `exactlog journal read` shows that event",
+            hint=error.hint
+            or "change the class so that it accepts the stored event; `exactlog journal read` shows that event",
             key_id=key.id,
             seq_nr=row.seq_nr,
         ) from error
@@ -120,8 +121,7 @@ def expire_after_of(written: ExpireAfter | timedelta | str | int | None) -> Expi
     """Convert a text such as "30 days", a number of milliseconds or a `timedelta` to a time to live.
 
     Raises:
-        DecodeError: the value is none of these.
-        JournalInputError: it is negative.
+        JournalInputError: the value is none of these, or is negative.
     """
     match written:
         case None:
@@ -131,7 +131,13 @@ def expire_after_of(written: ExpireAfter | timedelta | str | int | None) -> Expi
         case timedelta():
             duration = ExpireAfter(written // timedelta(microseconds=1) * 1_000)
         case _:
-            duration = parse_expire_after(written)
+            try:
+                duration = parse_expire_after(written)
+            except DecodeError:
+                raise JournalInputError(
+                    f"expire_after must be a duration of at most 292 years, not {written!r:.80}",
+                    hint='pass a timedelta, an int of milliseconds, or a text such as "30 days", "12 h" or "90 s"',
+                ) from None
     if duration.ns < 0:
         raise JournalInputError(
             f"expire_after must not be negative, but is {written!r}", hint="omit it for a journal that never expires"

@@ -43,6 +43,7 @@ from exactlog.journal.entity import (
     differs_from_events,
     folded_to,
     load_entity,
+    resembled_class,
 )
 from exactlog.journal.event_record import (
     Envelope,
@@ -485,14 +486,22 @@ class Journal:
                 hint="keep the object in one place and refer to it by key, or return a new state from evolve",
             )
 
-    def _encoded_for_entity(self, event: object) -> NewEvent:
-        codec, kind = self._parts.codec, type(event.event if isinstance(event, Envelope) else event)
+    def _encoded_for_entity(self, state: object, event: object) -> NewEvent:
+        value = event.event if isinstance(event, Envelope) else event
+        codec, kind = self._parts.codec, type(value)
         if isinstance(codec, TypedEvents) and codec.is_unlisted(kind):
             raise JournalInputError(
                 f"cannot append a {kind.__name__} to entity {self.key}: the next load would read it as a dict",
                 hint=f"list the class in Journals.open(events=[{kind.__name__}, ...])",
             )
-        return self._encoded(event)
+        encoded = self._encoded(event)
+        if resembled := resembled_class(codec, codec.decode(encoded.payload) if kind is dict else value, state):
+            raise JournalInputError(
+                f"cannot append this dict to entity {self.key}: the next load would take it for a renamed "
+                f"{resembled.__name__}",
+                hint="add dict to Journals.open(events=[...])",
+            )
+        return encoded
 
     def _encoded(self, event: object) -> NewEvent:
         codec = self._parts.codec

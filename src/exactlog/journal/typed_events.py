@@ -15,21 +15,25 @@ objects that this table does not preserve.
 
 import dataclasses
 import inspect
-import logging
 from collections.abc import Iterable, Mapping
 from functools import lru_cache
-from typing import Any, Final, Protocol, cast
+from typing import Any, Protocol, cast
 
 import msgspec
 
 from exactlog.core.journal.errors import JournalInputError
 from exactlog.core.journal.payload import BinaryPayload, JsonPayload, Payload, TextPayload
 from exactlog.core.model.errors import DecodeError
-
-_log = logging.getLogger(__name__)
-
-TYPE_FIELD: Final = "type"
-"""The JSON field that holds the class name."""
+from exactlog.journal.stored_fields import (
+    TYPE_FIELD,
+    UNSET_FIELD,
+    check_nothing_renamed,
+    declared_names,
+    fields_of,
+    is_model,
+    restore_unset_fields,
+    unset_fields,
+)
 
 
 class EventCodec(Protocol):
@@ -46,7 +50,8 @@ class TypedEvents:
     """The default `EventCodec`.
 
     Args:
-        types: the structs, dataclasses and pydantic models to decode into.
+        types: the structs, dataclasses and pydantic models to decode into. `dict` may be listed too, which turns off
+            `classes_shaped_like`.
 
     Attributes:
         classes: those classes.
@@ -57,15 +62,18 @@ class TypedEvents:
 
     def __init__(self, types: Iterable[type] = ()) -> None:
         self._types: dict[str, dict[str | int, type]] = {}  # by tag field and tag
-        for kind in types:
-            field, name = _name_of(kind)
-            if self._types.setdefault(field, {}).setdefault(name, kind) is not kind:
-                raise JournalInputError(
-                    f"two event classes have the name {name!r}", hint="give one of them another tag"
-                )
+        listed = list(types)
+        for kind in (kind for kind in listed if kind is not dict):
+            field, current = _name_of(kind)
+            for name in (current, *declared_names(kind, "__former_names__")):
+                if self._types.setdefault(field, {}).setdefault(name, kind) is not kind:
+                    raise JournalInputError(
+                        f"two event classes have the name {name!r}", hint="give one of them another tag"
+                    )
         self.classes = frozenset(kind for named in self._types.values() for kind in named.values())
-        self._stored_names = {kind: _stored_names(kind) for kind in self.classes}
-        self._warned_of: set[type] = set()
+        self._by_shape: dict[frozenset[str], list[type]] = {}
+        for kind in () if dict in listed else listed:
+            self._by_shape.setdefault(_stored_names(kind), []).append(kind)
 
     def encode(self, event: object) -> Payload | None:
         """See `EventCodec`."""
@@ -97,7 +105,15 @@ class TypedEvents:
     def decode_own(self, payload: Payload | None, kind: type) -> object:
         """Decode the payload of a `kind` object as a reader that has this class would. Raises `DecodeError`."""
         value = self.decode(payload)
-        return _object_of(kind, value) if isinstance(value, dict) and self.is_unlisted(kind) else value
+        if isinstance(value, dict) and isinstance(payload, JsonPayload) and self.is_unlisted(kind):
+            return _object_of(kind, cast("dict[str, object]", payload.value()))
+        return value
+
+    def classes_shaped_like(self, event: object) -> list[type]:
+        """Return the listed classes whose fields a `dict` event has. It may be one of them under a former name."""
+        if type(event) is not dict or not self._by_shape:
+            return []
+        return self._by_shape.get(frozenset(event), [])
 
     def is_unlisted(self, kind: type) -> bool:
         """Return whether this codec can encode objects of a class, but would decode them as dicts."""
@@ -121,34 +137,18 @@ class TypedEvents:
     def _typed(self, value: Any) -> object:  # noqa: ANN401  any JSON value
         kind = self._class_of(value)
         if kind is None:
+            if type(value) is dict and TYPE_FIELD in value:
+                value.pop(UNSET_FIELD, None)
             return value
-        decoded, known = _object_of(kind, value), self._stored_names[kind]
-        if not known.issuperset(value) and not value.keys() >= known:
-            self._warn_of_renaming(kind, decoded, unknown=value.keys() - known, missing=known - value.keys())
+        decoded = _object_of(kind, value)
+        check_nothing_renamed(decoded, value)
         return decoded
-
-    def _warn_of_renaming(self, kind: type, decoded: object, *, unknown: set[str], missing: frozenset[str]) -> None:
-        """Warn once if a stored field is ignored while a declared one gets its default.
-
-        That is how a renamed field looks. It is not an error, because removing one field and adding another looks the
-        same.
-        """
-        missing -= getattr(decoded, "model_fields_set", frozenset())  # an alias or a validator has filled these
-        if missing and kind not in self._warned_of:
-            self._warned_of.add(kind)
-            _log.warning(
-                "a stored %s has the fields %s, which its class ignores, and lacks %s, which get their defaults; if a "
-                "field was renamed, declare its stored name as an alias",
-                kind.__name__,
-                sorted(unknown),
-                sorted(missing),
-            )
 
 
 def codec_of(events: object) -> EventCodec:
     """Return the codec for the `events` argument of `Journals.open`. Raises `JournalInputError`."""
     if not isinstance(events, type | str | bytes):
-        if isinstance(events, Iterable) and not _is_model(type(events)):
+        if isinstance(events, Iterable) and not is_model(type(events)):
             return TypedEvents(events)
         if callable(getattr(events, "encode", None)) and callable(getattr(events, "decode", None)):
             return cast("EventCodec", events)
@@ -161,11 +161,7 @@ def codec_of(events: object) -> EventCodec:
 def _is_event_class(kind: type) -> bool:
     if issubclass(kind, BinaryPayload | TextPayload | JsonPayload):
         return False
-    return issubclass(kind, msgspec.Struct) or dataclasses.is_dataclass(kind) or _is_model(kind)
-
-
-def _is_model(kind: type) -> bool:
-    return hasattr(kind, "model_dump") and hasattr(kind, "model_validate")
+    return issubclass(kind, msgspec.Struct) or dataclasses.is_dataclass(kind) or is_model(kind)
 
 
 def _is_tagged(kind: type) -> bool:
@@ -184,15 +180,12 @@ def _name_of(kind: Any) -> tuple[str, str | int]:  # noqa: ANN401  unchecked inp
     return TYPE_FIELD, kind.__name__
 
 
-def _stored_names(kind: Any) -> frozenset[str]:  # noqa: ANN401  pydantic is optional
+def _stored_names(kind: type) -> frozenset[str]:
     """Return the names in the JSON object of a class, including its tag field."""
-    if issubclass(kind, msgspec.Struct):
-        names: Iterable[str] = kind.__struct_encode_fields__
-    elif dataclasses.is_dataclass(kind):
-        names = (field.name for field in dataclasses.fields(kind))
-    else:
-        names = (*getattr(kind, "model_fields", ()), *getattr(kind, "model_computed_fields", ()))
-    return frozenset((_name_of(kind)[0], *names))
+    fields = fields_of(kind)
+    assert fields is not None, "it is an event class"
+    usual = (names[0] for names in fields.names.values())
+    return frozenset((_name_of(kind)[0], *usual, *getattr(kind, "model_computed_fields", ())))
 
 
 def _with_type(event: Any) -> object:  # noqa: ANN401  any user value
@@ -201,7 +194,7 @@ def _with_type(event: Any) -> object:  # noqa: ANN401  any user value
     if _is_tagged(kind) or not _is_event_class(kind):
         return event
     try:
-        members = _dump_model(event) if _is_model(kind) else msgspec.to_builtins(event)
+        members = _dump_model(event) if is_model(kind) else msgspec.to_builtins(event)
     except (TypeError, ValueError, RecursionError) as error:
         raise JournalInputError(f"cannot encode this {kind.__name__} as JSON: {error}") from error
     if not isinstance(members, Mapping) or TYPE_FIELD in members:
@@ -210,7 +203,10 @@ def _with_type(event: Any) -> object:  # noqa: ANN401  any user value
             "which holds the class name",
             hint="use a tagged msgspec.Struct, or rename the field",
         )
-    return {TYPE_FIELD: kind.__name__, **members}
+    stored = {TYPE_FIELD: kind.__name__, **members}
+    if is_model(kind) and (unset := unset_fields(event, stored)):
+        stored[UNSET_FIELD] = unset
+    return stored
 
 
 def _dump_model(model: Any) -> object:  # noqa: ANN401  pydantic is optional
@@ -221,11 +217,21 @@ def _dump_model(model: Any) -> object:  # noqa: ANN401  pydantic is optional
 
 
 def _object_of(kind: type, value: dict[str, object]) -> object:
-    members = value if _is_tagged(kind) else {name: member for name, member in value.items() if name != TYPE_FIELD}
+    """Convert a stored object, and remove `UNSET_FIELD` from it."""
+    unset = value.pop(UNSET_FIELD, None)
+    if not _is_tagged(kind):
+        members = {name: member for name, member in value.items() if name != TYPE_FIELD}
+    elif hasattr(kind, "__former_names__"):
+        members = value | dict([_name_of(kind)])
+    else:
+        members = value
     try:
-        return _model_of(kind, members) if _is_model(kind) else msgspec.convert(members, kind, str_keys=True)
+        event = _model_of(kind, members) if is_model(kind) else msgspec.convert(members, kind, str_keys=True)
+        if unset is not None:
+            restore_unset_fields(event, members, msgspec.convert(unset, dict[str, list[str]]))
     except Exception as error:  # the class's own validators run here, and may raise anything
         raise DecodeError(f"a payload does not match the class {kind.__name__}: {error}") from error
+    return event
 
 
 def _model_of(kind: Any, members: dict[str, object]) -> object:  # noqa: ANN401  pydantic is optional

@@ -8,11 +8,11 @@ import dataclasses
 import reprlib
 from collections import defaultdict, deque
 from collections.abc import Iterator, Mapping, Sequence
-from datetime import datetime
+from datetime import datetime, time
 from decimal import Decimal
 from enum import Enum
 from functools import cached_property, lru_cache
-from typing import Any, Final, NamedTuple
+from typing import Any, Final, NamedTuple, cast, get_args, get_type_hints
 
 import msgspec
 
@@ -102,7 +102,10 @@ def _members(value: object) -> Iterator[tuple[str, object]]:
 
 def _in_attributes(written: object, read: object, names: Sequence[str], *, is_exact: bool) -> Difference | None:
     for name in (*names, *_instance_names(written)):
-        found = first_difference(getattr(written, name, _MISSING), getattr(read, name, _MISSING), is_exact=is_exact)
+        one, other = getattr(written, name, _MISSING), getattr(read, name, _MISSING)
+        # A member of a `str` or `int` enum equals its value. That will do only if the field declares the value's type.
+        is_untyped_enum = isinstance(one, Enum) and name in _untyped_names(cast("Any", type(written)))
+        found = first_difference(one, other, is_exact=is_exact or is_untyped_enum)
         if found is not None:
             return found.under("" if name.startswith("__pydantic_") else f".{name}")
     return None
@@ -134,6 +137,8 @@ def _in_sequence(written: Sequence[object], read: Sequence[object], *, is_exact:
 
 
 def _is_equal(written: Any, read: Any, *, is_exact: bool) -> bool:  # noqa: ANN401  any user value
+    if isinstance(written, datetime | time) and written.tzinfo is None and written.fold != getattr(read, "fold", 0):
+        return False  # `==` ignores it, but it decides which instant a local time in the repeated hour means
     if isinstance(written, datetime) and isinstance(read, datetime):
         # In the hour that repeats when daylight saving time ends, `==` is False for any two different zones.
         is_same_time = written.isoformat() == read.isoformat() or written == read
@@ -155,6 +160,18 @@ def _attribute_names(kind: type) -> tuple[str, ...] | None:
     declared = (vars(base).get("__slots__", ()) for base in kind.__mro__)
     slots = (name for names in declared for name in ((names,) if isinstance(names, str) else names))
     return tuple(name for name in slots if name not in _NOT_DATA)
+
+
+@lru_cache(maxsize=1_024)
+def _untyped_names(kind: type) -> frozenset[str]:
+    """Return the fields that a class declares as `Any` or `object`, or as a union with one of them."""
+    try:
+        hints = get_type_hints(kind)
+    except (NameError, TypeError):  # an annotation names a class that its module does not have
+        return frozenset()
+    return frozenset(
+        name for name, hint in hints.items() if any(one in (Any, object) for one in (hint, *get_args(hint)))
+    )
 
 
 def _instance_names(value: object) -> list[str]:

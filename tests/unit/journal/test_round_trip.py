@@ -149,6 +149,8 @@ def test_time_in_the_repeated_hour_is_accepted_and_keeps_its_instant():
         (Audited(Bonus(5, "new")), r"event\.deposit"),
         (changed(Deposited(1), note="no field"), r"event\.note"),
         (EqualById(1, (2, 3)), r"event\.note"),
+        (EqualById(1, Status.PAID), r"event\.note"),
+        (Scheduled(datetime(2026, 10, 25, 2, 30, fold=1)), r"event\.at"),  # noqa: DTZ001
         (Either(Deposited(1)), "Either"),
         (KeyIssued(key="made-up"), r"event\.key"),
         (Hidden(pin=1234), r"event\.pin"),
@@ -195,26 +197,33 @@ def test_aliased_field_that_an_earlier_release_stored_is_read():
     assert CODEC.decode(JsonPayload('{"type":"Discounted","percent_off":15}')).percent_off == 15
 
 
-class Aliased(pydantic.BaseModel):
-    cents: int = pydantic.Field(0, validation_alias="amount")
+class Address(pydantic.BaseModel):
+    city: str | None = None
+    street: str | None = None
 
 
-@pytest.mark.parametrize(
-    ("kind", "stored", "warnings"),
-    [
-        (Hidden, '"amount":15', 1),
-        (EqualById, '"id":1,"note":2,"removed":3', 0),
-        (Hidden, '"type":"Hidden"', 0),
-        (Aliased, '"amount":15', 0),
-    ],
-    ids=["renamed", "removed", "added", "renamed with an alias"],
-)
-def test_field_that_seems_renamed_is_reported_once(caplog, kind, stored, warnings):
-    codec = TypedEvents([kind])
-    for _ in range(2):
-        codec.decode(JsonPayload(f'{{"type":"{kind.__name__}",{stored}}}'))
+class Changed(pydantic.BaseModel, extra="forbid"):
+    name: str | None = None
+    addresses: dict[str, list[Address]] = {}
 
-    assert caplog.text.count("was renamed") == warnings
+
+def test_model_keeps_which_fields_were_set_at_any_depth():
+    event = Changed(addresses={"home": [Address(city=None), Address(street="High St")]})
+    payload = event_payload(TypedEvents([Changed]), event)
+
+    assert TypedEvents([Changed]).decode(payload).model_dump(exclude_unset=True) == event.model_dump(exclude_unset=True)
+    assert TypedEvents().decode(payload) == {"type": "Changed", **event.model_dump()}
+
+
+def test_stored_list_of_unset_fields_is_read():
+    stored = (
+        '{"type":"Changed","name":null,"addresses":{"home":[{"city":"Oslo","street":null}]},'
+        '"exactlog.unset":{"":["name"],"/addresses/0/0":["street"]}}'
+    )
+
+    event = TypedEvents([Changed]).decode(JsonPayload(stored))
+
+    assert event.model_dump(exclude_unset=True) == {"addresses": {"home": [{"city": "Oslo"}]}}
 
 
 class Plain:
