@@ -34,8 +34,14 @@ class TableStore:
 
     async def __aenter__(self) -> Self:
         await self._wal.__aenter__()
-        self._region = await self._wal.open_region(REGION, create=True)
-        await self._recover(self._region)
+        flushed = self._load_files()
+        try:
+            # With `flushed`, a log that was restored from an older backup fails instead of reusing sequences.
+            self._region = await self._wal.open_region(REGION, create=True, flushed=flushed)
+            await self._replay(self._region, flushed)
+        except BaseException:
+            await self._wal.close()
+            raise
         return self
 
     async def __aexit__(self, *exception: object) -> None:
@@ -65,12 +71,16 @@ class TableStore:
         await self._region.mark_deleted(table, up_to, durable=True)
         await self._region.clean()
 
-    async def _recover(self, region: Region[bytes]) -> None:
-        """Load the flushed files, then replay the log entries that they do not include."""
+    def _load_files(self) -> dict[int, int]:
+        """Load the flushed files, and return the last sequence that each includes."""
         up_to = {}
         for file in self._directory.glob("table-*.json"):
             table, content = int(file.stem.removeprefix("table-")), json.loads(file.read_text())
             up_to[table], self.memtables[table] = content["up_to"], content["rows"]
+        return up_to
+
+    async def _replay(self, region: Region[bytes], up_to: dict[int, int]) -> None:
+        """Apply the log entries that the files do not include."""
         async for entry in region.scan():
             if entry.sequence > up_to.get(entry.table, 0):
                 key, value = json.loads(entry.payload)

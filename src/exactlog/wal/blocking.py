@@ -1,12 +1,13 @@
 """A blocking API for the WAL. The async implementation runs on an event loop in a background thread."""
 
-from collections.abc import Collection, Iterator
+from collections.abc import Collection, Iterator, Mapping
 from typing import Any, Protocol, Self
 
 from exactlog.client.blocking_loop import BlockingLoop, BlockingWrapper, blocking_method
 from exactlog.core.wal.bounds import Bound, Max, Min
 from exactlog.core.wal.errors import RegionClosedError
 from exactlog.core.wal.limits import SCAN_BATCH_ENTRIES
+from exactlog.node.event_loop import new_event_loop
 from exactlog.wal.entries import OnProgress, RegionStats, WalEntry
 from exactlog.wal.region import Region
 
@@ -84,7 +85,14 @@ class AsyncWal(Protocol):
         """See `Wal`."""
 
     async def open_region(
-        self, region: int, *, create: bool, read_only: bool, skip_offsets: Collection[int], accept_loss: bool
+        self,
+        region: int,
+        *,
+        create: bool,
+        read_only: bool,
+        skip_offsets: Collection[int],
+        accept_loss: bool,
+        flushed: Mapping[int, int] | None,
     ) -> Region[Any]:
         """See `Wal`."""
 
@@ -104,7 +112,7 @@ class SyncWal:
         self._loop: BlockingLoop | None = None
 
     def __enter__(self) -> Self:
-        self._loop = BlockingLoop("exactlog-wal", closed=_closed)
+        self._loop = BlockingLoop("exactlog-wal", closed=_closed, new_loop=new_event_loop)
         try:
             self._loop.wait(self._wal.__aenter__())
         except BaseException:
@@ -136,11 +144,17 @@ class SyncWal:
         read_only: bool = False,
         skip_offsets: Collection[int] = (),
         accept_loss: bool = False,
+        flushed: Mapping[int, int] | None = None,
     ) -> SyncRegion:
         """See `Wal`."""
         loop = self._running()
         opening = self._wal.open_region(
-            region, create=create, read_only=read_only, skip_offsets=skip_offsets, accept_loss=accept_loss
+            region,
+            create=create,
+            read_only=read_only,
+            skip_offsets=skip_offsets,
+            accept_loss=accept_loss,
+            flushed=flushed,
         )
         return SyncRegion(loop, loop.wait(opening))
 

@@ -102,6 +102,11 @@ class ClientBackend:
         topic_partition = TopicPartition(topic, 0)
         return (await self._client.describe_histories([topic_partition]))[topic_partition]
 
+    def known_epoch(self, topic: str) -> int | None:
+        """See `EpochReader`."""
+        epoch = self._client.known_leader_epoch(TopicPartition(topic, 0))
+        return None if epoch < 0 else epoch
+
     async def read(self, topic: str, start: int, end: int) -> AsyncGenerator[StoredRecord, None]:
         """See `WalBackend`."""
         async with contextlib.aclosing(self.read_lists(topic, start, end)) as lists:

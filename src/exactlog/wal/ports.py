@@ -149,6 +149,14 @@ class HistoryReader(Protocol):
         """Return a topic's history."""
 
 
+@runtime_checkable
+class EpochReader(Protocol):
+    """An optional addition to `HistoryReader`, with which an open region notices a restore."""
+
+    def known_epoch(self, topic: str) -> int | None:
+        """Return the leader epoch of the last request for a topic without sending one, or None if it is unknown."""
+
+
 async def history_of(backend: WalBackend, topic: str) -> PartitionHistory:
     """Return a topic's history, or as much of it as its offset range tells."""
     if isinstance(backend, HistoryReader):

@@ -15,6 +15,7 @@ from exactlog.core.wal.region_topics import RegionTopics
 from exactlog.core.wal.table_meta import TableMeta
 from exactlog.core.wal.write_batches import WriteBatch, check_batch
 from exactlog.wal.entries import CleanResult, OnProgress, RegionStats, TableStats, WalEntry
+from exactlog.wal.log_check import LogCheck
 from exactlog.wal.ports import PayloadCodec, WalBackend
 from exactlog.wal.region_opening import OpenedRegion
 from exactlog.wal.region_reader import RegionReader, check_batch_size
@@ -43,20 +44,22 @@ class Region(Generic[Payload]):
         self._topics = topics
         self._meta = opened.meta
         self._codec = codec
-        self._reader = RegionReader(backend, topics, opened.meta, codec)
+        self._log_check = LogCheck(backend, topics, opened.meta, epoch=opened.epoch)
+        self._reader = RegionReader(backend, topics, opened.meta, codec, self._log_check)
         self._replayed_count = opened.replayed_count
         self._writer: RegionWriter | None = None
         self._is_closed = False
         if opened.writer is not None:
-            self._writer = RegionWriter(backend, topics, opened.writer, opened.meta, meta_end=opened.meta_end)
+            self._writer = RegionWriter(
+                backend, topics, opened.writer, opened.meta, self._log_check, meta_end=opened.meta_end
+            )
             self._writer.replayed_since = opened.replayed_count
             self._queue = WriteQueue(topics.region, self._writer)
 
     @property
     def is_usable(self) -> bool:
         """Whether the region is open, is not known to be fenced, and its topics have not been replaced."""
-        has_failed = self._writer is not None and self._writer.failure is not None
-        return not self._is_closed and not self.is_fenced and not has_failed
+        return not self._is_closed and not self.is_fenced and self._log_check.failure is None
 
     @property
     def is_fenced(self) -> bool:
@@ -67,6 +70,11 @@ class Region(Generic[Payload]):
     def is_read_only(self) -> bool:
         """Whether the region was opened with `read_only=True`."""
         return self._writer is None
+
+    def sequences_before_change(self) -> dict[int, int]:
+        """Return each table's last sequence if the log has changed under the open region, and otherwise nothing."""
+        has_changed = self._log_check.failure is not None
+        return {table: meta.last_sequence for table, meta in self._meta.tables.items()} if has_changed else {}
 
     # --- writing ---------------------------------------------------------------------------------------------
 
@@ -160,7 +168,8 @@ class Region(Generic[Payload]):
 
         Raises:
             UnreadableRecordError: a record is not a valid entry.
-            RegionTrimmedError: another owner deleted entries before they were read.
+            RegionTrimmedError: entries were deleted before they were read.
+            RegionTopicsError: the log was recreated or restored since the region was opened.
         """
         self._check_open()
         tables = _check_scan(tables, on_progress)

@@ -2,7 +2,7 @@
 
 import asyncio
 import logging
-from collections.abc import Collection
+from collections.abc import Collection, Mapping
 from typing import Final, cast
 
 from msgspec import Struct
@@ -16,6 +16,7 @@ from exactlog.core.wal.errors import (
     RegionTrimmedError,
     UnreadableRecordError,
 )
+from exactlog.core.wal.limits import SEQUENCE_MAX, TABLE_MAX
 from exactlog.core.wal.recovery import Recovery, newest_snapshot_error, plan_recovery
 from exactlog.core.wal.region_meta import RegionMeta
 from exactlog.core.wal.region_snapshot_format import RegionSnapshot, decode_meta_key, decode_snapshot
@@ -38,12 +39,16 @@ class OpenOptions(Struct, frozen=True):
         is_read_only: read the region without fencing its owner.
         skip_offsets: offsets of the data topic to skip, now and in later openings.
         is_loss_accepted: open the region even if records or snapshots are missing.
+        flushed: each table's last sequence that the caller has stored elsewhere.
+        acknowledged: each table's last sequence when this process noticed that the region's log had changed.
     """
 
     is_created: bool = False
     is_read_only: bool = False
     skip_offsets: frozenset[int] = frozenset()
     is_loss_accepted: bool = False
+    flushed: Mapping[int, int] = {}
+    acknowledged: Mapping[int, int] = {}
 
 
 class OpenedRegion(Struct, frozen=True):
@@ -56,6 +61,7 @@ class OpenedRegion(Struct, frozen=True):
         findings: warnings for the user.
         is_changed: whether the metadata has skips or accepted losses that only a new snapshot can preserve.
         meta_end: the stable end of the meta topic when the snapshot was read.
+        epoch: the leader epoch of the last record of the data topic that `meta` reflects, or None.
     """
 
     meta: RegionMeta
@@ -64,6 +70,7 @@ class OpenedRegion(Struct, frozen=True):
     findings: tuple[str, ...]
     is_changed: bool
     meta_end: int
+    epoch: int | None
 
 
 class RegionOpening:
@@ -92,7 +99,7 @@ class RegionOpening:
         try:
             meta_bounds = await self._bounds(self._topics.meta)
             snapshot = await self._newest_snapshot(meta_bounds, is_meta_new=is_meta_new)
-            recovery, is_changed = await self._recover(snapshot)
+            recovery, is_changed, epoch = await self._recover(snapshot)
         except BaseException:
             if writer is not None:
                 await writer.close()
@@ -100,7 +107,13 @@ class RegionOpening:
         for finding in self._findings:
             _log.warning("%s", finding)
         return OpenedRegion(
-            recovery.meta, writer, recovery.replayed_count, tuple(self._findings), is_changed, meta_bounds.stable_end
+            recovery.meta,
+            writer,
+            recovery.replayed_count,
+            tuple(self._findings),
+            is_changed,
+            meta_bounds.stable_end,
+            epoch,
         )
 
     # --- topics ----------------------------------------------------------------------------------------------
@@ -189,7 +202,7 @@ class RegionOpening:
 
     # --- entries ---------------------------------------------------------------------------------------------
 
-    async def _recover(self, snapshot: RegionSnapshot | None) -> tuple[Recovery, bool]:
+    async def _recover(self, snapshot: RegionSnapshot | None) -> tuple[Recovery, bool, int | None]:
         topic, options = self._topics.data, self._options
         bounds = await self._bounds(topic)
         history = await history_of(self._backend, topic)
@@ -210,18 +223,23 @@ class RegionOpening:
                     recovery.replay(record.offset, record.key, record.value)
         except OffsetOutOfRangeError as error:
             raise trimmed(self._topics.region, error) from error
+        used = dict(sorted((*options.flushed.items(), *options.acknowledged.items())))  # the higher one of each table
         if options.is_loss_accepted:
-            is_changed |= bool(recovery.lost) or plan.missing_from is not None
+            lacking = recovery.meta.lacking(used)
+            is_changed |= bool(recovery.lost or lacking) or plan.missing_from is not None
             self._findings += (
                 f"accepted: region {self._topics.region}, table {table}: entries {first} to {last} are lost"
-                for table, (first, last) in sorted(recovery.lost.items())
+                for table, (first, last) in sorted((*recovery.lost.items(), *lacking.items()))
             )
             recovery.accept_losses()
+            for table in recovery.meta.lacking(options.flushed):
+                recovery.meta.replay_flushed(table, options.flushed[table])
         else:
             recovery.check_nothing_is_lost()
+            recovery.check_has_reached(used)
         recovery.meta.replay_trim(bounds.start)
         recovery.meta.topic_id = history.topic_id
-        return recovery, is_changed
+        return recovery, is_changed, history.epoch_before(recovery.meta.high_watermark)
 
     async def _bounds(self, topic: str) -> TopicBounds:
         """Return a topic's offset range after waiting briefly for open transactions.
@@ -254,6 +272,18 @@ def trimmed(region: int, error: OffsetOutOfRangeError) -> RegionTrimmedError:
         offset=error.oldest,
         hint="open the region again and continue reading",
     )
+
+
+def flushed_sequences(flushed: Mapping[int, int] | None) -> dict[int, int]:
+    """Validate the `flushed` argument of `Wal.open_region`."""
+    if not isinstance(cast("object", flushed), Mapping | None):
+        raise TypeError(f"flushed must be a mapping from table id to sequence, not {type(flushed).__name__}")
+    return {
+        check_integer("table", table, lowest=0, highest=TABLE_MAX): check_integer(
+            "a flushed sequence", sequence, lowest=0, highest=SEQUENCE_MAX - 1
+        )
+        for table, sequence in (flushed or {}).items()
+    }
 
 
 def skip_set(offsets: Collection[int]) -> frozenset[int]:

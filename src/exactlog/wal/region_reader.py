@@ -1,25 +1,31 @@
 """Reads a region's unmarked entries from its data topic."""
 
+import asyncio
 import itertools
-from collections.abc import AsyncGenerator, Collection, Iterator
+from collections.abc import AsyncGenerator, Collection, Iterator, Sequence
 from contextlib import aclosing
-from typing import Generic, TypeVar, cast
+from typing import Final, Generic, TypeVar, cast
 
 from msgspec import Struct
 
 from exactlog.client.arguments import INT64_MAX, check_integer
-from exactlog.core.model.errors import OffsetOutOfRangeError
+from exactlog.core.model.errors import KafkaError, LogChangedError, NotFoundError, OffsetOutOfRangeError
+from exactlog.core.record.record_format import Record
 from exactlog.core.wal.bounds import SequenceRange
 from exactlog.core.wal.entry_scan import EntryScan
 from exactlog.core.wal.errors import UnreadableRecordError
 from exactlog.core.wal.region_meta import RegionMeta
 from exactlog.core.wal.region_topics import RegionTopics
 from exactlog.wal.entries import OnProgress, ScanProgress, WalEntry
-from exactlog.wal.ports import BytesCodec, PayloadCodec, WalBackend
+from exactlog.wal.log_check import LogCheck
+from exactlog.wal.ports import BytesCodec, PayloadCodec, StoredRecord, WalBackend
 from exactlog.wal.readable_records import readable_records, reject_unless_skipped
 from exactlog.wal.region_opening import trimmed
 
 Payload = TypeVar("Payload")
+
+_STALL_S: Final = 5.0
+"""After this long without a record, a read checks whether the log still reaches its end. The time then doubles."""
 
 
 class _Scan(Struct):
@@ -42,8 +48,14 @@ class RegionReader(Generic[Payload]):
     """Runs the reads of one region, and tracks their positions so that a clean-up does not overtake them."""
 
     def __init__(
-        self, backend: WalBackend, topics: RegionTopics, meta: RegionMeta, codec: PayloadCodec[Payload]
+        self,
+        backend: WalBackend,
+        topics: RegionTopics,
+        meta: RegionMeta,
+        codec: PayloadCodec[Payload],
+        log_check: LogCheck,
     ) -> None:
+        self._log_check = log_check
         self._backend = backend
         self._topics = topics
         self._meta = meta
@@ -125,9 +137,7 @@ class RegionReader(Generic[Payload]):
         """Yield the entries that `live` accepts, as lazy iterators. Exhaust each one before requesting the next."""
         self._open_reads.add(live)
         try:
-            reject = reject_unless_skipped(self._topics.region, self._meta.skipped_offsets)
-            found = readable_records(self._backend, self._topics.data, live.offset, end, on_damage=reject)
-            async with aclosing(found) as lists:
+            async with aclosing(self._verified_records(live.offset, end)) as lists:
                 async for records in lists:
                     yield live.entries(records, WalEntry)
             live.check_is_complete(end)
@@ -135,6 +145,28 @@ class RegionReader(Generic[Payload]):
             raise trimmed(self._topics.region, error) from error
         finally:
             self._open_reads.remove(live)
+
+    async def _verified_records(self, start: int, end: int) -> AsyncGenerator[Sequence[StoredRecord | Record], None]:
+        """Yield the records of a range, provided that they come from the log that the metadata describes."""
+        reject, stall_s = reject_unless_skipped(self._topics.region, self._meta.skipped_offsets), _STALL_S
+        while start < end:
+            await self._log_check.verify()
+            found = readable_records(self._backend, self._topics.data, start, end, on_damage=reject)
+            try:
+                async with aclosing(found) as lists:
+                    while True:
+                        async with asyncio.timeout(stall_s):
+                            records = await anext(lists, None)
+                        await self._log_check.verify_if_leader_changed()
+                        if records is None:
+                            return
+                        start = records[-1].offset + 1
+                        yield records
+            except TimeoutError:  # a fetch waits forever at the end of a log that has become shorter
+                stall_s *= 2
+            except (KafkaError, LogChangedError, NotFoundError):
+                await self._log_check.verify()  # its error names the cause
+                raise
 
     def _decoded(self, entry: WalEntry[bytes]) -> WalEntry[Payload]:
         try:

@@ -6,13 +6,14 @@ from collections.abc import Sequence
 from contextlib import aclosing
 
 from exactlog.core.model.errors import ExactlogError, UnavailableError
-from exactlog.core.wal.errors import RegionFenced, RegionTopicsError, WriteOutcomeUnknownError
+from exactlog.core.wal.errors import RegionFenced, WriteOutcomeUnknownError
 from exactlog.core.wal.log_entry_format import LogKey
 from exactlog.core.wal.region_meta import RegionMeta
 from exactlog.core.wal.region_snapshot_format import encode_meta_key, encode_snapshot
 from exactlog.core.wal.region_topics import RegionTopics
 from exactlog.core.wal.write_batches import AssignedGroup, WriteBatch, assign_sequences
 from exactlog.wal.direct_appender import ChecksLog
+from exactlog.wal.log_check import LogCheck
 from exactlog.wal.ports import (
     AppendUnsettledError,
     LogWriter,
@@ -34,16 +35,22 @@ class RegionWriter:
         replayed_since: the number of entries since the last snapshot.
         marks_since: the number of marks since the last snapshot.
         is_fenced: whether another owner has the region.
-        failure: another permanent reason why writes are rejected.
     """
 
     def __init__(
-        self, backend: WalBackend, topics: RegionTopics, writer: LogWriter, meta: RegionMeta, *, meta_end: int
+        self,
+        backend: WalBackend,
+        topics: RegionTopics,
+        writer: LogWriter,
+        meta: RegionMeta,
+        log_check: LogCheck,
+        *,
+        meta_end: int,
     ) -> None:
         self.replayed_since = 0
         self.marks_since = 0
         self.is_fenced = False
-        self.failure: RegionTopicsError | None = None
+        self._log_check = log_check
         self._backend = backend
         self._topics = topics
         self._writer = writer
@@ -53,14 +60,14 @@ class RegionWriter:
         self._lock = asyncio.Lock()
         self._unsettled: tuple[LogKey, ...] | None = None
         if isinstance(writer, ChecksLog):
-            writer.check_log_with(self.verify_log)
+            writer.check_log_with(self._log_check.verify)
 
     def check_may_write(self) -> None:
         """Raise `RegionFenced` after a takeover, or `RegionTopicsError` if the data topic was recreated."""
         if self.is_fenced:
             raise self._fenced()
-        if self.failure is not None:
-            raise self.failure
+        if self._log_check.failure is not None:
+            raise self._log_check.failure
 
     async def write(self, group: Sequence[WriteBatch]) -> AssignedGroup:
         """Append the valid writes of a group atomically.
@@ -96,17 +103,6 @@ class RegionWriter:
         if self._unsettled is not None:
             async with self._lock:
                 await self._settle()
-
-    async def verify_log(self) -> None:
-        """Raise `RegionTopicsError`, now and for every later write, if the data topic lacks what was written to it."""
-        change = self._meta.check_log(await history_of(self._backend, self._topics.data), self._meta.high_watermark)
-        if change is not None and change.kind.is_other_log:
-            self.failure = RegionTopicsError(
-                f"region {self._topics.region}: topic {self._topics.data} has changed: {change.reason}",
-                region=self._topics.region,
-                hint="open the region again to see which entries are lost",
-            )
-            raise self.failure
 
     async def close(self) -> None:
         """Release the writer after the current append."""
@@ -171,7 +167,7 @@ class RegionWriter:
             elif offsets is not None:
                 self._meta_end = offsets[0] + 1
         if self._must_check_owner:
-            await self.verify_log()
+            await self._log_check.verify()
             known_ends = {self._topics.data: self._meta.high_watermark, self._topics.meta: self._meta_end}
             for topic, known_end in known_ends.items():
                 if await self._has_changed(topic, known_end):
@@ -201,18 +197,15 @@ class RegionWriter:
         for key, offset in zip(keys, offsets, strict=True):
             self._meta.replay(key.table, key.sequence, offset)
         self.replayed_since += len(keys)
+        self._log_check.note_write()
 
     def _check_is_same_log(self, offset: int) -> None:
         """Reject an offset below the known end, which means that the topic was deleted and recreated."""
         if offset < self._meta.high_watermark:
-            self.failure = RegionTopicsError(
-                f"region {self._topics.region}: topic {self._topics.data} returned offset {offset} after reaching "
-                f"{self._meta.high_watermark}, so it was deleted and recreated",
-                region=self._topics.region,
+            raise self._log_check.fail(
+                f"returned offset {offset} after reaching {self._meta.high_watermark}, so it was deleted and recreated",
                 offset=offset,
-                hint="open the region again to see which entries are lost",
             )
-            raise self.failure
 
     async def _delete_older_snapshots(self, offset: int) -> None:
         try:

@@ -4,9 +4,11 @@ import asyncio
 import contextlib
 import logging
 from collections import defaultdict
-from collections.abc import Collection
+from collections.abc import Collection, Mapping
 from numbers import Real
 from typing import Any, Generic, Self, TypeVar, cast, overload
+
+from msgspec.structs import replace
 
 from exactlog.client.arguments import check_integer
 from exactlog.client.ports import ClientSettings
@@ -20,7 +22,7 @@ from exactlog.wal.blocking import SyncWal
 from exactlog.wal.entries import RegionStats
 from exactlog.wal.ports import BytesCodec, PayloadCodec, WalBackend
 from exactlog.wal.region import Region
-from exactlog.wal.region_opening import OpenOptions, RegionOpening, skip_set
+from exactlog.wal.region_opening import OpenOptions, RegionOpening, flushed_sequences, skip_set
 
 _log = logging.getLogger(__name__)
 
@@ -53,6 +55,7 @@ class Wal(Generic[Payload]):
         self._backend: WalBackend | None = None
         self._regions: dict[int, Region[Payload]] = {}
         self._skip_offsets: dict[int, frozenset[int]] = {}  # with which each region was last opened
+        self._acknowledged: dict[int, dict[int, int]] = {}  # see `OpenOptions`; kept until the region opens again
         self._locks: defaultdict[int, asyncio.Lock] = defaultdict(asyncio.Lock)
         self._cleaners: dict[int, asyncio.Task[None]] = {}
 
@@ -159,6 +162,7 @@ class Wal(Generic[Payload]):
         read_only: bool = False,
         skip_offsets: Collection[int] = (),
         accept_loss: bool = False,
+        flushed: Mapping[int, int] | None = None,
     ) -> Region[Payload]:
         """Take ownership of a region and recover it. If this WAL already owns it, return the same object.
 
@@ -168,11 +172,14 @@ class Wal(Generic[Payload]):
             read_only: read the entries acknowledged so far, without fencing the owner.
             skip_offsets: offsets of unreadable records to skip from now on.
             accept_loss: open the region even if entries or snapshots are missing. Its `findings` list them.
+            flushed: each table's last sequence that the caller has stored elsewhere. The region never assigns these
+                sequences again, which a log that was restored from a backup otherwise would.
 
         Raises:
             RegionNotFoundError: the region does not exist.
             UnreadableRecordError: a record cannot be read. The error has its offset.
             RegionDataLostError, RegionMetaLostError: entries or snapshots are missing.
+            RegionLogChangedError: the log was recreated, or ends before a sequence in `flushed`.
             RegionTopicsError: a topic has several partitions.
         """
         region = check_integer("region", region, lowest=0, highest=REGION_MAX)
@@ -180,22 +187,27 @@ class Wal(Generic[Payload]):
             if isinstance(cast("object", flag), str):  # "false" is true
                 raise TypeError(f"{name} must be True or False, not the str {flag!r}")
         topics = RegionTopics(self.namespace, region)
-        options = OpenOptions(create, read_only, skip_set(skip_offsets), accept_loss)
+        options = OpenOptions(create, read_only, skip_set(skip_offsets), accept_loss, flushed_sequences(flushed))
         async with self._locks[region]:
             known = self._regions.get(region)
             if known is not None and known.is_usable and not read_only:
                 if not options.skip_offsets <= self._skip_offsets[region]:
                     raise ValueError(f"region {region} must be closed before skip_offsets can apply; call close_region")
+                for table, sequence in options.flushed.items():
+                    if await known.sequence_num(table) < sequence:
+                        raise ValueError(f"region {region} must be closed before flushed can apply; call close_region")
                 return known
             backend = self._open_backend()
             if known is not None and not read_only:
                 await self._release(region)
+            options = replace(options, acknowledged=self._acknowledged.get(region, {}))
             opened = await RegionOpening(backend, topics, options).open()
             found = Region(backend, topics, opened, self._codec)
             if not read_only:
                 if opened.is_changed:
                     await found.write_snapshot()
                 self._regions[region], self._skip_offsets[region] = found, options.skip_offsets
+                self._acknowledged.pop(region, None)
                 self._start_cleaner(found)
             return found
 
@@ -225,6 +237,7 @@ class Wal(Generic[Payload]):
             await asyncio.wait([cleaner])
         if found is not None:
             await found.close()
+            self._acknowledged[region] = found.sequences_before_change()
 
     def _start_cleaner(self, region: Region[Payload]) -> None:
         if self._clean_interval_s is not None:

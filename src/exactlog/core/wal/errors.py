@@ -129,8 +129,8 @@ class RegionTopicsError(WalError, LogChangedError):
     code = "region-topics"
 
 
-class RegionTrimmedError(WalError):
-    """The region's owner deleted entries during a read. Open the region and read again."""
+class RegionTrimmedError(WalError, DataLossError):
+    """Entries were deleted before a read reached them. Opening the region again shows whether its owner did that."""
 
     code = "region-trimmed"
     retryable = True

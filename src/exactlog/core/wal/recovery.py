@@ -1,5 +1,7 @@
 """Recovers a region's metadata from a snapshot and the records after it, and detects lost entries."""
 
+from collections.abc import Mapping
+
 from msgspec import Struct
 from msgspec.structs import replace
 
@@ -93,7 +95,8 @@ class Recovery:
         first = min(lost_offsets if missing_from is None else [missing_from, *lost_offsets])
         last = (self._gap_end or self._log_start) - 1
         missing = f"the records from offset {first} to {last} are missing, and no clean-up of the region deleted them"
-        ranges = "; ".join(f"table {table}: {low}..{high}" for table, (low, high) in sorted(self.lost.items()))
+        ranges = _ranges(self.lost)
+        advice = "find out who replaced the topic" if self._plan.is_replaced else "check the topic's retention settings"
         error = RegionLogChangedError if self._plan.is_replaced else RegionDataLostError
         raise error(
             f"region {self.meta.region}: {self._plan.reason or missing}; lost sequences: {ranges or 'none known'}",
@@ -101,8 +104,21 @@ class Recovery:
             lost=dict(self.lost),
             first_offset=first,
             log_start=self._log_start,
-            hint="check the topic's retention settings; accept_loss=True opens the region without them",
+            hint=f"{advice}; accept_loss=True opens the region without them",
         )
+
+    def check_has_reached(self, last_sequences: Mapping[int, int]) -> None:
+        """Raise `RegionLogChangedError` if a table would assign a sequence again that is known to be used."""
+        if lacking := self.meta.lacking(last_sequences):
+            raise RegionLogChangedError(
+                f"region {self.meta.region} ends before sequences that were already assigned, so its log was restored "
+                f"or recreated; lost sequences: {_ranges(lacking)}",
+                region=self.meta.region,
+                lost=lacking,
+                first_offset=self.meta.high_watermark,
+                log_start=self._log_start,
+                hint="accept_loss=True opens the region, and continues each table after its sequence in `flushed`",
+            )
 
     def _offset_of(self, table: int, sequence: int) -> int:
         offset = self.meta.tables[table].seq_offset_mapping.offset_from(sequence)
@@ -116,6 +132,10 @@ class Recovery:
             self.lost[table] = (first, sequence - 1)
             if self._plan.missing_from is None:
                 self._gap_end = offset
+
+
+def _ranges(lost: Mapping[int, tuple[int, int]]) -> str:
+    return "; ".join(f"table {table}: {low}..{high}" for table, (low, high) in sorted(lost.items()))
 
 
 def newest_snapshot_error(region: int, *, offset: int, error: Exception) -> UnreadableRecordError:

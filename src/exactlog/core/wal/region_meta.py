@@ -87,6 +87,11 @@ class RegionMeta:
         pin = self.pin()
         return self.high_watermark if pin is None else pin.offset
 
+    def lacking(self, last_sequences: Mapping[int, int]) -> dict[int, tuple[int, int]]:
+        """Return the inclusive range of sequences that each table has not reached, of those up to the given one."""
+        firsts = {table: self.tables.get(table, TableMeta(table)).next_seq_num for table in last_sequences}
+        return {table: (firsts[table], last) for table, last in last_sequences.items() if firsts[table] <= last}
+
     def check_log(self, history: PartitionHistory, offset: int) -> LogChange | None:
         """Check an offset of this region against its data topic.
 
@@ -139,6 +144,12 @@ class RegionMeta:
         self.high_watermark = log_end
         for table in self.tables.values():
             table.current_high_watermark = min(table.current_high_watermark, log_end)
+
+    def replay_flushed(self, table: int, sequence: int) -> None:
+        """Continue a table after a sequence that is stored elsewhere, but that the log has lost."""
+        found = self.tables.setdefault(table, TableMeta(table))
+        found.next_seq_num = max(found.next_seq_num, sequence + 1)
+        found.replay_mark(sequence + 1)
 
     def replay_loss(self, lost: Mapping[int, tuple[int, int]]) -> None:
         """Move the marks past lost entries, after an operator has accepted the loss."""
