@@ -60,6 +60,7 @@ _BY_CODE: Final = {
     "invalid-columns": ExitCode.USAGE,
     "invalid-target": ExitCode.USAGE,
     "journal-input": ExitCode.USAGE,
+    "cursor-mismatch": ExitCode.USAGE,
     "store-url": ExitCode.USAGE,
     "not-found": ExitCode.NOT_FOUND,
     "offset-out-of-range": ExitCode.NOT_FOUND,

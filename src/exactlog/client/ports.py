@@ -96,7 +96,7 @@ class LogTruncatedError(LogChangedError):
         super().__init__(
             f"{topic_partition} was truncated to offset {offset} after it had been read up to offset {position}",
             hint=f"discard what was read from offset {offset} on and read again from there; "
-            "unclean.leader.election.enable=false prevents this",
+            "the cause is a restore from a backup or, on Apache Kafka, an unclean leader election",
         )
         self.offset = offset
 
@@ -353,6 +353,9 @@ class Admin(Protocol):
 
     def known_leader_epoch(self, topic_partition: TopicPartition, /) -> LeaderEpoch:
         """Return a partition's cached leader epoch without a request. It is -1 after an error or a reconnection."""
+
+    def check_topic_ids_with(self, rejection: Callable[[str, UUID], ExactlogError | None], /) -> None:
+        """Set a function of a topic's name and id. If it returns an error, requests for that topic raise it."""
 
     async def delete_records(self, offsets: Mapping[TopicPartition, Offset]) -> dict[TopicPartition, Offset]:
         """Delete each partition's records below an offset or `HIGH_WATERMARK`; return the log start offsets.

@@ -16,6 +16,7 @@ from exactlog.journal.blocking import BlockingJournals, open_blocking
 from exactlog.journal.log.action_log import ActionLog
 from exactlog.journal.log.brokers import Connect, open_brokers
 from exactlog.journal.log.topic_guard import TopicGuard
+from exactlog.journal.log.topic_ids import TopicIds
 from exactlog.journal.metrics import JournalMetrics
 from exactlog.journal.open_journals import OpenJournals
 from exactlog.journal.parts import Parts
@@ -79,9 +80,9 @@ class Journals(OpenJournals):
         settings, clock, metrics = settings or JournalSettings(), clock or SystemClock(), JournalMetrics()
         async with (
             open_brokers(log, client_settings) as brokers,
-            brokers() as client,
+            (ids := TopicIds(brokers)).connect() as client,
             _store(store) as opened,
-            _head_cache(brokers, opened, settings, metrics) as cache,
+            _head_cache(ids.connect, opened, settings, metrics) as cache,
             _replicator(brokers, opened, clock, replicate),
         ):
             actions = ActionLog(
@@ -92,7 +93,7 @@ class Journals(OpenJournals):
                 cache=cache,
                 abandoned_after_ms=settings.abandoned_after_ms,
             )
-            topics = TopicGuard(client, actions, opened, replication_factor=settings.replication_factor)
+            topics = TopicGuard(client, actions, opened, ids, replication_factor=settings.replication_factor)
             views = ViewLoader(actions, opened, settings, metrics, writer=writer, cache=cache, topics=topics)
             reader = EventReader(views, actions, opened, metrics)
             parts = Parts(

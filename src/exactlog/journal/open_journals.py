@@ -1,5 +1,6 @@
 """Operations on open journals: lookup by key, transactions, subscriptions and maintenance."""
 
+import logging
 from collections.abc import AsyncIterator, Collection, Iterable, Mapping
 from contextlib import asynccontextmanager
 from datetime import date
@@ -7,16 +8,19 @@ from typing import Unpack, cast
 
 from exactlog.core.journal.errors import JournalInputError
 from exactlog.core.journal.expectation import ANY, Expectation
-from exactlog.core.journal.validation import check_key, check_text
+from exactlog.core.journal.validation import check_key, check_text, check_topic, names_of
 from exactlog.core.model.ids import TopicPartition
 from exactlog.journal.appending import AppendOptions
 from exactlog.journal.journal import Journal
+from exactlog.journal.log_acceptance import accept_log
 from exactlog.journal.metrics import JournalMetrics
 from exactlog.journal.parts import Parts
-from exactlog.journal.purge_expired import expiry_cutoff_ms, purge_expired
-from exactlog.journal.store_binding import LostOffsets, accept_log
+from exactlog.journal.purge_expired import expiry_cutoff_ms, purge_expired, purge_unreplicated
+from exactlog.journal.store_binding import LostOffsets
 from exactlog.journal.subscription import SubscribedEvent, Subscription
 from exactlog.journal.transaction import PendingAppend, Transaction, Transactor
+
+_log = logging.getLogger(__name__)
 
 
 class JournalTransaction(Transaction):
@@ -159,7 +163,7 @@ class OpenJournals:
 
         Raises:
             JournalInputError: the topic has several partitions, or the position is invalid or not in this topic.
-            CursorMismatch: the topic was recreated or restored since the cursor was taken.
+            CursorMismatch: the topic was recreated or restored since the cursor was taken, or ends before the position.
             HeadLost: records that the subscription needs were deleted.
             UnreadableEventError: a selected event does not match its class. The error's `cursor` resumes after it.
         """
@@ -171,25 +175,34 @@ class OpenJournals:
         """Write a purge for each journal whose time to live is over, and return their number.
 
         Args:
-            topics: the topics to search. None means all topics in the store.
+            topics: the topics to search. None means those in the store and those that this object has used.
             today: act as if this UTC day had ended, to test expiry. The current date means now.
         """
         cutoff_ms = expiry_cutoff_ms(today, now_ms=self.parts.clock.now_ms())
-        return await purge_expired(self.parts, topics=topics, cutoff_ms=cutoff_ms)
+        if topics is None:
+            names = sorted(await self.parts.store.topics() | self.parts.views.topics.names)
+            if not names:
+                _log.warning("no journal was purged, because the store is empty; name the topics to search the log")
+        else:
+            names = sorted(map(check_topic, names_of(topics, what="topics")))
+        purged = await purge_unreplicated(self.parts, names, cutoff_ms=cutoff_ms)
+        return len(purged) + await purge_expired(self.parts, topics=names, cutoff_ms=cutoff_ms, purged=purged)
 
-    async def accept_log(self, topic: str) -> list[LostOffsets]:
+    async def accept_log(self, topic: str, *, dry_run: bool = False) -> list[LostOffsets]:
         """Declare that the store continues with this topic as it is now, and return the offsets that are given up.
 
         This clears `HeadLost` by moving the pointers past the records that the log has deleted. The events in those
-        records are lost for good, and so are later appends that expected them. It also clears a `StoreMismatch` that
-        is caused only by another topic id, which is correct only if the topic is a copy with identical offsets.
+        records are lost for good, and so are later appends that expected them, which the result lists in `ignored`.
+        It also clears a `StoreMismatch` that is caused only by another topic id, after comparing the topic's records
+        with the store. With `dry_run` it only returns the result.
 
         Raises:
             NotFoundError: the topic does not exist.
-            StoreMismatch: the store holds records that the log has lost. Only a new store resolves that.
+            StoreMismatch: the store holds records that the log lacks. Only a new store resolves that.
         """
         parts = self.parts
-        return await accept_log(parts.client, parts.store, topic, now_ms=parts.clock.now_ms())
+        async with parts.brokers() as client:  # the shared client rejects a topic with another id
+            return await accept_log(client, parts.store, topic, now_ms=parts.clock.now_ms(), is_dry_run=dry_run)
 
 
 def _check_transactional_id(transactional_id: object) -> None:

@@ -31,12 +31,27 @@ class TopicInfo(Struct, frozen=True):
     histories: Histories = {}
 
 
+class IgnoredEvents(Struct, frozen=True):
+    """Events `first` to `last` of a journal. The log has them, but their appends expected events that are lost."""
+
+    key_id: str
+    first: int
+    last: int
+
+    def __str__(self) -> str:
+        return f"events {self.first} to {self.last} of journal {self.key_id}"
+
+
 class LostOffsets(Struct, frozen=True):
-    """Offsets `first` to `last`, inclusive, that were deleted from a partition before they were replicated."""
+    """Offsets `first` to `last`, inclusive, that were deleted from a partition before they were replicated.
+
+    `ignored` lists the later events of that partition that are lost with them.
+    """
 
     partition: int
     first: int
     last: int
+    ignored: tuple[IgnoredEvents, ...] = ()
 
 
 async def describe(client: Client, topic: str) -> TopicInfo:
@@ -46,7 +61,8 @@ async def describe(client: Client, topic: str) -> TopicInfo:
     return TopicInfo(topic, found.topic_id, len(found.partitions), configs)
 
 
-async def _histories(client: Client, topic: TopicInfo) -> Histories:
+async def histories_of(client: Client, topic: TopicInfo) -> Histories:
+    """Return the histories of all partitions of a topic."""
     found = await client.describe_histories([TopicPartition(topic.name, each) for each in range(topic.partition_count)])
     return {topic_partition.partition: history for topic_partition, history in found.items()}
 
@@ -63,12 +79,13 @@ async def checked_topic(client: Client, store: JournalStore, topic: str, *, reco
     Raises:
         StoreMismatch: the store does not belong to this log.
     """
-    positions = await StorePositions.read(store, topic)
+    is_replicated = bool(await store.pointers(topic))  # first, because the topic may be created meanwhile
     try:
         found = await describe(client, topic)
-        histories = await _histories(client, found)
+        positions = await StorePositions.read(store, topic, partition_count=found.partition_count)
+        histories = await histories_of(client, found)
     except NotFoundError:
-        if positions.pointer_ends:
+        if is_replicated:
             raise StoreMismatch(
                 f"the store holds journals of topic {topic}, but the log has no such topic",
                 hint="use the log that the store was filled from, or a new store",
@@ -78,29 +95,6 @@ async def checked_topic(client: Client, store: JournalStore, topic: str, *, reco
     if record:
         await positions.record(store, histories)
     return replace(found, histories=histories)
-
-
-async def accept_log(client: Client, store: JournalStore, topic: str, *, now_ms: int) -> list[LostOffsets]:
-    """Bind the store to the topic as it is now, and move its pointers past records that the log has deleted.
-
-    Raises:
-        NotFoundError: the topic does not exist.
-        StoreMismatch: the store holds records that the log has lost. Nothing is changed.
-    """
-    positions = await StorePositions.read(store, topic)
-    histories = await _histories(client, await describe(client, topic))
-    is_copy = positions.topic_id not in {None, histories[0].topic_id}  # a copy has its own id and epochs
-    (replace(positions, topic_id=None, epochs={}) if is_copy else positions).check(histories)
-    await positions.record(store, histories, is_copy=is_copy)
-    lost = []
-    for partition, history in sorted(histories.items()):
-        stored = store.topic(topic).partition(partition)
-        pointer, start = await stored.pointer(), max(history.start_offset, history.compacted_end)
-        first = 0 if pointer is None else pointer.offset + 1
-        if first < start:
-            await (stored.create_pointer if pointer is None else stored.move_pointer)(start - 1, now_ms=now_ms)
-            lost.append(LostOffsets(partition, first, start - 1))
-    return lost
 
 
 def store_ahead(topic_partition: TopicPartition, offset: int, end: int) -> StoreMismatch:

@@ -231,6 +231,14 @@ class IdentifiedStore(Protocol):
         """Set a setting atomically and return its value. An existing value is kept unless `replace` is true."""
 
 
+@runtime_checkable
+class RisingSettings(Protocol):
+    """Optional part of an `IdentifiedStore`: a cheaper write for a setting that changes with every poll."""
+
+    async def raise_setting(self, key: str, value: int) -> None:
+        """Set a setting to a positive number, unless it has a higher one."""
+
+
 class JournalStore(EventualJournal, ReplicatedJournal, SnapshotStore, Protocol):
     """A complete store. Entering the context opens it and migrates its schema, and leaving closes it."""
 

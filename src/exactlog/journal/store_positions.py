@@ -12,6 +12,7 @@ import msgspec
 from msgspec import Struct
 from msgspec.structs import replace
 
+from exactlog.client.tasks import all_of
 from exactlog.core.journal.errors import StoreMismatch
 from exactlog.core.log.positions import (
     ChangeKind,
@@ -23,8 +24,13 @@ from exactlog.core.log.positions import (
 )
 from exactlog.core.model.errors import DecodeError
 from exactlog.core.model.ids import TopicPartition
-from exactlog.journal.store_ports import IdentifiedStore, JournalStore
-from exactlog.journal.stores.event_journal_store_format import EPOCHS_SETTING, SNAPSHOT_ENDS_SETTING, TOPIC_ID_SETTING
+from exactlog.journal.store_ports import IdentifiedStore, JournalStore, RisingSettings
+from exactlog.journal.stores.event_journal_store_format import (
+    APPLIED_END_SETTING,
+    EPOCHS_SETTING,
+    SNAPSHOT_ENDS_SETTING,
+    TOPIC_ID_SETTING,
+)
 
 Value = TypeVar("Value")
 
@@ -42,6 +48,7 @@ class StorePositions(Struct, frozen=True):
         snapshot_ends: the offset up to which each partition had been read for its newest snapshot.
         topic_id: the recorded id, or None.
         epochs: the recorded epochs of each partition.
+        applied_ends: see `record_applied_end`.
     """
 
     topic: str
@@ -49,23 +56,28 @@ class StorePositions(Struct, frozen=True):
     snapshot_ends: Mapping[int, int] = {}
     topic_id: str | None = None
     epochs: Mapping[int, tuple[EpochStart, ...]] = {}
+    applied_ends: Mapping[int, int] = {}
 
     @classmethod
-    async def read(cls, store: JournalStore, topic: str) -> Self:
-        """Read the offsets before the epochs, because writers store them in the opposite order."""
+    async def read(cls, store: JournalStore, topic: str, *, partition_count: int = 0) -> Self:
+        """Read the offsets before the epochs, because writers store them in the opposite order.
+
+        Without `partition_count`, only the partitions that have a pointer are searched for an applied end.
+        """
         pointer_ends = {partition: pointer.offset + 1 for partition, pointer in (await store.pointers(topic)).items()}
         if not isinstance(store, IdentifiedStore):
             return cls(topic, pointer_ends)
         snapshot_ends = await _read_setting(store, SNAPSHOT_ENDS_SETTING.format(topic=topic), dict[int, int])
+        partitions = sorted({*range(partition_count), *pointer_ends})
+        ends = await all_of(_applied_end(store, TopicPartition(topic, partition)) for partition in partitions)
         epochs = await _read_setting(store, EPOCHS_SETTING.format(topic=topic), dict[int, tuple[EpochStart, ...]])
-        return cls(
-            topic, pointer_ends, snapshot_ends, await store.setting(TOPIC_ID_SETTING.format(topic=topic)), epochs
-        )
+        topic_id = await store.setting(TOPIC_ID_SETTING.format(topic=topic))
+        return cls(topic, pointer_ends, snapshot_ends, topic_id, epochs, dict(zip(partitions, ends, strict=True)))
 
     def check(self, histories: Histories) -> None:
         """Raise `StoreMismatch` if the store holds records that this log does not have."""
         for partition in sorted({*histories, *self.pointer_ends, *self.snapshot_ends}):
-            offset = max(self.pointer_ends.get(partition, 0), self.snapshot_ends.get(partition, 0))
+            offset = max(ends.get(partition, 0) for ends in (self.pointer_ends, self.snapshot_ends, self.applied_ends))
             recorded = replace(_MISSING_PARTITION, epochs=self.epochs.get(partition, ()))
             position = ReadPosition(offset, self.topic_id, recorded.epoch_before(offset))
             if (change := check_continuity(position, histories.get(partition, _MISSING_PARTITION))) is not None:
@@ -107,6 +119,19 @@ async def record_snapshot_end(store: JournalStore, topic_partition: TopicPartiti
             await _write_setting(store, key, ends | {topic_partition.partition: end})
 
 
+async def record_applied_end(store: JournalStore, topic_partition: TopicPartition, end: int) -> None:
+    """Record that the store's rows may depend on a partition up to an offset. Call it before writing those rows.
+
+    The pointer does not cover that. It is written after the rows, stays before a quarantined record, and can stop
+    before the commit marker of a record that it has passed.
+    """
+    key = _applied_end_key(topic_partition)
+    if isinstance(store, RisingSettings):
+        await store.raise_setting(key, end)
+    elif isinstance(store, IdentifiedStore) and await _applied_end(store, topic_partition) < end:
+        await store.put_setting(key, str(end), replace=True)
+
+
 def mismatch(topic_partition: TopicPartition, change: LogChange) -> StoreMismatch:
     """Build the error for a log that no longer has records that a store or a process has read."""
     hint = "reopen the journals with the log that the store was filled from, or with a new store"
@@ -118,9 +143,17 @@ def mismatch(topic_partition: TopicPartition, change: LogChange) -> StoreMismatc
     return StoreMismatch(f"{topic_partition} is not the log that was read: {change.reason}", hint=hint)
 
 
-async def _read_setting(store: IdentifiedStore, key: str, kind: type[Value]) -> Value:
+async def _applied_end(store: IdentifiedStore, topic_partition: TopicPartition) -> int:
+    return await _read_setting(store, _applied_end_key(topic_partition), int, missing="0")
+
+
+def _applied_end_key(topic_partition: TopicPartition) -> str:
+    return APPLIED_END_SETTING.format(topic=topic_partition.topic, partition=topic_partition.partition)
+
+
+async def _read_setting(store: IdentifiedStore, key: str, kind: type[Value], *, missing: str = "{}") -> Value:
     try:
-        return msgspec.json.decode(await store.setting(key) or "{}", type=kind)
+        return msgspec.json.decode(await store.setting(key) or missing, type=kind)
     except msgspec.DecodeError as error:
         raise DecodeError(f"the store's setting {key} is malformed: {error}", hint="use a new store") from error
 

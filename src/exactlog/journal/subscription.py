@@ -1,14 +1,16 @@
 """Delivers the events of all journals of a single-partition topic in log order."""
 
 import asyncio
+import logging
 import re
 from collections.abc import AsyncIterator, Collection, Iterator
+from contextlib import aclosing
 from types import UnionType
 from typing import Final, Union, get_args, get_origin
 
 from msgspec import Struct
 
-from exactlog.client.ports import Client, IsolationLevel
+from exactlog.client.ports import Client, IsolationLevel, LogTruncatedError
 from exactlog.core.journal.actions import ActionRecord, Append
 from exactlog.core.journal.errors import CursorMismatch, HeadLost, JournalInputError, UnreadableEventError
 from exactlog.core.journal.event_journal_format import decode_action
@@ -23,13 +25,16 @@ from exactlog.core.log.positions import (
     parse_origin,
     print_origin,
 )
-from exactlog.core.model.errors import OffsetOutOfRangeError
+from exactlog.core.model.errors import NotFoundError, OffsetOutOfRangeError
 from exactlog.core.model.ids import Offset, TopicPartition
 from exactlog.journal.event_record import EventRecord, event_record_of
 from exactlog.journal.log.closing import closing
+from exactlog.journal.log.commit_markers import CommitMarker, CommitMarkers
 from exactlog.journal.parts import Parts
 from exactlog.journal.subscription_states import SubscriptionStates
 from exactlog.journal.typed_events import EventCodec, TypedEvents
+
+_log = logging.getLogger(__name__)
 
 _CURSOR: Final = re.compile(r"([0-9]{1,19}):([0-9]{1,19})(" + ORIGIN_PATTERN + ")")
 _TOPIC_POLL_S: Final = 0.5
@@ -89,6 +94,7 @@ class Subscription:
                 )
             self._from_position, self._after_seq_nr = int(cursor[1]), int(cursor[2])
             self._cursor = parse_origin(cursor[3], offset=self._from_position + bool(self._after_seq_nr))
+        self._warned_of: set[type] = set()
         self._types = _check_types(types, parts.codec)
         self._tags = frozenset(names_of(tags, what="tags"))
 
@@ -102,7 +108,7 @@ class Subscription:
             DecodeError: an action at or after the position cannot be decoded.
         """
         parts, topic_partition = self._parts, self._topic_partition
-        if self._cursor is not None and not await parts.views.topics.exists(self._topic):
+        if (self._cursor is not None or self._from_position) and not await parts.views.topics.exists(self._topic):
             self._check_position(PartitionHistory(topic_id=None, start_offset=0, end_offset=0))
         while not await parts.views.topics.exists(self._topic):
             if not is_followed:
@@ -117,13 +123,19 @@ class Subscription:
         end = await (parts.log.stable_end if is_followed else parts.log.end)(topic_partition)
         history = (await parts.client.describe_histories([topic_partition]))[topic_partition]
         self._check_position(history)
-        async with parts.brokers() as client:  # a separate client, because its fetches block the connection
+        async with parts.views.topics.ids.connect() as client:  # its own, because its fetches block the connection
             try:
                 async with closing(self._events(client, history, end, is_followed=is_followed)) as events:
                     async for event in events:
                         yield event
             except OffsetOutOfRangeError as error:
                 raise self._trimmed(error.oldest) from error
+            except (LogTruncatedError, NotFoundError) as error:
+                raise CursorMismatch(
+                    f"cannot continue the subscription to topic {self._topic}: {error}",
+                    hint="the topic was deleted or restored; open the journals again and resume from the last cursor "
+                    "to see what is lost",
+                ) from error
 
     def _trimmed(self, log_start: int) -> HeadLost:
         return HeadLost(
@@ -139,6 +151,13 @@ class Subscription:
                 hint="rebuild what was derived from the events by subscribing from the start, or accept the loss with "
                 f"from_position={change.resume.offset}",
             )
+        if self._from_position > history.end_offset:
+            raise CursorMismatch(
+                f"cannot subscribe to topic {self._topic} from position {self._from_position}: the topic ends at "
+                f"offset {history.end_offset}",
+                hint="the position is wrong, or the topic was recreated or restored; to get only new events, pass "
+                f"from_position={history.end_offset}",
+            )
         if self._from_position < history.intact_from:
             raise self._trimmed(max(history.start_offset, history.compacted_end))
 
@@ -152,16 +171,24 @@ class Subscription:
             ends=None if is_followed else {topic_partition: Offset(end)},
             isolation=IsolationLevel.READ_COMMITTED,
         )
-        origins: dict[int, str] = {}  # by leader epoch
-        async with closing(records):
+        origin, origin_of = "", (-1, -1)  # the last origin, and its epoch and stable end
+        last = CommitMarker(-1, -1)  # the last marker that an earlier record needs
+        if self._cursor is not None and self._cursor.stable_end:
+            last = CommitMarker(self._cursor.stable_end - 1, -1 if self._cursor.epoch is None else self._cursor.epoch)
+        async with closing(records), aclosing(CommitMarkers(client, topic_partition)) as markers:
             async for found in records:
-                record, epoch = found.record, found.batch.leader_epoch
+                record, epoch, stable_end = found.record, found.batch.leader_epoch, 0
+                if found.batch.is_transactional:
+                    last = max(last, await markers.of(found))
+                if last.offset > record.offset:
+                    epoch, stable_end = last.epoch, last.offset + 1
                 action = decode_action(topic_partition, record) if record.offset >= self._from_position else None
                 if action is not None and (first := await states.apply(action)) is not None:
-                    if epoch not in origins:
+                    if origin_of != (epoch, stable_end):
                         known = epoch if history.epochs and epoch >= 0 else None
-                        origins[epoch] = print_origin(ReadPosition(record.offset, history.topic_id, known))
-                    for event in self._wanted_events(action, first, origins[epoch]):
+                        position = ReadPosition(record.offset, history.topic_id, known, stable_end=stable_end)
+                        origin, origin_of = print_origin(position), (epoch, stable_end)
+                    for event in self._wanted_events(action, first, origin):
                         yield event
 
     def _wanted_events(self, append: ActionRecord, first_seq_nr: int, origin: str) -> Iterator[SubscribedEvent]:
@@ -181,6 +208,21 @@ class Subscription:
                 raise
             if not self._types or isinstance(record.event, self._types):
                 yield SubscribedEvent(append.offset, append.key.id, record, cursor)
+            else:
+                self._warn_if_renamed(record.event)
+
+    def _warn_if_renamed(self, skipped: object) -> None:
+        """Log a warning once. It cannot be an error, because a subscriber need not list the classes that it skips."""
+        codec = self._parts.codec
+        for kind in codec.classes_shaped_like(skipped) if isinstance(codec, TypedEvents) else ():
+            if issubclass(kind, self._types) and kind not in self._warned_of:
+                self._warned_of.add(kind)
+                _log.warning(
+                    "the subscription to topic %s skips events of an unlisted class that has the fields of %s; if "
+                    "that class was renamed, list its old name in __former_names__",
+                    self._topic,
+                    kind.__name__,
+                )
 
     def _is_of_another_type(self, row: EventRow) -> bool:
         """Return True if an unreadable event certainly does not have one of the wanted types."""

@@ -165,15 +165,21 @@ class SubscriptionStates:
                 self._purged_at[record.key.id] = record.offset
         self._is_replayed = True
 
-    async def _actions(self, start: int, end: int) -> AsyncIterator[ActionRecord]:
-        """Yield the actions of a range. A malformed one is skipped, because it only fails its own delivery."""
-        async for record in committed_records(self._client, self._topic_partition, start, end):
-            try:
-                action = decode_action(self._topic_partition, record)
-            except DecodeError:
-                continue
-            if action is not None:
-                yield action
+    def _actions(self, start: int, end: int) -> AsyncIterator[ActionRecord]:
+        return committed_actions(self._client, self._topic_partition, start, end)
+
+
+async def committed_actions(
+    client: Client, topic_partition: TopicPartition, start: int, end: int
+) -> AsyncIterator[ActionRecord]:
+    """Yield the actions of a range. A malformed one is skipped, because it only fails the readers of its journal."""
+    async for record in committed_records(client, topic_partition, start, end):
+        try:
+            action = decode_action(topic_partition, record)
+        except DecodeError:
+            continue
+        if action is not None:
+            yield action
 
 
 async def committed_records(

@@ -41,7 +41,7 @@ from exactlog.journal import (
     StoreMismatch,
 )
 from exactlog.journal.log import action_log, topic_guard
-from exactlog.journal.store_binding import LostOffsets
+from exactlog.journal.store_binding import IgnoredEvents, LostOffsets
 from exactlog.journal.stores.errors import StoreSchemaError
 from exactlog.journal.stores.memory_store import MemoryJournalStore
 from exactlog.journal.stores.sqlite_store import SqliteJournalStore
@@ -174,6 +174,33 @@ async def test_trimmed_log_stops_new_store_until_loss_is_accepted(journals, log_
         assert await reader.accept_log(topic) == [LostOffsets(0, 0, lost.offset)]
         assert await events(reader[topic, "b"]) == [7]
         await pointer_at(store, topic, kept.offset)
+
+
+async def test_accepting_a_loss_reports_the_later_events_that_it_ignores(journals, log_url, store, topic, client):
+    await fill(log_url, store, topic, count=2)
+    lost = await journals[topic, "a"].append([2])
+    for key_id in "aba":
+        await journals[topic, key_id].append(["later"])
+    await client.delete_records({TopicPartition(topic, 0): Offset(lost.offset + 1)})
+    expected = [LostOffsets(0, lost.offset, lost.offset, (IgnoredEvents("a", 4, 5),))]
+
+    assert await journals.accept_log(topic, dry_run=True) == expected
+    assert await journals.accept_log(topic) == expected
+    assert await journals.accept_log(topic) == []
+
+
+@pytest.mark.parametrize("key_id", ["a", "b"])
+async def test_recreated_topic_with_other_events_is_not_accepted_as_a_copy(log_url, store, topic, client, key_id):
+    await fill(log_url, store, topic)
+    await client.delete_topic(topic)
+    async with Journals.open(log_url) as other:
+        for number in range(100, 105):
+            await other[topic, key_id].append([number])
+
+    async with Journals.open(log_url, store=store) as journals:
+        for call in (journals.accept_log(topic), events(journals[topic, "a"])):
+            with pytest.raises(StoreMismatch):
+                await call
 
 
 async def test_second_store_fills_while_first_replicator_runs(journal, log_url, topic):

@@ -134,6 +134,8 @@ MISTAKES = {
     ),
     "an empty transactional id": lambda journals, journal: journals.transaction("").__aenter__(),
     "a datetime for a date": lambda journals, journal: journals.purge_expired(today=datetime.now(UTC)),
+    "a time to live without a unit": lambda journals, journal: journal.append(["x"], expire_after="30"),
+    "a position past the end": lambda journals, journal: anext(journals.subscribe(journal.key.topic, 999)),
     "a pattern to purge": lambda journals, journal: journals.purge_expired(["journals*"]),
     "a pattern to subscribe to": lambda journals, journal: anext(journals.subscribe("journals*", follow=False)),
     "an unlisted type": lambda journals, journal: anext(journals.subscribe(journal.key.topic, types=[Unlisted])),

@@ -5,7 +5,7 @@ from datetime import UTC, date, datetime
 
 import pytest
 
-from exactlog.journal import Journals
+from exactlog.journal import NO_STREAM, Conflict, Journals
 from exactlog.journal.purge_expired import expiry_cutoff_ms
 from tests.unit.journal.replicating import pointer_at, replicating
 
@@ -65,7 +65,25 @@ async def test_journal_without_its_last_event_is_kept_until_the_day_ends(journal
     assert await journals.purge_expired() == 1
 
 
-def test_local_date_means_now_even_if_it_is_tomorrow_in_utc(monkeypatch):
+async def test_unreplicated_journal_is_purged_by_its_last_effective_append(journals, topic, clock):
+    over, extended, cleared, rejected = (journals[topic, name] for name in "abcd")
+    for journal in (over, extended, cleared):
+        await journal.append(["tea"], expire_after="1 h")
+    await over.delete(1)
+    await extended.append(["milk"], expire_after="2 h")
+    await cleared.append(["milk"])
+    await rejected.append(["tea"])
+    with pytest.raises(Conflict):
+        await rejected.append(["milk"], NO_STREAM, expire_after="1 h")
+
+    clock.at_ms += HOUR_MS - 1
+    assert await journals.purge_expired() == 0
+    clock.at_ms += 1
+    assert (await journals.purge_expired(), await journals.purge_expired([topic])) == (1, 0)
+    assert [await journal.pointer() for journal in (over, extended, cleared, rejected)] == [None, 2, 2, 1]
+
+
+def test_local_date_means_now_even_if_it_is_tomorrow_in_utc(monkeypatch, caplog):
     with monkeypatch.context() as patched:
         patched.setenv("TZ", "JST-9")
         time.tzset()
@@ -73,3 +91,4 @@ def test_local_date_means_now_even_if_it_is_tomorrow_in_utc(monkeypatch):
     time.tzset()
 
     assert [cutoff - EVENING_MS for cutoff in cutoffs] == [-23 * HOUR_MS - 1, 0, 0, 49 * HOUR_MS - 1]
+    assert caplog.text.count("in the future") == 1

@@ -328,10 +328,13 @@ def accept_log(settings: Settings, /, *, topic: str, store: str, yes: bool) -> N
     """Make the store continue with the topic as it is now.
 
     Use it after a head-lost error to give up the records that were deleted before they were replicated, or after a
-    store-mismatch error if the topic is a copy with identical offsets. Prints the offsets that were given up.
+    store-mismatch error if the topic is a copy with identical offsets. Prints the offsets that were given up. Without
+    --yes it changes nothing, and lists the later events that would be ignored because they follow lost ones.
     """
-    _check_yes(yes=yes, what=f"this gives up all records of topic {topic} that are in neither the log nor the store")
-    lost = _run(settings, store, lambda journals: journals.accept_log(topic))
+    lost = _run(settings, store, lambda journals: journals.accept_log(topic, dry_run=not yes))
+    ignored = "; ".join(str(events) for one in lost for events in one.ignored)
+    what = f"this gives up all records of topic {topic} that are in neither the log nor the store"
+    _check_yes(yes=yes, what=what + (f", and the later events that follow them ({ignored})" if ignored else ""))
     rows: list[Row] = [{"partition": one.partition, "first": one.first, "last": one.last} for one in lost]
     write_rows(rows, columns=("partition", "first", "last"), output=settings.output_of_list())
 

@@ -56,6 +56,7 @@ class WireClient:
         self.list_offsets = admin.list_offsets
         self.describe_histories = WireHistories(self._cluster, admin, settings).describe_histories
         self.known_leader_epoch = self._cluster.leader_epoch
+        self.check_topic_ids_with = self._cluster.check_topic_ids_with
         self.delete_records = admin.delete_records
         group_admin = WireGroupAdmin(self._cluster, self._coordinators, settings)
         self.list_groups = group_admin.list_groups

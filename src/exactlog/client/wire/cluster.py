@@ -2,7 +2,7 @@
 
 import asyncio
 import itertools
-from collections.abc import Iterable, Sequence
+from collections.abc import Callable, Iterable, Sequence
 from enum import Enum
 from typing import Final
 from uuid import UUID
@@ -15,7 +15,7 @@ from exactlog.client.wire.broker_versions import VERSION_MAX, BrokerVersions
 from exactlog.client.wire.connection import BrokerConnection, HandshakeError, WireConnection
 from exactlog.client.wire.rejections import as_error_code, check, rejection
 from exactlog.core.model.error_code import ErrorCode
-from exactlog.core.model.errors import KafkaError, NotFoundError, UnavailableError
+from exactlog.core.model.errors import ExactlogError, KafkaError, NotFoundError, UnavailableError
 from exactlog.core.model.ids import ZERO_UUID, BrokerId, LeaderEpoch, TopicPartition
 from exactlog.core.protocol.api_keys import ApiKey
 from exactlog.core.protocol.messages.metadata import (
@@ -87,6 +87,7 @@ class Cluster:
         self._newest: dict[UUID, TopicMetadata] = {}  # unlike `_topics` it survives `forget`, to detect stale epochs
         self._first_refused_at: float | None = None
         self._is_closed = False
+        self._id_rejection: Callable[[str, UUID], ExactlogError | None] = lambda _name, _topic_id: None
 
     @property
     def broker_count(self) -> int:
@@ -238,6 +239,9 @@ class Cluster:
 
     def _remember(self, topic: TopicMetadata, *, source: Address) -> None:
         """Cache a topic unless a leader epoch went backwards, which means that the source is out of date (KIP-320)."""
+        if self._id_rejection(topic.name, topic.listing.topic_id) is not None:
+            self.forget(topic.name)
+            return
         if has_topic_id(topic) and self.broker_count > 1:
             newest = self._newest.get(topic.listing.topic_id, topic)
             if any(0 <= found.leader_epoch < newest.leader_epoch(found.partition) for found in topic.partitions):
@@ -262,6 +266,8 @@ class Cluster:
             if topic.name == name:
                 if topic.error_code:
                     raise topic_error(name, topic.error_code)
+                if (rejected := self._id_rejection(name, topic.topic_id)) is not None:
+                    raise rejected
                 if name not in self._topics:
                     raise UnavailableError(f"find topic {name}: the broker's metadata has outdated leader epochs")
                 return self._topics[name]
@@ -291,6 +297,10 @@ class Cluster:
         """Return the cached leader epoch of a partition, or -1."""
         topic = self._topics.get(topic_partition.topic)
         return NO_LEADER_EPOCH if topic is None else topic.leader_epoch(topic_partition.partition)
+
+    def check_topic_ids_with(self, reject: Callable[[str, UUID], ExactlogError | None]) -> None:
+        """See `Admin`. A rejected topic is never cached, so `topic` raises for every request."""
+        self._id_rejection = lambda name, topic_id: None if topic_id == ZERO_UUID else reject(name, topic_id)
 
     def forget(self, topic: str | None = None) -> None:
         """Remove a topic from the cache, or all topics and the controller for None."""

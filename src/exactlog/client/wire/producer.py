@@ -102,6 +102,13 @@ class WireProducer:
             version = connection.versions.pick(ApiKey.INIT_PRODUCER_ID)
             request = InitProducerIdRequest(transactional_id=None)
             response = await connection.request(request, InitProducerIdResponse, version=version)
+            if response.error_code == ErrorCode.CLUSTER_AUTHORIZATION_FAILED:
+                raise rejection(
+                    response.error_code,
+                    what,
+                    "the user has the Write permission on no topic",
+                    hint="add an ACL that allows write on the topic",
+                )
             check(response.error_code, what)
             return ProducerIdentity(ProducerId(response.producer_id), ProducerEpoch(response.producer_epoch))
 

@@ -19,7 +19,7 @@ class JournalInputError(JournalError):
 class CursorMismatch(JournalInputError, LogChangedError):  # noqa: N818  named like the other errors of this API
     """A subscription's cursor belongs to another log, or to records that the log has lost."""
 
-    code = JournalInputError.code
+    code = "cursor-mismatch"
 
 
 class Fenced(JournalError, FencedError):  # noqa: N818  public name

@@ -19,6 +19,7 @@ from exactlog.core.model.error_code import ErrorCode
 from exactlog.core.model.errors import KafkaError, NotFoundError
 from exactlog.core.model.ids import TopicPartition
 from exactlog.journal.log.action_log import ActionLog
+from exactlog.journal.log.topic_ids import TopicIds, recreated
 from exactlog.journal.store_binding import TopicInfo, checked_topic, store_ahead
 from exactlog.journal.store_ports import JournalStore
 from exactlog.journal.store_positions import mismatch, record_snapshot_end
@@ -55,16 +56,23 @@ class _Topic:
 class TopicGuard:
     """Checks each topic on first use, when a partition has a new leader epoch, and every minute while it is in use."""
 
-    def __init__(self, client: Client, log: ActionLog, store: JournalStore, *, replication_factor: int | None) -> None:
+    def __init__(
+        self, client: Client, log: ActionLog, store: JournalStore, ids: TopicIds, *, replication_factor: int | None
+    ) -> None:
+        self.ids = ids
         self._client = client
         self._log = log
         self._store = store
         self._replication_factor = check_replication_factor(replication_factor)
         self._topics: dict[str, _Topic] = {}
         self._locks: defaultdict[str, asyncio.Lock] = defaultdict(asyncio.Lock)
-        # Topics that changed identity while in use. The caches describe the old topic, so the failure is permanent.
-        self._replaced: dict[str, StoreMismatch] = {}
+        self._replaced = ids.replaced
         self._is_closed = False
+
+    @property
+    def names(self) -> frozenset[str]:
+        """The topics that this process has used."""
+        return frozenset(self._topics)
 
     def close(self) -> None:
         """Reject all further reads and writes, which would otherwise retry on a closed client until their deadline."""
@@ -124,6 +132,11 @@ class TopicGuard:
             topic.seen[topic_partition.partition] = max(end, topic.seen.get(topic_partition.partition, 0))
         return True
 
+    def seen_end(self, topic_partition: TopicPartition) -> int:
+        """Return an offset that a partition has certainly reached."""
+        topic = self._topics[topic_partition.topic]
+        return topic.seen.get(topic_partition.partition, 0)
+
     async def verify(self, name: str) -> None:
         """Check now that a topic continues the log that this process and the store read. Raises `StoreMismatch`."""
         async with self._locks[name]:
@@ -174,10 +187,7 @@ class TopicGuard:
             raise
         if topic is not None:
             if info is None or info.topic_id != topic.info.topic_id:
-                error = StoreMismatch(
-                    f"topic {name} was deleted or recreated while the journals were open",
-                    hint="reopen the journals, with a new store if the topic is meant to start empty",
-                )
+                error = recreated(name)
                 # A broker with outdated metadata may omit the topic. If it returns, its id is compared again.
                 if info is not None or topic.info.topic_id is None:
                     self._replaced[name] = error
@@ -196,6 +206,7 @@ class TopicGuard:
         else:
             return
         self._topics[name] = topic
+        self.ids.pin(name, topic.info.topic_id)
         if topic.is_journal:
             self._warn_of_retention(topic)
 

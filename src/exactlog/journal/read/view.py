@@ -272,7 +272,7 @@ class ViewLoader:
 
     async def _load_once(self, key: JournalKey) -> JournalView:
         topic_partition = await self._log.partition_of(key)
-        is_marked = asyncio.Event()
+        is_marked, seen_end = asyncio.Event(), self.topics.seen_end(topic_partition)
 
         async def mark() -> int:
             end = await self.barrier(key, topic_partition)
@@ -287,6 +287,8 @@ class ViewLoader:
         marking, reading_store = asyncio.create_task(mark()), asyncio.create_task(read_store())
         await all_of((marking, reading_store))
         end, stored = marking.result(), reading_store.result()
+        if end < seen_end:  # the caches could answer without any request that names the topic's id
+            await self.topics.verify(key.topic)
         await self.topics.confirm(topic_partition, end)
         self.topics.check_intact(topic_partition, stored.offset + 1)
         # The store can be past the barrier because the replicator was fast, but never past the end of the log.

@@ -6,7 +6,7 @@
 
 import logging
 from collections import defaultdict
-from collections.abc import AsyncIterator, Iterable, Mapping, Sequence
+from collections.abc import AsyncIterator, Awaitable, Callable, Iterable, Mapping, Sequence
 from typing import Final, Protocol
 
 from exactlog.core.journal.actions import ActionRecord
@@ -214,7 +214,10 @@ class ActionApplier:
 
 
 class PartitionReplicator:
-    """Replicates one partition. It skips records that it has already processed or that the store already has."""
+    """Replicates one partition. It skips records that it has already processed or that the store already has.
+
+    `before_apply` is awaited with the end offset of the records that are about to be written to the store.
+    """
 
     def __init__(
         self,
@@ -223,7 +226,10 @@ class PartitionReplicator:
         log: PartitionReader,
         clock: Clock,
         metrics: ReplicationMetrics,
+        *,
+        before_apply: Callable[[int], Awaitable[None]] | None = None,
     ) -> None:
+        self._before_apply = before_apply
         self.topic_partition = topic_partition
         self._applier = ActionApplier(topic_partition, journal, clock, metrics)
         self._log = log
@@ -253,7 +259,7 @@ class PartitionReplicator:
             return
         if not self._is_open or first > self._applier.position:
             await self.catch_up(first)
-        await self._applier.apply(records)
+        await self._apply(records)
         await self._applier.move_to(last + 1)
 
     def forget_heads(self) -> None:
@@ -282,11 +288,16 @@ class PartitionReplicator:
             gap.append(record)
             gap_bytes += len(record.value or b"")
             if len(gap) == GAP_RECORDS_MAX or gap_bytes >= GAP_BYTES_MAX:
-                await self._applier.apply(gap)
+                await self._apply(gap)
                 gap.clear()
                 gap_bytes = 0
-        await self._applier.apply(gap)
+        await self._apply(gap)
         await self._applier.move_to(before)
+
+    async def _apply(self, records: Sequence[Record]) -> None:
+        if records and self._before_apply is not None:
+            await self._before_apply(records[-1].offset + 1)
+        await self._applier.apply(records)
 
 
 def _key_id(record: Record) -> str | None:

@@ -9,13 +9,15 @@ import logging
 import random
 from collections import defaultdict
 from collections.abc import Collection, Mapping
+from contextlib import aclosing
+from functools import partial
 from itertools import starmap
 from typing import Final
 
 from msgspec import Struct
 
 from exactlog.client.groups import MemberSettings
-from exactlog.client.ports import AuthenticationError, Client
+from exactlog.client.ports import AuthenticationError, Client, ConsumedRecord
 from exactlog.client.tasks import all_of
 from exactlog.core.journal.errors import HeadLost
 from exactlog.core.journal.read_plan import head_lost
@@ -27,12 +29,14 @@ from exactlog.core.model.isolation_level import IsolationLevel
 from exactlog.core.record.record_format import Record
 from exactlog.journal.log.action_log import ActionLog
 from exactlog.journal.log.brokers import Connect
+from exactlog.journal.log.commit_markers import CommitMarkers
 from exactlog.journal.metrics import JournalMetrics
 from exactlog.journal.replication.partition_replicator import PartitionReplicator
 from exactlog.journal.replication.quarantine import QuarantinedRecord, SkippedRecord
 from exactlog.journal.replication.replication_metrics import ReplicationMetrics
 from exactlog.journal.store_binding import checked_topic
 from exactlog.journal.store_ports import IdentifiedStore, JournalStore
+from exactlog.journal.store_positions import record_applied_end
 
 _log = logging.getLogger(__name__)
 
@@ -203,6 +207,10 @@ class _TopicReplicator:
         self._poll = _Count()  # of `_unapplied`
         self._fetch = _Count()  # of the current fetch, which may be split into several polls
         self._log: ActionLog | None = None
+        self._client: Client | None = None
+        self._epochs: dict[int, int] = {}  # each partition's newest leader epoch that the store has recorded
+        # The first unapplied record of each producer whose marker has not been read yet.
+        self._unmarked: defaultdict[TopicPartition, dict[int, ConsumedRecord]] = defaultdict(dict)
 
     @property
     def quarantined(self) -> tuple[QuarantinedRecord, ...]:
@@ -235,6 +243,7 @@ class _TopicReplicator:
             self._partitions.clear()
             self._waiting_to.clear()
             self._unapplied.clear()
+            self._unmarked.clear()
             self._poll, self._fetch = _Count(), _Count()
             if self._shared.metrics.polls.value > polls:
                 backoff_ms = self._settings.backoff_ms
@@ -277,7 +286,7 @@ class _TopicReplicator:
         shared = self._shared
         no_progress_ms = shared.settings.no_progress_ms
         self._log = ActionLog(client, shared.clock, no_progress_ms=no_progress_ms, metrics=JournalMetrics())
-        epochs = await self._bind_store(client)
+        self._client, self._epochs = client, await self._bind_store(client)
         group = await self._group()
         self.failures.pop(self._topic, None)
         consumer = client.join_group(
@@ -291,9 +300,12 @@ class _TopicReplicator:
         )
         async with consumer:
             async for found in consumer.records():
-                if found.batch.leader_epoch > epochs.get(found.topic_partition.partition, -1):
-                    epochs[found.topic_partition.partition] = found.batch.leader_epoch  # if the broker lists no epochs
-                    epochs |= await self._bind_store(client)
+                batch = found.batch
+                await self._bind_epoch(client, found.topic_partition, batch.leader_epoch)
+                if batch.is_control:
+                    self._unmarked[found.topic_partition].pop(batch.producer_id, None)
+                elif batch.is_transactional:
+                    self._unmarked[found.topic_partition].setdefault(batch.producer_id, found)
                 self._unapplied[found.place].append(found.record)
                 self._fetch.add(found.record)
                 self._poll.add(found.record)
@@ -308,6 +320,21 @@ class _TopicReplicator:
         if found is None:
             raise NotFoundError(f"topic {self._topic} no longer exists")
         return {partition: each.epochs[-1].epoch for partition, each in found.histories.items() if each.epochs}
+
+    async def _bind_epoch(self, client: Client, topic_partition: TopicPartition, epoch: int) -> None:
+        if epoch > self._epochs.get(topic_partition.partition, -1):
+            self._epochs[topic_partition.partition] = epoch  # if the broker lists no epochs
+            self._epochs |= await self._bind_store(client)
+
+    async def _before_apply(self, topic_partition: TopicPartition, end: int) -> None:
+        """Record how far the store is about to depend on the log, so that a restore to before that is noticed."""
+        assert self._client is not None, "set before the group is joined"
+        if unmarked := list(self._unmarked[topic_partition].values()):
+            async with aclosing(CommitMarkers(self._client, topic_partition)) as markers:
+                last = max([await markers.of(found) for found in unmarked])
+            await self._bind_epoch(self._client, topic_partition, last.epoch)
+            end = max(end, last.offset + 1)
+        await record_applied_end(self._shared.store, topic_partition, end)
 
     async def _after_fetch(self) -> None:
         """Apply the rest of a fetch, before any rebalance. After a small fetch, let more records accumulate."""
@@ -331,6 +358,7 @@ class _TopicReplicator:
             self._shared.metrics.latency.observe(max(0, now_ms - records[-1].timestamp_ms) / 1000)
         self._shared.metrics.polls.inc()
         self._unapplied.clear()
+        self._unmarked.clear()
         self._poll = _Count()
 
     async def _apply_partition(self, topic_partition: TopicPartition, records: list[Record]) -> None:
@@ -363,7 +391,12 @@ class _TopicReplicator:
             assert self._log is not None, "set before the group is joined"
             journal = self._shared.store.topic(topic_partition.topic).partition(topic_partition.partition)
             partition = PartitionReplicator(
-                topic_partition, journal, self._log, self._shared.clock, self._shared.metrics
+                topic_partition,
+                journal,
+                self._log,
+                self._shared.clock,
+                self._shared.metrics,
+                before_apply=partial(self._before_apply, topic_partition),
             )
             for offset in self._skipped.get(topic_partition, ()):
                 partition.quarantine.skip(offset)

@@ -175,6 +175,10 @@ class SqliteJournalStore:
         """See `IdentifiedStore.put_setting`."""
         return await self._writer.run(lambda connection: tables.put_setting(connection, key, value, replace=replace))
 
+    async def raise_setting(self, key: str, value: int) -> None:
+        """See `RisingSettings`."""
+        await self._writer.run(lambda connection: tables.raise_setting(connection, key, value))
+
     # --- reading ------------------------------------------------------------------------------------------------------
 
     async def pointer(self, topic_partition: TopicPartition) -> PointerRow | None:

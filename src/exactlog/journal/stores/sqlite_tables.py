@@ -175,6 +175,15 @@ def put_setting(connection: sqlite3.Connection, key: str, value: str, *, replace
     return select_setting(connection, key) or value
 
 
+def raise_setting(connection: sqlite3.Connection, key: str, value: int) -> None:
+    """Set a setting to a number, unless it has a higher one."""
+    connection.execute(
+        "INSERT INTO setting (key, value) VALUES (?, ?) ON CONFLICT (key) DO UPDATE SET value = excluded.value "
+        "WHERE CAST(excluded.value AS INTEGER) > CAST(setting.value AS INTEGER)",
+        (key, str(value)),
+    )
+
+
 def raise_pointer(connection: sqlite3.Connection, topic_partition: TopicPartition, offset: int, *, now_ms: int) -> None:
     """Create the pointer, or move it forward."""
     connection.execute(

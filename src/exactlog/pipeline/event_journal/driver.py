@@ -26,7 +26,7 @@ from exactlog.journal.replication.partition_replicator import PartitionReader, P
 from exactlog.journal.replication.quarantine import QuarantinedRecord, SkippedRecord
 from exactlog.journal.replication.replication_metrics import ReplicationMetrics
 from exactlog.journal.settings import JournalSettings
-from exactlog.journal.store_positions import StorePositions
+from exactlog.journal.store_positions import StorePositions, record_applied_end
 from exactlog.node.clock import SystemClock
 from exactlog.pipeline.errors import explain, preserve_hints
 from exactlog.pipeline.event_journal.checkpoint import JournalCheckpoint
@@ -296,6 +296,8 @@ class JournalDriver:
             self._checkpoint.note(
                 {topic_partition.topic: state.topics[topic_partition.topic] for topic_partition in partitions}
             )
+            for topic_partition, assigned in partitions.items():
+                self._opened.loop.wait(record_applied_end(self._opened.store, topic_partition, assigned.end))
             assignment = BatchAssignment(store=self._address, now_ms=self._clock.now_ms(), partitions=partitions)
             outcomes = _of_tasks(batch, assignment)
             outcomes += self._without_rows(assignment, {outcome.topic_partition for outcome in outcomes})
