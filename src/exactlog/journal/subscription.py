@@ -177,7 +177,7 @@ class Subscription:
             last = CommitMarker(self._cursor.stable_end - 1, -1 if self._cursor.epoch is None else self._cursor.epoch)
         async with closing(records), aclosing(CommitMarkers(client, topic_partition)) as markers:
             async for found in records:
-                record, epoch, stable_end = found.record, found.batch.leader_epoch, 0
+                record, epoch, stable_end = found.record, int(found.batch.leader_epoch), 0
                 if found.batch.is_transactional:
                     last = max(last, await markers.of(found))
                 if last.offset > record.offset:

@@ -68,9 +68,11 @@ async def leave_commit_unknown(broker, region, *, is_applied):
     limits = impatient(SETTINGS, deadline_ms=30)
     fail("EndTxn", ErrorCode.NOT_COORDINATOR, times=1, when=shorten_deadline)
     broker.faults.fail("EndTxn", ErrorCode.UNKNOWN_SERVER_ERROR, times=1)
-    with broker.faults.fail("EndTxn", ErrorCode.CONCURRENT_TRANSACTIONS), pytest.raises(WriteOutcomeUnknownError):
-        await region.write(3, [b"unknown"])
-    limits.__exit__(None, None, None)
+    with broker.faults.fail("EndTxn", ErrorCode.CONCURRENT_TRANSACTIONS):
+        with pytest.raises(WriteOutcomeUnknownError):
+            await region.write(3, [b"unknown"])
+        limits.__exit__(None, None, None)
+        await region.stats()  # the last retry may still be on its way, and must meet the fault too
 
 
 async def test_write_succeeds_after_the_transactional_id_expired(broker, client, region):
