@@ -126,7 +126,7 @@ class Export(Reader):
         self.export = partial(export, target=self.state, topics=[name], **source_options(log, source), **arguments)
 
     def resume(self, *, accepts_loss=False):
-        self.export(_SparkInProcess(), fail_on_data_loss=not accepts_loss)
+        self.report = self.export(_SparkInProcess(), fail_on_data_loss=not accepts_loss)
         if (self.state / "_delta_log").exists():
             files = DeltaTable(self.state).file_uris()
         else:

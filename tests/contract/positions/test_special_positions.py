@@ -173,6 +173,27 @@ def test_cursor_and_event_id_without_a_topic_id_resume(log):
         list(journals.subscribe(subscription.topic, after="9:1", follow=False))
 
 
+@pytest.mark.slow
+def test_export_lists_each_kind_of_accepted_loss_in_its_report(log):
+    def accepted():
+        export.resume(accepts_loss=True)
+        return [(each.kind, each.partition, each.from_offset, each.to_offset) for each in export.report.lost]
+
+    export = start(log, "parquet-export", "v1")
+    restore = log.copy()
+    write(log, export, "v2")
+    assert accepted() == []
+    restore()
+    assert accepted() == [("restored", 0, 2, 4)]
+    log.transact({export.topic: export.tombstones("v1")})
+    write(log, export, "v3")
+    log.compact([export.topic], removes_tombstones=True)
+    assert accepted() == [("tombstones-removed", 0, 2, 3)]
+    log.recreate([export.topic])
+    assert accepted() == [("recreated", -1, 0, 0)]
+    assert accepted() == []
+
+
 def test_copy_through_sparks_kafka_source_rejects_a_restore_that_has_outgrown_it(log):
     def run_batch(number, end, **more):
         (log.root / "offsets").mkdir(exist_ok=True)

@@ -135,7 +135,7 @@ class ExportReport(Struct, frozen=True):
         is_stopped: whether a stop request ended the run early.
         partitions: the partitions that had something to export.
         corrupt: the number of rows with a `_corrupt_record`.
-        lost: the offsets that were deleted before they were exported, if that was accepted.
+        lost: the losses in the log that this run has accepted.
     """
 
     rows: int
@@ -423,11 +423,14 @@ class Export:
     def _with_applicable_events(self, files: Sequence[WrittenFile]) -> list[WrittenFile]:
         """Fail at a change event that the upsert cannot apply, or leave it out if the loss is accepted."""
         errors = {event: rejection_of(event, self._partition_counts) for file in files for event in file.events}
-        for error in filter(None, errors.values()):
+        for event, error in errors.items():
+            if error is None:
+                continue
             if self._settings.fail_on_data_loss:
                 discard_files(self._target.layout().root, files)
                 raise error
-            _log.warning("data loss: %s", error)
+            lost = LostRange(event.topic, event.partition, event.offset, event.offset + 1, error.code)
+            self._positions.accept(lost, str(error))
         return [replace(file, events=tuple(each for each in file.events if errors[each] is None)) for file in files]
 
     def _tasks(self, slices: Sequence[Slice]) -> list[tuple[Slice, ...]]:

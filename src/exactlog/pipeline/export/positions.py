@@ -37,7 +37,7 @@ class ExportPositions:
     Attributes:
         stored: the offset of each key as this run last saw it in the target, or None.
         pending: the progress that the next commit must record even if it adds no rows of those partitions.
-        lost: the accepted losses of deleted records.
+        lost: the accepted losses.
     """
 
     def __init__(
@@ -45,7 +45,7 @@ class ExportPositions:
     ) -> None:
         self.stored: dict[Key, int | None] = {}
         self.pending: dict[Key, ExportedUpTo] = {}
-        self.lost: dict[tuple[str, int, int], LostRange] = {}
+        self.lost: dict[tuple[str, int, int, str], LostRange] = {}
         self._exported = exported
         self._is_newest = is_newest
         self._fail_on_data_loss = fail_on_data_loss
@@ -98,6 +98,13 @@ class ExportPositions:
             if change is not None and change.kind is ChangeKind.TOMBSTONES_REMOVED:
                 raise rejection(f"{_named(topic_partition)} was being exported", change)
 
+    def accept(self, lost: LostRange, description: str) -> None:
+        """Log and list an accepted loss. A pass that is planned again can find the same one, or a longer one."""
+        key = (lost.topic, lost.partition, lost.from_offset, lost.kind)
+        if self.lost.get(key) != lost:
+            self.lost[key] = lost
+            _log.warning("data loss: %s", description)
+
     def _read(self, key: Key) -> ExportedUpTo | None:
         done = self._exported(*key)
         self.stored[key] = None if done is None else done.offset
@@ -115,7 +122,7 @@ class ExportPositions:
                 raise rejection(
                     f"topic {topic} was exported before", LogChange(ChangeKind.RECREATED, reason, ReadPosition(0))
                 )
-            _log.warning("data loss: topic %s: %s", topic, reason)
+            self.accept(LostRange(topic, _NAME_PARTITION, 0, 0, ChangeKind.RECREATED.value), f"topic {topic}: {reason}")
         self.pending[key] = ExportedUpTo(number)
         return False
 
@@ -139,19 +146,21 @@ class ExportPositions:
         )
         position = done.position
         if (change := find_change(extent, done, history, is_newest=self._is_newest)) is not None:
-            self._report(topic_partition, key, done, change)
+            self._report(topic_partition, done, change, history)
             position, self.pending[key] = change.resume, ExportedUpTo.of(change.resume, extent.version)
         self._planned[topic_partition] = key, position, history, extent.end_offset
         return part
 
-    def _report(self, topic_partition: TopicPartition, key: Key, done: ExportedUpTo, change: LogChange) -> None:
-        if change.kind is not ChangeKind.TRIMMED:
-            _log.warning("data loss: %s: %s", _named(topic_partition), change.reason)
-            return
-        lost = LostRange(*topic_partition, done.offset, change.resume.offset)
-        if self.lost.get((*key, done.offset)) != lost:
-            self.lost[*key, done.offset] = lost
-            _log.warning("data loss: %s", lost)
+    def _report(
+        self, topic_partition: TopicPartition, done: ExportedUpTo, change: LogChange, history: PartitionHistory
+    ) -> None:
+        start, end = done.offset, change.resume.offset
+        if change.kind is ChangeKind.TOMBSTONES_REMOVED:
+            end = history.removed_tombstones_end
+        elif change.kind.is_other_log:
+            start, end = end, done.position.end
+        lost = LostRange(*topic_partition, start, end, change.kind.value)
+        self.accept(lost, f"{_named(topic_partition)}: {change.reason}")
 
 
 def _named(topic_partition: TopicPartition) -> str:

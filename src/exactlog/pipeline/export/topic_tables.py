@@ -31,6 +31,7 @@ from exactlog.pipeline.export.iceberg_catalog import table_name
 from exactlog.pipeline.export.parquet import parquet_target
 from exactlog.pipeline.export.target import ExportTarget, target_location
 from exactlog.pipeline.export.topic_names import topic_names
+from exactlog.pipeline.read.lost_records import LostRange
 
 if TYPE_CHECKING:
     from pyspark.sql import SparkSession
@@ -47,7 +48,7 @@ class TopicTable(Struct, frozen=True):
     """What a run did for one topic.
 
     Attributes:
-        rows, corrupt, lag: as in `ExportReport`.
+        rows, corrupt, lag, lost: as in `ExportReport`.
         error: the message of the error that its last attempt ended with, or None.
         code: the code of that error.
     """
@@ -59,6 +60,7 @@ class TopicTable(Struct, frozen=True):
     lag: int = 0
     error: str | None = None
     code: str | None = None
+    lost: tuple[LostRange, ...] = ()
 
 
 class TopicTablesReport(Struct, frozen=True):
@@ -215,7 +217,9 @@ class _TopicJob:
         if self._export is not None:
             done, self._export = self._export.report(is_stopped=False, rereads_log=False), None
             rows, corrupt = self.outcome.rows + done.rows, self.outcome.corrupt + done.corrupt
-            self.outcome = replace(self.outcome, rows=rows, corrupt=corrupt, lag=done.lag)
+            self.outcome = replace(
+                self.outcome, rows=rows, corrupt=corrupt, lag=done.lag, lost=self.outcome.lost + done.lost
+            )
         self._resources.close()
 
     def _fail(self, error: ExactlogError) -> None:

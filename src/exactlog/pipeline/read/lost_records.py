@@ -20,14 +20,21 @@ ACCEPT_LOSS: Final = "To continue without the missing records, set failOnDataLos
 
 
 class LostRange(Struct, frozen=True):
-    """Offsets of one partition that were deleted before they were read. `to_offset` is exclusive."""
+    """Offsets of one partition that were deleted before they were read. `to_offset` is exclusive.
+
+    Attributes:
+        kind: `trimmed`, or another loss that an export has accepted. docs/export.md lists those.
+    """
 
     topic: str
     partition: int
     from_offset: int
     to_offset: int
+    kind: str = "trimmed"
 
     def __str__(self) -> str:
+        if self.kind != "trimmed":
+            return f"topic {self.topic}, partition {self.partition}: {self.kind} at offset {self.from_offset}"
         return (
             f"topic {self.topic}, partition {self.partition}: offsets {self.from_offset} to {self.to_offset - 1} were "
             "deleted before they were read"

@@ -2,7 +2,9 @@
 
 import json
 import os
+from collections import Counter
 from contextlib import closing
+from importlib.util import find_spec
 
 import duckdb
 import pytest
@@ -18,9 +20,12 @@ from exactlog.errors import (
     SchemaDiffersError,
 )
 from exactlog.pipeline.export.columns import export_columns
+from exactlog.pipeline.export.delta_log import storage_options
 from exactlog.pipeline.export.evolution import DigitsLostError
 from exactlog.pipeline.export.files import write_files
 from exactlog.pipeline.export.plan import ExportedUpTo
+from tests.peers.gate import skip_without_peer
+from tests.peers.toolchain import PeerMissingError
 from tests.support.export_targets import TABLES, Delta, Exporter, Iceberg, Parquet, Record
 
 SHOPS = ["plain", "a/b c%41=é#?", "a_b_c_41____", "..", None]
@@ -174,6 +179,28 @@ def test_file_whose_path_spark_left_unescaped_is_replaced(kind, is_widened):
     export.commit(Record(b"1", None))
 
     assert (cells(kind, "n", "shop"), start("double").offset()) == ([(2, "Köln")], 3)
+
+
+@pytest.mark.peer
+@pytest.mark.parametrize("is_upsert", [False, True])
+@pytest.mark.parametrize("kind", [TABLES[0], TABLES[2]], indirect=True)
+def test_polars_reads_a_delta_table_without_its_replaced_and_uncommitted_files(kind, is_upsert):
+    with skip_without_peer():
+        if find_spec("polars") is None:
+            raise PeerMissingError("polars is missing; make test-full installs it")
+    import polars as pl
+
+    export = Exporter(kind.target(upsert=is_upsert, partition_by=["shop"]), columns_of())
+    export.commit(*(record(n, shop=shop) for n, shop in enumerate(SHOPS)))
+    export = Exporter(kind.target(upsert=is_upsert, partition_by=["shop"]), columns_of("double"))
+    export.commit(record(0, shop="later"))
+    export.write([record(99)])
+
+    table = pl.scan_delta(kind.location.url, storage_options=storage_options(kind.location)).select("n", "shop")
+
+    expected = [(0, "later"), *list(enumerate(SHOPS))[is_upsert:]]
+    assert Counter(table.collect().rows()) == Counter(expected)
+    assert table.filter(pl.col("n") == 2).collect().rows() == [(2, SHOPS[2])]
 
 
 def test_duckdb_reads_the_partitioned_parquet_files(tmp_path):

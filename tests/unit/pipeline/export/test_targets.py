@@ -321,49 +321,27 @@ def test_delta_commit_whose_response_is_lost_counts_once(targets, path, monkeypa
 
 # --- killed between any two steps ------------------------------------------------------------------------------------
 
-KILLED = """
-import os, signal, sys
-from tests.support.export_targets import KINDS
-from tests.unit.pipeline.export.test_targets import Targets, commit, upto, write
 
-path, at = sys.argv[2], int(sys.argv[3])
-target = Targets(KINDS[sys.argv[1]]).target(path)
-commit(target, write(target, 0, 2), upto(2))
-seen = 0
+@pytest.fixture
+def run_killed(kind):
+    """Return a function that runs an export which dies at a step, and returns its exit code."""
+    command = [sys.executable, "-m", "tests.support.killed_export_program", type(kind).__name__.lower()]
+    with subprocess.Popen(command, stdin=subprocess.PIPE, stdout=subprocess.PIPE, text=True) as program:
 
-def step():
-    global seen
-    seen += 1
-    if seen == at:
-        os.kill(os.getpid(), signal.SIGKILL)
+        def run(path, step):
+            print(step, path, file=program.stdin, flush=True)
+            return int(program.stdout.readline())
 
-def on_file_event(event, arguments):
-    if event in {"open", "os.rename", "os.link", "os.remove", "os.mkdir", "os.rmdir", "os.listdir", "os.scandir"}:
-        step()
-
-# The libraries and S3 clients raise no audit events, so their calls are steps too.
-CALLS = {"write_files", "require_visible", "create_write_transaction", "_write_metadata", "commit_table"}
-
-def on_call(frame, event, argument):
-    if event in {"call", "return"} and frame.f_code.co_name in CALLS:
-        step()
-
-if "://" not in path:
-    sys.addaudithook(on_file_event)
-sys.setprofile(on_call)
-commit(target, write(target, 2, 3), upto(5))
-seen = -1_000_000
-target.close()
-"""
+        yield run
 
 
 @pytest.mark.slow
-@pytest.mark.timeout(1800)
-def test_run_killed_at_any_step_is_atomic_and_the_next_completes_it(kind, targets):
+@pytest.mark.timeout(900)
+def test_run_killed_at_any_step_is_atomic_and_the_next_completes_it(kind, targets, run_killed):
     outcomes = []
     for at in range(1, 100):
-        path, name = f"{kind.address}-{at}", type(kind).__name__.lower()
-        died = subprocess.run([sys.executable, "-c", KILLED, name, path, str(at)], check=False).returncode
+        path = f"{kind.address}-{at}"
+        died = run_killed(path, at)
 
         before = targets.offsets(path)
         target = targets.target(path)  # the next run
