@@ -17,6 +17,7 @@ from confluent_kafka import Producer
 from deltalake import DeltaTable
 
 from exactlog import pipeline
+from exactlog.cli.exit_codes import ExitCode
 from exactlog.cli.main import main
 from exactlog.testing import Broker
 from tests.support.export_targets import Delta, Iceberg
@@ -279,6 +280,9 @@ def test_upsert_of_change_events_mirrors_the_source_table(spark, broker, tmp_pat
     for records in steps:
         produce(broker, *records)
         assert main([*arguments, "--flatten", "--unwrap", "debezium"]) == 0
+
+    produce(broker, change("d", 0))
+    assert main([*arguments, "--flatten"]) == ExitCode.CONFLICT, "a run without --unwrap would corrupt the mirror"
 
     table = DeltaTable(tmp_path)
     assert table.to_pyarrow_table(columns=["id", "born", "price"]).sort_by("id").to_pylist() == [

@@ -28,7 +28,7 @@ def export(kind, path, steps_left):
     def step(is_step):
         nonlocal steps_left
         steps_left -= is_step
-        if steps_left == 0:
+        if is_step and steps_left == 0:
             os.kill(os.getpid(), signal.SIGKILL)
 
     target = Targets(KINDS[kind]).target(path)

@@ -193,7 +193,8 @@ def _known(error: BaseException, text: str) -> ExactlogError | None:
     if _is_jvm_gone(error):
         return SparkGoneError(
             "the JVM of this Spark session has exited",
-            hint="Start the program again. The JVM may have run out of memory.",
+            hint="Start the program again. The JVM may have run out of memory, or got a signal that was sent to the "
+            "whole process group.",
         )
     if missing := _MISSING_MODULE.search(text):
         return PackageMissingError(

@@ -107,7 +107,7 @@ class StreamBeforeSpark42(Reader):
         return list(self.values)
 
 
-class _SparkInProcess:
+class SparkInProcess:
     """Runs the tasks of an export in this process."""
 
     sparkContext = SimpleNamespace(defaultParallelism=1)  # noqa: N815  Spark's name
@@ -126,7 +126,7 @@ class Export(Reader):
         self.export = partial(export, target=self.state, topics=[name], **source_options(log, source), **arguments)
 
     def resume(self, *, accepts_loss=False):
-        self.report = self.export(_SparkInProcess(), fail_on_data_loss=not accepts_loss)
+        self.report = self.export(SparkInProcess(), fail_on_data_loss=not accepts_loss)
         if (self.state / "_delta_log").exists():
             files = DeltaTable(self.state).file_uris()
         else:

@@ -5,17 +5,19 @@ from contextlib import closing
 from uuid import uuid4
 
 import pytest
+from pyspark.sql.types import StructType
 
 from exactlog.client import NewRecord, TopicPartition, connect
 from exactlog.client.ports import HIGH_WATERMARK
-from exactlog.errors import CursorMismatch, DataLossError, LogChangedError, StoreMismatch
+from exactlog.errors import CursorMismatch, DataLossError, LogChangedError, SchemaDiffersError, StoreMismatch
 from exactlog.journal import Journals
+from exactlog.pipeline.export import driver
 from exactlog.pipeline.jobs.kafka_source_positions import checked_batch
 from exactlog.pipeline.read.read_options import parse_read_options
 from exactlog.pipeline.write.checkpoint_files import local_checkpoint
 from exactlog.wal import Wal
 from tests.contract.positions.logs import ChangingLog, settled
-from tests.contract.positions.readers import READERS
+from tests.contract.positions.readers import READERS, SparkInProcess
 
 
 @pytest.fixture
@@ -192,6 +194,24 @@ def test_export_lists_each_kind_of_accepted_loss_in_its_report(log):
     log.recreate([export.topic])
     assert accepted() == [("recreated", -1, 0, 0)]
     assert accepted() == []
+
+
+@pytest.mark.sample(1)
+@pytest.mark.parametrize("name", ["upsert", "iceberg-export", "parquet-export"])
+def test_export_rejects_a_run_that_omits_a_value_option_or_adds_unwrap(log, name, monkeypatch):
+    def run(number, **options):
+        log.transact({name: [NewRecord(b'{"op": "c", "n": 1, "after": {"n": 1}}', b"%d" % number)]})
+        return export.export(SparkInProcess(), schema="n INT", flatten=True, **options).rows
+
+    monkeypatch.setattr(driver, "parse_value_type", lambda *_: StructType().add("n", "integer"))  # It needs a JVM.
+    export = READERS[name](log, name)
+    log.create([name])
+    assert run(0) == run(1, decimal_comma=True) == 1
+
+    for options in ({}, {"decimal_comma": True, "unwrap": "debezium"}):
+        with pytest.raises(SchemaDiffersError):
+            run(2, **options)
+    assert run(3, thousands_comma=True) == 3
 
 
 def test_copy_through_sparks_kafka_source_rejects_a_restore_that_has_outgrown_it(log):

@@ -251,7 +251,18 @@ def running(settings: Settings, job: Job) -> "Iterator[tuple[SparkSession, StopO
                 yield spark, stop
         finally:
             if not was_running:
-                spark.stop()
+                _stop(spark)
+
+
+def _stop(spark: "SparkSession") -> None:
+    """Stop a session. If its JVM has already exited, the job's own result or error is the one to report."""
+    from exactlog.pipeline.errors import SparkGoneError, explain  # noqa: PLC0415  keeps startup fast
+
+    try:
+        spark.stop()
+    except Exception as error:
+        if not isinstance(explain(error), SparkGoneError):
+            raise
 
 
 def write_report(settings: Settings, report: object, *, rows_of: str, columns: tuple[str, ...]) -> None:

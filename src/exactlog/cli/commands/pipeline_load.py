@@ -121,6 +121,7 @@ def load(
                     name=file.name,
                     contents=opened.fingerprint(),
                     aliases=file.aliases - names,
+                    folders=file.folders,
                     is_new=is_new,
                     compression=Compression[compression.upper()],
                     transaction_timeout_ms=transaction_timeout_ms,

@@ -18,13 +18,13 @@ from msgspec.structs import replace
 from pyarrow.fs import FileType
 
 from exactlog.cli.errors import InvalidUsageError
+from exactlog.pipeline.jobs.load import FOLDERS_MAX
 from exactlog.pipeline.locations import Location, parse_location
 
 _WILDCARD: Final = re.compile(r"[*?\[]")
 _GZIP_MAGIC: Final = b"\x1f\x8b"
 _NULL_FOLDER: Final = "__HIVE_DEFAULT_PARTITION__"
 _COPY_BYTES: Final = 8 * 1024 * 1024
-_ALIAS_DEPTH_MAX: Final = 8
 
 
 class SourceFile(Struct, frozen=True):
@@ -38,10 +38,14 @@ class SourceFile(Struct, frozen=True):
     name: str
 
     @property
+    def folders(self) -> list[str]:
+        return self.location.path.strip("/").split("/")[:-1]
+
+    @property
     def aliases(self) -> set[str]:
         """The names under which a load from another directory level would have recorded the file."""
-        *folders, last = self.location.path.strip("/").split("/")
-        starts = range(max(0, len(folders) - _ALIAS_DEPTH_MAX), len(folders) + 1)
+        folders, last = self.folders, self.location.name
+        starts = range(max(0, len(folders) - FOLDERS_MAX), len(folders) + 1)
         names = {"/".join([*folders[start:], each]) for start in starts for each in (last, _without_gz(last))}
         return names - {self.name}
 

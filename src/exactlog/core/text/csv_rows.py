@@ -222,10 +222,10 @@ def _layout_of(separator: str, rows: list[_Row], *, is_header_stated: bool) -> C
     names = [cell.strip().strip('"') if has_spaces else cell.strip() for cell in cells]
     for name, count in Counter(filter(None, names)).items():
         if not is_header_stated and _NUMBER.fullmatch(name) and not _YEAR.fullmatch(name):
-            raise InputError(
-                f"line {header.line} looks like data, not a header: it has the number {name}",
-                hint=f"Add a line of column names, or confirm this header with --skip-lines {header.line - 1}.",
-            )
+            hint = f"Add a line of column names, or confirm this header with --skip-lines {header.line - 1}."
+            if separator == "," and header.line > 1:  # The skipped line may be the header of one column.
+                hint = f"If the file has one column of numbers with a comma, pass --separator ';'. Otherwise: {hint}"
+            raise InputError(f"line {header.line} looks like data, not a header: it has the number {name}", hint=hint)
         if count > 1:
             raise InputError(
                 f"line {header.line} has the column name {name!r} {count} times",

@@ -1,10 +1,12 @@
 """Exports a log to a Delta Lake table exactly once."""
 
+import re
 from collections.abc import Callable, Sequence
 from pathlib import Path
-from typing import TYPE_CHECKING, Unpack
+from typing import TYPE_CHECKING, Final, Unpack
 
 from exactlog.pipeline.connection import Connection
+from exactlog.pipeline.errors import InvalidOptionError
 from exactlog.pipeline.export.arguments import export_settings
 from exactlog.pipeline.export.delta_log import DeltaError as DeltaError  # noqa: PLC0414  its released import path
 from exactlog.pipeline.export.driver import INTERVAL_S_DEFAULT, ExportReport, Progress, run_export
@@ -16,6 +18,8 @@ from exactlog.pipeline.typed.value_conventions import ValueFormatArguments
 
 if TYPE_CHECKING:
     from pyspark.sql import SparkSession
+
+_MISREAD: Final = re.compile(r"\\|%[0-9A-Fa-f]{2}")
 
 
 def export_delta(
@@ -120,4 +124,10 @@ def delta_target(
     require_lakehouse()
     from exactlog.pipeline.export.delta_target import DeltaTarget  # noqa: PLC0415  needs delta-rs
 
-    return DeltaTarget(target_location(target), is_upsert=upsert, partition_by=partition_by, accepts_loss=accepts_loss)
+    location = target_location(target)
+    if _MISREAD.search(location.path):
+        raise InvalidOptionError(
+            f"the Delta library misreads the target {location}, because it has a backslash or an escape such as %20",
+            hint="Use a path without them.",
+        )
+    return DeltaTarget(location, is_upsert=upsert, partition_by=partition_by, accepts_loss=accepts_loss)

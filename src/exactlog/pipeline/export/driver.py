@@ -35,6 +35,7 @@ from exactlog.pipeline.export.target import ExportConflictError as ExportConflic
 from exactlog.pipeline.export.target import ExportTarget, SchemaDiffersError
 from exactlog.pipeline.export.target import TargetError as TargetError  # noqa: PLC0414
 from exactlog.pipeline.export.tasks import WRITTEN, decode_written, read_slices, write_rows, write_slices
+from exactlog.pipeline.export.value_options import option_bits
 from exactlog.pipeline.read.kafka_connector import KAFKA, Connector, require_broker, rows_between
 from exactlog.pipeline.read.lost_records import LostRange
 from exactlog.pipeline.read.path_source import PathSource
@@ -241,6 +242,7 @@ class Export:
             lambda topic_id, partition: target.exported(topic_id, partition) if self._is_open else None,
             is_newest=settings.is_newest,
             fail_on_data_loss=settings.fail_on_data_loss,
+            option_bits=None if settings.schema is None else option_bits(settings.options.value_format),
         )
         self._scanned: dict[tuple[str, int], int] = {}  # The values before these offsets have no field to infer.
         self._scanned_fields: Fields = {}  # What those values hold, such as an empty array.

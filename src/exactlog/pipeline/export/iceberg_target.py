@@ -39,6 +39,7 @@ from pyiceberg.typedef import Record
 from pyspark.sql.types import StructType
 
 from exactlog.core.model.errors import ExactlogError
+from exactlog.pipeline.errors import InvalidOptionError
 from exactlog.pipeline.export.columns import ExportColumns
 from exactlog.pipeline.export.evolution import convert_rows, covers, needs_rewrite
 from exactlog.pipeline.export.files import (
@@ -229,6 +230,8 @@ class IcebergTarget:
         address, identifier = self._address, self._address.identifier
         if address.location is not None:
             self._require_unused(address.location)
+        elif (address.catalog or "").startswith("sqlite:"):
+            self._require_namespace_location()
         catalog = self._connected()
         with library_errors(f"create the table {address}"):
             try:
@@ -246,6 +249,17 @@ class IcebergTarget:
                 _log.debug("another run has created %s", address)
         if not self._load():
             raise IcebergError(f"the catalog does not list the table {address} that it has created")
+
+    def _require_namespace_location(self) -> None:
+        """Reject a new table without a location in a SQLite file, which has no warehouse in which to choose one."""
+        catalog, namespace = self._connected(), self._address.identifier[:-1]
+        with library_errors(f"read the namespace of {self._address}"):
+            if catalog.namespace_exists(namespace) and catalog.load_namespace_properties(namespace).get("location"):
+                return
+        raise InvalidOptionError(
+            f"the catalog {self._address.catalog} has no warehouse, so it cannot choose a location for {self._address}",
+            hint="Give a directory or s3://BUCKET/PREFIX as the target, or name a catalog of ~/.pyiceberg.yaml.",
+        )
 
     def _require_unused(self, location: Location) -> None:
         """Reject a location with a table that this catalog does not know, because each would hide the other's rows."""

@@ -20,6 +20,8 @@ that start with `_`, so they see only whole batches.
 """
 
 import json
+import logging
+import re
 import shutil
 import uuid
 from collections.abc import Callable, Mapping, Sequence
@@ -57,6 +59,9 @@ if TYPE_CHECKING:
     from pyspark.sql import SparkSession
     from pyspark.sql.types import StructType
 
+_log = logging.getLogger("exactlog.pipeline")
+
+_NUMBER: Final = re.compile(r"[-+]?[0-9]*\.?[0-9]+([eE][-+]?[0-9]+)?")
 STATE: Final = "_exactlog"
 BATCH: Final = "batch"
 _STAGING: Final = "staging-"
@@ -174,6 +179,7 @@ class _Directory:
         self._state = path / STATE
         self._lock: DirectoryLock | None = None
         self._last: _Manifest | None = None
+        self._unchecked_texts: set[str] = set()  # The string partition columns that have had no warning.
         self._reached: dict[tuple[str, int], ExportedUpTo] = {}
         self._staging = ""
         self._schema = ""
@@ -201,6 +207,9 @@ class _Directory:
         self._lock = self._lock or DirectoryLock(str(self._state))
         self._schema = columns.written_type.json()
         self._is_by_date = bool(columns.partition_by)
+        self._unchecked_texts = {
+            name for name in partition_by if columns.written_type[name].dataType.typeName() == "string"
+        }
         self._recover()
         if self._last is not None:
             require_only_new_fields(self._path, _columns_of(self._last), columns.written_type, can_widen=False)
@@ -244,6 +253,19 @@ class _Directory:
         self._finish(manifest)
         self._last, self._reached = manifest, state
         self._begin()
+        self._warn_of_numbers(files)
+
+    def _warn_of_numbers(self, files: Sequence[WrittenFile]) -> None:
+        """Warn once for each string column whose directory names a reader would take for numbers."""
+        for name, text in (pair for file in files for pair in file.partition_values.items()):
+            if name in self._unchecked_texts and _NUMBER.fullmatch(text or ""):
+                self._unchecked_texts.remove(name)
+                _log.warning(
+                    "readers infer a partition's type from its directory name, so they may read the text %r in column "
+                    "%s as a number; give the reader a schema, or export a Delta or Iceberg table",
+                    text,
+                    name,
+                )
 
     def maintain(self) -> None:
         """Do nothing, because a batch cannot be replaced atomically."""

@@ -15,6 +15,7 @@ from msgspec.structs import replace
 from exactlog.core.log.positions import ChangeKind, LogChange, PartitionHistory, ReadPosition, check_position
 from exactlog.core.model.ids import TopicPartition
 from exactlog.pipeline.export.plan import ExportedUpTo, LogPart, find_change, rejection, remaining_part
+from exactlog.pipeline.export.value_options import require_earlier_options
 from exactlog.pipeline.read.lost_records import LostRange
 from exactlog.pipeline.read.source import Extent
 
@@ -33,6 +34,7 @@ class ExportPositions:
         exported: returns the target's progress for a topic id and partition.
         is_newest: whether the current log is read, rather than a past version.
         fail_on_data_loss: whether to fail if a position cannot be resumed.
+        option_bits: the value options of the run (see `value_options`), or None if it keeps values as bytes.
 
     Attributes:
         stored: the offset of each key as this run last saw it in the target, or None.
@@ -41,7 +43,12 @@ class ExportPositions:
     """
 
     def __init__(
-        self, exported: Callable[[str, int], ExportedUpTo | None], *, is_newest: bool, fail_on_data_loss: bool
+        self,
+        exported: Callable[[str, int], ExportedUpTo | None],
+        *,
+        is_newest: bool,
+        fail_on_data_loss: bool,
+        option_bits: int | None = None,
     ) -> None:
         self.stored: dict[Key, int | None] = {}
         self.pending: dict[Key, ExportedUpTo] = {}
@@ -49,6 +56,7 @@ class ExportPositions:
         self._exported = exported
         self._is_newest = is_newest
         self._fail_on_data_loss = fail_on_data_loss
+        self._option_bits = option_bits
         self._began: dict[Key, ExportedUpTo] = {}  # Where this run began the partitions that have no progress.
         self._names: dict[str, tuple[Key, ExportedUpTo]] = {}
         self._planned: dict[TopicPartition, tuple[Key, ReadPosition, PartitionHistory, int]] = {}
@@ -59,9 +67,11 @@ class ExportPositions:
         histories: Mapping[TopicPartition, PartitionHistory],
         topic_ids: Mapping[str, str],
     ) -> list[LogPart]:
-        """Return the ranges that remain to be exported. Raises the errors of `remaining_part`."""
+        """Return the ranges that remain to be exported. Raises `SchemaDiffersError`, or as `remaining_part`."""
         self.pending, self._planned = {}, {}
         names = sorted({topic_partition.topic for topic_partition in extents} & topic_ids.keys())
+        for topic in {topic_partition.topic for topic_partition in extents}:
+            self._check_options(topic)
         known = {name for name in names if self._is_known(name, topic_ids[name])}
         parts = []
         for name, extent in extents.items():
@@ -77,6 +87,8 @@ class ExportPositions:
             progress[key] = ExportedUpTo.of(history.advance(position, upto.offset, stable_end=stable_end), upto.version)
             if topic_partition.topic in self._names:  # Repeated, so that it never depends on an expired version.
                 progress.update([self._names[topic_partition.topic]])
+            if self._option_bits is not None:
+                progress[_options_key(topic_partition.topic)] = ExportedUpTo(self._option_bits)
         return progress
 
     def committed(self, progress: Mapping[Key, ExportedUpTo]) -> None:
@@ -109,6 +121,10 @@ class ExportPositions:
         done = self._exported(*key)
         self.stored[key] = None if done is None else done.offset
         return done
+
+    def _check_options(self, topic: str) -> None:
+        if self._option_bits is not None and (stored := self._read(_options_key(topic))) is not None:
+            require_earlier_options(topic, stored=stored.offset, bits=self._option_bits)
 
     def _is_known(self, topic: str, topic_id: str) -> bool:
         """Return whether the target has recorded this topic, and otherwise have the next commit record it."""
@@ -161,6 +177,10 @@ class ExportPositions:
             start, end = end, done.position.end
         lost = LostRange(*topic_partition, start, end, change.kind.value)
         self.accept(lost, f"{_named(topic_partition)}: {change.reason}")
+
+
+def _options_key(topic: str) -> Key:
+    return f"options:{topic}", _NAME_PARTITION
 
 
 def _named(topic_partition: TopicPartition) -> str:

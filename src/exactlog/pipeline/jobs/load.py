@@ -2,12 +2,14 @@
 
 The whole file is one transaction of the Spark sink, written by this process. The sink's record (`batch_record`) is kept
 under a name that is derived from the topic and the file's name, and holds the fingerprints of the files loaded so far.
+Each fingerprint also has a hash of each directory above the file, because a file can be loaded from any of them.
 """
 
 import hashlib
-from collections.abc import Collection, Iterable
+from base64 import urlsafe_b64encode
+from collections.abc import Collection, Iterable, Sequence
 from itertools import chain
-from typing import TYPE_CHECKING
+from typing import TYPE_CHECKING, Final
 
 from msgspec import Struct
 from msgspec.structs import replace
@@ -24,6 +26,10 @@ from exactlog.pipeline.write.write_options import SINK_PREFIX, parse_write_optio
 
 if TYPE_CHECKING:
     import pyarrow as pa
+
+FOLDERS_MAX: Final = 8
+"""How many directories above a file are recorded. Their hashes must fit the offset metadata."""
+_FOLDER_HASH_LENGTH: Final = 4
 
 
 class LoadReport(Struct, frozen=True):
@@ -51,6 +57,7 @@ def load_records(
     name: str,
     contents: str,
     aliases: Collection[str] = (),
+    folders: Sequence[str] = (),
     is_new: bool = False,
     compression: Compression = Compression.NONE,
     transaction_timeout_ms: int | None = None,
@@ -61,7 +68,9 @@ def load_records(
         rows: batches with columns from `write_options.COLUMN_TYPES`. An error while reading them aborts the load.
         name: the file's name.
         contents: any text that identifies the file's contents and how they are read.
-        aliases: other names of the same file. It is skipped if these contents were loaded under one of them.
+        aliases: other names of the same file. It is skipped if these contents were loaded under one of them, from
+            the directories that `name` has.
+        folders: the names of the directories above the file, from the root down.
         is_new: whether to load contents that differ from those loaded under this name.
 
     Raises:
@@ -80,11 +89,12 @@ def load_records(
     recorded = transaction.recorded.get(topic)
     if recorded is not None:
         options = replace(options, txn_version=recorded.version + 1)
-    is_recorded = recorded is not None and fingerprint(contents) in recorded.inputs.values()
-    if is_recorded or (aliases and fingerprint(contents) in _loaded_as(connection, topic, aliases)):
+    own = _fingerprint(contents, folders)
+    is_recorded = recorded is not None and _includes(recorded.inputs.values(), own, depth=0)
+    if is_recorded or (aliases and _includes(_loaded_as(connection, topic, aliases), own, depth=name.count("/"))):
         # Apache Kafka deletes an old record, and a regular load of a directory would then write this file again. An
         # empty batch renews the record.
-        write_alone(options, transaction, [], batch_input=None if is_recorded else fingerprint(contents))
+        write_alone(options, transaction, [], batch_input=None if is_recorded else own)
         return LoadReport(topic, 0, is_skipped=True, skipped_files=1)
     if recorded is not None and not is_new:
         raise InputChangedError(
@@ -93,8 +103,23 @@ def load_records(
             hint="To add all records of this file to those loaded earlier, pass --new.",
         )
     batches = chain([] if first is None else [first], batches)
-    outcome = write_alone(options, transaction, batches, batch_input=fingerprint(contents))
+    outcome = write_alone(options, transaction, batches, batch_input=own)
     return LoadReport(topic, sum(written.count for written in outcome.written), is_skipped=False)
+
+
+def _fingerprint(contents: str, folders: Sequence[str]) -> str:
+    """Hash the contents, and after an `@` the directories, nearest first."""
+    hashes = (hashlib.sha256(each.encode(errors="surrogateescape")).digest() for each in folders[::-1][:FOLDERS_MAX])
+    return (
+        f"{fingerprint(contents)}@{''.join(urlsafe_b64encode(each).decode()[:_FOLDER_HASH_LENGTH] for each in hashes)}"
+    )
+
+
+def _includes(fingerprints: Iterable[str], own: str, *, depth: int) -> bool:
+    """Return whether a fingerprint has the same contents and `depth` nearest directories. Older ones have none."""
+    contents, _, folders = own.partition("@")
+    prefix = f"{contents}@{folders[: depth * _FOLDER_HASH_LENGTH]}"
+    return any(each == contents or each.startswith(prefix) for each in fingerprints)
 
 
 def _app_id(topic: str, name: str) -> str:

@@ -156,6 +156,14 @@ def test_java_library_reads_nested_added_and_widened_columns(table, start):
     assert (rows[0]["key"], rows[0]["headers"], rows[0]["date"]) == ("6b", [{"name": "h", "value": "76"}], "1970-01-01")
 
 
+def test_new_table_without_a_location_is_rejected_by_a_sqlite_file(tmp_path):
+    with pytest.raises(InvalidOptionError, match="warehouse"):
+        Exporter(
+            iceberg_target("lake.orders", catalog=f"sqlite:///{tmp_path}/catalog.db"),
+            export_columns(WIDER, is_by_date=True),
+        )
+
+
 def test_table_opens_by_its_directory_without_the_catalog(table, start):
     export = start()
     export.commit(*records(0))

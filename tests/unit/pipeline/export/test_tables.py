@@ -203,6 +203,19 @@ def test_polars_reads_a_delta_table_without_its_replaced_and_uncommitted_files(k
     assert table.filter(pl.col("n") == 2).collect().rows() == [(2, SHOPS[2])]
 
 
+def test_text_partition_that_readers_take_for_a_number_is_reported_once(tmp_path, caplog):
+    with closing(Parquet(tmp_path).target(partition_by=["n", "shop"])) as target:
+        Exporter(target, columns_of()).commit(record(1, shop="x"), record(2, shop="01234"), record(3, shop="1234"))
+
+    assert ["'01234' in column shop" in message for message in caplog.messages] == [True]
+
+
+@pytest.mark.parametrize("name", ["a%20b", "C:\\lake"])
+def test_delta_path_that_the_library_misreads_is_rejected(tmp_path, name):
+    with pytest.raises(InvalidOptionError):
+        Delta(tmp_path / name).target()
+
+
 def test_duckdb_reads_the_partitioned_parquet_files(tmp_path):
     with closing(Parquet(tmp_path).target(partition_by=["shop"])) as target:
         Exporter(target, columns_of()).commit(*(record(n, shop=shop) for n, shop in enumerate(SHOPS)))

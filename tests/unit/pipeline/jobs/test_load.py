@@ -197,6 +197,24 @@ def test_equal_files_in_one_directory_tree_are_both_loaded(broker, topic, load, 
     assert committed_values(broker.bootstrap_servers, topic) == [b"1", b"1"]
 
 
+def test_equal_file_in_another_directory_is_not_taken_for_a_loaded_one(broker, topic, load, tmp_path):
+    write_tree(tmp_path, {"in/day=1/p.jsonl": "{}", "in/day=2/p.jsonl": "{}"})
+    load(tmp_path / "in/day=1")
+    (tmp_path / "in").rename(tmp_path / "moved")
+
+    assert [load(tmp_path / "moved")["records"] for _ in range(2)] == [1, 0]
+    assert committed_values(broker.bootstrap_servers, topic) == [b'{"day":"2"}', b"{}"]
+
+
+def test_hint_for_one_column_of_decimal_commas_loads_it(broker, topic, load, tmp_path):
+    write_tree(tmp_path, {"a.csv": "price\n12,50\n13,75\n"})
+
+    assert "--separator ';'" in load(tmp_path / "a.csv", "--decimal-comma")["hint"]
+    load(tmp_path / "a.csv", "--decimal-comma", "--separator", ";")
+
+    assert committed_values(broker.bootstrap_servers, topic) == [b'{"price":12.50}', b'{"price":13.75}']
+
+
 def test_bad_file_in_a_directory_is_named_and_the_load_resumes_there(broker, topic, load, tmp_path):
     write_tree(tmp_path, {"1.jsonl": "1", "2.jsonl.gz": "2", "3.jsonl": "3"})
     whole = (tmp_path / "2.jsonl.gz").read_bytes()

@@ -1,0 +1,47 @@
+"""Notices a run that omits a value option of the earlier runs, which would write other cells for the same values.
+
+A target stores the options of each topic as bits, in the progress of the key `("options:TOPIC", -1)`. Users may add or
+correct an option, as the advice about corrupt values tells them to. Only `unwrap` changes what a row is.
+"""
+
+from typing import Final
+
+from exactlog.pipeline.export.target import SchemaDiffersError
+from exactlog.pipeline.typed.value_conventions import ValueFormat
+
+_UNWRAP: Final = 1
+_FLAGS: Final = {
+    _UNWRAP: "--unwrap",
+    2: "--date-format",
+    4: "--timestamp-format",
+    8: "--time-zone",
+    16: "--decimal-comma or --thousands-comma",
+    32: "--null",
+}
+
+
+def option_bits(stated: ValueFormat) -> int:
+    """Return the bits of the options that are set."""
+    given = (
+        stated.unwrap,
+        stated.date_format,
+        stated.timestamp_format,
+        stated.time_zone,
+        stated.has_comma,
+        stated.nulls,
+    )
+    return sum(bit for bit, value in zip(_FLAGS, given, strict=True) if value)
+
+
+def require_earlier_options(topic: str, *, stored: int, bits: int) -> None:
+    """Raise `SchemaDiffersError` if a run omits an option that the stored bits have, or adds `unwrap`."""
+    if omitted := [flag for bit, flag in _FLAGS.items() if bit & stored & ~bits]:
+        raise SchemaDiffersError(
+            f"earlier runs exported topic {topic} with {', '.join(omitted)}, unlike this run",
+            hint="Pass the options of the earlier runs, or export into another directory.",
+        )
+    if bits & ~stored & _UNWRAP:
+        raise SchemaDiffersError(
+            f"earlier runs exported topic {topic} without --unwrap, so the target's rows are not those of the source",
+            hint="Export into another directory.",
+        )
