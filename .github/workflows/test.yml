@@ -15,16 +15,20 @@ jobs:
     if: github.event_name == 'push' || github.event_name == 'pull_request'
     runs-on: ubuntu-latest
     timeout-minutes: 25
+    strategy:
+      fail-fast: false
+      matrix:
+        python: ["3.11", "3.12", "3.13"]
     steps:
       - uses: actions/checkout@v4
       - uses: actions/setup-python@v5
         with:
-          python-version: "3.11"
+          python-version: ${{ matrix.python }}
       - uses: actions/setup-java@v4
         with:
           distribution: temurin
           java-version: "17"
-      - run: make test
+      - run: make test PYTHON=python${{ matrix.python }}
 
   test-full:
     if: github.event_name == 'schedule' || github.event_name == 'workflow_dispatch'
@@ -47,6 +51,7 @@ jobs:
           - spark-programs
           - spark
           - demo
+          - deploy
           - peers
           - core
           - files-engine
@@ -65,4 +70,12 @@ jobs:
       # Ubuntu restricts the user namespaces in which a test partitions the network without root.
       - if: matrix.part == 'failover'
         run: sudo sysctl kernel.apparmor_restrict_unprivileged_userns=0
-      - run: make test-full PART=${{ matrix.part }}
+      - if: matrix.part != 'deploy'
+        run: make test-full PART=${{ matrix.part }}
+      - if: matrix.part == 'deploy'
+        uses: mamba-org/setup-micromamba@v2
+      - if: matrix.part == 'deploy'
+        run: |
+          sudo apt-get update
+          sudo apt-get install --yes buildah debootstrap debian-archive-keyring
+          sudo env "PATH=$PATH" CI=true make test-full PART=deploy

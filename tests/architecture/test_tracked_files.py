@@ -47,6 +47,12 @@ def test_every_relative_link_points_to_an_existing_file() -> None:
     assert broken == []
 
 
+def test_every_test_that_the_guarantees_name_exists() -> None:
+    named = re.findall(r"`(\w+/[\w/.]*)`", (PROJECT / "docs" / "guarantees.md").read_text())
+
+    assert [name for name in named if name != "tests/" and not (PROJECT / "tests" / name).exists()] == []
+
+
 def test_documentation_index_lists_every_page() -> None:
     docs = PROJECT / "docs"
     indexes = [page for page in markdown_pages() if page.is_relative_to(docs) and page.name == "README.md"]

@@ -373,7 +373,8 @@ def test_cuts_keep_the_versions_of_a_table_that_is_packed_meanwhile(tmp_path, ur
     table = open_table(tmp_path / "restored-0" / "topic=orders-part=0")
     assert [record.value for record in table.read(as_of_version=1_500)] == expected[:1_500]
     assert len(list((tmp_path / "restored-0").glob("*/_delta_log/*.compacted.json"))) == 2
-    for cut in list_cuts(url)[::7]:
+    cuts = list_cuts(url)  # A slower machine takes more of them.
+    for cut in cuts[:: max(1, len(cuts) // 6)]:
         verify_backup(url, cut=cut.cut)
 
 

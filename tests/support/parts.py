@@ -53,6 +53,7 @@ PARTS = (
     Part("spark-programs", ("pipeline/*",), "own Spark", is_serial=True),
     Part("spark", ("pipeline/*",), is_serial=True),
     Part("demo", ("demo/*", "packaging/*"), is_serial=True),
+    Part("deploy", ("deploy/*",), is_serial=True),
     Part("peers", trait="peer", is_serial=True),
     Part("core"),
 )

@@ -1,0 +1,36 @@
+# One exactlog broker. See docs/deploy.md.
+ARG BASE=debian:bookworm-slim
+
+FROM ${BASE} AS python
+RUN apt-get update \
+    && apt-get install --yes --no-install-recommends python3 ca-certificates \
+    && rm -rf /var/lib/apt/lists/*
+
+# The compiler builds the loops over records, which then run about 50 times faster.
+FROM python AS build
+RUN apt-get update && apt-get install --yes --no-install-recommends python3-venv python3-dev gcc libc6-dev
+WORKDIR /source
+COPY requirements/run.txt requirements/
+RUN python3 -m venv /venv && /venv/bin/pip install --require-hashes --no-deps -r requirements/run.txt
+COPY pyproject.toml hatch_build.py README.md LICENSE NOTICE ./
+COPY tools tools
+COPY src src
+RUN /venv/bin/pip install --no-deps --no-build-isolation . \
+    && /venv/bin/pip uninstall --yes mypy hatchling editables
+
+FROM python
+COPY --from=build /venv /venv
+RUN useradd --uid 10001 --user-group --no-create-home --home-dir /data exactlog \
+    && install -d -o exactlog -g exactlog /data
+USER 10001:10001
+WORKDIR /data
+VOLUME /data
+ENV PATH=/venv/bin:/usr/sbin:/usr/bin:/sbin:/bin \
+    EXACTLOG_DATA_DIR=/data/log \
+    EXACTLOG_HOST=0.0.0.0 \
+    EXACTLOG_ADVERTISED=127.0.0.1:9092
+EXPOSE 9092 8080
+HEALTHCHECK --interval=10s --start-period=30s \
+    CMD ["python3", "-c", "import socket; socket.create_connection(('127.0.0.1', 9092), 5)"]
+ENTRYPOINT ["exactlog"]
+CMD ["serve"]

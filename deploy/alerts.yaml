@@ -1,0 +1,53 @@
+# Prometheus alert rules for a scrape job named exactlog. See docs/deploy.md.
+groups:
+  - name: exactlog
+    rules:
+      - alert: ExactlogDown
+        expr: up{job="exactlog"} == 0
+        for: 1m
+        labels: {severity: critical}
+        annotations: {summary: The broker does not respond.}
+      - alert: ExactlogPartitionOffline
+        expr: kafka_controller_kafkacontroller_offlinepartitionscount{job="exactlog"} > 0
+        labels: {severity: critical}
+        annotations: {summary: A partition is offline. The broker's log has the reason.}
+      - alert: ExactlogCommitsFail
+        expr: increase(exactlog_rounds_refused_total[5m]) > 0
+        labels: {severity: critical}
+        annotations: {summary: The disk rejects writes.}
+      - alert: ExactlogDiskNearlyFull
+        expr: exactlog_disk_free_bytes / exactlog_disk_size_bytes < 0.1
+        for: 5m
+        labels: {severity: warning}
+        annotations: {summary: Less than a tenth of the disk is free.}
+      - alert: ExactlogTransactionStuck
+        expr: exactlog_transaction_age_seconds_max > 300
+        labels: {severity: warning}
+        annotations: {summary: An open transaction has held read_committed consumers back for five minutes.}
+      - alert: ExactlogCompactionFails
+        expr: increase(exactlog_compaction_failures_total[1h]) > 0
+        labels: {severity: warning}
+        annotations: {summary: A compaction has failed. The broker's log has the reason.}
+      - alert: ExactlogBackupOld
+        expr: exactlog_backup_age_seconds > 900
+        labels: {severity: warning}
+        annotations: {summary: The last good backup is more than 15 minutes old.}
+      - alert: ExactlogCertificateExpires
+        expr: exactlog_tls_certificate_expiry_timestamp_seconds - time() < 14 * 86400
+        labels: {severity: warning}
+        annotations: {summary: The broker's certificate expires within two weeks.}
+      - alert: ExactlogClusterHasNoLeader
+        expr: exactlog_cluster_has_leader == 0
+        for: 1m
+        labels: {severity: critical}
+        annotations: {summary: The member hears no leader.}
+      - alert: ExactlogMemberOutOfSync
+        expr: exactlog_cluster_in_sync_members < exactlog_cluster_members
+        for: 10m
+        labels: {severity: warning}
+        annotations: {summary: A member is not in sync. The cluster status names it.}
+      - alert: ExactlogEtcdUnavailable
+        expr: exactlog_cluster_etcd_available == 0
+        for: 1m
+        labels: {severity: critical}
+        annotations: {summary: The member cannot write to etcd.}

@@ -1,0 +1,34 @@
+# For `promtool test rules`. Every series is healthy for 20 minutes, and then is not.
+rule_files: [../../deploy/alerts.yaml]
+tests:
+  - interval: 1m
+    input_series:
+      - {series: 'exactlog_disk_size_bytes{job="exactlog"}', values: 100x40}
+      - {series: 'exactlog_cluster_members{job="exactlog"}', values: 3x40}
+      - {series: 'up{job="exactlog"}', values: 1x20 0x19}
+      - {series: 'kafka_controller_kafkacontroller_offlinepartitionscount{job="exactlog"}', values: 0x20 1x19}
+      - {series: 'exactlog_rounds_refused_total{job="exactlog"}', values: 0x20 1+1x19}
+      - {series: 'exactlog_disk_free_bytes{job="exactlog"}', values: 50x20 5x19}
+      - {series: 'exactlog_transaction_age_seconds_max{job="exactlog"}', values: 60x20 400x19}
+      - {series: 'exactlog_compaction_failures_total{job="exactlog"}', values: 0x20 1x19}
+      - {series: 'exactlog_backup_age_seconds{job="exactlog"}', values: 10x20 1000x19}
+      - {series: 'exactlog_tls_certificate_expiry_timestamp_seconds{job="exactlog"}', values: 9000000x20 90000x19}
+      - {series: 'exactlog_cluster_has_leader{job="exactlog"}', values: 1x20 0x19}
+      - {series: 'exactlog_cluster_in_sync_members{job="exactlog"}', values: 3x20 2x19}
+      - {series: 'exactlog_cluster_etcd_available{job="exactlog"}', values: 1x20 0x19}
+    promql_expr_test:
+      - {expr: ALERTS, eval_time: 20m, exp_samples: []}
+      - expr: count by (alertname) (ALERTS{alertstate="firing"})
+        eval_time: 35m
+        exp_samples:
+          - {labels: '{alertname="ExactlogDown"}', value: 1}
+          - {labels: '{alertname="ExactlogPartitionOffline"}', value: 1}
+          - {labels: '{alertname="ExactlogCommitsFail"}', value: 1}
+          - {labels: '{alertname="ExactlogDiskNearlyFull"}', value: 1}
+          - {labels: '{alertname="ExactlogTransactionStuck"}', value: 1}
+          - {labels: '{alertname="ExactlogCompactionFails"}', value: 1}
+          - {labels: '{alertname="ExactlogBackupOld"}', value: 1}
+          - {labels: '{alertname="ExactlogCertificateExpires"}', value: 1}
+          - {labels: '{alertname="ExactlogClusterHasNoLeader"}', value: 1}
+          - {labels: '{alertname="ExactlogMemberOutOfSync"}', value: 1}
+          - {labels: '{alertname="ExactlogEtcdUnavailable"}', value: 1}
