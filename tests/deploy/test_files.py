@@ -32,7 +32,7 @@ def test_compose_file_is_valid_and_the_broker_accepts_its_settings():
 
     config = load_config(environment=of_image | service["environment"])
 
-    assert (config.data_dir, config.http_port) == ("/data/log", 8080)
+    assert (config.data_dir, config.http_port) == (Path("/data/log"), 8080)
     assert {port["host_ip"] for port in service["ports"]} == {"127.0.0.1"}
 
 
