@@ -29,8 +29,8 @@ def test_released_checkpoint_and_exports_resume(spark, tmp_path, archive):
         rows = spark.readStream.format("exactlog").options(**where, topics="orders").load().select("offset", "row_seq")
         writer = rows.writeStream.foreachBatch(lambda batch, _: streamed.extend(map(tuple, batch.collect())))
         writer.trigger(availableNow=True).start(checkpointLocation=str(tmp_path / "checkpoint")).awaitTermination()
-        export_delta(spark, **where, target=tmp_path / "delta", schema="color STRING, id BIGINT")
-        export_parquet(spark, **where, target=tmp_path / "parquet", schema="infer")
+        export_delta(spark, **where, topics=["orders"], target=tmp_path / "delta", schema="color STRING, id BIGINT")
+        export_parquet(spark, **where, topics=["orders"], target=tmp_path / "parquet", schema="infer")
 
     expected = [{"id": 1, "color": None}, {"id": 2, "color": "red"}]
     files = spark.read.option("mergeSchema", "true").parquet(str(tmp_path / "parquet")).toArrow()

@@ -9,7 +9,6 @@ import logging
 import time
 from collections.abc import Callable, Iterator, Mapping, Sequence
 from concurrent.futures import ThreadPoolExecutor
-from contextlib import suppress
 from datetime import UTC, datetime
 from functools import partial
 from pathlib import Path
@@ -22,7 +21,6 @@ from pyiceberg.catalog import Catalog
 from pyiceberg.exceptions import (
     CommitFailedException,
     ForbiddenError,
-    NamespaceAlreadyExistsError,
     NoSuchNamespaceError,
     NoSuchTableError,
     TableAlreadyExistsError,
@@ -236,8 +234,11 @@ class IcebergTarget:
         with library_errors(f"create the table {address}"):
             try:
                 if not catalog.namespace_exists(identifier[:-1]):
-                    with suppress(NamespaceAlreadyExistsError):
-                        catalog.create_namespace(identifier[:-1])
+                    catalog.create_namespace(identifier[:-1])
+            except Exception:  # If another run was first, a SQL catalog raises its database's own error.
+                if not catalog.namespace_exists(identifier[:-1]):
+                    raise
+            try:
                 catalog.create_table(
                     identifier,
                     schema,

@@ -3,6 +3,7 @@
 import json
 import os
 import shutil
+import sqlite3
 from contextlib import ExitStack, closing
 from datetime import UTC, datetime, timedelta
 from pathlib import Path
@@ -154,6 +155,19 @@ def test_java_library_reads_nested_added_and_widened_columns(table, start):
         {"n": "1.5", "inner": {"a": None, "tags": None, "b": "new"}, "price": None, "names": None},
     ]
     assert (rows[0]["key"], rows[0]["headers"], rows[0]["date"]) == ("6b", [{"name": "h", "value": "76"}], "1970-01-01")
+
+
+def test_namespace_that_another_run_creates_at_the_same_moment_is_used(table, start, monkeypatch):
+    create = SqlCatalog.create_namespace
+
+    def create_second(*arguments):
+        create(*arguments)
+        raise sqlite3.IntegrityError("UNIQUE constraint failed")
+
+    monkeypatch.setattr(SqlCatalog, "create_namespace", create_second)
+    start().commit(*records(0))
+
+    assert table.rows().num_rows == 1
 
 
 def test_new_table_without_a_location_is_rejected_by_a_sqlite_file(tmp_path):
