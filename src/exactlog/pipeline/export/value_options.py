@@ -1,7 +1,7 @@
 """Notices a run that omits a value option of the earlier runs, which would write other cells for the same values.
 
 A target stores the options of each topic as bits, in the progress of the key `("options:TOPIC", -1)`. Users may add or
-correct an option, as the advice about corrupt values tells them to. Only `unwrap` changes what a row is.
+correct an option, as the advice about corrupt values suggests. Only `unwrap` changes what a row is.
 """
 
 from typing import Final

@@ -28,7 +28,7 @@ if TYPE_CHECKING:
     import pyarrow as pa
 
 FOLDERS_MAX: Final = 8
-"""How many directories above a file are recorded. Their hashes must fit the offset metadata."""
+"""The number of recorded directories above a file. Their hashes must fit the offset metadata."""
 _FOLDER_HASH_LENGTH: Final = 4
 
 
