@@ -213,7 +213,7 @@ $(VENV)/.dev: requirements/dev.txt $(VENV)/.run
 	@touch $@
 
 $(VENV)/.full: requirements/full.txt $(VENV)/.dev
-	@echo "Installing Playwright and schemathesis into $(VENV)"
+	@echo "Installing the tools of the full tier into $(VENV)"
 	@$(INSTALL_LOCKED) requirements/full.txt
 	@touch $@
 

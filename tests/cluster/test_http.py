@@ -52,6 +52,19 @@ def until_definite(send):
 
 
 @pytest.mark.quick
+@pytest.mark.slow
+def test_redirect_keeps_the_path_prefix_and_a_follower_responds_to_preflights():
+    origin = {"Origin": "https://app.example"}
+    config = FAST | {"http.path.prefix": "/kafka", "http.cors.origins": origin["Origin"]}
+    with Cluster(config=config, http=True) as running:
+        node_id = a_follower(running)
+        wait_until(lambda: is_ready(running, node_id))
+        follower, path = http(running, node_id), "/kafka/api/v1/topics"
+
+        assert follower.get(path).headers["location"] == running.http_url(running.leader) + path
+        assert follower.request("OPTIONS", path, None, origin | {"Access-Control-Request-Method": "GET"}).status == 204
+
+
 def test_follower_serves_reads_and_redirects_everything_else(cluster):
     leader, follower = http(cluster, cluster.leader), http(cluster, a_follower(cluster))
     for count in range(1, 4):

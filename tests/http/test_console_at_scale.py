@@ -25,7 +25,7 @@ def http(browser, tmp_path_factory):
 
 @pytest.fixture(scope="module")
 def console_url(http, tmp_path_factory):
-    location = f"location /tools/kafka/ {{ proxy_pass {http.url}/; proxy_set_header Host $http_host; }}"
+    location = f"location /tools/kafka/ {{ proxy_pass {http.url}/; }}"
     with proxy(tmp_path_factory.mktemp("nginx"), location) as url:
         yield f"{url}/tools/kafka/"
 

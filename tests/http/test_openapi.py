@@ -1,6 +1,8 @@
-"""The OpenAPI document, and fuzzing against it with schemathesis."""
+"""The OpenAPI document, a client that is generated from it, and fuzzing against it with schemathesis."""
 
+import importlib.util
 import json
+import os
 import re
 import subprocess
 import sys
@@ -44,6 +46,31 @@ def test_document_describes_the_routes_and_its_references_resolve(http):
     assert set(re.findall(r'"#/components/schemas/(\w+)"', reply.body.decode())) == set(
         document["components"]["schemas"]
     )
+
+
+def test_document_has_no_construct_that_stops_client_generators(http):
+    reply = http.get("/openapi.json")
+
+    assert b"prefixItems" not in reply.body
+    assert "default" not in reply.json["components"]["schemas"]["RecordInput"]["properties"]["headers"]
+
+
+@pytest.mark.peer
+def test_client_of_openapi_python_client_writes_and_reads(http, tmp_path):
+    with skip_without_peer():
+        if importlib.util.find_spec("openapi_python_client") is None:
+            raise PeerMissingError("openapi-python-client is not installed; make test-full installs it")
+    (tmp_path / "openapi.json").write_bytes(http.get("/openapi.json").body)
+    (tmp_path / "config.json").write_text('{"post_hooks": []}')  # they only format the code
+    generate = "generate --path openapi.json --config config.json --meta none --output-path generated --fail-on-warning"
+    program = Path(__file__).with_name("generated_client_program.py")
+    search_path = os.pathsep.join([str(tmp_path), *sys.path])
+
+    for arguments in (["-m", "openapi_python_client", *generate.split()], [program, http.url]):
+        environment = os.environ | {"PYTHONPATH": search_path, "NO_PROXY": "127.0.0.1"}
+        command = [sys.executable, *arguments]
+        result = subprocess.run(command, cwd=tmp_path, env=environment, capture_output=True, text=True, check=False)
+        assert result.returncode == 0, result.stdout + result.stderr
 
 
 @pytest.mark.peer

@@ -253,6 +253,19 @@ def test_each_user_has_its_own_idempotency_keys(broker, admin, user_with):
     assert [(reply.status, reply.json["replayed"]) for reply in replies] == [(201, False), (201, False), (201, True)]
 
 
+def test_one_of_two_users_from_the_same_offset_commits(broker, admin, user_with):
+    topic = admin.create_topic()
+    needs = [("WRITE", TOPIC), ("READ", TOPIC), ("WRITE", ID), ("READ", GROUP)]
+    offset = {"group": topic.name, "topic": topic.name, "partition": 0, "offset": 1, "expected_offset": None}
+    step = {"records": [{"topic": topic.name, "value": "out"}], "offsets": [offset]}
+    first, second = (Https(broker, user_with(*needs)) for _ in range(2))
+
+    replies = [http.run(step) for http in (first, second)]
+
+    assert [(reply.status, reply.json.get("current_offset")) for reply in replies] == [(201, None), (409, 1)]
+    assert second.values(topic.name) == ["out"]
+
+
 def test_client_certificate_identifies_an_http_client():
     security = Security(USERS, protocol="SSL", acls=True)
     with Broker(http=True, config=QUICK, security=security) as broker:
@@ -266,7 +279,7 @@ def test_client_certificate_identifies_an_http_client():
 
 def test_denials_are_logged_and_an_allowed_request_is_not(caplog):
     config = {"listeners": "PLAINTEXT://:0", "acl.enabled": True, "allow.everyone.if.no.acl.found": True}
-    caplog.set_level(logging.INFO, "exactlog.broker.security.failures")
+    caplog.set_level(logging.INFO, "exactlog.broker.security.audit")
     with Broker(config=config, http=True) as broker, SecureClient(broker.port) as client:
         http = Http(broker.http_url)
         http.post("topics", {"name": "payroll"})

@@ -15,6 +15,7 @@ from msgspec import Struct
 from exactlog.broker.api_table import ADVERTISED_VERSIONS, API_TABLE, Handler, Response
 from exactlog.broker.apis.api_versions import unsupported_version_response
 from exactlog.broker.faults.response_faults import Call, ResponseFaults
+from exactlog.broker.handling.auditing import audited
 from exactlog.broker.rejection_log import log_rejection
 from exactlog.broker.request_context import RequestContext, ResponseFormat, ResponseSlot, abandon_requests
 from exactlog.broker.request_limits import MentionLimit, entries_for_all_resources, mention_limit_of
@@ -196,9 +197,10 @@ class Dispatcher:
                 return None
             raise DecodeError(f"API {header.api_key} version {header.api_version} is not supported")
         request = APIS[header.api_key].request
+        handler = self._handlers.get(api.key, api.handler)
         route = _Route(
             decoder(request, header.api_version, entries_max=REQUEST_ENTRIES_MAX),
-            self._handlers.get(api.key, api.handler),
+            audited(api.key, handler) if self._broker.access.audit.is_on else handler,
             ResponseFormat(
                 encoder(APIS[header.api_key].response, header.api_version),
                 RESPONSE_HEADERS[response_header_version(header.api_key, header.api_version)],

@@ -7,12 +7,12 @@ from typing import Protocol
 
 from msgspec import Struct
 
-from exactlog.broker.security.failures import log_denial
 from exactlog.broker.services import Address, BrokerServices, ClusterView
 from exactlog.core.codec.message_schema import Message
 from exactlog.core.codec.wire_types import Buffer
 from exactlog.core.model.authorization import CLUSTER_NAME, Operation, Requester, ResourceType
 from exactlog.core.protocol.headers import RequestHeader
+from exactlog.core.security.needs import Need
 from exactlog.network import RequestSource
 
 _logger = logging.getLogger(__name__)
@@ -54,20 +54,25 @@ class RequestContext(Struct, eq=False):
     _form: ResponseFormat
 
     def allows(self, operation: Operation, resource_type: ResourceType, name: str) -> bool:
-        """Return whether the authorizer allows the client to perform this operation, and log a denial."""
+        """Return whether the authorizer allows the client to perform this operation, and report a denial."""
         if self.broker.allows_everything:
             return True
-        requester = self._requester()
+        requester = self.requester()
         if self.broker.authorizer.is_allowed(requester, operation, resource_type, name):
             return True
-        log_denial(requester, operation, resource_type, name)
+        self.broker.access.audit.denial(requester, self.listener, Need(operation, resource_type, name))
         return False
 
-    def allows_on_cluster(self, operation: Operation) -> bool:
-        """Check a cluster permission that a narrower one can replace. Its absence is not logged as a denial."""
-        return self.broker.allows_everything or self.broker.authorizer.is_allowed(
-            self._requester(), operation, ResourceType.CLUSTER, CLUSTER_NAME
+    def would_allow(self, operation: Operation, resource_type: ResourceType, name: str) -> bool:
+        """Check a permission whose absence does not fail the request, as in a listing. No denial is reported."""
+        broker = self.broker
+        return broker.allows_everything or broker.authorizer.is_allowed(
+            self.requester(), operation, resource_type, name
         )
+
+    def allows_on_cluster(self, operation: Operation) -> bool:
+        """Check a cluster permission that a narrower one can replace. No denial is reported."""
+        return self.would_allow(operation, ResourceType.CLUSTER, CLUSTER_NAME)
 
     def permissions(self) -> Hashable:
         """Return a value that stays equal for as long as the client's permissions are certain to be the same."""
@@ -75,18 +80,21 @@ class RequestContext(Struct, eq=False):
             return None
         acls = self.broker.access.authorizer
         return (
-            object() if acls is None else (acls.revision, self._requester())
+            object() if acls is None else (acls.revision, self.requester())
         )  # a custom authorizer may change any time
 
-    def _requester(self) -> Requester:
+    def requester(self) -> Requester:
+        """Return the client as the authorizer sees it."""
         return Requester(self._connection.principal, self._connection.peer.host, self.client_id)
 
     def allows_any_topic(self, operation: Operation) -> bool:
         """Return whether the client may perform the operation on some topic. With ACLs, it need not exist yet."""
         acls = self.broker.access.authorizer
         if acls is None:
-            return any(self.allows(operation, ResourceType.TOPIC, each.name) for each in self.broker.topics.topics())
-        return acls.allows_any(self._requester(), operation, ResourceType.TOPIC)
+            return any(
+                self.would_allow(operation, ResourceType.TOPIC, each.name) for each in self.broker.topics.topics()
+            )
+        return acls.allows_any(self.requester(), operation, ResourceType.TOPIC)
 
     def advertised(self) -> Address:
         """Return this broker's address for the clients of the request's listener."""
@@ -142,6 +150,16 @@ class RequestContext(Struct, eq=False):
     def skip(self) -> None:
         """Complete the request without a response (Produce with acks=0)."""
         self._reply.skip()
+
+    def watch_response(self, callback: Callable[[Message], None]) -> None:
+        """Make `respond` pass the response to the callback before it sends it."""
+        form = self._form
+
+        def encode(response: Message) -> list[Buffer]:
+            callback(response)
+            return form.encode(response)
+
+        self._form = ResponseFormat(encode, form.header)
 
     def count_deferred(self, byte_count: int) -> None:
         """Count bytes of a request that is deferred for a coordinator. Too many pause reading the connection."""

@@ -3,7 +3,7 @@
 import asyncio
 import logging
 import re
-from collections.abc import Iterable
+from collections.abc import Iterable, Mapping
 from time import perf_counter
 from typing import Final
 
@@ -18,7 +18,7 @@ from exactlog.broker.services import BrokerServices
 from exactlog.core.model.authorization import ANONYMOUS
 from exactlog.core.model.errors import ExactlogError
 from exactlog.core.model.metrics import Counter, Histogram
-from exactlog.http import monitoring, openapi
+from exactlog.http import cors, monitoring, openapi, proxy
 from exactlog.http.activity import Activity
 from exactlog.http.api import ENDPOINTS, PREFIX
 from exactlog.http.authentication import Authenticator
@@ -27,7 +27,7 @@ from exactlog.http.cluster_routing import check_users_are_current, serve_as_memb
 from exactlog.http.console import pages
 from exactlog.http.console.rendering import error_page
 from exactlog.http.exchange import ClientGoneError, Exchange, Handler, ServerState, problem_response
-from exactlog.http.guard import SECURITY_HEADERS, check_request
+from exactlog.http.guard import SECURITY_HEADERS, check_host, check_origin
 from exactlog.http.limits import REQUESTS_IN_FLIGHT_MAX
 from exactlog.http.local_connection import LocalBroker
 from exactlog.http.pacing import Pacer
@@ -57,6 +57,9 @@ class Application:
         self._broker = broker
         self._filesystem = filesystem
         self.authenticator = Authenticator(services)
+        self._root = services.config.http_root
+        self._cors_headers = cors.headers_by_origin(services.config.http_cors_origins)
+        self._has_warned_of_proxy = False
         self._routes = _compile(ROUTES)
         self._instruments: dict[tuple[str, str, int], tuple[Counter, Histogram]] = {}
         services.metrics.gauge(
@@ -71,21 +74,22 @@ class Application:
         """Handle one request."""
         began, status = perf_counter(), 0
         method = route = _UNMATCHED
+        headers = dict(scope["headers"])
+        cors_headers = self._cors_headers.get(headers.get(b"origin"), ())
 
         async def send_secured(message: Message) -> None:
             nonlocal status
             if message["type"] == "http.response.start":
                 status = message["status"]
-                message["headers"] = [*message["headers"], *SECURITY_HEADERS]
+                message["headers"] = [*message["headers"], *SECURITY_HEADERS, *cors_headers]
             await send(message)
 
         caller = self.caller(Peer(*(scope["client"] or ("unknown", 0))))
-        exchange = Exchange(self.state, caller, scope, dict(scope["headers"]), receive, send_secured)
+        exchange = Exchange(self.state, caller, scope, headers, receive, send_secured)
         self.state.requests_in_flight += 1
         try:
             try:
-                await self._admit(exchange)
-                route, handler = self._find_handler(exchange)
+                route, handler = await self._route(exchange, is_origin_allowed=bool(cors_headers))
                 method = scope["method"]
                 self._check_load(route)
                 cluster = self._services.cluster
@@ -110,10 +114,32 @@ class Application:
             if status:
                 self._measure(method, route, status, perf_counter() - began)
 
+    async def _route(self, exchange: Exchange, *, is_origin_allowed: bool) -> tuple[str, Handler]:
+        """Admit the request, and return its route's template and its handler."""
+        method, headers = exchange.scope["method"], exchange.headers
+        proxy.apply_prefix(exchange.scope, headers, self._root)
+        self._guard(method, headers, is_origin_allowed=is_origin_allowed)
+        if is_origin_allowed and cors.is_preflight(method, headers):
+            return cors.PREFLIGHT_ROUTE, cors.preflight
+        await self._admit(exchange)
+        return self._find_handler(exchange)
+
+    def _guard(self, method: str, headers: Mapping[bytes, bytes], *, is_origin_allowed: bool) -> None:
+        """Check the request's host and origin."""
+        if not self.authenticator.is_required:
+            check_host(headers)
+            if not self._has_warned_of_proxy and proxy.is_proxied(headers):
+                self._has_warned_of_proxy = True
+                _logger.warning(
+                    "NO AUTHENTICATION on HTTP, and a request came through a proxy: anyone whom the proxy admits can "
+                    "use the broker; set up users or http.token"
+                )
+        if not is_origin_allowed:
+            check_origin(method, headers)
+
     async def _admit(self, exchange: Exchange) -> None:
-        """Check the request's origin, and give its caller the client's identity. Health probes stay anonymous."""
+        """Give the request's caller the client's identity. Health probes stay anonymous."""
         scope, headers, caller = exchange.scope, exchange.headers, exchange.caller
-        check_request(scope["method"], headers, is_authenticated=self.authenticator.is_required)
         if scope["path"] not in _PROBES:
             certified = scope["state"].get("principal", ANONYMOUS)
             try:
@@ -175,8 +201,8 @@ def _error_response(exchange: Exchange, error: Exception) -> Response:
     return error_page(exchange, problem) if wants_page else problem_response(problem)
 
 
-async def _openapi(_: Exchange) -> Response:
-    return Response(openapi.document(), media_type="application/json")
+async def _openapi(exchange: Exchange) -> Response:
+    return Response(openapi.document(exchange.scope["root_path"]), media_type="application/json")
 
 
 ROUTES: Final[tuple[tuple[str, str, Handler], ...]] = (

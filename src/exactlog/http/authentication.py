@@ -8,7 +8,7 @@ from typing import Final
 
 from msgspec import Struct
 
-from exactlog.broker.security.failures import log_failure
+from exactlog.broker.security.audit import HTTP
 from exactlog.broker.services import BrokerServices
 from exactlog.core.config.broker_configs import BrokerConfig
 from exactlog.core.config.listeners import SecurityProtocol
@@ -16,6 +16,7 @@ from exactlog.core.model.authorization import ANONYMOUS
 from exactlog.core.security.credentials import Credential
 from exactlog.http.problems import ProblemError
 
+_FORWARDED_BYTES_MAX: Final = 200
 _CHALLENGE: Final = {"www-authenticate": 'Basic realm="exactlog", charset="UTF-8"'}  # makes a browser prompt
 
 
@@ -49,6 +50,7 @@ class Authenticator:
     def __init__(self, services: BrokerServices) -> None:
         config = services.config
         self._services = services
+        self._audit = services.access.audit
         self._token = config.http_token.encode()
         self._has_users = config.http_protocol.has_sasl
         needs_certificate = accepts_certificates(config) and config.ssl_client_auth == "required"
@@ -60,17 +62,32 @@ class Authenticator:
         if header is None or not (self._token or self._has_users):
             if self.is_required and certified == ANONYMOUS:
                 raise _unauthenticated(services.config)
+            if certified != ANONYMOUS:
+                self._report_login(certified, "certificate", headers, host)
             return Identity(certified)
         name, secret = _parse(header)
         if self._token and hmac.compare_digest(secret, self._token):
+            self._report_login(ANONYMOUS, "token", headers, host)
             return Identity()
         user, password = _text(name), _text(secret)
         is_right = self._has_users and await services.access.passwords.check(user, password)
         if is_right and password and (credential := services.access.state.credential(user)):
+            self._report_login(f"User:{user}", "Basic", headers, host)
             return Identity(f"User:{user}", credential)
-        log_failure(host, "HTTP", "invalid credentials", user if user in services.access.state.users else None)
+        known = user if user in services.access.state.users else None
+        self._audit.failed_login(host, HTTP, "invalid credentials", known, **_forwarded_for(headers))
         await asyncio.sleep(services.config.connection_failed_authentication_delay_ms / 1000)
         raise _unauthenticated(services.config)
+
+    def _report_login(self, principal: str, mechanism: str, headers: Mapping[bytes, bytes], host: str) -> None:
+        if self._audit.is_on:
+            self._audit.login(principal, host, HTTP, mechanism, **_forwarded_for(headers))
+
+
+def _forwarded_for(headers: Mapping[bytes, bytes]) -> dict[str, str]:
+    """Return the client's address according to a proxy, for the audit log. A proxy appends it to the client's text."""
+    claimed = headers.get(b"x-forwarded-for")
+    return {} if claimed is None else {"forwarded_for": claimed[-_FORWARDED_BYTES_MAX:].decode("latin-1")}
 
 
 def _parse(header: bytes) -> tuple[bytes, bytes]:

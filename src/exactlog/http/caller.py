@@ -7,7 +7,7 @@ from contextlib import asynccontextmanager, suppress
 from msgspec import Struct
 from msgspec.structs import replace
 
-from exactlog.broker.security.failures import log_denial
+from exactlog.broker.security.audit import HTTP
 from exactlog.broker.services import BrokerServices
 from exactlog.broker.topics.partition_lookup import OPENING_WAIT_S, closed_partitions, offline_reason
 from exactlog.broker.topics.topic_registry import Topic
@@ -18,6 +18,7 @@ from exactlog.core.model.authorization import BROKER_PRINCIPAL, Operation, Reque
 from exactlog.core.model.error_code import ErrorCode
 from exactlog.core.model.errors import NotFoundError, UnavailableError
 from exactlog.core.model.ids import TopicPartition
+from exactlog.core.security.needs import Need
 from exactlog.http.authentication import Identity
 from exactlog.http.limits import BROKER_TIMEOUT_MS
 from exactlog.http.local_connection import CLIENT_ID, LocalBroker, LocalConnection
@@ -88,9 +89,10 @@ class Caller(Struct, frozen=True):
         """Raise a 403 problem unless the authorizer allows the operation, or 401 if the password is no longer valid."""
         self.identity.check_is_current(self.services)
         if not self.allows(operation, resource_type, name):
-            log_denial(self._requester(), operation, resource_type, name)
+            need = Need(operation, resource_type, name)
+            self.services.access.audit.denial(self._requester(), HTTP, need)
             detail = f"{operation.name} on {resource_type.name.lower()} {name} is not allowed"
-            raise ProblemError(403, "not-allowed", detail)
+            raise ProblemError(403, "not-allowed", detail, hint=need.hint(self.identity.principal))
 
     def topic(self, name: str, operation: Operation, partition: int | None = None) -> Topic:
         """Return a topic, after checking the permission and that it exists. HTTP never creates topics implicitly."""

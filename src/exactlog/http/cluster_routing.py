@@ -8,6 +8,7 @@ from starlette.responses import Response
 from exactlog.broker.services import Membership
 from exactlog.core.model.errors import ExactlogError
 from exactlog.http.api import PREFIX
+from exactlog.http.cors import PREFLIGHT_ROUTE
 from exactlog.http.exchange import Exchange, Handler
 from exactlog.http.problems import ProblemError, as_problem, unavailable
 
@@ -25,7 +26,7 @@ _LEASE_POLL_S: Final = 0.005
 
 async def serve_as_member(membership: Membership, route: str, handler: Handler, exchange: Exchange) -> Response | None:
     """Run the handler, or raise a problem that sends the client to the leader or asks it to retry."""
-    if route in _ON_EVERY_MEMBER:
+    if route in _ON_EVERY_MEMBER or route == PREFLIGHT_ROUTE:
         return await handler(exchange)
     if not membership.is_follower:
         await _wait_for_lease(membership, exchange.caller.services.config.cluster_timeout_ms / 1000)
@@ -64,7 +65,8 @@ def _redirect(membership: Membership, exchange: Exchange) -> ProblemError:
     if leader.http_url is None:
         return unavailable(f"the leader, node {leader.node_id}, does not serve HTTP", "Set http.port on every member.")
     path, query = exchange.scope["raw_path"], exchange.scope["query_string"]
-    location = leader.http_url + (path + b"?" + query if query else path).decode("latin-1")
+    root = exchange.caller.services.config.http_root
+    location = leader.http_url + root + (path + b"?" + query if query else path).decode("latin-1")
     return ProblemError(
         307,
         "not-leader",

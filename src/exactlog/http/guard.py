@@ -4,6 +4,9 @@ Without authentication, the server listens on loopback, and the threat is a web 
 can send requests to this server under its own origin, which the `Origin` check rejects. It can also point its own host
 name at 127.0.0.1 (DNS rebinding), which the `Host` check rejects. With authentication, any host name is accepted,
 because the page has no credentials. The origin is still checked, because a browser resends them by itself.
+
+A proxy may replace `Host`, so two more headers show that a request comes from the server's own page:
+`Sec-Fetch-Site: same-origin` and `X-Forwarded-Host`. A page of another origin can set neither.
 """
 
 import ipaddress
@@ -36,23 +39,36 @@ def is_loopback(address: str) -> bool:
         return False
 
 
-def check_request(method: str, headers: Mapping[bytes, bytes], *, is_authenticated: bool) -> None:
-    """Raise a 403 problem unless the host and origin are allowed. `is_authenticated` says if clients must log in."""
+def check_host(headers: Mapping[bytes, bytes]) -> None:
+    """Raise a 403 problem unless the request is addressed to loopback."""
     host = headers.get(b"host", b"").lower()
-    if not is_authenticated and not _is_loopback_host(host):
+    if not _is_loopback_host(host):
         raise ProblemError(
             403,
             "not-allowed",
             f"the Host header {host.decode('latin-1')!r} does not name this machine",
             hint="Use localhost or 127.0.0.1, or set up users or http.token to allow other names.",
         )
-    origin = headers.get(b"origin")
-    is_foreign = origin is not None and origin.lower() not in {b"http://" + host, b"https://" + host}
-    if headers.get(b"sec-fetch-site", b"none") not in {b"none", b"same-origin"}:
+
+
+def check_origin(method: str, headers: Mapping[bytes, bytes]) -> None:
+    """Raise a 403 problem if a web page of another origin has sent the request."""
+    origin, site = headers.get(b"origin"), headers.get(b"sec-fetch-site", b"none")
+    if site == b"same-origin":
+        return
+    is_foreign = origin is not None and origin.lower() not in _own_origins(headers)
+    if site != b"none":
         # Another site may link to a page. It may not embed one, because even reads use up streams.
         is_foreign |= method != "GET" or headers.get(b"sec-fetch-dest") != b"document"
     if is_foreign:
-        raise ProblemError(403, "not-allowed", "requests from web pages of another origin are not allowed")
+        named = "another origin" if origin is None else f"the origin {origin.decode('latin-1')!r}"
+        hint = "Add the origin to http.cors.origins. If it is a proxy's, let the proxy send X-Forwarded-Host instead."
+        raise ProblemError(403, "not-allowed", f"requests from web pages of {named} are not allowed", hint=hint)
+
+
+def _own_origins(headers: Mapping[bytes, bytes]) -> set[bytes]:
+    hosts = (headers.get(b"host", b""), headers.get(b"x-forwarded-host", b"").partition(b",")[0].strip())
+    return {scheme + host.lower() for scheme in (b"http://", b"https://") for host in hosts if host}
 
 
 @lru_cache(maxsize=16)

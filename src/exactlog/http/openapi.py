@@ -34,9 +34,13 @@ _WRITE_ERRORS: Final = {
 }
 
 
+def document(root: str = "") -> bytes:
+    """Return the document as JSON. `root` is the path prefix under which the client reaches the server."""
+    return msgspec.json.encode({**_document(), "servers": [{"url": root}]} if root else _document())
+
+
 @cache
-def document() -> bytes:
-    """Return the document as JSON."""
+def _document() -> Json:
     kinds = [Problem, *(kind for each in ENDPOINTS for kind in (each.body, each.result) if isinstance(kind, type))]
     references, components = msgspec.json.schema_components(kinds, ref_template="#/components/schemas/{name}")
     schemas = dict(zip(kinds, references, strict=True))
@@ -45,7 +49,7 @@ def document() -> bytes:
         paths.setdefault(endpoint.path.replace(":path}", "}"), {})[endpoint.method.lower()] = _operation(
             endpoint, schemas
         )
-    return msgspec.json.encode(
+    described: Json = _simplified(
         {
             "openapi": "3.1.0",
             "info": {"title": "exactlog", "version": __version__, "description": "The HTTP API of an exactlog broker."},
@@ -60,6 +64,22 @@ def document() -> bytes:
             "security": [{}, {"token": []}, {"user": []}],
         }
     )
+    return described
+
+
+def _simplified(node: object) -> Any:  # noqa: ANN401  the result has the argument's shape
+    """Rewrite the parts of valid schemas that client generators cannot handle."""
+    if isinstance(node, list):
+        return [_simplified(each) for each in node]
+    if not isinstance(node, dict):
+        return node
+    schema = {name: _simplified(value) for name, value in node.items()}
+    if isinstance(members := schema.pop("prefixItems", None), list):
+        # A tuple becomes a list of fixed length. The last member's type must include the others'.
+        schema |= {"items": members[-1], "description": "A name, which is a string, and its value."}
+    if "anyOf" in schema and schema.get("default") in ([], {}):
+        del schema["default"]
+    return schema
 
 
 def _operation(endpoint: Endpoint, schemas: dict[Any, Json]) -> Json:

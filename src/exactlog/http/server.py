@@ -15,7 +15,7 @@ from uvicorn.protocols.http.httptools_impl import HttpToolsProtocol
 from uvicorn.server import ServerState
 
 from exactlog.broker.dispatch import Dispatcher
-from exactlog.broker.security.failures import log_failure
+from exactlog.broker.security.audit import HTTP
 from exactlog.broker.services import BrokerServices
 from exactlog.core.model.errors import ConfigError
 from exactlog.http.application import Application
@@ -40,6 +40,7 @@ class HttpServer:
         self, services: BrokerServices, dispatcher: Dispatcher, filesystem: Filesystem, *, connections_max: int
     ) -> None:
         self._config = services.config
+        self._audit = services.access.audit
         self._is_follower = services.is_follower
         self._connections_max = connections_max
         self._broker = LocalBroker(dispatcher)
@@ -98,7 +99,7 @@ class HttpServer:
             protocol,
             self._certificates.context(),
             on_established=lambda principal: protocol.app_state.update(principal=principal),
-            on_failed=lambda host, reason: log_failure(host, "HTTP", reason),
+            on_failed=lambda host, reason: self._audit.failed_login(host, HTTP, reason),
         )
 
     async def stop(self, *, drain_ms: int) -> None:

@@ -5,6 +5,7 @@ A file named `*.properties` is read as Kafka's `server.properties`, and any othe
 key's environment variable is `EXACTLOG_` plus its name in upper case with underscores: `EXACTLOG_FLUSH_MODE`.
 """
 
+import logging
 import os
 import re
 import tomllib
@@ -29,6 +30,8 @@ from exactlog.core.text.decoding import InputError, decode_text
 from exactlog.core.text.properties import parse_properties
 
 __all__ = ["BrokerConfig", "load_config"]
+
+_logger = logging.getLogger(__name__)
 
 ENVIRONMENT_PREFIX: Final = "EXACTLOG_"
 # Variables with the same prefix that are not broker configuration. Any other unknown one is rejected as a typo.
@@ -87,6 +90,8 @@ def load_config(
     config = validate_broker_config({name: setting.text for name, setting in settings.items()})
     if isinstance(config, InvalidConfig):
         raise ConfigError(_with_sources(config, settings), hint=config.hint)
+    if config.has_http and "http.token" in settings and not config.http_token:  # typically an unset shell variable
+        _logger.warning("http.token in %s is empty, so HTTP does not require a token", settings["http.token"].source)
     is_from_kafka = "data.dir" not in settings and config.data_dir is not None
     if is_from_kafka and os.access(f"{config.data_dir}/{_KAFKA_MARKER}", os.F_OK):
         raise ConfigError(

@@ -13,16 +13,18 @@ from typing import Final
 from msgspec.structs import replace
 
 from exactlog.broker.security.access import AccessControl
-from exactlog.broker.security.failures import log_failure
 from exactlog.core.config.broker_configs import BrokerConfig
 from exactlog.core.config.listeners import Listener, SecurityProtocol
+from exactlog.core.model.authorization import ANONYMOUS
 from exactlog.core.model.metrics import Registry
+from exactlog.core.security.acl_warnings import acl_warnings
 from exactlog.network.connection import Connection
 from exactlog.network.server import TcpServer, bind
 
 _logger = logging.getLogger(__name__)
 
 _EXPIRY_WARNING_DAYS: Final = 14
+_ACL_WARNINGS_MAX: Final = 20
 
 
 def check_certificates(config: BrokerConfig) -> None:
@@ -104,11 +106,17 @@ def _preparer(
         )
         if certificates is None:
             return connection
+
+        def accept_certificate(principal: str) -> None:
+            if principal != ANONYMOUS:
+                access.audit.login(principal, connection.peer.host, name, "certificate")
+            connection.authenticate(principal)
+
         return TlsLayer(
             connection,
             certificates.context(),
-            on_established=(lambda _: None) if protocol.has_sasl else connection.authenticate,
-            on_failed=lambda host, reason: log_failure(host, f"listener {name}", reason),
+            on_established=(lambda _: None) if protocol.has_sasl else accept_certificate,
+            on_failed=lambda host, reason: access.audit.failed_login(host, name, reason),
         )
 
     return prepare
@@ -133,6 +141,8 @@ def security_notices(listeners: list[Listener], config: BrokerConfig, access: Ac
     protocols = {listener.protocol for listener in listeners}
     for listener in listeners:
         protocol = listener.protocol
+        if listener.name != protocol.value and listener.name in SecurityProtocol.__members__:
+            notices.append(f"listener {listener.name} uses {protocol}, because of listener.security.protocol.map")
         if is_loopback_host(listener.host):
             continue
         if not _authenticates(protocol, config):
@@ -153,6 +163,7 @@ def security_notices(listeners: list[Listener], config: BrokerConfig, access: Ac
         config.super_principals or access.state.acls or config.allow_everyone_if_no_acl_found
     ):
         notices.append("every request is denied, because there are no ACLs and super.users is empty")
+    notices += [f"check the stored ACLs: {each!r}" for each in acl_warnings(access.state.acls)[:_ACL_WARNINGS_MAX]]
     return notices
 
 
@@ -164,6 +175,9 @@ def _http_notices(config: BrokerConfig, kafka_protocols: set[SecurityProtocol]) 
             f"reach it, also through a proxy, {_anonymous_power(config)}; behind a proxy that ends TLS, "
             "use SASL_PLAINTEXT"
         )
+    elif is_open and (config.http_root or config.http_cors_origins):
+        visitors = "anyone whom the proxy admits" if config.http_root else "every page of http.cors.origins"
+        yield f"NO AUTHENTICATION on HTTP: {visitors} {_anonymous_power(config)}; set up users or http.token"
     if not config.http_protocol.has_tls and not is_loopback_host(config.http_host):
         yield f"NO ENCRYPTION on http://{config.http_host}: records and passwords can be read on the network"
 

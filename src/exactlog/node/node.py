@@ -25,6 +25,7 @@ from exactlog.broker.maintenance import TopicMaintenance
 from exactlog.broker.producer_ids import ProducerIds
 from exactlog.broker.running_config import RunningConfig
 from exactlog.broker.security.access import AccessControl
+from exactlog.broker.security.audit import AuditLog
 from exactlog.broker.services import BrokerServices, Membership, allows_current_format, random_topic_id
 from exactlog.broker.state.direct_appends import DirectAppends
 from exactlog.broker.state.fetch_budget import FetchBudget
@@ -305,6 +306,8 @@ class Node:
         return dispatcher
 
     def _release(self) -> None:
+        if self._parts is not None:
+            self._parts.access.audit.end_window()
         if self._lock is not None:
             self._lock.release()
             self._lock = None
@@ -327,12 +330,14 @@ class _Parts:
         self._http_connections_max = min(HTTP_CONNECTIONS_MAX, (connections_max + 1) // 2) if config.has_http else 0
         connections_max = max(1, connections_max - self._http_connections_max)
         node.filesystem.make_directories(self._root)
+        audit = inherited.access.audit if inherited else AuditLog(config.audit_log_file, node.metrics_registry)
         self.catalog = node.open_catalog()
         leader_epoch = self.catalog.advance_owner_epoch()
         self.running = RunningConfig(config, self.catalog, self._executor)
         if inherited is None:
-            self.access = AccessControl(config, self.catalog, self._executor)
+            self.access = AccessControl(config, self.catalog, self._executor, audit)
         else:
+            audit.count_in(node.metrics_registry)
             self.access = inherited.access
             self.access.switch_catalog(self.catalog, self._executor)
         self.background = BackgroundWork(self._loop, self._executor, on_sync_failed=node.on_sync_failed)

@@ -3,12 +3,13 @@
 import asyncio
 import logging
 from collections.abc import Collection, Mapping
+from contextlib import suppress
 from typing import Final, cast
 
 from msgspec import Struct
 
 from exactlog.client.arguments import INT64_MAX, check_integer
-from exactlog.core.model.errors import DecodeError, OffsetOutOfRangeError, UnavailableError
+from exactlog.core.model.errors import DecodeError, NotFoundError, OffsetOutOfRangeError, UnavailableError
 from exactlog.core.record.record_format import Record
 from exactlog.core.wal.errors import (
     RegionMetaLostError,
@@ -123,6 +124,9 @@ class RegionOpening:
         topics, options = self._topics, self._options
         existing = set(await self._backend.list_topics())
         missing = [topic for topic in (topics.meta, topics.data) if topic not in existing]
+        for topic in missing:  # a listing also omits a topic that the user may not see, and this reports the denial
+            with suppress(NotFoundError):
+                await self._backend.topic_configs(topic)
         # A single missing topic means that the creation was interrupted, so the owner completes it.
         may_create = not options.is_read_only and (options.is_created or len(missing) == 1)
         if missing and not may_create:

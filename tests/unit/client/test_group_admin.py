@@ -138,11 +138,18 @@ async def test_commit_offsets_rejects_a_group_with_members():
     assert error.value.kafka_error is ErrorCode.NON_EMPTY_GROUP
 
 
-async def test_rejected_offset_names_its_partition():
+@pytest.mark.parametrize(
+    ("code", "named"),
+    [
+        (ErrorCode.OFFSET_METADATA_TOO_LARGE, "orders-0"),
+        (ErrorCode.TOPIC_AUTHORIZATION_FAILED, "the user needs read on the topic orders"),
+    ],
+)
+async def test_rejected_offset_names_its_partition_or_the_missing_acl(code, named):
     cluster = GroupCluster()
-    cluster.fail_next(ApiKey.OFFSET_COMMIT, ErrorCode.TOPIC_AUTHORIZATION_FAILED)
+    cluster.fail_next(ApiKey.OFFSET_COMMIT, code)
     async with running(cluster) as client:
-        with pytest.raises(KafkaError, match=r"TOPIC_AUTHORIZATION_FAILED \(orders-0\)"):
+        with pytest.raises(KafkaError, match=rf"{code.name} \({named}\)"):
             await client.commit_offsets("g", {PLACE: 3})
 
 

@@ -64,7 +64,9 @@ class _Topics:
         context = self._context
         if context.broker.allows_everything:
             return frozenset()
-        return frozenset(name for name in names if not context.allows(Operation.DESCRIBE, ResourceType.TOPIC, name))
+        return frozenset(
+            name for name in names if not context.would_allow(Operation.DESCRIBE, ResourceType.TOPIC, name)
+        )
 
 
 def handle(request: ConsumerGroupHeartbeatRequest, context: RequestContext) -> ConsumerGroupHeartbeatResponse | Later:

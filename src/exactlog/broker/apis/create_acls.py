@@ -7,6 +7,8 @@ Errors: CLUSTER_AUTHORIZATION_FAILED, SECURITY_DISABLED (acl.enabled is false), 
 many ACLs), KAFKA_STORAGE_ERROR.
 """
 
+import logging
+
 from msgspec.structs import astuple
 
 from exactlog.broker.handling.security_requests import require_acls
@@ -15,8 +17,11 @@ from exactlog.core.model.authorization import Operation
 from exactlog.core.model.error_code import ErrorCode
 from exactlog.core.model.errors import KafkaError
 from exactlog.core.protocol.messages.create_acls import AclCreationResult, CreateAclsRequest, CreateAclsResponse
+from exactlog.core.security.acl_warnings import acl_warnings
 from exactlog.core.security.acls import Acl
 from exactlog.core.security.security_state_format import SecurityState
+
+_logger = logging.getLogger(__name__)
 
 
 async def handle(request: CreateAclsRequest, context: RequestContext) -> CreateAclsResponse:
@@ -29,7 +34,10 @@ async def handle(request: CreateAclsRequest, context: RequestContext) -> CreateA
             else AclCreationResult()
             for fault in faults
         )
-        return state.with_acls(acl for acl, fault in zip(acls, faults, strict=True) if fault is None), results
+        valid = [acl for acl, fault in zip(acls, faults, strict=True) if fault is None]
+        if warnings := acl_warnings(valid):
+            _logger.warning("check the ACLs that %r adds: %r", context.principal, "; ".join(warnings)[:2_000])
+        return state.with_acls(valid), results
 
     try:
         require_acls(context, Operation.ALTER)

@@ -71,7 +71,7 @@ async def _create(topic: CreatableTopic, context: RequestContext, *, validate_on
     topic_id = ZERO_UUID
     if not validate_only:
         topic_id = (await create_topic(broker, topic.name, partition_count=count, config=config)).topic_id
-    if not context.allows(Operation.DESCRIBE_CONFIGS, ResourceType.TOPIC, topic.name):
+    if not context.would_allow(Operation.DESCRIBE_CONFIGS, ResourceType.TOPIC, topic.name):
         return CreatableTopicResult(
             name=topic.name,
             topic_id=topic_id,

@@ -38,7 +38,8 @@ def handle(request: DescribeTopicPartitionsRequest, context: RequestContext) -> 
     if cursor.partition_index < 0 or (requested and request.cursor is not None and cursor.topic_name not in requested):
         return _reject(request)
     names = sorted(name for name in requested or _all_names(context) if name >= cursor.topic_name)
-    hidden = {name for name in names if not context.allows(Operation.DESCRIBE, ResourceType.TOPIC, name)}
+    allows = context.allows if requested else context.would_allow
+    hidden = {name for name in names if not allows(Operation.DESCRIBE, ResourceType.TOPIC, name)}
     page = _page([name for name in names if name not in hidden], cursor, request.response_partition_limit, context)
     unauthorized = [_failed(name, ErrorCode.TOPIC_AUTHORIZATION_FAILED) for name in sorted(hidden)] if requested else []
     return DescribeTopicPartitionsResponse(topics=(*page.topics, *unauthorized), next_cursor=page.next_cursor)

@@ -83,6 +83,6 @@ def _describe(transactional_id: str, outcome: Struct | ErrorCode, context: Reque
         topics=tuple(
             TransactionTopic(topic=topic, partitions=tuple(key.partition for key in keys))
             for topic, keys in groupby(found.partitions, key=lambda key: key.topic)
-            if context.allows(Operation.DESCRIBE, ResourceType.TOPIC, topic)
+            if context.would_allow(Operation.DESCRIBE, ResourceType.TOPIC, topic)
         ),
     )

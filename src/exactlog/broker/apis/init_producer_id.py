@@ -24,6 +24,7 @@ from exactlog.core.model.error_code import ErrorCode
 from exactlog.core.model.ids import NO_PRODUCER_EPOCH, NO_PRODUCER_ID, ProducerEpoch, ProducerId
 from exactlog.core.model.limits import TRANSACTIONAL_ID_LENGTH_MAX, TRANSACTIONAL_IDS_MAX
 from exactlog.core.protocol.messages.init_producer_id import InitProducerIdRequest, InitProducerIdResponse
+from exactlog.core.security.needs import on_cluster
 from exactlog.core.transaction.requests import InitOutcome, InitRequest
 from exactlog.core.transaction.shard import TransactionShard
 
@@ -108,5 +109,7 @@ def _authorization_error(request: InitProducerIdRequest, context: RequestContext
         if context.allows(Operation.WRITE, ResourceType.TRANSACTIONAL_ID, request.transactional_id):
             return None
         return ErrorCode.TRANSACTIONAL_ID_AUTHORIZATION_FAILED
-    is_allowed = context.allows_on_cluster(Operation.IDEMPOTENT_WRITE)
-    return None if is_allowed or context.allows_any_topic(Operation.WRITE) else ErrorCode.CLUSTER_AUTHORIZATION_FAILED
+    if context.allows_on_cluster(Operation.IDEMPOTENT_WRITE) or context.allows_any_topic(Operation.WRITE):
+        return None
+    context.broker.access.audit.denial(context.requester(), context.listener, on_cluster(Operation.IDEMPOTENT_WRITE))
+    return ErrorCode.CLUSTER_AUTHORIZATION_FAILED

@@ -54,6 +54,6 @@ def _list(
         for group in found.groups
         if (not states or group.state.lower() in states)
         and (not types or group.group_type in types)
-        and (sees_all or context.allows(Operation.DESCRIBE, ResourceType.GROUP, group.group_id))
+        and (sees_all or context.would_allow(Operation.DESCRIBE, ResourceType.GROUP, group.group_id))
     ]
     return ListGroupsResponse(groups=tuple(listed))

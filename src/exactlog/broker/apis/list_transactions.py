@@ -48,7 +48,7 @@ async def handle(request: ListTransactionsRequest, context: RequestContext) -> L
         for number, found in enumerate(runner.machine.transactions()):
             if number % IDS_PER_TURN == IDS_PER_TURN - 1:
                 await asyncio.sleep(0)
-            if filters.match(found) and context.allows(
+            if filters.match(found) and context.would_allow(
                 Operation.DESCRIBE, ResourceType.TRANSACTIONAL_ID, found.transactional_id
             ):
                 listed.append(

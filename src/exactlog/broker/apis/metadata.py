@@ -14,6 +14,7 @@ KAFKA_STORAGE_ERROR. A topic id before version 12 fails the whole request with I
 from collections.abc import Coroutine, Iterable
 from uuid import UUID
 
+from exactlog.broker.handling.auditing import report_change
 from exactlog.broker.handling.authorized_operations import (
     NOT_ASKED,
     authorized_operations,
@@ -22,6 +23,7 @@ from exactlog.broker.handling.authorized_operations import (
 from exactlog.broker.handling.topic_creation import create_topic
 from exactlog.broker.rejection_log import log_rejection
 from exactlog.broker.request_context import RequestContext
+from exactlog.broker.security.changes import Change
 from exactlog.broker.services import ClusterView
 from exactlog.broker.topics.topic_registry import Topic
 from exactlog.core.model.authorization import Operation, ResourceType
@@ -73,6 +75,9 @@ async def _create_and_respond(
             if not _may_create(name, context):
                 raise KafkaError(ErrorCode.TOPIC_AUTHORIZATION_FAILED)
             await create_topic(context.broker, name)
+            report_change(
+                context, Change("create-topic", ResourceType.TOPIC, name, ErrorCode.NONE, {"automatic": True})
+            )
         except KafkaError as error:
             if error.error_code is not ErrorCode.TOPIC_ALREADY_EXISTS:  # another client created it first
                 errors[name] = error.error_code
@@ -89,7 +94,7 @@ def _names_to_create(request: MetadataRequest, context: RequestContext) -> list[
         if topic.name is not None
         and known.by_name(topic.name) is None
         and reason_name_is_invalid(topic.name) is None
-        and _may_describe(topic.name, context)
+        and _is_visible(topic.name, context)
     ]
     if len(missing) > TOPICS_AUTO_CREATED_PER_REQUEST_MAX:
         reason = (
@@ -102,6 +107,10 @@ def _names_to_create(request: MetadataRequest, context: RequestContext) -> list[
 
 def _may_create(name: str, context: RequestContext) -> bool:
     return context.allows_on_cluster(Operation.CREATE) or context.allows(Operation.CREATE, ResourceType.TOPIC, name)
+
+
+def _is_visible(name: str, context: RequestContext) -> bool:
+    return context.would_allow(Operation.DESCRIBE, ResourceType.TOPIC, name)
 
 
 def _may_describe(name: str, context: RequestContext) -> bool:
@@ -119,7 +128,7 @@ def _respond(request: MetadataRequest, context: RequestContext, errors: Found) -
     broker = context.broker
     view = context.view()
     if request.topics is None or (context.api_version == 0 and not request.topics):
-        found = [topic for topic in broker.topics.topics() if _may_describe(topic.name, context)]
+        found = [topic for topic in broker.topics.topics() if _is_visible(topic.name, context)]
         topics = tuple([_describe(topic, request, context, view) for topic in found])
     else:
         topics = tuple([_look_up(each, request, context, view, errors) for each in _requested(request.topics)])

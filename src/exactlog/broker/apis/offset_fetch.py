@@ -170,7 +170,7 @@ def _failed_topics(group: OffsetFetchRequestGroup, error_code: ErrorCode) -> tup
 def _all_topics(found_offsets: _Found, context: RequestContext) -> tuple[OffsetFetchResponseTopics, ...]:
     by_topic: dict[str, list[OffsetFetchResponsePartitions]] = {}
     for key, offset in found_offsets.offsets.items():
-        may_see = context.allows(Operation.DESCRIBE, ResourceType.TOPIC, key.topic)
+        may_see = context.would_allow(Operation.DESCRIBE, ResourceType.TOPIC, key.topic)
         if may_see and not _belongs_to_other_topic_id(key, offset, context):
             by_topic.setdefault(key.topic, []).append(_partition(key.partition, *found_offsets.lookup(key)))
     topics = []

@@ -44,6 +44,7 @@ from exactlog.core.transaction.requests import (
     WriteMarkers,
 )
 from exactlog.core.transaction.shard import TransactionShard
+from exactlog.core.transaction.states import ONGOING
 from exactlog.core.transaction.timer_keys import TimeoutCheck
 from exactlog.storage.group_commit.scheduler import CommitScheduler
 from exactlog.storage.partition.partition_log import PartitionLog
@@ -226,6 +227,12 @@ class TransactionCoordinator(Shards[TransactionShard]):
             then(loaded, _fail_immediately)
         else:
             _add(loaded, request, then)
+
+    def is_ongoing(self, transactional_id: str) -> bool:
+        """Return whether the id has an open transaction that is not ending yet."""
+        runner = self.find(transactional_id)
+        entry = None if runner is None else runner.machine.entry(transactional_id)
+        return entry is not None and entry.state is ONGOING
 
     def is_ending(self, transactional_id: str) -> bool:
         """Return whether the id's transaction is ending, so that a new write belongs to the next one."""

@@ -50,12 +50,12 @@ def authorized_operations(context: RequestContext, resource_type: ResourceType, 
     if context.broker.allows_everything:
         return _ALL[resource_type]
     return sum(
-        1 << operation for operation in POSSIBLE[resource_type] if context.allows(operation, resource_type, name)
+        1 << operation for operation in POSSIBLE[resource_type] if context.would_allow(operation, resource_type, name)
     )
 
 
 def cluster_authorized_operations(context: RequestContext) -> int:
     """Return the bit field for the cluster, which is 0 if the client may not describe the cluster."""
-    if not context.allows(Operation.DESCRIBE, ResourceType.CLUSTER, CLUSTER_NAME):
+    if not context.would_allow(Operation.DESCRIBE, ResourceType.CLUSTER, CLUSTER_NAME):
         return 0
     return authorized_operations(context, ResourceType.CLUSTER, CLUSTER_NAME)

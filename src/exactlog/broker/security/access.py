@@ -9,6 +9,7 @@ from typing import Final, TypeVar
 from msgspec.structs import replace
 
 from exactlog.broker.rejection_log import logged_error
+from exactlog.broker.security.audit import AuditLog
 from exactlog.broker.security.passwords import Passwords
 from exactlog.core.config.broker_configs import BrokerConfig
 from exactlog.core.model.error_code import ErrorCode
@@ -25,6 +26,7 @@ class AccessControl:
     """The users and ACLs of one broker.
 
     Attributes:
+        audit: receives logins, denials and changes.
         state: the current users and ACLs. A change replaces it.
         authorizer: decides by the stored ACLs. It is None unless `acl.enabled` is set.
 
@@ -32,7 +34,8 @@ class AccessControl:
         DamageError: the catalog's users and ACLs are malformed.
     """
 
-    def __init__(self, config: BrokerConfig, catalog: Catalog, executor: Executor) -> None:
+    def __init__(self, config: BrokerConfig, catalog: Catalog, executor: Executor, audit: AuditLog) -> None:
+        self.audit = audit
         self._catalog = catalog
         self._executor = executor
         self._changing = asyncio.Lock()

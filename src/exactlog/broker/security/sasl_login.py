@@ -10,7 +10,6 @@ import secrets
 from typing import Final
 
 from exactlog.broker.security.access import AccessControl
-from exactlog.broker.security.failures import log_failure
 from exactlog.core.codec.message_codec import decode, encode
 from exactlog.core.codec.message_schema import Message
 from exactlog.core.config.broker_configs import BrokerConfig
@@ -97,7 +96,7 @@ class SaslLogin:
             users = self._access.state.users
             reason = str(error) if users else "the broker has no users; see `exactlog user add --help`"
             known = self._user if self._user in users else None
-            log_failure(connection.peer.host, f"listener {connection.listener}", reason, known)
+            self._access.audit.failed_login(connection.peer.host, connection.listener, reason, known)
             await asyncio.sleep(self._config.connection_failed_authentication_delay_ms / 1000)
             if header is not None:
                 failure = SaslAuthenticateResponse(
@@ -106,6 +105,8 @@ class SaslLogin:
                 _respond(reply, header, failure)
             connection.close("authentication-failed")
             return
+        if is_proven:
+            self._access.audit.login(f"User:{self._user}", connection.peer.host, connection.listener, self._mechanism)
         if header is None:
             reply.send([response])
         else:
@@ -134,7 +135,7 @@ class SaslLogin:
         return proof, True
 
     def _reject(self, connection: Connection, reason: str) -> None:
-        log_failure(connection.peer.host, f"listener {connection.listener}", reason)
+        self._access.audit.failed_login(connection.peer.host, connection.listener, reason)
         connection.close("authentication-failed")
 
 

@@ -1,8 +1,7 @@
 """`exactlog acl`: add, list and delete ACLs."""
 
-import ipaddress
-from collections.abc import Callable, Iterable, Iterator
-from itertools import chain, product
+from collections.abc import Callable, Iterable
+from itertools import product
 from pathlib import Path
 from typing import Any, Final, TypeVar
 
@@ -17,9 +16,9 @@ from exactlog.cli.settings import Group, Settings
 from exactlog.client.security_admin import SecurityAdmin
 from exactlog.core.model.authorization import CLUSTER_NAME
 from exactlog.core.model.errors import NotFoundError
+from exactlog.core.security.acl_warnings import acl_warnings, reason_never_matches
 from exactlog.core.security.acls import (
     ANY,
-    EVERYONE,
     WILDCARD,
     Acl,
     AclFilter,
@@ -123,7 +122,7 @@ def add(settings: Settings, /, *, data_dir: Path | None, **options: Any) -> None
     acls = sorted({Acl(*astuple(each)) for each in selection.filters()})
     for each in acls:
         _check(each)
-    for warning in dict.fromkeys(chain.from_iterable(map(_literal_stars, acls))):
+    for warning in acl_warnings(acls):
         settings.say(f"warning: {warning}")
     run_on_target(settings, data_dir, lambda admin: admin.create_acls(acls), may_create=True)
     _write(acls, settings)
@@ -157,33 +156,8 @@ def delete(settings: Settings, /, *, data_dir: Path | None, **options: Any) -> N
 
 def _check(added: Acl) -> None:
     """Reject an invalid ACL, and those that Kafka accepts although they would never apply."""
-    if fault := added.fault():
+    if fault := added.fault() or reason_never_matches(added):
         raise InvalidUsageError(fault)
-    kind, _, user = added.principal.partition(":")
-    if kind != "User":
-        raise InvalidUsageError(f"no client can have the principal {added.principal}", hint=f"Use User:{user}.")
-    if added.resource_type == AclResource.TOPIC and _has_literal_star(added):
-        raise InvalidUsageError(
-            f"no topic can match {added.resource_name}", hint="Use * alone, or --prefixed without *."
-        )
-    if added.host != WILDCARD:
-        try:
-            ipaddress.ip_network(added.host, strict=False)
-        except ValueError:
-            raise InvalidUsageError(f"--host {added.host} is not an IP address or a CIDR block") from None
-
-
-def _has_literal_star(added: Acl) -> bool:
-    name = added.resource_name
-    return WILDCARD in name and (name, added.pattern_type) != (WILDCARD, PatternType.LITERAL)
-
-
-def _literal_stars(added: Acl) -> Iterator[str]:
-    """Yield a warning for each `*` that is not a wildcard. Names of users, groups and ids may contain one."""
-    if WILDCARD in added.principal and added.principal != EVERYONE:
-        yield f"the * in {added.principal} matches only a literal *; name each user, or use {EVERYONE} for everyone"
-    if _has_literal_star(added):
-        yield f"the * in {added.resource_name} matches only a literal *; use * alone, or --prefixed without *"
 
 
 def _write(acls: Iterable[Acl], settings: Settings) -> None:

@@ -282,7 +282,13 @@ async def alter_topic(
                 raise
             done = f"topic {name} now has {partition_count} partitions, but changing its configuration failed: {error}"
             raise PartlyDoneError(done, error) from error
-    described = await client.describe_topic(name, configs="required" if changes else "none")
+    try:
+        described = await client.describe_topic(name, configs="required" if changes else "none")
+    except KafkaError as error:
+        if error.error_code is not ErrorCode.TOPIC_AUTHORIZATION_FAILED:
+            raise
+        # The change is made, but alter-configs does not include describe.
+        return {"topic": name, "topic_id": None, "partitions": None, "internal": None, "configs": dict(changes)}
     altered = {config.name: config.value for config in described.configs if config.name in changes}
     return {**topic_row(described), "configs": altered}
 

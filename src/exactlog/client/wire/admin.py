@@ -26,6 +26,7 @@ from exactlog.client.wire.connection import BrokerConnection
 from exactlog.client.wire.leaders import ask_leaders
 from exactlog.client.wire.rejections import as_error_code, check, rejection, single_result
 from exactlog.client.wire.retries import retry
+from exactlog.core.model.authorization import Operation
 from exactlog.core.model.error_code import ErrorCode
 from exactlog.core.model.errors import ConfigError, ExactlogError, KafkaError, NotFoundError, UnavailableError
 from exactlog.core.model.ids import ZERO_UUID, BrokerId, LeaderEpoch, Offset, TimestampMs, TopicPartition
@@ -78,6 +79,7 @@ from exactlog.core.protocol.messages.list_offsets import (
     ListOffsetsResponse,
     ListOffsetsTopic,
 )
+from exactlog.core.security.needs import Need, on_cluster, on_topic
 
 Result = TypeVar("Result")
 
@@ -117,7 +119,8 @@ class WireAdmin:
                 connection.versions.pick(ApiKey.DESCRIBE_CLUSTER),
             )
             response = await connection.request(request, DescribeClusterResponse, version=version)
-            check(response.error_code, "describe the cluster's members", response.error_message)
+            needs = [on_cluster(Operation.DESCRIBE)]
+            check(response.error_code, "describe the cluster's members", response.error_message, needs=needs)
             return response.cluster_id, bytes(response.status)
 
         return await self._retry("describe the cluster's members", attempt)
@@ -139,10 +142,7 @@ class WireAdmin:
             try:
                 return () if configs == "none" else await self._describe_configs(name)
             except KafkaError as error:
-                if error.error_code is not ErrorCode.TOPIC_AUTHORIZATION_FAILED:
-                    raise
-                if configs == "required":
-                    error.hint = f"Add an ACL that allows describe-configs on the topic {name}."
+                if error.error_code is not ErrorCode.TOPIC_AUTHORIZATION_FAILED or configs == "required":
                     raise
                 return ()
 
@@ -184,7 +184,7 @@ class WireAdmin:
             request = CreateTopicsRequest(topics=(topic,), timeout_ms=self._settings.request_timeout_ms)
             response = await connection.request(request, CreateTopicsResponse, version=version)
             result = single_result(response.topics, what)
-            self._check(result.error_code, what, result.error_message)
+            self._check(result.error_code, what, result.error_message, on_topic(Operation.CREATE, name))
             return result
 
         result = await self._change(what, attempt, ErrorCode.TOPIC_ALREADY_EXISTS)
@@ -214,7 +214,7 @@ class WireAdmin:
             )
             response = await connection.request(request, DeleteTopicsResponse, version=version)
             result = single_result(response.responses, what)
-            self._check_topic(name, result.error_code, what, result.error_message)
+            self._check_topic(on_topic(Operation.DELETE, name), result.error_code, what, result.error_message)
 
         await self._change(what, attempt, ErrorCode.UNKNOWN_TOPIC_OR_PARTITION)
         self._cluster.forget(name)
@@ -230,7 +230,7 @@ class WireAdmin:
             request = CreatePartitionsRequest(topics=(topic,), timeout_ms=self._settings.request_timeout_ms)
             response = await connection.request(request, CreatePartitionsResponse, version=version)
             result = single_result(response.results, what)
-            self._check_topic(name, result.error_code, what, result.error_message)
+            self._check_topic(on_topic(Operation.ALTER, name), result.error_code, what, result.error_message)
 
         async def grown() -> TopicListing:
             found = _listing(await self._find_ready(name))
@@ -256,7 +256,7 @@ class WireAdmin:
             request = IncrementalAlterConfigsRequest(resources=(resource,))
             response = await connection.request(request, IncrementalAlterConfigsResponse, version=version)
             result = single_result(response.responses, what)
-            self._check_topic(name, result.error_code, what, result.error_message)
+            self._check_topic(on_topic(Operation.ALTER_CONFIGS, name), result.error_code, what, result.error_message)
 
         await self._retry(what, attempt)
 
@@ -269,7 +269,7 @@ class WireAdmin:
                 version = connection.versions.pick(ApiKey.DESCRIBE_LOG_DIRS)
                 request = DescribeLogDirsRequest(topics=None)
                 response = await connection.request(request, DescribeLogDirsResponse, version=version)
-                check(response.error_code, "describe log directories")
+                check(response.error_code, "describe log directories", needs=[on_cluster(Operation.DESCRIBE)])
                 for result in response.results:
                     check(result.error_code, f"describe log directory {result.log_dir}")
                     found.append(_log_directory(broker_id, result))
@@ -286,9 +286,7 @@ class WireAdmin:
             version = connection.versions.pick(ApiKey.DESCRIBE_LOG_DIRS)
             request = DescribeLogDirsRequest(backup_ticket=status.ticket if version >= _BACKUP_SINCE else NO_TICKET)
             response = await connection.request(request, DescribeLogDirsResponse, version=version)
-            if response.error_code == ErrorCode.CLUSTER_AUTHORIZATION_FAILED:
-                raise rejection(response.error_code, "back up the broker", hint="The user needs ALTER on the cluster.")
-            check(response.error_code, "back up the broker")
+            check(response.error_code, "back up the broker", needs=[on_cluster(Operation.ALTER)])
             return response
 
         while status.cut == NO_CUT:
@@ -359,15 +357,15 @@ class WireAdmin:
                 error.hint = "this call was retried, and an earlier attempt may have succeeded; check the topic"
             raise
 
-    def _check(self, error_code: int, what: str, detail: str | None) -> None:
+    def _check(self, error_code: int, what: str, detail: str | None, need: Need) -> None:
         if as_error_code(error_code) is ErrorCode.NOT_CONTROLLER:
             self._cluster.forget()
-        check(error_code, what, detail)
+        check(error_code, what, detail, needs=[need])
 
-    def _check_topic(self, name: str, error_code: int, what: str, detail: str | None) -> None:
+    def _check_topic(self, need: Need, error_code: int, what: str, detail: str | None) -> None:
         if as_error_code(error_code) is ErrorCode.UNKNOWN_TOPIC_OR_PARTITION:
-            raise topic_error(name, error_code)
-        self._check(error_code, what, detail)
+            raise topic_error(need.name, error_code)
+        self._check(error_code, what, detail, need)
 
     async def _find_ready(self, name: str) -> TopicMetadata:
         """Return the topic's metadata, or raise a retryable error until each partition has a leader."""
@@ -391,7 +389,7 @@ class WireAdmin:
         )
         what = f"describe the settings of topic {name}"
         result = single_result(response.results, what)
-        check(result.error_code, what, result.error_message)
+        check(result.error_code, what, result.error_message, needs=[on_topic(Operation.DESCRIBE_CONFIGS, name)])
         entries = (_config_entry(config, version=version) for config in result.configs)
         return tuple(sorted(entries, key=lambda entry: entry.name))
 
@@ -413,7 +411,8 @@ class WireAdmin:
                 topic_partition = TopicPartition(topic.name, partition.partition_index)
                 if partition.error_code:
                     self._cluster.forget(topic_partition.topic)
-                    errors.append(rejection(partition.error_code, f"list offsets of {topic_partition}"))
+                    needs = [on_topic(Operation.DESCRIBE, topic.name)]
+                    errors.append(rejection(partition.error_code, f"list offsets of {topic_partition}", needs=needs))
                 else:
                     found[topic_partition] = _listed_offset(partition)
         return errors
@@ -434,7 +433,8 @@ class WireAdmin:
                 topic_partition = TopicPartition(topic.name, partition.partition_index)
                 if partition.error_code:
                     self._cluster.forget(topic_partition.topic)
-                    errors.append(rejection(partition.error_code, f"delete records of {topic_partition}"))
+                    needs = [on_topic(Operation.DELETE, topic.name)]
+                    errors.append(rejection(partition.error_code, f"delete records of {topic_partition}", needs=needs))
                 else:
                     low_watermarks[topic_partition] = Offset(partition.low_watermark)
         return errors

@@ -21,6 +21,7 @@ from exactlog.client.wire.rejections import as_error_code, rejection
 from exactlog.client.wire.retries import retry
 from exactlog.core.codec.compression import Compression
 from exactlog.core.deltalog.append_conditions import Committed, Conflicted, PayloadDiffers, Unavailable
+from exactlog.core.model.authorization import Operation
 from exactlog.core.model.error_code import ErrorCode
 from exactlog.core.model.errors import (
     DecodeError,
@@ -41,6 +42,7 @@ from exactlog.core.protocol.messages.produce import (
 )
 from exactlog.core.record.batch_builder import NewRecord, build_batch
 from exactlog.core.record.payload_crc import payload_crc
+from exactlog.core.security.needs import on_topic
 
 Appended = Committed | Conflicted | PayloadDiffers
 
@@ -183,7 +185,8 @@ class WireAppender:
                 raise unknown
             case _:
                 self._cluster.forget(append.topic_partition.topic)
-                raise rejection(response.error_code, what, detail_of(response))
+                needs = [on_topic(Operation.WRITE, append.topic_partition.topic)]
+                raise rejection(response.error_code, what, detail_of(response), needs=needs)
 
 
 def _may_resend(append: _Append, error: ExactlogError) -> bool:

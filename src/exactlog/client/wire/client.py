@@ -76,6 +76,7 @@ class WireClient:
         producer = WireProducer(self._cluster, settings)
         self.produce = producer.produce
         self.init_producer_id = producer.init_producer_id
+        self._identity_for = producer.identity_for
         self.append = WireAppender(self._cluster, settings).append
         self._consumer = consumer = WireConsumer(self._cluster, admin, settings)
         self.consume = consumer.consume
@@ -131,7 +132,7 @@ class WireClient:
             transactional_id,
             admin=self._admin,
             consumer=self._consumer,
-            new_identity=self.init_producer_id,
+            new_identity=self._identity_for,
         )
 
     def join_transaction(self, transaction: SharedTransaction) -> WireTransactionPart:

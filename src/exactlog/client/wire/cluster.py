@@ -14,6 +14,7 @@ from exactlog.client.wire.addresses import Address
 from exactlog.client.wire.broker_versions import VERSION_MAX, BrokerVersions
 from exactlog.client.wire.connection import BrokerConnection, HandshakeError, WireConnection
 from exactlog.client.wire.rejections import as_error_code, check, rejection
+from exactlog.core.model.authorization import Operation
 from exactlog.core.model.error_code import ErrorCode
 from exactlog.core.model.errors import ExactlogError, KafkaError, NotFoundError, UnavailableError
 from exactlog.core.model.ids import ZERO_UUID, BrokerId, LeaderEpoch, TopicPartition
@@ -26,6 +27,7 @@ from exactlog.core.protocol.messages.metadata import (
     MetadataResponseTopic,
 )
 from exactlog.core.record.batch_builder import NO_LEADER_EPOCH
+from exactlog.core.security.needs import on_topic
 
 _ATTEMPTS_PER_DEADLINE: Final = 3
 
@@ -326,7 +328,7 @@ def topic_error(name: str, error_code: int) -> KafkaError | NotFoundError:
             kafka_error=code,
             hint=f"`exactlog topic list` shows the topics, `exactlog topic create {name}` creates it",
         )
-    return rejection(error_code, f"find topic {name}")
+    return rejection(error_code, f"find topic {name}", needs=[on_topic(Operation.DESCRIBE, name)])
 
 
 def has_topic_id(topic: TopicMetadata) -> bool:

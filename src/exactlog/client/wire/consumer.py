@@ -22,6 +22,7 @@ from exactlog.client.wire.connection import BrokerConnection
 from exactlog.client.wire.fetched_batches import FetchedBatch, classify_batches, visible_batches
 from exactlog.client.wire.rejections import as_error_code, check, rejection
 from exactlog.client.wire.retries import retry
+from exactlog.core.model.authorization import Operation
 from exactlog.core.model.error_code import ErrorCode
 from exactlog.core.model.errors import (
     DecodeError,
@@ -43,6 +44,7 @@ from exactlog.core.record.batch_builder import NO_LEADER_EPOCH
 from exactlog.core.record.batch_format import BatchHeader
 from exactlog.core.record.plain_batches import decode_plain_batches
 from exactlog.core.record.record_format import Record
+from exactlog.core.security.needs import on_topic
 
 _LAST_VERSION_WITH_NAMES: Final = 12
 _FIRST_VERSION_WITH_LAST_EPOCH: Final = 12
@@ -440,7 +442,9 @@ class FetchLoop:
             return rejection(
                 result.error_code, f"fetch from {topic_partition}", f"offset {position} is past the end of the log"
             )
-        return rejection(result.error_code, f"fetch from {topic_partition}")
+        return rejection(
+            result.error_code, f"fetch from {topic_partition}", needs=[on_topic(Operation.READ, topic_partition.topic)]
+        )
 
 
 def _damaged(topic_partition: TopicPartition, batch: BatchHeader, error: DecodeError) -> DamagedBatchError:

@@ -1,5 +1,6 @@
 """Finds and caches the coordinators of groups and transactional ids."""
 
+from collections.abc import Sequence
 from enum import Enum
 from typing import Final, TypeVar
 
@@ -8,6 +9,7 @@ from exactlog.client.wire.cluster import Cluster, Lane
 from exactlog.client.wire.connection import BrokerConnection
 from exactlog.client.wire.rejections import as_error_code, check, single_result
 from exactlog.core.codec.message_schema import Message
+from exactlog.core.model.authorization import Operation
 from exactlog.core.model.error_code import ErrorCode
 from exactlog.core.model.errors import UnavailableError
 from exactlog.core.protocol.api_keys import ApiKey
@@ -16,6 +18,7 @@ from exactlog.core.protocol.messages.find_coordinator import (
     FindCoordinatorRequest,
     FindCoordinatorResponse,
 )
+from exactlog.core.security.needs import Need, on_group, on_transactional_id
 
 Response = TypeVar("Response", bound=Message)
 
@@ -87,10 +90,12 @@ class Coordinators:
             self.forget(key)
             raise
 
-    def check(self, key: str, error_code: int, what: str, detail: str | None = None) -> None:
+    def check(
+        self, key: str, error_code: int, what: str, detail: str | None = None, *, needs: Sequence[Need] = ()
+    ) -> None:
         """Raise `KafkaError` for a nonzero code, after calling `note`."""
         self.note(key, error_code)
-        check(error_code, what, detail)
+        check(error_code, what, detail, needs=needs)
 
     def note(self, key: str, error_code: int) -> None:
         """Remove the coordinator from the cache if the code says that it has moved."""
@@ -115,5 +120,6 @@ class Coordinators:
         found: FindCoordinatorResponse | Coordinator = (
             single_result(response.coordinators, what) if version >= _FIRST_VERSION_WITH_MANY else response
         )
-        check(found.error_code, what, found.error_message)
+        needs = on_group(Operation.DESCRIBE, key), on_transactional_id(Operation.DESCRIBE, key)
+        check(found.error_code, what, found.error_message, needs=needs)
         return Address(found.host, found.port)

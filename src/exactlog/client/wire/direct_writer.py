@@ -30,6 +30,7 @@ from exactlog.client.wire.producer import IdempotentSession
 from exactlog.client.wire.record_distributor import stamp
 from exactlog.client.wire.rejections import as_error_code, rejection
 from exactlog.client.wire.retries import retry
+from exactlog.core.model.authorization import Operation
 from exactlog.core.model.error_code import ErrorCode
 from exactlog.core.model.errors import (
     DecodeError,
@@ -51,6 +52,7 @@ from exactlog.core.protocol.messages.produce import (
 )
 from exactlog.core.record.batch_builder import NewRecord, build_batch
 from exactlog.core.record.record_format import Record
+from exactlog.core.security.needs import on_topic
 
 _FIRST_VERSION_WITH_TAGS: Final = 9
 
@@ -81,7 +83,7 @@ class WireDirectWriter:
         *,
         admin: WireAdmin,
         consumer: WireConsumer,
-        new_identity: Callable[[], Awaitable[ProducerIdentity]],
+        new_identity: Callable[[str], Awaitable[ProducerIdentity]],
     ) -> None:
         self._cluster = cluster
         self._settings = settings
@@ -107,7 +109,7 @@ class WireDirectWriter:
         if self._session is None:
             if not await self.is_available(topic_partition):
                 return None
-            self._session = IdempotentSession(await self._new_identity())
+            self._session = IdempotentSession(await self._new_identity(topic_partition.topic))
         session, now_ms = self._session, time.time_ns() // 1_000_000
         sequence = session.next_sequences[topic_partition]
         batch = build_batch(
@@ -162,7 +164,8 @@ class WireDirectWriter:
                 raise DecodeError(f"append to {topic_partition}: the broker appended the batch but returned no outcome")
             self._cluster.forget(topic_partition.topic)
             append.may_be_appended = is_retry or code not in _NOT_APPENDED
-            raise rejection(response.error_code, f"append to {topic_partition}", detail_of(response))
+            needs = [on_topic(Operation.WRITE, topic_partition.topic)]
+            raise rejection(response.error_code, f"append to {topic_partition}", detail_of(response), needs=needs)
         if code is ErrorCode.NONE:
             append.may_be_appended = False
             return DirectlyAppended(response.base_offset, outcome.window_start, outcome.shifts)

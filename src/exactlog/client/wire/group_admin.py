@@ -14,6 +14,7 @@ from exactlog.client.wire.listings import list_from_brokers
 from exactlog.client.wire.offsets import committed_offsets, offset_commit_request
 from exactlog.client.wire.rejections import as_error_code, check, rejection, single_result
 from exactlog.client.wire.retries import retry
+from exactlog.core.model.authorization import Operation
 from exactlog.core.model.error_code import ErrorCode
 from exactlog.core.model.errors import DecodeError, KafkaError, NotFoundError
 from exactlog.core.model.ids import Offset, TopicPartition
@@ -40,6 +41,7 @@ from exactlog.core.protocol.messages.offset_delete import (
     OffsetDeleteRequestTopic,
     OffsetDeleteResponse,
 )
+from exactlog.core.security.needs import on_group, on_topic
 
 Result = TypeVar("Result")
 
@@ -90,7 +92,8 @@ class WireGroupAdmin:
             group = single_result(response.groups, what)
             if group.group_state == _DEAD or as_error_code(group.error_code) is ErrorCode.GROUP_ID_NOT_FOUND:
                 return await self._describe_consumer_group(group_id, what)
-            self._coordinators.check(group_id, group.error_code, what, group.error_message)
+            needs = [on_group(Operation.DESCRIBE, group_id)]
+            self._coordinators.check(group_id, group.error_code, what, group.error_message, needs=needs)
             return _described(group, coordinator=str(connection.address))
 
         return await self._retry(what, attempt)
@@ -106,7 +109,8 @@ class WireGroupAdmin:
         group = single_result(response.groups, what)
         if as_error_code(group.error_code) in _NO_CONSUMER_GROUP:
             raise group_not_found(group_id)
-        self._coordinators.check(group_id, group.error_code, what, group.error_message)
+        needs = [on_group(Operation.DESCRIBE, group_id)]
+        self._coordinators.check(group_id, group.error_code, what, group.error_message, needs=needs)
         return GroupDescription(
             group_id=group_id,
             state=group.group_state,
@@ -131,7 +135,8 @@ class WireGroupAdmin:
                 raise group_not_found(group_id)
             if code is ErrorCode.NON_EMPTY_GROUP:
                 raise has_members(what)
-            self._coordinators.check(group_id, result.error_code, what, result.error_message)
+            needs = [on_group(Operation.DELETE, group_id)]
+            self._coordinators.check(group_id, result.error_code, what, result.error_message, needs=needs)
 
         await self._retry(what, attempt)
 
@@ -160,7 +165,8 @@ class WireGroupAdmin:
                     topic_partition = TopicPartition(topic.name, partition.partition_index)
                     if as_error_code(partition.error_code) is ErrorCode.UNKNOWN_MEMBER_ID:  # the group has members
                         raise has_members(what)
-                    self._coordinators.check(group_id, partition.error_code, what, str(topic_partition))
+                    needs = on_group(Operation.READ, group_id), on_topic(Operation.READ, topic.name)
+                    self._coordinators.check(group_id, partition.error_code, what, str(topic_partition), needs=needs)
 
         await self._retry(what, attempt)
 
@@ -175,11 +181,12 @@ class WireGroupAdmin:
             response = await self._coordinators.request(group_id, request, OffsetDeleteResponse, version=version)
             if as_error_code(response.error_code) is ErrorCode.GROUP_ID_NOT_FOUND:
                 raise group_not_found(group_id)
-            self._coordinators.check(group_id, response.error_code, what)
+            self._coordinators.check(group_id, response.error_code, what, needs=[on_group(Operation.DELETE, group_id)])
             for topic in response.topics:
                 for partition in topic.partitions:
                     topic_partition = TopicPartition(topic.name, partition.partition_index)
-                    self._coordinators.check(group_id, partition.error_code, what, str(topic_partition))
+                    needs = [on_topic(Operation.READ, topic.name)]
+                    self._coordinators.check(group_id, partition.error_code, what, str(topic_partition), needs=needs)
 
         await self._retry(what, attempt)
 

@@ -22,6 +22,7 @@ from exactlog.client.wire.offsets import (
 )
 from exactlog.client.wire.rejections import as_error_code, rejection
 from exactlog.client.wire.retries import retry, retry_from_first_failure
+from exactlog.core.model.authorization import Operation
 from exactlog.core.model.error_code import ErrorCode
 from exactlog.core.model.errors import ExactlogError
 from exactlog.core.model.ids import Offset, TopicPartition
@@ -47,6 +48,7 @@ from exactlog.core.protocol.messages.sync_group import (
     SyncGroupRequestAssignment,
     SyncGroupResponse,
 )
+from exactlog.core.security.needs import on_group, on_topic
 
 _log = logging.getLogger(__name__)
 
@@ -142,7 +144,12 @@ class GroupMembership:
                     if as_error_code(partition.error_code) in _JOIN_AGAIN:
                         self._invalidate_assignment(partition.error_code)
                         return False
-                    self._coordinators.check(self._group_id, partition.error_code, what)
+                    self._coordinators.check(
+                        self._group_id,
+                        partition.error_code,
+                        what,
+                        needs=[on_group(Operation.READ, self._group_id), on_topic(Operation.READ, topic.name)],
+                    )
             return True
 
         return await retry(what, attempt, self._client)
@@ -234,7 +241,9 @@ class GroupMembership:
         hint = _JOIN_HINTS.get(as_error_code(error_code))
         if hint is not None:
             raise rejection(error_code, f"join group {self._group_id}", hint=hint)
-        self._coordinators.check(self._group_id, error_code, f"join group {self._group_id}")
+        self._coordinators.check(
+            self._group_id, error_code, f"join group {self._group_id}", needs=[on_group(Operation.READ, self._group_id)]
+        )
 
     async def _assign(self, members: Iterable[JoinGroupResponseMember]) -> tuple[SyncGroupRequestAssignment, ...]:
         """Compute every member's assignment. Only the group leader does this."""
@@ -298,7 +307,12 @@ class GroupMembership:
         )
         code = as_error_code(response.error_code)
         if code is not ErrorCode.REBALANCE_IN_PROGRESS and code not in _NOT_A_MEMBER:
-            self._coordinators.check(self._group_id, response.error_code, f"heartbeat of group {self._group_id}")
+            self._coordinators.check(
+                self._group_id,
+                response.error_code,
+                f"heartbeat of group {self._group_id}",
+                needs=[on_group(Operation.READ, self._group_id)],
+            )
         return code
 
     async def _stop_heartbeats(self) -> None:

@@ -15,6 +15,7 @@ from exactlog.client.wire.cluster import Cluster, TopicMetadata, has_topic_id
 from exactlog.client.wire.rejections import check
 from exactlog.client.wire.retries import retry
 from exactlog.core.log.positions import EpochStart, PartitionHistory
+from exactlog.core.model.authorization import Operation
 from exactlog.core.model.errors import DecodeError, UnsupportedError
 from exactlog.core.model.ids import BrokerId, TopicPartition
 from exactlog.core.protocol.api_keys import ApiKey
@@ -25,6 +26,7 @@ from exactlog.core.protocol.messages.offset_for_leader_epoch import (
     OffsetForLeaderPartition,
     OffsetForLeaderTopic,
 )
+from exactlog.core.security.needs import on_topic
 
 _FIRST_VERSION_FOR_CONSUMERS: Final = 3
 _CONSUMER: Final = -1
@@ -140,7 +142,11 @@ class WireHistories:
                 what = f"list the leader epochs of {topic_partition}"
                 if topic_partition not in results:
                     raise DecodeError(f"{what}: the partition is missing from the response")
-                check(results[topic_partition].error_code, what)
+                check(
+                    results[topic_partition].error_code,
+                    what,
+                    needs=[on_topic(Operation.DESCRIBE, topic_partition.topic)],
+                )
                 walks[topic_partition].step(results[topic_partition])
 
 

@@ -10,6 +10,7 @@ from exactlog.client.groups import CommittedOffset
 from exactlog.client.wire.cluster import Lane
 from exactlog.client.wire.coordinators import Coordinators
 from exactlog.client.wire.rejections import single_result
+from exactlog.core.model.authorization import Operation
 from exactlog.core.model.ids import LeaderEpoch, Offset, TopicPartition
 from exactlog.core.protocol.api_keys import ApiKey
 from exactlog.core.protocol.messages.offset_commit import (
@@ -26,6 +27,7 @@ from exactlog.core.protocol.messages.offset_fetch import (
     OffsetFetchResponsePartition,
     OffsetFetchResponsePartitions,
 )
+from exactlog.core.security.needs import on_group, on_topic
 
 LAST_VERSION_WITH_NAMES: Final = 9
 """Later versions of both APIs use topic ids, and a group may hold offsets under outdated ids."""
@@ -87,12 +89,13 @@ async def committed_offsets(
     request = _offset_fetch_request(group_id, topic_partitions, version=version, is_stable=is_stable)
     response = await coordinators.request(group_id, request, OffsetFetchResponse, version=version, lane=lane)
     result = single_result(response.groups, what) if version >= _FIRST_VERSION_WITH_GROUPS else response
-    coordinators.check(group_id, result.error_code, what)
+    coordinators.check(group_id, result.error_code, what, needs=[on_group(Operation.DESCRIBE, group_id)])
     found: dict[TopicPartition, CommittedOffset] = {}
     for topic in result.topics:
         for partition in topic.partitions:
             topic_partition = TopicPartition(topic.name, partition.partition_index)
-            coordinators.check(group_id, partition.error_code, what, str(topic_partition))
+            needs = on_group(Operation.DESCRIBE, group_id), on_topic(Operation.DESCRIBE, topic.name)
+            coordinators.check(group_id, partition.error_code, what, str(topic_partition), needs=needs)
             if partition.committed_offset >= 0:
                 found[topic_partition] = _committed(partition)
     return found

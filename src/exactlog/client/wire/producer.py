@@ -18,6 +18,7 @@ from exactlog.client.wire.record_distributor import RecordDistributor
 from exactlog.client.wire.rejections import as_error_code, check, rejection
 from exactlog.client.wire.retries import retry
 from exactlog.core.codec.compression import Compression
+from exactlog.core.model.authorization import Operation
 from exactlog.core.model.error_code import ErrorCode
 from exactlog.core.model.errors import EncodeError, ExactlogError, KafkaError, UnsupportedError
 from exactlog.core.model.ids import (
@@ -34,6 +35,7 @@ from exactlog.core.protocol.api_keys import ApiKey
 from exactlog.core.protocol.messages.init_producer_id import InitProducerIdRequest, InitProducerIdResponse
 from exactlog.core.protocol.messages.produce import PartitionProduceData, PartitionProduceResponse
 from exactlog.core.record.batch_builder import NewRecord, build_batch
+from exactlog.core.security.needs import on_topic
 
 _SEQUENCE_LOST: Final = frozenset(
     {
@@ -114,12 +116,22 @@ class WireProducer:
 
         return await retry(what, attempt, self._settings)
 
+    async def identity_for(self, topic: str) -> ProducerIdentity:
+        """Get a producer id. That needs write on any topic, so a denial names the topic that is about to be written."""
+        try:
+            return await self.init_producer_id()
+        except KafkaError as error:
+            if error.error_code is not ErrorCode.CLUSTER_AUTHORIZATION_FAILED:
+                raise
+            need = on_topic(Operation.WRITE, topic)
+            raise KafkaError(error.error_code, f"{error} (the user needs {need})", hint=need.hint()) from None
+
     # --- one batch -------------------------------------------------------------------------------------------
 
     async def _append(
         self, topic_partition: TopicPartition, records: Sequence[NewRecord], options: ProduceOptions
     ) -> Offset | None:
-        session = await self._current_session() if options.acks == ACKS_ALL else None
+        session = await self._current_session(topic_partition.topic) if options.acks == ACKS_ALL else None
         batch = _build(records, options, session, topic_partition)
         may_be_appended = False  # once set, only a successful attempt settles the outcome
 
@@ -182,13 +194,14 @@ class WireProducer:
             return None  # an earlier attempt appended it, and the broker no longer has its offset
         if code is not ErrorCode.NONE:
             self._cluster.forget(topic_partition.topic)
-            raise rejection(response.error_code, f"produce to {topic_partition}", detail_of(response))
+            needs = [on_topic(Operation.WRITE, topic_partition.topic)]
+            raise rejection(response.error_code, f"produce to {topic_partition}", detail_of(response), needs=needs)
         return Offset(response.base_offset)
 
-    async def _current_session(self) -> IdempotentSession:
+    async def _current_session(self, topic: str) -> IdempotentSession:
         async with self._session_lock:
             if self._session is None:
-                self._session = IdempotentSession(await self.init_producer_id())
+                self._session = IdempotentSession(await self.identity_for(topic))
             return self._session
 
 

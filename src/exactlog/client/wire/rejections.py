@@ -3,8 +3,10 @@
 from collections.abc import Sequence
 from typing import Final, TypeVar
 
+from exactlog.core.model.authorization import ResourceType
 from exactlog.core.model.error_code import ErrorCode
 from exactlog.core.model.errors import DecodeError, KafkaError
+from exactlog.core.security.needs import Need
 
 Result = TypeVar("Result")
 
@@ -19,6 +21,12 @@ _CAUSES: Final = {
     ErrorCode.INVALID_PRODUCER_ID_MAPPING: "the transactional id has expired, or has another producer id now",
 }
 """Explanations for codes whose responses often have no error message."""
+_DENIALS: Final = {
+    ResourceType.TOPIC: ErrorCode.TOPIC_AUTHORIZATION_FAILED,
+    ResourceType.GROUP: ErrorCode.GROUP_AUTHORIZATION_FAILED,
+    ResourceType.CLUSTER: ErrorCode.CLUSTER_AUTHORIZATION_FAILED,
+    ResourceType.TRANSACTIONAL_ID: ErrorCode.TRANSACTIONAL_ID_AUTHORIZATION_FAILED,
+}
 
 
 def as_error_code(number: int) -> ErrorCode:
@@ -29,7 +37,9 @@ def as_error_code(number: int) -> ErrorCode:
         return ErrorCode.UNKNOWN_SERVER_ERROR
 
 
-def rejection(number: int, what: str, detail: str | None = None, *, hint: str = "") -> KafkaError:
+def rejection(
+    number: int, what: str, detail: str | None = None, *, hint: str = "", needs: Sequence[Need] = ()
+) -> KafkaError:
     """Return the exception for an error code.
 
     Args:
@@ -37,17 +47,26 @@ def rejection(number: int, what: str, detail: str | None = None, *, hint: str = 
         what: the operation, such as "create topic orders".
         detail: the broker's error message, if any.
         hint: what the user should do.
+        needs: the permissions that the request needs. After a denial, the error names the missing one.
     """
     code = as_error_code(number)
     detail = detail or _CAUSES.get(code)
+    if missing := next((need for need in needs if _DENIALS[need.resource_type] is code), None):
+        return denial(what, missing)
     name = code.name if code == number else f"error {number}, which this client does not know"
     return KafkaError(code, f"{what}: {name}" + (f" ({detail})" if detail else ""), hint=hint)
 
 
-def check(number: int, what: str, detail: str | None = None) -> None:
+def denial(what: str, missing: Need) -> KafkaError:
+    """Return the exception for an operation that failed for lack of a permission."""
+    code = _DENIALS[missing.resource_type]
+    return KafkaError(code, f"{what}: {code.name} (the user needs {missing})", hint=missing.hint())
+
+
+def check(number: int, what: str, detail: str | None = None, *, needs: Sequence[Need] = ()) -> None:
     """Raise `KafkaError` if the code is not 0."""
     if number:
-        raise rejection(number, what, detail)
+        raise rejection(number, what, detail, needs=needs)
 
 
 def single_result(results: Sequence[Result], what: str) -> Result:

@@ -12,6 +12,7 @@ from exactlog.client.wire.cluster import Cluster
 from exactlog.client.wire.rejections import check
 from exactlog.client.wire.retries import retry
 from exactlog.core.codec.message_schema import Message
+from exactlog.core.model.authorization import Operation
 from exactlog.core.model.error_code import ErrorCode
 from exactlog.core.model.errors import NotFoundError
 from exactlog.core.protocol.api_keys import ApiKey
@@ -30,6 +31,7 @@ from exactlog.core.protocol.messages.describe_user_scram_credentials import (
 )
 from exactlog.core.security.acls import Acl, AclFilter
 from exactlog.core.security.credentials import ITERATIONS_MIN, SALT_BYTES, ScramMechanism, salt_password
+from exactlog.core.security.needs import on_cluster
 
 Response = TypeVar("Response", bound=Message)
 
@@ -114,12 +116,15 @@ class WireSecurityAdmin:
     async def _request(
         self, what: str, request: Message, kind: type[Response], outcomes: Callable[[Response], Iterable[_Outcome]]
     ) -> Response:
+        is_listing = isinstance(request, DescribeAclsRequest | DescribeUserScramCredentialsRequest)
+        operation = Operation.DESCRIBE if is_listing else Operation.ALTER
+
         async def attempt() -> Response:
             connection = await self._cluster.any_connection()
             version = connection.versions.pick(ApiKey(request.api_key))
             response = await connection.request(request, kind, version=version)
             for outcome in outcomes(response):
-                check(outcome.error_code, what, outcome.error_message)
+                check(outcome.error_code, what, outcome.error_message, needs=[on_cluster(operation)])
             return response
 
         return await retry(what, attempt, self._settings)

@@ -20,6 +20,7 @@ from exactlog.client.wire.transaction_descriptions import (
     describe_once,
     describe_with_coordinator,
 )
+from exactlog.core.model.authorization import Operation
 from exactlog.core.model.error_code import ErrorCode
 from exactlog.core.model.errors import KafkaError
 from exactlog.core.model.ids import Offset, ProducerEpoch, ProducerId, TimestampMs, TopicPartition
@@ -39,6 +40,7 @@ from exactlog.core.protocol.messages.write_txn_markers import (
     WriteTxnMarkersRequest,
     WriteTxnMarkersResponse,
 )
+from exactlog.core.security.needs import on_cluster, on_topic, on_transactional_id
 
 _FIRST_LIST_WITH_DURATION: Final = 1
 _FIRST_LIST_WITH_PATTERN: Final = 2
@@ -132,7 +134,8 @@ class WireTransactionAdmin:
                     if partition.error_code:
                         self._cluster.forget(topic_partition.topic)
                         what = f"describe the producers of {topic_partition}"
-                        errors.append(rejection(partition.error_code, what, partition.error_message))
+                        needs = [on_topic(Operation.READ, topic.name)]
+                        errors.append(rejection(partition.error_code, what, partition.error_message, needs=needs))
                     else:
                         producers = map(_active_producer, partition.active_producers)
                         found[topic_partition] = tuple(sorted(producers, key=lambda producer: producer.producer_id))
@@ -152,7 +155,8 @@ class WireTransactionAdmin:
             response = await self._coordinators.request(
                 transactional_id, request, InitProducerIdResponse, version=version
             )
-            self._coordinators.check(transactional_id, response.error_code, what)
+            needs = [on_transactional_id(Operation.WRITE, transactional_id)]
+            self._coordinators.check(transactional_id, response.error_code, what, needs=needs)
             return ProducerIdentity(ProducerId(response.producer_id), ProducerEpoch(response.producer_epoch))
 
         return await retry(what, attempt, self._settings)
@@ -181,7 +185,7 @@ class WireTransactionAdmin:
             for code, topic_partition in _marker_results(response):
                 if as_error_code(code) is not ErrorCode.NONE:
                     self._cluster.forget(place.topic)
-                    errors.append(rejection(code, what))
+                    errors.append(rejection(code, what, needs=[on_cluster(Operation.ALTER)]))
                 else:
                     done[topic_partition] = True
             return errors

@@ -8,6 +8,7 @@ from exactlog.client.transactions import TransactionDescription
 from exactlog.client.wire.coordinators import Coordinators
 from exactlog.client.wire.rejections import as_error_code, rejection
 from exactlog.client.wire.retries import retry
+from exactlog.core.model.authorization import Operation
 from exactlog.core.model.error_code import ErrorCode
 from exactlog.core.model.errors import DecodeError, KafkaError, NotFoundError
 from exactlog.core.model.ids import ProducerEpoch, ProducerId, TimestampMs, TopicPartition
@@ -17,6 +18,7 @@ from exactlog.core.protocol.messages.describe_transactions import (
     DescribeTransactionsRequest,
     DescribeTransactionsResponse,
 )
+from exactlog.core.security.needs import on_transactional_id
 
 IDS_PER_REQUEST_MAX: Final = 500
 
@@ -61,7 +63,8 @@ async def describe_once(
             found[transactional_id] = None
         elif code is not ErrorCode.NONE:
             coordinators.note(transactional_id, described.error_code)
-            failure = rejection(described.error_code, f"describe transaction {transactional_id}")
+            needs = [on_transactional_id(Operation.DESCRIBE, transactional_id)]
+            failure = rejection(described.error_code, f"describe transaction {transactional_id}", needs=needs)
         else:
             found[transactional_id] = _description(described, coordinator=str(connection.address))
     if failure is not None:

@@ -34,6 +34,7 @@ from exactlog.client.wire.retries import retry
 from exactlog.client.wire.transaction_rejections import check_transaction, transaction_error
 from exactlog.core.codec.compression import Compression
 from exactlog.core.codec.wire_types import Buffer
+from exactlog.core.model.authorization import Operation
 from exactlog.core.model.error_code import ErrorCode
 from exactlog.core.model.errors import ExactlogError, KafkaError
 from exactlog.core.model.ids import Offset, TopicPartition
@@ -54,6 +55,7 @@ from exactlog.core.protocol.messages.txn_offset_commit import (
 )
 from exactlog.core.record.batch_builder import NewRecord, build_batch
 from exactlog.core.record.batch_format import decode_header
+from exactlog.core.security.needs import Need, on_group, on_topic, on_transactional_id
 
 ADDS_BY_WRITING: Final = 2
 """The first level of `transaction.version` at which a write adds its partition to the transaction."""
@@ -276,7 +278,11 @@ class WireTransactionPart:
             if code is not ErrorCode.NONE:
                 if code is not ErrorCode.CONCURRENT_TRANSACTIONS:
                     self._cluster.forget(topic_partition.topic)
-                raise transaction_error(response.error_code, f"produce to {topic_partition}", detail_of(response))
+                what, needs = (
+                    f"produce to {topic_partition}",
+                    self._needs(on_topic(Operation.WRITE, topic_partition.topic)),
+                )
+                raise transaction_error(response.error_code, what, detail_of(response), needs=needs)
             return Offset(response.base_offset)
 
         return await retry(f"produce to {topic_partition}", attempt, self._settings)
@@ -324,7 +330,11 @@ class WireTransactionPart:
         at_fault = [found for found in rejected if found[0] != ErrorCode.OPERATION_NOT_ATTEMPTED]
         number, topic_partition = (at_fault or rejected)[0]
         self._transactions.note(self.transaction.transactional_id, number)
-        raise transaction_error(number, f"add {topic_partition} to transaction {self.transaction.transactional_id}")
+        what = f"add {topic_partition} to transaction {self.transaction.transactional_id}"
+        raise transaction_error(number, what, needs=self._needs(on_topic(Operation.WRITE, topic_partition.topic)))
+
+    def _needs(self, *others: Need) -> tuple[Need, ...]:
+        return on_transactional_id(Operation.WRITE, self.transaction.transactional_id), *others
 
     # --- offsets ---------------------------------------------------------------------------------------------
 
@@ -346,7 +356,7 @@ class WireTransactionPart:
                 transaction.transactional_id, request, AddOffsetsToTxnResponse, version=version
             )
             self._transactions.note(transaction.transactional_id, response.error_code)
-            check_transaction(response.error_code, what)
+            check_transaction(response.error_code, what, needs=self._needs(on_group(Operation.READ, group_id)))
 
         await retry(what, attempt, self._settings)
 
@@ -368,7 +378,9 @@ class WireTransactionPart:
                 for partition in topic.partitions:
                     self._groups.note(group_id, partition.error_code)
                     topic_partition = TopicPartition(topic.name, partition.partition_index)
-                    check_transaction(partition.error_code, what, str(topic_partition))
+                    if partition.error_code:
+                        needs = self._needs(on_group(Operation.READ, group_id), on_topic(Operation.READ, topic.name))
+                        raise transaction_error(partition.error_code, what, str(topic_partition), needs=needs)
 
         await retry(what, attempt, self._settings)
 

@@ -31,9 +31,10 @@ from exactlog.client.wire.transaction_part import (
     failed,
     transaction_version_of,
 )
-from exactlog.client.wire.transaction_rejections import aborted_by_coordinator, check_transaction
+from exactlog.client.wire.transaction_rejections import aborted_by_coordinator, check_transaction, transaction_error
 from exactlog.core.codec.compression import Compression
 from exactlog.core.codec.wire_types import Buffer
+from exactlog.core.model.authorization import Operation
 from exactlog.core.model.error_code import ErrorCode
 from exactlog.core.model.errors import ExactlogError, KafkaError, NotFoundError, UnavailableError
 from exactlog.core.model.ids import (
@@ -48,6 +49,7 @@ from exactlog.core.protocol.api_keys import ApiKey
 from exactlog.core.protocol.messages.end_txn import EndTxnRequest, EndTxnResponse
 from exactlog.core.protocol.messages.init_producer_id import InitProducerIdRequest, InitProducerIdResponse
 from exactlog.core.record.batch_builder import NewRecord
+from exactlog.core.security.needs import on_transactional_id
 
 _log = logging.getLogger(__name__)
 
@@ -293,7 +295,9 @@ class WireTransactionalProducer:
                 self._transactional_id, request, InitProducerIdResponse, version=version
             )
             self._transactions.note(self._transactional_id, response.error_code)
-            check_transaction(response.error_code, what)
+            check_transaction(
+                response.error_code, what, needs=[on_transactional_id(Operation.WRITE, self._transactional_id)]
+            )
             return ProducerIdentity(ProducerId(response.producer_id), ProducerEpoch(response.producer_epoch))
 
         taken = await retry(what, attempt, self._settings)
@@ -456,7 +460,9 @@ class WireTransactionalProducer:
             self._end_is_in_flight = False
             self._end_may_be_applied = was_uncertain or response.error_code not in _END_NOT_APPLIED
             self._transactions.note(transaction.transactional_id, response.error_code)
-            check_transaction(response.error_code, what)
+            if response.error_code:
+                needs = [on_transactional_id(Operation.WRITE, transaction.transactional_id)]
+                raise transaction_error(response.error_code, what, needs=needs)
             return response
 
         response = await retry(what, attempt, self._settings)

@@ -23,6 +23,7 @@ from exactlog.core.config.definition import (
     parse_config_value,
     unknown_key_hint,
 )
+from exactlog.core.config.http_addresses import find_invalid_address
 from exactlog.core.config.inert_keys import INERT_BROKER_KEYS
 from exactlog.core.config.kafka_settings import FLUSH_KEYS, TRANSLATED, find_kafka_key, security_hint, translate
 from exactlog.core.config.listeners import Listener, SecurityProtocol, format_address, parse_listeners
@@ -69,6 +70,8 @@ class BrokerConfig(Struct, frozen=True, kw_only=True):
     http_port: int = -1
     http_host: str = "127.0.0.1"
     http_advertised: str = ""
+    http_path_prefix: str = ""
+    http_cors_origins: tuple[str, ...] = ()
     http_token: str = ""
     data_dir: Path | None = None
     listeners: tuple[str, ...] = ()
@@ -88,6 +91,7 @@ class BrokerConfig(Struct, frozen=True, kw_only=True):
     acl_enabled: bool = False
     super_users: str = ""
     allow_everyone_if_no_acl_found: bool = False
+    audit_log_file: str = ""
     flush_mode: FlushMode = "commit"
     flush_interval_ms: int = 1_000
     commit_engine: CommitEngine = "journal"
@@ -203,6 +207,11 @@ class BrokerConfig(Struct, frozen=True, kw_only=True):
         protocols = [listener.protocol for listener in self.client_listeners]
         prefix = "SASL_" if any(protocol.has_sasl for protocol in protocols) else ""
         return SecurityProtocol(prefix + ("SSL" if any(protocol.has_tls for protocol in protocols) else "PLAINTEXT"))
+
+    @property
+    def http_root(self) -> str:
+        """The path prefix of HTTP, without a final slash."""
+        return self.http_path_prefix.removesuffix("/")
 
     @property
     def super_principals(self) -> frozenset[str]:
@@ -380,9 +389,7 @@ def _find_conflict(config: BrokerConfig) -> InvalidConfig | None:
             ("min_timeout_ms", "transaction.max.timeout.ms"),
             "Lower the first or raise the second",
         )
-    if conflict := _find_security_conflict(config):
-        return conflict
-    return None
+    return _find_security_conflict(config) or find_invalid_address(config.http_path_prefix, config.http_cors_origins)
 
 
 def _parse_listeners(config: BrokerConfig) -> tuple[Listener, ...] | InvalidConfig:

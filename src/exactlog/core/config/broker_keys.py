@@ -79,6 +79,20 @@ _DECLARED_KEYS: Final = (
         acts=True,
     ),
     ConfigKey(
+        name="http.path.prefix",
+        type=ConfigType.STRING,
+        default="",
+        documentation="The path below which a proxy serves HTTP, such as /kafka. Paths without it keep working.",
+        acts=True,
+    ),
+    ConfigKey(
+        name="http.cors.origins",
+        type=ConfigType.LIST,
+        default=(),
+        documentation="The origins of other web pages that may call HTTP, such as https://app.example.",
+        acts=True,
+    ),
+    ConfigKey(
         name="http.token",
         type=ConfigType.PASSWORD,
         default="",

@@ -136,4 +136,11 @@ SECURITY_KEYS: Final = (
         documentation="Allow every operation on a resource that no ACL matches.",
         acts=True,
     ),
+    ConfigKey(
+        name="audit.log.file",
+        type=ConfigType.STRING,
+        default="",
+        documentation="The file to which logins, denials and administrative changes are appended as JSON lines.",
+        acts=True,
+    ),
 )
