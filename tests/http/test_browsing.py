@@ -140,6 +140,16 @@ def test_cursor_is_rejected_if_it_is_cut_or_belongs_to_another_read(broker, http
     assert values(http, topic, cursor=cursor, order="newest") == ["a"]
 
 
+def test_console_reads_from_a_typed_time_and_rejects_an_ambiguous_one(http, topic):
+    ten_ms = 1_606_471_200_000  # 2020-11-27T10:00:00Z
+    http.post(f"topics/{topic}/records", {"records": [{"timestamp": ten_ms + step} for step in (-1, 0, 1)]})
+
+    for since in ("2020-11-27 10:00", " 2020-11-27T11:00+01:00", ten_ms):
+        assert console_offsets(http, f"/topics/{topic}?{urlencode({'since': since, 'key': ''})}") == [[1, 2]]
+    for since in ("2020", ten_ms // 1000, "11/27/2020", "2020-13-01"):
+        assert http.get(f"/topics/{topic}?since={since}").status == 400
+
+
 def test_newest_first_ends_at_the_log_start(broker, http, topic):
     assert pages(http, topic) == [[]]
     http.append(topic, "a", "b", "c", "d")

@@ -7,17 +7,33 @@ from typing import Final
 from exactlog.http.problems import invalid
 
 _EPOCH: Final = datetime(1970, 1, 1, tzinfo=UTC)
+_FORM_HINT: Final = "Write a time in UTC such as 2026-11-27 10:00, or milliseconds since 1970."
 
 
-def parse_time(name: str, text: str, *, is_utc_default: bool = False) -> int:
-    """Convert the parameter `name` to milliseconds since 1970. It needs a time zone unless `is_utc_default`."""
+def parse_time(name: str, text: str) -> int:
+    """Convert an API parameter to milliseconds since 1970. It is such a number, or a time with a time zone."""
     if re.fullmatch(r"[0-9]{1,18}", text):
         return int(text)
     try:
-        time = datetime.fromisoformat(text)
-        if is_utc_default and time.tzinfo is None:
-            time = time.replace(tzinfo=UTC)
-        return max(0, (time - _EPOCH) // timedelta(milliseconds=1))
+        return _milliseconds(datetime.fromisoformat(text))
     except (ValueError, TypeError) as error:  # TypeError: it has no time zone
         hint = "Write milliseconds since 1970, or a time such as 2026-11-27T10:00:00Z. Encode + as %2B."
         raise invalid(f"{name}={text} is not a time with a time zone", hint) from error
+
+
+def parse_typed_time(text: str) -> int:
+    """Convert a time from a form, where UTC is the default. A short number is rejected as ambiguous."""
+    text = text.strip()
+    if re.fullmatch(r"[0-9]{13}", text):
+        return int(text)
+    try:
+        if re.match(r"[0-9]{4}-", text):
+            time = datetime.fromisoformat(text)
+            return _milliseconds(time.replace(tzinfo=time.tzinfo or UTC))
+    except ValueError as error:
+        raise invalid(f"{text} is not a time: {error}", _FORM_HINT) from error
+    raise invalid(f"{text} is not a time", _FORM_HINT)
+
+
+def _milliseconds(time: datetime) -> int:
+    return max(0, (time - _EPOCH) // timedelta(milliseconds=1))

@@ -13,7 +13,7 @@ from exactlog.http.models import Count, GroupDetail, Input, Limit, NewOffset, Pa
 from exactlog.http.operations import groups
 from exactlog.http.operations.listing import name_matches
 from exactlog.http.problems import invalid
-from exactlog.http.times import parse_time
+from exactlog.http.times import parse_typed_time
 
 
 class _GroupsQuery(ListQuery, frozen=True):
@@ -80,7 +80,7 @@ def _wanted(query: _ResetQuery, group: GroupDetail) -> list[NewOffset]:
     names = [query.topic] if query.topic else sorted({each.topic for each in group.offsets})
     if not names:
         raise invalid(f"group {group.group} has no offsets yet", "Enter a topic.")
-    time = parse_time("time", query.time, is_utc_default=True) if query.time else None
+    time = parse_typed_time(query.time) if query.time else None
     offset: int | Literal["start", "end"] | None = query.offset
     if query.to in ("start", "end"):
         offset = query.to

@@ -22,7 +22,7 @@ from exactlog.http.operations import appends, browsing, reads, topics, versions
 from exactlog.http.operations.log_scan import ALL_STATES, DATA_STATES, Found
 from exactlog.http.operations.selection import Selection, parse_cursor, print_cursor
 from exactlog.http.problems import invalid
-from exactlog.http.times import parse_time
+from exactlog.http.times import parse_typed_time
 
 _PAGE_BYTES_MAX: Final = 16 * MIB  # of the records that are read; a page shows only the start of each
 _HEADERS_SHOWN_MAX: Final = 1_000
@@ -109,8 +109,8 @@ def _selection_of(query: _BrowserQuery) -> Selection:
         order=query.order or ("newest" if query.start is None and not query.since else "oldest"),
         isolation="read_uncommitted",
         partition=query.partition,
-        since=parse_time("since", query.since, is_utc_default=True) if query.since else None,
-        until=parse_time("until", query.until, is_utc_default=True) if query.until else None,
+        since=parse_typed_time(query.since) if query.since else None,
+        until=parse_typed_time(query.until) if query.until else None,
         key=query.key or None,
         contains=query.contains or None,
         header=query.header or None,

@@ -66,7 +66,7 @@ class TopicPage(Struct, frozen=True):
 
 
 class _Search(Struct, frozen=True):
-    """What the partitions of one request share."""
+    """The state that the partition readers of one request share."""
 
     selection: Selection
     wanted: RecordFilter

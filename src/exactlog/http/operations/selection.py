@@ -1,4 +1,4 @@
-"""Which records of a topic a client wants, and the cursor with which it continues to read them."""
+"""The order and filters of a read of a whole topic, and the cursor that continues it."""
 
 import base64
 import zlib
