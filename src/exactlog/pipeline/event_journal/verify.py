@@ -8,7 +8,7 @@ retention has deleted. A task needs as much disk space as the store uses for the
 
 import tempfile
 from collections import Counter
-from collections.abc import AsyncIterator, Callable, Sequence
+from collections.abc import AsyncIterator, Callable, Mapping, Sequence
 from enum import StrEnum
 from functools import partial
 from pathlib import Path
@@ -21,7 +21,7 @@ from exactlog.client.ports import Client
 from exactlog.client.wire.partitioner import partition_of_key
 from exactlog.core.journal.errors import ForkedJournalError
 from exactlog.core.journal.events import EventRow
-from exactlog.core.journal.keys import JournalKey
+from exactlog.core.journal.keys import JournalKey, record_id_of
 from exactlog.core.journal.rows import HeadRow
 from exactlog.core.model.errors import DecodeError
 from exactlog.core.model.ids import TopicPartition
@@ -242,13 +242,15 @@ class Comparison:
         """Compare every journal that exists in either store."""
         async for key in self._rebuilt_keys():
             await self._compare_journal(key)
+        unproduced: dict[str, HeadRow] = {}
         async for key_id in self._stored.ids(self._topic_partition.topic):
             key = JournalKey(self._topic_partition.topic, key_id)
             is_here = (
                 partition_of_key(key_id.encode(), partition_count=partition_count) == self._topic_partition.partition
             )
-            if is_here and await self._rebuilt.head(key) is None:
-                await self._check_unexpected(key)
+            if is_here and await self._rebuilt.head(key) is None and (head := await self._unproduced_head(key)):
+                unproduced[key_id] = head
+        self._report_unexpected(unproduced)
         counts = {name: self._counts[name] for name in ("journals", "events", "equal", "moved_on", "unjudged")}
         return VerifiedPartition(
             topic=self._topic_partition.topic,
@@ -319,18 +321,33 @@ class Comparison:
                 row = await anext(theirs, None)
             wanted = await anext(ours, None)
 
-    async def _check_unexpected(self, key: JournalKey) -> None:
-        """Classify a journal that the store has and the log does not produce."""
+    async def _unproduced_head(self, key: JournalKey) -> HeadRow | None:
+        """Return the stored head of a journal that the log does not produce, unless its offset explains that."""
         stored = await self._stored.head(key)
         if stored is None:
-            return  # It was purged after it was listed.
+            return None  # It was purged after it was listed.
         if self._has_moved_on(stored):
             self._counts["moved_on"] += 1
         elif stored.offset < self._start:
             self._counts["unjudged"] += 1
         else:
-            message = f"the store has its events up to {stored.seq_nr}, but the log produces no such journal"
-            self._add_finding(StoreFault.UNEXPECTED, key.id, None, message)
+            return stored
+        return None
+
+    def _report_unexpected(self, heads: Mapping[str, HeadRow]) -> None:
+        """Report the journals that began in the remaining log, which their record ids show.
+
+        The rebuilt store lacks the start of any other journal, so it rejects that journal's conditional actions.
+        """
+        earlier = {head.record_id for head in heads.values()} if self._start > 0 else set()
+        for offset in range(self._start, self._end) if earlier else ():
+            earlier.discard(record_id_of(self._topic_partition, offset))
+        for key_id, head in heads.items():
+            if head.record_id in earlier:
+                self._counts["unjudged"] += 1
+            else:
+                message = f"the store has its events up to {head.seq_nr}, but the log produces no such journal"
+                self._add_finding(StoreFault.UNEXPECTED, key_id, None, message)
 
     def _has_moved_on(self, stored: HeadRow | None) -> bool:
         return stored is not None and stored.offset >= self._end
