@@ -3,6 +3,8 @@
 from exactlog.core.log.positions import ReadPosition
 from exactlog.core.model.ids import TopicPartition
 from exactlog.http.event_ids import parse_event_id
+from exactlog.journal.store_positions import StorePositions
+from exactlog.journal.stores.memory_store import MemoryJournalStore
 from exactlog.pipeline.export.delta_progress import progress_transactions
 from exactlog.pipeline.export.plan import ExportedUpTo
 from exactlog.pipeline.read.stream_offsets import parse_offset
@@ -31,3 +33,10 @@ def test_delta_export_keeps_its_identifiers():
         "exactlog-export-compacted/id/0": 400,
         "exactlog-export-stable/id/0": 900,
     }
+
+
+async def test_applied_end_of_a_journal_store_is_read():
+    store = MemoryJournalStore()
+    await store.put_setting("exactlog-applied-end:orders:1", "345")
+
+    assert (await StorePositions.read(store, "orders", partition_count=2)).applied_ends == {0: 0, 1: 345}

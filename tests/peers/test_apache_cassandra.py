@@ -471,6 +471,9 @@ async def test_store_id_and_settings_are_shared_and_single_replica_is_logged(ope
         assert await one.store.store_id() == await two.store.store_id()
         assert (await one.store.put_setting("key", "a"), await two.store.put_setting("key", "b")) == ("a", "a")
         assert await two.store.put_setting("key", "c", replace=True) == await one.store.setting("key") == "c"
+        for value in (9, 10, 2):
+            await one.store.raise_setting("rising", value)
+        assert await two.store.setting("rising") == "10"
     assert "replication factor 1" in caplog.text
 
 

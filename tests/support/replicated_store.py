@@ -43,7 +43,8 @@ def rows_in(path):
     """Return all rows of all tables in a SQLite store, except the store's own random id."""
     with closing(sqlite3.connect(path)) as connection:
         rows = {table: sorted(connection.execute(f"SELECT * FROM {table}"), key=repr) for table in TABLES}
-    return rows | {"setting": [row for row in rows["setting"] if row[0] != "exactlog-store-id"]}
+    own = ("exactlog-store-id", "exactlog-applied-end:")  # the second depends on where the batches were cut
+    return rows | {"setting": [row for row in rows["setting"] if not row[0].startswith(own)]}
 
 
 async def rows_of_table(url, table, columns):

@@ -42,6 +42,7 @@ from exactlog.journal import (
 )
 from exactlog.journal.log import action_log, topic_guard
 from exactlog.journal.store_binding import IgnoredEvents, LostOffsets
+from exactlog.journal.store_positions import record_applied_end
 from exactlog.journal.stores.errors import StoreSchemaError
 from exactlog.journal.stores.memory_store import MemoryJournalStore
 from exactlog.journal.stores.sqlite_store import SqliteJournalStore
@@ -225,6 +226,9 @@ async def test_sqlite_store_keeps_its_id_and_settings_but_a_copy_has_another_id(
     async with SqliteJournalStore(tmp_path / "a.db") as store, SqliteJournalStore(tmp_path / "b.db") as copy:
         assert await store.store_id() == first != await copy.store_id()
         assert (await store.setting("key"), await store.setting("other")) == ("c", None)
+        for end in (9, 10, 2):
+            await record_applied_end(store, TopicPartition("orders", 0), end)
+        assert await store.setting("exactlog-applied-end:orders:0") == "10"
 
 
 async def test_store_without_recorded_identity_opens_and_is_bound_by_next_replicator(log_url, topic, client, tmp_path):
