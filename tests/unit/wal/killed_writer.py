@@ -1,6 +1,6 @@
 """A program that writes, marks and cleans a region, and kills itself with SIGKILL at a chosen step.
 
-    python killed_writer.py BOOTSTRAP NAMESPACE STEP
+    python killed_writer.py BOOTSTRAP NAMESPACE STEP direct|transactions
 
 There is a step before and after each request that changes state. Acknowledged writes and marks are printed.
 """
@@ -15,7 +15,7 @@ from exactlog.client import connect
 from exactlog.wal import Wal
 from exactlog.wal.client_backend import ClientBackend
 
-DEADLY = {"produce", "commit", "delete_records", "init", "create_topic"}
+DEADLY = {"append", "produce", "commit", "delete_records", "init", "create_topic"}
 WRITTEN = {3: [b"a", b"b", b"c", b"d"], 4: [b"x", b"y", b"z"]}
 
 
@@ -42,7 +42,7 @@ class Stepping:
 
     def __getattr__(self, name):
         found = getattr(self._inner, name)
-        if name == "transactional_producer":
+        if name in {"transactional_producer", "direct_writer"}:
             return lambda *arguments, **options: Stepping(found(*arguments, **options), self._steps)
         if name not in DEADLY:
             return found
@@ -56,13 +56,21 @@ class Stepping:
         return call
 
 
+class TransactionalBackend(ClientBackend):
+    """Writes as on Apache Kafka."""
+
+    def _direct_writer(self, transactional_id):
+        return None
+
+
 def promise(**done):
     print(json.dumps(done), flush=True)
 
 
-async def main(bootstrap, namespace, step):
+async def main(bootstrap, namespace, step, way):
     client = Stepping(connect(f"kafka://{bootstrap}"), Steps(step))
-    async with ClientBackend(client) as backend, Wal.open(backend, namespace=namespace, clean_interval_s=None) as wal:
+    backend = (ClientBackend if way == "direct" else TransactionalBackend)(client)
+    async with backend, Wal.open(backend, namespace=namespace, clean_interval_s=None) as wal:
         region = await wal.open_region(1, create=True)
         promise(table=3, last=await region.write(3, WRITTEN[3][:3]))
         last = await region.write_batch({3: WRITTEN[3][3:], 4: WRITTEN[4][:2]})
@@ -78,4 +86,4 @@ async def main(bootstrap, namespace, step):
 
 
 if __name__ == "__main__":
-    asyncio.run(main(sys.argv[1], sys.argv[2], int(sys.argv[3])))
+    asyncio.run(main(sys.argv[1], sys.argv[2], int(sys.argv[3]), sys.argv[4]))

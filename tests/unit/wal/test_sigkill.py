@@ -21,8 +21,8 @@ pytestmark = pytest.mark.slow
 NO_STEP = -1
 
 
-def run_writer(bootstrap, namespace, step):
-    command = [sys.executable, killed_writer.__file__, bootstrap, namespace, str(step)]
+def run_writer(bootstrap, namespace, step, way):
+    command = [sys.executable, killed_writer.__file__, bootstrap, namespace, str(step), way]
     return subprocess.run(command, capture_output=True, text=True, check=False)
 
 
@@ -54,17 +54,22 @@ def check_region(bootstrap, namespace, written, marked):
 
 
 @pytest.mark.timeout(400)
-def test_writer_killed_at_any_step_loses_no_acknowledged_write(exactlog_broker):
+@pytest.mark.parametrize(
+    ("way", "write_steps"),
+    [("direct", {"before append", "after append"}), ("transactions", {"before commit", "after produce"})],
+    ids=["direct", "transactions"],
+)
+def test_writer_killed_at_any_step_loses_no_acknowledged_write(exactlog_broker, way, write_steps):
     bootstrap = exactlog_broker.bootstrap_servers
-    whole = run_writer(bootstrap, new_namespace(), NO_STEP)
+    whole = run_writer(bootstrap, new_namespace(), NO_STEP, way)
     assert whole.returncode == 0, whole.stderr
     steps, written, marked = told(whole)
     assert (written, marked) == ({3: 4, 4: 3}, {3: 4, 4: 0})
-    assert {"before commit", "after produce", "after delete_records", "before create_topic"} <= set(steps)
+    assert {*write_steps, "after delete_records", "before create_topic"} <= set(steps)
 
     for step in range(len(steps)):
         namespace = new_namespace()
-        killed = run_writer(bootstrap, namespace, step)
+        killed = run_writer(bootstrap, namespace, step, way)
         assert killed.returncode == -signal.SIGKILL, f"{step} {steps[step]}: {killed.stderr}"
         _, written, marked = told(killed)
 
