@@ -16,7 +16,7 @@ from bench.rows import Durations, Goal, Row, Sides
 from bench.run import SETTLE_SECONDS
 from bench.systems import EXACTLOG_COMMIT, KAFKA, KafkaServer, System, SystemKind, resident
 from bench.transactions import OPEN_TRANSACTIONS, TransactionCase, open_transactions, run_transactions
-from bench.workloads import Case, Load
+from bench.workloads import RECORDS, Case, Load
 from tests.peers import PROJECT
 from tests.peers.go_programs import build_go_program
 
@@ -45,6 +45,17 @@ def _produce(system: System, seconds: float) -> float:
     return rate
 
 
+@cache
+def _consume_load() -> Load:
+    return Load(_loadgen(), filled={})
+
+
+def _consume(system: System, _seconds: float) -> float:
+    """Read the same 400 MB from the page cache in each run."""
+    case = Case("consume", 1024, 64 * 1024, "franz-go", RECORDS["consume", 1024])
+    return float(_consume_load().run(case, system)["records_per_s"])
+
+
 @contextmanager
 def _warmed_up(workload: Workload, durations: Durations) -> Iterator[Sides]:
     with KafkaServer({"log.segment.delete.delay.ms": "0"}) as kafka, EXACTLOG_COMMIT.start() as exactlog:
@@ -68,6 +79,7 @@ RATE_ROWS = (
     ),
     _transaction_row("txn-one", "Transactions, one producer, protocol 1", TransactionCase("raw", "TV1", 1, 1), aim=1.3),
     Row("produce", "Produce 1 KiB records in 64 KiB batches", PEER, "records/s", 1, partial(_warmed_up, _produce)),
+    Row("consume", "Consume 1 KiB records", "Kafka", "records/s", 1, partial(_warmed_up, _consume)),
 )
 
 

@@ -5,6 +5,8 @@ warm-up. The peaks of disk use, file count and memory in the last third are comp
 
 `latency` times single-record commits, alternately with an idle log cleaner and with one that works on a large backlog.
 
+`cost` compares the broker's processor time for compacting records with that for accepting them.
+
 A successful run ends with `COMPACTION OK {json}`.
 """
 
@@ -32,6 +34,7 @@ from confluent_kafka.admin import (  # type: ignore[attr-defined]  # the package
 )
 
 from bench.quantiles import last_quantile
+from bench.stalls import processor_ms
 from demo.served_broker import ServedBroker
 from tests.peers.probe import resident_mb
 
@@ -52,6 +55,7 @@ FLAT_SETTINGS = {
 BACKLOG_KEYS = 200_000
 COMMITS_PER_SECOND = 200
 P99_RATIO_MAX = 2.0
+COST_RATIO_MAX = 2.0
 LATENCY_SETTINGS = {"segment.bytes": 16 * 1024 * 1024, "log.cleaner.backoff.ms": 50}
 
 
@@ -85,15 +89,17 @@ class Writer:
 
 def main() -> int:
     parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
-    parser.add_argument("section", choices=["flat", "latency"])
+    parser.add_argument("section", choices=["flat", "latency", "cost"])
     parser.add_argument("--minutes", type=float, default=10, help="flat: the duration; the history fills in 3.5")
     parser.add_argument("--rate", type=int, default=1_000, help="flat: records a second for each topic")
-    parser.add_argument("--rounds", type=int, default=3, help="latency: pairs of measurements")
-    parser.add_argument("--backlog", type=int, default=1_000_000, help="latency: records to compact in each round")
+    parser.add_argument("--rounds", type=int, default=3, help="latency and cost: pairs of measurements")
+    parser.add_argument("--backlog", type=int, default=1_000_000, help="latency and cost: records in each round")
     options = parser.parse_args()
     signal.signal(signal.SIGTERM, signal.default_int_handler)  # so that the broker is stopped too
     if options.section == "flat":
         result, problems = run_flat(options.minutes, options.rate)
+    elif options.section == "cost":
+        result, problems = run_cost(options.rounds, options.backlog)
     else:
         result, problems = run_latency(options.rounds, options.backlog)
     for problem in problems:
@@ -201,6 +207,32 @@ def run_latency(rounds: int, backlog: int) -> tuple[dict[str, object], list[str]
         "compacted_records_per_second": round(rounds * backlog / seconds),
     }
     return result, [f"compaction raised the commit P99 {ratio:.2f} times"] if ratio > P99_RATIO_MAX else []
+
+
+def run_cost(rounds: int, backlog: int) -> tuple[dict[str, object], list[str]]:
+    """Write a backlog and then compact it, and compare the broker's processor time for the two."""
+    ratios, rates, chance = list[float](), list[float](), Random(0)
+    with serving(LATENCY_SETTINGS) as (broker, data):
+        admin, loader = AdminClient(client_settings(broker.address)), Writer(broker.address, linger_ms=50)
+        pid = broker.ready["pid"]
+        for number in range(rounds):
+            topic = f"backlog-{number}"
+            create_topic(admin, topic, {})
+            began_ms = processor_ms(pid)
+            for count in range(backlog):
+                loader.write(topic, chance.randrange(BACKLOG_KEYS))
+                if count % 10_000 == 0:
+                    loader.flush()
+            loader.flush()
+            accepted_ms, began = processor_ms(pid), time.monotonic()
+            start_compacting(admin, topic)
+            while not (data / f"topic={topic}-part=0" / f"{0:020d}.g1.index").exists():
+                time.sleep(0.02)
+            ratios.append((processor_ms(pid) - accepted_ms) / (accepted_ms - began_ms))
+            rates.append(backlog / (time.monotonic() - began))
+    ratio = round(statistics.median(ratios), 2)
+    result: dict[str, object] = {"ratio": ratio, "compacted_records_per_second": round(statistics.median(rates))}
+    return result, [f"compaction took {ratio} times the processor time of ingest"] if ratio > COST_RATIO_MAX else []
 
 
 def start_compacting(admin: AdminClient, topic: str) -> None:

@@ -109,7 +109,15 @@ def create_topic(port: int) -> UUID:
         return decode(CreateTopicsResponse, 7, receive(link), 5).topics[0].topic_id
 
 
-def longest_delay_ms(pid: int, port: int, frames: list[bytes]) -> float:
+def processor_ms(pid: int) -> float:
+    """Return the processor time of all threads of a process."""
+    fields = Path(f"/proc/{pid}/stat").read_text().rpartition(")")[2].split()
+    return (int(fields[11]) + int(fields[12])) * 1000 / os.sysconf("SC_CLK_TCK")
+
+
+def longest_delay_ms(
+    pid: int, port: int, frames: list[bytes], *, clock: Callable[[int], float] = processor_ms
+) -> float:
     def send(link: socket.socket) -> None:
         with suppress(ConnectionError):  # closing the connection is a valid rejection
             link.sendall(b"".join(frames))
@@ -119,24 +127,18 @@ def longest_delay_ms(pid: int, port: int, frames: list[bytes]) -> float:
     probe, longest = frame(ApiVersionsRequest(), 0), 0.0
     with connect(port) as heavy, connect(port) as light:
         sender = threading.Thread(target=send, args=(heavy,))
-        before = processor_ms(pid)
+        before = clock(pid)
         sender.start()
         is_running = True
         while is_running:
             is_running = sender.is_alive()
             light.sendall(probe)
             receive(light)
-            after = processor_ms(pid)
+            after = clock(pid)
             longest = max(longest, after - before)
             sender.join(0.002)
             before = after
     return longest
-
-
-def processor_ms(pid: int) -> float:
-    """Return the processor time of all threads of a process."""
-    fields = Path(f"/proc/{pid}/stat").read_text().rpartition(")")[2].split()
-    return (int(fields[11]) + int(fields[12])) * 1000 / os.sysconf("SC_CLK_TCK")
 
 
 def connect(port: int) -> socket.socket:

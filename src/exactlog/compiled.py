@@ -15,6 +15,7 @@ from typing import Final
 
 MODULES: Final = (
     "exactlog.core.codec.zigzag",
+    "exactlog.core.record.key_scan",
     "exactlog.core.record.plain_batches",
     "exactlog.core.record.record_encoding",
     "exactlog.core.record.record_scan",

@@ -372,10 +372,31 @@ def test_cuts_keep_the_versions_of_a_table_that_is_packed_meanwhile(tmp_path, ur
     assert restored() == expected
     table = open_table(tmp_path / "restored-0" / "topic=orders-part=0")
     assert [record.value for record in table.read(as_of_version=1_500)] == expected[:1_500]
-    assert len(list((tmp_path / "restored-0").glob("*/_delta_log/*.compacted.json"))) == 2
+    assert len(list((tmp_path / "restored-0").glob("*/_delta_log/*.compacted.json"))) < 15
     cuts = list_cuts(url)  # A slower machine takes more of them.
     for cut in cuts[:: max(1, len(cuts) // 6)]:
         verify_backup(url, cut=cut.cut)
+
+
+def test_cut_is_not_outdated_by_the_versions_that_follow_it(tmp_path, url, restored, monkeypatch):
+    settings = {"commit_engine": "files", "delta_checkpoint_min_interval_ms": 0}
+    update, attempts = partition_copy.PartitionCopy.update, []
+    with backed_up_broker(tmp_path / "data", url, **settings) as broker:
+        write(broker, *[b"before"] * 12)
+        back_up_now(broker.bootstrap_servers)
+
+        def update_slowly(copy, filesystem, cut, *others):
+            attempts.append(cut.version)
+            if len(attempts) == 1:
+                write(broker, *[b"meanwhile"] * 30)
+            update(copy, filesystem, cut, *others)
+
+        write(broker, b"before")
+        monkeypatch.setattr(partition_copy.PartitionCopy, "update", update_slowly)
+        back_up_now(broker.bootstrap_servers)
+
+        assert attempts == [13]
+        assert restored() == [b"before"] * 13
 
 
 @pytest.mark.slow

@@ -18,6 +18,7 @@ from exactlog.core.protocol.messages.describe_log_dirs import NEW_TICKET, Descri
 from exactlog.core.protocol.messages.find_coordinator import FindCoordinatorRequest
 from exactlog.core.protocol.messages.produce import PartitionProduceData, ProduceRequest, TopicProduceData
 from exactlog.core.record.batch_builder import NewRecord, build_batch
+from exactlog.storage.deltalog.table_reader import open_table
 from exactlog.testing import Broker, Cluster, check
 from exactlog.testing import workload as workloads
 from exactlog.testing.history import Recorder, join
@@ -178,8 +179,8 @@ def check_churn(data_dir):
     latest = {int(record.key): int(record.value) for record in records(data_dir, "compacted")}
     assert latest == {step % KEYS: step for step in range(1, last + 1)}
     if (data_dir / "topic=changing-part=0").exists():
-        version_0 = (data_dir / "topic=changing-part=0" / "_delta_log" / f"{0:020d}.json").read_text()
-        assert all(value.hex()[-12:] in version_0 for value in values(data_dir, "changing"))
+        topic_id = str(open_table(data_dir / "topic=changing-part=0").metadata.topic_id)
+        assert all(value.hex()[-12:] in topic_id for value in values(data_dir, "changing"))
 
 
 def check_single_node(tmp_path, workload, settings, **options):

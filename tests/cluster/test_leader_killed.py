@@ -5,6 +5,9 @@ import pytest
 from demo.cluster_failover import TOPICS, Transfers, read_numbers
 from demo.etcd import Etcd
 from demo.served_cluster import ServedCluster
+from exactlog.core.deltalog.compacted_format import encode_line
+from exactlog.core.deltalog.log_path import print_commit_name
+from exactlog.storage.deltalog.files import DeltaLogFiles
 from exactlog.storage.fs.filesystem import OsFilesystem
 from exactlog.storage.verify.data_directory import verify_data_directory
 from exactlog.storage.verify.findings import Kind
@@ -28,9 +31,14 @@ def etcd(etcd_program, tmp_path):
 
 
 def log_files(directory):
-    """Return the contents of the segments and commit files, by relative path."""
-    paths = (*directory.glob("topic=*/**/*.log"), *directory.glob("topic=*/**/_delta_log/[0-9]*[0-9].json"))
-    return {path.relative_to(directory): path.read_bytes() for path in paths}
+    """Return the contents of the segments and commits, by relative path. A packed commit has its file's old path."""
+    files = {path.relative_to(directory): path.read_bytes() for path in directory.glob("topic=*/**/*.log")}
+    for path in directory.glob("topic=*/_delta_log"):
+        delta_log = DeltaLogFiles(OsFilesystem(), str(path.parent))
+        for version in delta_log.versions:
+            content = encode_line(delta_log.read_commit(version)[0].commit)
+            files[path.relative_to(directory) / print_commit_name(version)] = content
+    return files
 
 
 def lost_leaders(folder, node_id):

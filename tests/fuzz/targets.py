@@ -28,16 +28,16 @@ from exactlog.core.deltalog.compacted_format import Pack
 from exactlog.core.deltalog.compressed_format import BLOCK_BYTES, compress_lines
 from exactlog.core.deltalog.log_path import CompactedName
 from exactlog.core.deltalog.table_state import SegmentDetails, TableState
+from exactlog.core.log.compaction import KeyOffsets
 from exactlog.core.model.errors import DamageError, DecodeError
 from exactlog.core.model.limits import REQUEST_ENTRIES_MAX
 from exactlog.core.protocol.api_keys import APIS
 from exactlog.core.protocol.headers import RequestHeader, decode_request_header, encode_request_header
 from exactlog.core.record import batch_format, record_scan
 from exactlog.core.record.batch_builder import NewRecord, build_batch
-from exactlog.core.record.batch_rewriting import index_records
 from exactlog.core.record.batch_validation import validate_produced
 from exactlog.core.record.control_record_format import TransactionMarker, build_marker_batch, decode_marker_batch
-from exactlog.core.record.record_format import decode_records
+from exactlog.core.record.record_format import decode_records, open_records
 from exactlog.core.record.record_validation import RecordRules, RequestBudget, ValidRecords, validate_quickly
 from exactlog.core.security import sasl
 from exactlog.core.security.credentials import ScramMechanism, derive_credential
@@ -92,7 +92,7 @@ def record_batch(data):
     verdict = validate_produced(batch, RULES)
     if isinstance(verdict, ValidRecords):  # every reader must accept what the broker stores
         assert len(list(decode_records(verdict.batch))) == header.record_count
-        index_records(verdict.batch, verdict.header)
+        KeyOffsets(0).take(verdict.header, open_records(verdict.batch, verdict.header))
         assert validate_quickly(batch, header, RULES, RequestBudget()) in (verdict, None)
         return True
     try:

@@ -120,7 +120,7 @@ def test_metrics_parse_and_have_the_right_values(broker, http, topic):
     assert value("kafka_server_brokertopicmetrics_messagesin_total", topic=topic) == 3
     assert (
         value("kafka_log_log_size", topic=topic)
-        == value("kafka_server_brokertopicmetrics_bytesin_total", topic=topic)
+        > value("kafka_server_brokertopicmetrics_bytesin_total", topic=topic)
         > 0
     )
     assert value("kafka_cluster_partition_laststableoffsetlag", topic=topic) == 1

@@ -16,9 +16,9 @@ from exactlog.core.log.compaction import (
 from exactlog.core.log.producer_state import ProducerStates
 from exactlog.core.record.batch_builder import NewRecord, build_batch
 from exactlog.core.record.batch_format import crc_is_valid, decode_header
-from exactlog.core.record.batch_rewriting import empty_batch, index_records, keep_records
+from exactlog.core.record.batch_rewriting import empty_batch, keep_records
 from exactlog.core.record.control_record_format import TransactionMarker, build_marker_batch, decode_marker_batch
-from exactlog.core.record.record_format import decode_records
+from exactlog.core.record.record_format import decode_records, open_records
 
 FIRST_MS = 1_762_539_302_883
 KEYS = [b"a", b"b", b"c", b"d", b"", b"a key of more bytes than a digest has"]
@@ -199,9 +199,9 @@ def take_keys(keys, sealed, start, ranges):
         if header.next_offset <= start:
             continue
         if header.is_control or ranges.has(header):
-            keys.take(header, ())
+            keys.take(header, None)
         elif keys.has_room_for(header):
-            keys.take(header, index_records(batch, header).spans)
+            keys.take(header, open_records(batch, header))
         else:
             return
 
@@ -209,15 +209,14 @@ def take_keys(keys, sealed, start, ranges):
 def one_compacted(batch, judge):
     header = decode_header(batch)
     is_end = header.is_control and decode_marker_batch(batch) is not None
-    decision = judge.decide(header, lambda: index_records(batch, header), is_end_of_transaction=is_end)
+    decision = judge.decide(header, lambda: open_records(batch, header), is_end_of_transaction=is_end)
     match decision.fate:
         case Fate.AS_IS:
             return batch
         case Fate.EMPTY:
             left = empty_batch(header)
         case Fate.WITH_RECORDS:
-            content = decision.stored.content
-            left = keep_records(header, content, decision.kept, delete_horizon_ms=decision.delete_horizon_ms)
+            left = keep_records(header, decision.kept, delete_horizon_ms=decision.delete_horizon_ms)
         case Fate.GONE:
             return None
     assert crc_is_valid(left)

@@ -29,6 +29,7 @@ from exactlog.core.protocol.messages.delete_records import (
 )
 from exactlog.core.protocol.messages.delete_topics import DeleteTopicsRequest, DeleteTopicState
 from exactlog.core.protocol.messages.describe_acls import DescribeAclsRequest
+from exactlog.core.protocol.messages.describe_client_quotas import ComponentData, DescribeClientQuotasRequest
 from exactlog.core.protocol.messages.describe_cluster import DescribeClusterRequest
 from exactlog.core.protocol.messages.describe_configs import DescribeConfigsRequest, DescribeConfigsResource
 from exactlog.core.protocol.messages.describe_groups import DescribeGroupsRequest
@@ -385,6 +386,9 @@ VALID_REQUESTS = {
     ApiKey.DESCRIBE_ACLS: lambda topic, version: _acl(DescribeAclsRequest, topic),
     ApiKey.CREATE_ACLS: lambda topic, version: CreateAclsRequest(creations=(_acl(AclCreation, topic),)),
     ApiKey.DELETE_ACLS: lambda topic, version: DeleteAclsRequest(filters=(_acl(DeleteAclsFilter, topic),)),
+    ApiKey.DESCRIBE_CLIENT_QUOTAS: lambda topic, version: DescribeClientQuotasRequest(
+        components=(ComponentData(entity_type="user", match="ann"),)
+    ),
     ApiKey.DESCRIBE_USER_SCRAM_CREDENTIALS: lambda topic, version: DescribeUserScramCredentialsRequest(),
     ApiKey.ALTER_USER_SCRAM_CREDENTIALS: _alter_user,
 }

@@ -184,6 +184,8 @@ class ContinuousBackup:
                 await self._store_cut()
             except Exception as error:  # noqa: BLE001  it is logged, and the backup must never stop trying
                 self._report(error)
+            for log in self._topics.open_partitions():
+                log.committed.pin_checkpoint(is_pinned=False)
             self._uploaded.value = self._writer.uploaded_bytes
             self._ended, self._progress = self._begun, (0, 0)
             self._attempt_ended.set()
@@ -248,6 +250,8 @@ class ContinuousBackup:
                 break
         logs = {key: self._online(key) for key in self._all_partitions()}
         entries = _committed_entries(shards, logs)
+        for log in logs.values():  # Otherwise packing would outdate every cut that takes a few seconds to upload.
+            log.committed.pin_checkpoint(is_pinned=True)
         return Cut(
             time_ms=self._clock.now_ms(),
             leader_epoch=self._leader_epoch,

@@ -1,7 +1,8 @@
 """Keeps the backup's copy of one partition up to date.
 
-The broker keeps running and no file is pinned, so a bucket that is down costs no disk space. If retention, compaction
-or packing deletes a file first, the cut is outdated. What was uploaded stays known, so the next attempt is shorter.
+The broker keeps running and only delays packing, so a bucket that is down costs little disk space. If retention,
+compaction or packing deletes a file first, the cut is outdated. What was uploaded stays known, so the next attempt is
+shorter.
 """
 
 from collections.abc import Callable, Collection, Iterator
@@ -35,6 +36,7 @@ from exactlog.storage.fs.filesystem import Filesystem
 _RUN_VERSIONS_MAX: Final = 2_048
 _VERSION_WEIGHT: Final = EXTENT_BYTES_MAX // _RUN_VERSIONS_MAX
 """Runs of commit files are merged like the extents of a file, as if each version had this size."""
+_LISTINGS_MAX: Final = 4
 _INDEX_KINDS: Final = tuple(kind for kind in SegmentFileKind if kind is not SegmentFileKind.LOG)
 
 
@@ -175,6 +177,13 @@ class PartitionCopy:
             extents.append(source.add(content[position : position + EXTENT_BYTES_MAX]))
 
     def _copy_delta_log(self, source: "_Source", cut: PartitionCut) -> set[str]:
+        """Copy the delta log. A packing of versions before the cut's checkpoint only needs another listing."""
+        for _ in range(_LISTINGS_MAX - 1):
+            with suppress(CutOutdatedError, FileNotFoundError):
+                return self._copy_listed(source, cut)
+        return self._copy_listed(source, cut)
+
+    def _copy_listed(self, source: "_Source", cut: PartitionCut) -> set[str]:
         listing = _list_delta_log(source, cut)
         self._copy_commits(source, listing.loose_versions)
         for name in listing.files:

@@ -22,6 +22,7 @@ from exactlog.broker.apis import (
     delete_records,
     delete_topics,
     describe_acls,
+    describe_client_quotas,
     describe_cluster,
     describe_configs,
     describe_groups,
@@ -157,6 +158,9 @@ API_TABLE: Final[Mapping[int, BrokerApi]] = MappingProxyType(
         ApiKey.CREATE_ACLS: _serve(ApiKey.CREATE_ACLS, create_acls.handle, create_acls.__doc__),
         ApiKey.DELETE_ACLS: _serve(ApiKey.DELETE_ACLS, delete_acls.handle, delete_acls.__doc__),
         ApiKey.SASL_AUTHENTICATE: _serve(ApiKey.SASL_AUTHENTICATE, sasl_authenticate.handle, sasl_authenticate.__doc__),
+        ApiKey.DESCRIBE_CLIENT_QUOTAS: _serve(
+            ApiKey.DESCRIBE_CLIENT_QUOTAS, describe_client_quotas.handle, describe_client_quotas.__doc__
+        ),
         ApiKey.DESCRIBE_USER_SCRAM_CREDENTIALS: _serve(
             ApiKey.DESCRIBE_USER_SCRAM_CREDENTIALS,
             describe_user_scram_credentials.handle,

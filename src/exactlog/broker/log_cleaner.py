@@ -16,6 +16,7 @@ from exactlog.broker.services import BrokerServices, allows_current_format
 from exactlog.core.config.topic_configs import TopicConfig
 from exactlog.core.deltalog.table_segments import last_rewritten
 from exactlog.core.model.errors import DamageError
+from exactlog.core.model.topic_name import is_internal
 from exactlog.storage.fault_points import COMPACTION_AFTER_PUBLISH, COMPACTION_BEFORE_PUBLISH
 from exactlog.storage.fs.atomic_write import SyncFailedError
 from exactlog.storage.maintenance.compaction import Compaction, CompactionRules, CompactionSource, compactable_segments
@@ -90,6 +91,11 @@ class LogCleaner:
         self._passes = metrics.counter("exactlog_compaction_passes_total", "Compaction passes that completed.")
         self._removed = metrics.counter("exactlog_compaction_records_removed_total", "Records removed by compaction.")
         self._failures = metrics.counter("exactlog_compaction_failures_total", "Compactions that ended with an error.")
+        metrics.gauge(
+            "exactlog_compaction_backlog_bytes",
+            "Bytes in the finished segments of compacted topics that have not been compacted yet.",
+            read=self._backlog_bytes,
+        )
 
     def start(self) -> None:
         """Start compacting the partitions that are due, unless the previous run is still in progress."""
@@ -114,6 +120,16 @@ class LogCleaner:
                 if partition is not None and config is not None:
                     await self._clean(partition, config)
                 await asyncio.sleep(0)
+
+    def _backlog_bytes(self) -> int:
+        size_bytes = 0
+        for partition in self._topics.open_partitions():
+            config = self._config_of(partition)
+            if config is not None and not is_internal(partition.topic_partition.topic):
+                progress = self._progress.get(partition) or _Progress(partition, config, now_ms=0)
+                sealed = partition.segments[: partition.committed.sealed_count]
+                size_bytes += sum(segment.size for segment in sealed if segment.next_offset > progress.dirty_offset)
+        return size_bytes
 
     def _is_disk_short(self) -> bool:
         """Return whether a member's disk is nearly full. Unlike a single node, a member stops if a write fails."""

@@ -11,7 +11,7 @@ from exactlog.broker.topics.topic_registry import NotOpenYet, Topic
 from exactlog.core.deltalog.version_cleanup import PACK_VERSIONS
 from exactlog.core.model.errors import DamageError
 from exactlog.core.model.limits import MAINTENANCE_PARTITIONS_PER_COMMIT_MAX
-from exactlog.storage.maintenance.vacuum import expire_obsolete
+from exactlog.storage.maintenance.vacuum import VacuumReport, expire_obsolete
 from exactlog.storage.member_advice import correct_advice
 from exactlog.storage.partition.partition_log import PartitionLog
 from exactlog.storage.partition.retention import Retention
@@ -106,7 +106,7 @@ class TopicMaintenance:
             return
         before_ms = self._clock.now_ms() - self._versions_retention_ms
 
-        def work() -> int:
+        def work() -> VacuumReport:
             try:
                 return expire_obsolete(
                     partition.files.filesystem,
@@ -114,16 +114,17 @@ class TopicMaintenance:
                     first_unpacked=first_unpacked,
                     gone_offset=gone_offset,
                     before_ms=before_ms,
-                ).versions_expired
+                )
             except DamageError as error:
                 correct_advice(error, partition.directory)
                 _logger.error("cannot expire the versions of %s: %s; %s", partition.topic_partition, error, error.hint)
-                return 0
+                return VacuumReport(oldest_version=first_unpacked, newest_version=first_unpacked, reason=str(error))
 
-        def then(count: int | None) -> None:
-            if count is not None:
+        def then(report: VacuumReport | None) -> None:
+            if report is not None:
                 self._expiry_limits[partition] = limits
-                self._expired.inc(count)
+                self._expired.inc(report.versions_expired)
+                partition.committed.delta_log_usage.add(files=-report.files_removed, size_bytes=-report.bytes_freed)
 
         partition.background.submit(work, then)
         await partition.background.wait()

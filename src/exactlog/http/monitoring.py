@@ -189,7 +189,7 @@ def _add_partitions(scrape: _Scrape, caller: Caller) -> None:
         records[topic] += log.high_watermark - log.committed.opened_end_offset
         sizes[topic] += log.committed.size_bytes
         for name, description, value in (
-            ("kafka_log_log_size", "Bytes in the partition's segments.", sum(each.size for each in log.segments)),
+            ("kafka_log_log_size", "Bytes in the partition's segments and delta log.", log.committed.stored_bytes),
             ("kafka_topic_partition_oldest_offset", "The log start offset.", log.log_start_offset),
             ("kafka_topic_partition_current_offset", "The high watermark.", log.high_watermark),
             ("kafka_log_log_logstartoffset", "The log start offset.", log.log_start_offset),

@@ -406,6 +406,7 @@ class _Parts:
             flush_mode=self._flush_mode,
             publishes_in_round=self._flush_mode is FlushMode.COMMIT and not self.durability.is_journaled,
             may_sync_on_loop=isinstance(self.engine, CommitJournalEngine) and isinstance(node.filesystem, OsFilesystem),
+            versions_per_second=node.config.delta_versions_per_second,
             loop=self._loop,
             clock=node.clock,
             metrics=node.metrics_registry,

@@ -31,6 +31,7 @@ from exactlog.core.model.metrics import Registry
 from exactlog.storage.deltalog.checkpointer import Checkpointer
 from exactlog.storage.deltalog.packing import PackingProgress
 from exactlog.storage.deltalog.table_owner import find_owner
+from exactlog.storage.deltalog.usage import measure_usage
 from exactlog.storage.engines.commit_journal_replay import JournaledTail, ReplayedCommitJournal
 from exactlog.storage.fault_points import (
     CREATE_AFTER_RENAME,
@@ -250,6 +251,7 @@ class PartitionStore:
             last_version=log.checkpoint_version,
             commit_bytes_since=log.commit_bytes_since_checkpoint,
             packing=PackingProgress.of(log.delta_log, pack_versions=self._settings.pack_versions),
+            usage=measure_usage(self._filesystem, log.delta_log.directory),
         )
         return PartitionLog(
             topic_partition,

@@ -177,8 +177,8 @@ def test_log_size_is_reported_per_partition(client, new_name):
     sizes = client.log_sizes(new_name)
 
     assert sizes.keys() == {0, 1}
-    assert sizes[0] == 0
-    assert 10_000 < sizes[1] < 11_000
+    assert sizes[0] < 1_000
+    assert 10_000 < sizes[1] - sizes[0] < 11_000
 
 
 @pytest.mark.needs("list_offset")

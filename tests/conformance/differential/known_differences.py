@@ -61,6 +61,9 @@ AUTO_CREATED = "an auto-created topic is in the first Metadata response"
 CUT_BATCH = "Fetch returns only whole batches"
 DESCRIBED_ONCE = "ConsumerGroupDescribe returns a group once, however often it is named"
 FEATURES = "unsupported features are not listed"
+METADATA_LEVEL = "the metadata version is always that of Kafka 4.0"
+DELTA_LOG_SIZE = "a partition's size includes its delta log"
+NO_QUOTAS = "every quota filter is accepted, and matches nothing"
 FIRST_SEQUENCE = "a producer's first batch must have sequence 0"
 LOG_START = "INVALID_RECORD always comes with the log start offset"
 MARKER_TIMES = "ListOffsets by time ignores markers"
@@ -176,6 +179,9 @@ REST = (
     _known("ApiVersions", UNKNOWN_VERSION, "versions that nobody has", "*.bytes/api_keys/*", theirs="missing"),
     _known("ApiVersions", FEATURES, "*", "*/supported_features/*", ours="missing", versions="3+"),
     _known("ApiVersions", FEATURES, "*", "*/finalized_features/*", ours="missing", versions="3+"),
+    _known("ApiVersions", METADATA_LEVEL, "*", "*_features/metadata.version/*", ours="25", versions="3+"),
+    _known("DescribeClientQuotas", NO_QUOTAS, "components*", "1.DescribeClientQuotas/*"),
+    _known("DescribeLogDirs", DELTA_LOG_SIZE, "*", "*/partition_size"),
     _known("ApiVersions", OWN_FEATURE, "*", "*/supported_features/exactlog.append", theirs="missing", versions="3+"),
     _known("FindCoordinator", MESSAGES, "*", "*/coordinators/*/error_message", theirs="", ours="<text>", versions="4+"),
     _known("ConsumerGroupDescribe", DESCRIBED_ONCE, "group_ids twice", "1.*/groups/~group'", ours="missing"),

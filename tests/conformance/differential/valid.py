@@ -18,6 +18,7 @@ from exactlog.core.protocol.messages.delete_records import (
 )
 from exactlog.core.protocol.messages.delete_topics import DeleteTopicsRequest, DeleteTopicState
 from exactlog.core.protocol.messages.describe_acls import DescribeAclsRequest
+from exactlog.core.protocol.messages.describe_client_quotas import ComponentData, DescribeClientQuotasRequest
 from exactlog.core.protocol.messages.describe_cluster import DescribeClusterRequest
 from exactlog.core.protocol.messages.describe_configs import DescribeConfigsRequest, DescribeConfigsResource
 from exactlog.core.protocol.messages.describe_groups import DescribeGroupsRequest
@@ -402,6 +403,11 @@ def create_acls(peer):
 @valid(ApiKey.DELETE_ACLS)
 def delete_acls(peer):
     return DeleteAclsRequest(filters=(by_position(DeleteAclsFilter, acl("user", "READ", "TOPIC")),))
+
+
+@valid(ApiKey.DESCRIBE_CLIENT_QUOTAS)
+def describe_client_quotas(peer):
+    return DescribeClientQuotasRequest(components=(ComponentData(entity_type="user", match=peer.name("user")),))
 
 
 @valid(ApiKey.DESCRIBE_USER_SCRAM_CREDENTIALS)

@@ -9,6 +9,7 @@ from exactlog.core.model.authorization import Operation, ResourceType
 from exactlog.core.model.error_code import ErrorCode
 from exactlog.core.model.linear_pattern import LinearPattern
 from exactlog.core.protocol.messages.api_versions import ApiVersionsRequest
+from exactlog.core.protocol.messages.leave_group import LeaveGroupRequest, MemberIdentity
 from exactlog.core.protocol.messages.offset_commit import (
     OffsetCommitRequest,
     OffsetCommitRequestPartition,
@@ -42,6 +43,25 @@ def beat_until_assigned(raw, group_id, topics):
         return assigned_topics(raw, group_id) == topics
 
     wait_until(is_assigned)
+
+
+def test_operator_removes_members_by_instance_id_or_member_id(raw, topic):
+    group = topic.name
+    for member_id, instance_id in [("a", "host-a"), ("b", None), ("c", None)]:
+        assert join(raw, group, topic.name, member_id=member_id, instance_id=instance_id).error_code == 0
+
+    def remove(*members):
+        named = tuple(MemberIdentity(member_id=member, group_instance_id=instance) for member, instance in members)
+        return [each.error_code for each in raw.ask(LeaveGroupRequest(group_id=group, members=named), 5).members]
+
+    errors = remove(("b", "host-a"), ("", "host-z"), ("z", None), ("c", None))
+    assert errors == [ErrorCode.FENCED_INSTANCE_ID, ErrorCode.UNKNOWN_MEMBER_ID, ErrorCode.UNKNOWN_MEMBER_ID, 0]
+    assert [member.member_id for member in describe(raw, group).members] == ["a", "b"]
+
+    assert remove(("", "host-a"), ("b", None)) == [0, 0]
+    emptied = describe(raw, group)
+    assert (emptied.group_state, emptied.assignment_epoch) == ("Empty", emptied.group_epoch)
+    assert beat(raw, group, 2).error_code == ErrorCode.UNKNOWN_MEMBER_ID
 
 
 def test_confluent_kafka_reads_through_a_regex(raw, broker, topic):

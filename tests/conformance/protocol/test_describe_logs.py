@@ -10,6 +10,7 @@ from exactlog.core.protocol.messages.describe_producers import DescribeProducers
 from exactlog.core.protocol.messages.init_producer_id import InitProducerIdRequest
 from exactlog.testing import Broker
 from tests.support.raw_client import RawClient, batch_of, sequenced
+from tests.support.watching import wait_published
 
 BATCH = batch_of(b"value")
 
@@ -32,15 +33,21 @@ def log_dirs(raw, asked, version=4):
 
 
 @pytest.mark.parametrize("version", range(6))
-def test_partition_size_equals_its_committed_bytes(raw, version):
+def test_partition_size_includes_its_committed_bytes_and_its_delta_log(broker, raw, version):
     topic = raw.create_topic(partitions=3, segment_bytes=2 * len(BATCH))
     for count in range(3):
         raw.produce(topic, BATCH, partition=0)
         raw.produce(topic, BATCH, partition=min(count, 1))
+    wait_published(broker)
 
     directory, sizes = log_dirs(raw, [(topic.name, (0, 1, 2))], version)
 
-    assert sizes == {(topic.name, index): (count * len(BATCH), 0, False) for index, count in enumerate((4, 2, 0))}
+    files = broker._running_node().filesystem
+    for index, count in enumerate((4, 2, 0)):
+        delta_log = f"{broker._running_node().services.topics.partition(topic.name, index).directory}/_delta_log"
+        history = sum(files.file_size(f"{delta_log}/{name}") for name in files.list_names(delta_log))
+        assert sizes.pop((topic.name, index)) == (count * len(BATCH) + history, 0, False)
+    assert not sizes
     assert (directory.error_code, directory.log_dir, directory.is_cordoned) == (0, "memory", False)
 
 
@@ -72,7 +79,8 @@ def test_log_dir_reports_disk_space_and_the_sizes_of_unopened_partitions(tmp_pat
     assert directory.total_bytes == shutil.disk_usage(tmp_path).total
     assert 0 < directory.usable_bytes <= directory.total_bytes
     assert (before.total_bytes, before.usable_bytes) == (-1, -1)
-    assert sizes == {(topic.name, 0): (0, 0, False), (topic.name, 1): (len(BATCH), 0, False)}
+    history = [sum(each.stat().st_size for each in tmp_path.glob(f"*-part={index}/_delta_log/*")) for index in (0, 1)]
+    assert sizes == {(topic.name, 0): (history[0], 0, False), (topic.name, 1): (history[1] + len(BATCH), 0, False)}
 
 
 # --- producers ----------------------------------------------------------------------------------------------------

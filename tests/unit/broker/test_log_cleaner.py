@@ -39,7 +39,10 @@ async def test_repeated_compaction_keeps_files_flat_and_the_newest_records(tmp_p
     async with maintained(tmp_path, settings=mode) as node:
         for _ in range(3):
             await node.write_rounds(6)
+            sealed = [each.size for each in node.partition.segments[:-1] if not each.is_rewritten]
+            assert node.metric("compaction_backlog_bytes") == sum(sealed) > 0
             await node.clean()
+            assert node.metric("compaction_backlog_bytes") == 0
             await node.sweep()
             assert node.records() == [(b"a", b"4"), (b"b", b"4"), (b"a", b"5"), (b"b", b"5")]
             assert len(node.segment_files()) == 2

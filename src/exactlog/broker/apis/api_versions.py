@@ -1,8 +1,8 @@
 """ApiVersions (key 18), versions 0 to 5.
 
-Lists the served APIs and their versions, the conditional append feature, the active transaction version (KIP-890) and
-the group version (KIP-848). An unknown request version gets a version 0 response with UNSUPPORTED_VERSION and all
-version ranges, so that any client can retry (KIP-511).
+Lists the served APIs and their versions, the conditional append feature, the metadata version, the active transaction
+version (KIP-890) and the group version (KIP-848). An unknown request version gets a version 0 response with
+UNSUPPORTED_VERSION and all version ranges, so that any client can retry (KIP-511).
 
 Errors: UNSUPPORTED_VERSION, INVALID_REQUEST (invalid client software name or version; only one of cluster id and node
 id), REBOOTSTRAP_REQUIRED (the client expects another cluster or node, KIP-1242).
@@ -26,10 +26,15 @@ _CLIENT_SOFTWARE = re.compile(r"[a-zA-Z0-9](?:[a-zA-Z0-9\-.]*[a-zA-Z0-9])?")
 CLIENT_SOFTWARE_SINCE = 3
 NO_NODE_ID = -1
 
+METADATA_FEATURE = "metadata.version"
+METADATA_LEVEL = 25
+"""Kafka's `4.0-IV3`, the first release with both protocols of the other features. Consoles show it as the version."""
+
 SUPPORTED_FEATURES = (
     SupportedFeatureKey(name=APPEND_FEATURE, min_version=APPEND_FEATURE_LEVEL, max_version=DIRECT_APPEND_LEVEL),
+    SupportedFeatureKey(name=METADATA_FEATURE, min_version=METADATA_LEVEL, max_version=METADATA_LEVEL),
 )
-"""Optional features beyond the API versions. Each client chooses whether to use them."""
+"""The features that every version of the response can list."""
 
 TRANSACTION_FEATURE = "transaction.version"
 TRANSACTION_FEATURE_LEVELS = SupportedFeatureKey(name=TRANSACTION_FEATURE, min_version=0, max_version=2)
@@ -69,6 +74,7 @@ def supported_features(config: BrokerConfig, api_version: int) -> tuple[Supporte
 def finalized_features(config: BrokerConfig) -> tuple[FinalizedFeatureKey, ...]:
     """Return the active levels. Clients use them, not the API versions, to decide to skip AddPartitionsToTxn."""
     levels = {
+        METADATA_FEATURE: METADATA_LEVEL,
         TRANSACTION_FEATURE: config.transaction_version if config.transactions_enabled else 0,
         GROUP_FEATURE: int(config.has_consumer_protocol),
     }

@@ -1,8 +1,8 @@
 """DescribeLogDirs (key 35), versions 0 to 5.
 
-Returns the data directory, its disk space, and each partition's committed batch bytes, excluding indexes and the delta
-log. A null topic list selects all topics. Partitions are opened if necessary, and are omitted if they are unknown or
-cannot be opened. An in-memory broker reports the directory `memory` with unknown disk space. The directory is never
+Returns the data directory, its disk space, and the size of each partition's segments and delta log, without the
+indexes. A null topic list selects all topics. Partitions are opened if necessary, and are omitted if they are unknown
+or cannot be opened. An in-memory broker reports the directory `memory` with unknown disk space. The directory is never
 cordoned.
 
 With exactlog's field `backup_ticket`, the request instead asks for a cut of the backup. That needs ALTER on CLUSTER.
@@ -75,7 +75,7 @@ def _respond(requested: Iterable[TopicPartition], context: RequestContext) -> De
     for key in requested:
         partition = context.broker.topics.partition(key.topic, key.partition)
         if isinstance(partition, PartitionLog):
-            size = sum(segment.size for segment in partition.segments)
+            size = partition.committed.stored_bytes
             by_topic[key.topic].append(DescribeLogDirsPartition(partition_index=key.partition, partition_size=size))
     topics = tuple(
         DescribeLogDirsTopic(name=name, partitions=tuple(partitions)) for name, partitions in by_topic.items()

@@ -100,13 +100,14 @@ def _find(key: str, key_type: int, context: RequestContext) -> Coordinator:
         )
     if not key and key_type == TRANSACTION and context.api_version < SEVERAL_KEYS_SINCE:  # as in Kafka
         return _rejected(key, "The transactional id is empty.")
-    address = context.advertised()
+    address, shards = context.advertised(), _shards(key_type, context)
     return Coordinator(
         key=key,
         node_id=context.broker.node_id,
         host=address.host,
         port=address.port,
         error_message="" if context.api_version >= SEVERAL_KEYS_SINCE else "NONE",  # Kafka's exact values
+        write_error=(shards and shards.write_error(key)) or "",
     )
 
 

@@ -44,8 +44,9 @@ async def handle(request: InitProducerIdRequest, context: RequestContext) -> Ini
             return InitProducerIdResponse(producer_id=producer_id, producer_epoch=0)
         await context.broker.producer_ids.fill()
     except OSError as error:
-        log_rejection("InitProducerId", ErrorCode.COORDINATOR_NOT_AVAILABLE, f"cannot reserve producer ids: {error}")
-        return _reject(ErrorCode.COORDINATOR_NOT_AVAILABLE)
+        code, reason = ErrorCode.COORDINATOR_NOT_AVAILABLE, f"cannot reserve producer ids: {error}"
+        log_rejection("InitProducerId", code, reason)
+        return InitProducerIdResponse(error_code=code, producer_epoch=NO_PRODUCER_EPOCH, write_error=reason)
     later = _submit(request.transactional_id, request, context)
     if later is not None:
         await later

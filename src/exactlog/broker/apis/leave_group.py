@@ -2,6 +2,7 @@
 
 Removes members from a group and triggers a rebalance. Up to version 2, a request has one member, whose error is the
 top-level error. From version 3, it may have several members, including static ones (KIP-345), each with its own error.
+An operator can also remove members of the consumer protocol (KIP-848) with it.
 
 Errors: INVALID_GROUP_ID, GROUP_AUTHORIZATION_FAILED, UNKNOWN_MEMBER_ID, FENCED_INSTANCE_ID, NOT_COORDINATOR,
 COORDINATOR_NOT_AVAILABLE, COORDINATOR_LOAD_IN_PROGRESS.

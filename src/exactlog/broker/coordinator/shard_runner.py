@@ -429,9 +429,8 @@ class ShardRunner(Generic[AnyMachine]):
 
     def _roll_back(self, error: ErrorCode) -> None:
         """Discard all uncommitted decisions and fail their waiters."""
-        _logger.error(
-            "%s: cannot write coordinator records, rolling back (%s)", self._partition.topic_partition, error.name
-        )
+        name, reason = self._partition.topic_partition, self._partition.storage_error or error.name
+        _logger.error("%s: cannot write coordinator records, rolling back (%s)", name, reason)
         self._term += 1
         self._decided = self._committed
         self._rewrite = None

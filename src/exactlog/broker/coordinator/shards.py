@@ -19,7 +19,7 @@ from exactlog.broker.coordinator.pending_records import KeepAllBuffer, RecordBuf
 from exactlog.broker.coordinator.shard_runner import ShardRunner, expect_no_effect
 from exactlog.broker.timers import Timers
 from exactlog.broker.topics.partition_lookup import closed_partitions, open_partitions
-from exactlog.broker.topics.topic_registry import Topic, TopicRegistry
+from exactlog.broker.topics.topic_registry import Stopped, Topic, TopicRegistry
 from exactlog.core.config.topic_configs import TopicConfig
 from exactlog.core.model.clock import Clock
 from exactlog.core.model.coordinator_partition import coordinator_partition
@@ -117,6 +117,14 @@ class Shards(Generic[AnyMachine]):
         """Return the partition index of a key, or None if the topic does not exist yet."""
         topic = self._topics.by_name(self._topic)
         return None if topic is None else coordinator_partition(key, topic.partition_count)
+
+    def write_error(self, key: str) -> str | None:
+        """Return why the key's partition cannot be written, as on a full disk, or None if its last write succeeded."""
+        index = self.partition_of(key)
+        log = None if index is None else self._topics.partition(self._topic, index)
+        if isinstance(log, PartitionLog):
+            return log.storage_error
+        return log.reason if isinstance(log, Stopped) else None
 
     def find(self, key: str) -> ShardRunner[AnyMachine] | None:
         """Return the key's shard if it is loaded and usable. Otherwise return None; the caller should use `load`."""

@@ -24,7 +24,7 @@ from exactlog.broker.coordinator.transaction_orphans import Orphans
 from exactlog.broker.coordinator.transaction_writes import AddCallback, BlockedProducer, TransactionWrites, Writer
 from exactlog.broker.producer_ids import ProducerIds
 from exactlog.broker.timers import Timers
-from exactlog.broker.topics.topic_registry import Stopped, TopicRegistry
+from exactlog.broker.topics.topic_registry import TopicRegistry
 from exactlog.core.config.broker_configs import BrokerConfig
 from exactlog.core.config.definition import InvalidConfig
 from exactlog.core.config.topic_configs import TopicConfig, validate_topic_config
@@ -47,7 +47,6 @@ from exactlog.core.transaction.shard import TransactionShard
 from exactlog.core.transaction.states import ONGOING
 from exactlog.core.transaction.timer_keys import TimeoutCheck
 from exactlog.storage.group_commit.scheduler import CommitScheduler
-from exactlog.storage.partition.partition_log import PartitionLog
 from exactlog.storage.partition.waiters import WaitCallback, WaitFunction
 
 _logger = logging.getLogger(__name__)
@@ -244,11 +243,7 @@ class TransactionCoordinator(Shards[TransactionShard]):
     ) -> str | None:
         """Describe the limit or disk error for which a write was just rejected. None if it had another cause."""
         if error in (ErrorCode.NOT_COORDINATOR, ErrorCode.COORDINATOR_NOT_AVAILABLE):
-            index = self.partition_of(transactional_id)
-            log = None if index is None else self._topics.partition(TRANSACTION_STATE, index)
-            if isinstance(log, PartitionLog):
-                return log.storage_error
-            return log.reason if isinstance(log, Stopped) else None
+            return self.write_error(transactional_id)
         runner = self.find(transactional_id)
         if runner is None or (error is ErrorCode.TRANSACTION_ABORTABLE and not may_add):  # It was never added.
             return None

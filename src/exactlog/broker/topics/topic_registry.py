@@ -122,6 +122,16 @@ class TopicRegistry:
             read=lambda: sum(partition.table.version + 1 for partition in self.open_partitions()),
         )
         metrics.gauge(
+            "exactlog_delta_log_files",
+            "Commit files, packs and checkpoints of all open partitions.",
+            read=lambda: sum(partition.committed.delta_log_usage.files for partition in self.open_partitions()),
+        )
+        metrics.gauge(
+            "exactlog_delta_log_bytes",
+            "The size of the commit files, packs and checkpoints of all open partitions.",
+            read=lambda: sum(partition.committed.delta_log_usage.size_bytes for partition in self.open_partitions()),
+        )
+        metrics.gauge(
             "exactlog_checkpoint_age_seconds_max",
             "The age of the oldest checkpoint of an open partition that has newer delta commits.",
             read=self._oldest_checkpoint_s,

@@ -46,6 +46,7 @@ class Coordinators:
         self._cluster = cluster
         self._kind = kind
         self._addresses: dict[str, Address] = {}
+        self._write_errors: dict[str, str] = {}
 
     async def connection(self, key: str, lane: Lane = Lane.GENERAL) -> BrokerConnection:
         """Return a connection to the coordinator of a group or transactional id.
@@ -94,13 +95,19 @@ class Coordinators:
         self, key: str, error_code: int, what: str, detail: str | None = None, *, needs: Sequence[Need] = ()
     ) -> None:
         """Raise `KafkaError` for a nonzero code, after calling `note`."""
-        self.note(key, error_code)
-        check(error_code, what, detail, needs=needs)
+        cause = self.note(key, error_code)
+        check(error_code, what, "; ".join(filter(None, (detail, cause))), needs=needs)
 
-    def note(self, key: str, error_code: int) -> None:
-        """Remove the coordinator from the cache if the code says that it has moved."""
-        if as_error_code(error_code) in _MOVED:
-            self.forget(key)
+    def note(self, key: str, error_code: int) -> str | None:
+        """Remove the coordinator from the cache if the code says that it has moved.
+
+        Returns:
+            Why the coordinator could not write when it was last looked up. A full disk causes the same codes.
+        """
+        if as_error_code(error_code) not in _MOVED:
+            return None
+        self.forget(key)
+        return self._write_errors.pop(key, None)
 
     def forget(self, key: str) -> None:
         """Remove the coordinator from the cache."""
@@ -122,4 +129,7 @@ class Coordinators:
         )
         needs = on_group(Operation.DESCRIBE, key), on_transactional_id(Operation.DESCRIBE, key)
         check(found.error_code, what, found.error_message, needs=needs)
+        self._write_errors.pop(key, None)
+        if isinstance(found, Coordinator) and found.write_error:
+            self._write_errors[key] = found.write_error
         return Address(found.host, found.port)

@@ -111,7 +111,7 @@ class WireProducer:
                     "the user has the Write permission on no topic",
                     hint="add an ACL that allows write on the topic",
                 )
-            check(response.error_code, what)
+            check(response.error_code, what, response.write_error)
             return ProducerIdentity(ProducerId(response.producer_id), ProducerEpoch(response.producer_epoch))
 
         return await retry(what, attempt, self._settings)

@@ -329,9 +329,11 @@ class WireTransactionPart:
         # The request fails as a whole. Partitions that are not the cause report OPERATION_NOT_ATTEMPTED.
         at_fault = [found for found in rejected if found[0] != ErrorCode.OPERATION_NOT_ATTEMPTED]
         number, topic_partition = (at_fault or rejected)[0]
-        self._transactions.note(self.transaction.transactional_id, number)
+        cause = self._transactions.note(self.transaction.transactional_id, number)
         what = f"add {topic_partition} to transaction {self.transaction.transactional_id}"
-        raise transaction_error(number, what, needs=self._needs(on_topic(Operation.WRITE, topic_partition.topic)))
+        raise transaction_error(
+            number, what, cause, needs=self._needs(on_topic(Operation.WRITE, topic_partition.topic))
+        )
 
     def _needs(self, *others: Need) -> tuple[Need, ...]:
         return on_transactional_id(Operation.WRITE, self.transaction.transactional_id), *others
@@ -355,8 +357,8 @@ class WireTransactionPart:
             response = await self._transactions.request(
                 transaction.transactional_id, request, AddOffsetsToTxnResponse, version=version
             )
-            self._transactions.note(transaction.transactional_id, response.error_code)
-            check_transaction(response.error_code, what, needs=self._needs(on_group(Operation.READ, group_id)))
+            cause = self._transactions.note(transaction.transactional_id, response.error_code)
+            check_transaction(response.error_code, what, cause, needs=self._needs(on_group(Operation.READ, group_id)))
 
         await retry(what, attempt, self._settings)
 
@@ -376,11 +378,11 @@ class WireTransactionPart:
             response = await self._groups.request(group_id, request, TxnOffsetCommitResponse, version=version)
             for topic in response.topics:
                 for partition in topic.partitions:
-                    self._groups.note(group_id, partition.error_code)
+                    cause = self._groups.note(group_id, partition.error_code)
                     topic_partition = TopicPartition(topic.name, partition.partition_index)
                     if partition.error_code:
                         needs = self._needs(on_group(Operation.READ, group_id), on_topic(Operation.READ, topic.name))
-                        raise transaction_error(partition.error_code, what, str(topic_partition), needs=needs)
+                        raise transaction_error(partition.error_code, what, cause or str(topic_partition), needs=needs)
 
         await retry(what, attempt, self._settings)
 

@@ -294,9 +294,12 @@ class WireTransactionalProducer:
             response = await self._transactions.request(
                 self._transactional_id, request, InitProducerIdResponse, version=version
             )
-            self._transactions.note(self._transactional_id, response.error_code)
+            cause = self._transactions.note(self._transactional_id, response.error_code)
             check_transaction(
-                response.error_code, what, needs=[on_transactional_id(Operation.WRITE, self._transactional_id)]
+                response.error_code,
+                what,
+                response.write_error or cause,
+                needs=[on_transactional_id(Operation.WRITE, self._transactional_id)],
             )
             return ProducerIdentity(ProducerId(response.producer_id), ProducerEpoch(response.producer_epoch))
 
@@ -459,10 +462,10 @@ class WireTransactionalProducer:
             )
             self._end_is_in_flight = False
             self._end_may_be_applied = was_uncertain or response.error_code not in _END_NOT_APPLIED
-            self._transactions.note(transaction.transactional_id, response.error_code)
+            cause = self._transactions.note(transaction.transactional_id, response.error_code)
             if response.error_code:
                 needs = [on_transactional_id(Operation.WRITE, transaction.transactional_id)]
-                raise transaction_error(response.error_code, what, needs=needs)
+                raise transaction_error(response.error_code, what, cause, needs=needs)
             return response
 
         response = await retry(what, attempt, self._settings)

@@ -124,7 +124,8 @@ class BrokerConfig(Struct, frozen=True, kw_only=True):
     log_roll_ms: int = 7 * DAY_MS
     delta_checkpoint_interval: int = 10
     delta_checkpoint_min_interval_ms: int = 1_000
-    delta_versions_keep: int = 1_000
+    delta_versions_keep: int = 10
+    delta_versions_per_second: int = 100
     delta_versions_retention_ms: int = 0
     transactions_enabled: bool = True
     transaction_version: int = 2

@@ -138,7 +138,7 @@ _DECLARED_KEYS: Final = (
         default="journal",
         valid=OneOf(("files", "journal")),
         documentation="How a group commit becomes durable in flush mode `commit`. `journal`: one fsync of a shared "
-        "commit journal; delta versions follow within 100 ms. `files`: several fsyncs per partition; the version is "
+        "commit journal; delta versions follow shortly after. `files`: several fsyncs per partition; the version is "
         "published immediately.",
         acts=True,
     ),
@@ -267,10 +267,19 @@ _DECLARED_KEYS: Final = (
     ConfigKey(
         name="delta.versions.keep",
         type=ConfigType.INT,
-        default=1_000,
+        default=10,
         valid=Between(1),
         documentation="The number of recent versions that keep their own commit file. Older versions are packed "
         "together.",
+        acts=True,
+    ),
+    ConfigKey(
+        name="delta.versions.per.second",
+        type=ConfigType.INT,
+        default=100,
+        valid=Between(1),
+        documentation="How many versions the broker publishes a second, in all partitions together. If more are due, "
+        "each waits for up to 10 s instead of 100 ms. A response that has a version is never delayed.",
         acts=True,
     ),
     ConfigKey(
@@ -278,8 +287,8 @@ _DECLARED_KEYS: Final = (
         type=ConfigType.LONG,
         default=0,
         valid=Between(-1),
-        documentation="A version whose records were deleted or compacted expires once it is this old and has been "
-        "packed. -1 keeps all versions until `exactlog log vacuum` runs.",
+        documentation="A version whose records were deleted or compacted expires once it is this old and is in a "
+        "pack of a thousand. -1 keeps all versions until `exactlog log vacuum` runs.",
         acts=True,
     ),
     # --- transactions and producers ---------------------------------------------------------------------------

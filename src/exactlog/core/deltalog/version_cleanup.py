@@ -16,11 +16,10 @@ from exactlog.core.model.errors import InvariantError
 from exactlog.core.model.ids import DeltaVersion
 
 PACK_VERSIONS: Final = 1_000
-"""The number of versions per pack.
+"""The number of versions in a full pack. It is about half a megabyte, which is small enough to scan for one commit."""
 
-A typical pack is half a megabyte, which is small enough to scan for one commit. A million versions then need no more
-packs than the recent versions need files.
-"""
+_MERGED: Final = 10
+"""Ten commit files make the smallest pack, and ten packs make one of the next size. So few files exist at any time."""
 
 CHECKPOINTS_KEPT: Final = 2
 """The number of newest checkpoints that are always kept, so that one can replace a corrupt other."""
@@ -34,6 +33,14 @@ class PackPlan(Struct, frozen=True, kw_only=True):
 
     first_version: DeltaVersion
     last_version: DeltaVersion
+
+
+def _pack_sizes(pack_versions: int) -> list[int]:
+    """Return the sizes of packs in versions, largest first. Each is a multiple of the next."""
+    sizes = [pack_versions]
+    while sizes[-1] % _MERGED == 0 and sizes[-1] >= _MERGED * _MERGED:
+        sizes.append(sizes[-1] // _MERGED)
+    return sizes
 
 
 def find_first_unpacked(
@@ -54,7 +61,7 @@ def find_first_unpacked(
     oldest_loose = min(
         (version for version in loose_versions if version >= oldest_version), default=DeltaVersion(newest_version + 1)
     )
-    return max(oldest_version, DeltaVersion(oldest_loose - oldest_loose % pack_versions))
+    return max(oldest_version, DeltaVersion(oldest_loose - oldest_loose % _pack_sizes(pack_versions)[-1]))
 
 
 def plan_pack(
@@ -63,29 +70,39 @@ def plan_pack(
     newest_version: DeltaVersion,
     checkpoint_version: DeltaVersion | None,
     versions_keep: int,
+    oldest_version: DeltaVersion | None = None,
     pack_versions: int = PACK_VERSIONS,
 ) -> PackPlan | None:
-    """Plan the next pack. Return None if its range is too recent or no checkpoint is at or after its end.
+    """Plan the largest pack that contains a version. Return None if even the smallest is too recent.
 
-    Ranges are aligned to multiples of `pack_versions`, except that the first range after a vacuum may start later.
+    A range is aligned to a multiple of its size, except that the first range after a vacuum may start later. It
+    includes the smaller packs before `first_version`, and ends at or before a checkpoint.
 
     Args:
         first_version: the first unpacked version (see `find_first_unpacked`).
         checkpoint_version: the version of the newest durable checkpoint, if any.
         versions_keep: the number of recent versions that keep their own file (`delta.versions.keep`).
+        oldest_version: the start of the gap-free history. The default is `first_version`.
     """
-    last_version = DeltaVersion(first_version - first_version % pack_versions + pack_versions - 1)
-    if checkpoint_version is None or checkpoint_version < last_version:
+    if checkpoint_version is None:
         return None
-    if newest_version - last_version < versions_keep:
-        return None
-    return PackPlan(first_version=first_version, last_version=last_version)
+    for size in _pack_sizes(pack_versions):
+        start = first_version - first_version % size
+        last_version = DeltaVersion(start + size - 1)
+        if last_version <= min(checkpoint_version, newest_version - versions_keep):
+            oldest = first_version if oldest_version is None else oldest_version
+            return PackPlan(first_version=DeltaVersion(max(start, oldest)), last_version=last_version)
+    return None
 
 
 def find_superfluous_checkpoints(
-    plan: PackPlan, checkpoints: Iterable[DeltaVersion], *, kept_from: DeltaVersion
+    plan: PackPlan,
+    checkpoints: Iterable[DeltaVersion],
+    *,
+    kept_from: DeltaVersion,
+    since: DeltaVersion | None = None,
 ) -> list[DeltaVersion]:
-    """Return the checkpoints to delete when a range is packed: all in the range except the first.
+    """Return the checkpoints to delete when a range is packed: all up to its end, except the first.
 
     Startup no longer needs them. The first is kept so that later versions can still be rebuilt after earlier ones
     expire.
@@ -94,8 +111,10 @@ def find_superfluous_checkpoints(
         plan: the packed range.
         checkpoints: the versions that have a checkpoint.
         kept_from: the older of the two newest valid checkpoints. It and all later ones are kept.
+        since: the start of the full pack that the range will be merged into. The default is the start of the range.
     """
-    within = sorted(version for version in checkpoints if plan.first_version <= version <= plan.last_version)
+    start = plan.first_version if since is None else since
+    within = sorted(version for version in checkpoints if start <= version <= plan.last_version)
     return [version for version in within[1:] if version < kept_from]
 
 

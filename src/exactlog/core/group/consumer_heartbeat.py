@@ -10,7 +10,7 @@ A heartbeat does up to four things, and each writes records only if something ch
 The group is not modified here. Each step therefore works on the group plus the results of the earlier steps.
 """
 
-from collections.abc import Mapping
+from collections.abc import Collection, Mapping
 from functools import cached_property
 from hashlib import blake2b
 from typing import Final, Protocol
@@ -38,7 +38,7 @@ from exactlog.core.group.consumer_group_format import (
 from exactlog.core.group.draft import Draft
 from exactlog.core.group.limits import GroupLimits
 from exactlog.core.group.reconciliation import JOIN_EPOCH, LEAVE_EPOCH, STATIC_LEAVE_EPOCH, Assignment, reconcile
-from exactlog.core.group.requests import UNCHANGED_TIMEOUT, ConsumerHeartbeat, ConsumerHeartbeatOutcome
+from exactlog.core.group.requests import UNCHANGED_TIMEOUT, ConsumerHeartbeat, ConsumerHeartbeatOutcome, LeaveRequest
 from exactlog.core.group.timer_keys import ConsumerSessionTimer, RevocationTimer
 from exactlog.core.model.error_code import ErrorCode
 from exactlog.core.model.limits import GROUP_METADATA_BYTES_MAX
@@ -112,12 +112,31 @@ def consumer_heartbeat(
     return _Heartbeat(group, request, topics, draft).handle()
 
 
-def remove_consumer(group: ConsumerGroup, member_id: str, draft: Draft) -> None:
-    """Remove a member, which frees its partitions. The next heartbeat of another member reassigns them."""
-    _delete_member(group, member_id, draft)
+def remove_consumers(group: ConsumerGroup, member_ids: Collection[str], draft: Draft) -> None:
+    """Remove members, which frees their partitions. The next heartbeat of another member reassigns them."""
+    for member_id in member_ids:
+        _delete_member(group, member_id, draft)
     raise_group_epoch(group, draft)
-    if len(group.members) == 1:  # an empty group needs no assignor
+    if len(group.members) == len(member_ids):  # an empty group needs no assignor
         draft.record(group.record(replace(group.target_epoch, assignment_epoch=group.epoch.epoch + 1)))
+
+
+def evict_consumers(group: ConsumerGroup, request: LeaveRequest, draft: Draft) -> tuple[ErrorCode, ...]:
+    """Remove the members that an operator names with LeaveGroup, by member id or instance id, with one result each."""
+    leaving: dict[str, None] = {}
+    errors = []
+    for member_id, instance_id in request.members:
+        found = member_id if instance_id is None else group.static_members.get(instance_id, "")
+        if found not in group.members:
+            errors.append(ErrorCode.UNKNOWN_MEMBER_ID)
+        elif member_id not in {"", found}:
+            errors.append(ErrorCode.FENCED_INSTANCE_ID)
+        else:
+            errors.append(ErrorCode.NONE)
+            leaving[found] = None
+    if leaving:
+        remove_consumers(group, leaving, draft)
+    return tuple(errors)
 
 
 def raise_group_epoch(group: ConsumerGroup, draft: Draft) -> None:
@@ -175,7 +194,7 @@ def _missed_last_response(current: Assignment, request: ConsumerHeartbeat) -> bo
 
 def _leave(group: ConsumerGroup, request: ConsumerHeartbeat, draft: Draft) -> None:
     if request.member_epoch == LEAVE_EPOCH:
-        remove_consumer(group, request.member_id, draft)
+        remove_consumers(group, [request.member_id], draft)
         return
     current = group.assignment(request.member_id)
     assigned = {topic_id: dict.fromkeys(epochs, JOIN_EPOCH) for topic_id, epochs in current.assigned.items()}

@@ -33,8 +33,9 @@ from exactlog.core.group.consumer_heartbeat import (
     cancel_timers,
     check_heartbeat,
     consumer_heartbeat,
+    evict_consumers,
     raise_group_epoch,
-    remove_consumer,
+    remove_consumers,
     start_timers,
 )
 from exactlog.core.group.draft import Draft
@@ -162,6 +163,8 @@ class GroupShard:
         group, missing = self._member_group(request.group_id)
         if missing is ErrorCode.INVALID_GROUP_ID:
             draft.respond(waiter, LeaveOutcome(error_code=missing))
+        elif (consumers := self._consumer_groups.get(request.group_id)) is not None:
+            draft.respond(waiter, LeaveOutcome(members=evict_consumers(consumers, request, draft)))
         elif group is None:
             draft.respond(waiter, LeaveOutcome(members=(missing,) * len(request.members)))
         else:
@@ -228,7 +231,7 @@ class GroupShard:
             case ConsumerSessionTimer(group_id, member_id) | RevocationTimer(group_id, member_id) if (
                 group := self._consumer_groups.get(group_id)
             ) and member_id in group.members:
-                remove_consumer(group, member_id, draft)
+                remove_consumers(group, [member_id], draft)
         return draft.decision()
 
     def group_slices(self, *, offsets_max: int) -> Iterator[list[str]]:

@@ -13,14 +13,13 @@ They follow Apache Kafka's ``Cleaner`` (KIP-58, KIP-98, KIP-534; trunk of August
 - The log's last record is kept even if it is an expired tombstone or marker. A librdkafka reader's position moves only
   with records and markers, so it would never reach the end offset. Kafka keeps it by not compacting an idle segment.
 
-A key of 16 bytes or more is identified by a 16-byte BLAKE2b digest. Only a limited number of keys is held at a time,
+A key of 47 bytes or more is identified by a BLAKE2b digest of that size. Only a limited number of keys is held at once,
 and more keys need several passes. Each pass collects the keys of the next part of the log, then scans the log once from
 its start and removes the older records of those keys.
 """
 
-import hashlib
 from collections import defaultdict
-from collections.abc import Callable, Iterable, Mapping, Sequence
+from collections.abc import Callable, Iterable, Mapping
 from enum import Enum
 from typing import Final
 
@@ -31,9 +30,12 @@ from exactlog.core.log.producer_state import ProducerEntry
 from exactlog.core.model.ids import Offset, ProducerEpoch, ProducerId
 from exactlog.core.model.limits import COMPACTION_KEYS_MAX
 from exactlog.core.record.batch_format import DELETE_HORIZON_BIT, BatchHeader
-from exactlog.core.record.batch_rewriting import RecordSpan, StoredRecords
+from exactlog.core.record.batch_rewriting import KeptRecords
+from exactlog.core.record.key_scan import RecordSelection, collect_keys
+from exactlog.core.record.record_scan import RecordCursor
 
-_DIGEST_BYTES: Final = 16
+Pause = Callable[[], None]
+"""Called every few records, so that a background thread can yield within a large batch."""
 
 
 class KeyOffsets:
@@ -55,16 +57,15 @@ class KeyOffsets:
         """Return whether the batch's keys fit. An empty map accepts any batch, so that every pass makes progress."""
         return not self._offsets or len(self._offsets) + header.record_count <= self._keys_max
 
-    def take(self, header: BatchHeader, spans: Iterable[RecordSpan]) -> None:
-        """Add the keys of the next batch. Pass no spans for a marker or an aborted batch."""
-        for span in spans:
-            if span.key is not None:
-                self._offsets[_digest(span.key)] = span.offset
+    def take(self, header: BatchHeader, records: RecordCursor | None, *, pause: Pause = lambda: None) -> None:
+        """Add the keys of the next batch. Pass no records for a marker or an aborted batch."""
+        while records is not None and not collect_keys(records, header.base_offset, self._offsets):
+            pause()
         self.end_offset = header.next_offset
 
-    def has_newer(self, key: bytes, offset: int) -> bool:
-        """Return whether this part of the log has a record with the key after `offset`."""
-        return self._offsets.get(_digest(key), -1) > offset
+    def select(self, header: BatchHeader, records: RecordCursor, *, tombstones_from: int) -> RecordSelection:
+        """Begin to select the records of a batch that have no newer record in this part of the log."""
+        return RecordSelection(records, header.base_offset, self._offsets, tombstones_from)
 
 
 class AbortedRanges:
@@ -112,14 +113,12 @@ class BatchDecision(msgspec.Struct, frozen=True):
     """The compaction decision for one batch.
 
     Attributes:
-        stored: the batch's records, if they were read.
         kept: the records to keep, for `WITH_RECORDS`.
         delete_horizon_ms: the delete horizon to set, or None to leave it unchanged.
     """
 
     fate: Fate
-    stored: StoredRecords | None = None
-    kept: Sequence[RecordSpan] = ()
+    kept: KeptRecords | None = None
     delete_horizon_ms: int | None = None
 
 
@@ -127,7 +126,7 @@ _AS_IS: Final = BatchDecision(Fate.AS_IS)
 _EMPTY: Final = BatchDecision(Fate.EMPTY)
 _GONE: Final = BatchDecision(Fate.GONE)
 
-ReadRecords = Callable[[], StoredRecords]
+ReadRecords = Callable[[], RecordCursor]
 """Reads the records of the current batch. It is called only if the decision depends on them."""
 
 
@@ -141,7 +140,6 @@ class BatchFilter:
         now_ms: the current time.
         delete_retention_ms: how long from now tombstones and markers are kept.
         log_end_offset: the offset after the log's last record, if it is known.
-        iterate: iterates over the records of a batch. It lets the caller pause within a large batch.
 
     Attributes:
         removed_tombstones_end: the offset after the last expired tombstone that no newer record replaces, or None.
@@ -156,11 +154,11 @@ class BatchFilter:
         now_ms: int,
         delete_retention_ms: int,
         log_end_offset: int | None = None,
-        iterate: Callable[[Sequence[RecordSpan]], Iterable[RecordSpan]] = iter,
+        pause: Pause = lambda: None,
     ) -> None:
         self.removed_tombstones_end: int | None = None
         self._log_end_offset = log_end_offset
-        self._iterate = iterate
+        self._pause = pause
         self._keys = keys
         self._aborted = aborted
         self._last_batches = last_batches
@@ -196,8 +194,7 @@ class BatchFilter:
         if has_data:
             return _AS_IS
         if not header.attributes & DELETE_HORIZON_BIT:
-            stored = read()
-            return BatchDecision(Fate.WITH_RECORDS, stored, stored.spans, self._horizon_ms)
+            return BatchDecision(Fate.WITH_RECORDS, KeptRecords(read().content, header.record_count), self._horizon_ms)
         is_due = self._now_ms >= header.base_timestamp and header.next_offset != self._log_end_offset
         return _GONE if is_due and not self._is_last_of_producer(header) else _AS_IS
 
@@ -206,24 +203,21 @@ class BatchFilter:
             return self._without_records(header)
         if header.base_offset >= self._keys.end_offset:
             return _AS_IS
-        stored = read()
         has_horizon = bool(header.attributes & DELETE_HORIZON_BIT)
-        keeps_tombstones = not has_horizon or self._now_ms < header.base_timestamp
-        kept = [span for span in self._iterate(stored.spans) if self._is_kept(span, keeps_tombstones=keeps_tombstones)]
-        if not kept:
+        tombstones_from = 0
+        if has_horizon and self._now_ms >= header.base_timestamp:
+            tombstones_from = header.next_offset - (header.next_offset == self._log_end_offset)
+        found = self._keys.select(header, read(), tombstones_from=tombstones_from)
+        while not found.scan():
+            self._pause()
+        self.removed_tombstones_end = found.expired_end or self.removed_tombstones_end
+        if not found.count:
             return self._without_records(header)
-        needs_horizon = not has_horizon and any(span.is_tombstone for span in kept)
-        if len(kept) == len(stored.spans) and not needs_horizon:
+        needs_horizon = not has_horizon and found.has_tombstone
+        if found.count == header.record_count and not needs_horizon:
             return _AS_IS
-        return BatchDecision(Fate.WITH_RECORDS, stored, kept, self._horizon_ms if needs_horizon else None)
-
-    def _is_kept(self, span: RecordSpan, *, keeps_tombstones: bool) -> bool:
-        if span.key is None or self._keys.has_newer(span.key, span.offset):
-            return False
-        if span.is_tombstone and not keeps_tombstones and span.offset + 1 != self._log_end_offset:
-            self.removed_tombstones_end = span.offset + 1
-            return False
-        return True
+        kept = KeptRecords(found.content(), found.count, found.largest_delta)
+        return BatchDecision(Fate.WITH_RECORDS, kept, self._horizon_ms if needs_horizon else None)
 
     def _without_records(self, header: BatchHeader) -> BatchDecision:
         if not self._is_last_of_producer(header):
@@ -237,7 +231,3 @@ class BatchFilter:
         if last.last_offset is not None:
             return header.last_offset == last.last_offset
         return header.is_control and header.producer_epoch == last.producer_epoch
-
-
-def _digest(key: bytes) -> bytes:
-    return key if len(key) < _DIGEST_BYTES else hashlib.blake2b(key, digest_size=_DIGEST_BYTES).digest()

@@ -37,6 +37,10 @@ from exactlog.core.protocol.messages.delete_groups import DeleteGroupsRequest, D
 from exactlog.core.protocol.messages.delete_records import DeleteRecordsRequest, DeleteRecordsResponse
 from exactlog.core.protocol.messages.delete_topics import DeleteTopicsRequest, DeleteTopicsResponse
 from exactlog.core.protocol.messages.describe_acls import DescribeAclsRequest, DescribeAclsResponse
+from exactlog.core.protocol.messages.describe_client_quotas import (
+    DescribeClientQuotasRequest,
+    DescribeClientQuotasResponse,
+)
 from exactlog.core.protocol.messages.describe_cluster import DescribeClusterRequest, DescribeClusterResponse
 from exactlog.core.protocol.messages.describe_configs import DescribeConfigsRequest, DescribeConfigsResponse
 from exactlog.core.protocol.messages.describe_groups import DescribeGroupsRequest, DescribeGroupsResponse
@@ -127,6 +131,7 @@ class ApiKey(IntEnum):
     DELETE_GROUPS = 42
     INCREMENTAL_ALTER_CONFIGS = 44
     OFFSET_DELETE = 47
+    DESCRIBE_CLIENT_QUOTAS = 48
     DESCRIBE_USER_SCRAM_CREDENTIALS = 50
     ALTER_USER_SCRAM_CREDENTIALS = 51
     DESCRIBE_CLUSTER = 60
@@ -211,6 +216,7 @@ _TABLE: Final = (
     _api(DeleteGroupsRequest, DeleteGroupsResponse),
     _api(IncrementalAlterConfigsRequest, IncrementalAlterConfigsResponse),
     _api(OffsetDeleteRequest, OffsetDeleteResponse),
+    _api(DescribeClientQuotasRequest, DescribeClientQuotasResponse),
     _api(DescribeUserScramCredentialsRequest, DescribeUserScramCredentialsResponse),
     _api(AlterUserScramCredentialsRequest, AlterUserScramCredentialsResponse),
     _api(DescribeClusterRequest, DescribeClusterResponse),

@@ -99,7 +99,7 @@ def check_online(log: PartitionLog) -> None:
 
 
 async def publish(log: PartitionLog) -> None:
-    """Give the committed records their delta version now instead of within 100 ms.
+    """Give the committed records their delta version now instead of when the publisher gets to it.
 
     Otherwise a reader would get a version that is older than its records, and a conditional append with that version
     would conflict. If publishing fails, the older version is still valid, so the read continues.

@@ -1,6 +1,6 @@
 """Reads acknowledged records that have no delta version yet.
 
-A broker acknowledges a write when it is durable and publishes its delta version up to 100 ms later. A killed broker
+A broker acknowledges a write when it is durable and publishes its delta version up to 10 s later. A killed broker
 publishes it only at its next startup. Until then the records are in the segment files, after the end of the newest
 version: the partition's unpublished tail.
 

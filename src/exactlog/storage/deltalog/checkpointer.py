@@ -14,10 +14,13 @@ from exactlog.core.deltalog.checkpoint_policy import LastCheckpoint, decide_chec
 from exactlog.core.deltalog.compressed_format import COMPRESSED_FROM_FORMAT, compress_lines
 from exactlog.core.deltalog.log_path import DELTA_LOG_DIRECTORY, print_checkpoint_name
 from exactlog.core.deltalog.table_state import SegmentDetails, TableState
+from exactlog.core.deltalog.version_cleanup import PACK_VERSIONS
 from exactlog.core.log.producer_state import KnownProducers, ProducerEntry
+from exactlog.core.model.errors import DamageError
 from exactlog.core.model.ids import DeltaVersion, TimestampMs
 from exactlog.storage.deltalog.packing import PackingProgress, pack
 from exactlog.storage.deltalog.producer_entries import to_checkpoint_entries, to_open_transactions
+from exactlog.storage.deltalog.usage import DeltaLogUsage
 from exactlog.storage.fault_points import CHECKPOINT_AFTER_DIRECTORY_SYNC, CHECKPOINT_RENAME
 from exactlog.storage.fs.atomic_write import replace, sync_data, sync_names
 from exactlog.storage.fs.background import Lane
@@ -43,6 +46,9 @@ class Checkpointer:
     Attributes:
         durable_versions: the versions of the two newest checkpoints known to be durable, in ascending order.
         first_unpacked: packing no longer reads the versions below this one.
+        usage: the files of `_delta_log`.
+        pinned_version: set while a backup copies the partition. Packing then stays below this version, unless a
+            thousand versions are newer, so that a slow backup cannot make files accumulate.
     """
 
     def __init__(
@@ -56,6 +62,7 @@ class Checkpointer:
         last_version: DeltaVersion | None,
         commit_bytes_since: int,
         packing: PackingProgress,
+        usage: DeltaLogUsage,
     ) -> None:
         self._filesystem = filesystem
         self._partition_directory = directory
@@ -65,7 +72,9 @@ class Checkpointer:
         self._commit_bytes_since = commit_bytes_since
         self._running = 0
         self._packing: PackingProgress | None = packing
-        self.first_unpacked = packing.first_version
+        self.first_unpacked = packing.first_unsettled
+        self.usage = usage
+        self.pinned_version: int | None = None
         self._is_packing = False
         self._synced_sizes: Mapping[str, int] = {}
         self.durable_versions: tuple[DeltaVersion, ...] = () if last_version is None else (last_version,)
@@ -98,6 +107,7 @@ class Checkpointer:
     def count(self, commit_bytes: int) -> None:
         """Record the size of a published commit file."""
         self._commit_bytes_since += commit_bytes
+        self.usage.add(files=1, size_bytes=commit_bytes)
 
     def prepare(self, producers: KnownProducers, segments: Sequence[Segment]) -> "PreparedCheckpoint":
         """Capture the current producer state, segment details and unwritten index rows."""
@@ -118,7 +128,7 @@ class Checkpointer:
         is_synced = self._settings.publishes_in_round
         unsynced = [] if is_synced else sorted(prepared.sizes.items() - self._synced_sizes.items())
 
-        def work() -> int:
+        def work() -> tuple[int, int]:
             self._sync([path for path, _ in unsynced])
             for rows in prepared.new_rows:
                 rows.write(self._filesystem)
@@ -132,11 +142,13 @@ class Checkpointer:
             stored = b"".join(compress_lines([document])) if compresses else document
             replace(self._filesystem, directory, name, stored, durable=True, points=CHECKPOINT_RENAME)
             CHECKPOINT_AFTER_DIRECTORY_SYNC.reach()
-            return len(document)
+            return len(document), len(stored)
 
-        def then(size_bytes: int | None) -> None:
+        def then(sizes: tuple[int, int] | None) -> None:
             self._running -= 1
-            if size_bytes is not None:
+            if sizes is not None:
+                size_bytes, stored_bytes = sizes
+                self.usage.add(files=1, size_bytes=stored_bytes)
                 self.durable_versions = (*self.durable_versions[-1:], snapshot.version)
                 self._synced_sizes = prepared.sizes
                 self._last = LastCheckpoint(written_ms=TimestampMs(now_ms), size_bytes=size_bytes)
@@ -156,23 +168,30 @@ class Checkpointer:
         """Pack, one range at a time, the commits that the durable checkpoint at `version` has made old enough."""
         if self._packing is None or self._is_packing:
             return
+        covered = version
+        if self.pinned_version is not None:
+            covered = DeltaVersion(min(version, max(self.pinned_version - 1, version - PACK_VERSIONS)))
         plan = self._packing.find_pack(
-            newest_version=version, checkpoint_version=version, versions_keep=self._settings.versions_keep
+            newest_version=version, checkpoint_version=covered, versions_keep=self._settings.versions_keep
         )
         if plan is None:
             return
-        progress = self._packing.after(plan)
+        progress, since = self._packing.after(plan), self.first_unpacked
         self._is_packing = True
 
-        def work() -> bool:
-            pack(self._filesystem, self._partition_directory, plan, compresses=compresses)
-            return True
+        def work() -> DeltaLogUsage:
+            try:
+                return pack(self._filesystem, self._partition_directory, plan, compresses=compresses, since=since)
+            except DamageError:
+                self._packing = None  # It would only fail again, so packing resumes at the next startup.
+                raise
 
-        def then(is_packed: bool | None) -> None:  # noqa: FBT001  the signature that `Lane.submit` calls
+        def then(change: DeltaLogUsage | None) -> None:
             self._is_packing = False
-            self._packing = progress if is_packed else None  # after a failure, packing resumes at the next startup
-            if is_packed:
-                self.first_unpacked = progress.first_version
-            self._pack_covered(version, compresses=compresses)
+            if change is None:  # The next checkpoint tries again, because the cause may be a full disk.
+                return
+            self._packing, self.first_unpacked = progress, progress.first_unsettled
+            self.usage.add(files=change.files, size_bytes=change.size_bytes)
+            self._pack_covered(self.durable_versions[-1], compresses=compresses)
 
         self._background.submit(work, then)

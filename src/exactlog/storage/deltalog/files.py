@@ -1,7 +1,7 @@
 """Reads the checkpoints and delta commits in a partition's `_delta_log` directory.
 
 A delta commit is stored in its own ("loose") file or in a pack. Packing and vacuum may run concurrently with a reader.
-If a listed file has disappeared, the reader lists the directory again and retries once.
+If a listed file has disappeared, the reader lists the directory again, and retries for as long as the packs change.
 """
 
 import errno
@@ -113,11 +113,16 @@ class DeltaLogFiles:
 
     def checkpoints(self) -> Iterator[Checkpoint | DamagedCheckpoint]:
         """Yield the checkpoints lazily, newest first."""
-        try:
-            yield from self._read_checkpoints()
-        except FileNotFoundError:  # newer checkpoints have replaced this one
-            self.list_names()
-            yield from self._read_checkpoints()
+        while True:
+            listed = self.checkpoint_versions
+            try:
+                yield from self._read_checkpoints()
+            except FileNotFoundError:  # newer checkpoints have replaced this one
+                self.list_names()
+                if self.checkpoint_versions == listed:
+                    raise
+            else:
+                return
 
     def _read_checkpoints(self) -> Iterator[Checkpoint | DamagedCheckpoint]:
         for version in self.checkpoint_versions:
@@ -154,17 +159,18 @@ class DeltaLogFiles:
         Raises:
             DamageError: the commit is missing or corrupt.
         """
-        try:
-            return self._read_any(version)
-        except FileNotFoundError:
+        packs_before = None
+        while True:
+            try:
+                return self._read_any(version)
+            except FileNotFoundError as error:
+                if self.packs == packs_before:
+                    raise DamageError(
+                        f"{error.filename}: delta version {version} is missing, though later ones exist",
+                        hint="restore the file from a backup; later versions cannot be trusted without it",
+                    ) from None
+            packs_before = self.packs
             self.list_names()
-        try:
-            return self._read_any(version)
-        except FileNotFoundError as error:
-            raise DamageError(
-                f"{error.filename}: delta version {version} is missing, though later ones exist",
-                hint="restore the file from a backup; later versions cannot be trusted without it",
-            ) from None
 
     def read_copies(self, version: DeltaVersion) -> dict[str, DecodedCommit]:
         """Return every copy of a version's delta commit by file path, with the loose file first.

@@ -1,8 +1,8 @@
-"""Packs old delta commits losslessly, a thousand files into one.
+"""Packs old delta commits losslessly: ten files into one, and those packs into packs of a hundred and a thousand.
 
-The pack is written to a temporary file, synced, linked to its name and made durable. Only then are the loose files
-removed. A crash leaves both copies, which are identical: readers use the loose files, and the next packing removes
-them. Concurrent readers find each commit in one place or the other.
+The pack is written to a temporary file, synced, linked to its name and made durable. Only then are the smaller packs
+and the loose files removed. A crash leaves both copies, which are identical, and the next packing removes the old
+ones. Concurrent readers find each commit in one place or the other.
 """
 
 import logging
@@ -27,7 +27,9 @@ from exactlog.core.model.errors import DamageError
 from exactlog.core.model.ids import DeltaVersion
 from exactlog.storage.deltalog.files import DeltaLogFiles
 from exactlog.storage.deltalog.pack_files import print_pack_name, publish_pack
+from exactlog.storage.deltalog.usage import DeltaLogUsage
 from exactlog.storage.fault_points import PACK_BEFORE_UNLINK
+from exactlog.storage.fs.atomic_write import sync_names
 from exactlog.storage.fs.filesystem import Filesystem
 
 _logger = logging.getLogger(__name__)
@@ -38,9 +40,11 @@ class PackingProgress(Struct, frozen=True):
 
     Attributes:
         first_version: the first version of the next range to pack.
+        oldest_version: the start of the gap-free history.
     """
 
     first_version: DeltaVersion
+    oldest_version: DeltaVersion
     pack_versions: int = PACK_VERSIONS
 
     @classmethod
@@ -49,13 +53,19 @@ class PackingProgress(Struct, frozen=True):
         newest_version, runs = delta_log.newest_version, delta_log.versions.runs
         # After a power cut, the newest version may have only a checkpoint. The next version then starts a new run.
         is_continued = bool(runs) and runs[-1].last_version == newest_version
+        oldest_version = runs[-1].first_version if is_continued else DeltaVersion(newest_version + 1)
         first_version = find_first_unpacked(
             delta_log.loose_versions,
-            oldest_version=runs[-1].first_version if is_continued else DeltaVersion(newest_version + 1),
+            oldest_version=oldest_version,
             newest_version=newest_version,
             pack_versions=pack_versions,
         )
-        return cls(first_version, pack_versions)
+        return cls(first_version, oldest_version, pack_versions)
+
+    @property
+    def first_unsettled(self) -> DeltaVersion:
+        """The first version that is not in a full pack. Packing no longer reads the versions before it."""
+        return DeltaVersion(max(self.oldest_version, self.first_version - self.first_version % self.pack_versions))
 
     def find_pack(
         self, *, newest_version: DeltaVersion, checkpoint_version: DeltaVersion | None, versions_keep: int
@@ -66,12 +76,13 @@ class PackingProgress(Struct, frozen=True):
             newest_version=newest_version,
             checkpoint_version=checkpoint_version,
             versions_keep=versions_keep,
+            oldest_version=self.oldest_version,
             pack_versions=self.pack_versions,
         )
 
     def after(self, plan: PackPlan) -> "PackingProgress":
         """Return the progress after a range has been packed."""
-        return PackingProgress(DeltaVersion(plan.last_version + 1), self.pack_versions)
+        return PackingProgress(DeltaVersion(plan.last_version + 1), self.oldest_version, self.pack_versions)
 
 
 def find_pack(delta_log: DeltaLogFiles, *, versions_keep: int, pack_versions: int = PACK_VERSIONS) -> PackPlan | None:
@@ -84,11 +95,21 @@ def find_pack(delta_log: DeltaLogFiles, *, versions_keep: int, pack_versions: in
     )
 
 
-def pack(filesystem: Filesystem, partition_directory: str, *plans: PackPlan, compresses: bool = False) -> None:
+def pack(
+    filesystem: Filesystem,
+    partition_directory: str,
+    *plans: PackPlan,
+    compresses: bool = False,
+    since: DeltaVersion | None = None,
+) -> DeltaLogUsage:
     """Pack ranges of versions, then remove their loose files and the checkpoints that are no longer needed. Blocks.
 
     Each commit is first validated, checked against its predecessor, and compared with its other copies. The directory
-    is listed only once for all ranges. Set `compresses` only if the table's format version allows it.
+    is listed only once for all ranges. Set `compresses` only if the table's format version allows it. See
+    `find_superfluous_checkpoints` for `since`.
+
+    Returns:
+        The change in the directory's files.
 
     Raises:
         DamageError: a commit is corrupt, missing, or differs from its copy. Nothing in its range was removed.
@@ -97,13 +118,35 @@ def pack(filesystem: Filesystem, partition_directory: str, *plans: PackPlan, com
     """
     delta_log = DeltaLogFiles(filesystem, partition_directory)
     kept_from = _kept_from(delta_log)
+    change = DeltaLogUsage()
     for plan in plans:
-        _pack_range(filesystem, delta_log, plan, kept_from=kept_from, compresses=compresses)
+        name = CompactedName(first_version=plan.first_version, last_version=plan.last_version)
+        _write_pack(filesystem, delta_log, plan, compresses=compresses)
+        if name not in delta_log.packs:
+            change.add(files=1, size_bytes=filesystem.file_size(f"{delta_log.directory}/{print_pack_name(name)}"))
+        PACK_BEFORE_UNLINK.reach()
+        checkpoints = find_superfluous_checkpoints(
+            plan, delta_log.checkpoint_versions, kept_from=kept_from, since=since
+        )
+        for replaced in (*map(print_checkpoint_name, checkpoints), *_replaced_by(name, delta_log)):
+            path = f"{delta_log.directory}/{replaced}"
+            change.add(files=-1, size_bytes=-filesystem.file_size(path))
+            filesystem.remove(path)
+        _logger.debug("%s: packed versions %d to %d", delta_log.directory, plan.first_version, plan.last_version)
+    return change
 
 
-def _pack_range(
-    filesystem: Filesystem, delta_log: DeltaLogFiles, plan: PackPlan, *, kept_from: DeltaVersion, compresses: bool
-) -> None:
+def _replaced_by(name: CompactedName, delta_log: DeltaLogFiles) -> Iterator[str]:
+    """Yield the files that a pack replaces. The loose ones are last, because they mark its packing as unfinished."""
+    for other in delta_log.packs:
+        if other != name and name.first_version <= other.first_version and other.last_version <= name.last_version:
+            yield print_pack_name(other)
+    for version in map(DeltaVersion, range(name.first_version, name.last_version + 1)):
+        if version in delta_log.loose_versions:
+            yield print_commit_name(version)
+
+
+def _write_pack(filesystem: Filesystem, delta_log: DeltaLogFiles, plan: PackPlan, *, compresses: bool) -> None:
     name = CompactedName(first_version=plan.first_version, last_version=plan.last_version)
     commits = _checked_commits(delta_log, plan)
     if name not in delta_log.packs:
@@ -115,16 +158,7 @@ def _pack_range(
         if not delta_log.open_pack(name).is_complete:
             path = f"{delta_log.directory}/{print_pack_name(name)}"
             raise DamageError(f"{path} has more lines than versions", hint="restore the file from a backup")
-    PACK_BEFORE_UNLINK.reach()
-    for version in find_superfluous_checkpoints(plan, delta_log.checkpoint_versions, kept_from=kept_from):
-        filesystem.remove(f"{delta_log.directory}/{print_checkpoint_name(version)}")
-    for version in map(DeltaVersion, range(plan.first_version, plan.last_version + 1)):
-        if version in delta_log.loose_versions:
-            filesystem.remove(f"{delta_log.directory}/{print_commit_name(version)}")
-    for other in delta_log.packs:
-        if other != name and name.first_version <= other.first_version and other.last_version <= name.last_version:
-            filesystem.remove(f"{delta_log.directory}/{print_pack_name(other)}")
-    _logger.info("%s: packed versions %d to %d", delta_log.directory, plan.first_version, plan.last_version)
+        sync_names(filesystem, delta_log.directory)  # the process may have been killed before it synced the name
 
 
 def _checked_commits(delta_log: DeltaLogFiles, plan: PackPlan) -> Iterator[DecodedCommit]:

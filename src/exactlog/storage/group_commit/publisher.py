@@ -1,7 +1,9 @@
 """Publishes delta versions for data that a round has committed without publishing it.
 
 That is the normal case with the commit journal and in flush modes `interval` and `none`. One publication covers all
-rounds since the previous one, because a commit file for each partition costs more than the round itself.
+rounds since the previous one, because a commit file for each partition costs more than the round itself. For the same
+reason, the broker has a budget of versions (`publication_queue`). It does not apply to a version that a caller waits
+for, because the next round publishes that version.
 """
 
 import asyncio
@@ -12,12 +14,15 @@ from typing import Final
 from exactlog.core.model.clock import Clock
 from exactlog.storage.engines.port import PartitionWrite, PublishFailed, WriteFailed, WriteOutcome
 from exactlog.storage.group_commit.metrics import RoundMetrics
+from exactlog.storage.group_commit.publication_queue import PublicationQueue
 from exactlog.storage.group_commit.states import PUBLISHER_TRANSITIONS, PublisherState, illegal_transition
 from exactlog.storage.group_commit.writer import RoundWriter, fail_partition
 from exactlog.storage.partition.partition_log import DELETED, PartitionLog
 
-PUBLICATION_DELAY_MS = 80  # Leaves 20 ms for the write, because a version is promised within 100 ms of its commit.
+PUBLICATION_DELAY_MS = 80  # Leaves 20 ms for the write, so that a version within the budget takes 100 ms.
 RETRY_DELAY_MS = 1_000  # A full disk usually stays full for a while.
+PARTITIONS_PER_PUBLICATION_MAX: Final = 64  # Rounds wait for a publication, and this one takes about 15 ms.
+_BACKLOG_DELAY_MS: Final = 2  # Lets rounds run between the publications of a backlog.
 
 # Looking up an enum member through its class is slow in Python 3.11.
 _IDLE: Final = PublisherState.IDLE
@@ -40,6 +45,7 @@ class Publisher:
         loop: asyncio.AbstractEventLoop,
         clock: Clock,
         metrics: RoundMetrics,
+        versions_per_second: int,
         on_partition_failed: Callable[[], None],
         on_finished: Callable[[], None],
     ) -> None:
@@ -55,8 +61,9 @@ class Publisher:
         Applying an outcome runs callbacks. If one of them could start a round earlier, a partition that still waits
         for its own outcome would be left out of that round, and a transaction could commit without its marker there.
         """
-        self._queued: dict[PartitionLog, None] = {}
-        """The partitions of the next publication."""
+        self._queued: PublicationQueue[PartitionLog] = PublicationQueue(versions_per_second)
+        self._has_backlog = False
+        """Whether the last publication was full, so that more partitions may be due already."""
         self._backing_off: set[PartitionLog] = set()
         """Partitions whose last publication failed, until their retry timer fires. They are never in `_queued`."""
         self._unconfirmed: dict[PartitionLog, None] = {}
@@ -81,13 +88,15 @@ class Publisher:
         queued = self._queued
         for partition in partitions:
             if partition not in queued and partition not in self._backing_off and partition.has_unpublished:
-                queued[partition] = None
+                queued.add(partition, now_s=self._loop.time())
         if queued and self.state is _IDLE:
             self._enter(_SCHEDULED)
-            self._loop.call_later(PUBLICATION_DELAY_MS / 1000, self._publish)
+            delay_ms = _BACKLOG_DELAY_MS if self._has_backlog else PUBLICATION_DELAY_MS
+            self._loop.call_later(delay_ms / 1000, self._publish)
 
     def publish_if_unscheduled(self) -> None:
-        """Publish the queued partitions now, unless a publication is already scheduled or running."""
+        """Publish the queued partitions regardless of the budget, and now unless a publication is under way."""
+        self._queued.hurry(now_s=self._loop.time())
         if self._queued and self.state is _IDLE:
             self._enter(_SCHEDULED)
             self._publish()
@@ -95,7 +104,7 @@ class Publisher:
     def retry_later(self, partition: PartitionLog) -> None:
         """Back off after a failed publication. The committed data stays readable and survives a crash."""
         self._backing_off.add(partition)
-        self._queued.pop(partition, None)
+        self._queued.discard(partition)
         self._loop.call_later(RETRY_DELAY_MS / 1000, self._retry, partition)
 
     async def wait_published(self) -> list[PartitionLog] | None:
@@ -112,6 +121,7 @@ class Publisher:
                     elif partition.table.next_offset >= end_offset or partition.failure == DELETED:
                         del ends[partition]
                 if ends:
+                    self._queued.hurry(now_s=self._loop.time())
                     await asyncio.sleep(PUBLICATION_DELAY_MS / 1000)
             return None if self._writer.is_stopped else list(stalled)
         finally:
@@ -123,10 +133,9 @@ class Publisher:
             self.add([partition])
 
     def _publish(self) -> None:
-        due, self._queued = self._queued, {}
-        now_ms = self._clock.now_ms()
+        now_ms, now_s = self._clock.now_ms(), self._loop.time()
         writes: dict[PartitionLog, PartitionWrite] = {}
-        for partition in due:
+        while len(writes) < PARTITIONS_PER_PUBLICATION_MAX and (partition := self._queued.take(now_s=now_s)):
             try:
                 write = partition.take_publication(now_ms=now_ms)
             except Exception as error:  # noqa: BLE001  it is logged, and the other partitions must still be published
@@ -134,8 +143,12 @@ class Publisher:
                 continue
             if write is not None:
                 writes[partition] = write
+                self._queued.charge()
+        self._has_backlog = len(writes) == PARTITIONS_PER_PUBLICATION_MAX and bool(self._queued)
         if self._writer.is_stopped or not writes:
             self._enter(_IDLE)
+            if not self._writer.is_stopped:
+                self.add(())  # Others may be waiting for the budget.
             return
         self._enter(_WRITING)
         self._writer.submit(list(writes.values()), partial(self._finish, writes))

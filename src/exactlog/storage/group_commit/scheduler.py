@@ -30,6 +30,7 @@ from exactlog.storage.engines.port import (
 from exactlog.storage.group_commit.interval_syncer import IntervalSyncer
 from exactlog.storage.group_commit.linger import Linger
 from exactlog.storage.group_commit.metrics import RoundMetrics
+from exactlog.storage.group_commit.publication_queue import VERSIONS_PER_SECOND
 from exactlog.storage.group_commit.publisher import Publisher
 from exactlog.storage.group_commit.states import ROUND_TRANSITIONS, PublisherState, SchedulerState, illegal_transition
 from exactlog.storage.group_commit.writer import RoundWriter, fail_partition
@@ -66,6 +67,7 @@ class CommitScheduler:
     Args:
         publishes_in_round: whether every round also publishes its delta versions. Otherwise the publisher does.
         may_sync_on_loop: whether the engine waits only for a local disk, so that a round may block the event loop.
+        versions_per_second: the publisher's budget.
         on_sync_failed: called once with the reason when a sync fails. After that, no round runs and no pending write
             is acknowledged.
     """
@@ -77,6 +79,7 @@ class CommitScheduler:
         flush_mode: FlushMode,
         publishes_in_round: bool,
         may_sync_on_loop: bool = False,
+        versions_per_second: int = VERSIONS_PER_SECOND,
         loop: asyncio.AbstractEventLoop,
         clock: Clock,
         metrics: Registry,
@@ -97,6 +100,7 @@ class CommitScheduler:
             loop=loop,
             clock=clock,
             metrics=self._metrics,
+            versions_per_second=versions_per_second,
             on_partition_failed=self._on_publication_failed_partition,
             on_finished=self._schedule_if_needed,
         )

@@ -36,17 +36,10 @@ from exactlog.core.model.errors import DamageError, DecodeError, InvariantError
 from exactlog.core.model.ids import Offset
 from exactlog.core.model.limits import COMPACTION_KEYS_MAX
 from exactlog.core.record.batch_format import DELETE_HORIZON_BIT, BatchHeader, crc_is_valid
-from exactlog.core.record.batch_rewriting import (
-    RECORDS_PER_PAUSE,
-    RecordSpan,
-    StoredRecords,
-    empty_batch,
-    filler_batch,
-    index_records,
-    is_filler,
-    keep_records,
-)
+from exactlog.core.record.batch_rewriting import empty_batch, filler_batch, is_filler, keep_records
 from exactlog.core.record.control_record_format import decode_marker_batch
+from exactlog.core.record.record_format import open_records
+from exactlog.core.record.record_scan import RecordCursor
 from exactlog.storage.fault_points import COMPACTION_AFTER_WRITE
 from exactlog.storage.fs.atomic_write import sync_data, sync_names
 from exactlog.storage.maintenance.pacing import Pause, no_pause
@@ -211,7 +204,7 @@ class Compaction:
             now_ms=self._rules.now_ms,
             delete_retention_ms=self._rules.delete_retention_ms,
             log_end_offset=source.segments[-1].next_offset,
-            iterate=self._paced,
+            pause=self._pause,
         )
         pieces = [
             self._compact_segment(segment, batch_filter)
@@ -241,9 +234,12 @@ class Compaction:
                 if header.next_offset <= start_offset:
                     continue
                 if header.is_control or aborted.has(header) or not header.record_count:
-                    keys.take(header, ())
+                    keys.take(header, None)
                 elif keys.has_room_for(header):
-                    keys.take(header, self._paced(self._read_records(segment, position, header).spans))
+                    try:
+                        keys.take(header, self._read_records(segment, position, header), pause=self._pause)
+                    except DecodeError as error:
+                        raise self._undecodable(segment, position, error) from error
                 else:
                     return keys
         return keys
@@ -257,11 +253,8 @@ class Compaction:
             )
         return batch
 
-    def _read_records(self, segment: Segment, position: int, header: BatchHeader) -> StoredRecords:
-        try:
-            return index_records(self._read_batch(segment, position, header), header, pause=self._pause)
-        except DecodeError as error:
-            raise self._undecodable(segment, position, error) from error
+    def _read_records(self, segment: Segment, position: int, header: BatchHeader) -> RecordCursor:
+        return open_records(self._read_batch(segment, position, header), header)
 
     def _undecodable(self, segment: Segment, position: int, error: DecodeError) -> DamageError:
         return DamageError(
@@ -285,7 +278,7 @@ class Compaction:
                 case Fate.AS_IS:
                     piece.keep(position, header)
                 case Fate.WITH_RECORDS:
-                    piece.replace(header, self._with_records(header, decision), kept=len(decision.kept))
+                    self._keep_records(piece, header, decision)
                 case Fate.EMPTY:
                     piece.replace(header, empty_batch(header))
                 case Fate.GONE if not is_last:
@@ -296,28 +289,20 @@ class Compaction:
         return piece
 
     def _decide(self, segment: Segment, position: int, header: BatchHeader, batch_filter: BatchFilter) -> BatchDecision:
-        is_end_of_transaction = False
-        if header.is_control and header.record_count:
-            try:
-                is_end_of_transaction = decode_marker_batch(self._read_batch(segment, position, header)) is not None
-            except DecodeError as error:
-                raise self._undecodable(segment, position, error) from error
-        return batch_filter.decide(
-            header,
-            lambda: self._read_records(segment, position, header),
-            is_end_of_transaction=is_end_of_transaction,
-        )
+        try:
+            has_marker = header.is_control and header.record_count
+            marker = decode_marker_batch(self._read_batch(segment, position, header)) if has_marker else None
+            return batch_filter.decide(
+                header, lambda: self._read_records(segment, position, header), is_end_of_transaction=marker is not None
+            )
+        except DecodeError as error:
+            raise self._undecodable(segment, position, error) from error
 
-    def _with_records(self, header: BatchHeader, decision: BatchDecision) -> bytes:
-        if decision.stored is None:
+    def _keep_records(self, piece: SegmentPiece, header: BatchHeader, decision: BatchDecision) -> None:
+        if decision.kept is None:
             raise InvariantError(f"the batch at offset {header.base_offset} must keep records that were not read")
-        content, horizon_ms = decision.stored.content, decision.delete_horizon_ms
-        return keep_records(header, content, decision.kept, delete_horizon_ms=horizon_ms, iterate=self._paced)
-
-    def _paced(self, spans: Sequence[RecordSpan]) -> Iterator[RecordSpan]:
-        for start in range(0, len(spans), RECORDS_PER_PAUSE):
-            self._pause()
-            yield from spans[start : start + RECORDS_PER_PAUSE]
+        batch = keep_records(header, decision.kept, delete_horizon_ms=decision.delete_horizon_ms, pause=self._pause)
+        piece.replace(header, batch, kept=decision.kept.count)
 
     def _note_horizon(self, header: BatchHeader, decision: BatchDecision) -> None:
         horizon_ms = decision.delete_horizon_ms

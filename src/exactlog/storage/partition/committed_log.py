@@ -17,6 +17,7 @@ from exactlog.core.log.producer_state import KnownProducers, ProducerStates
 from exactlog.core.model.ids import DeltaVersion, Offset
 from exactlog.core.model.steps import Steps
 from exactlog.storage.deltalog.checkpointer import Checkpointer, PreparedCheckpoint
+from exactlog.storage.deltalog.usage import DeltaLogUsage
 from exactlog.storage.engines.port import CommitWrite, GroupWrite
 from exactlog.storage.fs.background import Lane
 from exactlog.storage.fs.filesystem import Buffer
@@ -303,13 +304,27 @@ class CommittedLog:
         """The version of the newest durable checkpoint, or None if there is none."""
         return max(self._checkpointer.durable_versions, default=None)
 
+    def pin_checkpoint(self, *, is_pinned: bool) -> None:
+        """Keep packing away from the newest checkpoint and the later commit files, or end that."""
+        self._checkpointer.pinned_version = (self.checkpoint_version or 0) if is_pinned else None
+
+    @property
+    def delta_log_usage(self) -> DeltaLogUsage:
+        """The number and size of the commit files, packs and checkpoints."""
+        return self._checkpointer.usage
+
+    @property
+    def stored_bytes(self) -> int:
+        """The size of the segments and the delta log."""
+        return sum(segment.size for segment in self.segments) + self._checkpointer.usage.size_bytes
+
     def removed_after_checkpoint(self) -> list[str]:
         """Return the removed segments that a recovery from the newest checkpoint may still read."""
         return self._removed.removed_after(max(self._checkpointer.durable_versions, default=-1))
 
     @property
     def expiry_limits(self) -> tuple[DeltaVersion, int]:
-        """The first version that is not packed, and the offset below which the original records are deleted."""
+        """The first version that is not in a full pack, and the offset below which the original records are deleted."""
         return self._checkpointer.first_unpacked, self._removed.gone_offset
 
     def sweep_removed(self, *, now_ms: int, delay_ms: int, is_idle: bool) -> bool:

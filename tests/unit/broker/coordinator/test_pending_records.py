@@ -1,11 +1,10 @@
-"""Buffers of a coordinator's pending records, and the batches of a log rewrite."""
+"""Buffers of a coordinator's pending records."""
 
 from hypothesis import given
 from hypothesis import strategies as st
 from msgspec import Struct
 
-from exactlog.broker.coordinator import pending_records as decided_records
-from exactlog.broker.coordinator.pending_records import KeepAllBuffer, KeepLatestBuffer, batches_of, encode_records
+from exactlog.broker.coordinator.pending_records import KeepAllBuffer, KeepLatestBuffer
 
 
 class Put(Struct, frozen=True):
@@ -39,16 +38,3 @@ def test_keep_latest_buffer_yields_the_same_state_with_one_record_per_key(batche
     assert {record.timestamp_ms for record in newest} <= {len(batches) - 1}
     assert every.take() == newest_of_each.take() == []
     assert every.count == newest_of_each.count == 0
-
-
-@given(puts, st.integers(1, 7))
-def test_rewrite_batches_contain_all_records_in_order(decided, size):
-    records = encode_records(decided, now_ms=0)
-    whole, decided_records._BATCH_RECORDS = decided_records._BATCH_RECORDS, size
-    try:
-        parts = list(batches_of(records))
-    finally:
-        decided_records._BATCH_RECORDS = whole
-
-    assert [record for part in parts for record in part] == records
-    assert all(0 < len(part) <= size for part in parts)

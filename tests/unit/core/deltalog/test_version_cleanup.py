@@ -31,16 +31,28 @@ def pack(first, last):
 @pytest.mark.parametrize(
     ("newest", "checkpoint", "expected"),
     [
-        (1_998, 1_990, None),  # one newer version is missing
+        (1_008, 1_000, None),  # one newer version is missing
+        (1_009, 1_000, PackPlan(first_version=0, last_version=9)),
+        (1_998, 1_990, PackPlan(first_version=0, last_version=99)),
         (1_999, 1_990, PackPlan(first_version=0, last_version=999)),
         (5_000, 999, PackPlan(first_version=0, last_version=999)),
-        (5_000, 998, None),  # the checkpoint does not cover the whole range
+        (5_000, 998, PackPlan(first_version=0, last_version=99)),  # the checkpoint does not cover the largest range
+        (5_000, 8, None),
         (5_000, None, None),
     ],
 )
-def test_pack_needs_a_covering_checkpoint_and_enough_newer_versions(newest, checkpoint, expected):
+def test_largest_pack_with_a_covering_checkpoint_and_enough_newer_versions_is_chosen(newest, checkpoint, expected):
     assert PACK_VERSIONS == 1_000
     assert plan_pack(0, newest_version=newest, checkpoint_version=checkpoint, versions_keep=1_000) == expected
+
+
+@pytest.mark.parametrize(
+    ("first", "oldest", "expected"), [(1_180, 0, (1_180, 1_189)), (1_190, 0, (1_100, 1_199)), (990, 435, (435, 999))]
+)
+def test_last_ten_versions_of_a_larger_range_are_merged_with_its_packs(first, oldest, expected):
+    newest = first + 19
+    plan = plan_pack(first, newest_version=newest, checkpoint_version=newest, versions_keep=10, oldest_version=oldest)
+    assert (plan.first_version, plan.last_version) == expected
 
 
 def test_partly_vacuumed_range_is_packed_up_to_its_usual_end():

@@ -14,8 +14,9 @@ from exactlog.core.log.compaction import (
 from exactlog.core.log.producer_state import ProducerEntry, RememberedBatch
 from exactlog.core.record.batch_builder import NewRecord, build_batch
 from exactlog.core.record.batch_format import decode_header
-from exactlog.core.record.batch_rewriting import empty_batch, index_records, keep_records
+from exactlog.core.record.batch_rewriting import empty_batch, keep_records
 from exactlog.core.record.control_record_format import TransactionMarker, build_marker_batch
+from exactlog.core.record.record_format import decode_records, open_records
 
 NOW_MS = 1_762_539_302_883
 RETENTION_MS = 1_000
@@ -41,7 +42,7 @@ def keys_of(*batches, keys_max=100):
     keys = KeyOffsets(0, keys_max=keys_max)
     for each in batches:
         header = decode_header(each)
-        keys.take(header, () if header.is_control else index_records(each, header).spans)
+        keys.take(header, None if header.is_control else open_records(each, header))
     return keys
 
 
@@ -53,14 +54,14 @@ def judge_of(keys, *, aborted=(), last_batches=None, now_ms=NOW_MS):
 
 def fate(judge, each, **options):
     header = decode_header(each)
-    return judge.decide(header, lambda: index_records(each, header), **options).fate
+    return judge.decide(header, lambda: open_records(each, header), **options).fate
 
 
 def test_key_map_always_takes_the_first_batch_and_then_respects_its_limit():
     keys = KeyOffsets(0, keys_max=2)
     many = batch(b"a", b"b", b"c")
     assert keys.has_room_for(decode_header(many))
-    keys.take(decode_header(many), index_records(many, decode_header(many)).spans)
+    keys.take(decode_header(many), open_records(many, decode_header(many)))
     assert len(keys) == 3
     assert not keys.has_room_for(decode_header(batch(b"d", base_offset=3)))
     assert keys.end_offset == 3
@@ -69,10 +70,25 @@ def test_key_map_always_takes_the_first_batch_and_then_respects_its_limit():
 def test_later_record_supersedes_an_earlier_one_in_the_same_batch():
     each = batch(b"a", b"b", b"a")
     header = decode_header(each)
-    decision = judge_of(keys_of(each)).decide(header, lambda: index_records(each, header))
+    decision = judge_of(keys_of(each)).decide(header, lambda: open_records(each, header))
     assert decision.fate is Fate.WITH_RECORDS
-    assert [span.offset for span in decision.kept] == [1, 2]
+    left = keep_records(header, decision.kept, delete_horizon_ms=None)
+    assert [record.offset for record in decode_records(left)] == [1, 2]
     assert decision.delete_horizon_ms is None
+
+
+@pytest.mark.parametrize("length", [46, 47, 300])
+def test_keys_that_differ_only_at_their_end_are_distinct_across_the_steps_of_a_scan(length):
+    keys = [b"%0*d" % (length, number % 400) for number in range(700)]
+    each = batch(*keys)
+    header = decode_header(each)
+
+    decision = judge_of(keys_of(each)).decide(header, lambda: open_records(each, header))
+
+    left = keep_records(header, decision.kept, delete_horizon_ms=NOW_MS + 1)
+    assert [(record.key, record.timestamp_ms) for record in decode_records(left)] == [
+        (key, NOW_MS) for key in keys[300:]
+    ]
 
 
 def test_batch_past_the_mapped_range_is_not_decoded():
@@ -103,10 +119,9 @@ def test_only_transaction_markers_and_emptied_control_batches_are_removed():
 def test_orphaned_marker_gets_a_delete_horizon_and_is_removed_after_it():
     each = marker(base_offset=3)
     header = decode_header(each)
-    decision = judge_of(keys_of()).decide(header, lambda: index_records(each, header), is_end_of_transaction=True)
+    decision = judge_of(keys_of()).decide(header, lambda: open_records(each, header), is_end_of_transaction=True)
     assert (decision.fate, decision.delete_horizon_ms) == (Fate.WITH_RECORDS, NOW_MS + RETENTION_MS)
-    content = decision.stored.content
-    later = keep_records(header, content, decision.kept, delete_horizon_ms=decision.delete_horizon_ms)
+    later = keep_records(header, decision.kept, delete_horizon_ms=decision.delete_horizon_ms)
     before, behind = NOW_MS + RETENTION_MS - 1, NOW_MS + RETENTION_MS
     assert fate(judge_of(keys_of(), now_ms=before), later, is_end_of_transaction=True) is Fate.AS_IS
     assert fate(judge_of(keys_of(), now_ms=behind), later, is_end_of_transaction=True) is Fate.GONE

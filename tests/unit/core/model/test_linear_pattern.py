@@ -52,8 +52,8 @@ def test_pattern_matches_its_example(pattern, text):
 @pytest.mark.parametrize(
     "pattern",
     [
-        "(", "a)", "[", "[a", "*a", "a**", "a+*", "(?=a)", "(?P<n>a)", r"\1", r"\b", "\\", "a{2,1}", "a{1001}", "[b-a]",
-        r"[a-\d]", "[[:alpha:]]", "(" * 60 + ")" * 60, "(a{500}){500}", "x" * 1_001,
+        "(", "a)", "[", "[a", "*a", "a**", "a+*", "(?=a)", "(?x)a", r"\1", r"\Z", "\\", "a{2,1}", "a{1001}", "[b-a]",
+        r"[a-\d]", "[[:odd:]]", r"\p{Greek}", r"\x{110000}", "(" * 60 + ")" * 60, "(a{500}){500}", "x" * 1_001,
     ],
 )  # fmt: skip
 def test_invalid_or_oversized_pattern_is_rejected_with_a_reason(pattern):
@@ -61,6 +61,29 @@ def test_invalid_or_oversized_pattern_is_rejected_with_a_reason(pattern):
 
     assert isinstance(rejected, InvalidPattern)
     assert rejected.reason
+
+
+@pytest.mark.parametrize(
+    ("pattern", "matching", "other"),
+    [
+        ("(?i)Orders-.*", "oRDERS-eu", "order-eu"),
+        ("a(?i:b)c", "aBc", "aBC"),
+        ("(a(?i)b|c)d", "Cd", "CD"),
+        ("(?i)a(?-i)b", "Ab", "AB"),
+        ("(?i)[^a]", "b", "A"),
+        ("(?s)a.b", "a\nb", "ab"),
+        ("(?m)a$\n^b", "a\nb", "ab"),
+        ("(?P<team>[[:alpha:]]+)-(?<id>[[:^alpha:]]+)", "web-17", "web-x"),
+        (r"\Aa\b.\Bb\z|a\b-\bb", "a-b", "aab"),
+        (r"\Qa.b\E+", "a.bb", "a-b"),
+        (r"\\Q", r"\Q", ""),
+        (r"\x41\x{42}\103", "ABC", "abc"),
+        (r"\pL\p{Nd}\P{Lu}\p{^L}", "é7a-", "é7A-"),
+    ],
+)
+def test_re2_syntax_is_supported(pattern, matching, other):
+    assert compiled(pattern).matches(matching)
+    assert not compiled(pattern).matches(other)
 
 
 def test_nested_quantifiers_do_not_backtrack():

@@ -12,8 +12,9 @@ from exactlog.core.record.batch_format import (
     crc_is_valid,
     decode_header,
 )
-from exactlog.core.record.batch_rewriting import empty_batch, filler_batch, index_records, is_filler, keep_records
-from exactlog.core.record.record_format import decode_records
+from exactlog.core.record.batch_rewriting import KeptRecords, empty_batch, filler_batch, is_filler, keep_records
+from exactlog.core.record.key_scan import RecordSelection
+from exactlog.core.record.record_format import decode_records, open_records
 
 FIRST_MS = 1_762_539_302_883
 HORIZON_MS = FIRST_MS + 86_400_000
@@ -40,8 +41,18 @@ def batch_of(**fields):
 
 def rewritten(batch, keep, *, horizon_ms=None):
     header = decode_header(batch)
-    content, spans = index_records(batch, header)
-    return keep_records(header, content, [spans[index] for index in keep], delete_horizon_ms=horizon_ms)
+    cursor, records = open_records(batch, header), []
+    while cursor.advance():
+        records.append((cursor.content[cursor.start : cursor.position], cursor.timestamp_delta))
+    contents, deltas = zip(*(records[index] for index in keep), strict=True)
+    kept = KeptRecords(b"".join(contents), len(contents), max(deltas))
+    return keep_records(header, kept, delete_horizon_ms=horizon_ms)
+
+
+def selected(batch):
+    selection = RecordSelection(open_records(batch, decode_header(batch)), 0, {}, 0)
+    assert selection.scan()
+    return selection
 
 
 @pytest.mark.parametrize("compression", list(Compression))
@@ -117,7 +128,7 @@ def test_wrong_record_count_raises_decode_error(record_count):
     fields[-1] = record_count
     HEADER.pack_into(batch, 0, *fields)
     with pytest.raises(DecodeError):
-        index_records(batch, decode_header(batch))
+        selected(batch)
 
 
 @pytest.mark.parametrize("position", range(BATCH_OVERHEAD, BATCH_OVERHEAD + 40))
@@ -126,7 +137,7 @@ def test_corrupted_records_raise_decode_error_or_stay_in_bounds(position):
     for value in (0x00, 0x7F, 0x80, 0xFF):
         batch[position] = value
         try:
-            content, spans = index_records(batch, decode_header(batch))
+            selection = selected(batch)
         except DecodeError:
             continue
-        assert all(span.end <= len(content) for span in spans)
+        assert len(selection.content()) <= len(batch) - BATCH_OVERHEAD

@@ -58,17 +58,20 @@ def write(filesystem, path, content):
 
 
 def packed(filesystem):
-    """Return a copy of the table with every eligible range packed."""
+    """Return a copy of the table with every eligible thousand packed."""
     filesystem = copy_of(filesystem)
     pack(filesystem, DIRECTORY, *plans_of(filesystem))
     return filesystem
 
 
 def plans_of(filesystem):
+    """Yield the plans of the full packs."""
     delta_log = DeltaLogFiles(filesystem, DIRECTORY)
     newest = delta_log.newest_version
     progress = PackingProgress.of(delta_log)
     while plan := progress.find_pack(newest_version=newest, checkpoint_version=newest, versions_keep=KEEP):
+        if plan.last_version - plan.first_version + 1 < progress.pack_versions:
+            return
         yield plan
         progress = progress.after(plan)
 

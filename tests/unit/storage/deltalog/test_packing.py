@@ -135,7 +135,7 @@ def test_planning_the_next_pack_needs_no_io(filesystem):
 def test_packing_progress_resumes_from_the_directory_listing(filesystem):
     pack_all(filesystem)
 
-    assert PackingProgress.of(DeltaLogFiles(filesystem, DIRECTORY), pack_versions=10) == PackingProgress(20, 10)
+    assert PackingProgress.of(DeltaLogFiles(filesystem, DIRECTORY), pack_versions=10) == PackingProgress(20, 0, 10)
     assert pack_all(filesystem) == []
 
 

@@ -5,12 +5,15 @@
 - v4: several keys per request (KIP-699).
 - v5: TRANSACTION_ABORTABLE (KIP-890).
 - v6: key type 2, share group (KIP-932).
+
+exactlog's own field `write_error` says why the coordinator cannot write, because most of its responses have no message.
 """
 
 from typing import Annotated
 
 from exactlog.core.codec.message_schema import Message, Structure
 from exactlog.core.codec.wire_types import Field, Int8, Int16, Int32, String
+from exactlog.core.protocol.messages.produce import FIRST_TAG_OF_OUR_OWN
 
 
 class FindCoordinatorRequest(Message):
@@ -30,6 +33,7 @@ class Coordinator(Structure):
     port: Int32 = 0
     error_code: Int16 = 0
     error_message: String | None = ""
+    write_error: Annotated[String, Field("4+", tag=FIRST_TAG_OF_OUR_OWN)] = ""
 
 
 class FindCoordinatorResponse(Message):

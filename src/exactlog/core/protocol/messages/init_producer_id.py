@@ -12,6 +12,7 @@ from typing import Annotated
 
 from exactlog.core.codec.message_schema import Message
 from exactlog.core.codec.wire_types import Field, Int16, Int32, Int64, String
+from exactlog.core.protocol.messages.produce import FIRST_TAG_OF_OUR_OWN
 
 
 class InitProducerIdRequest(Message):
@@ -36,3 +37,5 @@ class InitProducerIdResponse(Message):
     error_code: Int16 = 0
     producer_id: Int64 = -1
     producer_epoch: Int16 = 0
+    write_error: Annotated[String, Field("2+", tag=FIRST_TAG_OF_OUR_OWN, ignorable=True)] = ""
+    """exactlog's own field: why no producer id can be reserved."""
