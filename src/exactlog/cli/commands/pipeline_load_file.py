@@ -3,8 +3,8 @@
 import asyncio
 import hashlib
 import os
-from collections.abc import Callable, Iterator
-from contextlib import contextmanager
+from collections.abc import Callable, Generator, Iterator
+from contextlib import ExitStack, closing, contextmanager
 from typing import BinaryIO, Final
 
 import msgspec
@@ -65,8 +65,8 @@ class FileOptions(msgspec.Struct, frozen=True):
 
 @contextmanager
 def open_file(source: SourceFile, options: FileOptions, *, say: Callable[[str], None]) -> Iterator["LoadedFile"]:
-    with open_local(source.location) as stream:
-        yield LoadedFile(stream, source, options, say=say)
+    with open_local(source.location) as stream, closing(LoadedFile(stream, source, options, say=say)) as loaded:
+        yield loaded
 
 
 class LoadedFile:
@@ -80,10 +80,15 @@ class LoadedFile:
         self._folder_columns = source.folder_columns
         self._options = options
         self._say = say
+        self._readers = ExitStack()
         self._state = self._current_state()
         self._types = CsvTypes(
             options.value_format, infers_numbers=options.infers_numbers, infers_types=options.infers_types
         )
+
+    def close(self) -> None:
+        """End a read that a failed load has abandoned, because the garbage collector cannot close its event loop."""
+        self._readers.close()
 
     def fingerprint(self) -> str:
         """Identify the file's bytes and the options."""
@@ -161,7 +166,7 @@ class LoadedFile:
             key_field=options.key_field,
         )
         progress.total = self._state[0]
-        for items in self._items(text, self._say):
+        for items in self._readers.enter_context(closing(self._items(text, self._say))):
             if options.value_format.nulls or self._types.is_typed:
                 items[:] = [(line, self._types.convert(_cells_of(row))) for line, row in items]
             if self._folder_columns:
@@ -176,7 +181,7 @@ class LoadedFile:
         members = _members_of(row)
         return msgspec.json.encode(members | {k: v for k, v in self._folder_columns.items() if k not in members})
 
-    def _items(self, text: InputOptions, say: Callable[[str], None]) -> Iterator[list[Item]]:
+    def _items(self, text: InputOptions, say: Callable[[str], None]) -> Generator[list[Item], None, None]:
         self._stream.seek(0)
         chunks = InputReader(self._stream, text, say=say).chunks()
 
