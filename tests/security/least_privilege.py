@@ -31,7 +31,9 @@ def grant(broker, rights, name):
         operation, kind, *resource = right.replace("@", name).split()
         text = "".join(resource)
         operation = operation.upper().replace("-", "_")
-        acls.append(acl("alice", operation, _KINDS[kind], text.rstrip("*"), prefixed=text.endswith("*")))
+        acls.append(
+            acl("alice", operation, _KINDS[kind], text.rstrip("*"), prefixed=text.endswith("*") and text != "*")
+        )
     with connected(broker) as admin:
         admin.delete_acls(AclFilter(principal="User:alice"))
         if acls:

@@ -137,7 +137,9 @@ CASES = [
     ("txn describe @", OPEN, ["describe id @"]),
     ("txn abort @ --yes", OPEN, ["write id @"]),
     ("txn producers @", OPEN, [READ]),
-    ("txn find-hanging @", OPEN, [READ]),
+    ("txn find-hanging @", OPEN, [READ, "describe id *"]),
+    ("txn abort @:0 --start-offset 1 --force --yes", OPEN, [READ, "describe id *", "alter cluster"]),
+    ("group copy-offsets @ @ --to TARGET", GROUP, ["read group @", READ]),
     ("user add @ --password-stdin", (), ["alter cluster"]),
     ("user delete @", ("user add @ --password-stdin",), ["alter cluster"]),
     ("user list", (), ["describe cluster"]),
@@ -209,6 +211,24 @@ def test_error_names_each_missing_right(attempt, case):
 @pytest.mark.slow
 def test_replicator_needs_only_the_topic_and_its_groups(attempt):
     assert attempt(replicate_events, (append_event,), [READ, "read group replicator-*"])[1] is None
+
+
+@pytest.mark.slow
+def test_copy_settings_needs_describe_on_the_source_and_alter_configs_on_the_target(attempt):
+    with secured_broker() as target:
+        grant(target, ["create topic *", "describe topic *", "alter-configs topic *"], "")
+        options = " ".join(f"--to-property {key}={value}" for key, value in properties(target, "alice").items())
+        work = f"cluster copy-settings @ --no-acls --to {target.bootstrap_servers} {options}"
+
+        name, error = attempt(work, TOPIC, [DESCRIBE])
+        assert_names(error, "describe-configs topic @", name)
+        assert attempt(work, TOPIC, [DESCRIBE, "describe-configs topic @"])[1] is None
+
+
+def test_live_transaction_with_a_hidden_id_is_not_aborted_as_hanging(attempt):
+    _, error = attempt("txn abort @:0 --start-offset 1 --yes", OPEN, [READ, "alter cluster"])
+
+    assert "needs describe on the transactional id *" in error
 
 
 def test_hint_is_a_command_that_grants_the_missing_right(broker, capsys, monkeypatch):

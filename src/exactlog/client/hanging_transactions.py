@@ -167,6 +167,10 @@ async def _coordinated(
     client: Client, producer_ids: Collection[ProducerId]
 ) -> dict[ProducerId, TransactionDescription]:
     listings = await client.list_transactions(producer_ids=sorted(producer_ids))
+    if {listing.producer_id for listing in listings} != set(producer_ids):
+        # The listing omits the ids that the user may not describe, whose live transactions would seem to hang.
+        # Describing the id `*` fails for such a user, and the error names the ACL.
+        await client.describe_transactions(["*"])
     described = await client.describe_transactions([listing.transactional_id for listing in listings])
     return {
         listing.producer_id: described[listing.transactional_id]

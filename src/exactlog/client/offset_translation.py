@@ -7,6 +7,7 @@ group's offset. Counting from the end works even if retention has deleted differ
 
 import hashlib
 from collections.abc import AsyncIterator, Collection, Mapping
+from contextlib import suppress
 from typing import Final
 
 import msgspec
@@ -51,6 +52,8 @@ async def translate_group(
         raise has_members(f"copy the offsets of group {group_id}")
     committed = await source.list_committed_offsets(group_id)
     if unknown := sorted(set(topics) - {each.topic for each in committed}):
+        with suppress(NotFoundError):  # the offsets of a topic that the user may not see are omitted too
+            await source.partition_count(unknown[0])
         raise NotFoundError(
             f"group {group_id} has no offsets in topic {unknown[0]}",
             hint=f"`exactlog group describe {group_id}` lists its offsets.",
