@@ -14,7 +14,7 @@ them in order, and skips the tied writes if a leading write fails.
 
 import time
 from collections.abc import Callable, Sequence
-from concurrent.futures import ThreadPoolExecutor, wait
+from concurrent.futures import Future, ThreadPoolExecutor, wait
 from typing import TypeVar
 
 from exactlog.storage.engines.port import (
@@ -69,9 +69,17 @@ class FilesEngine:
         """Call `work` for each item on the sync threads. Return the results, or raise, after all calls have ended."""
         if len(items) == 1:
             return [work(items[0])]
-        calls = [self._threads.submit(work, item) for item in items]
-        wait(calls)
-        return [call.result() for call in calls]
+        calls: list[Future[R]] = []
+        try:
+            for item in items:
+                calls.append(self._threads.submit(work, item))  # noqa: PERF401  an error must keep the earlier calls
+        except RuntimeError as error:
+            # Python shuts down its thread pools when the main thread ends, but other threads may still be writing.
+            if "shutdown" not in str(error):
+                raise
+        finally:
+            wait(calls)
+        return [*(call.result() for call in calls), *map(work, items[len(calls) :])]
 
     def _commit_in_order(self, writes: Sequence[PartitionWrite]) -> list[WriteOutcome]:
         outcomes: list[WriteOutcome] = []

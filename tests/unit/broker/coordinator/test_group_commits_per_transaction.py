@@ -14,7 +14,8 @@ TRANSACTIONS = 10
 
 @pytest.fixture(autouse=True)
 def patient(monkeypatch):
-    """Make deferred writes wait for the next round, however late it is."""
+    """Make deferred writes and requests wait for the next round, however late it is."""
+    monkeypatch.setattr("exactlog.core.transaction.deferred_requests.DEFERRED_REQUEST_MS_MAX", 3_600_000)
     monkeypatch.setattr(commit_scheduler, "DEFERRED_WRITE_DELAY_MS", 3_600_000)
 
 

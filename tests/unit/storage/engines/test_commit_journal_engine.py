@@ -241,6 +241,20 @@ def test_one_failed_sync_among_concurrent_ones_fails_the_round_without_a_record(
     assert len(journaled(filesystem)) == 1
 
 
+def test_direct_writes_are_synced_in_turn_after_the_thread_pool_has_shut_down(
+    runs_of_20_are_long, engine, filesystem, rounds, other
+):
+    clean(engine, filesystem, rounds, other)
+    engine.close()
+
+    assert engine.commit([rounds.write(rounds.group(20)), other.write(other.group(20))]) == [Stored()] * 2
+    assert [path.rpartition("/")[0] for name, path in syncs(filesystem) if name == "sync_data"] == [
+        DIRECTORY,
+        OTHER_DIRECTORY,
+        JOURNAL,
+    ]
+
+
 # --- failed writes -----------------------------------------------------------------------------------------------
 
 
