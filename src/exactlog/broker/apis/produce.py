@@ -124,7 +124,7 @@ def handle(request: ProduceRequest, context: RequestContext) -> Coroutine[None, 
 
 
 class _Validation(Struct, eq=False):
-    """One pass over a request's batches. Each batch is rejected or is put into one of the three lists.
+    """The validation of a request. Each batch is rejected or is put into one of the three lists.
 
     Attributes:
         verdicts: the results of the long validations so far, by result index.
