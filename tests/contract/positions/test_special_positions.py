@@ -2,6 +2,7 @@
 
 import json
 from contextlib import closing
+from types import SimpleNamespace
 from uuid import uuid4
 
 import pytest
@@ -9,12 +10,17 @@ from pyspark.sql.types import StructType
 
 from exactlog.client import NewRecord, TopicPartition, connect
 from exactlog.client.ports import HIGH_WATERMARK
-from exactlog.errors import CursorMismatch, DataLossError, LogChangedError, SchemaDiffersError, StoreMismatch
+from exactlog.errors import (
+    CursorMismatch,
+    DataLossError,
+    InvalidOptionError,
+    LogChangedError,
+    SchemaDiffersError,
+    StoreMismatch,
+)
 from exactlog.journal import Journals
 from exactlog.pipeline.export import driver
-from exactlog.pipeline.jobs.kafka_source_positions import checked_batch
-from exactlog.pipeline.read.read_options import parse_read_options
-from exactlog.pipeline.write.checkpoint_files import local_checkpoint
+from exactlog.pipeline.jobs import topic_copy
 from exactlog.wal import Wal
 from tests.contract.positions.logs import ChangingLog, settled
 from tests.contract.positions.readers import READERS, SparkInProcess
@@ -214,14 +220,17 @@ def test_export_rejects_a_run_that_omits_a_value_option_or_adds_unwrap(log, name
     assert run(3, thousands_comma=True) == 3
 
 
-def test_copy_through_sparks_kafka_source_rejects_a_restore_that_has_outgrown_it(log):
-    def run_batch(number, end, **more):
+def test_copy_through_sparks_kafka_source_rejects_a_restore_that_has_outgrown_it(log, monkeypatch):
+    def run_batch(number, end, checkpoint=None, **more):
         (log.root / "offsets").mkdir(exist_ok=True)
         (log.root / "offsets" / str(number)).write_text("v1\n{}\n" + json.dumps({source.topic: {"0": end}}))
-        options = parse_read_options({"bootstrap": log.broker.bootstrap_servers, "topics": source.topic} | more)
-        with checked_batch(local_checkpoint(str(log.root)), options, number):
+        read = {"bootstrap": log.broker.bootstrap_servers, "topics": source.topic} | more
+        with topic_copy._checked(
+            SimpleNamespace(sparkSession=None), number, read, "kafka", checkpoint or str(log.root)
+        ):
             pass
 
+    monkeypatch.setattr(topic_copy, "is_connect", lambda _: True)  # A classic session asks its JVM for the files.
     source = start(log, "stream-from-broker", "v1")
     run_batch(0, end=2)
     restore = log.copy()
@@ -233,6 +242,8 @@ def test_copy_through_sparks_kafka_source_rejects_a_restore_that_has_outgrown_it
     for fails in ("true", "false", "true"):  # Spark's source cannot go back, so accepting the loss would skip w2.
         with pytest.raises(LogChangedError):
             run_batch(2, end=6, failOnDataLoss=fails)
+    with pytest.raises(InvalidOptionError):
+        run_batch(2, end=6, checkpoint="hdfs:/checkpoint")
 
 
 @pytest.mark.peer

@@ -22,7 +22,7 @@ from exactlog.pipeline.read.read_options import (
     parse_read_options,
 )
 from exactlog.pipeline.read.source_factory import open_source
-from exactlog.pipeline.write.checkpoint_files import checkpoint_of_query
+from exactlog.pipeline.write.checkpoint_files import checkpoint_of_query, local_checkpoint
 from exactlog.pipeline.write.sink_transaction import QUERY_PROPERTY
 
 if TYPE_CHECKING:
@@ -114,7 +114,7 @@ def copy_topics(
     def write(batch: "DataFrame", batch_id: int) -> None:
         if is_stopping():
             raise _Stopped
-        with preserve_hints(), _checked(batch, batch_id, read, connector):
+        with preserve_hints(), _checked(batch, batch_id, read, connector, str(checkpoint)):
             sink(batch, batch_id)
 
     try:
@@ -130,15 +130,20 @@ def copy_topics(
 
 
 def _checked(
-    batch: "DataFrame", batch_id: int, read: Mapping[str, str], connector: Connector
+    batch: "DataFrame", batch_id: int, read: Mapping[str, str], connector: Connector, checkpoint: str
 ) -> AbstractContextManager[None]:
     """Check the positions of Spark's Kafka source. exactlog's source checks its own."""
+    if connector != KAFKA:
+        return nullcontext()
     spark = batch.sparkSession
-    query = (
-        spark.sparkContext.getLocalProperty(QUERY_PROPERTY) if connector == KAFKA and not is_connect(spark) else None
-    )
-    files = None if query is None else checkpoint_of_query(spark, query)
-    return nullcontext() if files is None else checked_batch(files, parse_read_options(read), batch_id)
+    query = None if is_connect(spark) else spark.sparkContext.getLocalProperty(QUERY_PROPERTY)
+    files = local_checkpoint(checkpoint) if query is None else checkpoint_of_query(spark, query)
+    if files is None:
+        raise InvalidOptionError(
+            f"a copy through Spark's Kafka source cannot check its positions in {checkpoint} on Spark Connect",
+            hint="Use a directory of the server as the checkpoint, or use exactlog's source.",
+        )
+    return checked_batch(files, parse_read_options(read), batch_id)
 
 
 def _stream(
