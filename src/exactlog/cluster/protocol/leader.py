@@ -257,7 +257,7 @@ class Leader:
             return is_confirmed and self._has_proven_files()
 
     def _apply_inherited(self) -> None:
-        """Apply what is known to be committed, even while an awaited member is missing.
+        """Apply the entries that are known to be committed, even while an awaited member is missing.
 
         A follower can replace that member only after comparing manifests, which needs the two at the same entry.
         """
