@@ -199,10 +199,15 @@ def test_member_whose_sync_failed_stays_down_and_the_others_continue(monkeypatch
         assert cluster.in_sync == [1, 2]
 
 
-def test_partition_without_an_intact_copy_returns_with_the_member_that_has_one():
+@pytest.mark.parametrize("has_2_left_the_set", [False, True])
+def test_partition_without_an_intact_copy_returns_with_the_member_that_has_one(has_2_left_the_set):
     with Cluster(config=FAST | NO_SCRUB) as cluster:
         write(cluster, 0, 20)
-        wait_until_applied(cluster, 3)
+        for node_id in (2, 3):
+            wait_until_applied(cluster, node_id)
+        if has_2_left_the_set:
+            cluster.stop(2)
+            wait_until(lambda: cluster.in_sync == [1, 3])
         for node_id in (3, 1, 2):
             cluster.stop(node_id)
         for node_id in (1, 2):

@@ -241,7 +241,7 @@ def follower_with_a_hung_disk(world):
 
 def follower_with_a_slow_disk(world):
     world.slow_until[3] = math.inf, 0.4
-    world.run_until(lambda: world.in_sync == [1, 2], seconds_max=20)
+    world.run_until(lambda: world.in_sync == [1, 2], seconds_max=10)
     assert assert_keeps_its_speed(world) == (1, 2)
 
 

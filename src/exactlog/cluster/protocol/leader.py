@@ -375,8 +375,7 @@ class Leader:
     def _review_speeds(self) -> None:
         """Mark a follower that is alive but does not sync as slow, and end the backoff of members that keep up."""
         state, now = self.replica.state, time.monotonic()
-        in_sync = state.leadership.in_sync
-        is_blocked = len(in_sync) <= state.min_in_sync and not all(map(self._can_sync, in_sync - {state.directory_id}))
+        in_sync, is_blocked = state.leadership.in_sync, self._is_blocked()
         for directory_id, progress in list(self.progress.items()):
             if state.leadership.synced_by(directory_id) >= state.last:
                 progress.end_backoff(math.inf if is_blocked and directory_id not in in_sync else now)  # slow beats none
@@ -427,6 +426,12 @@ class Leader:
         is_silent = time.monotonic() - max(progress.responded_at, self._began_at) >= self.timing.lease_s
         return not (is_silent or progress.has_hung_up or self._is_overdue(follower))
 
+    def _is_blocked(self) -> bool:
+        """Return whether commits wait for a follower that cannot leave the set until another one joins."""
+        state = self.replica.state
+        in_sync = state.leadership.in_sync
+        return len(in_sync) <= state.min_in_sync and not all(map(self._can_sync, in_sync - {state.directory_id}))
+
     def _should_leave(self, follower: str) -> bool:
         progress = self.progress[follower]
         if progress.agrees is False and not progress.has_hung_up:  # either of the two may be wrong
@@ -443,8 +448,13 @@ class Leader:
         """Return whether a follower may be in the set although its files are incomplete.
 
         The files that it lacks may be those that the leader's inherited entry changes, and that entry may need it.
+        Or only a member that is down has them, and all other partitions would wait for that member too.
         """
-        return bool(self.replica.files.in_doubt) and progress.health is not None and progress.health.is_waiting
+        health = progress.health
+        if health is None or not health.is_waiting:
+            return False
+        is_only_damaged = health.condition == "repairing" and progress.agrees is True
+        return bool(self.replica.files.in_doubt) or (is_only_damaged and self._is_blocked())
 
     @property
     def has_second_opinion(self) -> bool:
