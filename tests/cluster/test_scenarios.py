@@ -221,6 +221,16 @@ def temporary_files_of_interrupted_writes(world):
     world.start(2)
 
 
+def leader_that_resumes_unaware_of_its_successor(world):
+    write(world, 1)
+    world.processes[1].frozen_until = world.scheduler.now + 3.5  # past the takeover, but before it would resign
+    for other in (network.ETCD, 2, 3):
+        world.network.cut_until.update(dict.fromkeys([(1, other), (other, 1)], world.scheduler.now + 6))
+    write(world, 1)
+    assert world.leader != 1
+    world.scheduler.run_for(6)
+
+
 def assert_keeps_its_speed(world):
     """After one pause, the set stays the same and entries commit at about the usual rate."""
     world.scheduler.run_for(15)
@@ -294,6 +304,7 @@ MUTANTS = [
     (entry_that_only_the_old_leader_has, Leader, "_apply_inherited", apply_once_established),
     (entry_that_only_the_old_leader_knows_to_be_committed, _Feed, "_learn_commit", nothing),
     (temporary_files_of_interrupted_writes, Inspection, "_remove_leftover", nothing),
+    (leader_that_resumes_unaware_of_its_successor, Leader, "wait_for_lease", lambda leader: not leader.is_closed),
     (follower_with_a_hung_disk, Progress, "mark_slow", nothing),
     (follower_with_a_slow_disk, Progress, "on_write", nothing),
     (leader_with_a_slow_disk, Leader, "is_slow", False),

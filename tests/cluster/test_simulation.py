@@ -4,7 +4,6 @@ from collections import Counter
 
 import pytest
 
-from exactlog.cluster.protocol.leader import Leader
 from exactlog.core.cluster.member import MemberState
 from tests.cluster.simulation.world import simulate
 
@@ -37,15 +36,7 @@ def test_seeds_reach_copies_dropped_entries_and_acknowledged_records():
 
 
 @pytest.mark.slow
-@pytest.mark.parametrize(
-    ("owner", "name", "mutant"),
-    [
-        (MemberState, "awaited", property(lambda state: frozenset({state.directory_id}))),
-        (Leader, "wait_for_lease", lambda leader: not leader.is_closed),
-    ],
-    ids=["commits without followers", "reads without a lease"],
-)
-def test_simulation_detects_a_broken_leader(monkeypatch, owner, name, mutant):
-    monkeypatch.setattr(owner, name, mutant)
+def test_simulation_detects_a_leader_that_commits_without_followers(monkeypatch):
+    monkeypatch.setattr(MemberState, "awaited", property(lambda state: frozenset({state.directory_id})))
     with pytest.raises(AssertionError):
         list(map(simulate, range(100)))
