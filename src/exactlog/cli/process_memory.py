@@ -4,6 +4,8 @@ import asyncio
 import ctypes
 import gc
 import time
+from collections.abc import Iterator
+from contextlib import contextmanager
 from typing import Final
 
 COLLECTION_THRESHOLD: Final = 10_000
@@ -11,6 +13,11 @@ COLLECTION_THRESHOLD: Final = 10_000
 
 The broker creates almost no reference cycles, and at Python's default of 700 the collector takes 5 to 7% of its time.
 """
+
+_OLDER_THRESHOLDS: Final = 4, 1  # a full collection is due after about 120,000 new objects, which take 80 ms
+_OLDEST_GENERATION: Final = 2
+SURVIVORS_MAX = 50_000
+FROZEN_MAX = 1_500_000  # twice the objects of 5,000 partitions and 2,000 groups
 
 _M_TRIM_THRESHOLD: Final = -1
 _M_MMAP_THRESHOLD: Final = -3
@@ -24,7 +31,44 @@ def collect_rarely() -> None:
     """Run the cyclic garbage collector less often, and exempt all existing objects from it."""
     gc.collect()
     gc.freeze()
-    gc.set_threshold(COLLECTION_THRESHOLD, *gc.get_threshold()[1:])
+    gc.set_threshold(COLLECTION_THRESHOLD, *_OLDER_THRESHOLDS)
+
+
+@contextmanager
+def short_collections() -> Iterator[None]:
+    """Keep the garbage collector's pauses short within the block, however large the broker's state is."""
+    freezer = _SurvivorFreezer()
+    gc.callbacks.append(freezer)
+    try:
+        yield
+    finally:
+        gc.callbacks.remove(freezer)
+
+
+class _SurvivorFreezer:
+    """Exempts the survivors of a full collection from later ones, if they are many.
+
+    A full collection visits every object and stops all clients meanwhile: for half a second with 5,000 partitions.
+    An exempt object is still freed by its reference count, but not if it is in a cycle, as a deleted partition is. When
+    many objects have been exempted, one collection therefore visits all of them again.
+    """
+
+    def __init__(self) -> None:
+        self._frozen = 0
+        self._frozen_max = FROZEN_MAX
+
+    def __call__(self, phase: str, info: dict[str, int]) -> None:
+        if info["generation"] != _OLDEST_GENERATION:
+            return
+        if phase == "start":
+            if self._frozen > self._frozen_max:
+                gc.unfreeze()
+                self._frozen = 0
+        elif (survivors := len(gc.get_objects(_OLDEST_GENERATION))) > SURVIVORS_MAX:
+            if not self._frozen:
+                self._frozen_max = max(FROZEN_MAX, 2 * survivors)
+            self._frozen += survivors
+            gc.freeze()
 
 
 def reuse_buffers() -> None:

@@ -6,11 +6,13 @@ import re
 import signal
 import sys
 import types
+import weakref
 from pathlib import Path
 
 import pytest
 
 from exactlog import __version__
+from exactlog.cli import process_memory
 from exactlog.cli.commands import serve as serve_module
 from exactlog.cli.commands.serve import (
     CannotStartError,
@@ -22,7 +24,7 @@ from exactlog.cli.commands.serve import (
 from exactlog.cli.errors import InvalidUsageError
 from exactlog.cli.formats.output import OutputClosed
 from exactlog.cli.main import main
-from exactlog.cli.process_memory import collect_rarely
+from exactlog.cli.process_memory import collect_rarely, short_collections
 from exactlog.cli.settings import Settings, split_assignment
 from exactlog.core.config.broker_configs import BrokerConfig
 from exactlog.core.model.errors import DirectoryLockedError
@@ -73,7 +75,27 @@ def test_collect_rarely_freezes_startup_objects_and_raises_the_threshold(collect
     collect_rarely()
 
     assert gc.get_freeze_count() > 1_000
-    assert gc.get_threshold() == (10_000, 10, 10)
+    assert gc.get_threshold() == (10_000, 4, 1)
+
+
+def test_many_survivors_are_exempted_until_too_many_are(collector, monkeypatch):
+    class Link:
+        pass
+
+    monkeypatch.setattr(process_memory, "SURVIVORS_MAX", 100)
+    monkeypatch.setattr(process_memory, "FROZEN_MAX", 2_000)
+    collect_rarely()
+    with short_collections():
+        kept, link = [[] for _ in range(500)], Link()
+        link.itself, reference = link, weakref.ref(link)
+        gc.collect()
+        del link
+        kept += [[] for _ in range(5_000)]
+        gc.collect()
+        assert reference() is not None
+
+        gc.collect()
+        assert reference() is None
 
 
 def test_collect_rarely_still_collects_cycles(collector):

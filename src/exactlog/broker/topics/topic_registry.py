@@ -27,6 +27,7 @@ from exactlog.core.model.clock import Clock
 from exactlog.core.model.error_code import ErrorCode
 from exactlog.core.model.errors import DamageError, KafkaError
 from exactlog.core.model.ids import TopicPartition
+from exactlog.core.model.limits import MAINTENANCE_PARTITIONS_PER_COMMIT_MAX
 from exactlog.core.model.metrics import Registry
 from exactlog.core.model.topic_name import collision_key, is_internal
 from exactlog.storage.catalog.catalog import Catalog, CatalogTopic, TopicState
@@ -346,8 +347,13 @@ class TopicRegistry:
     async def _apply(self, topic: Topic) -> None:
         """Apply a topic's new configuration, and wait until its open partitions have published it."""
         self._register(topic)
+        # A few partitions at a time, because one group commit with thousands of versions would stall all clients.
+        for start in range(0, topic.partition_count, MAINTENANCE_PARTITIONS_PER_COMMIT_MAX):
+            await self._apply_to(topic, range(start, start + MAINTENANCE_PARTITIONS_PER_COMMIT_MAX))
+
+    async def _apply_to(self, topic: Topic, indexes: range) -> None:
         published = []
-        for index in range(topic.partition_count):
+        for index in indexes:
             found = self._partitions.get((topic.name, index))
             if found is not None:
                 self._store.apply(found, topic.config)

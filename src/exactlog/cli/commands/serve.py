@@ -14,7 +14,7 @@ from exactlog import __version__
 from exactlog.cli.errors import InvalidUsageError
 from exactlog.cli.exit_codes import ExitCode
 from exactlog.cli.formats.output import encode_json, flush_output, write_line
-from exactlog.cli.process_memory import collect_rarely, reuse_buffers
+from exactlog.cli.process_memory import collect_rarely, reuse_buffers, short_collections
 from exactlog.cli.settings import Command, Settings, split_assignment
 from exactlog.core.config.broker_configs import BrokerConfig
 from exactlog.core.model.errors import ConfigError, ExactlogError
@@ -123,7 +123,7 @@ def serve(
         reuse_buffers()
         announce(node, config, settings, is_ready_printed=print_ready is not None)
 
-    with asyncio.Runner(loop_factory=new_event_loop) as runner:
+    with short_collections(), asyncio.Runner(loop_factory=new_event_loop) as runner:
         if config.cluster_etcd:
             from exactlog.cluster.node import ClusterNode  # noqa: PLC0415  a single node never loads it
 
