@@ -1,4 +1,4 @@
-"""Tracks the partitions of a fetch session that have nothing new, so that a fetch costs only what has changed.
+"""Tracks the partitions of a fetch session that have nothing new, so that a fetch reads only the changed ones.
 
 A partition is *idle* if its consumer has all of its records and knows its offsets. Reading it again would add nothing
 to a response. It becomes *active* when its log changes or a request names it, and stays so until a read finds it idle.

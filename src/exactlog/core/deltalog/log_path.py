@@ -61,6 +61,10 @@ class CompactedName(msgspec.Struct, frozen=True):
     first_version: DeltaVersion
     last_version: DeltaVersion
 
+    def contains(self, other: "CompactedName") -> bool:
+        """Return whether another pack lies within this one."""
+        return other != self and self.first_version <= other.first_version and other.last_version <= self.last_version
+
 
 DeltaLogName = CommitName | CheckpointName | CompactedName
 

@@ -138,9 +138,7 @@ def pack(
 
 def _replaced_by(name: CompactedName, delta_log: DeltaLogFiles) -> Iterator[str]:
     """Yield the files that a pack replaces. The loose ones are last, because they mark its packing as unfinished."""
-    for other in delta_log.packs:
-        if other != name and name.first_version <= other.first_version and other.last_version <= name.last_version:
-            yield print_pack_name(other)
+    yield from map(print_pack_name, filter(name.contains, delta_log.packs))
     for version in map(DeltaVersion, range(name.first_version, name.last_version + 1)):
         if version in delta_log.loose_versions:
             yield print_commit_name(version)

@@ -234,10 +234,12 @@ class _Repair:
             self._rebuild_indexes(rebuilt, of_aborted)
 
     def _finish_packing(self) -> None:
-        """Finish interrupted packings by removing the loose files that the packs replace."""
+        """Finish interrupted packings by removing the loose files and smaller packs that the packs replace."""
         listing = DeltaLogListing(self._filesystem, self._directory)
         for name in listing.packs:
-            if any(name.first_version <= version <= name.last_version for version in listing.loose):
+            has_loose = any(name.first_version <= version <= name.last_version for version in listing.loose)
+            is_unfinished = has_loose or any(map(name.contains, listing.packs))
+            if is_unfinished and not any(other.contains(name) for other in listing.packs):
                 plan = PackPlan(first_version=name.first_version, last_version=name.last_version)
                 pack(self._filesystem, self._directory, plan)
 

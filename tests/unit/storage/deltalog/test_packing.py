@@ -15,6 +15,7 @@ from exactlog.storage.deltalog.table_reader import TableReader
 from exactlog.storage.fault_points import PACK_AFTER_RENAME, PACK_BEFORE_RENAME, PACK_BEFORE_UNLINK
 from exactlog.storage.fs.atomic_write import SyncFailedError
 from exactlog.storage.settings import FlushMode
+from exactlog.storage.verify import repair
 from exactlog.testing import Crashed, FailingFilesystem
 from tests.support.counting_filesystem import CountingFilesystem
 from tests.support.long_tables import (
@@ -349,6 +350,35 @@ def test_packing_power_cut_at_any_operation_loses_nothing_and_can_resume(written
     for step in range(steps_of_packing(content)):
         chance = None if luck is None else Random(1_000 * luck + step)
         check_left(crashed_at(content, step).after_power_cut(chance), listing(finished), state)
+
+
+@pytest.fixture(scope="module")
+def before_a_merge():
+    """A table with nine packs of ten versions, whose next packing merges them into a pack of a hundred."""
+    content, state = write_table(versions=110, checkpoint_interval=50)
+    pack(content, DIRECTORY, *(PackPlan(first_version=first, last_version=first + 9) for first in range(0, 90, 10)))
+    return content, state
+
+
+@pytest.mark.sample(1)
+@pytest.mark.parametrize("luck", [1, 2, 3])
+def test_power_cut_during_a_merge_of_packs_loses_nothing_and_can_be_repaired(before_a_merge, luck):
+    content, state = before_a_merge
+    counting = FailingFilesystem(content)
+    assert pack_all(counting, pack_versions=100) == [(0, 99)]
+
+    for step in range(luck % 3, counting.steps, 3):
+        failing = FailingFilesystem(content)
+        failing.crash_at(step)
+        with pytest.raises(Crashed):
+            pack_all(failing, pack_versions=100)
+        left = failing.after_power_cut(Random(1_000 * luck + step))
+
+        assert [commit.version for commit in TableReader(left, DIRECTORY).versions()] == list(range(111))
+        assert reopened_state(left) == state
+        repair._Repair(left, DIRECTORY).execute(repair.plan_repair(left, repair.verify_table(left, DIRECTORY)).steps)
+        pack_all(left, pack_versions=100)
+        assert (packs(left), loose(left)) == ([(0, 99)], list(range(100, 111)))
 
 
 # --- disk errors --------------------------------------------------------------------------------------------------
