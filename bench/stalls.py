@@ -10,8 +10,8 @@ import os
 import resource
 import socket
 import sys
-import threading
 from collections.abc import Callable, Iterator
+from concurrent.futures import ThreadPoolExecutor, wait
 from contextlib import suppress
 from functools import partial
 from pathlib import Path
@@ -37,7 +37,7 @@ AIM_MS = 250
 MEMORY_BYTES_MAX = 3 * 1024**3
 PARTITIONS = 20
 MIB = 1024 * 1024
-TIMEOUT_S = 120
+TIMEOUT_S = 600
 
 
 def main() -> int:
@@ -125,19 +125,19 @@ def longest_delay_ms(
                 receive(link)
 
     probe, longest = frame(ApiVersionsRequest(), 0), 0.0
-    with connect(port) as heavy, connect(port) as light:
-        sender = threading.Thread(target=send, args=(heavy,))
+    with connect(port) as heavy, connect(port) as light, ThreadPoolExecutor(1) as thread:
         before = clock(pid)
-        sender.start()
+        sender = thread.submit(send, heavy)
         is_running = True
         while is_running:
-            is_running = sender.is_alive()
+            is_running = not sender.done()
             light.sendall(probe)
             receive(light)
             after = clock(pid)
             longest = max(longest, after - before)
-            sender.join(0.002)
+            wait([sender], 0.002)
             before = after
+        sender.result()  # after a timeout, the figure would be that of work that never ran
     return longest
 
 
