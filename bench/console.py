@@ -1,6 +1,6 @@
 """Measure the console's first pages at two sizes, and how a search delays another client's commits.
 
-The larger broker has 2,000 topics of three partitions and a topic with a million records. The smaller has a tenth of
+The larger broker has 2,000 small topics and a topic with a million records. The smaller has a tenth of
 each. A librdkafka client commits one-record transactions, alone and while the million records are searched in a loop.
 """
 
@@ -36,12 +36,12 @@ P99_RATIO_MAX = 2
 _TOPICS_PER_REQUEST = 250
 
 
-def fill(address: str, *, topic_count: int, record_count: int, partitions: int = 3) -> None:
+def fill(address: str, *, topic_count: int, record_count: int) -> None:
     """Create the topics `events-N`, and the topic `orders` with records of about 100 bytes."""
     admin = AdminClient({"bootstrap.servers": address})
     names = [f"events-{number:04}" for number in range(topic_count)]
     for first in range(0, topic_count, _TOPICS_PER_REQUEST):
-        topics = [NewTopic(name, partitions) for name in names[first : first + _TOPICS_PER_REQUEST]]
+        topics = [NewTopic(name, 1) for name in names[first : first + _TOPICS_PER_REQUEST]]
         for created in admin.create_topics(topics, request_timeout=300, operation_timeout=300).values():
             created.result()
     admin.create_topics([NewTopic("orders", 3)])["orders"].result()

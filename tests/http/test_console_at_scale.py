@@ -19,7 +19,7 @@ def http(browser, tmp_path_factory):
     with ServedBroker(
         folder / "data", log=folder / "log", options=("--http-port", "0", "--flush-mode", "none")
     ) as large:
-        fill(large.address, topic_count=TOPICS, record_count=RECORDS, partitions=1)
+        fill(large.address, topic_count=TOPICS, record_count=RECORDS)
         yield Http(large.ready["http_url"])
 
 

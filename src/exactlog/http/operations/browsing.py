@@ -43,7 +43,7 @@ from exactlog.http.problems import ProblemError, unavailable
 from exactlog.storage.partition.partition_log import PartitionLog
 
 _CHUNK_BYTES: Final = 16 * 1024
-_RECORDS_PER_PAUSE: Final = 128
+_RECORDS_PER_PAUSE: Final = 32
 _SEARCH_BYTES_PER_PAUSE: Final = 128 * 1024
 _RECORD_OBJECT_BYTES: Final = 200
 
