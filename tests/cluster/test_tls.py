@@ -1,7 +1,11 @@
 """Mutual TLS between members and to etcd."""
 
+import select
 import socket
+import ssl
+import struct
 import subprocess
+import traceback
 from concurrent.futures import ThreadPoolExecutor
 from datetime import UTC, datetime
 
@@ -74,6 +78,21 @@ def test_link_accepts_only_a_valid_certificate_of_the_clusters_authority(tmp_pat
     for follower, leader in ((foreign, good), (good, foreign), (expired, good), (good, misnamed), (None, good)):
         assert "TLS handshake" in str(exchange(follower, leader))
     assert "cluster.tls" in str(exchange(good, None))
+
+
+def test_link_that_was_reset_before_its_handshake_leaves_no_socket_open(tmp_path):
+    with socket.create_server(("127.0.0.1", 0)) as listener, socket.create_connection(listener.getsockname()) as peer:
+        connection, _ = listener.accept()
+        peer.setsockopt(socket.SOL_SOCKET, socket.SO_LINGER, struct.pack("ii", 1, 0))
+    select.select([connection], [], [], 30)
+    tls, link = issue(tmp_path), Link(connection, timeout_s=30)
+
+    with pytest.raises(LinkError, match="TLS handshake") as caught:
+        link.secure(tls, server_host=None)
+
+    frames = [frame for frame, _ in traceback.walk_tb(caught.value.__cause__.__traceback__)]
+    sockets = [each for frame in frames for each in frame.f_locals.values() if isinstance(each, ssl.SSLSocket)]
+    assert {each.fileno() for each in sockets} == {-1}
 
 
 def test_cluster_with_tls_fails_over_and_uses_a_renewed_certificate(tmp_path):
