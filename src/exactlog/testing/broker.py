@@ -100,6 +100,8 @@ class Broker:
     ) -> None:
         self.security = Security() if security is True else security or None
         settings = {**(self.security.broker_config(port) if self.security else {}), **(config or {})}
+        if http:
+            settings.setdefault("http.port", 0)  # before loading, which warns about HTTP's settings only if it is on
         overrides = [(name, format_config_value(value)) for name, value in settings.items()]
         self._config = load_config(overrides=[("port", str(port)), *overrides], overrides_from="Broker(config=...)")
         if http and not self._config.has_http:

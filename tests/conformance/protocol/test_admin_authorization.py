@@ -27,14 +27,11 @@ class Forbidding:
 def forbid(broker, monkeypatch):
     """Return a function that forbids an operation on a resource for the rest of the test."""
     authorizer = Forbidding()
-    monkeypatch.setattr(
-        "exactlog.broker.request_context.RequestContext.allows",
-        lambda self, operation, resource_type, name: authorizer.is_allowed(None, operation, resource_type, name),
-    )
-    monkeypatch.setattr(
-        "exactlog.broker.request_context.RequestContext.allows_on_cluster",
-        lambda context, operation: context.allows(operation, ResourceType.CLUSTER, CLUSTER_NAME),
-    )
+    for check in ("allows", "would_allow"):
+        monkeypatch.setattr(
+            f"exactlog.broker.request_context.RequestContext.{check}",
+            lambda self, operation, resource_type, name: authorizer.is_allowed(None, operation, resource_type, name),
+        )
     return lambda *what: authorizer.forbidden.add(what)
 
 
