@@ -1,5 +1,6 @@
 """Resetting and deleting groups, lists with search and paging, and the rules that all ways to write share."""
 
+import html
 import re
 from collections import Counter
 from urllib.parse import urlencode, urljoin
@@ -33,6 +34,7 @@ def test_reset_is_previewed_clamped_and_committed(broker, http, topic):
     preview = reset(http, topic, {"topic": topic, "offset": "start"}, dry_run=True).json
 
     row = {"topic": topic, "partition": 0, "committed_offset": 2, "new_offset": 0, "end_offset": 3}
+    row["log_id"] = http.read(topic).json["log_id"]
     assert (preview, committed(http, topic)) == ({"group": topic, "applied": False, "offsets": [row]}, [2])
     cases = [
         ("offset", "end", 3),
@@ -44,6 +46,41 @@ def test_reset_is_previewed_clamped_and_committed(broker, http, topic):
     for field, position, offset in cases:
         assert reset(http, topic, {"topic": topic, field: position}).json["applied"]
         assert committed(http, topic) == [offset]
+
+
+def test_previewed_reset_is_confirmed_after_a_write_but_not_on_a_recreated_topic(broker, http, topic):
+    http.append(topic, "a", "b")
+    commit_offset(broker, topic, topic, 0)
+    preview = http.get(f"/group/reset?id={topic}&to=end").body.decode()
+    offsets = html.unescape(re.search(r'name="offsets" value="([^"]*)"', preview)[1])
+    http.append(topic, "c")
+    assert submit(http, f"/group/reset?id={topic}", offsets=offsets).status == 303
+    assert committed(http, topic) == [2]
+    http.request("DELETE", f"topics/{topic}")
+    broker.create_topic(topic)
+    http.append(topic, "x", "y", "z")
+    commit_offset(broker, topic, topic, 1)
+
+    assert submit(http, f"/group/reset?id={topic}", offsets=offsets).problem == (409, "log-changed")
+    assert committed(http, topic) == [1]
+
+
+def test_date_or_seconds_are_not_taken_for_milliseconds(broker, http, topic):
+    http.append(topic, "a")
+    commit_offset(broker, topic, topic, 1)
+
+    for time in ("20271227", 1_798_332_839, 20271227100000, 1_798_332_839_000_000):
+        assert reset(http, topic, {"topic": topic, "time": time}).problem == (400, "usage")
+        assert http.get(f"topics/{topic}/records?until={time}").problem == (400, "usage")
+    assert http.read(topic, "as_of=20271227100000").problem == (400, "usage")
+    assert committed(http, topic) == [1]
+
+
+def test_group_page_marks_an_offset_past_the_end(broker, http, topic):
+    for offset in (0, 999):
+        commit_offset(broker, topic, topic, offset)
+
+        assert (b"past the end" in http.get(f"/group?id={topic}").body) is bool(offset)
 
 
 def test_reset_with_one_bad_entry_changes_nothing(broker, http, topic):
@@ -88,14 +125,19 @@ def test_group_whose_name_ends_like_a_route_is_described_and_deleted(broker, htt
     )
 
 
-def test_confirmation_does_not_delete_a_recreated_topic(broker, http, topic):
+def test_confirmation_does_not_change_a_recreated_topic(broker, http, topic):
     first_id = http.get(f"topics/{topic}").json["topic_id"]
     assert submit(http, f"/topics/{topic}/delete", name="other", topic_id=first_id).status == 400
     assert submit(http, f"/topics/{topic}/delete", name=topic, topic_id=first_id).status == 303
     broker.create_topic(topic)
 
     assert submit(http, f"/topics/{topic}/delete", name=topic, topic_id=first_id).status == 409
-    assert http.get(f"topics/{topic}").status == 200
+    assert submit(http, f"/topics/{topic}/setting?key=retention.ms", value=1, topic_id=first_id).status == 409
+    assert submit(http, f"/topics/{topic}/grow", partitions=2, topic_id=first_id).status == 409
+    described = http.get(f"topics/{topic}").json
+    assert (len(described["partitions"]), {each["is_default"] for each in described["configs"]}) == (1, {True})
+    for page in ("delete", "setting?key=retention.ms", "grow"):
+        assert described["topic_id"].encode() in http.get(f"/topics/{topic}/{page}").body
 
 
 @pytest.mark.sample(1)

@@ -136,7 +136,7 @@ def test_cursor_is_rejected_if_it_is_cut_or_belongs_to_another_read(broker, http
     for query in (f"cursor={cursor[:-3]}", "cursor=%C3%A9", f"cursor={cursor}&order=oldest", f"cursor={cursor}&key=k"):
         assert http.get(f"topics/{topic}/records?{query}").problem == (400, "usage")
     assert http.get(f"topics/{topic}/records?since=2026-01-01").problem == (400, "usage")
-    assert http.get(f"topics/{topic}-other/records?cursor={cursor}").problem == (409, "log-changed")
+    assert http.get(f"topics/{topic}-other/records?cursor={cursor}").problem == (400, "usage")
     assert values(http, topic, cursor=cursor, order="newest") == ["a"]
 
 
@@ -148,6 +148,33 @@ def test_console_reads_from_a_typed_time_and_rejects_an_ambiguous_one(http, topi
         assert console_offsets(http, f"/topics/{topic}?{urlencode({'since': since, 'key': ''})}") == [[1, 2]]
     for since in ("2020", ten_ms // 1000, "11/27/2020", "2020-13-01"):
         assert http.get(f"/topics/{topic}?since={since}").status == 400
+
+
+@pytest.mark.parametrize("order", ["newest", "oldest"])
+def test_console_turns_pages_in_both_directions_on_a_trimmed_topic(broker, http, topic, monkeypatch, order):
+    monkeypatch.setattr("exactlog.http.console.record_pages.ROWS", 3)
+    http.request("PATCH", f"topics/{topic}", {"partitions": 3})
+    now_ms = broker.clock.now_ms()
+    for partition, steps in ((0, range(5)), (2, range(5, 10))):
+        batch = [NewRecord(b"", timestamp_ms=now_ms + step) for step in steps]
+        produce(broker, topic, [(partition, batch, Compression.NONE)])
+    with_client(broker.bootstrap_servers, lambda it: it.delete_records({TopicPartition(topic, n): 1 for n in (0, 2)}))
+
+    def walk(path, direction):
+        found = []
+        while True:
+            page = http.get(path).body.decode()
+            found.append(re.findall(r'id="record-(\d-\d)"', page))
+            if not (link := re.search(rf'rel="{direction}" href="([^"]*)"', page)):
+                return found, path
+            path = urljoin(path, html.unescape(link[1]))
+
+    forwards, last = walk(f"/topics/{topic}?order={order}", "next")
+    backwards, first = walk(last, "prev")
+
+    records = [f"{partition}-{offset}" for partition in (0, 2) for offset in range(1, 5)]
+    records = records if order == "oldest" else records[::-1]
+    assert forwards == backwards[::-1] == walk(first, "next")[0] == [records[:3], records[3:6], records[6:]]
 
 
 def test_newest_first_ends_at_the_log_start(broker, http, topic):

@@ -263,6 +263,7 @@ def prepare_step(http, topic):
     start = group.json["offsets"][0]["committed_offset"] if group.status == 200 else None
     page = http.read(topic, f"from={start or 0}").json
     offset = {"group": topic, "topic": topic, "partition": 0, "offset": page["next_offset"], "expected_offset": start}
+    offset["log_id"] = page["log_id"]
     return writing(f"{topic}-out", *(each["value"] for each in page["records"])) | {"offsets": [offset]}
 
 
@@ -285,6 +286,38 @@ def test_conditional_worker_continues_after_an_idle_step_and_a_reset(broker, htt
     assert (rejected.problem, rejected.json["current_offset"]) == ((409, "offset-conflict"), 1)
     assert [*statuses, http.run(step()).status] == [201] * 4
     assert http.values(f"{topic}-out") == ["a", "b", "c", "b", "c"]
+
+
+def test_first_step_on_a_recreated_topic_commits_nothing(http, topic, step):
+    stale = step()
+    http.request("DELETE", f"topics/{topic}")
+    http.post("topics", {"name": topic})
+    http.append(topic, "x", "y", "z")
+
+    assert http.run(stale).problem == (409, "log-changed")
+    assert http.run(step()).status == 201
+    assert http.values(f"{topic}-out") == ["x", "y", "z"]
+
+
+def test_log_id_holds_for_part_of_a_page_that_spans_a_restart():
+    with Broker(http=True, config={"flush.mode": "none"}) as broker:
+        http = Http(broker.http_url)
+        broker.create_topic("t")
+        http.append("t", "a")
+        broker.restart()
+        http.append("t", "b")
+        offset = {"group": "g", "topic": "t", "partition": 0, "offset": 1, "log_id": http.read("t").json["log_id"]}
+
+        assert http.run({"offsets": [offset]}).status == 201
+
+
+def test_conditional_offset_past_the_end_commits_nothing(http, topic, step):
+    request = step()
+    request["offsets"][0]["offset"] = 3
+    del request["offsets"][0]["log_id"]
+
+    assert http.run(request).problem == (409, "log-changed")
+    assert http.values(f"{topic}-out") == []
 
 
 def test_one_of_many_workers_from_the_same_offset_commits(http, topic, step):

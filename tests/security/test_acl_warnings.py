@@ -12,6 +12,7 @@ from tests.security.support import USERS, acl, connected
     [
         (acl("user:alice", "READ", "TOPIC"), "use User:alice"),
         (acl("intern-*", "READ", "TOPIC"), "literal *"),
+        (acl("NAME", "READ", "TOPIC"), "placeholder"),
         (acl(" alice", "READ", "TOPIC"), "space"),
         (acl("CN=alice, O=Example", "READ", "TOPIC"), "no certificate"),
         (acl("alice", "READ", "TOPIC", "pay*"), "--prefixed"),

@@ -148,6 +148,16 @@ def test_every_change_over_http_is_logged_and_writes_are_not(open_broker, file):
     assert {each["listener"] for each in changes} == {"HTTP"}
 
 
+def test_offsets_of_an_http_transaction_are_logged_unless_a_worker_advances(open_broker, file):
+    http = Http(open_broker.http_url)
+    http.post("topics", {"name": "orders"})
+    http.append("orders", "a", "b", "c")
+    for move in ({"offset": 2, "expected_offset": None}, {"offset": 1, "expected_offset": 2}, {"offset": 3}):
+        assert http.run({"offsets": [{"group": "billing", "topic": "orders", "partition": 0} | move]}).status == 201
+
+    assert events(file, "change", "resource", "offsets")[1:] == [("billing", {"0": 1}), ("billing", {"0": 3})]
+
+
 def test_every_administrative_api_is_logged(broker, file):
     with connected(broker) as admin:
         for api_key in set(CHANGES) - {ApiKey.INIT_PRODUCER_ID, ApiKey.DELETE_ACLS}:  # these change nothing here

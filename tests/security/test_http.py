@@ -253,16 +253,28 @@ def test_each_user_has_its_own_idempotency_keys(broker, admin, user_with):
     assert [(reply.status, reply.json["replayed"]) for reply in replies] == [(201, False), (201, False), (201, True)]
 
 
+def test_hint_of_a_denial_names_the_user_and_the_acl(broker, admin, user_with):
+    topic, user = admin.create_topic(), user_with(("WRITE", TOPIC))
+    http = Https(broker, user)
+
+    replies = [http.run({"records": [{"topic": topic.name}]}), http.post("topics", {"name": "wanted"})]
+
+    assert [reply.json["hint"].split("`")[1].removeprefix("exactlog acl add --principal ") for reply in replies] == [
+        f"User:{user} --operation write --transactional-id exactlog-http- --prefixed",
+        f"User:{user} --operation create --topic wanted",
+    ]
+
+
 def test_one_of_two_users_from_the_same_offset_commits(broker, admin, user_with):
     topic = admin.create_topic()
     needs = [("WRITE", TOPIC), ("READ", TOPIC), ("WRITE", ID), ("READ", GROUP)]
-    offset = {"group": topic.name, "topic": topic.name, "partition": 0, "offset": 1, "expected_offset": None}
+    offset = {"group": topic.name, "topic": topic.name, "partition": 0, "offset": 0, "expected_offset": None}
     step = {"records": [{"topic": topic.name, "value": "out"}], "offsets": [offset]}
     first, second = (Https(broker, user_with(*needs)) for _ in range(2))
 
     replies = [http.run(step) for http in (first, second)]
 
-    assert [(reply.status, reply.json.get("current_offset")) for reply in replies] == [(201, None), (409, 1)]
+    assert [(reply.status, reply.json.get("current_offset")) for reply in replies] == [(201, None), (409, 0)]
     assert second.values(topic.name) == ["out"]
 
 

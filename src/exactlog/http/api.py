@@ -15,13 +15,14 @@ from exactlog.core.model.ids import TopicPartition
 from exactlog.http import event_ids, following, models
 from exactlog.http.exchange import Exchange, convert, json_response
 from exactlog.http.limits import FOLLOWER_LAG_WAIT_S, WAIT_S_MAX
+from exactlog.http.log_ids import log_id_of
 from exactlog.http.operations import appends, browsing, cluster, groups, reads, topics, transactions, versions
 from exactlog.http.operations.listing import page_of
 from exactlog.http.operations.selection import Cursor, Selection, parse_cursor, print_cursor
 from exactlog.http.operations.transaction_runner import TopicRecord
 from exactlog.http.problems import invalid
 from exactlog.http.record_json import json_record, new_record
-from exactlog.http.times import parse_time
+from exactlog.http.times import parse_as_of, parse_time
 from exactlog.storage.partition.partition_log import PartitionLog
 
 PREFIX: Final = "/api/v1"
@@ -231,7 +232,8 @@ async def read_records(exchange: Exchange, *, topic: str, partition: int, query:
     else:
         page = await _read(exchange, log, query, 0)
     records = [json_record(log.topic_partition, each.record, each.batch, each.delta_version) for each in page.found]
-    return models.RecordPage(records, page.next_offset, page.version, page.end_offset)
+    log_id = log_id_of(log, max(page.next_offset, page.end_offset))
+    return models.RecordPage(records, log_id, page.next_offset, page.version, page.end_offset)
 
 
 async def _read(exchange: Exchange, log: PartitionLog, query: models.ReadQuery, wait_s: float) -> reads.Page:
@@ -251,7 +253,7 @@ async def _read(exchange: Exchange, log: PartitionLog, query: models.ReadQuery, 
         isolation=query.isolation,
         limit=query.limit,
         version=None if query.version is UNSET else query.version,
-        timestamp_ms=None if query.as_of is UNSET else parse_time("as_of", query.as_of),
+        timestamp_ms=None if query.as_of is UNSET else parse_as_of(query.as_of),
     )
 
 

@@ -3,6 +3,7 @@
 import asyncio
 import logging
 import re
+import shlex
 from collections.abc import Iterable, Mapping
 from time import perf_counter
 from typing import Final
@@ -18,6 +19,7 @@ from exactlog.broker.services import BrokerServices
 from exactlog.core.model.authorization import ANONYMOUS
 from exactlog.core.model.errors import ExactlogError
 from exactlog.core.model.metrics import Counter, Histogram
+from exactlog.core.security.needs import UNKNOWN_PRINCIPAL
 from exactlog.http import cors, monitoring, openapi, proxy
 from exactlog.http.activity import Activity
 from exactlog.http.api import ENDPOINTS, PREFIX
@@ -195,6 +197,10 @@ def _error_response(exchange: Exchange, error: Exception) -> Response:
     else:
         hint = "The broker's log has the details. A write may or may not have been committed."
         problem = ProblemError(500, "failed", "the request failed because of an internal error", hint=hint)
+    if problem.problem.status == 403:  # the Kafka client that wrote the hint does not know its principal
+        principal = shlex.quote(exchange.caller.identity.principal)
+        problem.hint = problem.problem.hint.replace(UNKNOWN_PRINCIPAL, principal, 1)
+        problem.problem = replace(problem.problem, hint=problem.hint)
     if problem.problem.status == 500:
         _logger.error("%s %r failed", exchange.scope["method"], path, exc_info=error)
     wants_page = not path.startswith(PREFIX) and b"text/html" in exchange.headers.get(b"accept", b"")

@@ -76,9 +76,10 @@ class Caller(Struct, frozen=True):
         """Return whether the authorizer allows the operation."""
         if self.services.allows_everything:
             return True
-        return self.services.authorizer.is_allowed(self._requester(), operation, resource_type, name)
+        return self.services.authorizer.is_allowed(self.requester(), operation, resource_type, name)
 
-    def _requester(self) -> Requester:
+    def requester(self) -> Requester:
+        """Return the client as the authorizer sees it."""
         return Requester(self.identity.principal, self.peer.host, CLIENT_ID)
 
     def may_describe(self, topic: str) -> bool:
@@ -90,9 +91,9 @@ class Caller(Struct, frozen=True):
         self.identity.check_is_current(self.services)
         if not self.allows(operation, resource_type, name):
             need = Need(operation, resource_type, name)
-            self.services.access.audit.denial(self._requester(), HTTP, need)
+            self.services.access.audit.denial(self.requester(), HTTP, need)
             detail = f"{operation.name} on {resource_type.name.lower()} {name} is not allowed"
-            raise ProblemError(403, "not-allowed", detail, hint=need.hint(self.identity.principal))
+            raise ProblemError(403, "not-allowed", detail, hint=need.hint())
 
     def topic(self, name: str, operation: Operation, partition: int | None = None) -> Topic:
         """Return a topic, after checking the permission and that it exists. HTTP never creates topics implicitly."""

@@ -9,6 +9,7 @@ from msgspec import UNSET, Meta, Raw, Struct, UnsetType, field
 
 from exactlog.core.config.definition import INT_MAX, LONG_MAX
 from exactlog.core.deltalog.timestamps import TIMESTAMP_MS_MAX
+from exactlog.core.log.positions import ORIGIN_PATTERN
 from exactlog.core.model.limits import PARTITIONS_PER_TOPIC_MAX, TOPIC_NAME_LENGTH_MAX, TXN_ID_LENGTH_MAX
 from exactlog.http.limits import NAME_LENGTH_MAX, RECORDS_PER_REQUEST_MAX, WAIT_S_MAX
 
@@ -19,6 +20,7 @@ TopicName = Annotated[str, Meta(pattern=r"^[a-zA-Z0-9._-]+$", max_length=TOPIC_N
 Name = Annotated[str, Meta(min_length=1, max_length=NAME_LENGTH_MAX)]
 ShortText = Annotated[str, Meta(max_length=NAME_LENGTH_MAX)]
 IdempotencyKey = Annotated[str, Meta(min_length=1, max_length=TXN_ID_LENGTH_MAX)]
+LogId = Annotated[str, Meta(min_length=1, pattern=rf"^{ORIGIN_PATTERN}$")]
 Isolation = Literal["read_committed", "read_uncommitted"]
 Order = Literal["newest", "oldest"]
 Limit = Annotated[int, Meta(ge=1, le=RECORDS_PER_REQUEST_MAX)]
@@ -79,6 +81,7 @@ class OffsetInput(Input, frozen=True):
     """A consumer group's new position, which is the offset of the next record to read.
 
     With `expected_offset`, the transaction commits only if that is the group's current offset. Null means none.
+    With the `log_id` of the page that was read, it commits only if the partition still has that page's records.
     """
 
     group: Name
@@ -86,6 +89,7 @@ class OffsetInput(Input, frozen=True):
     partition: PartitionIndex
     offset: Count
     expected_offset: Count | UnsetType | None = UNSET
+    log_id: LogId | UnsetType = UNSET
 
 
 class TransactionInput(Input, frozen=True):
@@ -114,13 +118,15 @@ class NewOffset(Input, frozen=True):
     """A group's new position in a partition or, without `partition`, in every partition of the topic.
 
     Set either `offset`, which is clamped to the partition's range, or `time` (RFC 3339, or ms since 1970), which
-    selects the first record at or after it.
+    selects the first record at or after it. With the `log_id` of a dry run's row, the reset fails if that partition was
+    recreated or restored since.
     """
 
     topic: TopicName
     partition: PartitionIndex | None = None
     offset: Count | Literal["start", "end"] | None = None
     time: Count | ShortText | None = None
+    log_id: LogId | None = None
 
 
 class OffsetsInput(Input, frozen=True):
@@ -224,9 +230,13 @@ class Record(Struct, frozen=True, kw_only=True):
 
 
 class RecordPage(Struct, frozen=True):
-    """Records in offset order. Continue from `next_offset`; the reader has caught up when it reaches `end_offset`."""
+    """Records in offset order. Continue from `next_offset`; the reader has caught up when it reaches `end_offset`.
+
+    `log_id` identifies the log that the offsets belong to.
+    """
 
     records: list[Record]
+    log_id: str
     next_offset: int
     version: int
     end_offset: int
@@ -397,6 +407,7 @@ class ResetOffset(PartitionName, frozen=True):
     committed_offset: int | None
     new_offset: int
     end_offset: int
+    log_id: str
 
 
 class ResetResult(Struct, frozen=True):

@@ -9,6 +9,7 @@ from msgspec import Struct
 from exactlog.cli.errors import InvalidUsageError
 from exactlog.cli.formats.durations import is_duration, parse_duration_ms
 from exactlog.core.model.ids import DeltaVersion, Offset, TimestampMs
+from exactlog.core.text.epoch_times import other_notation
 
 OFFSET_MAX: Final = 2**63 - 1
 
@@ -107,7 +108,10 @@ def _parse_time(time: str, text: str, *, now_ms: TimestampMs) -> TimestampMs:
     if time.startswith("-") and is_duration(time[1:]):
         return TimestampMs(max(0, now_ms - parse_duration_ms(time[1:])))
     if time.isascii() and time.isdigit():
-        return TimestampMs(_parse_number(time, f"{text!r} is not a valid time", _TIME_HINT))
+        number = _parse_number(time, f"{text!r} is not a valid time", _TIME_HINT)
+        if (notation := other_notation(time)) is not None:
+            raise InvalidUsageError(f"{text!r} looks like {notation}, but a number means milliseconds", hint=_TIME_HINT)
+        return TimestampMs(number)
     timestamp_ms = _parse_instant(time)
     if timestamp_ms is None:
         raise InvalidUsageError(f"{text!r} is not a valid time", hint=_TIME_HINT)

@@ -8,7 +8,7 @@ from typing import Final
 
 from exactlog.core.model.topic_name import reason_name_is_invalid
 from exactlog.core.security.acls import EVERYONE, WILDCARD, Acl, AclOperation, AclResource, PatternType
-from exactlog.core.security.needs import spelled
+from exactlog.core.security.needs import UNKNOWN_PRINCIPAL, spelled
 
 _CONFIGS: Final = {AclOperation.DESCRIBE_CONFIGS, AclOperation.ALTER_CONFIGS}
 _NEVER_CHECKED: Final[dict[int, Collection[int]]] = {
@@ -53,6 +53,8 @@ def _warnings_of(acl: Acl) -> Iterator[str]:
     user = acl.principal.removeprefix("User:")
     if WILDCARD in user and acl.principal != EVERYONE:
         yield f"the * in {acl.principal} matches only a literal *; name each user, or use {EVERYONE} for everyone"
+    if acl.principal == UNKNOWN_PRINCIPAL:
+        yield f"{acl.principal} is a placeholder; replace NAME with the user's name"
     if not user or user != user.strip():
         yield f"the name in the principal {acl.principal!r} is empty, or starts or ends with a space"
     if _SPACED_SUBJECT.search(user):

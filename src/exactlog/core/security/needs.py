@@ -7,6 +7,8 @@ from typing import Final, NamedTuple
 
 from exactlog.core.model.authorization import CLUSTER_NAME, Operation, ResourceType
 
+UNKNOWN_PRINCIPAL: Final = "User:NAME"
+"""Stands for the denied user in a hint."""
 _GENERATED: Final = {
     ResourceType.TRANSACTIONAL_ID: (re.compile(r"(exactlog-(?:http|journals|sink)-).+"), Operation.WRITE),
     ResourceType.GROUP: (re.compile(r"(replicator-|exactlog-sink-).+"), Operation.READ),
@@ -28,10 +30,11 @@ class Need(NamedTuple):
         kind = spelled(self.resource_type).replace("-", " ")
         return f"{spelled(operation)} on the {kind}{'s with the prefix' * is_prefix} {name}"
 
-    def hint(self, principal: str = "User:NAME") -> str:
+    def hint(self) -> str:
         """Return advice with the command that grants the permission."""
         operation, name, is_prefix = self._grant()
-        words = ["--principal", principal, "--operation", spelled(operation), f"--{spelled(self.resource_type)}"]
+        words = ["--principal", UNKNOWN_PRINCIPAL, "--operation", spelled(operation)]
+        words.append(f"--{spelled(self.resource_type)}")
         if self.resource_type is not ResourceType.CLUSTER:
             words += [name, *["--prefixed"] * is_prefix]
         hint = f"An administrator can allow it with `exactlog acl add {shlex.join(words)}`."

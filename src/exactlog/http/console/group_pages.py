@@ -69,7 +69,10 @@ async def _preview_reset(exchange: Exchange) -> Response:
     preview = []
     if query.to is not None and not group.members:
         preview = (await groups.reset_group(caller, query.id, _wanted(query, group), is_applied=False)).offsets
-    offsets = [{"topic": each.topic, "partition": each.partition, "offset": each.new_offset} for each in preview]
+    offsets = [
+        {"topic": each.topic, "partition": each.partition, "offset": each.new_offset, "log_id": each.log_id}
+        for each in preview
+    ]
     encoded = msgspec.json.encode(offsets).decode()
     return render(exchange, "group_reset", group=group, query=query, preview=preview, offsets=encoded)
 

@@ -38,6 +38,7 @@ class _BrowserQuery(Input, frozen=True, rename={"start": "from"}):
     contains: ShortText = ""
     header: ShortText = ""
     cursor: str = ""
+    back: bool = False
     version: Count | None = None
     live: bool = False
     written: Count | None = None
@@ -71,17 +72,24 @@ async def _records(exchange: Exchange) -> Response:
     if query.version is not None:
         return await _records_as_of(exchange, name, query, query.version)
     selection = _selection_of(query)
+    cursor = parse_cursor(query.cursor) if query.cursor else None
+    turned = cursor.turned() if cursor is not None and query.back else None
     reading = browsing.browse(
         caller,
         exchange.server.pacer,
         name,
-        parse_cursor(query.cursor) if query.cursor else selection,
+        turned or cursor or selection,
         limit=ROWS,
         offset=query.start,
         states=DATA_STATES if query.is_search else ALL_STATES,
         bytes_max=_PAGE_BYTES_MAX,
     )
     page = await exchange.unless_disconnected(reading)
+    if turned is None:
+        previous, following = cursor, page.cursor if page.remaining else None
+    else:
+        previous, following = page.cursor.turned() if page.remaining else None, cursor
+        page.found.reverse()
     topic = caller.topic(name, Operation.READ)
     log = None
     if query.partition is not None or topic.partition_count == 1:
@@ -96,7 +104,8 @@ async def _records(exchange: Exchange) -> Response:
         filters={field: value for field, value in asdict(query).items() if field in kept},
         order=selection.order,
         page=page,
-        next_cursor=print_cursor(page.cursor) if page.remaining else None,
+        previous_cursor=previous and print_cursor(previous),
+        next_cursor=following and print_cursor(following),
         log=log,
         owners=await _owners(caller, (each for _, each in page.found)),
         may_write=not topics.is_internal(topic) and caller.allows(Operation.WRITE, ResourceType.TOPIC, name),

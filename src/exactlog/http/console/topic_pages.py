@@ -50,7 +50,13 @@ class _SettingQuery(Input, frozen=True):
     key: Name
 
 
-class _SettingForm(Input, frozen=True):
+class _Confirmation(Input, frozen=True, kw_only=True):
+    """A form that holds the id of the topic that its page showed."""
+
+    topic_id: Name | None = None
+
+
+class _SettingForm(_Confirmation, frozen=True):
     value: ShortText = ""
     action: Literal["set", "restore"] = "set"
 
@@ -60,12 +66,11 @@ class _TopicForm(Input, frozen=True):
     partitions: PartitionCount
 
 
-class _PartitionsForm(Input, frozen=True):
+class _PartitionsForm(_Confirmation, frozen=True):
     partitions: PartitionCount
 
 
-class _DeleteForm(Input, frozen=True):
-    topic_id: Name
+class _DeleteForm(_Confirmation, frozen=True):
     name: ShortText = ""
 
 
@@ -123,6 +128,11 @@ def _may_change(caller: Caller, operation: Operation, topic: Topic) -> bool:
     return not topics.is_internal(topic) and caller.allows(operation, ResourceType.TOPIC, topic.name)
 
 
+def _check_is_same_topic(caller: Caller, name: str, form: _Confirmation, operation: Operation) -> None:
+    if form.topic_id is not None and form.topic_id != str(caller.topic(name, operation).topic_id):
+        raise ProblemError(409, "log-changed", f"topic {name} was recreated in the meantime, so nothing was changed")
+
+
 async def _edit_setting(exchange: Exchange) -> Response:
     caller, name, wanted = exchange.caller, topic_name(exchange), exchange.query(_SettingQuery).key
     topic, key = caller.topic(name, Operation.DESCRIBE_CONFIGS), find_topic_config_key(wanted)
@@ -135,6 +145,7 @@ async def _edit_setting(exchange: Exchange) -> Response:
 
 async def _change_setting(exchange: Exchange) -> Response:
     name, key, form = topic_name(exchange), exchange.query(_SettingQuery).key, await exchange.form(_SettingForm)
+    _check_is_same_topic(exchange.caller, name, form, Operation.ALTER_CONFIGS)
     change = TopicChange(config={key: form.value if form.action == "set" else None})
     await topics.change_topic(exchange.caller, name, change)
     return redirect(exchange, f"/topics/{name}/details", changed="true")
@@ -146,6 +157,7 @@ async def _confirm_growth(exchange: Exchange) -> Response:
 
 async def _grow(exchange: Exchange) -> Response:
     name, form = topic_name(exchange), await exchange.form(_PartitionsForm)
+    _check_is_same_topic(exchange.caller, name, form, Operation.ALTER)
     await topics.change_topic(exchange.caller, name, TopicChange(partitions=form.partitions))
     return redirect(exchange, f"/topics/{name}/details", changed="true")
 
@@ -158,8 +170,7 @@ async def _confirm_deletion(exchange: Exchange) -> Response:
 
 async def _delete(exchange: Exchange) -> Response:
     name, form = topic_name(exchange), await exchange.form(_DeleteForm)
-    if str(exchange.caller.topic(name, Operation.DELETE).topic_id) != form.topic_id:
-        raise ProblemError(409, "log-changed", f"topic {name} was recreated in the meantime, so nothing was deleted")
+    _check_is_same_topic(exchange.caller, name, form, Operation.DELETE)
     if form.name.strip() != name:
         raise invalid(f"the name that you typed is not {name}, so nothing was deleted")
     await topics.delete_topic(exchange.caller, name)

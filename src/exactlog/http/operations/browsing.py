@@ -39,7 +39,7 @@ from exactlog.http.operations.log_scan import (
 from exactlog.http.operations.reads import STATES, check_online, readable_end
 from exactlog.http.operations.selection import Cursor, RecordFilter, Selection
 from exactlog.http.pacing import Pacer
-from exactlog.http.problems import ProblemError, unavailable
+from exactlog.http.problems import ProblemError, invalid, unavailable
 from exactlog.storage.partition.partition_log import PartitionLog
 
 _CHUNK_BYTES: Final = 16 * 1024
@@ -72,6 +72,7 @@ class _Search(Struct, frozen=True):
     wanted: RecordFilter
     states: frozenset[State]
     pacer: Pacer
+    has_turned: bool
 
 
 async def browse(
@@ -91,7 +92,10 @@ async def browse(
     level selects.
     """
     selection = start if isinstance(start, Selection) else start.selection
-    search = _Search(selection, RecordFilter(selection), states or STATES[selection.isolation], pacer)
+    if isinstance(start, Cursor) and start.topic != name:
+        raise invalid(f"the cursor belongs to another topic, not to {name}", "Start again without the cursor.")
+    has_turned = isinstance(start, Cursor) and start.has_turned
+    search = _Search(selection, RecordFilter(selection), states or STATES[selection.isolation], pacer, has_turned)
     logs = await _logs(caller, name, selection.partition)
     readers = [_PartitionReader(log, search) for log in logs]
     async with pacer.slots:
@@ -105,7 +109,8 @@ async def browse(
         positions.append(reader.position())
     caller.topic(name, Operation.READ)  # the permission may have been removed meanwhile
     remaining = sum(reader.remaining for reader in readers)
-    return TopicPage(found, Cursor.at(selection, positions), unread - remaining, remaining, is_cut_short)
+    cursor = Cursor.at(name, selection, positions, has_turned=has_turned)
+    return TopicPage(found, cursor, unread - remaining, remaining, is_cut_short)
 
 
 async def _logs(caller: Caller, name: str, partition: int | None) -> list[PartitionLog]:
@@ -296,8 +301,8 @@ class _PartitionReader:
 
     def _check(self, position: ReadPosition) -> None:
         """Raise a problem if the log has changed. Newest first, deleted records only bring the end nearer."""
-        change = (check_continuity if self._is_backward else check_position)(position, history_of(self._log))
-        if change is not None:
+        check = check_continuity if self._is_backward or self._search.has_turned else check_position
+        if (change := check(position, history_of(self._log))) is not None:
             status, code = (409, "log-changed") if change.kind.is_other_log else (410, "data-loss")
             detail = f"cannot continue to read {self._log.topic_partition}: {change.reason}"
             raise ProblemError(status, code, detail, hint="Start again without the cursor.")

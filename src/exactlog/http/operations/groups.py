@@ -5,7 +5,7 @@ from collections.abc import Iterable, Sequence
 from time import monotonic
 from typing import Final
 
-from msgspec.structs import astuple
+from msgspec.structs import asdict
 
 from exactlog.broker.topics.partition_lookup import OPENING_WAIT_S
 from exactlog.client.groups import EMPTY, CommittedOffset
@@ -18,6 +18,7 @@ from exactlog.core.model.ids import TopicPartition
 from exactlog.core.model.topic_name import CONSUMER_OFFSETS
 from exactlog.http.caller import Caller
 from exactlog.http.limits import LAG_BATCHES_MAX
+from exactlog.http.log_ids import check_log_id, log_id_of
 from exactlog.http.models import (
     Group,
     GroupDetail,
@@ -90,23 +91,36 @@ async def reset_group(caller: Caller, group_id: str, offsets: Sequence[NewOffset
     operation = Operation.READ if is_applied else Operation.DESCRIBE
     caller.require(operation, ResourceType.GROUP, group_id)
     targets: dict[TopicPartition, ResetTarget] = {}
+    previewed: dict[TopicPartition, str] = {}
     for each in offsets:
         count, target = caller.topic(each.topic, operation, each.partition).partition_count, _target_of(each)
         for partition in range(count) if each.partition is None else (each.partition,):
             if (key := TopicPartition(each.topic, partition)) in targets:
                 raise invalid(f"partition {key} is given more than once")
             targets[key] = target
+            if each.log_id is not None:
+                previewed[key] = each.log_id
+    log_ids = {}  # taken before the offsets, so that a topic that is recreated in between fails the confirmation
+    for key in targets:
+        log = await caller.log(*key, operation)
+        log_ids[key] = log_id_of(log, log.high_watermark)
+        if key in previewed:
+            check_log_id(log, previewed[key], hint="Preview the reset again.")
+        await asyncio.sleep(0)
     if is_applied:
         async with caller.changing() as client:
             resets = await reset_offsets(client, group_id, targets, is_applied=True)
     else:
         resets = await reset_offsets(await caller.client(), group_id, targets, is_applied=False)
-    return ResetResult(group_id, is_applied, [ResetOffset(*astuple(each)) for each in resets])
+    rows = [ResetOffset(**asdict(each), log_id=log_ids[TopicPartition(each.topic, each.partition)]) for each in resets]
+    return ResetResult(group_id, is_applied, rows)
 
 
 def _target_of(new: NewOffset) -> ResetTarget:
     if (new.offset is None) == (new.time is None):
         raise invalid(f"the entry for topic {new.topic} must have exactly one of offset and time")
+    if new.log_id is not None and new.partition is None:
+        raise invalid(f"the entry for topic {new.topic} has a log_id, which needs a partition")
     if new.offset is None:
         return ResetTarget(timestamp_ms=parse_time("time", str(new.time)))
     if isinstance(new.offset, int):

@@ -6,6 +6,7 @@ from typing import Final
 
 import msgspec
 from msgspec import Struct
+from msgspec.structs import replace
 
 from exactlog.core.log.positions import ReadPosition
 from exactlog.core.record.batch_format import BatchHeader
@@ -77,26 +78,38 @@ def _contains(record: Record, text: bytes) -> bool:
 class Cursor(Struct, frozen=True, array_like=True, tag=_CURSOR_VERSION):
     """A selection, and a `ReadPosition` for each of its partitions. They are stored by column, which compresses well.
 
-    Newest first, an offset is the exclusive end of the unread records.
+    Newest first, an offset is the exclusive end of the unread records. So in either order the offsets divide each
+    partition at the same point, and the opposite order reads the other side.
+
+    Attributes:
+        has_turned: whether the order was ever reversed. The offsets may then be below records that were already
+            deleted when the read began, so deleted records are not reported as a loss.
     """
 
+    topic: str
     selection: Selection
     topic_id: str | None
     offsets: list[Count]
     epochs: list[Count | None]
     compacted_ends: list[Count]
     stable_ends: list[Count]
+    has_turned: bool = False
 
     def __post_init__(self) -> None:
         if not len(self.offsets) == len(self.epochs) == len(self.compacted_ends) == len(self.stable_ends):
             raise ValueError("its columns differ in length")
 
     @classmethod
-    def at(cls, selection: Selection, positions: list[ReadPosition]) -> "Cursor":
+    def at(cls, topic: str, selection: Selection, positions: list[ReadPosition], *, has_turned: bool) -> "Cursor":
         """Return the cursor for these positions, which are in partition order."""
         offsets, epochs = [each.offset for each in positions], [each.epoch for each in positions]
         compacted, stable = [each.compacted_end for each in positions], [each.stable_end for each in positions]
-        return cls(selection, positions[0].topic_id, offsets, epochs, compacted, stable)
+        return cls(topic, selection, positions[0].topic_id, offsets, epochs, compacted, stable, has_turned)
+
+    def turned(self) -> "Cursor":
+        """Return the cursor that reads from the same point in the opposite order."""
+        order = "oldest" if self.selection.order == "newest" else "newest"
+        return replace(self, selection=replace(self.selection, order=order), has_turned=True)
 
     def position(self, index: int) -> ReadPosition:
         """Return the position in a partition. Nothing was read of a partition that was added later."""

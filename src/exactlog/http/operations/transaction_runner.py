@@ -30,6 +30,7 @@ import msgspec
 from msgspec import UNSET, Struct
 from msgspec.structs import astuple
 
+from exactlog.broker.security.audit import HTTP, resource
 from exactlog.client.transactions import ONGOING, OutcomeUnknownError, TransactionalProducer
 from exactlog.client.wire.record_distributor import stamp
 from exactlog.core.log.positions import PartitionHistory, ReadPosition, check_continuity
@@ -41,10 +42,11 @@ from exactlog.core.record.batch_builder import NewRecord
 from exactlog.core.security.certificates import former_spelling
 from exactlog.http.caller import Caller
 from exactlog.http.limits import BROKER_TIMEOUT_MS, TRANSACTIONS_IN_FLIGHT_MAX
+from exactlog.http.log_ids import check_log_id
 from exactlog.http.models import OffsetInput, WriteResult, Written
 from exactlog.http.operations.appends import choose_partitions, writable_topic
 from exactlog.http.operations.idempotency_keys import KEYS_TOPIC, KeyIndex, Receipt, receipt_record, valid_receipt
-from exactlog.http.problems import ProblemError, invalid, outcome_unknown
+from exactlog.http.problems import ProblemError, as_problem, invalid, outcome_unknown
 
 _logger = logging.getLogger(__name__)
 
@@ -193,12 +195,14 @@ class TransactionRunner:
                         now_ms = caller.services.clock.now_ms()
                         await producer.produce(KEYS_TOPIC, [stamp(record, now_ms=now_ms)], partition=0)
                 except ExactlogError as error:
-                    error.hint = "Nothing was committed."
+                    is_denial = as_problem(error).problem.status == 403
+                    error.hint = f"Nothing was committed. {error.hint if is_denial else ''}".strip()
                     raise
                 try:
                     await producer.commit()
                 except OutcomeUnknownError as error:
                     raise outcome_unknown(error, has_key=key_and_fingerprint is not None) from error
+            _report_resets(caller, offsets)
             await _wait_for_markers(caller, transactional_id)
         return positions
 
@@ -209,7 +213,7 @@ def _conditional_groups(offsets: Sequence[OffsetInput]) -> list[str]:
 
 
 async def _check_expected_offsets(caller: Caller, offsets: Sequence[OffsetInput], *, is_stable: bool) -> None:
-    """Raise a 409 problem if a group's committed offset is not the expected one."""
+    """Raise a 409 problem if a group's committed offset is not the expected one, or the new one is not in the log."""
     committed = {
         group: await (await caller.client()).list_committed_offsets(group, is_stable=is_stable)
         for group in _conditional_groups(offsets)
@@ -225,6 +229,33 @@ async def _check_expected_offsets(caller: Caller, offsets: Sequence[OffsetInput]
             detail = f"group {each.group} {actual} in {topic_partition}, not at expected_offset; nothing was committed"
             hint = "Read the records again from current_offset."
             raise ProblemError(409, "offset-conflict", detail, hint=hint, current_offset=current)
+    for each in offsets:
+        if each.expected_offset is not UNSET or each.log_id is not UNSET:
+            await _check_is_in_log(caller, each)
+
+
+async def _check_is_in_log(caller: Caller, offset: OffsetInput) -> None:
+    """Reject an offset that the worker cannot have read in this log, because the group would skip records."""
+    log = await caller.log(offset.topic, offset.partition, Operation.READ)
+    hint = "Read the group's offset and the records again."
+    if offset.log_id is not UNSET:
+        check_log_id(log, offset.log_id, hint=hint)
+    if offset.offset > log.high_watermark:
+        detail = (
+            f"offset {offset.offset} is past the end of {log.topic_partition}, which is offset {log.high_watermark}; "
+            "nothing was committed"
+        )
+        raise ProblemError(409, "log-changed", detail, hint=hint)
+
+
+def _report_resets(caller: Caller, offsets: Sequence[OffsetInput]) -> None:
+    """Write committed offsets to the audit log, except a worker's progress from an expected offset."""
+    audit = caller.services.access.audit
+    for each in offsets if audit.is_on else ():
+        if each.expected_offset is UNSET or each.offset < (each.expected_offset or 0):
+            change = {"action": "set-offsets", **resource(ResourceType.GROUP, each.group), "result": "ok"}
+            details = {"topic": each.topic, "offsets": {each.partition: each.offset}}
+            audit.change(caller.requester(), HTTP, change | details, may_flood=True)
 
 
 def _batches(caller: Caller, records: Sequence[TopicRecord]) -> dict[TopicPartition, list[int]]:

@@ -32,6 +32,8 @@ NOW_MS = 1_700_000_000_000
         ("@2024-11-27T11:00:00.5+01:00", AtTime(1_732_701_600_500)),
         ("@2024-11-27T10:00:00", AtTime(1_732_701_600_000)),
         ("@1970-01-01", AtTime(0)),
+        ("@1000", AtTime(1_000)),
+        ("@2012010100000", AtTime(2_012_010_100_000)),
     ],
 )
 def test_position_parses_start_end_offset_and_time(text, position):
@@ -54,6 +56,10 @@ def test_position_parses_start_end_offset_and_time(text, position):
         "٣",
         str(2**63),
         "@" + "9" * 30,
+        "@20271227",
+        "@202712271000",
+        "@1798332839",
+        "@1798332839000000000",
     ],
 )
 def test_invalid_position_is_rejected_with_examples(text):
