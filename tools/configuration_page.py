@@ -1,4 +1,4 @@
-"""Generates docs/configuration.md from the definitions of the configuration keys.
+"""Generates docs/reference/configuration.md from the definitions of the configuration keys.
 
 Run `python -m tools.configuration_page` after changing a key. A test checks that the page is up to date.
 """
@@ -10,7 +10,7 @@ from exactlog.core.config.broker_keys import BROKER_CONFIG_KEYS
 from exactlog.core.config.definition import ConfigKey, format_config_value
 from exactlog.core.config.topic_configs import TOPIC_CONFIG_KEYS
 
-PAGE = Path(__file__).parent.parent / "docs" / "configuration.md"
+PAGE = Path(__file__).parent.parent / "docs" / "reference" / "configuration.md"
 
 TEMPLATE = """\
 # Configuration

@@ -1,4 +1,4 @@
-"""Each Kafka API has a message module, a handler module and a row in docs/compatibility.md."""
+"""Each Kafka API has a message module, a handler module and a row in docs/reference/compatibility.md."""
 
 import re
 import subprocess

@@ -11,7 +11,7 @@ from tests.architecture.tree import PROJECT
 
 PACKAGES = ("client", "eos", "journal", "log", "pipeline", "testing", "wal")
 PACKAGES_BY_PAGE = {
-    "event-journal*.md": ("journal",),
+    "event-*.md": ("journal",),
     "spark*.md": ("pipeline",),
     "tables.md": ("log", "client"),
     "testing-your-app.md": ("testing",),
@@ -28,7 +28,7 @@ def exported_errors(package):
 
 def errors_named_in(pattern):
     source = "".join(path.read_text() for path in (PROJECT / "src").rglob("*.py"))
-    pages = "".join(path.read_text() for path in (PROJECT / "docs").glob(pattern))
+    pages = "".join(path.read_text() for path in (PROJECT / "docs").rglob(pattern))
     return set(re.findall(r"`(\w+Error)`", pages)) & set(re.findall(r"^class (\w+)\(", source, re.MULTILINE))
 
 

@@ -143,7 +143,7 @@ def _setting(name: str, text: str, *, source: str) -> Setting:
     if isinstance(key, UnknownConfig):
         raise ConfigError(
             f"unknown configuration {name} (from {source})",
-            hint=key.hint or "docs/configuration.md lists every key.",
+            hint=key.hint or "docs/reference/configuration.md lists every key.",
         )
     return Setting(key, name, text, source)
 
@@ -166,7 +166,7 @@ def _settings_of_environment(environment: Mapping[str, str]) -> list[Setting]:
                 [name.replace("_", ".") for name in names.values()],
                 spell=lambda name: ENVIRONMENT_PREFIX + _variable_suffix(name),
             )
-            hint = hint or "Unset the variable. docs/configuration.md lists every key."
+            hint = hint or "Unset the variable. docs/reference/configuration.md lists every key."
             raise ConfigError(f"unknown configuration {variable} (from the environment)", hint=hint)
         settings.append(_setting(names[suffix], text, source=f"environment variable {variable}"))
     return settings

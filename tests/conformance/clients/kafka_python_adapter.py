@@ -209,7 +209,7 @@ class KafkaPython:
     def consume_in_group(self, group, topic, count):
         with self._consumer(group_id=group, auto_offset_reset="earliest", max_poll_records=count) as consumer:
             consumer.subscribe([topic])
-            consumer.topics()  # load the partitions before joining; see docs/compatibility.md
+            consumer.topics()  # load the partitions before joining; see docs/reference/compatibility.md
             received = _take(consumer, count)
             consumer.commit()
             return received

@@ -81,7 +81,7 @@ def copy_with_kafka_python(bootstrap_servers, wanted):
         isolation_level="read_committed",
         max_poll_records=wanted.each,
     )
-    consumer.topics()  # load the partitions before joining; see docs/compatibility.md
+    consumer.topics()  # load the partitions before joining; see docs/reference/compatibility.md
     while True:
         found = consumer.poll(timeout_ms=POLL_MS)
         records = [record for records in found.values() for record in records]

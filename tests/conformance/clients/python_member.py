@@ -88,8 +88,8 @@ def be_kafka_python(bootstrap_servers, wanted):
         enable_auto_commit=False,
     )
     consumer.subscribe(wanted.topics, listener=Telling())
-    # A leader that discovers partitions after joining may stop sending heartbeats (see docs/compatibility.md). Fetch
-    # the metadata after subscribing, because its coordinator ignores earlier responses.
+    # A leader that discovers partitions after joining may stop sending heartbeats. Fetch the metadata after
+    # subscribing, because its coordinator ignores earlier responses. See docs/reference/compatibility.md.
     consumer.topics()
     is_wanted = Wanted()
     while is_wanted:

@@ -1,4 +1,4 @@
-"""docs/compatibility.md lists every client API that the broker does not serve, and clients get the right errors."""
+"""The compatibility page lists every client API that the broker does not serve, and clients get the right errors."""
 
 import re
 
@@ -26,7 +26,7 @@ ATTEMPTS = [
 
 def named_in(*titles):
     """Return the APIs in the first column of the tables under these headings."""
-    page = (PROJECT / "docs" / "compatibility.md").read_text()
+    page = (PROJECT / "docs" / "reference" / "compatibility.md").read_text()
     sections = dict(re.findall(r"^## (.*?)\n(.*?)(?=^## |\Z)", page, flags=re.MULTILINE | re.DOTALL))
     rows = re.findall(
         r"^\| (?!API )([A-Z]\w+(?:, \w+)*) \|", "".join(sections[title] for title in titles), flags=re.MULTILINE

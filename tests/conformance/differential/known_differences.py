@@ -1,4 +1,4 @@
-"""Response fields in which exactlog deliberately differs from Apache Kafka 4.4; see docs/compatibility.md."""
+"""Response fields in which exactlog deliberately differs from Apache Kafka 4.4; see docs/reference/compatibility.md."""
 
 import re
 from functools import cache

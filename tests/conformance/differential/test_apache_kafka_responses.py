@@ -1,6 +1,6 @@
 """exactlog responds like Apache Kafka to valid and invalid requests, in every API version that both serve.
 
-`known_differences.py` lists the exceptions, and `docs/compatibility.md` explains them.
+`known_differences.py` lists the exceptions, and `docs/reference/compatibility.md` explains them.
 """
 
 import pytest

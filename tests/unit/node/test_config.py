@@ -119,7 +119,7 @@ def test_unknown_key_error_names_its_source_and_the_nearest_key(file):
 
 
 def test_unknown_key_without_a_close_match_points_to_the_documentation():
-    assert "docs/configuration.md" in message_of(overrides=[("zzz", "1")])[1]
+    assert "docs/reference/configuration.md" in message_of(overrides=[("zzz", "1")])[1]
     assert "Unset" in message_of(environment={"EXACTLOG_Z": "1"})[1]
 
 

@@ -55,7 +55,7 @@ _REPLICA_COUNTS: Final = (
 
 
 class BrokerConfig(Struct, frozen=True, kw_only=True):
-    """The broker's configuration, with one attribute per key. See `docs/configuration.md`.
+    """The broker's configuration, with one attribute per key. See `docs/reference/configuration.md`.
 
     Attributes:
         data_dir: the data directory, or None to keep everything in memory.

@@ -81,7 +81,7 @@ TRANSITIONS: Final[Mapping[TransactionState, frozenset[TransactionState]]] = Map
         DEAD: frozenset(),
     }
 )
-"""The states that may follow each state. docs/internals.md has a diagram."""
+"""The states that may follow each state. docs/reference/transaction-states.md has the table."""
 
 
 def check_transition(before: TransactionState, after: TransactionState) -> TransactionState:

@@ -23,7 +23,7 @@ class LostRange(Struct, frozen=True):
     """Offsets of one partition that were deleted before they were read. `to_offset` is exclusive.
 
     Attributes:
-        kind: `trimmed`, or another loss that an export has accepted. docs/export.md lists those.
+        kind: `trimmed`, or another loss that an export has accepted. docs/reference/export.md lists those.
     """
 
     topic: str

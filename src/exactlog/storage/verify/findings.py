@@ -22,7 +22,7 @@ class Severity(StrEnum):
 
 
 class Kind(StrEnum):
-    """The kind of a finding. docs/operations.md explains each one."""
+    """The kind of a finding. docs/reference/verify-and-repair.md explains each one."""
 
     # the delta log
     DELTA_LOG_MISSING = "delta-log-missing"

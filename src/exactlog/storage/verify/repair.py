@@ -51,7 +51,7 @@ _INDEX_INTERVAL_KEY: Final = "index.interval.bytes"
 
 
 class StepKind(StrEnum):
-    """The kind of a repair step, in execution order. docs/operations.md explains each one."""
+    """The kind of a repair step, in execution order. docs/reference/verify-and-repair.md explains each one."""
 
     REMOVE_CHECKPOINT = "remove-checkpoint"
     REMOVE_COPY = "remove-copy"

@@ -10,7 +10,7 @@ from exactlog.core.model.errors import InvariantError
 from exactlog.core.transaction.entry import add, complete, create, fence, initialise, prepare, rotate
 from exactlog.core.transaction.states import TRANSITIONS, TransactionState, check_transition
 
-PAGE = Path(__file__).parents[4] / "docs" / "internals.md"
+PAGE = Path(__file__).parents[4] / "docs" / "reference" / "transaction-states.md"
 S = TransactionState
 
 # TransactionState.validPreviousStates of Apache Kafka 4.4, by state.

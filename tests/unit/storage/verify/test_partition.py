@@ -661,7 +661,7 @@ def test_non_partition_directory_reports_a_missing_delta_log():
 
 
 def test_every_finding_kind_and_repair_step_is_documented():
-    rows = (PROJECT / "docs" / "operations.md").read_text().splitlines()
+    rows = (PROJECT / "docs" / "reference" / "verify-and-repair.md").read_text().splitlines()
 
     assert list(MEANINGS) == list(Kind)
     for kind, meaning in MEANINGS.items():
