@@ -162,6 +162,11 @@ docs: $(VENV)/.dev ## regenerate the generated parts of the manual
 	@$(BIN)/python -m tools.configuration_page
 	@$(BIN)/python -m tools.cli_page
 
+.PHONY: site
+site: $(VENV)/.full ## build the manual and the Python API reference as a site, in .cache/site
+	@$(BIN)/python -m mkdocs build --strict
+	@echo "Open .cache/site/index.html"
+
 .PHONY: lock
 lock: $(VENV)/.run ## pin the newest allowed versions in requirements/
 	@$(PIP) install uv

@@ -1,0 +1,79 @@
+"""MkDocs hooks that build the site from pages that are written to be read in the repository.
+
+The navigation follows the tables of `docs/README.md` and of the indexes that it lists, so there is no second list of
+pages. A linked file outside `docs/`, such as the changelog, is copied into the site under `project/`.
+"""
+
+import os
+import re
+from collections.abc import Iterator
+from pathlib import Path
+
+from mkdocs.config.defaults import MkDocsConfig
+from mkdocs.structure.files import File, Files
+from mkdocs.structure.pages import Page
+
+PROJECT = Path(__file__).resolve().parents[1]
+DOCS = PROJECT / "docs"
+OUTSIDE = "project"
+
+# Code is matched first, so that text in it is not taken for a link. It leaves the group `target` empty.
+CODE_OR_LINK = re.compile(r"^```.*?^```|`[^`\n]*`|(?<=\]\()(?P<target>[\w./-]+)(?=[#)])", re.MULTILINE | re.DOTALL)
+HEADING_OR_ROW = re.compile(r"^## (?P<heading>.+)|^\| \[(?P<title>[^]]+)\]\((?P<target>[^)#]+)\)", re.MULTILINE)
+
+Navigation = list["str | dict[str, str | Navigation]"]
+
+
+def on_config(config: MkDocsConfig) -> None:
+    config.nav = _navigation(DOCS / "README.md")
+
+
+def on_files(files: Files, config: MkDocsConfig) -> Files:
+    """Add the files outside `docs/` that can be reached by links. MkDocs reports a link to a missing one."""
+    pages = [DOCS / file.src_uri for file in files.documentation_pages()]
+    while pages:
+        for path in _linked_files(pages.pop()):
+            if path.is_file() and not path.is_relative_to(DOCS) and _site_path(path) not in files.src_uris:
+                files.append(File.generated(config, _site_path(path), abs_src_path=str(path)))
+                if path.suffix == ".md":
+                    pages.append(path)
+    return files
+
+
+def on_page_markdown(markdown: str, page: Page, **_: object) -> str:
+    """Point each relative link at its target's path in the site."""
+    source = Path(str(page.file.abs_src_path))
+
+    def relink(match: re.Match[str]) -> str:
+        if not match["target"]:
+            return match[0]
+        return os.path.relpath(_site_path(source.parent / match["target"]), Path(page.file.src_uri).parent)
+
+    return CODE_OR_LINK.sub(relink, markdown)
+
+
+def _navigation(index: Path) -> Navigation:
+    """Return the index and the pages in its tables, with a section for each heading and each further index."""
+    entries: Navigation = [{"Overview": _site_path(index)}]
+    section = entries
+    for match in HEADING_OR_ROW.finditer(index.read_text(encoding="utf-8")):
+        if match["heading"]:
+            section = []
+            entries.append({match["heading"]: section})
+        elif (path := index.parent / match["target"]).name == "README.md":
+            section.append({match["title"]: _navigation(path)})
+        else:
+            # The decisions are listed by number, so their entries take the titles of their pages.
+            section.append(_site_path(path) if match["title"].isdigit() else {match["title"]: _site_path(path)})
+    return entries
+
+
+def _linked_files(page: Path) -> Iterator[Path]:
+    for match in CODE_OR_LINK.finditer(page.read_text(encoding="utf-8")):
+        if match["target"]:
+            yield (page.parent / match["target"]).resolve()
+
+
+def _site_path(path: Path) -> str:
+    path = path.resolve()
+    return str(path.relative_to(DOCS) if path.is_relative_to(DOCS) else OUTSIDE / path.relative_to(PROJECT))
