@@ -28,7 +28,8 @@ def exported_errors(package):
 
 def errors_named_in(pattern):
     source = "".join(path.read_text() for path in (PROJECT / "src").rglob("*.py"))
-    pages = "".join(path.read_text() for path in (PROJECT / "docs").rglob(pattern))
+    folders = (PROJECT / "docs", PROJECT / "docs" / "reference")
+    pages = "".join(path.read_text() for folder in folders for path in folder.glob(pattern))
     return set(re.findall(r"`(\w+Error)`", pages)) & set(re.findall(r"^class (\w+)\(", source, re.MULTILINE))
 
 
