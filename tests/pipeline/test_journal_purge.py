@@ -107,15 +107,16 @@ def replicate_one(broker, store):
     replicate(broker, store, TOPIC)
 
 
-def test_journal_is_due_from_its_expiry_date_onwards(purge, filled, path):
+def test_journal_is_due_after_its_expiry_date(purge, filled, path):
+    """On the date itself it depends on the time, which `test_time_to_live.py` covers with a set clock."""
     days = [date.fromisoformat(row[10]) for row in rows_in(path)["metajournal"] if row[1] in OVER]
 
     found = [
         purge(through=day, dry_run=True).due
-        for day in (min(days) - timedelta(days=1), max(days), max(days) + timedelta(days=1), max(days) + timedelta(20))
+        for day in (min(days) - timedelta(days=1), max(days) + timedelta(days=2), max(days) + timedelta(20))
     ]
 
-    assert found == [0, 12, 12, 12]
+    assert found == [0, 12, 12]
 
 
 def test_unreplicated_append_prevents_the_purge(purge, filled, broker, store, path):

@@ -43,7 +43,7 @@ def rows_in(path):
     """Return all rows of all tables in a SQLite store, except the store's own random id."""
     with closing(sqlite3.connect(path)) as connection:
         rows = {table: sorted(connection.execute(f"SELECT * FROM {table}"), key=repr) for table in TABLES}
-    own = ("exactlog-store-id", "exactlog-applied-end:")  # the second depends on where the batches were cut
+    own = ("exactlog-store-id", "exactlog-applied-end:", "exactlog-purges:")  # two depend on the batch boundaries
     return rows | {"setting": [row for row in rows["setting"] if not row[0].startswith(own)]}
 
 
