@@ -323,6 +323,7 @@ class Load:
 @pytest.mark.parametrize("flush_mode", FlushMode)
 def test_verify_finds_no_corruption_in_a_live_partition_or_its_copies(tmp_path, flush_mode):
     config = {"flush.mode": flush_mode.value, "segment.bytes": 2_000, "delta.checkpoint.min.interval.ms": 0}
+    config["delta.versions.keep"] = 1_000  # Packing would remove files from under a plain copy.
     reports = []
     with Broker(tmp_path / "data", config=config) as broker, Load(broker):
         partition = tmp_path / "data" / "topic=orders-part=0"

@@ -32,7 +32,7 @@ from tests.support.partitions import DataDirectory
 CONFIG = TopicConfig(segment_bytes=900, file_delete_delay_ms=0)
 SETTINGS = {"checkpoint_interval": 3, "versions_keep": 2, "pack_versions": 3}
 GROUPS = tuple(f"group-{number}" for number in range(3))
-PLACE = TopicPartition("cal", 0)
+PARTITION = TopicPartition("cal", 0)
 FILES = {"flush_mode": FlushMode.COMMIT}
 JOURNAL = {"flush_mode": FlushMode.COMMIT, "is_journaled": True}
 UNSYNCED = {"flush_mode": FlushMode.NONE}
@@ -129,12 +129,12 @@ class Life:
 
     def state(self):
         """Return the committed offsets by group, as a reader sees them, and the pending offsets."""
-        found = {group_id: self.shard.offsets(group_id).get(PLACE) for group_id in GROUPS}
+        found = {group_id: self.shard.offsets(group_id).get(PARTITION) for group_id in GROUPS}
         offsets = {group_id: committed.offset for group_id, committed in found.items() if committed is not None}
         pending = {
             (group_id, producer_id): each.committed.offset
             for group_id in GROUPS
-            for producer_id, each in self.shard._committed.pending.of_group(group_id).get(PLACE, {}).items()
+            for producer_id, each in self.shard._committed.pending.of_group(group_id).get(PARTITION, {}).items()
         }
         return offsets, pending
 
@@ -158,7 +158,7 @@ class Life:
                     "generation_id": -1,
                     "member_id": "",
                     "group_instance_id": None,
-                    "offsets": (NewOffset(PLACE, offset, -1, ""),),
+                    "offsets": (NewOffset(PARTITION, offset, -1, ""),),
                 }
                 self.runner.decide(partial(_commit, fields, producer, waiter), request_waiter=waiter)
         return waiter

@@ -280,7 +280,10 @@ class DataDirectory:
         return outcome
 
     def settle(self):
-        """Retire the commit journal as maintenance does: publish and sync all its data, then delete its files."""
+        """Retire the commit journal as maintenance does: publish and sync all its data, then delete its files.
+
+        The files stay while committed data cannot be published, because its version includes uncommitted appends.
+        """
         if not self.redone.tails:
             remove_replayed_files(self.filesystem, self.root, self.redone)
         if not isinstance(self.engine, CommitJournalEngine):
@@ -290,7 +293,8 @@ class DataDirectory:
             self.ended.append(part)
         for partition in self.opened.values():
             self.publish(partition)
-        while self.ended and not self.redone.files:
+        is_published = all(each.table.next_offset >= each.committed.end_offset for each in self.opened.values())
+        while is_published and self.ended and not self.redone.files:
             self.engine.settle(self.ended[0])
             self.ended.popleft()
 

@@ -10,18 +10,19 @@ from exactlog.storage.deltalog.table_reader import TableReader
 from exactlog.storage.fs.filesystem import MemoryFilesystem
 from exactlog.storage.settings import FlushMode
 from tests.support.counting_filesystem import CountingFilesystem
-from tests.support.partitions import DIRECTORY, FIRST_MS, DataDirectory, batch_of
+from tests.support.partitions import DELTA_LOG, DIRECTORY, FIRST_MS, DataDirectory, batch_of
 
 DIGITS = 100  # bytes of tolerance: the numbers in a longer log's commit files have one more digit
 
 
-def grown(*, versions, batches_per_version=1, config=None, flush_mode=FlushMode.COMMIT):
+def grown(*, versions, batches_per_version=1, config=None, flush_mode=FlushMode.COMMIT, versions_keep=10):
     """Build a data directory whose partition has this many versions. The newest have no checkpoint yet."""
     disk = DataDirectory(
         CountingFilesystem(MemoryFilesystem()),
         config=config or TopicConfig(),
         flush_mode=flush_mode,
         boot_epoch=0,
+        versions_keep=versions_keep,
     )
     partition = disk.make()
     for version in range(versions):
@@ -40,6 +41,17 @@ def cost_of(disk, work):
     return disk.filesystem.names(), disk.filesystem.bytes_read
 
 
+def cost_of_opening(disk):
+    """Like `cost_of`, but without the one size lookup for each file of `_delta_log`, of which there must be few."""
+    disk.restart()
+    operations, bytes_read = cost_of(disk, disk.open)
+    files = len(disk.filesystem.list_names(DELTA_LOG))
+    assert files <= 40
+    first = len(operations) - files
+    assert operations[first:] == ["file_size"] * files
+    return operations[:first], bytes_read
+
+
 # --- opening -----------------------------------------------------------------------------------------------------
 
 
@@ -48,9 +60,7 @@ def cost_of(disk, work):
 def test_open_costs_the_same_with_ten_times_the_versions(flush_mode):
     costs = []
     for versions in (203, 2_003):
-        disk = grown(versions=versions, flush_mode=flush_mode)
-        disk.restart()
-        costs.append(cost_of(disk, disk.open))
+        costs.append(cost_of_opening(grown(versions=versions, flush_mode=flush_mode)))
 
     (operations, bytes_read), (operations_of_more, bytes_read_of_more) = costs
     assert operations_of_more == operations
@@ -64,8 +74,7 @@ def test_open_with_unpublished_data_costs_the_same_with_ten_times_the_versions()
         disk = grown(versions=versions, flush_mode=FlushMode.NONE)
         partition = disk.open()
         disk.commit(partition, batch_of(b"not published"))
-        disk.restart()
-        costs.append(cost_of(disk, disk.open))
+        costs.append(cost_of_opening(disk))
 
     assert costs[0][0] == costs[1][0]
     assert abs(costs[1][1] - costs[0][1]) <= DIGITS
@@ -81,16 +90,21 @@ def test_table_reader_open_costs_the_same_with_ten_times_the_versions():
     assert abs(costs[1][1] - costs[0][1]) <= DIGITS
 
 
+def operations_of_version_lookup(**history):
+    disk = grown(**history)
+    table = TableReader(disk.filesystem, DIRECTORY)
+    return len(cost_of(disk, lambda: table.version_at(FIRST_MS))[0])
+
+
 def test_version_lookup_by_time_is_logarithmic():
-    costs = []
-    for versions in (128, 2_048):
-        disk = grown(versions=versions)
-        table = TableReader(disk.filesystem, DIRECTORY)
-        operations, _ = cost_of(disk, lambda table=table: table.version_at(FIRST_MS))
-        costs.append(len(operations))
+    costs = [operations_of_version_lookup(versions=versions, versions_keep=versions) for versions in (128, 2_048)]
 
     assert costs[0] <= 2 + math.log2(128)
     assert costs[1] - costs[0] <= 4
+
+
+def test_version_lookup_by_time_searches_packs_without_reading_them_whole():
+    assert operations_of_version_lookup(versions=2_048) <= math.log2(2_048) ** 2 / 2
 
 
 # --- reading -----------------------------------------------------------------------------------------------------
