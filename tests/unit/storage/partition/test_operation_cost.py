@@ -58,9 +58,7 @@ def cost_of_opening(disk):
 @pytest.mark.sample(1)
 @pytest.mark.parametrize("flush_mode", FlushMode)
 def test_open_costs_the_same_with_ten_times_the_versions(flush_mode):
-    costs = []
-    for versions in (203, 2_003):
-        costs.append(cost_of_opening(grown(versions=versions, flush_mode=flush_mode)))
+    costs = [cost_of_opening(grown(versions=versions, flush_mode=flush_mode)) for versions in (203, 2_003)]
 
     (operations, bytes_read), (operations_of_more, bytes_read_of_more) = costs
     assert operations_of_more == operations
