@@ -23,6 +23,7 @@ if TYPE_CHECKING:
     from exactlog.client.adapters import ClientUrlError
     from exactlog.client.blocking_loop import ForkedError
     from exactlog.client.ports import AuthenticationError, LogTruncatedError
+    from exactlog.client.registry import RegistryError, RegistryUnavailableError
     from exactlog.client.transactions import ProducerFencedError, TransactionFailedError, TransactionStateError
     from exactlog.core.journal.conflict import Conflict
     from exactlog.core.journal.errors import (
@@ -186,6 +187,8 @@ __all__ = [
     "RegionReadOnlyError",
     "RegionTopicsError",
     "RegionTrimmedError",
+    "RegistryError",
+    "RegistryUnavailableError",
     "Repartitioned",
     "Retriable",
     "RetriableError",
@@ -233,6 +236,7 @@ __getattr__ = lazy_exports(
         "exactlog.client.adapters": ["ClientUrlError"],
         "exactlog.client.blocking_loop": ["ForkedError"],
         "exactlog.client.ports": ["AuthenticationError", "LogTruncatedError"],
+        "exactlog.client.registry": ["RegistryError", "RegistryUnavailableError"],
         "exactlog.client.transactions": ["ProducerFencedError", "TransactionFailedError", "TransactionStateError"],
         "exactlog.core.journal.conflict": ["Conflict"],
         "exactlog.core.journal.errors": [
