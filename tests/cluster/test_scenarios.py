@@ -14,6 +14,8 @@ from exactlog.core.cluster.manifest import Checksums
 from exactlog.core.cluster.member import Tail
 from exactlog.core.cluster.progress import Progress
 from exactlog.core.model.errors import DamageError
+from exactlog.storage import partition_store
+from exactlog.storage.fault_points import PACK_BEFORE_UNLINK
 from tests.cluster.simulation import damage, network
 from tests.cluster.simulation.workload import ROOT
 from tests.cluster.simulation.world import NODE_IDS, Disk, simulated
@@ -221,6 +223,17 @@ def temporary_files_of_interrupted_writes(world):
     world.start(2)
 
 
+def leader_that_dies_while_packing_a_partition_that_stays_idle(world):
+    """The pack is committed, but the removal of the files that it replaces is not."""
+    armed = PACK_BEFORE_UNLINK.arm(lambda: world.scheduler.sleep(1))
+    try:
+        world.run_until(lambda: armed.has_fired)
+    finally:
+        PACK_BEFORE_UNLINK.disarm()
+    world.is_loaded = False
+    world.kill(1)
+
+
 def leader_that_resumes_unaware_of_its_successor(world):
     write(world, 1)
     world.processes[1].frozen_until = world.scheduler.now + 3.5  # past the takeover, but before it would resign
@@ -304,6 +317,7 @@ MUTANTS = [
     (entry_that_only_the_old_leader_has, Leader, "_apply_inherited", apply_once_established),
     (entry_that_only_the_old_leader_knows_to_be_committed, _Feed, "_learn_commit", nothing),
     (temporary_files_of_interrupted_writes, Inspection, "_remove_leftover", nothing),
+    (leader_that_dies_while_packing_a_partition_that_stays_idle, partition_store, "finish_packing", nothing),
     (leader_that_resumes_unaware_of_its_successor, Leader, "wait_for_lease", lambda leader: not leader.is_closed),
     (follower_with_a_hung_disk, Progress, "mark_slow", nothing),
     (follower_with_a_slow_disk, Progress, "on_write", nothing),
@@ -311,8 +325,8 @@ MUTANTS = [
     (slow_etcd_while_all_members_start, network, "ETCD_WRITE_TIMEOUT_S", 0.5),
 ]
 SCENARIOS = [each[0] for each in MUTANTS]
-QUICK = SCENARIOS[:11]
-"""Those that are about lost data."""
+QUICK = [*SCENARIOS[:11], leader_that_dies_while_packing_a_partition_that_stays_idle]
+"""Those that are about lost data, and one that few seeds reach."""
 
 
 def play(scenario):

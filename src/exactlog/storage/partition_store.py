@@ -29,7 +29,7 @@ from exactlog.core.model.errors import DamageError
 from exactlog.core.model.ids import LeaderEpoch, TimestampMs, TopicPartition
 from exactlog.core.model.metrics import Registry
 from exactlog.storage.deltalog.checkpointer import Checkpointer
-from exactlog.storage.deltalog.packing import PackingProgress
+from exactlog.storage.deltalog.packing import PackingProgress, finish_packing
 from exactlog.storage.deltalog.table_owner import find_owner
 from exactlog.storage.deltalog.usage import measure_usage
 from exactlog.storage.engines.commit_journal_replay import JournaledTail, ReplayedCommitJournal
@@ -215,6 +215,7 @@ class PartitionStore:
             log, f"{topic_partition}: {directory}", topic_id=topic_id, leader_epoch=settings.leader_epoch
         )
         _publish_recovered(self._filesystem, directory, log, settings, metadata, now_ms=self._clock.now_ms())
+        finish_packing(self._filesystem, directory, log.delta_log)
         self._journaled.pop(name, None)
         self._replayed.inc(log.replayed_versions)
         return self.assemble(topic_partition, log, config)

@@ -88,6 +88,7 @@ class Workload:
                 flush_mode=FlushMode.COMMIT,
                 checkpoint_interval=3,
                 checkpoint_min_interval_ms=0,
+                versions_keep=2,
                 is_journaled=True,
             ),
             background=InlineBackground(on_sync_failed=_depose),

@@ -5,6 +5,7 @@ version must be rebuildable, so the retained range starts at a checkpoint. The n
 after the older one are always kept, so that startup can fall back if the newer one is corrupt.
 """
 
+from bisect import bisect_left
 from collections.abc import Iterable, Sequence
 from typing import Final
 
@@ -93,6 +94,24 @@ def plan_pack(
             oldest = first_version if oldest_version is None else oldest_version
             return PackPlan(first_version=DeltaVersion(max(start, oldest)), last_version=last_version)
     return None
+
+
+def find_unfinished_packs(loose_versions: Iterable[DeltaVersion], packs: Iterable[CompactedName]) -> list[PackPlan]:
+    """Return the ranges of the outermost packs that still have loose files or smaller packs to replace.
+
+    A power cut can undo any of a packing's removals, so a smaller pack can remain without a loose file.
+    """
+    loose = sorted(loose_versions)
+    unfinished: dict[CompactedName, None] = {}
+    outer: CompactedName | None = None
+    for pack in sorted(packs, key=lambda pack: (pack.first_version, -pack.last_version)):
+        if outer is not None and outer.contains(pack):
+            unfinished[outer] = None
+            continue
+        outer = pack
+        if bisect_left(loose, pack.first_version) < bisect_left(loose, pack.last_version + 1):
+            unfinished[pack] = None
+    return [PackPlan(first_version=pack.first_version, last_version=pack.last_version) for pack in unfinished]
 
 
 def find_superfluous_checkpoints(

@@ -1,8 +1,8 @@
 """Packs old delta commits losslessly: ten files into one, and those packs into packs of a hundred and a thousand.
 
 The pack is written to a temporary file, synced, linked to its name and made durable. Only then are the smaller packs
-and the loose files removed. A crash leaves both copies, which are identical, and the next packing removes the old
-ones. Concurrent readers find each commit in one place or the other.
+and the loose files removed. A crash leaves both copies, which are identical, and the old ones are removed when the
+partition is next opened. Concurrent readers find each commit in one place or the other.
 """
 
 import logging
@@ -21,6 +21,7 @@ from exactlog.core.deltalog.version_cleanup import (
     PackPlan,
     find_first_unpacked,
     find_superfluous_checkpoints,
+    find_unfinished_packs,
     plan_pack,
 )
 from exactlog.core.model.errors import DamageError
@@ -29,7 +30,7 @@ from exactlog.storage.deltalog.files import DeltaLogFiles
 from exactlog.storage.deltalog.pack_files import print_pack_name, publish_pack
 from exactlog.storage.deltalog.usage import DeltaLogUsage
 from exactlog.storage.fault_points import PACK_BEFORE_UNLINK
-from exactlog.storage.fs.atomic_write import sync_names
+from exactlog.storage.fs.atomic_write import SyncFailedError, sync_names
 from exactlog.storage.fs.filesystem import Filesystem
 
 _logger = logging.getLogger(__name__)
@@ -134,6 +135,31 @@ def pack(
             filesystem.remove(path)
         _logger.debug("%s: packed versions %d to %d", delta_log.directory, plan.first_version, plan.last_version)
     return change
+
+
+def finish_packing(filesystem: Filesystem, partition_directory: str, delta_log: DeltaLogFiles) -> None:
+    """Remove the files that interrupted packings left, and update the listing. Blocks.
+
+    This cannot wait for the next packing, because an idle partition has none. A failure is only logged, because the
+    remaining files do no harm to reads or appends.
+
+    Raises:
+        SyncFailedError: a pack may or may not exist after a crash.
+    """
+    for plan in find_unfinished_packs(delta_log.loose_versions, delta_log.packs):
+        try:
+            pack(filesystem, partition_directory, plan)
+        except SyncFailedError:
+            raise
+        except (DamageError, OSError) as error:
+            _logger.error(
+                "cannot finish packing versions %d to %d: %s; run `exactlog log verify %s` for details",
+                plan.first_version,
+                plan.last_version,
+                error,
+                partition_directory,
+            )
+        delta_log.list_names()
 
 
 def _replaced_by(name: CompactedName, delta_log: DeltaLogFiles) -> Iterator[str]:

@@ -152,7 +152,9 @@ MEANINGS: Final[dict[Kind, Meaning]] = {
         Severity.NOTE, "the checkpoint includes the missing commits; only reads as of those versions fail", "nothing"
     ),
     Kind.PACKING_UNFINISHED: Meaning(
-        Severity.NOTE, "packing was interrupted or is in progress", "nothing: the next packing finishes it"
+        Severity.NOTE,
+        "packing was interrupted or is in progress",
+        "nothing: a broker finishes it when it opens the partition, and so does `exactlog log repair`",
     ),
     # the segments
     Kind.SEGMENT_MISSING: Meaning(Severity.DAMAGE, "acknowledged records are missing", _RESTORE_BYTES),

@@ -26,7 +26,7 @@ from exactlog.core.deltalog.log_path import (
     print_segment_file_name,
 )
 from exactlog.core.deltalog.table_state import TableSegment
-from exactlog.core.deltalog.version_cleanup import PackPlan
+from exactlog.core.deltalog.version_cleanup import find_unfinished_packs
 from exactlog.core.deltalog.version_ranges import VersionRanges
 from exactlog.core.model.errors import DamageError
 from exactlog.core.model.limits import INDEX_INTERVAL_BYTES
@@ -236,12 +236,8 @@ class _Repair:
     def _finish_packing(self) -> None:
         """Finish interrupted packings by removing the loose files and smaller packs that the packs replace."""
         listing = DeltaLogListing(self._filesystem, self._directory)
-        for name in listing.packs:
-            has_loose = any(name.first_version <= version <= name.last_version for version in listing.loose)
-            is_unfinished = has_loose or any(map(name.contains, listing.packs))
-            if is_unfinished and not any(other.contains(name) for other in listing.packs):
-                plan = PackPlan(first_version=name.first_version, last_version=name.last_version)
-                pack(self._filesystem, self._directory, plan)
+        for plan in find_unfinished_packs(listing.loose, listing.packs):
+            pack(self._filesystem, self._directory, plan)
 
     def _rebuild_indexes(self, names: Sequence[str], names_of_aborted: Sequence[str]) -> None:
         table = TableReader(self._filesystem, self._directory)

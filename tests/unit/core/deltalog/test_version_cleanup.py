@@ -14,6 +14,7 @@ from exactlog.core.deltalog.version_cleanup import (
     find_cutoff,
     find_first_unpacked,
     find_superfluous_checkpoints,
+    find_unfinished_packs,
     plan_pack,
     plan_vacuum,
 )
@@ -75,6 +76,22 @@ def test_partly_vacuumed_range_is_packed_up_to_its_usual_end():
 )
 def test_packing_resumes_at_the_range_of_the_oldest_loose_version(loose, oldest, expected):
     assert find_first_unpacked(loose, oldest_version=oldest, newest_version=24, pack_versions=10) == expected
+
+
+@pytest.mark.parametrize(
+    ("loose", "packs", "expected"),
+    [
+        ([20, 21], [(0, 9), (10, 19)], []),
+        ([3, 20], [(4, 9), (10, 19)], []),
+        ([9, 10, 30], [(0, 9), (10, 19), (20, 29)], [(0, 9), (10, 19)]),
+        ([100], [(0, 9), (0, 99)], [(0, 99)]),
+        ([5, 95], [(0, 9), (80, 89), (0, 99), (100, 109)], [(0, 99)]),
+    ],
+)
+def test_pack_is_unfinished_while_a_file_that_it_replaces_exists(loose, packs, expected):
+    found = find_unfinished_packs(loose, [pack(*each) for each in packs])
+
+    assert [(plan.first_version, plan.last_version) for plan in found] == expected
 
 
 @given(st.integers(0, 40), st.integers(0, 60), st.integers(1, 30), st.integers(1, 12))

@@ -16,9 +16,11 @@ from exactlog.storage.fault_points import PACK_AFTER_RENAME, PACK_BEFORE_RENAME,
 from exactlog.storage.fs.atomic_write import SyncFailedError
 from exactlog.storage.settings import FlushMode
 from exactlog.storage.verify import repair
+from exactlog.storage.verify.partition import verify_table
 from exactlog.testing import Crashed, FailingFilesystem
 from tests.support.counting_filesystem import CountingFilesystem
 from tests.support.long_tables import (
+    CONFIG,
     PACK_VERSIONS,
     VERSIONS_KEEP,
     check_versions,
@@ -33,7 +35,7 @@ from tests.support.long_tables import (
     reopened_state,
     write_table,
 )
-from tests.support.partitions import DELTA_LOG, DIRECTORY, copy_of, replace_file
+from tests.support.partitions import DELTA_LOG, DIRECTORY, DataDirectory, copy_of, replace_file, state_of
 from tests.unit.core.deltalog.histories import seal
 
 VERSIONS = 33
@@ -271,6 +273,59 @@ def test_existing_identical_pack_is_reused(filesystem, state, unlinked):
 
     assert loose(filesystem) == list(range(20, VERSIONS + 1))
     assert filesystem.read_file(pack_path(0, 9)) == made
+
+
+def open_in_place(filesystem):
+    """Open the partition as a writer does, and return its state."""
+    with DataDirectory(filesystem, config=CONFIG) as disk:
+        partition = disk.open()
+        assert partition.committed.delta_log_usage.files == len(listing(filesystem))
+        return state_of(partition)
+
+
+@pytest.mark.parametrize("unlinked", [[], range(9), [0, 5, 9]])
+def test_opening_a_partition_finishes_an_interrupted_packing(filesystem, state, unlinked):
+    broken_off(filesystem, unlinked=unlinked)
+
+    assert open_in_place(filesystem) == state
+
+    assert (packs(filesystem), loose(filesystem)) == ([(0, 9)], list(range(10, VERSIONS + 1)))
+    assert not verify_table(filesystem, DIRECTORY).findings
+    check_versions(filesystem, oldest=0, newest=VERSIONS)
+
+
+def test_opening_a_partition_removes_a_merged_pack_that_a_power_cut_brought_back(filesystem, state):
+    pack_all(filesystem)
+    merged = filesystem.read_file(pack_path(0, 9))
+    pack(filesystem, DIRECTORY, PackPlan(first_version=0, last_version=19))
+    replace_file(filesystem, pack_path(0, 9), merged)
+
+    assert open_in_place(filesystem) == state
+
+    assert packs(filesystem) == [(0, 19)]
+    check_versions(filesystem, oldest=0, newest=VERSIONS)
+
+
+def test_partition_with_a_corrupt_unfinished_pack_opens_and_keeps_its_loose_files(filesystem, state, caplog):
+    documents = broken_off(filesystem, unlinked=[])
+    replace_file(filesystem, pack_path(0, 9), b"".join(documents[:-1]))
+    before = listing(filesystem)
+
+    assert open_in_place(filesystem) == state
+
+    assert listing(filesystem) == before
+    assert "cannot finish packing versions 0 to 9" in caplog.text
+
+
+def test_partition_opens_if_the_files_of_an_interrupted_packing_cannot_be_removed(filesystem, state):
+    broken_off(filesystem, unlinked=[])
+    failing = FailingFilesystem(filesystem)
+
+    with failing.fail("remove", after=3):
+        assert open_in_place(failing) == state
+
+    assert 9 in loose(failing)
+    check_versions(failing, oldest=0, newest=VERSIONS)
 
 
 def test_pack_that_differs_from_the_loose_files_raises_damage_error(filesystem):
