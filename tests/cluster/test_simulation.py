@@ -20,7 +20,7 @@ def test_cluster_heals_with_equal_files_and_every_acknowledged_record(seed):
     assert events["takeover"] > 0
 
 
-@pytest.mark.parametrize("seed", [7, pytest.param(5, marks=pytest.mark.slow)])
+@pytest.mark.parametrize("seed", [7, *(pytest.param(seed, marks=pytest.mark.slow) for seed in (5, 230))])
 def test_same_seed_gives_the_same_run(seed):
     assert simulate(seed) == simulate(seed)
 

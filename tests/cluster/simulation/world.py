@@ -13,7 +13,8 @@ from unittest.mock import patch
 
 from msgspec.structs import replace
 
-from exactlog.broker import log_cleaner
+from exactlog.broker import dispatch, log_cleaner
+from exactlog.broker.coordinator import transaction_export
 from exactlog.broker.topics import topic_registry
 from exactlog.cluster.disk import applier, checked_filesystem, replica, replication_log
 from exactlog.cluster.disk.member_file import MemberFile, read_member_file, write_member_file
@@ -30,7 +31,7 @@ from exactlog.storage.deltalog.table_reader import TableReader
 from exactlog.storage.fs import open_files
 from exactlog.storage.fs.atomic_write import remove_tree
 from exactlog.storage.fs.filesystem import MemoryFilesystem
-from exactlog.storage.group_commit import io_thread
+from exactlog.storage.group_commit import io_thread, writer
 from exactlog.storage.verify.findings import Kind
 from exactlog.storage.verify.partition import verify_table
 from exactlog.testing import FailingFilesystem
@@ -53,6 +54,7 @@ BROKER_EVERY = 10
 PATCHED = (applier, checked_filesystem, replica, replication_log, etcd_access, feed, follower, leader, member)
 PATCHED += (peer_blocks, repairer, leader_node, membership, replicated_filesystem)
 PATCHED += (node, topic_registry, log_cleaner, catalog, open_files, io_thread)
+PATCHED += (dispatch, transaction_export, writer)
 
 
 @contextmanager
@@ -69,6 +71,7 @@ def simulated(seed, *, has_broker=False):
         "SimpleQueue": partial(Queue, scheduler),
         "open_listeners": _listen_nowhere,
         "time": scheduler.time_module(),
+        "perf_counter": lambda: scheduler.now,  # the broker paces some work by how long it took
         "random": scheduler.chance,
         "secrets": SimpleNamespace(token_bytes=scheduler.chance.randbytes),
         "selectors": SimpleNamespace(DefaultSelector=Selector, EVENT_READ=None),
