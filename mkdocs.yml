@@ -9,9 +9,10 @@ hooks: [tools/site_hooks.py]
 theme:
   name: readthedocs
   highlightjs: false  # it would load a script from another site
-  navigation_depth: 3
+  navigation_depth: 4
 extra_css: [site.css]
 
+not_in_nav: /project/
 validation:
   absolute_links: warn
   anchors: warn
