@@ -1,4 +1,4 @@
-"""Each Spark job works with the ACLs that docs/security.md lists, and names one that is missing."""
+"""Each Spark job works with the ACLs that docs/reference/acls.md lists, and names one that is missing."""
 
 import asyncio
 import json

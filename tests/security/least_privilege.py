@@ -1,4 +1,4 @@
-"""Runs a piece of work with exactly the ACLs that docs/security.md lists for it, and without each one of them."""
+"""Runs a piece of work with exactly the ACLs that docs/reference/acls.md lists for it, and without each one of them."""
 
 import os
 from contextlib import contextmanager

@@ -1,4 +1,4 @@
-"""Each command and library call works with the ACLs that docs/security.md lists, and names one that is missing."""
+"""Each command and library call works with the ACLs in docs/reference/acls.md, and names one that is missing."""
 
 import asyncio
 import io

@@ -1,4 +1,4 @@
-"""The limits of the HTTP server. docs/http.md lists them for users."""
+"""The limits of the HTTP server. docs/reference/http.md lists them for users."""
 
 from typing import Final
 
