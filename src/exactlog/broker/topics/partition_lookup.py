@@ -2,7 +2,7 @@
 
 import asyncio
 from collections.abc import Iterable
-from typing import assert_never
+from typing import Final, assert_never
 
 from exactlog.broker.rejection_log import log_rejection
 from exactlog.broker.topics.topic_registry import NotOpenYet, Stopped, TopicRegistry, UnknownTopicOrPartition
@@ -12,6 +12,8 @@ from exactlog.storage.partition.partition_log import PartitionLog
 
 OPENING_WAIT_S = 5.0
 """How long a request waits for a partition to open. It then gets LEADER_NOT_AVAILABLE, which clients retry."""
+_OPENING_AT_ONCE_MAX: Final = 64
+"""The partitions that one request opens at a time. Starting thousands of tasks at once would stall other clients."""
 
 
 def find_partition(topics: TopicRegistry, name: str, index: int) -> PartitionLog | ErrorCode:
@@ -51,5 +53,12 @@ def closed_partitions(topics: TopicRegistry, keys: Iterable[TopicPartition]) -> 
 
 async def open_partitions(topics: TopicRegistry, keys: Iterable[TopicPartition]) -> None:
     """Open partitions concurrently, waiting at most `OPENING_WAIT_S`. Query the registry for the results."""
-    tasks = [asyncio.ensure_future(topics.open(key.topic, key.partition)) for key in keys]
+    closed = list(keys)
+    remaining = iter(closed)
+
+    async def open_remaining() -> None:
+        for key in remaining:
+            await topics.open(key.topic, key.partition)
+
+    tasks = [asyncio.ensure_future(open_remaining()) for _ in closed[:_OPENING_AT_ONCE_MAX]]
     await asyncio.wait(tasks, timeout=OPENING_WAIT_S)
