@@ -17,6 +17,7 @@ from tests.peers.apache_kafka import ApacheKafka, kafka_jars
 from tests.peers.gate import fail_skip_in_ci, in_ci, skip_without_peer
 from tests.peers.go_programs import build_go_program
 from tests.peers.java_options import QUICK_START, start_spark_quickly
+from tests.peers.postgresql import PostgreSQL, postgresql_programs
 from tests.support.commit_engine import ENGINES, use_engine
 from tests.support.parts import PARTS_BY_NAME, is_outside, select_part
 from tests.support.scheduling import GroupScheduling, offer_groups_file, write_groups
@@ -151,6 +152,15 @@ def apache_cassandra() -> Iterator[ApacheCassandra]:
         cassandra_jars()
     with ApacheCassandra() as node:
         yield node
+
+
+@pytest.fixture(scope="module")
+def postgresql() -> Iterator[PostgreSQL]:
+    """A real PostgreSQL, started for one test file. Its tests are marked `peer`, and each creates its own database."""
+    with skip_without_peer():
+        postgresql_programs()
+    with PostgreSQL() as server:
+        yield server
 
 
 @pytest.fixture(scope="session")

@@ -5,13 +5,14 @@ import shutil
 from tests.peers.toolchain import CACHE, only_one_at_a_time, require_tools, run_tool
 
 
-def conda_forge_program(name: str) -> str:
-    """Return the path of the program of a package with the same name. Raise `PeerMissingError` without micromamba."""
+def conda_forge_program(name: str, *, package: str | None = None) -> str:
+    """Return the path of a program, whose package has its name by default. Raises `PeerMissingError`."""
     if installed := shutil.which(name):
         return installed
-    root = CACHE / name
-    with only_one_at_a_time(name):
+    package = package or name
+    root = CACHE / package
+    with only_one_at_a_time(package):
         if not (root / "bin" / name).exists():
             require_tools("micromamba")
-            run_tool(["micromamba", "create", "--yes", "--prefix", root, "--channel", "conda-forge", name])
+            run_tool(["micromamba", "create", "--yes", "--prefix", root, "--channel", "conda-forge", package])
     return str(root / "bin" / name)
