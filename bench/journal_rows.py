@@ -1,4 +1,4 @@
-"""The row of `make bench` that compares replication into Cassandra with the driver's own inserts of the same rows.
+"""The rows of `make bench` that compare replication into a database with its driver's own inserts of the same rows.
 
 The appends cycle through the journals, so a poll has one append per journal, and each append takes an event row and a
 head row. Every run starts a new replicator on a new topic that is already filled.
@@ -28,9 +28,11 @@ from exactlog.journal.replication.replicator import Replicator
 from exactlog.journal.stores.store_url import journal_store
 from exactlog.node.clock import SystemClock
 from tests.peers.apache_cassandra import ApacheCassandra
+from tests.peers.postgresql import PostgreSQL
 
 JOURNALS: Final = 1_000
 APPENDS_PER_RUN_SECOND: Final = 3_000
+POSTGRES_APPENDS_PER_RUN_SECOND: Final = 8_000
 CONCURRENT_INSERTS: Final = 100
 """The driver's default."""
 EVENT: Final = NewEvent(BinaryPayload(bytes(100)))
@@ -111,7 +113,53 @@ def _cassandra(durations: Durations) -> Iterator[Sides]:
         )
 
 
+def _batched_per_second(url: str, turns: int) -> float:
+    """Insert each turn's event rows and upsert its head rows with `executemany`, and commit once, as a poll does."""
+    import psycopg  # noqa: PLC0415
+
+    topic = f"bench-{uuid4().hex}"
+    with psycopg.connect(url) as connection, connection.cursor() as cursor:
+        batches = []
+        for table in ("journal", "metajournal"):
+            values = cursor.execute(f"SELECT * FROM exactlog.{table} LIMIT 1").fetchall()[0]
+            named = zip(cursor.description or (), values, strict=True)
+            row = {column.name: value for column, value in named if value is not None}
+            names, marks = ", ".join(f'"{name}"' for name in row), ", ".join(["%s"] * len(row))
+            statement = f"INSERT INTO exactlog.{table} ({names}) VALUES ({marks})"
+            if table == "metajournal":
+                statement += " ON CONFLICT (topic, id) DO UPDATE SET seq_nr = excluded.seq_nr"
+            keys = [{"topic": topic, "id": f"journal-{number}"} for number in range(JOURNALS)]
+            rows = [[tuple((row | key | {"seq_nr": turn + 1}).values()) for key in keys] for turn in range(turns)]
+            batches.append((statement, rows))
+        began = time.monotonic()
+        for turn in range(turns):
+            for statement, rows in batches:
+                cursor.executemany(statement, rows[turn])
+            connection.commit()
+        return turns * JOURNALS / (time.monotonic() - began)
+
+
+@contextmanager
+def _postgres(durations: Durations) -> Iterator[Sides]:
+    turns = max(1, round(durations.run_s * POSTGRES_APPENDS_PER_RUN_SECOND / JOURNALS))
+    with PostgreSQL(is_durable=True) as server, EXACTLOG_NONE.start() as broker:
+        log_url, store_url = f"kafka://{broker.address}", server.url()
+        asyncio.run(_replicated_per_second(log_url, store_url, 1))  # creates the tables
+        yield Sides(
+            lambda: asyncio.run(_replicated_per_second(log_url, store_url, turns)),
+            lambda: _batched_per_second(store_url, turns),
+        )
+
+
 ROWS: Final = (
+    Row(
+        "postgres",
+        "Replication into PostgreSQL, 1,000 journals, one process",
+        "psycopg's executemany",
+        "appends/s",
+        0.5,
+        _postgres,
+    ),
     Row(
         "cassandra",
         "Replication into Cassandra, 1,000 journals, one process",

@@ -88,6 +88,7 @@ if TYPE_CHECKING:
     from exactlog.journal.stores.errors import (
         DriverMissingError,
         NewerSchemaError,
+        StoreAccessError,
         StoreRejectedError,
         StoreSchemaError,
         StoreUrlError,
@@ -198,6 +199,7 @@ __all__ = [
     "StalledError",
     "StandsStillError",
     "StorageError",
+    "StoreAccessError",
     "StoreMismatch",
     "StoreRejectedError",
     "StoreSchemaError",
@@ -307,6 +309,7 @@ __getattr__ = lazy_exports(
         "exactlog.journal.stores.errors": [
             "DriverMissingError",
             "NewerSchemaError",
+            "StoreAccessError",
             "StoreRejectedError",
             "StoreSchemaError",
             "StoreUrlError",

@@ -1,4 +1,4 @@
-"""The event journal store contract, run on the memory and SQLite stores. Apache Cassandra is in tests/peers.
+"""The event journal store contract, run on the memory and SQLite stores. The servers are in tests/peers.
 
 The pointer cases cover kafka-journal #464: pointers are looked up by topic and partition.
 """

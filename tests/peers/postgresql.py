@@ -40,7 +40,7 @@ class PostgreSQL:
     def __init__(self, *, is_durable: bool = False) -> None:
         (self.port,) = reserve_ports(1)
         self._is_durable = is_durable
-        self._process: subprocess.Popen[bytes] | None = None
+        self._process: subprocess.Popen[str] | None = None
         self._account: dict[str, Any] = {}
 
     def __enter__(self) -> Self:
@@ -71,7 +71,7 @@ class PostgreSQL:
 
     def execute(self, statement: str, parameters: Any = None, *, url: str | None = None) -> list[tuple[Any, ...]]:
         """Commit one statement and return its rows. By default the superuser runs it in the database `postgres`."""
-        import psycopg  # noqa: PLC0415  every test run imports this module
+        import psycopg
 
         with psycopg.connect(url or self.url(), autocommit=True) as connection:
             cursor = connection.execute(statement, parameters)
@@ -86,7 +86,7 @@ class PostgreSQL:
             "fsync": "on" if self._is_durable else "off",
             "jit": "off",
         }
-        command = [self.programs / "postgres", "-D", self.data_dir, *(f"--{k}={v}" for k, v in settings.items())]
+        command = [f"{self.programs}/postgres", f"-D{self.data_dir}", *(f"--{k}={v}" for k, v in settings.items())]
         with self.log_file.open("ab") as log:
             self._process = subprocess.Popen(
                 command, stdin=subprocess.DEVNULL, stdout=log, stderr=log, cwd=self._folder, **self._account

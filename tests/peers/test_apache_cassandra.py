@@ -53,6 +53,7 @@ from tests.conformance.eventsourcing.test_recorders import (  # noqa: E402
     OfTheFactory,
     OfTracking,
 )
+from tests.support.journal_queries import check_queries_at_every_lag  # noqa: E402
 from tests.support.journal_replication import LOGS, POLLS, CrashingCoroutine, replicate, written  # noqa: E402
 from tests.support.overlapping_replicators import CASSANDRA_CALLS, Stalls, replicate_with_overlap  # noqa: E402
 from tests.unit.journal.replicating import pointer_at  # noqa: E402
@@ -681,3 +682,8 @@ async def test_application_is_replicated_into_cassandra_and_read_from_it(apache_
                 return dogs.repository.get(dog_id).tricks, numbers
 
         assert await asyncio.to_thread(read) == (["roll over", "play dead"], [1, 2, 3])
+
+
+async def test_queries_match_the_model_at_every_lag(apache_cassandra):
+    async with CassandraJournalStore(place_of(apache_cassandra)) as store:
+        await check_queries_at_every_lag(store, seed=5)

@@ -225,7 +225,7 @@ def test_missing_invalid_or_newer_store_is_rejected_and_unchanged(purge, filled,
     with pytest.raises(NotFoundError, match=r"nosuch\.db"):
         purge(store=f"sqlite:{tmp_path / 'nosuch.db'}")
     assert not (tmp_path / "nosuch.db").exists()
-    for url in ("memory:", "postgres://host/journals"):
+    for url in ("memory:", "mysql://host/journals"):
         with pytest.raises(StoreUrlError):
             purge(store=url)
     newer(path)

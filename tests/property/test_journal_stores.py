@@ -10,7 +10,7 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from exactlog.core.journal.keys import JournalKey
-from exactlog.journal.stores import sqlite_tables
+from exactlog.journal.stores import sql_tables
 from exactlog.journal.stores.memory_store import MemoryJournalStore
 from exactlog.journal.stores.sqlite_store import SqliteJournalStore
 from exactlog.testing.journal_store_contract.action_script import rows_of
@@ -35,8 +35,8 @@ def test_transactional_store_matches_the_log_despite_crashes(log, polls, segment
             async with SqliteJournalStore(Path(folder) / "journals.db", segment_size=segment_size) as store:
                 await replicate(OpenedSqlite(store), written(log), polls, crashing.at)
 
-    crashing = Crashing(sqlite_tables.carry_out_step)
-    with patch.object(sqlite_tables, "carry_out_step", crashing):
+    crashing = Crashing(sql_tables.carry_out_step)
+    with patch.object(sql_tables, "carry_out_step", crashing):
         asyncio.run(in_a_file())
 
 

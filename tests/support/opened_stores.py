@@ -6,6 +6,7 @@ from uuid import uuid4
 
 from exactlog.journal.stores.memory_store import MemoryJournalStore
 from exactlog.journal.stores.sqlite_store import SqliteJournalStore
+from exactlog.journal.stores.store_url import journal_store
 
 
 class OpenedMemory:
@@ -52,3 +53,26 @@ def sqlite_opener(folder):
             yield OpenedSqlite(store)
 
     return open_sqlite
+
+
+class OpenedPostgres:
+    """An open PostgreSQL store."""
+
+    def __init__(self, store):
+        self.store = store
+
+    async def carry_out(self, key, steps):
+        await self.store.carry_out(key, steps)
+
+    async def stored_events(self, key):
+        select = "SELECT seq_nr, segment FROM journal WHERE topic = ? AND id = ? ORDER BY seq_nr"
+        return await self.store._reader.run(lambda connection: connection.execute(select, key))
+
+
+def postgres_opener(url):
+    @asynccontextmanager
+    async def open_postgres(segment_size):
+        async with journal_store(url, segment_size=segment_size) as store:
+            yield OpenedPostgres(store)
+
+    return open_postgres

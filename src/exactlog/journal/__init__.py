@@ -42,11 +42,13 @@ if TYPE_CHECKING:
     from exactlog.journal.event_record import Envelope, EventRecord, Snapshot
     from exactlog.journal.journal import Journal
     from exactlog.journal.journals import Journals
+    from exactlog.journal.queries import TaggedEvent
     from exactlog.journal.replication.replicator import Replicator, ReplicatorSettings
     from exactlog.journal.settings import JournalSettings, ReadBarrier
     from exactlog.journal.stores.errors import (
         DriverMissingError,
         NewerSchemaError,
+        StoreAccessError,
         StoreRejectedError,
         StoreSchemaError,
         StoreUrlError,
@@ -88,11 +90,13 @@ __all__ = [
     "Retriable",
     "Snapshot",
     "SnapshotMissing",
+    "StoreAccessError",
     "StoreMismatch",
     "StoreRejectedError",
     "StoreSchemaError",
     "StoreUrlError",
     "SubscribedEvent",
+    "TaggedEvent",
     "TypedEvents",
     "UnavailableError",
     "UnreadableEventError",
@@ -129,11 +133,13 @@ __getattr__ = lazy_exports(
         "exactlog.journal.event_record": ["Envelope", "EventRecord", "Snapshot"],
         "exactlog.journal.journal": ["Journal"],
         "exactlog.journal.journals": ["Journals"],
+        "exactlog.journal.queries": ["TaggedEvent"],
         "exactlog.journal.replication.replicator": ["Replicator", "ReplicatorSettings"],
         "exactlog.journal.settings": ["JournalSettings", "ReadBarrier"],
         "exactlog.journal.stores.errors": [
             "DriverMissingError",
             "NewerSchemaError",
+            "StoreAccessError",
             "StoreRejectedError",
             "StoreSchemaError",
             "StoreUrlError",

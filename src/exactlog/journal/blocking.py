@@ -14,6 +14,7 @@ from exactlog.journal.entity import Entity
 from exactlog.journal.event_record import EventRecord
 from exactlog.journal.journal import Journal
 from exactlog.journal.open_journals import JournalTransaction, OpenJournals
+from exactlog.journal.queries import TaggedEvent
 from exactlog.journal.subscription import SubscribedEvent
 from exactlog.journal.transaction import PendingAppend
 from exactlog.node.event_loop import new_event_loop
@@ -33,9 +34,11 @@ class BlockingJournal(BlockingWrapper[Journal]):
     latest_snapshot = blocking_method(Journal.latest_snapshot)
     delete_snapshots = blocking_method(Journal.delete_snapshots)
 
-    def read(self, from_seq: int = 1, to_seq: int | None = None) -> Generator[EventRecord, None, None]:
+    def read(
+        self, from_seq: int = 1, to_seq: int | None = None, *, backwards: bool = False
+    ) -> Generator[EventRecord, None, None]:
         """See `Journal.read`. Close the generator if you stop reading early."""
-        return self.loop.iterate(self.original.read(from_seq, to_seq))
+        return self.loop.iterate(self.original.read(from_seq, to_seq, backwards=backwards))
 
     def read_replicated(
         self, from_seq: int = 1, to_seq: int | None = None, *, at_least: Appended | LogPosition | None = None
@@ -96,6 +99,14 @@ class BlockingJournals(BlockingWrapper[OpenJournals]):
         """See `Journals.transaction`."""
         with self.loop.within(self.original.transaction(transactional_id)) as transaction:
             yield BlockingTransaction(transaction)
+
+    def ids(self, topic: str) -> Iterator[str]:
+        """See `Journals.ids`."""
+        return self.loop.iterate(self.original.ids(topic))
+
+    def read_tagged(self, topic: str, tag: str) -> Iterator[TaggedEvent]:
+        """See `Journals.read_tagged`."""
+        return self.loop.iterate(self.original.read_tagged(topic, tag))
 
     def subscribe(
         self,

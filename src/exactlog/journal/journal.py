@@ -4,6 +4,7 @@ import logging
 from collections.abc import AsyncIterator, Callable, Iterable, Mapping, Sequence
 from contextlib import asynccontextmanager
 from datetime import timedelta
+from functools import partial
 from typing import TypeVar
 from uuid import UUID
 
@@ -54,6 +55,7 @@ from exactlog.journal.event_record import (
 )
 from exactlog.journal.log.closing import closing
 from exactlog.journal.parts import Fold, Parts
+from exactlog.journal.read.backwards import read_backwards
 from exactlog.journal.read.view import JournalView, StateAtOffset
 from exactlog.journal.round_trip import event_payload, metadata_text, state_payload
 from exactlog.journal.snapshots import current_snapshots, decode_snapshot
@@ -216,8 +218,12 @@ class Journal:
                 events, expect, metadata=entity.metadata, headers=entity.headers, expire_after=entity.expire_after
             )
 
-    async def read(self, from_seq: int = 1, to_seq: int | None = None) -> AsyncIterator[EventRecord]:
+    async def read(
+        self, from_seq: int = 1, to_seq: int | None = None, *, backwards: bool = False
+    ) -> AsyncIterator[EventRecord]:
         """Yield the events from `from_seq` to `to_seq`, inclusive, as of the moment when iteration starts.
+
+        With `backwards`, the same events come newest first, so `from_seq` is still the lower number.
 
         Raises:
             JournalInputError: the range is invalid.
@@ -226,10 +232,11 @@ class Journal:
             UnreadableEventError: the next event does not match its class.
         """
         wanted = check_range(from_seq, SEQ_NR_MAX if to_seq is None else to_seq)
-        codec = self._parts.codec
-        async for row in self._parts.reader.read(self.key, wanted):
-            self._seen_seq_nr = row.seq_nr
-            yield event_record_of(self.key, row, codec)
+        parts, highest = self._parts, 0
+        read = partial(read_backwards, parts.views, parts.reader) if backwards else parts.reader.read
+        async for row in read(self.key, wanted):
+            self._seen_seq_nr = highest = max(highest, row.seq_nr)
+            yield event_record_of(self.key, row, parts.codec)
 
     async def read_replicated(
         self, from_seq: int = 1, to_seq: int | None = None, *, at_least: Appended | LogPosition | None = None

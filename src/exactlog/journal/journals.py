@@ -56,8 +56,8 @@ class Journals(OpenJournals):
 
         Args:
             log: `kafka://HOST:PORT`, `embedded:DIRECTORY` or `memory:`.
-            store: `sqlite:///FILE`, `cassandra://HOST:PORT/KEYSPACE`, `memory:`, or an open store, which the caller
-                closes.
+            store: `sqlite:///FILE`, `postgresql://USER@HOST:PORT/DATABASE`, `cassandra://HOST:PORT/KEYSPACE`,
+                `memory:`, or an open store, which the caller closes.
             events: the classes to decode events and snapshots into, or a custom codec.
             settings: the journal's settings.
             client_settings: the settings of the Kafka clients.
@@ -71,6 +71,7 @@ class Journals(OpenJournals):
             DirectoryLockedError: another process has the log's directory open.
             StoreUrlError: the store's URL is malformed.
             Retriable: the store cannot be reached.
+            StoreAccessError: the store's server rejected the login, or denied a privilege.
         """
         for text in (writer.origin, writer.version):
             check_text("" if text is None else text, what="the writer's origin and version")

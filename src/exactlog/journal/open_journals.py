@@ -16,6 +16,7 @@ from exactlog.journal.log_acceptance import accept_log
 from exactlog.journal.metrics import JournalMetrics
 from exactlog.journal.parts import Parts
 from exactlog.journal.purge_expired import expiry_cutoff_ms, purge_expired, purge_unreplicated
+from exactlog.journal.queries import TaggedEvent, journal_ids, tagged_events
 from exactlog.journal.store_binding import LostOffsets
 from exactlog.journal.subscription import SubscribedEvent, Subscription
 from exactlog.journal.transaction import PendingAppend, Transaction, Transactor
@@ -137,6 +138,21 @@ class OpenJournals:
         if isinstance(transaction, JournalTransaction):
             transaction.close()
         await self._transactor.execute(transaction, transactional_id)
+
+    def ids(self, topic: str) -> AsyncIterator[str]:
+        """Yield the id of each journal of a topic once, in no particular order. A missing topic has none.
+
+        A journal is listed until it is purged, even if all its events are deleted. Raises the errors of a `Journal`.
+        """
+        return journal_ids(self.parts, topic)
+
+    def read_tagged(self, topic: str, tag: str) -> AsyncIterator[TaggedEvent]:
+        """Yield a topic's events that have a tag and are not deleted, oldest first.
+
+        The events of a partition are in log order, and partitions are interleaved by timestamp. All matching events are
+        held in memory to sort them. Raises the errors of `Journal.read`.
+        """
+        return tagged_events(self.parts, topic, tag)
 
     async def subscribe(
         self,

@@ -108,6 +108,17 @@ class EventualJournal(Protocol):
         """
 
 
+@runtime_checkable
+class TagSearch(Protocol):
+    """Optional part of an `EventualJournal`. Without it, a read by tag reads every journal of the topic."""
+
+    def tagged_rows(self, topic: str, tag: str) -> AsyncIterator[tuple[str, EventRow]]:
+        """Yield each event row that has a tag, with its journal's id, in any order.
+
+        The caller filters the rows by their head rows, so deleted rows and those of other incarnations may be included.
+        """
+
+
 class KeyJournal(Protocol):
     """Writes one journal. An instance serves one caller at a time."""
 

@@ -42,6 +42,17 @@ def rows(ran):
     return [json.loads(line) for line in out.splitlines()]
 
 
+def test_queries_list_ids_read_backwards_and_read_by_tag(run, topic):
+    value(run("append", topic, "a", stdin=b"1\n2\n"))
+    value(run("append", topic, "b\x1b[2J", "--tag", "red", stdin=b"3\n"))
+    value(run("append", topic, "a", "--tag", "red", stdin=b"4\n"))
+
+    assert rows(run("ids", topic)) == [{"id": "a"}, {"id": "b\x1b[2J"}]
+    assert [row["event"] for row in rows(run("read", topic, "a", "--backwards", "--limit", 2))] == [4, 2]
+    assert [(row["id"][0], row["event"]) for row in rows(run("read-tagged", topic, "red"))] == [("b", 3), ("a", 4)]
+    assert "\x1b" not in run("ids", topic, "-o", "table")[1] + run("read-tagged", topic, "red", "-o", "table")[1]
+
+
 def test_appended_events_are_read(run, topic):
     told = value(run("append", topic, "order-7", "--tag", "x", "--metadata", "[1]", stdin=b'{"placed":3}\n"text"\n'))
     assert told["seq_nr"] == 2

@@ -29,12 +29,13 @@ from exactlog.core.text.json_values import Arrays
 from exactlog.journal.event_record import Envelope, EventRecord
 from exactlog.journal.journals import Journals
 from exactlog.journal.log.brokers import open_brokers
+from exactlog.journal.log.closing import closing
 from exactlog.journal.replication.quarantine import SkippedRecord
 from exactlog.journal.replication.replicator import Replicator
 from exactlog.journal.settings import JournalSettings
 from exactlog.journal.store_binding import checked_topic
 from exactlog.journal.store_ports import JournalStore
-from exactlog.journal.stores.store_url import journal_store
+from exactlog.journal.stores.store_url import journal_store, redacted_url
 from exactlog.node.clock import SystemClock
 
 _log = logging.getLogger(__name__)
@@ -60,7 +61,8 @@ store_option = click.option(
     required=True,
     envvar=STORE_VARIABLE,
     metavar="URL",
-    help=f"Store URL: sqlite:///FILE or cassandra://HOST:PORT/KEYSPACE. Default: ${STORE_VARIABLE}.",
+    help="Store URL: sqlite:///FILE, postgresql://USER@HOST:PORT/DATABASE or cassandra://HOST:PORT/KEYSPACE. "
+    f"Default: ${STORE_VARIABLE}.",
 )
 _topic = click.argument("topic")
 _id = click.argument("key_id", metavar="ID")
@@ -160,14 +162,65 @@ def append(
 @_store
 @click.option("--from", "from_seq", type=int, default=1, show_default=True, help="First sequence number to print.")
 @click.option("--to", "to_seq", type=int, help="Last sequence number to print.")
+@click.option("--backwards", is_flag=True, help="Print the newest event first.")
+@click.option("-n", "--limit", type=click.IntRange(min=1), metavar="N", help="Stop after N events.")
 @click.pass_obj
-def read(settings: Settings, /, *, topic: str, key_id: str, store: str, from_seq: int, to_seq: int | None) -> None:
+def read(
+    settings: Settings,
+    /,
+    *,
+    topic: str,
+    key_id: str,
+    store: str,
+    from_seq: int,
+    to_seq: int | None,
+    backwards: bool,
+    limit: int | None,
+) -> None:
     """Print the events of a journal."""
 
     async def work(journals: Journals) -> None:
+        count = 0
         with RowPrinter(settings.output_of_records(), heading=_HEADING, line_of=_event_line) as printer:
-            async for record in journals[topic, key_id].read(from_seq, to_seq):
-                printer.write(_event_row(record))
+            async with closing(journals[topic, key_id].read(from_seq, to_seq, backwards=backwards)) as records:
+                async for record in records:
+                    printer.write(_event_row(record))
+                    if (count := count + 1) == limit:
+                        break
+
+    _run(settings, store, work)
+
+
+@journal.command()
+@_topic
+@_store
+@click.pass_obj
+def ids(settings: Settings, /, *, topic: str, store: str) -> None:
+    """Print the ids of a topic's journals, in no particular order."""
+
+    async def work(journals: Journals) -> None:
+        with RowPrinter(settings.output_of_records(), heading="ID", line_of=lambda row: cell(row["id"])) as printer:
+            async for key_id in journals.ids(topic):
+                printer.write({"id": key_id})
+
+    _run(settings, store, work)
+
+
+@journal.command("read-tagged")
+@_topic
+@click.argument("tag")
+@_store
+@click.pass_obj
+def read_tagged(settings: Settings, /, *, topic: str, tag: str, store: str) -> None:
+    """Print the events with a tag from all journals of a topic, oldest first."""
+
+    def line_of(row: Row) -> str:
+        return f"{cell(row['id']):<20}  {_event_line(row)}"
+
+    async def work(journals: Journals) -> None:
+        with RowPrinter(settings.output_of_records(), heading=f"{'ID':<20}  {_HEADING}", line_of=line_of) as printer:
+            async for event in journals.read_tagged(topic, tag):
+                printer.write({"id": event.key_id, **_event_row(event.record)})
 
     _run(settings, store, work)
 
@@ -293,7 +346,7 @@ def replicate(
                     _purge_periodically(url, client, opened, topic_prefixes, purge_interval_s)
                 )
                 background.push_async_callback(stop_task, purging)
-            settings.say(f"replicating into {store.partition('?')[0]}; press Ctrl-C to stop")
+            settings.say(f"replicating into {redacted_url(store)}; press Ctrl-C to stop")
             await replicator.run()
 
     run_with_client(settings, work)

@@ -32,7 +32,7 @@ class JournalFactory(InfrastructureFactory[JournalTrackingRecorder]):
     """Creates recorders on a log. As usual in the library, each variable may be prefixed by the application's name.
 
         EXACTLOG_URL                 the log: kafka://HOST:PORT, embedded:DIRECTORY or memory:
-        EXACTLOG_STORE_URL           the store: sqlite:///FILE, cassandra://HOST:PORT/KEYSPACE or memory: (default)
+        EXACTLOG_STORE_URL           the store: sqlite:///FILE, postgresql://..., cassandra://... or memory: (default)
         EXACTLOG_TOPIC               the topic; the default is the application's name in lower case
         EXACTLOG_REPLICATE           n if another process replicates the topic into the store
         EXACTLOG_TRANSACTIONAL_ID    for a single instance: a restart aborts the transaction that it left open

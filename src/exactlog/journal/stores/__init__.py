@@ -1,1 +1,1 @@
-"""Event journal stores: in memory, in a SQLite file, and in Apache Cassandra. `store_url.py` selects one by URL."""
+"""Event journal stores: in memory, SQLite, PostgreSQL and Apache Cassandra. `store_url.py` selects one by URL."""

@@ -9,6 +9,12 @@ class StoreUrlError(JournalError):
     code = "store-url"
 
 
+class StoreAccessError(JournalError):
+    """The database server rejected the login, has no such database, or denied a privilege."""
+
+    code = "store-access"
+
+
 class StoreSchemaError(JournalError):
     """This version of exactlog cannot use or migrate the store's tables."""
 

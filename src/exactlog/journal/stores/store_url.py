@@ -4,12 +4,14 @@
     sqlite:journals.db                           a file relative to the working directory
     sqlite:///journals.db                        the same
     sqlite:////var/lib/journals.db               an absolute path
+    postgresql://[user[:password]@]host[:port]/database[?option=value&...]
     cassandra://host[:port][,host[:port]...]/keyspace[?option=value&...]
 
-The Cassandra options are `local_dc`, `replication_factor`, `user`, `password`, and `tls=true` with the client's
-`ssl.*` properties (see `CassandraLocation`).
+The PostgreSQL options are in `postgres_location.py`. The Cassandra options are `local_dc`, `replication_factor`,
+`user`, `password`, and `tls=true` with the client's `ssl.*` properties (see `CassandraLocation`).
 """
 
+import re
 from typing import Final
 from urllib.parse import parse_qsl, unquote
 
@@ -19,9 +21,10 @@ from exactlog.journal.store_ports import JournalStore
 from exactlog.journal.stores.cassandra_location import CassandraLocation
 from exactlog.journal.stores.errors import StoreUrlError
 from exactlog.journal.stores.memory_store import MemoryJournalStore
+from exactlog.journal.stores.postgres_location import POSTGRES_SCHEMES, postgres_location
 from exactlog.journal.stores.sqlite_store import SqliteJournalStore
 
-_HINT: Final = "for example memory:, sqlite:journals.db or cassandra://127.0.0.1:9042/journal"
+_HINT: Final = "for example memory:, sqlite:journals.db, postgresql://USER@HOST/DATABASE or cassandra://HOST/KEYSPACE"
 _CASSANDRA_PORT: Final = 9042
 _PORT_MAX: Final = 65_535
 
@@ -36,7 +39,7 @@ def journal_store(url: str, *, segment_size: int = SEGMENT_SIZE_DEFAULT) -> Jour
     Raises:
         StoreUrlError: the URL is malformed or has an unknown scheme.
         JournalInputError: the segment size is out of range.
-        DriverMissingError: cassandra-driver is not installed.
+        DriverMissingError: the database driver is not installed.
     """
     scheme, colon, rest = url.partition(":")
     match scheme if colon else "":
@@ -51,8 +54,20 @@ def journal_store(url: str, *, segment_size: int = SEGMENT_SIZE_DEFAULT) -> Jour
             from exactlog.journal.stores.cassandra_store import CassandraJournalStore  # noqa: PLC0415  optional dependency
 
             return CassandraJournalStore(location, segment_size=segment_size)
-        case _:
+        case name if name in POSTGRES_SCHEMES:
+            database = postgres_location(url)
+            from exactlog.journal.stores.postgres_store import PostgresJournalStore  # noqa: PLC0415  optional dependency
+
+            return PostgresJournalStore(database, segment_size=segment_size)
+        case _ if re.fullmatch(r"[\w+./-]*", scheme):
             raise StoreUrlError(f"unknown store URL scheme {scheme + colon!r}", hint=_HINT)
+        case _:  # such as a connection string with a password
+            raise StoreUrlError("the store URL does not start with a scheme", hint=_HINT)
+
+
+def redacted_url(url: str) -> str:
+    """Return a valid store URL without its password and options, for messages."""
+    return re.sub(r"(://[^/:]*):[^/]*@", r"\1@", url.partition("?")[0], count=1)
 
 
 def cassandra_place(url: str) -> CassandraLocation:

@@ -12,6 +12,7 @@ from exactlog.core.journal.rows import SEGMENT_SIZE_MIN, PointerRow
 from exactlog.core.model.errors import ExactlogError
 from exactlog.core.model.ids import TopicPartition
 from exactlog.journal.store_ports import KeyJournal, Outcomes
+from exactlog.journal.stores.errors import StoreAccessError, StoreSchemaError
 
 SEGMENT_SIZE_MAX = 2**31 - 1
 """The largest value of kafka-journal's `segment_size` column."""
@@ -82,12 +83,17 @@ async def apply_each(key_ids: Collection[str], apply: Callable[[str], Awaitable[
             try:
                 outcomes[key_id] = await apply(key_id)
             except ExactlogError as error:
-                if error.retryable:
+                if not is_caused_by_journal(error):
                     raise
                 outcomes[key_id] = error
 
     await all_of(work() for _ in range(min(len(key_ids), CONCURRENT_KEYS_MAX)))
     return outcomes
+
+
+def is_caused_by_journal(error: ExactlogError) -> bool:
+    """Return whether a write failed because of its actions and not the store. Only then are they quarantined."""
+    return not (error.retryable or isinstance(error, StoreAccessError | StoreSchemaError))
 
 
 def after_pointer(batches: Sequence[Batch], pointer: PointerRow | None) -> Sequence[Batch]:

@@ -17,10 +17,11 @@ from typing import TYPE_CHECKING, Final
 from msgspec import Struct
 
 from exactlog.core.model.errors import UnsupportedError
+from exactlog.journal.stores.postgres_location import POSTGRES_SCHEMES
 from exactlog.journal.stores.sqlite_store import SqliteJournalStore
+from exactlog.pipeline.event_journal.sql_scan import SqliteKeyRange
 from exactlog.pipeline.event_journal.store_scan import (
     KeyRange,
-    SqliteKeyRange,
     key_ranges_for,
     reachable_url,
     replicated_topics,
@@ -117,7 +118,7 @@ def compact_store(
 
     Raises:
         StoreUrlError, NotFoundError: the store or a topic does not exist.
-        UnsupportedError: the store is in Apache Cassandra.
+        UnsupportedError: the store is in PostgreSQL, which never has such rows, or in Apache Cassandra.
         ConfigError: the store is a file, and tasks run on other machines.
         NewerSchemaError: a newer version created the store. Nothing was changed.
         Retriable: the store is temporarily unwritable. Earlier deletions remain, and the job can be run again.
@@ -125,6 +126,12 @@ def compact_store(
     """
     url = reachable_url(store, master=spark.sparkContext.master)
     scheme, _, path = url.partition(":")
+    if scheme in POSTGRES_SCHEMES:
+        raise UnsupportedError(
+            "a store in PostgreSQL needs no compaction, because its replicator deletes rows in the same transaction as "
+            "it updates their head row",
+            hint="PostgreSQL's autovacuum reuses the space of deleted rows.",
+        )
     if scheme != "sqlite":
         raise UnsupportedError(
             "a store in Apache Cassandra cannot be compacted, because it cannot read a head row and delete its event "

@@ -197,6 +197,7 @@ class JournalDriver:
             if self._is_behind(topic_partition, position)
         ]
         if behind:
+            self._opened.loop.wait(self._record_applied_ends(behind, state))
             self._opened.loop.wait(self._catch_up(sorted(behind)))
 
     async def _read_pointers(self) -> dict[TopicPartition, int | None]:
@@ -214,6 +215,15 @@ class JournalDriver:
         for positions in stored:
             positions.check(state.histories_of(positions.topic))
             await positions.record(self._opened.store, state.histories_of(positions.topic))
+
+    async def _record_applied_ends(self, partitions: Collection[TopicPartition], state: LogState) -> None:
+        """Record that the store is about to depend on these partitions up to their high watermarks.
+
+        Spark's rows do not show their transactions. So the commit markers, without which a restore would abort the
+        rows, can be anywhere before the end of a poll that followed the planning of the batch.
+        """
+        for topic_partition in partitions:
+            await record_applied_end(self._opened.store, topic_partition, state.histories[topic_partition].end_offset)
 
     def _poll_until_consistent(self) -> LogState:
         polls_left = POLLS_MAX if self._options.path is not None else 1
@@ -253,14 +263,7 @@ class JournalDriver:
         async with self._log_of_gaps() as log:
             for topic_partition in partitions:
                 journal = self._opened.store.topic(topic_partition.topic).partition(topic_partition.partition)
-                replicator = PartitionReplicator(
-                    topic_partition,
-                    journal,
-                    log,
-                    self._clock,
-                    self._metrics,
-                    before_apply=partial(record_applied_end, self._opened.store, topic_partition),
-                )
+                replicator = PartitionReplicator(topic_partition, journal, log, self._clock, self._metrics)
                 for offset in self._skipped.get(topic_partition, ()):
                     replicator.quarantine.skip(offset)
                 await replicator.catch_up(self._positions[topic_partition])
@@ -303,8 +306,7 @@ class JournalDriver:
             self._checkpoint.note(
                 {topic_partition.topic: state.topics[topic_partition.topic] for topic_partition in partitions}
             )
-            for topic_partition, assigned in partitions.items():
-                self._opened.loop.wait(record_applied_end(self._opened.store, topic_partition, assigned.end))
+            self._opened.loop.wait(self._record_applied_ends(partitions, state))
             assignment = BatchAssignment(store=self._address, now_ms=self._clock.now_ms(), partitions=partitions)
             outcomes = _of_tasks(batch, assignment)
             outcomes += self._without_rows(assignment, {outcome.topic_partition for outcome in outcomes})

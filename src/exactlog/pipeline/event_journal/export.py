@@ -131,7 +131,7 @@ def export_journals(
 
     Args:
         spark: a session, such as that of `exactlog.pipeline.session()`.
-        store: the store's URL: `sqlite:///FILE`, which all tasks must be able to open, or `cassandra://...`.
+        store: the store's URL: `postgresql://...`, `cassandra://...`, or `sqlite:///FILE` with a local master.
         target: a directory that all machines have mounted, or `s3://BUCKET/PREFIX` for Delta.
         kind: `delta` or `parquet`.
         topics: the topics to export. The default is all replicated topics.

@@ -118,7 +118,7 @@ def purge_expired(
 
     Args:
         spark: a session, such as that of `exactlog.pipeline.session()`.
-        store: the store's URL: `sqlite:///FILE`, which all tasks must be able to open, or `cassandra://...`.
+        store: the store's URL: `postgresql://...`, `cassandra://...`, or `sqlite:///FILE` with a local master.
         bootstrap: the `host:port` of the Kafka-compatible broker that has the journals' topics.
         topics: the topics to scan. The default is all replicated topics.
         through: act as if this UTC day had ended. The default, and the current date, mean now.

@@ -94,7 +94,7 @@ def replicate_journals(
 
     Args:
         spark: a session, such as that of `exactlog.pipeline.session()`.
-        store: the store's URL: `sqlite:FILE` on one machine, or `cassandra://HOST:PORT/KEYSPACE`.
+        store: the store's URL: `postgresql://...`, `cassandra://...`, or `sqlite:///FILE` with a local master.
         checkpoint: Spark's checkpoint directory. Reuse it to resume. With a new one, the job reads the log from its
             start and skips what the store has.
         path: the data directory to read. Give this or `bootstrap`.

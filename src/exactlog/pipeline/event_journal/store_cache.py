@@ -12,7 +12,7 @@ from msgspec import Struct
 from exactlog.client.blocking_loop import BlockingLoop
 from exactlog.core.model.errors import InvariantError
 from exactlog.journal.store_ports import JournalStore
-from exactlog.journal.stores.store_url import journal_store
+from exactlog.journal.stores.store_url import journal_store, redacted_url
 
 
 class StoreAddress(Struct, frozen=True, kw_only=True):
@@ -27,6 +27,9 @@ class StoreAddress(Struct, frozen=True, kw_only=True):
     url: str
     segment_size: int
     run_id: str
+
+    def __repr__(self) -> str:
+        return f"StoreAddress({redacted_url(self.url)!r}, run_id={self.run_id!r})"
 
 
 class OpenedStore:

@@ -2,25 +2,24 @@
 
 The hash of a journal's id puts its head row in one of `SEGMENTS` segments. Key range i of n has the segments i, i + n,
 i + 2n, and so on (`segments_of_partition`), as in kafka-journal's purge job. In Cassandra a task queries only its
-segments, and rows in the older, coarser segments belong to the segment number that they have there. SQLite has no
-segments, so a task scans all ids and skips those of other ranges.
+segments, and rows in the older, coarser segments belong to the segment number that they have there. For the SQL
+stores, see `sql_scan.py`.
 """
 
-from collections.abc import AsyncIterator, Sequence
-from datetime import date
+from collections.abc import Sequence
 from pathlib import Path
 from typing import TYPE_CHECKING, Final
 
 from msgspec import Struct
 
 from exactlog.core.journal.keys import SEQ_NR_MAX, SEQ_NR_MIN, SeqRange
-from exactlog.core.journal.rows import DueJournal
-from exactlog.core.journal.segments import SEGMENTS, head_segment, segments_of_partition
+from exactlog.core.journal.segments import SEGMENTS, segments_of_partition
 from exactlog.core.model.errors import ConfigError, NotFoundError
 from exactlog.journal.store_ports import JournalStore
 from exactlog.journal.stores.errors import StoreUrlError
-from exactlog.journal.stores.sqlite_store import SqliteJournalStore
+from exactlog.journal.stores.postgres_location import POSTGRES_SCHEMES, postgres_location
 from exactlog.journal.stores.store_url import cassandra_place, journal_store
+from exactlog.pipeline.event_journal.sql_scan import SqliteKeyRange
 
 if TYPE_CHECKING:
     from pyspark.sql import SparkSession
@@ -68,22 +67,22 @@ def reachable_url(url: str, *, master: str | None, must_exist: bool = True) -> s
     Raises:
         StoreUrlError: the URL is invalid, or names an in-memory store.
         ConfigError: the store is a file, and tasks run on other machines.
-        DriverMissingError: the Cassandra driver is not installed.
+        DriverMissingError: the database driver is not installed.
         NotFoundError: the file does not exist.
     """
     journal_store(url)  # Validates the URL.
     scheme, _, rest = url.partition(":")
-    if scheme == _CASSANDRA:
+    if scheme in (_CASSANDRA, *POSTGRES_SCHEMES):
         return url
     if scheme != _SQLITE:
         raise StoreUrlError(
             f"the store {url!r} is in the memory of one process, so Spark tasks cannot reach it",
-            hint="for example sqlite:journals.db or cassandra://127.0.0.1:9042/journal",
+            hint="for example sqlite:journals.db, postgresql://USER@HOST/DATABASE or cassandra://HOST/KEYSPACE",
         )
     if not (master or _LOCAL).startswith(_LOCAL):
         raise ConfigError(
             f"{url} is a local file, but tasks run on the machines of {master}",
-            hint="run the job with a local master, or keep the journals in Apache Cassandra",
+            hint="run the job with a local master, or keep the journals in PostgreSQL or Apache Cassandra",
         )
     named = rest[2:].partition("/")[2] if rest.startswith("//") else rest
     path = Path(named).absolute()
@@ -100,6 +99,10 @@ def open_key_range(url: str, key_range: KeyRange = WHOLE) -> JournalStore:
         from exactlog.pipeline.event_journal.cassandra_scan import CassandraKeyRange  # noqa: PLC0415  optional dependency
 
         return CassandraKeyRange(cassandra_place(url), key_range.segments())
+    if url.startswith(POSTGRES_SCHEMES):
+        from exactlog.pipeline.event_journal.postgres_scan import PostgresKeyRange  # noqa: PLC0415  optional dependency
+
+        return PostgresKeyRange(postgres_location(url), key_range.segments())
     return SqliteKeyRange(url.partition(":")[2], key_range.segments())
 
 
@@ -117,24 +120,3 @@ async def replicated_topics(store: JournalStore, wanted: Sequence[str]) -> tuple
             hint=f"The store has {', '.join(sorted(existing)) or 'no topic'}.",
         )
     return tuple(sorted(set(wanted) or existing))
-
-
-class SqliteKeyRange(SqliteJournalStore):
-    """A SQLite store whose `ids` and `due` cover only the given segments."""
-
-    def __init__(self, path: str | Path, segments: frozenset[int]) -> None:
-        super().__init__(path)
-        self._segments = segments
-
-    async def ids(self, topic: str) -> AsyncIterator[str]:
-        async for key_id in super().ids(topic):
-            if self._has(key_id):
-                yield key_id
-
-    async def due(self, topic: str, *, through: date) -> AsyncIterator[DueJournal]:
-        async for found in super().due(topic, through=through):
-            if self._has(found.key.id):
-                yield found
-
-    def _has(self, key_id: str) -> bool:
-        return head_segment(key_id, segments=SEGMENTS) in self._segments

@@ -140,7 +140,7 @@ def verify_store(
 
     Args:
         spark: a session, such as that of `exactlog.pipeline.session()`.
-        store: the store's URL: `sqlite:///FILE`, which all tasks must be able to open, or `cassandra://...`.
+        store: the store's URL: `postgresql://...`, `cassandra://...`, or `sqlite:///FILE` with a local master.
         bootstrap: the `host:port` of the Kafka-compatible broker that has the journals' topics.
         topics: the topics to compare. The default is all replicated topics.
         progress: called with one line after each wave of tasks.

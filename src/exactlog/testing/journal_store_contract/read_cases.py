@@ -6,6 +6,7 @@ from exactlog.core.journal.events import Event, RecordMetadata
 from exactlog.core.journal.expiry import ExpireAfter
 from exactlog.core.journal.keys import SEQ_NR_MAX, JournalKey, SeqNr
 from exactlog.core.journal.payload import BinaryPayload, JsonPayload, TextPayload
+from exactlog.journal.store_ports import TagSearch
 from exactlog.testing.journal_store_contract.action_script import WHOLE, ActionScript, apply, head_of, rows_of, seq_nrs
 from exactlog.testing.journal_store_contract.opened_store import Opened, OpenedStore
 
@@ -140,6 +141,17 @@ class ReadCases(Opened):
         assert sorted([key_id async for key_id in opened.store.ids(topic)]) == sorted(key.id for key in keys[1:])
         assert [key_id async for key_id in opened.store.ids(f"{topic}-b")] == ["elsewhere"]
         assert [key_id async for key_id in opened.store.ids(f"{topic}-unknown")] == []
+
+    async def test_tag_search_finds_exactly_the_rows_with_the_tag(self, opened: OpenedStore, key: JournalKey) -> None:
+        tags = [{"a"}, {"A", "ab", 'x"a', "%"}, set(), {"", "a", "ü\u0000"}]
+        events = [Event(SeqNr(number), None, frozenset(each)) for number, each in enumerate(tags, start=1)]
+        await apply(opened.store, ActionScript(key).append(events=events))
+
+        assert [row.event for row in await rows_of(opened.store, key)] == events
+        if isinstance(opened.store, TagSearch):
+            for tag, numbers in {"a": [1, 4], "%": [2], "": [4], "ü\u0000": [4], "b": []}.items():
+                found = [(key_id, row.seq_nr) async for key_id, row in opened.store.tagged_rows(key.topic, tag)]
+                assert sorted(found) == [(key.id, number) for number in numbers]
 
     @pytest.mark.parametrize("key_id", ["id", "ID", "user-42", "polygenelubricants", ""])
     async def test_a_journal_is_found_whatever_its_id_hashes_to(

@@ -15,7 +15,7 @@ from exactlog.core.journal.errors import Retriable
 from exactlog.core.journal.keys import JournalKey
 from exactlog.core.model.errors import DecodeError
 from exactlog.core.model.ids import TopicPartition
-from exactlog.journal.stores import sqlite_store
+from exactlog.journal.stores import sql_tables, sqlite_connection
 from exactlog.journal.stores.sqlite_store import SqliteJournalStore
 from exactlog.journal.stores.sqlite_thread import WRITES_PER_COMMIT_MAX, SqliteThread
 from exactlog.testing.journal_store_contract.action_script import ActionScript, apply, seq_nrs
@@ -88,8 +88,8 @@ async def test_poll_that_fails_between_steps_is_rolled_back(path, monkeypatch, s
 
     async with SqliteJournalStore(path) as store:
         await apply(store, first)
-        carry_out_step = sqlite_store.tables.carry_out_step
-        monkeypatch.setattr(sqlite_store.tables, "carry_out_step", failing)
+        carry_out_step = sql_tables.carry_out_step
+        monkeypatch.setattr(sql_tables, "carry_out_step", failing)
         with pytest.raises(RuntimeError, match="crash"):
             await apply(store, *rest)
         monkeypatch.undo()
@@ -262,16 +262,16 @@ async def test_large_events_are_read_in_small_pages(path, monkeypatch):
         script = ActionScript(KEY)
         await apply(store, *(script.append(number, header_data='"small"') for number in (1, 2)))
         large = [script.append(number, payload_data='"small"') for number in range(3, 9)]
-        monkeypatch.setattr(sqlite_store.tables, "PAGE_BYTES_MAX", 20)
+        monkeypatch.setattr(sqlite_connection, "PAGE_BYTES_MAX", 20)
         await apply(store, *large)
-        select_rows = sqlite_store.tables.select_rows
+        select_rows = sql_tables.select_rows
 
         def watched(*arguments, **named):
             page = select_rows(*arguments, **named)
             pages.append(len(page[0]))
             return page
 
-        monkeypatch.setattr(sqlite_store.tables, "select_rows", watched)
+        monkeypatch.setattr(sql_tables, "select_rows", watched)
 
         assert await seq_nrs(store, KEY) == list(range(1, 9))
         assert max(pages) <= 3

@@ -7,8 +7,9 @@ import pytest
 from exactlog.core.journal.errors import JournalInputError
 from exactlog.journal.stores.errors import StoreUrlError
 from exactlog.journal.stores.memory_store import MemoryJournalStore
+from exactlog.journal.stores.postgres_location import postgres_location
 from exactlog.journal.stores.sqlite_store import SqliteJournalStore
-from exactlog.journal.stores.store_url import cassandra_place, journal_store
+from exactlog.journal.stores.store_url import cassandra_place, journal_store, redacted_url
 
 
 def test_memory_url_creates_a_new_store_each_time():
@@ -64,7 +65,7 @@ def test_cassandra_url_names_hosts_and_keyspace():
         "sqlite://",
         "sqlite:///",
         "sqlite://host/journals.db",
-        "postgres://host/db",
+        "mysql://host/db",
         "cassandra:host/journal",
         "cassandra://host",
         "cassandra://host/",
@@ -107,3 +108,46 @@ def test_segment_size_out_of_range_is_rejected(segment_size):
     for url in ("memory:", "sqlite:journals.db"):
         with pytest.raises(JournalInputError, match="2147483647"):
             journal_store(url, segment_size=segment_size)
+
+
+def test_postgres_url_gives_libpq_parameters_and_shows_no_password():
+    url = "postgres://me:p%2Fw@d+@[::1]:6432,db2/shop?sslmode=require&schema=events&request_timeout=1.5"
+    location = postgres_location(url)
+
+    assert location.parameters == {
+        "user": "me",
+        "password": "p/w@d+",
+        "host": "::1,db2",
+        "port": "6432,",
+        "dbname": "shop",
+        "sslmode": "require",
+    }
+    assert (location.schema, location.request_timeout_s) == ("events", 1.5)
+    assert "p/w" not in f"{location} {location!r}"
+    assert redacted_url(url) == "postgres://me@[::1]:6432,db2/shop"
+    assert postgres_location("postgresql:///shop?host=/run/pg").parameters == {"dbname": "shop", "host": "/run/pg"}
+
+
+@pytest.mark.parametrize(
+    "url",
+    [
+        "postgresql://me:se/cret@host/shop",
+        "postgresql://me:12/cret@host/shop",
+        "postgresql://me:se?cret@host/shop",
+        "postgresql://me:secret/shop",
+        "postgresql://me:secret@host",
+        "postgresql://me:secret@host:99999/shop",
+        "postgresql://me:secret%ff@host/shop",
+        "postgresql://me@host/shop?password=se&cret",
+        "postgresql://me:secret@host/shop?sslmode=",
+        "postgresql://me:secret@host/shop?schema=a-b",
+        "postgresql://me:secret@host/shop?request_timeout=0",
+        "postgresql:me:secret@host/shop",
+        "postgresql+psycopg://me:secret@host/shop",
+        "host=db password=secret:1",
+    ],
+)
+def test_malformed_postgres_url_is_rejected_without_quoting_the_password(url):
+    with pytest.raises(StoreUrlError) as raised:
+        journal_store(url)
+    assert "cret" not in f"{raised.value} {raised.value.hint}"

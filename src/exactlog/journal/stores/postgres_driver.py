@@ -1,0 +1,87 @@
+"""Imports psycopg, and translates its errors into exactlog errors."""
+
+import re
+from typing import Final
+
+from exactlog.core.journal.errors import Retriable
+from exactlog.core.model.errors import ExactlogError
+from exactlog.journal.stores.errors import (
+    DriverMissingError,
+    StoreAccessError,
+    StoreRejectedError,
+    StoreSchemaError,
+    StoreUrlError,
+)
+from exactlog.journal.stores.postgres_location import PostgresLocation
+
+try:
+    import psycopg
+    import psycopg.types.string
+except ImportError as error:
+    raise DriverMissingError(
+        "a PostgreSQL store needs psycopg 3 and its libpq",
+        hint="run `pip install '.[postgres]'` in a clone of exactlog",
+    ) from error
+
+__all__ = ["check_parameters", "connection_error", "psycopg", "statement_error"]
+
+_LOGIN: Final = "check the user, and the password in the URL, in PGPASSWORD or in ~/.pgpass"
+_REJECTIONS: Final = (
+    (r'database ".*" does not exist', "check the name, or create the database with `createdb`"),
+    (r"authentication failed|no password supplied|role \".*\" (does not exist|is not permitted to log in)", _LOGIN),
+    (r"pg_hba\.conf", "allow this host, user and database in the server's pg_hba.conf, or check sslmode"),
+    (r"permission denied for database", "grant the user CONNECT on the database"),
+    (r"certificate|does not support SSL", "check the options sslmode and sslrootcert, and the server's TLS settings"),
+)
+"""libpq reports a failed connection without an error code, so the cause is recognized by its English message."""
+
+_PRIVILEGES: Final = (
+    "a reader needs USAGE on schema {schema} and SELECT on its tables, and a replicator or a writer of snapshots also "
+    "INSERT, UPDATE and DELETE; the first use needs CREATE on the database, or on the schema if it exists"
+)
+_TRANSIENT_CLASSES: Final = ("08", "25", "40", "53", "55", "57", "58")
+_REJECTED_VALUE_CLASSES: Final = ("22", "54")
+_CORRUPTION: Final = ("XX001", "XX002")
+
+
+def check_parameters(location: PostgresLocation) -> None:
+    """Raise `StoreUrlError` if libpq does not know a parameter."""
+    known = {option.keyword.decode() for option in psycopg.pq.Conninfo.get_defaults()}
+    if unknown := sorted(location.parameters.keys() - known):
+        # After an unencoded & in a password, the rest of the password looks like an option.
+        names = "" if location.parameters.keys() & {"password", "sslpassword"} else f": {', '.join(unknown)}"
+        raise StoreUrlError(
+            f"the URL of {location} has an unknown option{names}",
+            hint="the options are schema, request_timeout, and libpq's connection parameters, such as sslmode",
+        )
+
+
+def connection_error(error: psycopg.Error, location: PostgresLocation) -> ExactlogError:
+    """Return the error to raise for a connection that could not be opened."""
+    reason = " ".join(str(error).split()).removeprefix("connection failed: ")
+    message = f"cannot connect to {location}: {reason}"
+    for pattern, hint in _REJECTIONS:
+        if re.search(pattern, reason):
+            return StoreAccessError(message, hint=hint)
+    if isinstance(error, psycopg.ProgrammingError) or re.search(r"invalid (\w+|integer) value", reason):
+        return StoreUrlError(message, hint="correct the option in the URL or in the PG* variable")
+    return Retriable(message, hint="check the host and port, and that a primary PostgreSQL server is running there")
+
+
+def statement_error(error: psycopg.Error, location: PostgresLocation) -> ExactlogError:
+    """Return the error to raise for a failed statement. It omits the server's details, which can quote a payload."""
+    code = error.sqlstate or ""
+    message = f"{location}: {error.diag.message_primary or ' '.join(str(error).split())}"
+    if isinstance(error, psycopg.errors.InsufficientPrivilege):
+        return StoreAccessError(message, hint=_PRIVILEGES.format(schema=location.schema))
+    if isinstance(error, psycopg.errors.ReadOnlySqlTransaction):
+        return StoreAccessError(message, hint="connect to the primary server, as a user that may write")
+    if code.startswith(_REJECTED_VALUE_CLASSES):
+        return StoreRejectedError(message, hint="store a smaller value")
+    if code in _CORRUPTION:
+        return StoreSchemaError(message, hint="restore the database, or replicate the log into a new schema")
+    if not code or code.startswith(_TRANSIENT_CLASSES):
+        return Retriable(message, hint="check the PostgreSQL server, and try again")
+    return StoreSchemaError(
+        message, hint=f"the tables in schema {location.schema} were changed; restore them, or use a new schema"
+    )

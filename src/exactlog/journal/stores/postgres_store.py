@@ -1,0 +1,143 @@
+"""A store in a schema of a PostgreSQL database.
+
+A poll is applied under its partition's advisory lock, and skips the actions that the store already has. So the late
+writes of a replicator that has lost the partition change nothing. If it stalls while it holds the lock, the server ends
+its session (see `postgres_connection.py`).
+"""
+
+from functools import partial
+from typing import Final, Self
+from uuid import UUID, uuid4, uuid5
+
+from exactlog.core.journal.errors import Retriable
+from exactlog.core.journal.keys import JournalKey
+from exactlog.core.journal.rows import SEGMENT_SIZE_DEFAULT, HeadRow, PointerRow
+from exactlog.core.model.ids import TopicPartition
+from exactlog.journal.stores import sql_tables as tables
+from exactlog.journal.stores.event_journal_store_format import STORE_ID_SETTING
+from exactlog.journal.stores.postgres_connection import PostgresConnection
+from exactlog.journal.stores.postgres_driver import check_parameters
+from exactlog.journal.stores.postgres_location import PostgresLocation
+from exactlog.journal.stores.postgres_pool import PostgresPool
+from exactlog.journal.stores.postgres_schema import prepare_schema
+from exactlog.journal.stores.sql_store import SqlJournalStore
+
+ROW_BYTES_MAX: Final = 100 << 20
+"""JSON escapes can make a row six times larger, and a statement's parameter is limited to 1 GB."""
+
+
+class PostgresJournalStore(SqlJournalStore):
+    """A `JournalStore` in PostgreSQL 14 or later.
+
+    Args:
+        location: the database, which must exist, and the schema.
+        segment_size: the segment size for new journals.
+        may_create: create the schema and its tables if they are missing.
+
+    Raises:
+        StoreUrlError: the location has an unknown parameter.
+    """
+
+    row_bytes_max = ROW_BYTES_MAX
+
+    def __init__(
+        self, location: PostgresLocation, *, segment_size: int = SEGMENT_SIZE_DEFAULT, may_create: bool = True
+    ) -> None:
+        super().__init__(segment_size=segment_size)
+        check_parameters(location)
+        self._location = location
+        self._may_create = may_create
+        self._pools: tuple[PostgresPool, PostgresPool] | None = None
+        self._highest_pointers: dict[TopicPartition, int] = {}  # that `pointer` has returned
+        self._checked_on: dict[str, object] = {}  # by topic, the server that was last seen to have those pointers
+
+    async def __aenter__(self) -> Self:
+        """Connect, and create or check the tables.
+
+        Raises:
+            Retriable: the server cannot be reached.
+            StoreAccessError: the server rejected the login, has no such database, or denied a privilege.
+            ExactlogError: see `prepare_schema`.
+        """
+        self._pools = PostgresPool(self._location), PostgresPool(self._location)
+        try:
+            await self._reader.run(partial(prepare_schema, location=self._location, may_create=self._may_create))
+        except BaseException:
+            await self.close()
+            raise
+        return self
+
+    async def __aexit__(self, *exception: object) -> None:
+        await self.close()
+
+    async def close(self) -> None:
+        """Close the connections."""
+        pools, self._pools = self._pools, None
+        for pool in pools or ():
+            await pool.close()
+
+    @property
+    def _writer(self) -> PostgresPool:
+        return self._opened[0]
+
+    @property
+    def _reader(self) -> PostgresPool:
+        """A pool of its own, so that reads do not queue behind writers that wait for a lock."""
+        return self._opened[1]
+
+    @property
+    def _opened(self) -> tuple[PostgresPool, PostgresPool]:
+        if self._pools is None:
+            raise Retriable(f"{self._location} is not open", hint="open the store with `async with` first")
+        return self._pools
+
+    async def store_id(self) -> UUID:
+        """See `IdentifiedStore.store_id`. A copy in another database or cluster is another store."""
+        stored = await self.put_setting(STORE_ID_SETTING, str(uuid4()))
+        return uuid5(UUID(stored), await self._reader.run(_identity))
+
+    async def pointer(self, topic_partition: TopicPartition) -> PointerRow | None:
+        """See `EventualJournal.pointer`."""
+        highest = self._highest_pointers.get(topic_partition, -1)
+        pointer = await super().pointer(topic_partition)
+        offset = -1 if pointer is None else pointer.offset
+        if offset < highest:  # restored into the running server
+            self._checked_on.pop(topic_partition.topic, None)
+        self._highest_pointers[topic_partition] = max(offset, self._highest_pointers.get(topic_partition, -1))
+        return pointer
+
+    async def head(self, key: JournalKey) -> HeadRow | None:
+        """See `EventualJournal.head`. Raises `Retriable` while a failover or restore has left the store behind."""
+
+        def select(connection: PostgresConnection) -> HeadRow | None:
+            if self._checked_on.get(key.topic) != connection.server:
+                self._check_not_behind(connection, key.topic)
+                self._checked_on[key.topic] = connection.server
+            return tables.select_head(connection, key)
+
+        return await self._reader.run(select)
+
+    def _check_not_behind(self, connection: PostgresConnection, topic: str) -> None:
+        """Keep reads monotonic, because callers combine a head row with a pointer that they have cached."""
+        returned = dict(self._highest_pointers)  # first, because the event loop may add newer ones
+        stored = {partition: row.offset for partition, row in tables.select_pointers(connection, topic).items()}
+        for topic_partition, offset in returned.items():
+            if topic_partition.topic == topic and stored.get(topic_partition.partition, -1) < offset:
+                raise Retriable(
+                    f"{self._location} had reached offset {offset} of {topic_partition}, and has lost it in a failover "
+                    "or restore",
+                    hint="wait until a replicator has caught up, or open the journals again",
+                )
+
+
+def _identity(connection: PostgresConnection) -> str:
+    """Return numbers that a dump and restore changes, and that a physical standby keeps."""
+    ((database, schema, may_read_cluster_id),) = connection.execute(
+        "SELECT d.oid, n.oid, has_function_privilege('pg_control_system()', 'EXECUTE') "
+        "FROM pg_database d, pg_namespace n WHERE datname = current_database() AND nspname = ?",
+        (connection.schema,),
+    )
+    cluster = (
+        connection.execute("SELECT system_identifier FROM pg_control_system()")[0][0] if may_read_cluster_id else 0
+    )
+    return f"{cluster}:{database}:{schema}"
