@@ -144,7 +144,7 @@ class Appender:
         self._metrics = metrics
         self._writer = writer
         self._codec = codec
-        self._event_ids = EventIds(reader)
+        self._event_ids = EventIds(reader, codec)
         self.states = StateCache(settings.journals_remembered_max)
 
     async def append(self, key: JournalKey, draft: Draft) -> Appended:
@@ -312,7 +312,7 @@ class Appender:
         rows = await self._rows(key, first_seq_nr, count=len(append.event_ids))
         original = original_result(append, rows)
         if original is not None:
-            check_same_events(key, draft.events, rows)
+            check_same_events(key, draft.events, rows, self._codec)
         return original
 
     async def _rows(self, key: JournalKey, first_seq_nr: int, *, count: int | None = None) -> Sequence[EventRow]:

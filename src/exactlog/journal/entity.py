@@ -8,7 +8,7 @@ from typing import Any, Final, Generic, TypeVar
 
 from exactlog.core.journal.actions import Append
 from exactlog.core.journal.append_outcome import Appended
-from exactlog.core.journal.errors import HeadLost, JournalInputError, SnapshotMissing, UnreadableEventError
+from exactlog.core.journal.errors import HeadLost, JournalInputError, SnapshotMissing
 from exactlog.core.journal.events import NO_HEADERS
 from exactlog.core.journal.expectation import NO_STREAM, Expectation
 from exactlog.core.journal.expiry import ExpireAfter
@@ -21,7 +21,6 @@ from exactlog.journal.log.closing import closing
 from exactlog.journal.parts import Fold, Parts
 from exactlog.journal.read.view import JournalView
 from exactlog.journal.snapshots import current_snapshots
-from exactlog.journal.typed_events import EventCodec, TypedEvents
 from exactlog.journal.value_difference import first_difference
 
 State = TypeVar("State")
@@ -196,24 +195,8 @@ async def _states(key: JournalKey, parts: Parts, fold: Fold, view: JournalView) 
     yield seq_nr, state
     if seq_nr < found.seq_nr:
         async for row in parts.reader.read_view(key, view, SeqRange(SeqNr(seq_nr + 1), SEQ_NR_MAX)):
-            event = event_record_of(key, row, parts.codec).event
-            if (kind := resembled_class(parts.codec, event, state)) is not None:
-                raise UnreadableEventError(
-                    f"cannot load journal {key}: event {row.seq_nr} has the fields of {kind.__name__}, but a type that "
-                    "no listed class has, so evolve would get a dict",
-                    hint="if the class was renamed, list its old name in __former_names__; if the event has another "
-                    "class, add that to events=[...]; if evolve expects dicts, add dict to events",
-                    key_id=key.id,
-                    seq_nr=row.seq_nr,
-                )
-            state = fold.evolve(state, event)
+            state = fold.evolve(state, event_record_of(key, row, parts.codec, state=state).event)
             yield row.seq_nr, state
-
-
-def resembled_class(codec: EventCodec, event: object, state: object) -> type | None:
-    """Return the event class that a `dict` event probably had before that class was renamed, or None."""
-    kinds = codec.classes_shaped_like(event) if isinstance(codec, TypedEvents) else ()
-    return next((kind for kind in kinds if not isinstance(state, kind)), None)
 
 
 async def _has_first_event(key: JournalKey, parts: Parts, view: JournalView, found: JournalState) -> bool:

@@ -18,6 +18,7 @@ from exactlog.core.journal.new_actions import NewEvent
 from exactlog.core.journal.state import JournalState
 from exactlog.journal.read.reading import EventReader
 from exactlog.journal.read.view import JournalView
+from exactlog.journal.typed_events import EventCodec, TypedEvents
 
 _IDS_MAX: Final = 200_000
 """Ids kept across all journals, about 60 MB. An evicted journal is read again when it is next needed."""
@@ -37,16 +38,17 @@ class _Index:
         self.seq_nr = 0
         self.ids: dict[str, _Indexed] = {}
 
-    def add(self, row: EventRow) -> None:
+    def add(self, row: EventRow, codec: EventCodec) -> None:
         if row.event_id is not None:
-            self.ids.setdefault(row.event_id, _Indexed(row.seq_nr, row.place, _fingerprint(row.event)))
+            self.ids.setdefault(row.event_id, _Indexed(row.seq_nr, row.place, _fingerprint(row.event, codec)))
 
 
 class EventIds:
     """Indexes of the journals that were last appended to with ids. The caller holds the journal's append lock."""
 
-    def __init__(self, reader: EventReader) -> None:
+    def __init__(self, reader: EventReader, codec: EventCodec) -> None:
         self._reader = reader
+        self._codec = codec
         self._indexes: OrderedDict[JournalKey, _Index] = OrderedDict()
         self._size = 0  # ids, plus one per journal
 
@@ -73,14 +75,14 @@ class EventIds:
         index = self._take(key, state.record_id)
         if index.seq_nr < state.seq_nr:
             async for row in self._reader.read_view(key, view, SeqRange(SeqNr(index.seq_nr + 1), SEQ_NR_MAX)):
-                index.add(row)
+                index.add(row, self._codec)
             index.seq_nr = state.seq_nr
         self._put(key, index)
         found = [(event, index.ids[event.event_id]) for event in events if event.event_id in index.ids]
         if not found or (len(found) < len(events) and not expect.holds(state)):  # the second case ends in a Conflict
             return None
         for event, indexed in found:
-            if indexed.fingerprint != _fingerprint(event):
+            if indexed.fingerprint != _fingerprint(event, self._codec):
                 raise event_id_reused(key, event, indexed.seq_nr, "with another payload or other tags")
         first_event, first = found[0]
         numbers = [indexed.seq_nr for _, indexed in found]
@@ -96,7 +98,7 @@ class EventIds:
         index = self._take(key, after.record_id)
         if index.seq_nr == (0 if before is None else before.seq_nr):
             for row in rows:
-                index.add(row)
+                index.add(row, self._codec)
             index.seq_nr = after.seq_nr
         self._put(key, index)
 
@@ -112,10 +114,10 @@ class EventIds:
             self._size -= len(self._indexes.popitem(last=False)[1].ids) + 1
 
 
-def check_same_events(key: JournalKey, events: Sequence[NewEvent], rows: Sequence[EventRow]) -> None:
+def check_same_events(key: JournalKey, events: Sequence[NewEvent], rows: Sequence[EventRow], codec: EventCodec) -> None:
     """Raise `EventIdReused` unless the rows, which have the ids of the events, also have their content."""
     for event, row in zip(events, rows, strict=True):
-        if _fingerprint(event) != _fingerprint(row.event):
+        if _fingerprint(event, codec) != _fingerprint(row.event, codec):
             raise event_id_reused(key, event, row.seq_nr, "with another payload or other tags")
 
 
@@ -127,6 +129,7 @@ def event_id_reused(key: JournalKey, event: NewEvent, seq_nr: int, how: str) -> 
     )
 
 
-def _fingerprint(event: Event | NewEvent) -> int:
-    payload = event.payload
+def _fingerprint(event: Event | NewEvent, codec: EventCodec) -> int:
+    """Hash an event in its current revision, so that a retry is recognized after its class has changed."""
+    payload = codec.upcast(event.payload) if isinstance(codec, TypedEvents) else event.payload
     return hash((type(payload), None if payload is None else payload.content, event.tags))

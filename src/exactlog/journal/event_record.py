@@ -13,7 +13,7 @@ from exactlog.core.journal.expire_after_text import parse_expire_after
 from exactlog.core.journal.expiry import ExpireAfter
 from exactlog.core.journal.keys import JournalKey
 from exactlog.core.model.errors import DecodeError
-from exactlog.journal.typed_events import EventCodec
+from exactlog.journal.typed_events import EventCodec, TypedEvents, check_no_nested_revision
 
 
 class Envelope(Struct, frozen=True):
@@ -80,10 +80,28 @@ class Snapshot(Struct, frozen=True, kw_only=True):
     revision: int | None = None
 
 
-def event_record_of(key: JournalKey, row: EventRow, codec: EventCodec) -> EventRecord:
-    """Decode a row into an `EventRecord`. Raises `UnreadableEventError` if the payload does not match its type."""
+def event_record_of(
+    key: JournalKey, row: EventRow, codec: EventCodec, *, wanted: tuple[type, ...] = (), state: object = None
+) -> EventRecord:
+    """Decode a row into an `EventRecord`.
+
+    Args:
+        wanted: the only classes that the caller uses, if it filters by class.
+        state: the entity's state, whose class is listed but is not an event class.
+
+    Raises:
+        UnreadableEventError: the payload does not match its class, or that class seems to have been renamed.
+    """
     try:
         event = codec.decode(row.event.payload)
+        if type(event) is not dict:
+            check_no_nested_revision(codec, event)
+        elif (kind := resembled_class(codec, event, state, wanted)) is not None:
+            raise DecodeError(
+                f"it has the fields of {kind.__name__}, but a type that no listed class has",
+                hint="if the class was renamed, list its old name in __former_names__; if the event has another "
+                "class, add that to events=[...]; if such events are meant to be dicts, add dict to events",
+            )
     except DecodeError as error:
         raise UnreadableEventError(
             f"cannot read event {row.seq_nr} of journal {key}: {error}",
@@ -106,6 +124,14 @@ def event_record_of(key: JournalKey, row: EventRow, codec: EventCodec) -> EventR
         headers=row.headers,
         event_id=row.event_id,
     )
+
+
+def resembled_class(codec: EventCodec, event: object, state: object, wanted: tuple[type, ...] = ()) -> type | None:
+    """Return the wanted event class that a `dict` event probably had before that class was renamed, or None."""
+    for kind in codec.classes_shaped_like(event) if isinstance(codec, TypedEvents) else ():
+        if not isinstance(state, kind) and (not wanted or issubclass(kind, wanted)):
+            return kind
+    return None
 
 
 def readable_records(key: JournalKey, rows: Iterable[EventRow], codec: EventCodec) -> list[EventRecord]:

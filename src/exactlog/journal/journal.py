@@ -44,7 +44,6 @@ from exactlog.journal.entity import (
     differs_from_events,
     folded_to,
     load_entity,
-    resembled_class,
 )
 from exactlog.journal.event_record import (
     Envelope,
@@ -52,6 +51,7 @@ from exactlog.journal.event_record import (
     Snapshot,
     event_record_of,
     expire_after_of,
+    resembled_class,
 )
 from exactlog.journal.log.closing import closing
 from exactlog.journal.parts import Fold, Parts

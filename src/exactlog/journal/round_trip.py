@@ -10,7 +10,7 @@ from exactlog.core.journal.errors import JournalInputError
 from exactlog.core.journal.payload import BinaryPayload, JsonPayload, Payload, TextPayload
 from exactlog.core.journal.validation import check_payload
 from exactlog.core.model.errors import DecodeError
-from exactlog.journal.typed_events import EventCodec, TypedEvents
+from exactlog.journal.typed_events import EventCodec, TypedEvents, check_no_nested_revision
 from exactlog.journal.value_difference import first_difference
 
 _STORED_AS_THEY_ARE: Final = frozenset({str, bytes, type(None)})
@@ -20,6 +20,10 @@ _CONTAINERS: Final = frozenset({dict, list})
 
 def event_payload(codec: EventCodec, event: object) -> Payload | None:
     """Encode an event. Raises `JournalInputError` unless it decodes to an equal one."""
+    try:
+        check_no_nested_revision(codec, event)
+    except DecodeError as error:
+        raise JournalInputError(f"cannot write this event: {error}", hint=error.hint) from error
     return _checked_payload(codec, event, what="event", is_exact=False)
 
 

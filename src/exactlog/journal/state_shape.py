@@ -1,4 +1,4 @@
-"""Computes the *shape* of a state class: a hash of the names and declared types of its fields, at any depth.
+"""Computes the *shape* of a state class: a hash of the revision and of the fields' names and types, at any depth.
 
 A snapshot records the shape of its state. After a field is added, an old snapshot may still decode, but that field
 would miss all earlier events. Stored snapshots depend on the hash, so it must not vary with the Python version, the
@@ -15,6 +15,8 @@ from functools import lru_cache
 from typing import Annotated, Any, Final, Literal, Union
 
 import msgspec
+
+from exactlog.journal.upcasting import revision_of
 
 _HASH_CHARACTERS: Final = 16
 
@@ -47,11 +49,32 @@ def _described(declared: Any, enclosing: tuple[type, ...]) -> str:  # noqa: ANN4
         return f"^{enclosing.index(declared)}"
     if isinstance(declared, type) and (fields := _field_types(declared)) is not None:
         inner = (*enclosing, declared)
-        return "{" + ",".join(f"{name}:{_described(fields[name], inner)}" for name in sorted(fields)) + "}"
+        revision = "" if revision_of(declared) == 1 else f"@{revision_of(declared)}"
+        return "{" + ",".join(f"{name}:{_described(fields[name], inner)}" for name in sorted(fields)) + "}" + revision
     for wrapped in ("__supertype__", "__value__"):  # a NewType, and the alias of a `type` statement
         if hasattr(declared, wrapped):
             return _described(getattr(declared, wrapped), (*enclosing, declared))
     return "NoneType" if declared is None else str(getattr(declared, "__name__", declared))
+
+
+@lru_cache(maxsize=1_024)
+def revised_class_within(kind: type) -> type | None:
+    """Return a class with a revision that the fields of a class declare, at any depth, or None."""
+    pending: list[Any] = list((_field_types(kind) or {}).values())
+    seen: dict[int, object] = {}  # by id, because the metadata of an Annotated need not be hashable
+    while pending:
+        declared = pending.pop()
+        pending += typing.get_args(declared)
+        declared = typing.get_origin(declared) or declared
+        if id(declared) in seen:
+            continue
+        seen[id(declared)] = declared
+        if isinstance(declared, type) and (fields := _field_types(declared)) is not None:
+            if revision_of(declared) != 1:
+                return declared
+            pending += fields.values()
+        pending += [getattr(declared, name) for name in ("__supertype__", "__value__") if hasattr(declared, name)]
+    return None
 
 
 def _field_types(kind: type) -> Mapping[str, object] | None:

@@ -13,6 +13,7 @@ from typing import Any, Final, NamedTuple
 import msgspec
 
 from exactlog.core.model.errors import DecodeError
+from exactlog.journal.upcasting import UPCASTER_HINT
 
 TYPE_FIELD: Final = "type"
 """The JSON field that holds the class name."""
@@ -65,8 +66,11 @@ def fields_of(kind: Any) -> Fields | None:  # noqa: ANN401  pydantic is optional
     return Fields(names, frozenset(others).union(*names.values()))
 
 
-def check_nothing_renamed(event: object, stored: dict[str, Any]) -> None:
-    """Raise `DecodeError` if an object ignores a stored field while another of its fields gets its default."""
+def check_nothing_renamed(event: object, stored: dict[str, Any], *, is_upcast: bool = False) -> None:
+    """Raise `DecodeError` if an object ignores a stored field while another of its fields gets its default.
+
+    `is_upcast` says that `stored` is the result of upcasters.
+    """
     for _, part, members, fields in _objects(event, stored, ""):
         if fields.known.issuperset(members):
             continue
@@ -77,10 +81,11 @@ def check_nothing_renamed(event: object, stored: dict[str, Any]) -> None:
             name for name, keys in fields.names.items() if name not in filled and members.keys().isdisjoint(keys)
         ]
         if ignored and missing:
+            what, remedy = ("an upcast", "rename it in an upcaster") if is_upcast else ("a stored", UPCASTER_HINT)
             raise DecodeError(
-                f"a stored {type(part).__name__} has the fields {sorted(ignored)}, which its class would ignore, and "
+                f"{what} {type(part).__name__} has the fields {sorted(ignored)}, which its class would ignore, and "
                 f"lacks {missing}, which would get their defaults",
-                hint="if a field was renamed, declare its stored name as an alias; if it was removed, add "
+                hint=f"if a field was renamed, {remedy}; if it was removed, add "
                 f"`__removed_fields__ = {tuple(sorted(ignored))}` to the class",
             )
 

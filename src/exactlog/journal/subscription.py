@@ -1,7 +1,6 @@
 """Delivers the events of all journals of a single-partition topic in log order."""
 
 import asyncio
-import logging
 import re
 from collections.abc import AsyncIterator, Collection, Iterator
 from contextlib import aclosing
@@ -33,8 +32,6 @@ from exactlog.journal.log.commit_markers import CommitMarker, CommitMarkers
 from exactlog.journal.parts import Parts
 from exactlog.journal.subscription_states import SubscriptionStates
 from exactlog.journal.typed_events import EventCodec, TypedEvents
-
-_log = logging.getLogger(__name__)
 
 _CURSOR: Final = re.compile(r"([0-9]{1,19}):([0-9]{1,19})(" + ORIGIN_PATTERN + ")")
 _TOPIC_POLL_S: Final = 0.5
@@ -94,7 +91,6 @@ class Subscription:
                 )
             self._from_position, self._after_seq_nr = int(cursor[1]), int(cursor[2])
             self._cursor = parse_origin(cursor[3], offset=self._from_position + bool(self._after_seq_nr))
-        self._warned_of: set[type] = set()
         self._types = _check_types(types, parts.codec)
         self._tags = frozenset(names_of(tags, what="tags"))
 
@@ -199,7 +195,7 @@ class Subscription:
                 continue
             cursor = _cursor_after(append, row.seq_nr) + origin
             try:
-                record = event_record_of(append.key, row, self._parts.codec)
+                record = event_record_of(append.key, row, self._parts.codec, wanted=self._types)
             except UnreadableEventError as error:
                 if self._is_of_another_type(row):
                     continue
@@ -208,21 +204,6 @@ class Subscription:
                 raise
             if not self._types or isinstance(record.event, self._types):
                 yield SubscribedEvent(append.offset, append.key.id, record, cursor)
-            else:
-                self._warn_if_renamed(record.event)
-
-    def _warn_if_renamed(self, skipped: object) -> None:
-        """Log a warning once. It cannot be an error, because a subscriber need not list the classes that it skips."""
-        codec = self._parts.codec
-        for kind in codec.classes_shaped_like(skipped) if isinstance(codec, TypedEvents) else ():
-            if issubclass(kind, self._types) and kind not in self._warned_of:
-                self._warned_of.add(kind)
-                _log.warning(
-                    "the subscription to topic %s skips events of an unlisted class that has the fields of %s; if "
-                    "that class was renamed, list its old name in __former_names__",
-                    self._topic,
-                    kind.__name__,
-                )
 
     def _is_of_another_type(self, row: EventRow) -> bool:
         """Return True if an unreadable event certainly does not have one of the wanted types."""

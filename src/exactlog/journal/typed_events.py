@@ -10,9 +10,10 @@
 | `dict`, `list`, numbers, `bool` | JSON | the same |
 
 An object whose class is not registered with the reader's codec is decoded as a `dict`. `round_trip.py` rejects the
-objects that this table does not preserve.
+objects that this table does not preserve. `upcasting.py` converts the objects of a class's earlier revisions.
 """
 
+import copy
 import dataclasses
 import inspect
 from collections.abc import Iterable, Mapping
@@ -24,6 +25,7 @@ import msgspec
 from exactlog.core.journal.errors import JournalInputError
 from exactlog.core.journal.payload import BinaryPayload, JsonPayload, Payload, TextPayload
 from exactlog.core.model.errors import DecodeError
+from exactlog.journal.state_shape import revised_class_within
 from exactlog.journal.stored_fields import (
     TYPE_FIELD,
     UNSET_FIELD,
@@ -34,6 +36,7 @@ from exactlog.journal.stored_fields import (
     restore_unset_fields,
     unset_fields,
 )
+from exactlog.journal.upcasting import REVISION_FIELD, UPCASTER_HINT, check_upcasters, revision_of, upcast
 
 
 class EventCodec(Protocol):
@@ -57,7 +60,7 @@ class TypedEvents:
         classes: those classes.
 
     Raises:
-        JournalInputError: two of them have the same name or tag.
+        JournalInputError: two of them have the same name or tag, or one lacks an upcaster.
     """
 
     def __init__(self, types: Iterable[type] = ()) -> None:
@@ -65,12 +68,14 @@ class TypedEvents:
         listed = list(types)
         for kind in (kind for kind in listed if kind is not dict):
             field, current = _name_of(kind)
+            check_upcasters(kind)
             for name in (current, *declared_names(kind, "__former_names__")):
                 if self._types.setdefault(field, {}).setdefault(name, kind) is not kind:
                     raise JournalInputError(
                         f"two event classes have the name {name!r}", hint="give one of them another tag"
                     )
         self.classes = frozenset(kind for named in self._types.values() for kind in named.values())
+        self._has_revisions = any(revision_of(kind) > 1 for kind in self.classes)
         self._by_shape: dict[frozenset[str], list[type]] = {}
         for kind in () if dict in listed else listed:
             self._by_shape.setdefault(_stored_names(kind), []).append(kind)
@@ -106,6 +111,7 @@ class TypedEvents:
         """Decode the payload of a `kind` object as a reader that has this class would. Raises `DecodeError`."""
         value = self.decode(payload)
         if isinstance(value, dict) and isinstance(payload, JsonPayload) and self.is_unlisted(kind):
+            check_upcasters(kind)
             return _object_of(kind, cast("dict[str, object]", payload.value()))
         return value
 
@@ -113,7 +119,17 @@ class TypedEvents:
         """Return the listed classes whose fields a `dict` event has. It may be one of them under a former name."""
         if type(event) is not dict or not self._by_shape:
             return []
-        return self._by_shape.get(frozenset(event), [])
+        return self._by_shape.get(frozenset(event) - {REVISION_FIELD}, [])
+
+    def upcast(self, payload: Payload | None) -> Payload | None:
+        """Return a payload as its class's current revision would have written it, or unchanged if that is unknown."""
+        kind = self.class_of(payload) if self._has_revisions else None
+        if kind is None or revision_of(kind) == 1:
+            return payload
+        try:
+            return self.encode(self.decode(payload))
+        except (DecodeError, JournalInputError):
+            return payload
 
     def is_unlisted(self, kind: type) -> bool:
         """Return whether this codec can encode objects of a class, but would decode them as dicts."""
@@ -140,9 +156,18 @@ class TypedEvents:
             if type(value) is dict and TYPE_FIELD in value:
                 value.pop(UNSET_FIELD, None)
             return value
-        decoded = _object_of(kind, value)
-        check_nothing_renamed(decoded, value)
-        return decoded
+        return _object_of(kind, value)
+
+
+def check_no_nested_revision(codec: EventCodec, event: object) -> None:
+    """Raise `DecodeError` if an event's fields have a class with a revision, because its upcasters would never run."""
+    kind = type(event)
+    if isinstance(codec, TypedEvents) and (nested := revised_class_within(kind)) is not None:
+        raise DecodeError(
+            f"{nested.__name__} has a __revision__ but is part of {kind.__name__}, and only the revision of a whole "
+            "event is stored",
+            hint=f"move __revision__ and __upcasters__ to {kind.__name__}",
+        )
 
 
 def codec_of(events: object) -> EventCodec:
@@ -189,10 +214,18 @@ def _stored_names(kind: type) -> frozenset[str]:
 
 
 def _with_type(event: Any) -> object:  # noqa: ANN401  any user value
-    """Return the value to encode as JSON, with the class name added if the object has no tag."""
+    """Return the value to encode as JSON, with the revision, and with the class name if the object has no tag."""
     kind = type(event)
-    if _is_tagged(kind) or not _is_event_class(kind):
+    if not _is_event_class(kind):
         return event
+    revision = {} if revision_of(kind) == 1 else {REVISION_FIELD: revision_of(kind)}
+    if _is_tagged(kind):
+        if not revision:
+            return event
+        tagged = JsonPayload.of(event).content
+        if not tagged.startswith("{"):
+            raise JournalInputError(f"cannot encode {kind.__name__}: a struct with a revision must not be array_like")
+        return msgspec.json.decode(tagged, type=dict[str, msgspec.Raw]) | revision
     try:
         members = _dump_model(event) if is_model(kind) else msgspec.to_builtins(event)
     except (TypeError, ValueError, RecursionError) as error:
@@ -203,7 +236,7 @@ def _with_type(event: Any) -> object:  # noqa: ANN401  any user value
             "which holds the class name",
             hint="use a tagged msgspec.Struct, or rename the field",
         )
-    stored = {TYPE_FIELD: kind.__name__, **members}
+    stored = {TYPE_FIELD: kind.__name__, **members, **revision}
     if is_model(kind) and (unset := unset_fields(event, stored)):
         stored[UNSET_FIELD] = unset
     return stored
@@ -217,8 +250,11 @@ def _dump_model(model: Any) -> object:  # noqa: ANN401  pydantic is optional
 
 
 def _object_of(kind: type, value: dict[str, object]) -> object:
-    """Convert a stored object, and remove `UNSET_FIELD` from it."""
-    unset = value.pop(UNSET_FIELD, None)
+    """Convert a stored object of any revision. This may change `value`."""
+    unset, revision = value.pop(UNSET_FIELD, None), value.pop(REVISION_FIELD, 1)
+    is_old = revision != revision_of(kind)
+    if is_old:
+        value, unset = _upcast_object(kind, value, revision, unset)
     if not _is_tagged(kind):
         members = {name: member for name, member in value.items() if name != TYPE_FIELD}
     elif hasattr(kind, "__former_names__"):
@@ -230,8 +266,36 @@ def _object_of(kind: type, value: dict[str, object]) -> object:
         if unset is not None:
             restore_unset_fields(event, members, msgspec.convert(unset, dict[str, list[str]]))
     except Exception as error:  # the class's own validators run here, and may raise anything
-        raise DecodeError(f"a payload does not match the class {kind.__name__}: {error}") from error
+        if is_old:
+            raise DecodeError(
+                f"the upcasters' result for revision {revision} does not match the class {kind.__name__}: {error}",
+                hint="correct the upcasters; `exactlog journal read` shows the stored event",
+            ) from error
+        raise DecodeError(
+            f"a payload does not match the class {kind.__name__}: {error}",
+            hint=f"{UPCASTER_HINT}; `exactlog journal read` shows the stored event",
+        ) from error
+    check_nothing_renamed(event, value, is_upcast=is_old)
     return event
+
+
+def _upcast_object(
+    kind: type, value: dict[str, object], revision: object, unset: object
+) -> tuple[dict[str, object], object]:
+    """Return a stored object and its unset fields in the current revision. A field that an upcaster changes is set."""
+    tag_field, tag = _name_of(kind)
+    before = {name: member for name, member in value.items() if name != tag_field}
+    after = upcast(kind, before if unset is None else copy.deepcopy(before), revision)
+    if tag_field in after:
+        raise DecodeError(
+            f"an upcaster of {kind.__name__} returned the field {tag_field!r}, which holds the class name",
+            hint="an upcaster cannot change an event's class; declare __former_names__ to rename one",
+        )
+    if isinstance(unset, dict):
+        same = {name for name in before if name in after and after[name] == before[name]}
+        nested = {path: names for path, names in unset.items() if path[1:].partition("/")[0] in same}
+        unset = {**nested, "": [name for name in unset.get("", ()) if name in same]}
+    return {tag_field: tag, **after}, unset
 
 
 def _model_of(kind: Any, members: dict[str, object]) -> object:  # noqa: ANN401  pydantic is optional
