@@ -13,6 +13,7 @@ from exactlog.core.journal.keys import JournalKey
 from exactlog.core.journal.read_plan import ReadPath
 from exactlog.core.model.ids import TopicPartition
 from exactlog.core.record.batch_builder import NewRecord
+from exactlog.errors import UnsupportedError
 from exactlog.journal import NO_STREAM, Conflict, Envelope, ForkedJournalError, Journals, JournalSettings
 from exactlog.journal.stores.store_url import journal_store
 from exactlog.testing.journal_store_contract.action_script import ActionScript, apply, seq_nrs
@@ -320,3 +321,14 @@ async def test_producer_recovers_after_kafka_has_timed_out_its_transaction(log_u
         assert await producer.recover()
         async with producer.transaction():
             await producer.produce(topic, [NewRecord(b"next")], partition=0)
+
+
+async def test_erasure_on_apache_kafka_is_rejected_and_deletes_nothing(log_url, topic):
+    async with Journals.open(log_url) as journals:
+        journal = journals[topic, "a"]
+        await journal.append(["kept"])
+
+        with pytest.raises(UnsupportedError):
+            await journal.erase(allow_remnants=True)
+
+        assert await numbers(journal) == [1]

@@ -1,4 +1,4 @@
-"""Reading an event journal needs only the right to read its topic."""
+"""Reading an event journal needs only the right to read its topic, and erasing the right to delete records."""
 
 import pytest
 
@@ -30,3 +30,20 @@ def test_user_who_may_only_read_the_topic_reads_loads_and_subscribes():
             with pytest.raises(KafkaError):
                 journal.append([1])
             assert writers["orders", "a"].append([9]).offset == 1  # the reads wrote nothing
+
+
+def test_erasure_needs_the_right_to_delete_and_is_checked_before_the_purge():
+    with Broker(config=QUICK, security=Security(USERS, acls=True)) as broker, connected(broker) as client:
+        broker.create_topic("orders")
+        for operation in ("READ", "WRITE"):
+            client.add_acls(acl("alice", operation, "TOPIC", "orders"))
+        settings = ClientSettings(properties=broker.client_config("alice"))
+        with Journals.open_sync(f"kafka://{broker.bootstrap_servers}", client_settings=settings) as journals:
+            journal = journals["orders", "a"]
+            journal.append([5])
+            with pytest.raises(KafkaError, match="AUTHORIZATION"):
+                journal.erase()
+            assert journal.pointer() == 1
+
+            client.add_acls(acl("alice", "DELETE", "TOPIC", "orders"))
+            assert journal.erase() == 1

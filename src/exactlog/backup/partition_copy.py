@@ -24,9 +24,11 @@ from exactlog.core.deltalog.log_path import (
     CompactedName,
     SegmentFileKind,
     parse_delta_log_name,
+    parse_segment_file_name,
     print_checkpoint_name,
     print_commit_name,
 )
+from exactlog.core.deltalog.table_segments import is_redacted
 from exactlog.core.model.errors import DamageError
 from exactlog.core.model.ids import DeltaVersion
 from exactlog.storage.deltalog.files import DeltaLogFiles
@@ -85,6 +87,17 @@ class PartitionCopy:
                 extents[:] = takewhile(lambda extent: extent.object not in names, extents)
             self._runs = [run for run in self._runs if run.extent.object not in names]
             self._cut = self.extent = None
+
+    def has_erased_segment(self, cut: PartitionCut) -> bool:
+        """Return whether the copy still has a segment that an erasure has replaced, and that the cut does not need."""
+        redacted = {
+            parsed.base for name in cut.segments if is_redacted(name) and (parsed := parse_segment_file_name(name))
+        }
+        return bool(redacted) and any(
+            parsed.base in redacted and parsed.kind is SegmentFileKind.LOG
+            for name in self._files.keys() - cut.segments.keys() - set(cut.removed)
+            if (parsed := parse_segment_file_name(name))
+        )
 
     def extents(self) -> Iterator[Extent]:
         """Yield all known extents."""

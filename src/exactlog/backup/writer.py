@@ -143,6 +143,10 @@ class BackupWriter:
             self._forget_unusable(self._store.sizes(DATA))
         known = self._copies
         copies = self._copies = {_key(each): known.get(_key(each)) or PartitionCopy() for each in cut.partitions}
+        if any(copies[_key(each)].has_erased_segment(each) for each in cut.partitions):
+            # Any shared object may have a piece of that segment, and would keep it for as long as the rest is needed.
+            self._uploader.flush()
+            self._forget_unusable(self._store.sizes(DATA), forgets_shared=True)
         self._update_copies(cut, copies, progress)
         manifest = self._describe(cut, copies)
         newest = self.newest
@@ -245,10 +249,11 @@ class BackupWriter:
             _logger.error("%s; the catalog is uploaded again", error)
         return copies
 
-    def _forget_unusable(self, sizes: dict[str, int]) -> None:
+    def _forget_unusable(self, sizes: dict[str, int], *, forgets_shared: bool = False) -> None:
         copies = list((self._copies or {}).values())
         catalog = [] if self._stored_catalog is None else [self._stored_catalog[1]]
-        missing, sparse = find_unusable([*catalog, *(each for copy in copies for each in copy.extents())], sizes)
+        extents = [*catalog, *(each for copy in copies for each in copy.extents())]
+        missing, sparse = find_unusable(extents, sizes)
         if missing:
             _logger.error(
                 "%d objects of the backup at %s are missing or truncated, such as %s/%s; the next cut replaces them",
@@ -258,6 +263,8 @@ class BackupWriter:
                 min(missing),
             )
         unusable = missing | sparse
+        if forgets_shared:
+            unusable |= {each.object for each in extents if each.size != sizes.get(each.object)}
         for copy in copies:
             copy.forget_objects(unusable)
         if any(extent.object in unusable for extent in catalog):

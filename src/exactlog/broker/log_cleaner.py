@@ -6,8 +6,9 @@ The event loop then queues one version that swaps them in. Appends and reads con
 
 import asyncio
 import logging
-from collections.abc import Callable
+from collections.abc import AsyncIterator, Callable
 from concurrent.futures import ThreadPoolExecutor
+from contextlib import asynccontextmanager
 from functools import partial
 from typing import Final, TypeVar
 from weakref import WeakKeyDictionary
@@ -21,6 +22,7 @@ from exactlog.storage.fault_points import COMPACTION_AFTER_PUBLISH, COMPACTION_B
 from exactlog.storage.fs.atomic_write import SyncFailedError
 from exactlog.storage.maintenance.compaction import Compaction, CompactionRules, CompactionSource, compactable_segments
 from exactlog.storage.maintenance.pacing import AbandonedError, Pacer
+from exactlog.storage.maintenance.rewrite_pass import RewritePass
 from exactlog.storage.member_advice import correcting_advice
 from exactlog.storage.partition.partition_log import PartitionLog
 from exactlog.storage.partition.pending_versions import TableChange
@@ -87,6 +89,7 @@ class LogCleaner:
         self._thread = ThreadPoolExecutor(1, thread_name_prefix="exactlog-cleaner")
         self._running: asyncio.Task[None] | None = None
         self._is_stopped = False
+        self._turn = asyncio.Lock()
         metrics = services.metrics
         self._passes = metrics.counter("exactlog_compaction_passes_total", "Compaction passes that completed.")
         self._removed = metrics.counter("exactlog_compaction_records_removed_total", "Records removed by compaction.")
@@ -183,33 +186,43 @@ class LogCleaner:
     async def _compact(self, partition: PartitionLog, progress: _Progress, rules: CompactionRules) -> None:
         """Run passes until the segments that are compactable now have been covered."""
         last = _compactable(partition, rules)[-1]
-        pacer = Pacer(lambda: self._is_stopped or partition.failure is not None or self._is_disk_short())
-        compaction = Compaction(partition.files, partition.directory, rules, pause=pacer.pause)
         # A pass that only removes expired tombstones has no new keys, but it must still reach the last segment.
         start = max(min(progress.keys_offset, last.base_offset), partition.log_start_offset)
-        self.compacting = partition
-        try:
+        async with self.rewriting(partition) as pacer:
+            compaction = Compaction(partition.files, partition.directory, rules, pause=pacer.pause)
             while start < last.next_offset:
                 source = CompactionSource.of(partition.committed)
-                part = await self._on_thread(partition, partial(compaction.run_pass, source, start))
+                part = await self.on_thread(partition, partial(compaction.run_pass, source, start))
                 if part is None:
                     break
                 if part.change is not None:
-                    await self._publish(partition, compaction, part.change)
+                    await self.publish(
+                        partition, compaction, part.change, is_wanted=self._config_of(partition) is not None
+                    )
                 start = progress.keys_offset = progress.dirty_offset = part.end_offset
                 progress.horizon_ms = part.horizon_ms
                 self._passes.inc()
                 self._removed.inc(part.records_removed)
-        finally:
-            self.compacting = None
-            if not self._is_stopped:  # Also after an error, because retention may be what frees a full disk.
-                self._on_compacted(partition)
 
-    async def _publish(self, partition: PartitionLog, compaction: Compaction, change: TableChange) -> None:
+    @asynccontextmanager
+    async def rewriting(self, partition: PartitionLog) -> AsyncIterator[Pacer]:
+        """Reserve the thread for passes over one partition, and keep retention away from it. Erasure uses this too."""
+        async with self._turn:
+            self.compacting = partition
+            try:
+                yield Pacer(lambda: self._is_stopped or partition.failure is not None or self._is_disk_short())
+            finally:
+                self.compacting = None
+                if not self._is_stopped:  # Also after an error, because retention may be what frees a full disk.
+                    self._on_compacted(partition)
+
+    async def publish(
+        self, partition: PartitionLog, written: RewritePass, change: TableChange, *, is_wanted: bool = True
+    ) -> None:
         """Swap in the segments of a pass, or delete them and raise `AbandonedError`."""
         COMPACTION_BEFORE_PUBLISH.reach()
         before = partition.committed.rewrite_count
-        if self._config_of(partition) is not None and partition.replace_segments(change):
+        if is_wanted and partition.replace_segments(change):
             await await_callback(partition.when_published)
             # After an error, the version may be durable and waiting for a retry. Its files must then stay.
             while partition.is_pending(change) and partition.failure is None:  # noqa: ASYNC110  a stall is rare
@@ -218,10 +231,11 @@ class LogCleaner:
             COMPACTION_AFTER_PUBLISH.reach()
             return
         if partition.failure is None:  # Otherwise the outcome is unknown, and recovery decides.
-            await self._on_thread(partition, compaction.discard)
+            await self.on_thread(partition, written.discard)
         raise AbandonedError
 
-    async def _on_thread(self, partition: PartitionLog, work: Callable[[], T]) -> T:
+    async def on_thread(self, partition: PartitionLog, work: Callable[[], T]) -> T:
+        """Run blocking work that uses a partition's directory, within `rewriting`."""
         partition.is_being_rewritten = True
         try:
             return await asyncio.get_running_loop().run_in_executor(self._thread, work)

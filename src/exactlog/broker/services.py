@@ -10,6 +10,7 @@ from msgspec.structs import force_setattr
 from exactlog.broker.backups import Backups
 from exactlog.broker.coordinator.groups import GroupCoordinator
 from exactlog.broker.coordinator.transactions import TransactionCoordinator
+from exactlog.broker.erasures import Erasures
 from exactlog.broker.producer_ids import ProducerIds
 from exactlog.broker.running_config import RunningConfig
 from exactlog.broker.security.access import AccessControl
@@ -171,6 +172,8 @@ class BrokerServices(Struct, frozen=True, kw_only=True):
     """None on a single node."""
     backups: Backups | None = None
     """None without `backup.url`, and on a follower."""
+    erasures: Erasures | None = None
+    """None on a follower."""
     first_sequences: FirstSequences = field(default_factory=FirstSequences)
     long_work: LongWork = field(default_factory=LongWork)
     new_topic_id: Callable[[], UUID] = random_topic_id

@@ -368,6 +368,17 @@ class Admin(Protocol):
                 policy is only `compact`.
         """
 
+    async def check_erasure(self, topic_partition: TopicPartition) -> bool:
+        """Return whether `erase` would leave no copy in the brokers' files. It does in a cluster's replication logs.
+
+        Raises:
+            UnsupportedError: the broker cannot erase.
+            KafkaError: the client may not delete the topic's records, or the topic is compacted.
+        """
+
+    async def erase(self, topic_partition: TopicPartition, offset: int) -> int:
+        """Execute the event journal erasure at an offset, however long that takes. Return the records rewritten."""
+
 
 class GroupAdmin(Protocol):
     """Administration of consumer groups."""

@@ -19,6 +19,7 @@ if TYPE_CHECKING:
     from exactlog.client.transactions import OutcomeUnknownError
     from exactlog.core.journal.append_outcome import Appended
     from exactlog.core.journal.conflict import Conflict
+    from exactlog.core.journal.erasure import Erased
     from exactlog.core.journal.errors import (
         CursorMismatch,
         EventIdReused,
@@ -65,6 +66,7 @@ __all__ = [
     "CursorMismatch",
     "DriverMissingError",
     "Envelope",
+    "Erased",
     "EventCodec",
     "EventIdReused",
     "EventRecord",
@@ -110,6 +112,7 @@ __getattr__ = lazy_exports(
         "exactlog.client.transactions": ["OutcomeUnknownError"],
         "exactlog.core.journal.append_outcome": ["Appended"],
         "exactlog.core.journal.conflict": ["Conflict"],
+        "exactlog.core.journal.erasure": ["Erased"],
         "exactlog.core.journal.errors": [
             "EventIdReused",
             "Fenced",

@@ -29,6 +29,7 @@ class BlockingJournal(BlockingWrapper[Journal]):
     pointer = blocking_method(Journal.pointer)
     delete = blocking_method(Journal.delete)
     purge = blocking_method(Journal.purge)
+    erase = blocking_method(Journal.erase)
     mark = blocking_method(Journal.mark)
     snapshot = blocking_method(Journal.snapshot)
     latest_snapshot = blocking_method(Journal.latest_snapshot)
@@ -117,9 +118,12 @@ class BlockingJournals(BlockingWrapper[OpenJournals]):
         types: Collection[type] = (),
         tags: Collection[str] = (),
         follow: bool = True,
+        erasures: bool = False,
     ) -> Iterator[SubscribedEvent]:
         """See `Journals.subscribe`."""
-        events = self.original.subscribe(topic, from_position, after=after, types=types, tags=tags, follow=follow)
+        events = self.original.subscribe(
+            topic, from_position, after=after, types=types, tags=tags, follow=follow, erasures=erasures
+        )
         return self.loop.iterate(events, items_at_a_time=1 if follow else ITEMS_AT_A_TIME)
 
 

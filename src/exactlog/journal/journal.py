@@ -45,6 +45,7 @@ from exactlog.journal.entity import (
     folded_to,
     load_entity,
 )
+from exactlog.journal.erasure import erase
 from exactlog.journal.event_record import (
     Envelope,
     EventRecord,
@@ -330,6 +331,29 @@ class Journal:
                     raise Conflict(self.key, expected=expected, actual=None if before is None else before.seq_nr)
             self._seen_seq_nr = None
             return record.place
+
+    async def erase(self, *, to: int | None = None, allow_remnants: bool = False) -> int:
+        """Purge the journal, and remove its events from the files of the broker and of the store. This is irreversible.
+
+        Events that were deleted or purged earlier are removed too. After any failure, call it again.
+
+        Args:
+            to: delete and erase only the events up to this number, and those of earlier incarnations.
+            allow_remnants: erase even if a cluster's replication logs or the store's database keep copies for a while.
+
+        Returns:
+            The number of appends that were rewritten in the log. It is 0 if there were none left.
+
+        Raises:
+            UnsupportedError: the broker cannot erase, or remnants would stay. Nothing was changed.
+            NotFoundError: the topic does not exist.
+        """
+        check_text(self.key.id, what="a journal id", bytes_max=NAME_BYTES_MAX)
+        to = None if to is None else check_seq_nr(to, what="the number to erase to")
+        count = await erase(self.key, self._parts, to, allow_remnants=allow_remnants)
+        if to is None:
+            self._seen_seq_nr = None
+        return count
 
     async def mark(self, mark_id: str) -> LogPosition:
         """Write a mark with this id and return its position. A mark does not change the journal."""

@@ -100,7 +100,7 @@ async def _matches_rows(store: JournalStore, head: HeadRow, record: ActionRecord
     if record.offset == head.offset and numbers.last > head.seq_nr:
         return False
     logged = {row.seq_nr: row.event for row in rows_of(record)}
-    rows = [row async for row in store.rows(record.key, head, numbers)]
+    rows = [row async for row in store.rows(record.key, head, numbers) if row.seq_nr > record.action.erased_to]
     return all(logged.get(row.seq_nr) == row.event for row in rows if row.place.offset == record.offset)
 
 

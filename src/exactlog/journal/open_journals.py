@@ -163,11 +163,12 @@ class OpenJournals:
         types: Collection[type] = (),
         tags: Collection[str] = (),
         follow: bool = True,
+        erasures: bool = False,
     ) -> AsyncIterator[SubscribedEvent]:
         """Yield the events of all journals of a single-partition topic, in log order.
 
         Events that were purged before the subscription started are left out, as are appends whose expectation failed.
-        Events removed by `Journal.delete` are still delivered.
+        Events removed by `Journal.delete` are still delivered, unless they were erased.
 
         Args:
             topic: a topic with one partition.
@@ -176,6 +177,7 @@ class OpenJournals:
             types: deliver only events of these classes, which must be listed in `events`. Empty means all.
             tags: deliver only events with one of these tags. Empty means all.
             follow: wait for new events at the end of the topic.
+            erasures: also deliver an `Erased` event for each purge and erasure, whatever `types` and `tags` are.
 
         Raises:
             JournalInputError: the topic has several partitions, or the position is invalid or not in this topic.
@@ -183,7 +185,9 @@ class OpenJournals:
             HeadLost: records that the subscription needs were deleted.
             UnreadableEventError: a selected event does not match its class. The error's `cursor` resumes after it.
         """
-        subscription = Subscription(self.parts, topic, from_position=from_position, after=after, types=types, tags=tags)
+        subscription = Subscription(
+            self.parts, topic, from_position=from_position, after=after, types=types, tags=tags, erasures=erasures
+        )
         async for event in subscription.events(is_followed=follow):
             yield event
 

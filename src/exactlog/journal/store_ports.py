@@ -250,6 +250,14 @@ class RisingSettings(Protocol):
         """Set a setting to a positive number, unless it has a higher one."""
 
 
+@runtime_checkable
+class ScrubbableStore(Protocol):
+    """Optional part of a store. Without it, `Journal.erase` needs `allow_remnants`."""
+
+    async def scrub(self) -> None:
+        """Return only when no file of the store has any byte of a row that was deleted before the call."""
+
+
 class JournalStore(EventualJournal, ReplicatedJournal, SnapshotStore, Protocol):
     """A complete store. Entering the context opens it and migrates its schema, and leaving closes it."""
 

@@ -11,6 +11,7 @@ from msgspec import Struct
 
 from exactlog.client.ports import Client, IsolationLevel, LogTruncatedError
 from exactlog.core.journal.actions import ActionRecord, Append
+from exactlog.core.journal.erasure import Erased, erased_by
 from exactlog.core.journal.errors import CursorMismatch, HeadLost, JournalInputError, UnreadableEventError
 from exactlog.core.journal.event_journal_format import decode_action
 from exactlog.core.journal.event_rows import rows_of
@@ -75,7 +76,9 @@ class Subscription:
         after: str | None,
         types: Collection[type],
         tags: Collection[str],
+        erasures: bool = False,
     ) -> None:
+        self._reports_erasures = erasures
         self._parts = parts
         self._topic = check_topic(topic)
         self._topic_partition = TopicPartition(topic, 0)
@@ -161,7 +164,14 @@ class Subscription:
         self, client: Client, history: PartitionHistory, end: int, *, is_followed: bool
     ) -> AsyncIterator[SubscribedEvent]:
         topic_partition = self._topic_partition
-        states = SubscriptionStates(self._parts, client, topic_partition, end=end, intact_from=history.intact_from)
+        states = SubscriptionStates(
+            self._parts,
+            client,
+            topic_partition,
+            end=end,
+            intact_from=history.intact_from,
+            erasures=self._reports_erasures,
+        )
         records = client.consume(
             {topic_partition: Offset(max(history.start_offset, min(self._from_position, end)))},
             ends=None if is_followed else {topic_partition: Offset(end)},
@@ -184,10 +194,14 @@ class Subscription:
                         known = epoch if history.epochs and epoch >= 0 else None
                         position = ReadPosition(record.offset, history.topic_id, known, stable_end=stable_end)
                         origin, origin_of = print_origin(position), (epoch, stable_end)
-                    for event in self._wanted_events(action, first, origin):
+                    for event in self.wanted_events(action, first, origin):
                         yield event
 
-    def _wanted_events(self, append: ActionRecord, first_seq_nr: int, origin: str) -> Iterator[SubscribedEvent]:
+    def wanted_events(self, append: ActionRecord, first_seq_nr: int, origin: str) -> Iterator[SubscribedEvent]:
+        """Yield the events to deliver for an action for which `SubscriptionStates.apply` returned a number."""
+        if (erased := erased_by(append)) is not None:
+            yield _erasure_event(append, erased, origin)
+            return
         if append.offset == self._from_position:
             first_seq_nr = max(first_seq_nr, self._after_seq_nr + 1)
         for row in rows_of(append):
@@ -226,6 +240,19 @@ def _check_types(types: object, codec: EventCodec) -> tuple[type, ...]:
                 )
             checked.append(kind)
     return tuple(checked)
+
+
+def _erasure_event(action: ActionRecord, erased: Erased, origin: str) -> SubscribedEvent:
+    record = EventRecord(
+        seq_nr=0,
+        event=erased,
+        timestamp=action.timestamp_ms,
+        partition=action.place.partition,
+        offset=action.offset,
+        origin=action.action.origin,
+        version=action.action.version,
+    )
+    return SubscribedEvent(action.offset, action.key.id, record, f"{action.offset + 1}:0{origin}")
 
 
 def _cursor_after(append: ActionRecord, seq_nr: int) -> str:

@@ -19,6 +19,7 @@ from typing import Final, NamedTuple
 from exactlog.client.ports import Client, IsolationLevel
 from exactlog.core.journal.action_fold import apply_action
 from exactlog.core.journal.actions import ActionRecord, Append, Delete, Purge
+from exactlog.core.journal.erasure import erased_by
 from exactlog.core.journal.event_journal_format import decode_action
 from exactlog.core.journal.rows import HeadRow
 from exactlog.core.journal.state import JournalState, next_free_seq_nr
@@ -57,11 +58,20 @@ class SubscriptionStates:
         topic_partition: the topic's only partition.
         end: the end of the topic when the subscription started. Purges before it hide the events that they removed.
         intact_from: the first offset from which the topic has all its records. A replay is possible only if it is 0.
+        erasures: whether purges and erasures are delivered too.
     """
 
     def __init__(
-        self, parts: Parts, client: Client, topic_partition: TopicPartition, *, end: int, intact_from: int = 0
+        self,
+        parts: Parts,
+        client: Client,
+        topic_partition: TopicPartition,
+        *,
+        end: int,
+        intact_from: int = 0,
+        erasures: bool = False,
     ) -> None:
+        self._reports_erasures = erasures
         self._parts = parts
         self._client = client
         self._topic_partition = topic_partition
@@ -76,7 +86,15 @@ class SubscriptionStates:
         self._deleted_to: dict[str, int] = {}  # likewise
 
     async def apply(self, record: ActionRecord) -> int | None:
-        """Apply the next action. For an append that is to be delivered, return its first new sequence number."""
+        """Apply the next action. For an append that is to be delivered, return its first new sequence number.
+
+        For a purge or an erasure that is to be delivered, return 0.
+        """
+        is_reported = self._reports_erasures and erased_by(record) is not None and await self._takes_effect(record)
+        first_seq_nr = await self._apply(record)
+        return 0 if is_reported else first_seq_nr
+
+    async def _apply(self, record: ActionRecord) -> int | None:
         key_id, action = record.key.id, record.action
         if not self._is_replayed and key_id not in self._states:
             if not isinstance(action, Append) or self._is_purged(record):
@@ -89,6 +107,21 @@ class SubscriptionStates:
             await self._replay(record.offset)
         before = _apply(self._states, record)
         return None if self._is_purged(record) else _first_seq_nr(record, before)
+
+    async def _takes_effect(self, record: ActionRecord) -> bool:
+        """Return whether the next action, a delete or a purge, meets its expectation."""
+        assert isinstance(record.action, Delete | Purge)
+        if record.action.expect.is_any:
+            return True
+        if not self._is_replayed and record.key.id not in self._states:
+            if self._intact_from:  # a replay is impossible, but the journal's current state may decide
+                now = (await self._parts.views.load(record.key)).state
+                if now is None:  # if this action failed, a later purge makes the subscriber forget as much
+                    return True
+                if now.record_id is not None and now.record_id == record.action.expect.record_id:
+                    return isinstance(record.action, Delete)
+            await self._replay(record.offset)
+        return record.action.expect.holds(self._states.get(record.key.id))
 
     def _is_purged(self, record: ActionRecord) -> bool:
         return record.offset < self._purged_at.get(record.key.id, 0)

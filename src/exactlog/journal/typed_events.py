@@ -161,7 +161,7 @@ class TypedEvents:
 
 def check_no_nested_revision(codec: EventCodec, event: object) -> None:
     """Raise `DecodeError` if an event's fields have a class with a revision, because its upcasters would never run."""
-    kind = type(event)
+    kind: type = type(event)
     if isinstance(codec, TypedEvents) and (nested := revised_class_within(kind)) is not None:
         raise DecodeError(
             f"{nested.__name__} has a __revision__ but is part of {kind.__name__}, and only the revision of a whole "

@@ -105,6 +105,12 @@ class Durability:
 
         timers.set(cleaner, _CLEANUP_INTERVAL_MS, tick)
 
+    async def flush_commit_journal(self) -> bool:
+        """Delete the commit journal's copy of everything that is committed. Return whether that succeeded."""
+        if self._opening is not None:
+            await asyncio.wait([self._opening])
+        return not self.redone.files and (self._cleaner is None or await self._cleaner.flush())
+
     async def finish(self) -> None:
         """Sync all journaled writes to their final files. Call this after the last write."""
         if self._opening is not None:

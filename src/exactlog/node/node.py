@@ -21,6 +21,7 @@ from exactlog.broker.coordinator.transaction_export import TransactionExport
 from exactlog.broker.coordinator.transactions import TransactionCoordinator
 from exactlog.broker.dispatch import Dispatcher
 from exactlog.broker.faults.response_faults import ResponseFaults
+from exactlog.broker.log_eraser import LogEraser
 from exactlog.broker.maintenance import TopicMaintenance
 from exactlog.broker.producer_ids import ProducerIds
 from exactlog.broker.running_config import RunningConfig
@@ -371,6 +372,12 @@ class _Parts:
         )
         self.export = self._make_export()
         self.backup = self._make_backup(backup_store, leader_epoch)
+        self.eraser = LogEraser(
+            lambda: self.upkeep.cleaner,
+            self.durability.flush_commit_journal,
+            node.clock,
+            on_sync_failed=node.on_sync_failed,
+        )
         self.services = self._assemble_services(leader_epoch)
         self.dispatcher = Dispatcher(self.services, node.faults, node.handlers)
         handler = node.frame_handler(self.dispatcher)
@@ -385,7 +392,7 @@ class _Parts:
         self.scheduler.bound_uncommitted(
             UNCOMMITTED_BYTES_PER_BROKER_MAX, pause=self.server.pause_reading, resume=self.server.resume_reading
         )
-        self.upkeep = TopicMaintenance(self.services, on_sync_failed=node.on_sync_failed)
+        self.upkeep: TopicMaintenance = TopicMaintenance(self.services, on_sync_failed=node.on_sync_failed)
         if not node.is_follower:
             self._schedule_maintenance()
 
@@ -536,6 +543,7 @@ class _Parts:
             authorizer=self.access.authorizer or node.authorizer,
             cluster=node.membership,
             backups=self.backup,
+            erasures=None if node.is_follower else self.eraser,
         )
 
     def _every(self, interval_ms: int, work: Callable[[], None]) -> None:
@@ -584,6 +592,7 @@ class _Parts:
         if self.backup is not None:
             self.backup.stop()
         self.timers.stop()
+        self.eraser.stop()
         self.upkeep.stop()
         self.scheduler.stop()
         self.durability.close()

@@ -4,6 +4,8 @@ Permanently advances the log start offset. Offset -1 means the high watermark, a
 changes nothing. The response returns the new log start offset after its delta version is published. As in Kafka, the
 last entry wins if a partition is listed twice.
 
+A partition with exactlog's field `erasure_offset` keeps its log start, and has an event journal's erasure executed.
+
 Errors: UNKNOWN_TOPIC_OR_PARTITION, TOPIC_AUTHORIZATION_FAILED, INVALID_TOPIC_EXCEPTION (internal topic),
 OFFSET_OUT_OF_RANGE (above the high watermark, or negative), POLICY_VIOLATION (the cleanup policy is only `compact`),
 KAFKA_STORAGE_ERROR, LEADER_NOT_AVAILABLE.
@@ -12,6 +14,7 @@ KAFKA_STORAGE_ERROR, LEADER_NOT_AVAILABLE.
 from collections import defaultdict
 from collections.abc import Coroutine
 
+from exactlog.broker.handling.erasure_requests import erasure_status
 from exactlog.broker.request_context import RequestContext
 from exactlog.broker.topics.partition_lookup import closed_partitions, find_partition, open_partitions
 from exactlog.core.model.authorization import Operation, ResourceType
@@ -19,10 +22,12 @@ from exactlog.core.model.error_code import ErrorCode
 from exactlog.core.model.ids import TopicPartition
 from exactlog.core.model.topic_name import is_internal
 from exactlog.core.protocol.messages.delete_records import (
+    NO_ERASURE,
     DeleteRecordsPartitionResult,
     DeleteRecordsRequest,
     DeleteRecordsResponse,
     DeleteRecordsTopicResult,
+    ErasureStatus,
 )
 from exactlog.storage.partition.partition_log import PartitionLog
 
@@ -32,21 +37,23 @@ INVALID_LOW_WATERMARK = -1
 def handle(request: DeleteRecordsRequest, context: RequestContext) -> Coroutine[None, None, None] | None:
     deletion = _Deletion(request, context)
     closed = closed_partitions(context.broker.topics, deletion.offsets)
-    if closed:
+    if closed or deletion.erasures:
         return _handle_when_open(deletion, closed)
     deletion.execute()
     return None
 
 
 async def _handle_when_open(deletion: "_Deletion", closed: list[TopicPartition]) -> None:
-    await open_partitions(deletion.context.broker.topics, closed)
+    if closed:
+        await open_partitions(deletion.context.broker.topics, closed)
     deletion.execute()
+    await deletion.erase()
 
 
 class _Deletion:
     """A request in progress. It responds when all partitions have a result."""
 
-    __slots__ = ("_results", "context", "offsets")
+    __slots__ = ("_results", "_timeout_ms", "context", "erasures", "offsets")
 
     def __init__(self, request: DeleteRecordsRequest, context: RequestContext) -> None:
         self.context = context
@@ -55,6 +62,13 @@ class _Deletion:
             for topic in request.topics
             for part in topic.partitions
         }
+        self.erasures = {
+            TopicPartition(topic.name, part.partition_index): part.erasure_offset
+            for topic in request.topics
+            for part in topic.partitions
+            if part.erasure_offset != NO_ERASURE
+        }
+        self._timeout_ms = request.timeout_ms
         self._results: dict[TopicPartition, DeleteRecordsPartitionResult] = {}
 
     def execute(self) -> None:
@@ -62,11 +76,24 @@ class _Deletion:
         if not self.offsets:
             self._respond()
         for topic_partition, offset in self.offsets.items():
+            if topic_partition in self.erasures:
+                continue
             found = self._find(topic_partition)
             if isinstance(found, ErrorCode):
                 self._put(topic_partition, INVALID_LOW_WATERMARK, found)
             else:
                 self._move(topic_partition, found, offset)
+
+    async def erase(self) -> None:
+        """Check, start or await each partition's erasure."""
+        for topic_partition, offset in self.erasures.items():
+            found = self._find(topic_partition)
+            if isinstance(found, ErrorCode):
+                self._put(topic_partition, INVALID_LOW_WATERMARK, found)
+            else:
+                timeout_ms = self._timeout_ms // len(self.erasures)
+                error_code, status = await erasure_status(self.context.broker, found, offset, timeout_ms=timeout_ms)
+                self._put(topic_partition, found.log_start_offset, error_code, status)
 
     def _find(self, topic_partition: TopicPartition) -> PartitionLog | ErrorCode:
         topics = self.context.broker.topics
@@ -92,10 +119,19 @@ class _Deletion:
 
         partition.when_published(when_published)
 
-    def _put(self, topic_partition: TopicPartition, low_watermark: int, error_code: ErrorCode) -> None:
+    def _put(
+        self,
+        topic_partition: TopicPartition,
+        low_watermark: int,
+        error_code: ErrorCode,
+        erasure: ErasureStatus | None = None,
+    ) -> None:
         """Store one partition's result, and respond if it was the last."""
         self._results[topic_partition] = DeleteRecordsPartitionResult(
-            partition_index=topic_partition.partition, low_watermark=low_watermark, error_code=error_code
+            partition_index=topic_partition.partition,
+            low_watermark=low_watermark,
+            error_code=error_code,
+            erasure=erasure,
         )
         if len(self._results) == len(self.offsets):
             self._respond()

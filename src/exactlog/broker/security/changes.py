@@ -22,7 +22,7 @@ from exactlog.core.protocol.messages.create_partitions import CreatePartitionsRe
 from exactlog.core.protocol.messages.create_topics import CreateTopicsRequest, CreateTopicsResponse
 from exactlog.core.protocol.messages.delete_acls import DeleteAclsRequest, DeleteAclsResponse
 from exactlog.core.protocol.messages.delete_groups import DeleteGroupsRequest, DeleteGroupsResponse
-from exactlog.core.protocol.messages.delete_records import DeleteRecordsRequest, DeleteRecordsResponse
+from exactlog.core.protocol.messages.delete_records import NO_ERASURE, DeleteRecordsRequest, DeleteRecordsResponse
 from exactlog.core.protocol.messages.delete_topics import DeleteTopicsRequest, DeleteTopicsResponse
 from exactlog.core.protocol.messages.init_producer_id import InitProducerIdRequest, InitProducerIdResponse
 from exactlog.core.protocol.messages.offset_commit import OffsetCommitRequest, OffsetCommitResponse
@@ -86,9 +86,12 @@ def _alter_configs(request: Any, response: Any) -> Iterator[Change]:  # noqa: AN
 def _delete_records(request: DeleteRecordsRequest, response: DeleteRecordsResponse | None) -> Iterator[Change]:
     codes = _partition_codes(response.topics if response else ())
     for topic in request.topics:
-        offsets = {each.partition_index: each.offset for each in topic.partitions}
+        offsets = {each.partition_index: each.offset for each in topic.partitions if each.erasure_offset == NO_ERASURE}
         for code, found in _by_code(topic.name, offsets, codes):
             yield Change("delete-records", _TOPIC, topic.name, code, {"before": found})
+        erasures = {each.partition_index: each.erasure_offset for each in topic.partitions if each.erasure_offset >= 0}
+        for code, found in _by_code(topic.name, erasures, codes):
+            yield Change("erase-records", _TOPIC, topic.name, code, {"before": found})
 
 
 def _delete_groups(request: DeleteGroupsRequest, response: DeleteGroupsResponse | None) -> Iterator[Change]:

@@ -274,6 +274,26 @@ def purge(settings: Settings, /, *, topic: str, key_id: str, store: str, expect:
 @_topic
 @_id
 @store_option
+@click.option("--to", type=int, help="Last sequence number to erase. Default: the whole journal.")
+@click.option(
+    "--allow-remnants", is_flag=True, help="Erase even if a cluster or the store's database keeps copies for a while."
+)
+@_yes
+@click.pass_obj
+def erase(
+    settings: Settings, /, *, topic: str, key_id: str, store: str, to: int | None, allow_remnants: bool, yes: bool
+) -> None:
+    """Delete a journal's events, and remove them from the files of the broker and the store."""
+    what = "all events" if to is None else f"the events up to {to}"
+    _check_yes(yes=yes, what=f"this erases {what} of journal {topic}/{key_id}")
+    count = _run(settings, store, lambda journals: journals[topic, key_id].erase(to=to, allow_remnants=allow_remnants))
+    write_object({"rewritten_appends": count}, output=settings.output_of_list())
+
+
+@journal.command()
+@_topic
+@_id
+@store_option
 @click.option(
     "--take", "is_taken", is_flag=True, help="Save a snapshot. The state is read from standard input as JSON."
 )

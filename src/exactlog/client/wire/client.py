@@ -16,6 +16,7 @@ from exactlog.client.wire.connection import BrokerConnection
 from exactlog.client.wire.consumer import WireConsumer
 from exactlog.client.wire.coordinators import Coordinated, Coordinators
 from exactlog.client.wire.direct_writer import WireDirectWriter
+from exactlog.client.wire.erasure import WireErasure
 from exactlog.client.wire.group_admin import WireGroupAdmin
 from exactlog.client.wire.group_consumer import WireGroupConsumer
 from exactlog.client.wire.group_membership import GroupMembership
@@ -58,6 +59,8 @@ class WireClient:
         self.known_leader_epoch = self._cluster.leader_epoch
         self.check_topic_ids_with = self._cluster.check_topic_ids_with
         self.delete_records = admin.delete_records
+        erasure = WireErasure(self._cluster, settings)
+        self.check_erasure, self.erase = erasure.check_erasure, erasure.erase
         group_admin = WireGroupAdmin(self._cluster, self._coordinators, settings)
         self.list_groups = group_admin.list_groups
         self.describe_group = group_admin.describe_group

@@ -3,16 +3,22 @@
 Compaction replaces sealed segments with smaller ones through `remove` and `add` operations that cover the same offsets
 in one version. Offsets do not change, so the rest of the table state is unaffected. A rewritten segment is sealed even
 if it is the last one, so the next append starts a new segment.
+
+Erasure rewrites segments in the same way, but keeps every record. Readers must not take that for a compaction, so such
+a segment has a generation from a range of its own.
 """
 
 from collections.abc import Sequence
+from typing import Final
 
 import msgspec
 
 from exactlog.core.deltalog.commit_format import Operation
-from exactlog.core.deltalog.log_path import SegmentFileKind, parse_segment_file_name
-from exactlog.core.model.errors import DamageError
+from exactlog.core.deltalog.log_path import SegmentFileKind, parse_segment_file_name, print_segment_file_name
+from exactlog.core.model.errors import DamageError, InvariantError
 from exactlog.core.model.ids import Offset
+
+_REDACTED_GENERATIONS: Final = range(1_000_000_001, 2_000_000_000)
 
 
 class TableSegment(msgspec.Struct, frozen=True, kw_only=True, gc=False):
@@ -32,14 +38,38 @@ class TableSegment(msgspec.Struct, frozen=True, kw_only=True, gc=False):
 
 
 def is_rewritten(segment_name: str) -> bool:
-    """Return whether compaction produced the segment, in which case its offsets may have gaps."""
+    """Return whether compaction or erasure produced the segment. Its offsets may then have gaps."""
     parsed = parse_segment_file_name(segment_name)
     return parsed is not None and parsed.generation > 0
 
 
+def is_compacted(segment_name: str) -> bool:
+    """Return whether compaction may have removed records from the segment."""
+    parsed = parse_segment_file_name(segment_name)
+    return parsed is not None and parsed.generation > 0 and parsed.generation not in _REDACTED_GENERATIONS
+
+
+def is_redacted(segment_name: str) -> bool:
+    """Return whether erasure has rewritten the segment, and compaction never has."""
+    return is_rewritten(segment_name) and not is_compacted(segment_name)
+
+
+def next_generation(segment_name: str, *, keeps_records: bool = False) -> str:
+    """Return the name of the segment that replaces this one. Its generation is always higher."""
+    parsed = parse_segment_file_name(segment_name)
+    if parsed is None:
+        raise InvariantError(f"{segment_name!r} is not the name of a segment")
+    generation = parsed.generation + 1
+    if keeps_records and not parsed.generation:
+        generation = _REDACTED_GENERATIONS.start
+    elif not keeps_records and generation in _REDACTED_GENERATIONS:
+        generation = _REDACTED_GENERATIONS.stop
+    return print_segment_file_name(parsed.base, generation=generation)
+
+
 def last_rewritten(segments: Sequence[TableSegment]) -> TableSegment | None:
     """Return the last segment that compaction produced, if any."""
-    return next((segment for segment in reversed(segments) if is_rewritten(segment.name)), None)
+    return next((segment for segment in reversed(segments) if is_compacted(segment.name)), None)
 
 
 def find_intact_start(segments: Sequence[TableSegment], log_start_offset: int) -> int:

@@ -28,6 +28,7 @@ class Append(Struct, frozen=True, kw_only=True):
         header_data: the writer's metadata, as JSON text.
         headers: the record headers, without the action header.
         event_ids: the writer's id for each event, or empty.
+        erased_to: the events up to this number have been erased from the record. 0 if none has.
     """
 
     range: SeqRange
@@ -39,6 +40,7 @@ class Append(Struct, frozen=True, kw_only=True):
     headers: Mapping[str, str] = NO_HEADERS
     event_ids: tuple[str, ...] = ()
     expect: Expectation = ANY
+    erased_to: int = 0
 
 
 class Mark(Struct, frozen=True, kw_only=True):
@@ -50,20 +52,25 @@ class Mark(Struct, frozen=True, kw_only=True):
 
 
 class Delete(Struct, frozen=True, kw_only=True):
-    """Deletes the events up to number `to` that precede it in the log. Later events are kept."""
+    """Deletes the events up to number `to` that precede it in the log. Later events are kept.
+
+    `erase` marks it as an erasure (see `erasure.py`).
+    """
 
     to: int
     origin: str | None = None
     version: str | None = None
     expect: Expectation = ANY
+    erase: bool = False
 
 
 class Purge(Struct, frozen=True, kw_only=True):
-    """Removes the whole journal. The next append starts a new incarnation."""
+    """Removes the whole journal. The next append starts a new incarnation. `erase` is as for `Delete`."""
 
     origin: str | None = None
     version: str | None = None
     expect: Expectation = ANY
+    erase: bool = False
 
 
 Action: TypeAlias = Append | Mark | Delete | Purge

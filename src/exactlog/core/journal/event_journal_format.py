@@ -9,18 +9,18 @@
 The action header is an object with one field. `?` marks an optional field.
 
     {"append": {"range": {"from": 1, "to": 3}, "origin"?, "version"?, "payloadType": "binary"|"json",
-                "metadata": {"data"?}, "eventIds"?: [...], "expect"?}}
+                "metadata": {"data"?}, "eventIds"?: [...], "expect"?, "erasedTo"?: 2}}
     {"mark":   {"id": "...", "origin"?, "version"?}}
-    {"delete": {"to": 3, "origin"?, "version"?, "expect"?}}
-    {"purge":  {"origin"?, "version"?, "expect"?}}
+    {"delete": {"to": 3, "origin"?, "version"?, "expect"?, "erase"?: true}}
+    {"purge":  {"origin"?, "version"?, "expect"?, "erase"?: true}}
 
     "expect" is {"exists"?: bool, "seqNr"?: 3, "recordId"?: "uuid"}
 
 A store's `metadata` column is `{"header": {"data"?}, "payload": {"expireAfter"?, "data"?}}`. Older rows hold only the
 header's `{"data"?}`.
 
-This is kafka-journal's layout plus `eventIds` and `expect`, which kafka-journal ignores. Absent fields are omitted,
-never written as null.
+This is kafka-journal's layout plus `eventIds`, `expect`, `erasedTo` and `erase`, which kafka-journal ignores. Absent
+fields are omitted, never written as null.
 """
 
 from collections.abc import Mapping
@@ -70,6 +70,7 @@ class _Append(msgspec.Struct, frozen=True, omit_defaults=True, kw_only=True, ren
     metadata: _Data | None = None
     event_ids: tuple[str, ...] | None = None
     expect: _Expect | None = None
+    erased_to: int = 0
 
 
 class _Mark(msgspec.Struct, frozen=True, omit_defaults=True):
@@ -83,12 +84,14 @@ class _Delete(msgspec.Struct, frozen=True, omit_defaults=True):
     origin: str | None = None
     version: str | None = None
     expect: _Expect | None = None
+    erase: bool = False
 
 
 class _Purge(msgspec.Struct, frozen=True, omit_defaults=True):
     origin: str | None = None
     version: str | None = None
     expect: _Expect | None = None
+    erase: bool = False
 
 
 class _ActionHeader(msgspec.Struct, frozen=True, omit_defaults=True):
@@ -170,14 +173,16 @@ def encode_action_header(action: Action) -> bytes:
                 metadata=_Data(raw_data(action.header_data)),
                 event_ids=action.event_ids or None,
                 expect=_encoded(action.expect),
+                erased_to=action.erased_to,
             )
             return _encode(_ActionHeader(append=append))
         case Mark():
             return _encode(_ActionHeader(mark=_Mark(action.id, origin, version)))
         case Delete():
-            return _encode(_ActionHeader(delete=_Delete(action.to, origin, version, _encoded(action.expect))))
+            delete = _Delete(action.to, origin, version, _encoded(action.expect), action.erase)
+            return _encode(_ActionHeader(delete=delete))
         case Purge():
-            return _encode(_ActionHeader(purge=_Purge(origin, version, _encoded(action.expect))))
+            return _encode(_ActionHeader(purge=_Purge(origin, version, _encoded(action.expect), action.erase)))
 
 
 def decode_action_header(header: bytes, *, payload: bytes | None, headers: Headers = ()) -> Action | None:
@@ -196,9 +201,9 @@ def decode_action_header(header: bytes, *, payload: bytes | None, headers: Heade
         return Mark(id=mark.id, origin=mark.origin, version=mark.version)
     if delete := decoded.delete:
         expect = _decoded(delete.expect)
-        return Delete(to=delete.to, origin=delete.origin, version=delete.version, expect=expect)
+        return Delete(to=delete.to, origin=delete.origin, version=delete.version, expect=expect, erase=delete.erase)
     if purge := decoded.purge:
-        return Purge(origin=purge.origin, version=purge.version, expect=_decoded(purge.expect))
+        return Purge(origin=purge.origin, version=purge.version, expect=_decoded(purge.expect), erase=purge.erase)
     return None
 
 
@@ -215,6 +220,7 @@ def _append(append: _Append, payload: bytes, headers: Headers) -> Append:
         headers=_own_headers(headers),
         event_ids=append.event_ids or (),
         expect=_decoded(append.expect),
+        erased_to=append.erased_to,
     )
 
 

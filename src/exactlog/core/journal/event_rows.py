@@ -34,7 +34,7 @@ def payload_of(record: ActionRecord) -> AppendPayload:
 def rows_of(
     record: ActionRecord, payload: AppendPayload | None = None, *, record_id: UUID | None = None
 ) -> tuple[EventRow, ...]:
-    """Return the rows of an append. Pass `payload` if it is already decoded.
+    """Return the rows of an append, except for erased events. Pass `payload` if it is already decoded.
 
     Raises:
         DecodeError: see `payload_of`.
@@ -52,12 +52,13 @@ def rows_of(
         headers=append.headers,
         record_id=record_id,
     )
-    if len(payload.events) == 1 and not append.event_ids:
+    if len(payload.events) == 1 and not append.event_ids and not append.erased_to:
         return (template,)
     event_ids = append.event_ids or (None,) * len(payload.events)
     return tuple(
         replace(template, event=event, event_id=event_id)
         for event, event_id in zip(payload.events, event_ids, strict=True)
+        if event.seq_nr > append.erased_to
     )
 
 

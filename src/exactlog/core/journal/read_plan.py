@@ -22,7 +22,7 @@ from msgspec.structs import replace
 from exactlog.core.journal import state as states
 from exactlog.core.journal.action_fold import apply_action
 from exactlog.core.journal.actions import ActionRecord, Append
-from exactlog.core.journal.errors import HeadLost, Repartitioned, Retriable
+from exactlog.core.journal.errors import HeadLost, JournalDeleted, Repartitioned, Retriable
 from exactlog.core.journal.event_rows import rows_of
 from exactlog.core.journal.events import EventRow
 from exactlog.core.journal.head_summary import HeadSummary
@@ -230,6 +230,7 @@ class LogReader:
 
         Raises:
             DecodeError: the action adds wanted events and its value is malformed.
+            JournalDeleted: they have been erased since the plan was made.
         """
         if not self._offset < record.offset < self._offsets.end:
             return
@@ -243,6 +244,10 @@ class LogReader:
         if self._state.record_id != self._incarnation or not is_wanted:
             return
         next_free_seq_nr = max(states.next_free_seq_nr(before), self._next_seq_nr)
+        if next_free_seq_nr <= append.erased_to:
+            raise JournalDeleted(
+                f"journal {record.key}: events were erased while they were being read", hint="read the journal again"
+            )
         for row in rows_of(record):
             if next_free_seq_nr <= row.seq_nr <= self._wanted.last:
                 self._next_seq_nr = row.seq_nr + 1

@@ -5,6 +5,7 @@ mode, so other processes can read it concurrently and take turns writing. Partit
 one commit and one sync.
 """
 
+import asyncio
 import sqlite3
 from pathlib import Path
 from typing import Final, Self
@@ -17,6 +18,7 @@ from exactlog.journal.stores.event_journal_store_format import STORE_ID_SETTING
 from exactlog.journal.stores.sql_store import SqlJournalStore
 from exactlog.journal.stores.sqlite_connection import SqliteConnection
 from exactlog.journal.stores.sqlite_schema import migrate_schema, schema_version
+from exactlog.journal.stores.sqlite_scrub import scrub_file
 from exactlog.journal.stores.sqlite_thread import SqliteThread
 
 BUSY_MS_MAX: Final = 10_000
@@ -40,6 +42,8 @@ class SqliteJournalStore(SqlJournalStore):
         self._path = Path(path).absolute()
         self._busy_ms_max = busy_ms_max
         self._threads: tuple[SqliteThread, SqliteThread] | None = None
+        self._scrubbing = asyncio.Lock()
+        self._scrubs_requested = self._scrubs_done = 0
 
     async def __aenter__(self) -> Self:
         """Open the file and migrate its tables.
@@ -77,6 +81,16 @@ class SqliteJournalStore(SqlJournalStore):
             self._threads = None
             await reader.close()
             await writer.close()
+
+    async def scrub(self) -> None:
+        """See `ScrubbableStore`. Concurrent calls share a rebuild of the file."""
+        self._scrubs_requested += 1
+        number = self._scrubs_requested
+        async with self._scrubbing:
+            if self._scrubs_done < number:
+                requested = self._scrubs_requested
+                await scrub_file(str(self._path), self._open_for_writing)
+                self._scrubs_done = requested
 
     def _open_for_writing(self) -> sqlite3.Connection:
         location = str(self._path)

@@ -1,6 +1,7 @@
 """Finds the segments of an earlier version that compaction has since replaced.
 
 Without compaction, a table only grows and drops its oldest segments whole, so the current segments serve every version.
+That includes those that erasure has rewritten, so no version shows erased content.
 Replaced segment files are kept for as long as removed ones are. Once they are deleted, reading a version that needs
 them is an error, never a short read.
 """
@@ -10,7 +11,7 @@ import os
 from collections.abc import Sequence
 
 from exactlog.core.deltalog.checkpoint_format import SegmentEntry
-from exactlog.core.deltalog.table_segments import TableSegment, is_rewritten
+from exactlog.core.deltalog.table_segments import TableSegment, is_compacted
 from exactlog.core.deltalog.table_state import TableSnapshot, TableState
 from exactlog.core.model.errors import DamageError, VersionExpiredError
 from exactlog.core.model.ids import NO_TIMESTAMP, DeltaVersion
@@ -45,7 +46,7 @@ class PastSegments:
             DamageError: a delta commit is corrupt.
             FileNotFoundError: a segment is missing for another reason.
         """
-        if version == snapshot.version or not any(is_rewritten(entry.name) for entry in snapshot.segments):
+        if version == snapshot.version or not any(is_compacted(entry.name) for entry in snapshot.segments):
             return segments, snapshot.segments
         if self._last is None or self._last[:2] != (version, snapshot.version):
             self._last = version, snapshot.version, self._find(version, snapshot, segments)

@@ -58,7 +58,7 @@ class CommitJournalCleaner:
         self._carried: dict[int, dict[str, int]] = {}
         """For each ended file and partition, the last sequence number that has been carried over."""
         self._began_ms: int | None = None
-        self._running: asyncio.Task[None] | None = None
+        self._running: asyncio.Task[bool] | None = None
         self._is_finishing = False
         """Set at shutdown, so that `poll` starts no second cleanup concurrently with `finish`.
 
@@ -85,6 +85,15 @@ class CommitJournalCleaner:
             self._began_ms = now_ms
         return self._engine.is_file_full or now_ms - self._began_ms >= FILE_AGE_MS_MAX
 
+    async def flush(self) -> bool:
+        """End the current file and delete all ended ones now. Return whether that succeeded."""
+        while self._running is not None and not self._running.done():
+            await asyncio.wait([self._running])
+        if self._is_finishing:
+            return False
+        running = self._running = asyncio.ensure_future(self._clean(ends_file=True))
+        return await asyncio.shield(running)
+
     async def finish(self) -> None:
         """Delete all files at shutdown, after syncing their data in the partitions. No round may be in flight."""
         self._is_finishing = True
@@ -92,9 +101,10 @@ class CommitJournalCleaner:
             await asyncio.wait([self._running])
         await self._clean(ends_file=True)
 
-    async def _clean(self, *, ends_file: bool) -> None:
+    async def _clean(self, *, ends_file: bool) -> bool:
+        """Return whether every ended file is deleted."""
         if self._has_failed:
-            return
+            return False
         try:
             if ends_file:
                 await self._end_file()
@@ -104,6 +114,9 @@ class CommitJournalCleaner:
             self._on_sync_failed(f"the commit journal: {error}")
         except (OSError, DecodeError, DamageError) as error:  # Nothing is lost, and the next `poll` retries.
             _logger.error("cannot delete a commit journal file, will retry: %s", error)
+        else:
+            return not self._ended
+        return False
 
     async def _end_file(self) -> None:
         ended = await self._scheduler.between_rounds(self._engine.end_file)

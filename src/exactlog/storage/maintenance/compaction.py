@@ -13,15 +13,12 @@ really ends at its recorded end offset.
 
 import logging
 from collections.abc import Iterator, Sequence
-from contextlib import suppress
 from typing import Final, Self
 
-import crc32c
 from msgspec import Struct
 from msgspec.structs import replace
 
 from exactlog.core.config.topic_configs import TopicConfig
-from exactlog.core.deltalog.log_path import parse_segment_file_name, print_segment_file_name
 from exactlog.core.log.aborted_index_format import AbortedTransaction
 from exactlog.core.log.compaction import (
     AbortedRanges,
@@ -32,28 +29,25 @@ from exactlog.core.log.compaction import (
     last_of_producers,
 )
 from exactlog.core.log.producer_state import ProducerEntry
-from exactlog.core.model.errors import DamageError, DecodeError, InvariantError
+from exactlog.core.model.errors import DecodeError, InvariantError
 from exactlog.core.model.ids import Offset
 from exactlog.core.model.limits import COMPACTION_KEYS_MAX
-from exactlog.core.record.batch_format import DELETE_HORIZON_BIT, BatchHeader, crc_is_valid
+from exactlog.core.record.batch_format import DELETE_HORIZON_BIT, BatchHeader
 from exactlog.core.record.batch_rewriting import empty_batch, filler_batch, is_filler, keep_records
 from exactlog.core.record.control_record_format import decode_marker_batch
 from exactlog.core.record.record_format import open_records
 from exactlog.core.record.record_scan import RecordCursor
-from exactlog.storage.fault_points import COMPACTION_AFTER_WRITE
-from exactlog.storage.fs.atomic_write import sync_data, sync_names
 from exactlog.storage.maintenance.pacing import Pause, no_pause
+from exactlog.storage.maintenance.rewrite_pass import RewritePass
 from exactlog.storage.maintenance.segment_rewriter import SegmentPiece
 from exactlog.storage.partition.committed_log import CommittedLog
-from exactlog.storage.partition.pending_versions import Rewriting, TableChange
-from exactlog.storage.segments.aborted_transactions import find_aborted, rebuild_aborted
-from exactlog.storage.segments.batch_scan import walk_batches
+from exactlog.storage.partition.pending_versions import TableChange
+from exactlog.storage.segments.aborted_transactions import find_aborted
 from exactlog.storage.segments.segment import Segment, SegmentFiles
 
 _logger = logging.getLogger(__name__)
 
 _RELATIVE_OFFSET_MAX: Final = 2**31 - 1  # the largest relative offset in an index row
-_INDEXED_BYTES_PER_WRITE: Final = 32 * 1024 * 1024  # keeps the writes of index rows small too
 
 
 class CompactionRules(Struct, frozen=True, kw_only=True):
@@ -143,7 +137,7 @@ def compactable_segments(
     return found
 
 
-class Compaction:
+class Compaction(RewritePass):
     """Compacts one partition in passes. Its methods block.
 
     They raise `DamageError` for corrupt data and `OSError` for I/O errors. In both cases they first try to delete the
@@ -157,12 +151,8 @@ class Compaction:
     """
 
     def __init__(self, files: SegmentFiles, directory: str, rules: CompactionRules, *, pause: Pause = no_pause) -> None:
-        self._filesystem = files.filesystem
-        self._files = files
-        self._directory = directory
+        super().__init__(files, directory, pause=pause)
         self._rules = rules
-        self._pause = pause
-        self._new_names: list[str] = []
         self._horizon_ms: int | None = None
 
     def run_pass(self, source: CompactionSource, start_offset: int) -> CompactedPart | None:
@@ -181,12 +171,6 @@ class Compaction:
         except BaseException:
             self.discard()
             raise
-
-    def discard(self) -> None:
-        """Delete the files of the last pass, because its commit was not published."""
-        for name in self._new_names:
-            with suppress(OSError):
-                self._files.remove(self._directory, name)
 
     def _run_pass(
         self,
@@ -244,31 +228,14 @@ class Compaction:
                     return keys
         return keys
 
-    def _read_batch(self, segment: Segment, position: int, header: BatchHeader) -> bytes:
-        batch = segment.read_batch(position, header)
-        if not crc_is_valid(batch):
-            raise DamageError(
-                f"{segment.path}: the batch at byte {position} does not match its checksum",
-                hint="run `exactlog log verify` for details; this pass changed nothing",
-            )
-        return batch
-
     def _read_records(self, segment: Segment, position: int, header: BatchHeader) -> RecordCursor:
         return open_records(self._read_batch(segment, position, header), header)
-
-    def _undecodable(self, segment: Segment, position: int, error: DecodeError) -> DamageError:
-        return DamageError(
-            f"{segment.path}: the batch at byte {position} cannot be read: {error}",
-            hint="run `exactlog log verify --deep` for details; this pass changed nothing",
-        )
 
     # --- filtering batches ----------------------------------------------------------------------------------------
 
     def _compact_segment(self, segment: Segment, batch_filter: BatchFilter) -> SegmentPiece:
         """Filter one segment. A copy is created only when the first batch changes."""
-        name = _next_generation(segment)
-        self._new_names.append(name)
-        piece = SegmentPiece(self._filesystem, segment, f"{self._directory}/{name}", self._pause)
+        piece = self._new_piece(segment)
         for position, header in segment.headers_from(0):
             self._pause()
             is_last = position + header.size_bytes == segment.size
@@ -331,65 +298,3 @@ class Compaction:
             size += piece.size_within
         if group:
             yield group
-
-    def _finish(
-        self, segments: Sequence[Segment], groups: Sequence[Sequence[SegmentPiece]], *, has_aborted: bool
-    ) -> TableChange:
-        """Make the new segments and their indexes durable, and return the change to commit."""
-        crc, rewritten = 0, list[Rewriting]()
-        for group in groups:
-            segment, crc = self._make_segment(group, crc)
-            rewritten.append(Rewriting([piece.source.in_table() for piece in group], segment))
-        change = TableChange(rewritten=rewritten, data_crc=crc)
-        new = [rewriting.added for rewriting in rewritten]
-        if has_aborted:
-            rebuild_aborted(change.applied_to(segments), new, pause=self._pause)
-        for segment in new:
-            for rows in segment.take_new_rows(is_last=True):
-                rows.is_synced = True  # Otherwise a fetch after a power cut would have to scan the whole segment.
-                rows.write(self._filesystem)
-            segment.drop_memory()
-        sync_names(self._filesystem, self._directory)
-        return change
-
-    def _make_segment(self, group: Sequence[SegmentPiece], crc: int) -> tuple[Segment, int]:
-        """Build one segment from a group of pieces. Return it with the running CRC-32C of the pass."""
-        first, last = group[0].source, group[-1].source
-        if len(group) > 1:
-            self._join(group)
-        COMPACTION_AFTER_WRITE.reach()
-        segment = self._files.named(self._directory, _next_generation(first), base_offset=first.base_offset)
-        file = self._filesystem.open(segment.path)
-        sync_data(file)
-        indexed_size = 0
-        for found in walk_batches(file, 0, file.size()):
-            self._pause()
-            segment.on_appended((found.header,), found.position)
-            crc = crc32c.crc32c(found.content, crc)
-            if segment.size - indexed_size >= _INDEXED_BYTES_PER_WRITE:
-                indexed_size = segment.size
-                for rows in segment.take_new_rows():
-                    rows.write(self._filesystem)
-        if segment.size != file.size() or segment.next_offset != last.next_offset:
-            raise InvariantError(
-                f"{segment.path}: the rewritten segment has {segment.size} bytes up to offset {segment.next_offset}, "
-                "which does not match its source"
-            )
-        return segment, crc
-
-    def _join(self, group: Sequence[SegmentPiece]) -> None:
-        """Append the other pieces to the copy of the first one, and delete their own copies."""
-        appender = group[0].continue_at(group[0].size_within)
-        for piece in group[1:]:
-            self._pause()
-            appender.copy(piece.open(), piece.size if piece is group[-1] else piece.size_within)
-            if piece.is_changed:
-                self._filesystem.remove(piece.path)
-        appender.flush()
-
-
-def _next_generation(segment: Segment) -> str:
-    parsed = parse_segment_file_name(segment.name)
-    if parsed is None:
-        raise InvariantError(f"{segment.name!r} is not the name of a segment")
-    return print_segment_file_name(parsed.base, generation=parsed.generation + 1)

@@ -10,7 +10,7 @@ from collections.abc import Callable, Sequence
 from msgspec import Struct
 
 from exactlog.core.deltalog.commit_format import DecodedCommit
-from exactlog.core.deltalog.table_segments import find_intact_start
+from exactlog.core.deltalog.table_segments import find_intact_start, is_compacted
 from exactlog.core.deltalog.table_state import TableState
 from exactlog.core.log.aborted_index_format import AbortedTransaction
 from exactlog.core.log.producer_state import KnownProducers, ProducerStates
@@ -220,7 +220,8 @@ class CommittedLog:
 
     def _change_segments(self, change: TableChange, *, now_ms: int) -> None:
         leaving = [*change.removed, *(segment for each in change.rewritten for segment in each.removed)]
-        intact_start = max([self.table.log_start_offset, *(each.added.next_offset for each in change.rewritten)])
+        compacted_ends = (each.added.next_offset for each in change.rewritten if is_compacted(each.added.name))
+        intact_start = max([self.table.log_start_offset, *compacted_ends])
         self._removed.add(RemovedSegments(self.table.version, now_ms, [each.name for each in leaving], intact_start))
         self.segments = change.applied_to(self.segments)
         self.rewrite_count += bool(change.rewritten)
@@ -327,7 +328,7 @@ class CommittedLog:
         """The first version that is not in a full pack, and the offset below which the original records are deleted."""
         return self._checkpointer.first_unpacked, self._removed.gone_offset
 
-    def sweep_removed(self, *, now_ms: int, delay_ms: int, is_idle: bool) -> bool:
+    def sweep_removed(self, *, now_ms: int, delay_ms: int | None, is_idle: bool) -> bool:
         """Delete the files of removed segments once `delay_ms` has passed and two checkpoints no longer need them.
 
         Call it periodically. If `is_idle` is set (all committed data is published), it writes a missing checkpoint. It

@@ -369,12 +369,16 @@ class PartitionLog:
         start = find_retained_start(self._changes.segments_after(self.segments), retention, now_ms=now_ms)
         return start is not None and self.move_log_start(start) is NO_ERROR
 
-    def sweep_removed(self, *, now_ms: int) -> bool:
-        """Delete the files of removed segments once that is safe. Return whether that creates a version."""
+    def sweep_removed(self, *, now_ms: int, is_urgent: bool = False) -> bool:
+        """Delete the files of removed segments once that is safe. Return whether that creates a version.
+
+        `is_urgent` skips `file.delete.delay.ms`.
+        """
         if self.failure is not None or not self.committed.has_removed_files:
             return False
-        settings, is_idle = self.settings, not (self._versions or self._publication.versions or self._is_busy)
-        if not self.committed.sweep_removed(now_ms=now_ms, delay_ms=settings.file_delete_delay_ms, is_idle=is_idle):
+        is_idle = not (self._versions or self._publication.versions or self._is_busy)
+        delay_ms = None if is_urgent else self.settings.file_delete_delay_ms
+        if not self.committed.sweep_removed(now_ms=now_ms, delay_ms=delay_ms, is_idle=is_idle):
             return False
         # An otherwise empty version allows another checkpoint.
         self.change(TableChange(metadata=self._changes.metadata))

@@ -88,9 +88,9 @@ class RemovedFiles:
         """Return the queued segments that a later version removed."""
         return [name for removed in self._waiting if removed.version > version for name in removed.names]
 
-    def due(self, *, now_ms: int, delay_ms: int) -> int | None:
+    def due(self, *, now_ms: int, delay_ms: int | None) -> int | None:
         """Return the version that removed the oldest queued segments, or None if their delay has not passed."""
-        if self._waiting and now_ms - self._waiting[0].removed_ms >= delay_ms:
+        if self._waiting and (delay_ms is None or now_ms - self._waiting[0].removed_ms >= delay_ms):
             return self._waiting[0].version
         return None
 

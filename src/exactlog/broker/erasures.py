@@ -1,0 +1,19 @@
+"""What the request handlers know about erasure. `log_eraser.py` implements it."""
+
+from typing import Protocol
+
+from exactlog.storage.partition.partition_log import PartitionLog
+
+
+class Erasures(Protocol):
+    """Removes erased event journal records from the data directory."""
+
+    async def outcome(self, partition: PartitionLog, offset: int, *, wait_s: float) -> int | None:
+        """Start executing the erasure at an offset, unless that is in progress, and wait briefly for its end.
+
+        Returns:
+            The number of records that it changed, or None while it is still running.
+
+        Raises:
+            KafkaError: it failed. The next call starts it again.
+        """

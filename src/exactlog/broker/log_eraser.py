@@ -1,0 +1,205 @@
+"""Executes erasures, until no file of the data directory has the erased content.
+
+1. Rewrite the segments that hold it, and publish the version that swaps them in.
+2. Delete the commit journal's files, which have a copy of recent writes.
+3. Delete the replaced segments, without waiting for `file.delete.delay.ms`.
+
+Each step may be repeated, and the broker stores no progress. After a crash, the client's next request does the rest.
+"""
+
+import asyncio
+import logging
+from collections.abc import Awaitable, Callable
+from functools import partial
+from typing import Final
+
+from exactlog.broker.log_cleaner import LogCleaner
+from exactlog.core.deltalog.log_path import parse_segment_file_name
+from exactlog.core.journal.erasure import Erasure
+from exactlog.core.model.clock import Clock
+from exactlog.core.model.error_code import ErrorCode
+from exactlog.core.model.errors import DamageError, DecodeError, KafkaError
+from exactlog.core.record.record_format import decode_records
+from exactlog.storage.fs.atomic_write import SyncFailedError
+from exactlog.storage.maintenance.compaction import CompactionSource
+from exactlog.storage.maintenance.pacing import AbandonedError
+from exactlog.storage.maintenance.redaction import Redaction
+from exactlog.storage.partition.partition_log import PartitionLog
+from exactlog.storage.partition.waiters import await_callback
+
+_logger = logging.getLogger(__name__)
+
+ERASURES_MAX: Final = 10_000
+"""The limit for erasures that are running or whose outcome has not been requested yet."""
+WAIT_S_MAX: Final = 30.0
+"""How long an erasure waits for each thing that it cannot hurry, such as an open transaction."""
+_POLL_S: Final = 0.01
+
+
+class LogEraser:
+    """Implements `Erasures`. Concurrent erasures in one partition share a pass. Used only on the event loop.
+
+    Args:
+        cleaner: returns the log cleaner, whose thread does the rewriting.
+        flush_commit_journal: deletes the commit journal's files, and returns whether that succeeded.
+        on_sync_failed: called with the reason when a sync fails.
+    """
+
+    def __init__(
+        self,
+        cleaner: Callable[[], LogCleaner],
+        flush_commit_journal: Callable[[], Awaitable[bool]],
+        clock: Clock,
+        *,
+        on_sync_failed: Callable[[str], None],
+    ) -> None:
+        self._cleaner = cleaner
+        self._flush_commit_journal = flush_commit_journal
+        self._clock = clock
+        self._on_sync_failed = on_sync_failed
+        self._tasks: dict[tuple[PartitionLog, int], asyncio.Task[int | KafkaError]] = {}
+        self._waiting: dict[PartitionLog, list[Erasure]] = {}
+        self._counts: dict[Erasure, int | KafkaError] = {}
+        self._turn = asyncio.Lock()
+
+    async def outcome(self, partition: PartitionLog, offset: int, *, wait_s: float) -> int | None:
+        """See `Erasures`."""
+        task = self._tasks.get((partition, offset))
+        if task is None:
+            if len(self._tasks) >= ERASURES_MAX:
+                self._tasks = {key: each for key, each in self._tasks.items() if not each.done()}
+            if len(self._tasks) >= ERASURES_MAX:
+                raise KafkaError(ErrorCode.REQUEST_TIMED_OUT, f"{ERASURES_MAX} other erasures are running")
+            task = self._tasks[partition, offset] = asyncio.ensure_future(self._execute(partition, offset))
+        await asyncio.wait([task], timeout=wait_s)
+        if not task.done():
+            return None
+        self._tasks.pop((partition, offset), None)
+        outcome = KafkaError(ErrorCode.REQUEST_TIMED_OUT, "the broker stopped") if task.cancelled() else task.result()
+        if isinstance(outcome, KafkaError):
+            raise outcome
+        return outcome
+
+    def stop(self) -> None:
+        """Cancel the running erasures."""
+        for task in self._tasks.values():
+            task.cancel()
+
+    async def _execute(self, partition: PartitionLog, offset: int) -> int | KafkaError:
+        try:
+            erasure = await _read_erasure(partition, offset)
+        except (DecodeError, DamageError, OSError) as error:
+            return _failure(error)
+        self._waiting.setdefault(partition, []).append(erasure)
+        async with self._turn:
+            if erasure not in self._counts:
+                erasures = self._waiting.pop(partition)
+                try:
+                    self._counts |= await self._erase(partition, erasures)
+                except Exception as error:  # noqa: BLE001  every erasure of the pass reports it
+                    if isinstance(error, SyncFailedError):
+                        self._on_sync_failed(f"{partition.topic_partition}: {error}")
+                    failure = _failure(error)
+                    _logger.error("%s: an erasure failed: %s", partition.topic_partition, failure)
+                    self._counts |= dict.fromkeys(erasures, failure)
+        return self._counts.pop(erasure)
+
+    async def _erase(self, partition: PartitionLog, erasures: list[Erasure]) -> dict[Erasure, int]:
+        # A reader learns of the erasure before it meets a rewritten record only if the action is visible to it.
+        end_offset = max(erasure.end_offset for erasure in erasures)
+        await _wait_until(partition, lambda: partition.last_stable_offset > end_offset, "an open transaction to end")
+        cleaner = self._cleaner()
+        async with cleaner.rewriting(partition) as pacer:
+            redaction = Redaction(partition.files, partition.directory, erasures, pause=pacer.pause)
+            segments = CompactionSource.of(partition.committed).segments
+            last_base = await cleaner.on_thread(partition, partial(redaction.scan, segments))
+            if last_base is not None:
+                await _seal(partition, last_base)
+                segments = CompactionSource.of(partition.committed).segments
+                change = await cleaner.on_thread(partition, partial(redaction.rewrite, segments))
+                if change is not None:
+                    await cleaner.publish(partition, redaction, change)
+        if not await self._flush_commit_journal() or partition.storage_error is not None:
+            raise OSError("the commit journal's files cannot be deleted; the broker's log has the cause")
+        await self._delete_replaced(partition)
+        return redaction.counts
+
+    async def _delete_replaced(self, partition: PartitionLog) -> None:
+        """Delete the files of all removed segments, including those that retention or an earlier attempt has left."""
+
+        def is_swept() -> bool:
+            if partition.sweep_removed(now_ms=self._clock.now_ms(), is_urgent=True):
+                partition.when_published(lambda _: None)
+            return not partition.committed.has_removed_files
+
+        await _wait_until(partition, is_swept, "the checkpoints that replace the old segments")
+        kept, end_offset = {segment.name for segment in partition.segments}, partition.high_watermark
+        oldest = {parsed.base: parsed.generation for parsed in map(parse_segment_file_name, kept) if parsed}
+        await partition.background.wait()
+        # The background work only logs a failure.
+        for name in await asyncio.to_thread(partition.files.filesystem.list_names, partition.directory):
+            parsed = parse_segment_file_name(name)
+            if (
+                parsed
+                and parsed.base < end_offset
+                and parsed.generation < oldest.get(parsed.base, parsed.generation + 1)
+            ):
+                raise OSError(f"cannot delete {partition.directory}/{name}; correct the cause and restart the broker")
+
+
+async def _read_erasure(partition: PartitionLog, offset: int) -> Erasure:
+    if not partition.log_start_offset <= offset < partition.high_watermark:
+        raise DecodeError(f"{partition.topic_partition} has no record at offset {offset}")
+    end_offset = partition.high_watermark
+    batch = bytes(partition.committed.read(offset, end_offset=end_offset, bytes_max=1, at_least_one_batch=True))
+
+    def decode() -> Erasure:
+        for record in decode_records(batch):
+            if record.offset == offset:
+                return Erasure(partition.topic_partition, record)
+        raise DecodeError(f"{partition.topic_partition} has no record at offset {offset}")
+
+    return await asyncio.to_thread(decode)
+
+
+async def _seal(partition: PartitionLog, base_offset: int) -> None:
+    """Wait until the segments up to the one at `base_offset` receive no more appends and have no open transaction."""
+    if partition.upgrade_format():  # In format 1, the last segment cannot be rewritten.
+        await await_callback(partition.when_published)
+
+    def is_sealed() -> bool:
+        if any(each.base_offset <= base_offset for each in partition.segments[partition.committed.sealed_count :]):
+            partition.roll()
+            return False
+        ends = (each.next_offset for each in partition.segments if each.base_offset <= base_offset)
+        return partition.has_current_format and max(ends, default=0) <= partition.last_stable_offset
+
+    await _wait_until(partition, is_sealed, "an open transaction to end")
+    await await_callback(partition.when_published)
+
+
+async def _wait_until(partition: PartitionLog, is_done: Callable[[], bool], what: str) -> None:
+    deadline = asyncio.get_running_loop().time() + WAIT_S_MAX
+    while not is_done():
+        if partition.failure is not None:
+            raise OSError(partition.failure)
+        if asyncio.get_running_loop().time() > deadline:
+            raise KafkaError(ErrorCode.REQUEST_TIMED_OUT, f"the broker waited {WAIT_S_MAX:.0f} s for {what}")
+        await asyncio.sleep(_POLL_S)
+
+
+def _failure(error: Exception) -> KafkaError:
+    match error:
+        case KafkaError():
+            return error
+        case DamageError():
+            return KafkaError(ErrorCode.UNKNOWN_SERVER_ERROR, f"{error}; {error.hint}")
+        case DecodeError():
+            return KafkaError(ErrorCode.INVALID_REQUEST, str(error))
+        case AbandonedError():
+            return KafkaError(ErrorCode.KAFKA_STORAGE_ERROR, "the partition changed, or a disk is nearly full")
+        case OSError() | SyncFailedError():
+            return KafkaError(ErrorCode.KAFKA_STORAGE_ERROR, str(error))
+        case _:
+            _logger.error("an erasure failed with an internal error", exc_info=error)
+            return KafkaError(ErrorCode.UNKNOWN_SERVER_ERROR, f"internal error: {error!r}")

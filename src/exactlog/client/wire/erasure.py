@@ -1,0 +1,71 @@
+"""Requests the erasure of event journal records, with exactlog's tagged fields of DeleteRecords."""
+
+from collections.abc import Sequence
+from typing import Final
+
+from exactlog.client.ports import ClientSettings
+from exactlog.client.wire.cluster import Cluster
+from exactlog.client.wire.connection import BrokerConnection
+from exactlog.client.wire.leaders import ask_leaders
+from exactlog.client.wire.rejections import rejection, single_result
+from exactlog.core.model.authorization import Operation
+from exactlog.core.model.errors import KafkaError, UnsupportedError
+from exactlog.core.model.ids import TopicPartition
+from exactlog.core.protocol.api_keys import ApiKey
+from exactlog.core.protocol.messages.delete_records import (
+    CHECK_ERASURE,
+    STILL_RUNNING,
+    DeleteRecordsPartition,
+    DeleteRecordsRequest,
+    DeleteRecordsResponse,
+    DeleteRecordsTopic,
+    ErasureStatus,
+)
+from exactlog.core.security.needs import on_topic
+
+_TAGS_SINCE: Final = 2
+
+
+class WireErasure:
+    """Implements the erasure methods of `Admin`."""
+
+    def __init__(self, cluster: Cluster, settings: ClientSettings) -> None:
+        self._cluster = cluster
+        self._settings = settings
+
+    async def check_erasure(self, topic_partition: TopicPartition) -> bool:
+        """See `Admin`."""
+        return not (await self._status(topic_partition, CHECK_ERASURE)).is_cluster
+
+    async def erase(self, topic_partition: TopicPartition, offset: int) -> int:
+        """See `Admin`."""
+        while (count := (await self._status(topic_partition, offset)).record_count) == STILL_RUNNING:
+            pass  # the broker has waited before it responded
+        return count
+
+    async def _status(self, topic_partition: TopicPartition, erasure_offset: int) -> ErasureStatus:
+        what, found = f"erase records of {topic_partition}", dict[TopicPartition, ErasureStatus]()
+        # A broker that skips the tagged field deletes the records below offset 0, which are none.
+        wanted = DeleteRecordsPartition(partition_index=topic_partition.partition, erasure_offset=erasure_offset)
+        topics = (DeleteRecordsTopic(name=topic_partition.topic, partitions=(wanted,)),)
+        request = DeleteRecordsRequest(topics=topics, timeout_ms=self._settings.request_timeout_ms // 2)
+
+        async def query(connection: BrokerConnection, _: Sequence[TopicPartition]) -> list[KafkaError]:
+            version = connection.versions.pick(ApiKey.DELETE_RECORDS, at_least=_TAGS_SINCE)
+            response = await connection.request(request, DeleteRecordsResponse, version=version)
+            result = single_result(single_result(response.topics, what).partitions, what)
+            if result.error_code:
+                self._cluster.forget(topic_partition.topic)
+                detail = None if result.erasure is None else result.erasure.error_message
+                needs = [on_topic(Operation.DELETE, topic_partition.topic)]
+                return [rejection(result.error_code, what, detail, needs=needs)]
+            if result.erasure is None:
+                raise UnsupportedError(
+                    f"cannot {what}: the broker cannot rewrite its log, which only a current exactlog broker does",
+                    hint="on Apache Kafka, purge the journal and let the topic's retention delete its records",
+                )
+            found[topic_partition] = result.erasure
+            return []
+
+        await ask_leaders(self._cluster, what, [topic_partition], found, query, settings=self._settings)
+        return found[topic_partition]
