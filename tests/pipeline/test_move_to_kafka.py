@@ -1,4 +1,4 @@
-"""A consumer group moves with its topic from a cluster to Apache Kafka, as docs/cluster.md describes."""
+"""A consumer group moves with its topic from a cluster to Apache Kafka, as docs/move-to-kafka.md describes."""
 
 import uuid
 from contextlib import closing

@@ -7,7 +7,7 @@ from exactlog.storage.fs.atomic_write import SyncFailedError
 
 LOST_STATE_HINT: Final = (
     "If etcd has lost its data, keep the members' directories: stop the members, and run `exactlog cluster "
-    "force-leader` on the last leader's. See docs/cluster.md."
+    "force-leader` on the last leader's. See docs/cluster-recovery.md."
 )
 
 

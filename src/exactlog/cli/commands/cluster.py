@@ -199,7 +199,7 @@ def status(settings: Settings, /, *, etcd: _Etcd | None, name: str) -> None:
         time.sleep(_STATUS_POLL_S)
     _write(report, settings, is_live=True)
     if report.problem is not None:
-        hint = "Start the members that are down, and read their logs. docs/cluster.md lists the failures."
+        hint = "Start the members that are down, and read their logs. docs/cluster-recovery.md lists the failures."
         raise UnavailableError(f"the cluster cannot serve: {report.problem}", hint=hint)
 
 

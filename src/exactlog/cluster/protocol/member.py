@@ -65,7 +65,7 @@ def check_membership(cluster: ClusterState, member: MemberFile, root: str) -> No
             f"data directory {root} belongs to another cluster than the one that etcd has as {member.cluster_name!r}",
             hint="Check cluster.etcd. If `cluster force-leader` was run on another member, run `exactlog cluster join "
             "--discard` here. If `cluster init` was run again, this directory has data that the new cluster lacks: "
-            "keep it, and see 'Force a leader' in docs/cluster.md.",
+            "keep it, and see 'Force a leader' in docs/cluster-recovery.md.",
         )
     if cluster.member(member.directory_id) is None:
         raise ConfigError(
@@ -76,7 +76,7 @@ def check_membership(cluster: ClusterState, member: MemberFile, root: str) -> No
     if cluster.epoch < member.epoch:
         raise ConfigError(
             f"etcd has epoch {cluster.epoch}, but data directory {root} has seen epoch {member.epoch}",
-            hint="etcd must not be restored from a backup. docs/cluster.md describes `exactlog cluster force-leader`.",
+            hint="etcd must not be restored from a backup. See `cluster force-leader` in docs/cluster-recovery.md.",
         )
 
 
@@ -347,7 +347,7 @@ class Member:
         if not is_successor and not is_alone and time.monotonic() - since < wait_s:
             return False
         if (reason := self._why_unfit_to_lead()) is not None:
-            self._warn("this member cannot take over, because %s. See docs/cluster.md if no other can", reason)
+            self._warn("this member cannot take over, because %s. See docs/cluster-recovery.md if no other can", reason)
         return reason is None
 
     def _why_unfit_to_lead(self) -> str | None:
@@ -440,7 +440,9 @@ class Member:
     def _warn_of_small_set(self, leader: Leader, *, is_serving: bool) -> None:
         size, minimum = len(self.stored.cluster.in_sync), self._config.cluster_min_in_sync
         if not is_serving and leader.is_disputed:
-            self._warn("not serving clients until a third member shows whose files are right. See docs/cluster.md")
+            self._warn(
+                "not serving clients until a third member shows whose files are right. See docs/cluster-recovery.md"
+            )
         elif not is_serving:
             self._warn("not serving clients until %d members are in sync (cluster.min.in.sync)", min(size, minimum))
         elif size < minimum:
