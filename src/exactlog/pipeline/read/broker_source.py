@@ -1,7 +1,7 @@
 """Reads from any Kafka-compatible broker with Fetch requests.
 
-A broker exposes no delta versions, and sizes only through DescribeLogDirs (KIP-113). A source runs its own event loop
-for one operation at a time, so only one thread may use it at a time.
+A broker exposes no delta versions, and sizes only through DescribeLogDirs (KIP-113), which not every user may send.
+A source runs its own event loop for one operation at a time, so only one thread may use it at a time.
 """
 
 import asyncio
@@ -46,6 +46,8 @@ CONTACT_MS_MAX: Final = 10_000
 _SIZES_MS_MAX: Final = 2_000  # An unreachable broker must not delay a read that needs no sizes.
 _SIZES_AGAIN_S: Final = 60.0
 _OFFSETS_PER_PIECE: Final = 500_000  # Used if sizes are unknown.
+_SAMPLE_BYTES: Final = 256 * 1024
+_BYTES_PER_OFFSET_GUESS: Final = 1024  # Used if a sample finds only aborted records or markers.
 _ATTEMPTS_MAX: Final = 3  # A topic may be deleted between two requests.
 
 
@@ -142,18 +144,21 @@ class BrokerSource:
         return _printed_id(found.listing)
 
     def size(self, piece: Slice) -> int:
-        """Estimate a slice's size. Raise `UnsupportedError` if the broker does not report partition sizes."""
+        """Estimate a slice's size. If the broker reports no sizes to this client, sample the first records."""
         topic_partition, offset_count = _partition_of(piece), piece.end_offset - piece.start_offset
         if offset_count and topic_partition not in self._bytes_per_offset:
-            with contextlib.suppress(KafkaError, UnsupportedError):
-                self._run(self._fetch_sizes())
-            if topic_partition not in self._bytes_per_offset:
-                raise UnsupportedError(
-                    f"cannot apply a byte limit: {self.bootstrap} does not report the size of topic {piece.topic}, "
-                    f"partition {piece.partition}",
-                    hint="Use maxRowsPerTrigger, or authorize this client to describe log directories.",
-                )
+            self._bytes_per_offset[topic_partition] = self._sample(piece)
         return self._size(topic_partition, offset_count)
+
+    def _sample(self, piece: Slice) -> float:
+        """Return the bytes per offset of a slice's first batches."""
+        size_bytes = offset_count = 0
+        for batch in self._fetched(piece):
+            size_bytes += batch.header.size_bytes
+            offset_count += batch.header.next_offset - batch.header.base_offset
+            if size_bytes >= _SAMPLE_BYTES:
+                break
+        return size_bytes / offset_count if offset_count else _BYTES_PER_OFFSET_GUESS
 
     def end_within(self, piece: Slice, bytes_max: int) -> int:
         fitting = bytes_max * (piece.end_offset - piece.start_offset) // max(1, self.size(piece))
@@ -256,6 +261,7 @@ class BrokerSource:
         now = time.monotonic()
         if now >= self._sizes_due:
             self._sizes_due = now + _SIZES_AGAIN_S
+            self._bytes_per_offset = {}
             with contextlib.suppress(KafkaError, UnavailableError, UnsupportedError):
                 await self._fetch_sizes()
 

@@ -18,7 +18,6 @@ from exactlog.core.model.errors import (
     NotFoundError,
     OffsetOutOfRangeError,
     UnavailableError,
-    UnsupportedError,
 )
 from exactlog.core.model.ids import TopicPartition
 from exactlog.core.model.isolation_level import IsolationLevel
@@ -284,18 +283,17 @@ async def test_size_of_a_previously_empty_partition_is_refreshed():
     assert await asked(cluster, measure) == len(batch(b"0"))
 
 
-async def test_byte_limit_without_sizes_is_rejected():
-    cluster = cluster_with(batch(b"0"))
+async def test_byte_limit_without_the_right_to_ask_for_sizes_uses_a_sample():
+    cluster = cluster_with(*[batch(b"0", b"1")] * 5)
     rejection = DescribeLogDirsResponse(error_code=ErrorCode.CLUSTER_AUTHORIZATION_FAILED)
     cluster.scripts[ApiKey.DESCRIBE_LOG_DIRS].extend([lambda *_: rejection] * 2)
 
     def measure(source):
         source.extents()
-        return source.size(piece(0, 1))
+        return source.size(piece(0, 10)), source.end_within(piece(0, 10), 2 * size)
 
-    with pytest.raises(UnsupportedError, match=r"topic orders, partition 0") as told:
-        await asked(cluster, measure)
-    assert "maxRowsPerTrigger" in told.value.hint
+    size = len(batch(b"0", b"1"))
+    assert await asked(cluster, measure) == (5 * size, 4)
 
 
 def test_unreachable_broker_fails_at_the_contact_timeout(monkeypatch):
