@@ -1,7 +1,7 @@
 """Turns the downloaded files of a cut into a data directory whose history continues from the cut.
 
 The lost history continued too, and clients may remember it. So nothing that it could have used is used again: the
-leader epoch and the producer ids jump ahead, no transactional id is known, and the open transactions are ended.
+leader epoch, producer ids and schema ids jump ahead, no transactional id is known, and open transactions are ended.
 """
 
 import secrets
@@ -94,6 +94,7 @@ def _write_catalog(root: str, manifest: Manifest, stored: StoredCatalog) -> int:
         for name, text in stored.settings.items():
             catalog.put(name, text)
         catalog.put("owner_epoch", str(epoch))
+        catalog.fork_schema_ids()
         catalog.reserve_producer_ids(secrets.choice(_PRODUCER_ID_GAPS))
         security = catalog.security_state()
         if security is not None:

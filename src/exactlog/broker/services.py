@@ -13,6 +13,7 @@ from exactlog.broker.coordinator.transactions import TransactionCoordinator
 from exactlog.broker.erasures import Erasures
 from exactlog.broker.producer_ids import ProducerIds
 from exactlog.broker.running_config import RunningConfig
+from exactlog.broker.schemas.schema_registry import SchemaRegistry
 from exactlog.broker.security.access import AccessControl
 from exactlog.broker.state.direct_appends import DirectAppends
 from exactlog.broker.state.fetch_budget import FetchBudget
@@ -26,6 +27,7 @@ from exactlog.core.config.listeners import Listener
 from exactlog.core.model.authorization import AllowAll, Authorizer
 from exactlog.core.model.clock import Clock
 from exactlog.core.model.metrics import Registry
+from exactlog.core.model.topic_name import INTERNAL_TOPICS, SCHEMAS_TOPIC
 from exactlog.core.protocol.messages.api_versions import ApiVersion
 from exactlog.storage.group_commit.scheduler import CommitScheduler
 
@@ -174,6 +176,8 @@ class BrokerServices(Struct, frozen=True, kw_only=True):
     """None without `backup.url`, and on a follower."""
     erasures: Erasures | None = None
     """None on a follower."""
+    schemas: SchemaRegistry | None = None
+    """None without `schema.registry.enable`."""
     first_sequences: FirstSequences = field(default_factory=FirstSequences)
     long_work: LongWork = field(default_factory=LongWork)
     new_topic_id: Callable[[], UUID] = random_topic_id
@@ -198,6 +202,10 @@ class BrokerServices(Struct, frozen=True, kw_only=True):
     def is_follower(self) -> bool:
         """Whether this broker follows the leader of a cluster, and so has read-only partitions and no coordinators."""
         return self.cluster is not None and self.cluster.is_follower
+
+    def is_internal(self, topic: str) -> bool:
+        """Return whether only the broker may write to a topic: a coordinator's, or that of its schema registry."""
+        return topic in INTERNAL_TOPICS or (topic == SCHEMAS_TOPIC and self.schemas is not None)
 
     def advertised(self, listener: str = "") -> Address:
         """Return the address for the clients of a listener. The default is the first listener."""

@@ -50,3 +50,15 @@ class PartlyDoneError(ExactlogError):
         super().__init__(message, hint=cause.hint)
         self.retryable = cause.retryable
         self.kafka_error = cause.kafka_error
+
+
+class SchemaIncompatibleError(ExactlogError):
+    """A subject's compatibility level rejects the schema. Nothing was registered."""
+
+    code = "schema-incompatible"
+
+
+class RegistryDeniedError(ExactlogError):
+    """A schema registry rejected the login, or the user lacks a permission."""
+
+    code = "not-allowed"

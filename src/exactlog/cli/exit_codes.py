@@ -70,6 +70,7 @@ _BY_CODE: Final = {
     "version-conflict": ExitCode.CONFLICT,
     "payload-differs": ExitCode.CONFLICT,
     "schema-differs": ExitCode.CONFLICT,
+    "schema-incompatible": ExitCode.CONFLICT,
     "copy-differs": ExitCode.CONFLICT,
     "export-conflict": ExitCode.CONFLICT,
     "log-replaced": ExitCode.CONFLICT,

@@ -28,6 +28,7 @@ COMMANDS: Final = {
     "consume": ("exactlog.cli.commands.consume", "Read records from a topic."),
     "group": ("exactlog.cli.commands.group", "List, describe, reset and delete consumer groups."),
     "txn": ("exactlog.cli.commands.txn", "Inspect transactions, find hanging ones and abort them."),
+    "schema": ("exactlog.cli.commands.schema", "List, show, register, check and copy schemas."),
     "log": ("exactlog.cli.commands.log", "Read and maintain a data directory without a broker."),
     "backup": ("exactlog.cli.commands.backup", "Create, list, verify and restore backups."),
     "wal": ("exactlog.cli.commands.wal", "Inspect and clean the regions of a write-ahead log."),

@@ -108,7 +108,8 @@ def _changes(old: TopicDescription, new: TopicDescription | None, *, is_final: b
         and (entry.source is not ConfigSource.DEFAULT_CONFIG or entry.name in _ALWAYS_COPIED)
     }
     present = _own_settings(new)
-    wanted |= {} if is_final else _DURING_THE_MOVE
+    if not is_final:  # validation would reject the copied records whose schemas are deleted or have not moved yet
+        wanted = {key: value for key, value in wanted.items() if not key.startswith("confluent.")} | _DURING_THE_MOVE
     return {key: value for key, value in sorted(wanted.items()) if present.get(key) != value}
 
 

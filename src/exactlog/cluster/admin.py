@@ -469,6 +469,7 @@ def _detach(root: str, member: MemberFile) -> int:
     with closing(Catalog(f"{root}/{CATALOG_NAME}", allow_member=True)) as catalog:
         catalog.put("owner_epoch", str(catalog.next_owner_epoch() + _DETACH_EPOCHS))
         catalog.fork_owner_epoch()
+        catalog.fork_schema_ids()
         catalog.reserve_producer_ids(_DETACH_PRODUCER_IDS)
         asyncio.run(_recover_partitions(root, catalog, is_member=True))
         catalog.set_member(is_member=False)

@@ -102,6 +102,7 @@ def shared_settings(config: BrokerConfig) -> dict[str, str]:
         "cluster.lag.ms": str(config.cluster_lag_ms),
         "cluster.min.in.sync": str(config.cluster_min_in_sync),
         "cluster.timeout.ms": str(config.cluster_timeout_ms),
+        "schema.registry.enable": str(config.schema_registry_enable).lower(),
     }
 
 

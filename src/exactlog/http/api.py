@@ -298,7 +298,7 @@ async def list_topics(exchange: Exchange, *, query: models.TopicsQuery) -> model
     """List the topics."""
     listed = topics.list_topics(exchange.caller, include_internal=query.internal)
     page, next_cursor = page_of(listed, query, lambda each: each.name)
-    return models.TopicList(list(map(topics.summary_of, page)), next_cursor)
+    return models.TopicList([topics.summary_of(exchange.caller, each) for each in page], next_cursor)
 
 
 @_endpoint("POST", "/topics", models.Topic, status=201, body=models.NewTopic)

@@ -34,6 +34,7 @@ from exactlog.http.limits import REQUESTS_IN_FLIGHT_MAX
 from exactlog.http.local_connection import LocalBroker
 from exactlog.http.pacing import Pacer
 from exactlog.http.problems import ProblemError, as_problem, unavailable
+from exactlog.http.registry import serving as registry
 from exactlog.network.connection import Peer
 from exactlog.storage.fs.filesystem import Filesystem
 
@@ -63,6 +64,8 @@ class Application:
         self._cors_headers = cors.headers_by_origin(services.config.http_cors_origins)
         self._has_warned_of_proxy = False
         self._routes = _compile(ROUTES)
+        if services.schemas is not None:
+            services.schemas.relay.serve = lambda each: registry.serve_relayed(self.caller(Peer(each.host, 0)), each)
         self._instruments: dict[tuple[str, str, int], tuple[Counter, Histogram]] = {}
         services.metrics.gauge(
             "exactlog_http_streams", "Open event streams and long polls.", read=lambda: self.state.waits.count
@@ -168,6 +171,8 @@ class Application:
                 methods += route.handlers
         if allowed := ", ".join(methods):
             raise ProblemError(405, "usage", f"{path} supports only {allowed}", headers={"allow": allowed})
+        if registry.is_registry_path(path):
+            return registry.find_route(exchange), registry.handle
         raise ProblemError(404, "not-found", f"there is no route {path}", hint="/openapi.json lists the routes.")
 
     def _measure(self, method: str, route: str, status: int, seconds: float) -> None:
@@ -203,6 +208,8 @@ def _error_response(exchange: Exchange, error: Exception) -> Response:
         problem.problem = replace(problem.problem, hint=problem.hint)
     if problem.problem.status == 500:
         _logger.error("%s %r failed", exchange.scope["method"], path, exc_info=error)
+    if registry.is_registry_path(path):
+        return registry.error_response(exchange, problem)
     wants_page = not path.startswith(PREFIX) and b"text/html" in exchange.headers.get(b"accept", b"")
     return error_page(exchange, problem) if wants_page else problem_response(problem)
 

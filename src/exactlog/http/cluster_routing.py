@@ -11,6 +11,7 @@ from exactlog.http.api import PREFIX
 from exactlog.http.cors import PREFLIGHT_ROUTE
 from exactlog.http.exchange import Exchange, Handler
 from exactlog.http.problems import ProblemError, as_problem, unavailable
+from exactlog.http.registry.serving import TEMPLATES as REGISTRY_ROUTES
 
 _ON_EVERY_MEMBER: Final = frozenset(
     {"/metrics", "/livez", "/readyz", "/openapi.json", "/cluster", "/static/{name}", f"{PREFIX}/cluster"}
@@ -30,6 +31,8 @@ async def serve_as_member(membership: Membership, route: str, handler: Handler, 
         return await handler(exchange)
     if not membership.is_follower:
         await _wait_for_lease(membership, exchange.caller.services.config.cluster_timeout_ms / 1000)
+        return await handler(exchange)
+    if route in REGISTRY_ROUTES:  # their handler passes the request on
         return await handler(exchange)
     if route in _FROM_OWN_COPY and membership.is_current:
         try:

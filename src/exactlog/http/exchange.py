@@ -73,7 +73,7 @@ class Exchange(msgspec.Struct):
 
     async def form(self, kind: type[T]) -> T:
         """Read and validate an HTML form. Blank fields count as absent."""
-        form: T = convert(_fields(await self._body(), keeps_blank=False), kind, "form")
+        form: T = convert(_fields(await self.body(), keeps_blank=False), kind, "form")
         return form
 
     async def json(self, kind: type[T]) -> T:
@@ -82,7 +82,7 @@ class Exchange(msgspec.Struct):
         if media_type not in _JSON_MEDIA_TYPES or self.headers.get(b"content-encoding", b"identity") != b"identity":
             hint = "Send the header `Content-Type: application/json`, and no Content-Encoding."
             raise ProblemError(415, "usage", "the body must be uncompressed application/json", hint=hint)
-        text = _json_text(await self._body())
+        text = _json_text(await self.body())
         check_item_counts(text)
         try:
             return msgspec.json.decode(text, type=kind)
@@ -112,7 +112,8 @@ class Exchange(msgspec.Struct):
             raise ClientGoneError
         return working.result()
 
-    async def _body(self) -> bytes:
+    async def body(self) -> bytes:
+        """Read the body, within the limits."""
         _check_size(int(self.headers.get(b"content-length", 0)))
         chunks = []
         try:

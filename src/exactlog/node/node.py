@@ -6,6 +6,7 @@ or responding.
 """
 
 import asyncio
+import importlib.util
 import logging
 import socket
 import uuid
@@ -25,6 +26,9 @@ from exactlog.broker.log_eraser import LogEraser
 from exactlog.broker.maintenance import TopicMaintenance
 from exactlog.broker.producer_ids import ProducerIds
 from exactlog.broker.running_config import RunningConfig
+from exactlog.broker.schemas.relay import Relay
+from exactlog.broker.schemas.schema_log import SchemaLog
+from exactlog.broker.schemas.schema_registry import SchemaRegistry
 from exactlog.broker.security.access import AccessControl
 from exactlog.broker.security.audit import AuditLog
 from exactlog.broker.services import BrokerServices, Membership, allows_current_format, random_topic_id
@@ -112,6 +116,7 @@ class Node:
         self.authorizer: Authorizer = authorizer or AllowAll()
         self.faults = faults
         self.metrics_registry = Registry()
+        self.registry_relay = Relay()
         self.listeners = list(config.client_listeners)
         self.http_host = config.http_host
         self.http_port = config.http_port
@@ -172,6 +177,7 @@ class Node:
             raise InvariantError("a node can be started only once")
         http_server = _load_http_server() if self.config.has_http else None  # may fail, so before any file is written
         check_certificates(self.config)
+        _check_registry(self.config)
         backup_store = _open_backup_store(self.config)
         self._lock = self.lock_directory()
         try:
@@ -378,6 +384,7 @@ class _Parts:
             node.clock,
             on_sync_failed=node.on_sync_failed,
         )
+        self.schemas = self._make_schemas() if config.schema_registry_enable else None
         self.services = self._assemble_services(leader_epoch)
         self.dispatcher = Dispatcher(self.services, node.faults, node.handlers)
         handler = node.frame_handler(self.dispatcher)
@@ -455,6 +462,13 @@ class _Parts:
             metrics=node.metrics_registry,
         )
 
+    def _make_schemas(self) -> SchemaRegistry:
+        node = self._node
+        log = SchemaLog(
+            self.topics, node.clock, defaults=lambda: self.running.current.topic_defaults, new_topic_id=random_topic_id
+        )
+        return SchemaRegistry(log, node.registry_relay, self.catalog, self._executor, node.metrics_registry)
+
     def start_coordinating(self) -> None:
         """Resume the work that the previous run left unfinished. Call this once the socket is open."""
         self.durability.start(
@@ -466,6 +480,8 @@ class _Parts:
             on_sync_failed=self._node.on_sync_failed,
         )
         self.transactions.start()
+        if self.schemas is not None:
+            self.schemas.start()
         if self.export is not None:
             self.export.start()
         if self.backup is not None:
@@ -544,6 +560,7 @@ class _Parts:
             cluster=node.membership,
             backups=self.backup,
             erasures=None if node.is_follower else self.eraser,
+            schemas=self.schemas,
         )
 
     def _every(self, interval_ms: int, work: Callable[[], None]) -> None:
@@ -591,6 +608,8 @@ class _Parts:
     def _close(self) -> None:
         if self.backup is not None:
             self.backup.stop()
+        if self.schemas is not None:
+            self.schemas.close()
         self.timers.stop()
         self.eraser.stop()
         self.upkeep.stop()
@@ -616,6 +635,20 @@ def _load_http_server() -> "type[HttpServer]":
             hint="Run `pip install '.[http]'` in a clone of exactlog.",
         ) from error
     return HttpServer
+
+
+def _check_registry(config: BrokerConfig) -> None:
+    """Check that the schema registry can be served, without importing its parsers."""
+    if not config.schema_registry_enable:
+        return
+    if not config.has_http:
+        raise ConfigError("schema.registry.enable needs HTTP, which is off", hint="Add --http-port 8081.")
+    for package in ("jsonschema", "grpc_tools"):
+        if importlib.util.find_spec(package) is None:
+            raise ConfigError(
+                f"schema.registry.enable is set, but the package {package} is not installed",
+                hint="Run `pip install '.[registry]'` in a clone of exactlog.",
+            )
 
 
 def _open_backup_store(config: BrokerConfig) -> "ObjectStore | None":

@@ -50,10 +50,13 @@ class AsyncBroker:
         config: Mapping[str, ConfigValue] | None = None,
         *,
         http: bool = False,
+        registry: bool = False,
         security: Security | bool = False,
         make_node: Callable[[BrokerConfig, Clock], HostedNode] | None = None,
     ) -> None:
-        self._broker = Broker(data_dir, port, config, http=http, security=security, make_node=make_node)
+        self._broker = Broker(
+            data_dir, port, config, http=http, registry=registry, security=security, make_node=make_node
+        )
         self.security = self._broker.security
         self.clock: MovableClock = self._broker.clock
         self.faults: Faults = self._broker.faults
@@ -85,6 +88,11 @@ class AsyncBroker:
     def bootstrap_servers(self) -> str:
         """The broker's `HOST:PORT`. It does not change across `kill` and `restart`."""
         return self._broker.bootstrap_servers
+
+    @property
+    def registry_url(self) -> str:
+        """See `Broker.registry_url`."""
+        return self._broker.registry_url
 
     @property
     def http_url(self) -> str:

@@ -77,6 +77,7 @@ class Broker:
         config: broker configuration, such as `{"flush.mode": "none", "segment.bytes": 1024}`. Environment variables are
             ignored.
         http: also serve the HTTP API and the console, at `http_url`. This needs the `http` extra.
+        registry: also serve a schema registry, at `registry_url`. This implies `http`, and needs the `registry` extra.
         security: TLS and users. True is `Security()`: SASL_SSL with one user. Clients connect with `client_config`.
 
     Raises:
@@ -95,6 +96,7 @@ class Broker:
         config: Mapping[str, ConfigValue] | None = None,
         *,
         http: bool = False,
+        registry: bool = False,
         security: Security | bool = False,
         make_node: Callable[[BrokerConfig, Clock], HostedNode] | None = None,
     ) -> None:
@@ -102,6 +104,7 @@ class Broker:
         settings = {**(self.security.broker_config(port) if self.security else {}), **(config or {})}
         if http:
             settings.setdefault("http.port", 0)  # before loading, which warns about HTTP's settings only if it is on
+        settings = {"schema.registry.enable": True, "http.port": 0, **settings} if registry else settings
         overrides = [(name, format_config_value(value)) for name, value in settings.items()]
         self._config = load_config(overrides=[("port", str(port)), *overrides], overrides_from="Broker(config=...)")
         if http and not self._config.has_http:
@@ -196,6 +199,13 @@ class Broker:
         if self._http_url is None:
             raise _not_running()
         return self._http_url
+
+    @property
+    def registry_url(self) -> str:
+        """The URL of the schema registry, for a client's `schema.registry.url`. It does not change across restarts."""
+        if not self._config.schema_registry_enable:
+            raise ConfigError("this broker has no schema registry", hint="Create it with Broker(registry=True).")
+        return self.http_url
 
     @property
     def port(self) -> int:
@@ -313,7 +323,7 @@ class Broker:
 
 
 async def _create_directly(services: BrokerServices, name: str, partitions: int, configs: Mapping[str, str]) -> None:
-    check_is_not_internal(name)
+    check_is_not_internal(services, name)
     if partitions < 1:
         raise KafkaError(ErrorCode.INVALID_PARTITIONS, f"A topic cannot have {partitions} partitions.")
     await create_topic(services, name, partition_count=partitions, config=config_of_new_topic(services, configs))

@@ -60,7 +60,7 @@ async def _grow(requested: CreatePartitionsTopic, context: RequestContext, *, va
     topic = context.broker.topics.by_name(requested.name)
     if topic is None:
         raise KafkaError(ErrorCode.UNKNOWN_TOPIC_OR_PARTITION, f"There is no topic '{requested.name}'.")
-    check_is_not_internal(requested.name)
+    check_is_not_internal(context.broker, requested.name)
     _check_count(requested, topic)
     if requested.assignments is not None:
         additional = requested.count - topic.partition_count

@@ -65,7 +65,7 @@ async def _create(topic: CreatableTopic, context: RequestContext, *, validate_on
     if not _may_create(topic.name, context):
         raise KafkaError(ErrorCode.TOPIC_AUTHORIZATION_FAILED)
     check_new_name(broker, topic.name)
-    check_is_not_internal(topic.name)
+    check_is_not_internal(broker, topic.name)
     config = config_of_new_topic(broker, _overrides(topic))
     count = _partition_count(topic, context)
     topic_id = ZERO_UUID

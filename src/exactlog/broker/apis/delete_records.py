@@ -20,7 +20,6 @@ from exactlog.broker.topics.partition_lookup import closed_partitions, find_part
 from exactlog.core.model.authorization import Operation, ResourceType
 from exactlog.core.model.error_code import ErrorCode
 from exactlog.core.model.ids import TopicPartition
-from exactlog.core.model.topic_name import is_internal
 from exactlog.core.protocol.messages.delete_records import (
     NO_ERASURE,
     DeleteRecordsPartitionResult,
@@ -102,7 +101,7 @@ class _Deletion:
         found = find_partition(topics, topic_partition.topic, topic_partition.partition)
         topic = topics.by_name(topic_partition.topic)
         if topic is not None and isinstance(found, PartitionLog):
-            if is_internal(topic.name):
+            if self.context.broker.is_internal(topic.name):
                 return ErrorCode.INVALID_TOPIC_EXCEPTION
             policy = topic.config.cleanup_policy
             if "compact" in policy and "delete" not in policy:

@@ -45,7 +45,7 @@ async def handle(request: DeleteTopicsRequest, context: RequestContext) -> Delet
                 )
                 raise KafkaError(code, "The broker has delete.topic.enable=false.")
             topic = _find(state, context)
-            check_is_not_internal(topic.name)
+            check_is_not_internal(context.broker, topic.name)
             await context.broker.topics.delete(topic)
             results.append(DeletableTopicResult(name=topic.name, topic_id=topic.topic_id))
         except KafkaError as error:

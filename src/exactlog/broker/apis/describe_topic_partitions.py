@@ -86,7 +86,7 @@ def _describe(
     return DescribeTopicPartitionsResponseTopic(
         name=topic.name,
         topic_id=topic.topic_id,
-        is_internal=is_internal(topic.name),
+        is_internal=broker.is_internal(topic.name),
         partitions=tuple(
             [
                 DescribeTopicPartitionsResponsePartition(

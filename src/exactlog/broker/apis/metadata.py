@@ -203,7 +203,7 @@ def _describe(
     return MetadataResponseTopic(
         name=topic.name,
         topic_id=topic.topic_id,
-        is_internal=is_internal(topic.name),
+        is_internal=context.broker.is_internal(topic.name),
         partitions=tuple(
             MetadataResponsePartition(
                 partition_index=index,

@@ -45,7 +45,7 @@ from exactlog.broker.handling.transactional_produce import (
     check_transactional_request,
 )
 from exactlog.broker.request_context import RequestContext
-from exactlog.broker.topics.partition_lookup import find_partition, offline_reason, open_partitions
+from exactlog.broker.topics.partition_lookup import OPENING_WAIT_S, find_partition, offline_reason, open_partitions
 from exactlog.broker.topics.topic_registry import Topic
 from exactlog.core.codec.compression import Compression
 from exactlog.core.codec.wire_types import Buffer
@@ -55,7 +55,7 @@ from exactlog.core.model.authorization import Operation, ResourceType
 from exactlog.core.model.error_code import ErrorCode
 from exactlog.core.model.errors import DecodeError
 from exactlog.core.model.ids import TopicPartition
-from exactlog.core.model.topic_name import INTERNAL_TOPICS, TRANSACTION_STATE
+from exactlog.core.model.topic_name import INTERNAL_TOPICS, SCHEMAS_TOPIC, TRANSACTION_STATE
 from exactlog.core.protocol.messages.produce import PartitionProduceData, ProduceRequest, TopicProduceData
 from exactlog.core.record.batch_format import TRANSACTIONAL_BIT, BatchHeader, decode_header
 from exactlog.core.record.batch_validation import validate_header
@@ -68,6 +68,8 @@ from exactlog.core.record.record_validation import (
     validate_in_steps,
     validate_quickly,
 )
+from exactlog.core.schemas.state import RegistryState
+from exactlog.core.schemas.subjects import SubjectRule
 from exactlog.storage.partition.partition_log import PartitionLog
 
 TOPIC_IDS_SINCE = 13
@@ -90,6 +92,12 @@ _CODECS: Final = {"producer": None, "uncompressed": Compression.NONE} | {
 _OVERLOADED: Final = InvalidRecords(
     ErrorCode.NOT_ENOUGH_REPLICAS,  # All clients retry this error, and know that nothing was written.
     "Too many large or compressed requests are waiting to be validated. Retry the batch.",
+)
+_REGISTRY_OFF: Final = InvalidRecords(
+    ErrorCode.INVALID_RECORD, "The topic requires registered schemas, but the broker has schema.registry.enable=false."
+)
+_REGISTRY_NOT_LOADED: Final = InvalidRecords(
+    ErrorCode.NOT_ENOUGH_REPLICAS, "The topic requires registered schemas, and they are not loaded. Retry the batch."
 )
 
 
@@ -114,7 +122,7 @@ def handle(request: ProduceRequest, context: RequestContext) -> Coroutine[None, 
 
     validation = _Validation(context.broker.clock.now_ms(), RequestBudget())
     _validate(produce, validation)
-    if validation.closed or validation.too_long:
+    if validation.closed or validation.too_long or validation.needs_schemas:
         return _handle_slowly(produce, validation, RequestBudget(quick_bytes=0))
     _append(produce, validation)
     return None
@@ -131,6 +139,7 @@ class _Validation(Struct, eq=False):
         valid: the batches to append.
         closed: the partitions that are not open yet.
         too_long: the result index of each batch whose validation would stall other clients, and what it needs.
+        needs_schemas: whether a batch was rejected only because the schema registry is still loading.
     """
 
     now_ms: int
@@ -139,6 +148,7 @@ class _Validation(Struct, eq=False):
     valid: list[ProducedBatch] = []
     closed: list[TopicPartition] = []
     too_long: list[tuple[int, Buffer, BatchHeader, RecordRules]] = []
+    needs_schemas: bool = False
 
 
 def _validate(produce: PendingProduce, validation: _Validation) -> None:
@@ -155,7 +165,7 @@ def _validate(produce: PendingProduce, validation: _Validation) -> None:
             if not isinstance(partition, PartitionLog):
                 _reject_unavailable(produce, validation, topic, part, partition)
                 continue
-            verdict = _check_request(produce, topic, part) or _check_batch(produce, validation, topic.config, part)
+            verdict = _check_request(produce, topic, part) or _check_batch(produce, validation, topic, part)
             if isinstance(verdict, ValidRecords):
                 _accept(produce, validation, part, partition, verdict)
             elif verdict is None:
@@ -169,7 +179,9 @@ def _check_request(produce: PendingProduce, topic: Topic, part: PartitionProduce
     acks, context = produce.request.acks, produce.context
     if acks not in LEGAL_ACKS:
         return InvalidRecords(ErrorCode.INVALID_REQUIRED_ACKS, f"acks must be -1, 0 or 1, not {acks}.")
-    if topic.name in INTERNAL_TOPICS and context.client_id != INTERNAL_WRITER:
+    if (topic.name in INTERNAL_TOPICS and context.client_id != INTERNAL_WRITER) or (
+        topic.name == SCHEMAS_TOPIC and context.broker.schemas is not None
+    ):
         return InvalidRecords(ErrorCode.INVALID_TOPIC_EXCEPTION, f"Cannot write to internal topic '{topic.name}'.")
     if topic.config.min_insync_replicas > 1 and acks == -1:
         view = context.broker.view()
@@ -185,16 +197,25 @@ def _check_request(produce: PendingProduce, topic: Topic, part: PartitionProduce
 
 
 def _check_batch(
-    produce: PendingProduce, validation: _Validation, config: TopicConfig, part: PartitionProduceData
+    produce: PendingProduce, validation: _Validation, topic: Topic, part: PartitionProduceData
 ) -> RecordsVerdict | None:
     """Validate the header and the records. If that would take too long, add the batch to `too_long` and return None."""
     if validation.verdicts and len(produce.results) in validation.verdicts:
         return validation.verdicts[len(produce.results)]
+    config = topic.config
     batch, is_zstd_known = part.records or b"", produce.context.api_version >= ZSTD_SINCE
     header = validate_header(batch, batch_bytes_max=config.max_message_bytes, is_zstd_known=is_zstd_known)
     if not isinstance(header, BatchHeader):
         return header
     rules = _rules_of(config, validation.now_ms)
+    if config.confluent_value_schema_validation or config.confluent_key_schema_validation:
+        schemas = produce.context.broker.schemas
+        if schemas is None:
+            return _REGISTRY_OFF
+        if schemas.log.loaded is None:
+            validation.needs_schemas = True
+            return _REGISTRY_NOT_LOADED
+        rules = _with_schemas(rules, topic, schemas.log.loaded)
     verdict = validate_quickly(batch, header, rules, validation.budget)
     if verdict is None:
         validation.too_long.append((len(produce.results), batch, header, rules))
@@ -210,6 +231,17 @@ def _rules_of(config: TopicConfig, now_ms: int) -> RecordRules:
     codec = _CODECS[config.compression_type]
     level = getattr(config, f"compression_{config.compression_type}_level", None) if codec else None
     return RecordRules(config.max_message_bytes, "compact" in config.cleanup_policy, earliest, latest, codec, level)
+
+
+def _with_schemas(rules: RecordRules, topic: Topic, state: RegistryState) -> RecordRules:
+    config, keys, values = topic.config, None, None
+    if config.confluent_key_schema_validation:
+        keys = SubjectRule(state, topic.name, "key", config.confluent_key_subject_name_strategy.rpartition(".")[2])
+    if config.confluent_value_schema_validation:
+        values = SubjectRule(
+            state, topic.name, "value", config.confluent_value_subject_name_strategy.rpartition(".")[2]
+        )
+    return replace(rules, key_schemas=keys, value_schemas=values)
 
 
 def _accept(
@@ -321,6 +353,8 @@ async def _handle_slowly(produce: PendingProduce, validation: _Validation, budge
     broker, verdicts = produce.context.broker, validation.verdicts
     if validation.closed:
         await open_partitions(broker.topics, validation.closed)
+    if broker.schemas is not None and broker.schemas.log.loaded is None:
+        await broker.schemas.wait_for_start(OPENING_WAIT_S)
     while True:
         for result_index, batch, header, rules in validation.too_long:
             steps = validate_in_steps(batch, header, rules, budget)
@@ -353,7 +387,7 @@ async def _handle_in_parts(request: ProduceRequest, context: RequestContext) -> 
         produce = PendingProduce(part, context, partial(finish, start))
         validation = _Validation(context.broker.clock.now_ms(), budget)
         _validate(produce, validation)
-        if validation.closed or validation.too_long:
+        if validation.closed or validation.too_long or validation.needs_schemas:
             await _handle_slowly(produce, validation, budget)
         else:
             _append(produce, validation)

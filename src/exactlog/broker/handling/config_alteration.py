@@ -8,6 +8,7 @@ from collections.abc import Mapping, Sequence
 
 from msgspec import Struct
 
+from exactlog.broker.handling.topic_creation import check_can_validate
 from exactlog.broker.handling.turns import in_turns
 from exactlog.broker.request_context import RequestContext
 from exactlog.broker.topics.topic_registry import Topic
@@ -17,7 +18,7 @@ from exactlog.core.config.topic_configs import TopicConfig, validate_topic_confi
 from exactlog.core.model.authorization import CLUSTER_NAME, Operation, ResourceType
 from exactlog.core.model.error_code import ErrorCode
 from exactlog.core.model.errors import KafkaError
-from exactlog.core.model.topic_name import reason_name_is_invalid
+from exactlog.core.model.topic_name import SCHEMAS_TOPIC, reason_name_is_invalid
 from exactlog.storage.catalog.catalog import BrokerScope
 
 
@@ -92,6 +93,10 @@ async def _alter_topic(alteration: Alteration, context: RequestContext, *, valid
         config = validate_topic_config(changed, defaults=defaults)
         if isinstance(config, InvalidConfig):
             raise KafkaError(ErrorCode.INVALID_CONFIG, str(config))
+        check_can_validate(context.broker, config)
+        if name == SCHEMAS_TOPIC and context.broker.schemas is not None and _has_retention(config):
+            message = f"{name} holds the schema registry, so it needs cleanup.policy=compact and no retention."
+            raise KafkaError(ErrorCode.POLICY_VIOLATION, message)
         return config
 
     def change_topic(topic: Topic) -> TopicConfig:
@@ -104,6 +109,13 @@ async def _alter_topic(alteration: Alteration, context: RequestContext, *, valid
         raise KafkaError(ErrorCode.UNKNOWN_TOPIC_OR_PARTITION, f"The topic '{name}' does not exist.")
     if not validate_only:
         await topics.alter_config(topic, change_topic)
+
+
+def _has_retention(config: TopicConfig) -> bool:
+    """Return whether a topic's own settings allow or ask for the deletion of old records."""
+    own = config.overrides
+    is_limited = any(own.get(name, "-1").strip() != "-1" for name in ("retention.ms", "retention.bytes"))
+    return is_limited or "cleanup.policy" not in own or config.cleanup_policy != ("compact",)
 
 
 async def _alter_broker(alteration: Alteration, context: RequestContext, *, validate_only: bool) -> None:

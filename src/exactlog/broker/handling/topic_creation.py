@@ -2,16 +2,22 @@
 
 from collections.abc import Mapping, Sequence
 
-from exactlog.broker.services import BrokerServices
+from exactlog.broker.services import BrokerServices, allows_current_format
 from exactlog.broker.topics.topic_registry import Topic
 from exactlog.core.config.definition import InvalidConfig
-from exactlog.core.config.topic_configs import TopicConfig, validate_topic_config
+from exactlog.core.config.topic_configs import SCHEMA_VALIDATION_KEYS, TopicConfig, validate_topic_config
 from exactlog.core.model.error_code import ErrorCode
 from exactlog.core.model.errors import KafkaError
-from exactlog.core.model.topic_name import CLUSTER_METADATA, CONSUMER_OFFSETS, is_internal, reason_name_is_invalid
+from exactlog.core.model.topic_name import (
+    CLUSTER_METADATA,
+    CONSUMER_OFFSETS,
+    SCHEMAS_TOPIC,
+    is_internal,
+    reason_name_is_invalid,
+)
 
 
-def check_is_not_internal(name: str) -> None:
+def check_is_not_internal(broker: BrokerServices, name: str) -> None:
     """Reject a client's attempt to create, grow or delete an internal topic.
 
     Raises:
@@ -19,7 +25,7 @@ def check_is_not_internal(name: str) -> None:
     """
     if name == CLUSTER_METADATA:
         raise KafkaError(ErrorCode.INVALID_REQUEST, f"Creation of internal topic {name} is prohibited.")
-    if is_internal(name):
+    if broker.is_internal(name):
         raise KafkaError(
             ErrorCode.INVALID_TOPIC_EXCEPTION,
             f"Topic '{name}' is internal: only the broker creates it, and it cannot grow or be deleted.",
@@ -65,7 +71,22 @@ def config_of_new_topic(broker: BrokerServices, overrides: Mapping[str, str]) ->
     config = validate_topic_config(overrides, defaults=broker.config.topic_defaults)
     if isinstance(config, InvalidConfig):
         raise KafkaError(ErrorCode.INVALID_CONFIG, str(config))
+    check_can_validate(broker, config)
     return config
+
+
+def check_can_validate(broker: BrokerServices, config: TopicConfig) -> None:
+    """Check that the broker can apply a topic's settings for schema validation.
+
+    Raises:
+        KafkaError: INVALID_CONFIG.
+    """
+    if broker.schemas is None and (config.confluent_key_schema_validation or config.confluent_value_schema_validation):
+        raise KafkaError(ErrorCode.INVALID_CONFIG, "Schema validation needs a broker with schema.registry.enable=true.")
+    if not allows_current_format(broker.cluster) and any(
+        key.name in config.overrides for key in SCHEMA_VALIDATION_KEYS
+    ):
+        raise KafkaError(ErrorCode.INVALID_CONFIG, "Schema validation needs this release on all members.")
 
 
 async def create_topic(
@@ -79,6 +100,8 @@ async def create_topic(
     """
     if name == CONSUMER_OFFSETS:
         return await broker.groups.ensure_topic()  # as in Kafka, requesting it creates it with its own settings
+    if name == SCHEMAS_TOPIC and broker.schemas is not None:
+        return await broker.schemas.log.ensure_topic()
     if is_internal(name) or name == CLUSTER_METADATA:
         raise KafkaError(ErrorCode.UNKNOWN_TOPIC_OR_PARTITION, f"There is no topic '{name}' yet.")
     check_new_name(broker, name)

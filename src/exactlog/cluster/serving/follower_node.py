@@ -42,6 +42,7 @@ class FollowerNode(Node):
         self.membership = self._membership = membership
         self._replica = membership.replica
         self.handlers = FollowerFront(membership, forwarder).handlers()
+        self.registry_relay.send = forwarder.relay
         self._loop = asyncio.get_running_loop()
         self._has_new_catalog = asyncio.Event()
         self._reading_catalog = asyncio.Lock()

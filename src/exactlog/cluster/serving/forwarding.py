@@ -15,6 +15,7 @@ from contextlib import suppress
 from typing import Final
 
 from exactlog.broker.local_requests import LocalRequests
+from exactlog.broker.schemas.relay import RELAY_LISTENER, Relay, Relayed
 from exactlog.cluster.protocol.leader import Leader
 from exactlog.cluster.protocol.link import TRANSFER_TIMEOUT_S, Link, LinkError
 from exactlog.cluster.protocol.member import Member
@@ -43,6 +44,7 @@ class Forwarder:
         self._has_security = config.acl_enabled or any(
             listener.protocol is not SecurityProtocol.PLAINTEXT for listener in config.client_listeners
         )
+        self._timeout_s = 2 * config.cluster_timeout_ms / 1000
         self._threads = concurrent.futures.ThreadPoolExecutor(_IN_FLIGHT_MAX, thread_name_prefix="exactlog-forward")
         self._in_flight: set[_Attempt] = set()
         self.is_closed = False
@@ -61,6 +63,23 @@ class Forwarder:
             attempt.interrupt()
             self._in_flight.discard(attempt)
         return attempt.was_sent, result.result() if result.done() else None
+
+    async def relay(self, request: Relayed) -> tuple[bool, bytes | None]:
+        """Send a request of the schema registry, waiting out a failover. The result is that of `exchange`."""
+        membership, now = self._membership, asyncio.get_running_loop().time
+        client = Forward(membership.cluster.history, request.host, request.principal, RELAY_LISTENER, request.account)
+        deadline, may_be_applied = now() + self._timeout_s, False
+        while not self.is_closed:
+            # A member that is out of sync may have accepted an old password.
+            if (leader := membership.leader) is not None and (request.account is None or membership.is_current):
+                was_sent, response = await self.exchange(leader, client, request.content)
+                may_be_applied |= was_sent
+                if response is not None or (was_sent and not request.is_repeatable):
+                    return True, response
+            if now() >= deadline:
+                break
+            await asyncio.sleep(POLL_S)
+        return may_be_applied, None
 
     def close(self) -> None:
         """End all requests, without waiting for their threads."""
@@ -113,9 +132,13 @@ class ForwardedRequests:
 
     Args:
         admits: decides whether the client could be connected to the leader itself. Any thread may call it.
+        relay: serves the requests of the schema registry.
     """
 
-    def __init__(self, requests: LocalRequests, leader: Leader, *, admits: Callable[[Forward], bool]) -> None:
+    def __init__(
+        self, requests: LocalRequests, leader: Leader, *, admits: Callable[[Forward], bool], relay: Relay
+    ) -> None:
+        self._relay = relay
         self._admits = admits
         self._requests = requests
         self._leader = leader
@@ -143,6 +166,9 @@ class ForwardedRequests:
 
     def _start(self, client: Forward, frame: bytes, result: concurrent.futures.Future[bytes | str]) -> None:
         async def execute() -> None:
+            if client.listener == RELAY_LISTENER:
+                await self._serve_relayed(Relayed(client.principal, client.host, frame), result)
+                return
             peer, timeout_ms = Peer(client.host, 0), int(TRANSFER_TIMEOUT_S * 1000)
             result.set_result(
                 await self._requests.exchange(
@@ -154,6 +180,14 @@ class ForwardedRequests:
             task = self._loop.create_task(execute())
             self._tasks.add(task)
             task.add_done_callback(self._tasks.discard)
+
+    async def _serve_relayed(self, request: Relayed, result: concurrent.futures.Future[bytes | str]) -> None:
+        assert self._relay.serve is not None
+        try:
+            result.set_result(await self._relay.serve(request))
+        except Exception:  # the link's thread must not wait forever
+            _logger.exception("a request to the schema registry from %s failed", request.host)
+            result.set_result("handler-error")
 
     def close(self) -> None:
         """Stop executing requests. The outcome of those in flight stays unknown to their clients."""

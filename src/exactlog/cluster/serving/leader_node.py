@@ -9,6 +9,7 @@ from typing import Final
 
 from exactlog.broker.dispatch import Dispatcher
 from exactlog.broker.local_requests import LocalRequests
+from exactlog.broker.schemas.relay import RELAY_LISTENER
 from exactlog.broker.timers import Timers
 from exactlog.broker.topics.topic_registry import TopicRegistry
 from exactlog.cluster.disk.partitions import committed_tails
@@ -76,15 +77,18 @@ class LeaderNode(Node):
         return _ReplicatedDurability(self._replicated, root, open_files, self._leader)
 
     def frame_handler(self, dispatcher: Dispatcher) -> FrameHandler:
-        self._forwarded = ForwardedRequests(LocalRequests(dispatcher), self._leader, admits=self._admits)
+        requests = LocalRequests(dispatcher)
+        self._forwarded = ForwardedRequests(requests, self._leader, admits=self._admits, relay=self.registry_relay)
         return _LeaseGate(dispatcher, self._leader)
 
     def _admits(self, client: Forward) -> bool:
         """Check a follower's client again, because a follower that is behind may not know that its user is deleted."""
+        account = self.services.access.state.account(client.principal.removeprefix("User:"))
+        if client.listener == RELAY_LISTENER:
+            return self.registry_relay.serve is not None and client.account in (None, account)
         listener = next((each for each in self.listeners if each.name == client.listener), None)
         if listener is None:
             return False
-        account = self.services.access.state.account(client.principal.removeprefix("User:"))
         return not listener.protocol.has_sasl or (account is not None and client.account in (None, account))
 
     def on_sync_failed(self, reason: str) -> None:

@@ -73,6 +73,7 @@ class BrokerConfig(Struct, frozen=True, kw_only=True):
     http_path_prefix: str = ""
     http_cors_origins: tuple[str, ...] = ()
     http_token: str = ""
+    schema_registry_enable: bool = False
     data_dir: Path | None = None
     listeners: tuple[str, ...] = ()
     advertised_listeners: tuple[str, ...] = ()

@@ -561,6 +561,14 @@ _DECLARED_KEYS: Final = (
         documentation="The maximum number of open segment files.",
         acts=True,
     ),
+    # --- schema registry ---
+    ConfigKey(
+        name="schema.registry.enable",
+        type=ConfigType.BOOLEAN,
+        default=False,
+        documentation="Serve a schema registry on the HTTP port, and keep its state in the topic _schemas.",
+        acts=True,
+    ),
     # --- backup ---
     ConfigKey(
         name="backup.url",

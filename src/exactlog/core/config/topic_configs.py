@@ -346,7 +346,33 @@ TOPIC_CONFIG_KEYS: Final = (
     ),
 )
 
-_KEYS_BY_NAME: Final = index_config_keys(TOPIC_CONFIG_KEYS)
+_STRATEGIES: Final = tuple(
+    f"io.confluent.kafka.serializers.subject.{name}Strategy" for name in ("TopicName", "RecordName", "TopicRecordName")
+)
+SCHEMA_VALIDATION_KEYS: Final = tuple(
+    key
+    for part in ("key", "value")
+    for key in (
+        ConfigKey(
+            name=f"confluent.{part}.schema.validation",
+            type=ConfigType.BOOLEAN,
+            default=False,
+            documentation=f"Reject records whose {part} lacks the id of a schema that its subject has registered.",
+            acts=True,
+        ),
+        ConfigKey(
+            name=f"confluent.{part}.subject.name.strategy",
+            type=ConfigType.STRING,
+            default=_STRATEGIES[0],
+            valid=OneOf(_STRATEGIES),
+            documentation=f"How that validation derives the subject of a {part}.",
+            acts=True,
+        ),
+    )
+)
+"""Confluent's keys. Apache Kafka lacks them, so a topic's description has only those that are set on it."""
+
+_KEYS_BY_NAME: Final = index_config_keys((*TOPIC_CONFIG_KEYS, *SCHEMA_VALIDATION_KEYS))
 
 
 class TopicConfig(Struct, frozen=True, kw_only=True):
@@ -362,6 +388,10 @@ class TopicConfig(Struct, frozen=True, kw_only=True):
     compression_lz4_level: int = 9
     compression_type: str = "producer"
     compression_zstd_level: int = 3
+    confluent_key_schema_validation: bool = False
+    confluent_key_subject_name_strategy: str = _STRATEGIES[0]
+    confluent_value_schema_validation: bool = False
+    confluent_value_subject_name_strategy: str = _STRATEGIES[0]
     delete_retention_ms: int = DAY_MS
     errors_deadletterqueue_group_enable: bool = False
     file_delete_delay_ms: int = 60_000
@@ -441,7 +471,8 @@ def find_topic_config_key(name: str) -> ConfigKey | None:
 def describe_topic_config(config: TopicConfig, *, broker: Iterable[ConfigEntry] = ()) -> tuple[ConfigEntry, ...]:
     """Return a topic's DescribeConfigs entries, sorted by name. `broker` holds the broker's entries."""
     broker_entries = {entry.name: entry for entry in broker}
-    return tuple(_describe(key, config, broker_entries) for key in TOPIC_CONFIG_KEYS)
+    keys = [*TOPIC_CONFIG_KEYS, *(key for key in SCHEMA_VALIDATION_KEYS if key.name in config.overrides)]
+    return tuple(_describe(key, config, broker_entries) for key in sorted(keys, key=lambda key: key.name))
 
 
 def _describe(key: ConfigKey, config: TopicConfig, broker: Mapping[str, ConfigEntry]) -> ConfigEntry:

@@ -16,6 +16,8 @@ CONSUMER_OFFSETS: Final = "__consumer_offsets"
 TRANSACTION_STATE: Final = "__transaction_state"
 CLUSTER_METADATA: Final = "__cluster_metadata"
 """Kafka's controller log. exactlog has no such topic, but reserves the name."""
+SCHEMAS_TOPIC: Final = "_schemas"
+"""The topic of the schema registry. While the registry is off, it is an ordinary topic."""
 INTERNAL_TOPICS: Final = frozenset({CONSUMER_OFFSETS, TRANSACTION_STATE})
 """The topics that store coordinator state."""
 

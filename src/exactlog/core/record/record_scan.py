@@ -25,6 +25,8 @@ IS_COMPILED: Final = not __file__.endswith(".py")
 MISSING_KEY: Final = 1
 TIMESTAMP_OUT_OF_RANGE: Final = 2
 WRONG_OFFSET: Final = 3
+KEY_SCHEMA: Final = 4
+VALUE_SCHEMA: Final = 5
 
 _INT64_MAX: Final = 2**63 - 1
 _INT64_MIN: Final = -(2**63)
@@ -116,6 +118,17 @@ class RecordCursor:
             headers.append((name.decode("utf-8", "replace"), self._nullable()))
         return tuple(headers)
 
+    def header(self, name: bytes) -> bytes | None:
+        """Return the value of the last header with this name."""
+        found: bytes | None = None
+        self.position = self.headers_start  # reading the last header restores the position
+        for _ in range(self.header_count):
+            if self._nullable() == name:
+                found = self._nullable()
+            else:
+                self._nullable()
+        return found
+
     def seek_time(self, timestamp_delta_min: int, offset_delta_min: int, bytes_max: i64) -> bool | None:
         """Advance to the next record whose deltas are both at least the given ones.
 
@@ -185,6 +198,52 @@ class RecordCursor:
 
 
 @final
+class SchemaCheck:
+    """Checks that the keys or the values of a batch name an accepted schema. `core.schemas.framing` has the layout.
+
+    Args:
+        header_name: the header that names the schema instead of a prefix. Readers prefer it, so this check does too.
+        accepts: decides about an id, or the 16 bytes of a GUID. Consecutive records with one schema share a call.
+    """
+
+    def __init__(self, header_name: bytes, accepts: Callable[[int | bytes], bool]) -> None:
+        self._header_name = header_name
+        self._accepts = accepts
+        self._accepted_id: i64 = -1
+        self._accepted_guid = b""
+
+    def passes(self, cursor: RecordCursor, start: i64, length: i64) -> bool:
+        """Check the current record's key or value, which is at `start`. Null passes."""
+        if length < 0:
+            return True
+        if cursor.header_count != 0:
+            header = cursor.header(self._header_name)
+            if header is not None:
+                return self._passes_frame(header, 0, len(header))
+        return self._passes_frame(cursor.content, start, length)
+
+    def _passes_guid(self, guid: bytes) -> bool:
+        if guid != self._accepted_guid:
+            if not self._accepts(guid):
+                return False
+            self._accepted_guid = guid
+        return True
+
+    def _passes_frame(self, content: bytes, start: i64, length: i64) -> bool:
+        if length < 5 or content[start] != 0:
+            return length >= 17 and content[start] == 1 and self._passes_guid(content[start + 1 : start + 17])
+        schema_id: i64 = content[start + 1]
+        schema_id = schema_id << 8 | content[start + 2]
+        schema_id = schema_id << 8 | content[start + 3]
+        schema_id = schema_id << 8 | content[start + 4]
+        if schema_id != self._accepted_id:
+            if not self._accepts(int(schema_id)):
+                return False
+            self._accepted_id = schema_id
+        return True
+
+
+@final
 class RecordCheck:
     """Checks the records of a produced batch, and finds their largest timestamp.
 
@@ -200,6 +259,7 @@ class RecordCheck:
         faults: the index, kind of fault, offset delta and timestamp of the first invalid records.
         fault_count: the number of all invalid records.
         has_timestamp_fault: whether any of them has `TIMESTAMP_OUT_OF_RANGE`.
+        key_schemas: set it to check the schema of each key. The same holds for `value_schemas`.
     """
 
     def __init__(  # noqa: PLR0917 - positional arguments are the fastest to pass to compiled code
@@ -214,6 +274,8 @@ class RecordCheck:
         self.faults: list[tuple[int, int, int, int]] = []
         self.fault_count: i64 = 0
         self.has_timestamp_fault = False
+        self.key_schemas: SchemaCheck | None = None
+        self.value_schemas: SchemaCheck | None = None
         self._cursor = cursor
         self._base_timestamp = base_timestamp
         self._delta_min: i64 = _clamp(earliest - base_timestamp)
@@ -224,7 +286,7 @@ class RecordCheck:
 
     def scan(self, bytes_max: i64) -> bool:
         """Check about `bytes_max` more bytes, and return whether the batch is finished. Raises as `advance`."""
-        cursor = self._cursor
+        cursor, keys, values = self._cursor, self.key_schemas, self.value_schemas
         stop = cursor.position + bytes_max
         while cursor.advance():
             delta = cursor.timestamp_delta
@@ -237,6 +299,10 @@ class RecordCheck:
                 self._add_fault(TIMESTAMP_OUT_OF_RANGE)
             elif cursor.offset_delta != cursor.index:
                 self._add_fault(WRONG_OFFSET)
+            elif keys is not None and not keys.passes(cursor, cursor.key_start, cursor.key_length):
+                self._add_fault(KEY_SCHEMA)
+            elif values is not None and not values.passes(cursor, cursor.value_start, cursor.value_length):
+                self._add_fault(VALUE_SCHEMA)
             if cursor.position > stop:
                 return False
         return True

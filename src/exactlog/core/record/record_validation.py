@@ -3,6 +3,7 @@
 - A batch whose records cannot be decompressed or parsed, or do not match its record count, gets INVALID_RECORD.
 - A record is invalid if it has no key in a compacted topic, a timestamp outside the topic's range, or an offset delta
   that is not its index. The response lists such records. The error is INVALID_TIMESTAMP if any timestamp is invalid.
+- If the topic requires registered schemas, so is a record whose key or value does not name one.
 - The header's largest timestamp is replaced by that of the records, because some producers leave it at -1.
 - The batch is recompressed if the topic's ``compression.type`` names another codec.
 
@@ -11,7 +12,7 @@
 
 import sys
 from functools import partial
-from typing import Final, TypeAlias
+from typing import Final, Protocol, TypeAlias
 
 import msgspec
 
@@ -28,10 +29,27 @@ from exactlog.core.model.limits import (
 from exactlog.core.model.steps import Steps
 from exactlog.core.record.batch_format import BATCH_OVERHEAD, BatchHeader, replace_header
 from exactlog.core.record.record_format import QUICK_COMPRESSED_BYTES_MAX, SLICE_BYTES, decompress_in_steps
-from exactlog.core.record.record_scan import MISSING_KEY, TIMESTAMP_OUT_OF_RANGE, RecordCheck, RecordCursor
+from exactlog.core.record.record_scan import (
+    KEY_SCHEMA,
+    MISSING_KEY,
+    TIMESTAMP_OUT_OF_RANGE,
+    VALUE_SCHEMA,
+    RecordCheck,
+    RecordCursor,
+    SchemaCheck,
+)
 
 QUICK_BYTES_MAX: Final = 8 * SLICE_BYTES
 """The uncompressed bytes of one request that `validate_quickly` scans."""
+
+
+class SchemaRule(Protocol):
+    """The schemas that a topic's keys or values may name."""
+
+    @property
+    def header_name(self) -> bytes: ...
+    def accepts(self, name: int | bytes) -> bool: ...
+    def describe(self) -> str: ...
 
 
 class RecordRules(msgspec.Struct, frozen=True, gc=False):
@@ -51,6 +69,8 @@ class RecordRules(msgspec.Struct, frozen=True, gc=False):
     latest_ms: int = 2**63 - 1
     compression: Compression | None = None
     level: int | None = None
+    key_schemas: SchemaRule | None = None
+    value_schemas: SchemaRule | None = None
 
 
 class RequestBudget(msgspec.Struct, gc=False):
@@ -157,7 +177,12 @@ def validate_in_steps(
 def _start_check(cursor: RecordCursor, header: BatchHeader, rules: RecordRules, budget: RequestBudget) -> RecordCheck:
     cursor.headers_max = HEADERS_PER_RECORD_MAX
     faults_max = budget.record_errors or 1  # every rejected batch names at least one record
-    return RecordCheck(cursor, header.base_timestamp, rules.earliest_ms, rules.latest_ms, rules.needs_key, faults_max)
+    check = RecordCheck(cursor, header.base_timestamp, rules.earliest_ms, rules.latest_ms, rules.needs_key, faults_max)
+    if rules.key_schemas is not None:
+        check.key_schemas = SchemaCheck(rules.key_schemas.header_name, rules.key_schemas.accepts)
+    if rules.value_schemas is not None:
+        check.value_schemas = SchemaCheck(rules.value_schemas.header_name, rules.value_schemas.accepts)
+    return check
 
 
 def _with_largest_timestamp(batch: Buffer, header: BatchHeader, check: RecordCheck) -> ValidRecords:
@@ -185,6 +210,8 @@ def _reject_records(check: RecordCheck, rules: RecordRules, budget: RequestBudge
 def _explain(kind: int, offset_delta: int, timestamp: int, rules: RecordRules) -> str:
     if kind == MISSING_KEY:
         return "a compacted topic needs a key on each record"
+    if (schemas := {KEY_SCHEMA: rules.key_schemas, VALUE_SCHEMA: rules.value_schemas}.get(kind)) is not None:
+        return schemas.describe()
     if kind == TIMESTAMP_OUT_OF_RANGE:
         return f"timestamp {timestamp} is out of range; it should be within [{rules.earliest_ms}, {rules.latest_ms}]"
     return f"its offset delta {offset_delta} is not its index in the batch"

@@ -16,7 +16,7 @@ from exactlog.client.transactions import OPEN_STATES, TransactionDescription
 from exactlog.core.model.authorization import CLUSTER_NAME, Operation, ResourceType
 from exactlog.core.security.acls import Acl, AclFilter, AclOperation, AclResource, PatternType, Permission
 from exactlog.http.activity import INTERVAL_MS, SAMPLES_MAX
-from exactlog.http.console import charts, group_pages, record_pages, topic_pages
+from exactlog.http.console import charts, group_pages, record_pages, schema_pages, topic_pages
 from exactlog.http.console.rendering import IdQuery, ListQuery, paginate, redirect, render
 from exactlog.http.exchange import Exchange, Handler
 from exactlog.http.models import Count, Input, Limit
@@ -161,6 +161,7 @@ ROUTES: Final[Sequence[tuple[str, str, Handler]]] = (
     *topic_pages.ROUTES,
     *record_pages.ROUTES,
     *group_pages.ROUTES,
+    *schema_pages.ROUTES,
     ("GET", "/transactions", _transactions),
     ("GET", "/transaction", _transaction),
     ("GET", "/transaction/abort", _confirm_abort),

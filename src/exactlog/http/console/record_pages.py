@@ -108,7 +108,7 @@ async def _records(exchange: Exchange) -> Response:
         next_cursor=following and print_cursor(following),
         log=log,
         owners=await _owners(caller, (each for _, each in page.found)),
-        may_write=not topics.is_internal(topic) and caller.allows(Operation.WRITE, ResourceType.TOPIC, name),
+        may_write=not topics.is_internal(caller, topic) and caller.allows(Operation.WRITE, ResourceType.TOPIC, name),
     )
 
 

@@ -63,7 +63,8 @@ def render(exchange: Exchange, template: str, **values: object) -> Response:
     principal = exchange.caller.identity.principal
     user = None if principal == ANONYMOUS else principal.removeprefix("User:")
     page = _environment().get_template(f"{template}.html")
-    return HTMLResponse(page.render(values, url=partial(_url, _root(exchange)), user=user))
+    has_registry = exchange.caller.services.schemas is not None
+    return HTMLResponse(page.render(values, url=partial(_url, _root(exchange)), user=user, has_registry=has_registry))
 
 
 def redirect(exchange: Exchange, path: str, **parameters: object) -> Response:

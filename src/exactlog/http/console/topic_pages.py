@@ -125,7 +125,7 @@ async def _details(exchange: Exchange) -> Response:
 
 
 def _may_change(caller: Caller, operation: Operation, topic: Topic) -> bool:
-    return not topics.is_internal(topic) and caller.allows(operation, ResourceType.TOPIC, topic.name)
+    return not topics.is_internal(caller, topic) and caller.allows(operation, ResourceType.TOPIC, topic.name)
 
 
 def _check_is_same_topic(caller: Caller, name: str, form: _Confirmation, operation: Operation) -> None:

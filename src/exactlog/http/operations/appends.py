@@ -44,7 +44,7 @@ _MAY_BE_APPENDED: Final = frozenset(
 def writable_topic(caller: Caller, name: str, partition: int | None = None) -> Topic:
     """Return a topic that the caller may write to."""
     topic = caller.topic(name, Operation.WRITE, partition)
-    if topic.is_internal or name == KEYS_TOPIC:
+    if caller.services.is_internal(name) or name == KEYS_TOPIC:
         raise invalid(f"topic {name} is internal, so only the broker writes to it")
     return topic
 

@@ -18,18 +18,18 @@ def list_topics(caller: Caller, *, include_internal: bool = False) -> list[Store
     return [
         topic
         for topic in caller.services.topics.topics()
-        if (include_internal or not is_internal(topic)) and caller.may_describe(topic.name)
+        if (include_internal or not is_internal(caller, topic)) and caller.may_describe(topic.name)
     ]
 
 
-def is_internal(topic: StoredTopic) -> bool:
+def is_internal(caller: Caller, topic: StoredTopic) -> bool:
     """Return whether only the broker writes to the topic."""
-    return topic.is_internal or topic.name == KEYS_TOPIC
+    return caller.services.is_internal(topic.name) or topic.name == KEYS_TOPIC
 
 
-def summary_of(topic: StoredTopic) -> Topic:
+def summary_of(caller: Caller, topic: StoredTopic) -> Topic:
     """Return a topic's entry in a list."""
-    return Topic(topic.name, str(topic.topic_id), topic.partition_count, is_internal(topic))
+    return Topic(topic.name, str(topic.topic_id), topic.partition_count, is_internal(caller, topic))
 
 
 async def describe_topic(caller: Caller, name: str) -> TopicDetail:
@@ -39,7 +39,7 @@ async def describe_topic(caller: Caller, name: str) -> TopicDetail:
     keys = partitions_of(topic)
     await caller.open(keys)
     partitions = [describe_partition(caller, key) for key in keys]
-    return TopicDetail(name, str(topic.topic_id), is_internal(topic), partitions, configs)
+    return TopicDetail(name, str(topic.topic_id), is_internal(caller, topic), partitions, configs)
 
 
 async def describe_configs(caller: Caller, name: str) -> list[TopicConfig]:
@@ -88,7 +88,7 @@ async def change_topic(caller: Caller, name: str, change: TopicChange) -> None:
 
 async def delete_topic(caller: Caller, name: str) -> None:
     """Delete a topic and its records."""
-    if is_internal(caller.topic(name, Operation.DELETE)):
+    if is_internal(caller, caller.topic(name, Operation.DELETE)):
         raise invalid(f"topic {name} is internal, so it cannot be deleted over HTTP")
     async with caller.changing(TOPIC_CHANGE_TIMEOUT_MS) as client:
         await client.delete_topic(name)

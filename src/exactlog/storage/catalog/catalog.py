@@ -27,7 +27,7 @@ from exactlog.core.model.errors import DamageError
 from exactlog.core.model.ids import ProducerId
 from exactlog.core.model.limits import PRODUCER_ID_BLOCK_SIZE
 from exactlog.core.security.security_state_format import SecurityState, decode_security_state, encode_security_state
-from exactlog.storage.catalog.owner_epoch import Startup, current_startup, forked_epoch
+from exactlog.storage.catalog.owner_epoch import Startup, current_startup, forked_epoch, forked_schema_id
 from exactlog.storage.fs.permissions import deny_others
 
 CATALOG_NAME = "catalog.db"
@@ -62,6 +62,8 @@ CREATE TABLE IF NOT EXISTS topics (
 );
 CREATE TABLE IF NOT EXISTS partition_plans (topic_id TEXT NOT NULL PRIMARY KEY, partitions INTEGER NOT NULL);
 """
+_SCHEMA_ID_LAST = "schema_id_last"
+_SCHEMA_IDS_FORKED = "schema_ids_forked"
 
 
 class BrokerScope(StrEnum):
@@ -171,6 +173,8 @@ class Catalog:
                 row = self._connection.execute("SELECT value FROM settings WHERE name = 'startup'").fetchone()
                 if stored >= 0 and (row is None or not startup.follows(Startup(*json.loads(row[0])))):
                     epoch = forked_epoch(stored)
+                if row is not None and startup.stamp != Startup(*json.loads(row[0])).stamp:  # it is a copy
+                    self._put(_SCHEMA_IDS_FORKED, "1")
                 self._put("startup", json.dumps(astuple(startup)))
             self._put("owner_epoch", str(epoch))
         return epoch
@@ -179,6 +183,31 @@ class Catalog:
         """Skip every epoch that another history of this directory may have used, so that readers notice the fork."""
         with self._locked():
             self._put("owner_epoch", str(forked_epoch(self._number("owner_epoch", default=-1))))
+
+    def fork_schema_ids(self) -> None:
+        """Make the next schema id skip those that a lost history of this directory may have assigned."""
+        self.put(_SCHEMA_IDS_FORKED, "1")
+
+    def reserve_schema_id(self, *, above: int) -> int:
+        """Return a schema id that was never returned or noted before, and store it durably.
+
+        The topic `_schemas` cannot keep this count. Compaction removes deleted schemas, a repair can truncate it, and
+        without `flush.mode=commit` a power cut can take its last records.
+        """
+        with self._locked(), self._transaction():
+            last = max(above, self._number(_SCHEMA_ID_LAST, default=0))
+            is_forked = self._number(_SCHEMA_IDS_FORKED, default=0)
+            schema_id = forked_schema_id(last) if is_forked else last + 1
+            self._put(_SCHEMA_ID_LAST, str(schema_id))
+            if is_forked:
+                self._put(_SCHEMA_IDS_FORKED, "0")
+        return schema_id
+
+    def note_schema_id(self, schema_id: int) -> None:
+        """Keep `reserve_schema_id` from returning an id that came from elsewhere."""
+        with self._locked():
+            if schema_id > self._number(_SCHEMA_ID_LAST, default=0):
+                self._put(_SCHEMA_ID_LAST, str(schema_id))
 
     def reserve_producer_ids(self, count: int = PRODUCER_ID_BLOCK_SIZE) -> range:
         """Reserve the next block of producer ids. The reservation is durable, so no id is assigned twice."""

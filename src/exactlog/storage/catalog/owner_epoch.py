@@ -25,6 +25,8 @@ _RECENT_S: Final = 600
 _CLOCK_ORIGIN_S: Final = 1_577_836_800  # 2020-01-01, so that the seconds fit an epoch's 31 bits until 2087
 _CLOCK_EPOCH_MAX: Final = 2**31 - 2**24
 _STEPS: Final = range(FORK_STEP_MIN, 1_100)
+_SCHEMA_ID_GAP: Final = 100_000  # as many as a registry holds
+_SCHEMA_ID_SPREAD: Final = 1_000_000
 
 
 class Startup(Struct, frozen=True):
@@ -58,3 +60,14 @@ def forked_epoch(stored: int) -> int:
     """
     from_clock = int(time.time()) - _CLOCK_ORIGIN_S
     return max(from_clock if from_clock < _CLOCK_EPOCH_MAX else 0, stored + random.choice(_STEPS))  # noqa: S311
+
+
+def forked_schema_id(last: int) -> int:
+    """Return a schema id above those that another history of the directory has assigned after `last`.
+
+    That history may have begun with a restore too. The clock separates restores that are weeks apart, and the random
+    step those that are closer. Ids have 31 bits, so the step is small enough for more than a thousand restores.
+    """
+    from_clock = int(time.time()) - _CLOCK_ORIGIN_S
+    floor = max(from_clock if from_clock < _CLOCK_EPOCH_MAX // 2 else 0, last + _SCHEMA_ID_GAP)
+    return floor + 1 + random.SystemRandom().randrange(_SCHEMA_ID_SPREAD)

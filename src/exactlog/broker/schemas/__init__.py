@@ -1,0 +1,1 @@
+"""The schema registry of a broker: its topic, and the operations on it."""

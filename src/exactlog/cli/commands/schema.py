@@ -1,0 +1,251 @@
+"""`exactlog schema`: list, show, register, check and copy the schemas of any registry with Confluent's API."""
+
+import json
+import re
+from collections.abc import Callable, Iterator
+from contextlib import contextmanager
+from pathlib import PurePath
+from typing import IO, Any, Final, TypeVar
+
+import click
+from msgspec.structs import asdict
+
+from exactlog.cli.arguments.registry_option import registry_option
+from exactlog.cli.errors import InvalidUsageError, RegistryDeniedError, SchemaIncompatibleError
+from exactlog.cli.formats.output import write_line, write_object, write_rows
+from exactlog.cli.settings import Group, Settings
+from exactlog.client import schema_copy
+from exactlog.client.registry import RegistryClient, RegistryError, quote_subject
+from exactlog.core.model.errors import NotFoundError
+from exactlog.core.schemas.limits import SOURCE_BYTES_MAX
+from exactlog.core.text.decoding import decode_text
+
+F = TypeVar("F", bound=Callable[..., object])
+
+_REFERENCE: Final = re.compile(r"([^=]+)=(.+?)(?::([0-9]{1,10}|latest))?")
+_TYPE_BY_SUFFIX: Final = {".avsc": "AVRO", ".proto": "PROTOBUF"}
+_AVRO_DEFINITIONS: Final = ("record", "error", "enum", "fixed", "map")
+_JSON_KEYWORDS: Final = frozenset({"$schema", "$ref", "$id", "properties", "oneOf", "anyOf", "allOf"})
+
+_registry = registry_option(
+    "The schema registry. Default: $EXACTLOG_REGISTRY.", envvar="EXACTLOG_REGISTRY", required=True
+)
+
+
+def _schema_arguments(command: F) -> F:
+    for decorate in (
+        click.option(
+            "--reference",
+            "references",
+            multiple=True,
+            metavar="NAME=SUBJECT[:VERSION]",
+            help="A registered schema that this one names or imports. Default version: the latest.",
+        ),
+        click.option(
+            "--type",
+            "kind",
+            type=click.Choice(["avro", "json", "protobuf"], case_sensitive=False),
+            help="The schema's format. Default: from the file's name and content.",
+        ),
+        click.argument("file", type=click.File("rb")),
+        click.argument("subject"),
+    ):
+        command = decorate(command)
+    return command
+
+
+@click.group(cls=Group)
+def schema() -> None:
+    """List, show, register, check and copy the schemas of a registry."""
+
+
+@schema.command("list")
+@click.argument("subject", required=False)
+@click.option("--deleted", is_flag=True, help="Include soft-deleted subjects and versions.")
+@_registry
+@click.pass_obj
+def list_schemas(settings: Settings, /, *, subject: str | None, deleted: bool, registry: str) -> None:
+    """List the latest version of each subject, or all versions of SUBJECT."""
+    query, rows = f"?deleted={str(deleted).lower()}", []
+    with _client(registry) as client:
+        for name in client.request("GET", f"/subjects{query}") if subject is None else [subject]:
+            numbers = sorted(client.request("GET", f"{_path(name)}/versions{query}"))
+            for number in numbers[-1:] if subject is None else numbers:
+                found = client.request("GET", f"{_path(name)}/versions/{number}{query}")
+                rows.append({**_summary(found), **({"deleted": found.get("deleted")} if deleted else {})})
+    columns = ("subject", "version", "id", "type", *["deleted"] * deleted)
+    write_rows(rows, columns=columns, output=settings.output_of_list())
+
+
+@schema.command()
+@click.argument("subject", required=False)
+@click.option("--version", "number", type=click.IntRange(1), help="The version of SUBJECT. Default: the latest.")
+@click.option("--id", "schema_id", type=click.IntRange(0), help="The id that a record carries, instead of SUBJECT.")
+@_registry
+@click.pass_obj
+def show(
+    settings: Settings, /, *, subject: str | None, number: int | None, schema_id: int | None, registry: str
+) -> None:
+    """Print a schema as a file would hold it. With --output json, print its id, type and references too."""
+    if (subject is None) == (schema_id is None) or (subject is None and number is not None):
+        raise InvalidUsageError("name either a SUBJECT, which may have a --version, or an --id")
+    with _client(registry) as client:
+        path = f"/schemas/ids/{schema_id}" if subject is None else f"{_path(subject)}/versions/{number or 'latest'}"
+        found = {"id": schema_id, **client.request("GET", path)}
+    text = found["schema"]
+    if settings.output in {"json", "jsonl"}:
+        write_object({**_summary(found), "references": found.get("references") or [], "schema": text}, output="json")
+    elif found.get("schemaType") == "PROTOBUF":
+        write_line(text.replace("\r\n", "\n").rstrip("\n"))
+    else:
+        write_line(json.dumps(json.loads(text.removeprefix("\ufeff")), indent=2, ensure_ascii=False))
+
+
+@schema.command()
+@_schema_arguments
+@_registry
+@click.pass_obj
+def register(
+    settings: Settings,
+    /,
+    *,
+    subject: str,
+    file: IO[bytes],
+    kind: str | None,
+    references: tuple[str, ...],
+    registry: str,
+) -> None:
+    """Register the schema in FILE under SUBJECT, unless it is there already. FILE may be - for standard input."""
+    with _client(registry) as client:
+        body = _body(client, file, kind, references)
+        found = client.request("POST", f"{_path(subject)}/versions", body)
+        if "version" not in found:  # older registries return only the id
+            found = client.request("POST", _path(subject), body)
+    write_object(
+        _summary({"schemaType": body["schemaType"], **found, "subject": subject}), output=settings.output_of_list()
+    )
+
+
+@schema.command()
+@_schema_arguments
+@_registry
+@click.pass_obj
+def check(
+    settings: Settings,
+    /,
+    *,
+    subject: str,
+    file: IO[bytes],
+    kind: str | None,
+    references: tuple[str, ...],
+    registry: str,
+) -> None:
+    """Check that SUBJECT would accept the schema in FILE, and change nothing. An incompatible one exits with 4."""
+    with _client(registry) as client:
+        body = _body(client, file, kind, references)
+        result = client.request("POST", f"/compatibility{_path(subject)}/versions?verbose=true", body)
+        if not result["is_compatible"]:
+            reasons = ". ".join(result.get("messages") or ["The registry gives no reason"])
+            raise SchemaIncompatibleError(f"the schema is incompatible with {subject}. {reasons}")
+        try:
+            client.request("GET", f"{_path(subject)}/versions")
+        except RegistryError as error:
+            if error.status != 404:
+                raise
+            settings.say(f"{subject} has no version yet, so any valid schema is compatible")
+    write_object({"subject": subject, "compatible": True}, output=settings.output_of_list())
+
+
+@schema.command()
+@click.argument("subjects", metavar="[SUBJECT]...", nargs=-1)
+@click.option(
+    "--to",
+    required=True,
+    metavar="URL",
+    envvar="EXACTLOG_TO_REGISTRY",
+    help="The registry that the schemas move to, with USER:PASSWORD@ if it needs them. Default: $EXACTLOG_TO_REGISTRY.",
+)
+@click.option("--dry-run", is_flag=True, help="Show the changes without making them.")
+@_registry
+@click.pass_obj
+def copy(settings: Settings, /, *, subjects: tuple[str, ...], to: str, dry_run: bool, registry: str) -> None:
+    """Copy schemas to another registry, with their ids, versions and levels. Without SUBJECT, it takes all.
+
+    Records carry the id of their schema, so run it whenever topics move. You can repeat it.
+    """
+    steps: list[schema_copy.Step] = []
+    with _client(registry) as source:
+        target = RegistryClient(to)
+        if source.url == target.url:
+            raise InvalidUsageError("--to and --registry name the same registry")
+        try:
+            schema_copy.copy_schemas(source, target, subjects, is_dry_run=dry_run, report=steps.append)
+        except Exception:
+            if imported := sum(step.change.startswith("import") for step in steps if not dry_run):
+                settings.say(f"{imported} versions were imported before the error; repeat the command to continue")
+            raise
+    write_rows(map(asdict, steps), columns=("subject", "version", "id", "change"), output=settings.output_of_list())
+
+
+@contextmanager
+def _client(url: str) -> Iterator[RegistryClient]:
+    """Provide a client, and give the registry's errors the exit codes of their kind."""
+    try:
+        yield RegistryClient(url)
+    except RegistryError as error:
+        if error.status in {401, 403}:
+            raise RegistryDeniedError(str(error), hint=error.hint) from error
+        if (error.error_code or 0) // 100 == 404:
+            raise NotFoundError(str(error), hint="`exactlog schema list` shows the subjects.") from error
+        if error.status == 409:
+            raise SchemaIncompatibleError(error.message) from error
+        if error.status == 422:
+            raise InvalidUsageError(error.message) from error
+        raise
+
+
+def _body(client: RegistryClient, file: IO[bytes], kind: str | None, references: tuple[str, ...]) -> dict[str, Any]:
+    content = file.read(SOURCE_BYTES_MAX + 1)
+    if len(content) > SOURCE_BYTES_MAX:
+        raise InvalidUsageError(f"the file has more than {SOURCE_BYTES_MAX} bytes, so it is not a schema")
+    text = decode_text(content)
+    suffix = PurePath(str(getattr(file, "name", ""))).suffix.lower()
+    return {
+        "schema": text,
+        "schemaType": kind.upper() if kind else _TYPE_BY_SUFFIX.get(suffix) or _type_of(text, suffix),
+        "references": [_reference(client, each) for each in references],
+    }
+
+
+def _type_of(text: str, suffix: str) -> str:
+    if suffix != ".json" and not text.lstrip().startswith(("{", "[", '"')):
+        return "PROTOBUF"
+    try:
+        document = json.loads(text)
+    except (ValueError, RecursionError) as error:
+        raise InvalidUsageError(f"the schema is not valid JSON: {error}") from error
+    if isinstance(document, str | list) or (isinstance(document, dict) and document.get("type") in _AVRO_DEFINITIONS):
+        return "AVRO"
+    if isinstance(document, dict) and (document.get("type") == "object" or not _JSON_KEYWORDS.isdisjoint(document)):
+        return "JSON"
+    raise InvalidUsageError("the file could be Avro or JSON Schema, or is not a schema", hint="Add --type.")
+
+
+def _reference(client: RegistryClient, text: str) -> dict[str, object]:
+    match = _REFERENCE.fullmatch(text)
+    if match is None:
+        raise InvalidUsageError(f"--reference {text} is not of the form NAME=SUBJECT or NAME=SUBJECT:VERSION")
+    name, subject, number = match.groups()
+    found = client.request("GET", f"{_path(subject)}/versions/{number or 'latest'}")
+    return {"name": name, "subject": subject, "version": found["version"]}
+
+
+def _summary(found: dict[str, Any]) -> dict[str, object]:
+    names = {name: found[name] for name in ("subject", "version", "id") if name in found}
+    return {**names, "type": found.get("schemaType") or "AVRO"}
+
+
+def _path(subject: str) -> str:
+    if not subject:
+        raise InvalidUsageError("the subject is empty")
+    return f"/subjects/{quote_subject(subject)}"

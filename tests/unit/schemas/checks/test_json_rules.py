@@ -1,0 +1,125 @@
+import itertools
+import json
+
+import pytest
+from jsonschema import Draft7Validator
+
+from exactlog.core.schemas.rejections import Code, RejectedError
+from exactlog.core.schemas.schemas_format import Schema
+from exactlog.core.schemas.state import Source
+from exactlog.schemas.checks.json_rules import compare, parse
+from exactlog.schemas.checks.roles import Roles
+
+INT, TEXT, NULL = {"type": "integer"}, {"type": "string"}, {"type": "null"}
+NEW_DRAFT = {"$schema": "https://json-schema.org/draft/2020-12/schema"}
+
+
+def source(schema, **imports):
+    return Source(Schema(json.dumps(schema), "JSON"), tuple((k, Schema(json.dumps(v))) for k, v in imports.items()))
+
+
+def problems(reader, writer):
+    return compare(source(reader), source(writer), Roles("new", "old"))
+
+
+def opened(**properties):
+    return {"type": "object", "properties": properties}
+
+
+def closed(**properties):
+    return {**opened(**properties), "additionalProperties": False}
+
+
+def defined(schema):
+    return {**closed(a={"$ref": "#/definitions/a"}), "definitions": {"a": schema}}
+
+
+WIDENINGS = [
+    (INT, {"type": "number"}),
+    (INT, {"type": ["integer", "null"]}),
+    (INT, {"oneOf": [NULL, INT]}),
+    ({"anyOf": [INT, NULL]}, {"type": ["integer", "null", "string"]}),
+    ({"allOf": [INT, {"minimum": 1}]}, INT),
+    ({**INT, "minimum": 1}, {**INT, "minimum": 0}),
+    ({**INT, "exclusiveMaximum": 2}, {**INT, "maximum": 2}),
+    ({**INT, "multipleOf": 4}, {**INT, "multipleOf": 2}),
+    ({**TEXT, "maxLength": 1}, {**TEXT, "maxLength": 2}),
+    ({**TEXT, "pattern": "a"}, TEXT),
+    ({"enum": ["a"]}, {"enum": ["a", "b"]}),
+    ({"const": 1}, INT),
+    ({"const": 1}, {"enum": [1, True]}),
+    ({"not": INT}, {}),
+    (closed(a=INT), closed(a=INT, b=TEXT)),
+    (closed(a=INT), opened(a=INT)),
+    (opened(a=INT, b=INT), opened(a=INT)),
+    ({**opened(a=INT), "required": ["a"]}, opened(a=INT)),
+    (closed(ab=INT), {**closed(), "patternProperties": {"^a": INT}}),
+    ({**opened(), "additionalProperties": INT}, {**opened(), "additionalProperties": {"type": "number"}}),
+    (closed(a=INT, b={"$ref": "#"}), closed(a={"type": "number"}, b={"$ref": "#"})),
+    (defined(INT), defined({"type": "number"})),
+    ({"type": "array", "items": INT}, {"type": "array", "items": {"type": "number"}}),
+    ({"type": "array", "uniqueItems": True}, {"type": "array"}),
+    ({"type": "array", "items": [INT], "additionalItems": False}, {"type": "array", "items": [INT, TEXT]}),
+    ({**NEW_DRAFT, "prefixItems": [INT], "items": False}, {**NEW_DRAFT, "items": INT}),
+]
+SCALARS = [None, True, -1, 0, 1, 2, 4, 1.5, "", "a", "b", "ab", "abc"]
+VALUES = [
+    *SCALARS,
+    *([[], {}, [1, 1], [1, "a"], {"a": 1, "b": "a"}, {"b": {"a": 1.5}}]),
+    *(value for each in (1, 1.5, "a") for value in ([each], {"a": each}, {"b": each}, {"ab": each}, {"c": each})),
+]
+
+
+@pytest.mark.parametrize(("narrow", "wide"), WIDENINGS)
+def test_widening_is_compatible_and_narrowing_is_not(narrow, wide):
+    assert problems(wide, narrow) == []
+    assert problems(narrow, wide) != []
+
+
+@pytest.mark.slow
+def test_compatible_reader_accepts_every_sample_of_the_writer():
+    schemas = [each for pair in WIDENINGS for each in pair if "$schema" not in each]
+    accepted = [{i for i, value in enumerate(VALUES) if Draft7Validator(each).is_valid(value)} for each in schemas]
+
+    for (reader, read), (writer, written) in itertools.product(zip(schemas, accepted, strict=True), repeat=2):
+        found = problems(reader, writer)
+        assert not found if reader is writer else found or written <= read, (reader, writer)
+
+
+def test_new_property_of_an_open_schema_is_explained():
+    (problem,) = problems(opened(item=TEXT, price=INT), opened(item=TEXT))
+
+    assert problem.startswith("$.price ")
+    assert '"additionalProperties": false' in problem
+
+
+def test_annotations_may_change_beside_keywords_without_a_rule():
+    rule = {"if": closed(a=INT), "then": {"required": ["a"]}}
+
+    assert problems({**rule, "title": "New", "connect.index": 1}, rule) == []
+    assert problems({**rule, "then": {"required": ["b"]}}, rule) != []
+
+
+def test_change_in_a_reference_is_found_below_the_same_text():
+    for root in (closed(to={"$ref": "address"}), {"$id": "https://shop.example/order", "not": {"$ref": "address"}}):
+        old, new = source(root, address=closed(zip=INT)), source(root, address=closed(zip=TEXT))
+        parse(new, is_strict=True)
+
+        assert compare(old, old, Roles("new", "old")) == []
+        assert compare(new, old, Roles("new", "old")) != []
+
+
+@pytest.mark.parametrize(
+    ("schema", "named"),
+    [
+        (opened(price={"type": "money"}), "properties/price"),
+        (opened(to={"$ref": "#/definitions/none"}), "#/definitions/none"),
+        ({"required": "a"}, "required"),
+        ([], "object"),
+    ],
+)
+def test_invalid_schema_is_rejected_with_its_location(schema, named):
+    with pytest.raises(RejectedError) as raised:
+        parse(source(schema), is_strict=True)
+
+    assert (raised.value.code, named in str(raised.value)) == (Code.INVALID_SCHEMA, True)
