@@ -2,12 +2,12 @@ import base64
 from uuid import UUID
 
 import pytest
-from exactlog.core.schemas.framing import id_prefix
 
 from exactlog.core.codec.compression import Compression
 from exactlog.core.model.error_code import ErrorCode
 from exactlog.core.model.errors import KafkaError
 from exactlog.core.record.batch_builder import NewRecord
+from exactlog.core.schemas.framing import id_prefix
 from exactlog.testing import Broker
 from tests.registry.support import Api, produce, record
 

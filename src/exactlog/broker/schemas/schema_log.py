@@ -152,7 +152,7 @@ class SchemaLog:
 
     def _replay(self, log: PartitionLog, start: int) -> None:
         """Apply one chunk of the committed records."""
-        end = log.last_stable_offset
+        end: int = log.last_stable_offset
         content = log.committed.read(start, end_offset=end, bytes_max=_CHUNK_BYTES, at_least_one_batch=True)
         if len(content):  # otherwise compaction has removed the rest
             end = min(end, log.committed.end_of_batches(start, content))

@@ -90,8 +90,9 @@ class SchemaRegistry:
     async def descriptor(self, schema: Schema) -> bytes:
         """Return a stored Protobuf schema as a serialized `FileDescriptorProto`."""
         source = (await self.current()).source(schema)
-        found = self._descriptors.get(source) or await self._check(partial(self._checker.descriptor, source))
-        self._descriptors[source] = found
+        if source not in self._descriptors:
+            self._descriptors[source] = await self._check(partial(self._checker.descriptor, source))
+        found = self._descriptors[source]
         self._descriptors.move_to_end(source)
         if len(self._descriptors) > _DESCRIPTORS_MAX:
             self._descriptors.popitem(last=False)

@@ -241,7 +241,7 @@ def _reference(client: RegistryClient, text: str) -> dict[str, object]:
 
 
 def _summary(found: dict[str, Any]) -> dict[str, object]:
-    names = {name: found[name] for name in ("subject", "version", "id") if name in found}
+    names: dict[str, object] = {name: found[name] for name in ("subject", "version", "id") if name in found}
     return {**names, "type": found.get("schemaType") or "AVRO"}
 
 

@@ -72,4 +72,4 @@ def _meta() -> bytes:
             type_name=".confluent.Meta",
             extendee=f".google.protobuf.{target}Options",
         )
-    return file.SerializeToString()
+    return bytes(file.SerializeToString())

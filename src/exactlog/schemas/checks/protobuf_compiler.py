@@ -81,7 +81,7 @@ def _compile(text: str, name: str, files: dict[str, FileDescriptorProto]) -> Fil
 
 def _add_builtins(names: Iterable[str], files: dict[str, FileDescriptorProto]) -> None:
     for name in names:
-        if name not in files and isinstance(name, str) and (file := builtin_file(name)) is not None:
+        if name not in files and (file := builtin_file(name)) is not None:
             _add_builtins(file.dependency, files)
             files[name] = file
 

@@ -27,7 +27,7 @@ def print_file(compiled: Compiled) -> str:
 
 def type_name(field: Field) -> str:
     """Return a field's type as `.proto` text spells it."""
-    return field.type_name or Field.Type.Name(field.type).removeprefix("TYPE_").lower()
+    return str(field.type_name or Field.Type.Name(field.type).removeprefix("TYPE_").lower())
 
 
 def default_json_name(name: str) -> str:
@@ -75,11 +75,11 @@ class _Printer:
     def _members(self, message: DescriptorProto) -> Iterator[str]:
         yield from self._statements(message.options)
         nested = list(message.nested_type)
-        generated = {each.name for field in message.field if (each := self._generated_type(field, message))}
+        generated = {kind.name for field in message.field if (kind := self._generated_type(field, message))}
         for fields in _declarations(message):
             for own in filter(None, (self._generated_type(field, message) for field in fields)):
-                while own in nested and (each := nested.pop(0)) != own:
-                    yield from () if each.name in generated else self._message(each)
+                while own in nested and (earlier := nested.pop(0)) != own:
+                    yield from () if earlier.name in generated else self._message(earlier)
             lines = [line for field in fields for line in self._field(field, message)]
             if _is_in_oneof(fields[0]):
                 oneof = message.oneof_decl[fields[0].oneof_index]

@@ -40,7 +40,7 @@ def parse(source: Source, *, is_strict: bool) -> tuple[str, bytes]:
 
 def describe(source: Source) -> bytes:
     """Return the schema as a serialized `FileDescriptorProto`."""
-    return compile_source(source).file.SerializeToString()
+    return bytes(compile_source(source).file.SerializeToString())
 
 
 def compare(reader: Source, writer: Source, roles: Roles) -> list[str]:
@@ -113,7 +113,7 @@ class _Comparison:
 
 
 def _kind(field: FieldDescriptor) -> str:
-    return FieldDescriptorProto.Type.Name(field.type).removeprefix("TYPE_").lower()
+    return str(FieldDescriptorProto.Type.Name(field.type)).removeprefix("TYPE_").lower()
 
 
 def _declared(field: FieldDescriptor) -> str:
