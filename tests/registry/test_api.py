@@ -296,6 +296,7 @@ def test_registry_is_served_below_the_path_prefix():
         assert Api(broker.registry_url).get("/subjects") == ["a/b"]
 
 
+@pytest.mark.slow
 def test_broker_without_the_registry_says_how_to_turn_it_on():
     with Broker(http=True, config={"in.memory": True}) as broker:
         reply = Api(broker.http_url)("GET", "/subjects")

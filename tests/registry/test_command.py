@@ -6,7 +6,7 @@ from exactlog.cli.main import main
 from exactlog.testing import Broker
 from tests.registry.support import Api, record, reference
 
-pytestmark = pytest.mark.xdist_group("registry")
+pytestmark = [pytest.mark.slow, pytest.mark.xdist_group("registry")]
 
 
 @pytest.fixture
@@ -53,7 +53,6 @@ def test_exit_code_tells_incompatible_from_invalid_and_missing(run, name, tmp_pa
     assert [run("show", name, "--version", 2)[0], run("list", f"{name}-none")[0], run("show")[0]] == [3, 3, 2]
 
 
-@pytest.mark.slow
 def test_type_comes_from_the_file_and_references_from_the_option(run, name, tmp_path):
     money = saved(tmp_path / "money.proto", 'syntax = "proto3";\nmessage Money { int64 cents = 1; }\n')
     order = saved(tmp_path / "order", 'syntax = "proto3";\nimport "money.proto";\nmessage Order { Money total = 1; }\n')
@@ -66,7 +65,6 @@ def test_type_comes_from_the_file_and_references_from_the_option(run, name, tmp_
     assert run("register", f"{name}-x", saved(tmp_path / "x.json", {"type": "string"}))[0] == 2
 
 
-@pytest.mark.slow
 def test_copy_keeps_ids_versions_guids_deletions_and_levels(run):
     with Broker(registry=True) as old, Broker(registry=True) as new:
         source, target = Api(old.registry_url), Api(new.registry_url)
@@ -90,7 +88,6 @@ def test_copy_keeps_ids_versions_guids_deletions_and_levels(run):
         assert target.register("orders-value", record("Order", c="int")) == 7
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("subject", ["orders-value", "other"])
 def test_copy_changes_nothing_if_the_target_uses_an_id_for_another_schema(run, subject):
     with Broker(registry=True) as old, Broker(registry=True) as new:

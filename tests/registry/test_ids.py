@@ -84,7 +84,6 @@ def test_copy_of_the_directory_skips_the_ids_of_the_original(tmp_path):
 
 
 @pytest.mark.slow
-@pytest.mark.quick
 def test_id_of_a_deleted_schema_is_not_reused_after_compaction_and_a_crash():
     with Broker(registry=True) as broker:
         api = Api(broker.registry_url)

@@ -88,7 +88,7 @@ def test_http_writes_are_checked(broker, api, name):
         api("POST", f"/api/v1/topics/{name}/records", {"records": [{"value": each}]}) for each in (value, "text")
     ]
 
-    assert [reply.status for reply in replies] == [200, 400]
+    assert [reply.status for reply in replies] == [201, 400]
 
 
 @pytest.mark.slow

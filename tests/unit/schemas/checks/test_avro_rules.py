@@ -41,6 +41,7 @@ TYPES = [
 ]
 
 
+@pytest.mark.slow
 def test_every_pair_gets_the_verdict_of_apache_avro():
     parsed = [(source(each), avro.schema.parse(json.dumps(each))) for each in TYPES]
 
