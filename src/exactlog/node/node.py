@@ -384,7 +384,6 @@ class _Parts:
             node.clock,
             on_sync_failed=node.on_sync_failed,
         )
-        self.schemas = self._make_schemas() if config.schema_registry_enable else None
         self.services = self._assemble_services(leader_epoch)
         self.dispatcher = Dispatcher(self.services, node.faults, node.handlers)
         handler = node.frame_handler(self.dispatcher)
@@ -480,8 +479,8 @@ class _Parts:
             on_sync_failed=self._node.on_sync_failed,
         )
         self.transactions.start()
-        if self.schemas is not None:
-            self.schemas.start()
+        if self.services.schemas is not None:
+            self.services.schemas.start()
         if self.export is not None:
             self.export.start()
         if self.backup is not None:
@@ -560,7 +559,7 @@ class _Parts:
             cluster=node.membership,
             backups=self.backup,
             erasures=None if node.is_follower else self.eraser,
-            schemas=self.schemas,
+            schemas=self._make_schemas() if config.schema_registry_enable else None,
         )
 
     def _every(self, interval_ms: int, work: Callable[[], None]) -> None:
@@ -608,8 +607,8 @@ class _Parts:
     def _close(self) -> None:
         if self.backup is not None:
             self.backup.stop()
-        if self.schemas is not None:
-            self.schemas.close()
+        if self.services.schemas is not None:
+            self.services.schemas.close()
         self.timers.stop()
         self.eraser.stop()
         self.upkeep.stop()
