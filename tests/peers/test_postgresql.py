@@ -24,6 +24,7 @@ from exactlog.core.journal.expiry import ExpireAfter
 from exactlog.core.journal.keys import JournalKey
 from exactlog.core.journal.payload import BinaryPayload, TextPayload
 from exactlog.core.model.ids import TopicPartition
+from exactlog.errors import UnsupportedError
 from exactlog.journal import (
     Envelope,
     Journals,
@@ -355,3 +356,22 @@ def test_replicate_command_fills_the_store_and_prints_no_password(url, sql, sche
     assert rows == [("a", "3")]
     assert "replicating into postgresql://admin@127.0.0.1" in (printed := (tmp_path / "output").read_text())
     assert PASSWORD not in printed
+
+
+async def test_erasure_needs_allow_remnants_and_deletes_the_rows(url, schema, database):
+    def count_rows():
+        with psycopg.connect(database) as connection:
+            query = f"SELECT (SELECT count(*) FROM {schema}.journal) + (SELECT count(*) FROM {schema}.snapshot)"
+            return connection.execute(query).fetchone()[0]
+
+    async with Journals.open("memory:", store=url, replicate=["people"]) as journals:
+        ann = journals["people", "ann"]
+        await ann.append([SECRET])
+        await ann.snapshot(SECRET, seq_nr=1)
+        await journals["people", "bob"].append(["kept"])
+        with pytest.raises(UnsupportedError):
+            await ann.erase()
+
+        assert await ann.erase(allow_remnants=True) == 1
+
+        assert await asyncio.to_thread(count_rows) == 1

@@ -110,6 +110,16 @@ def test_snapshot_delete_and_purge_commands_take_effect(run, topic):
     assert value(run("snapshot", topic, "a")) == {"seq_nr": None}
 
 
+@pytest.mark.slow
+def test_erase_command_needs_yes_and_reports_the_rewritten_appends(run, topic):
+    value(run("append", topic, "a", "--text", stdin=b"1\n2\n"))
+    assert run("erase", topic, "a")[0] == 2
+    assert value(run("erase", topic, "a", "--to", 1, "--yes")) == {"rewritten_appends": 1}
+    assert [row["seq_nr"] for row in rows(run("read", topic, "a"))] == [2]
+    assert value(run("erase", topic, "a", "--yes")) == {"rewritten_appends": 1}
+    assert value(run("pointer", topic, "a"))["seq_nr"] is None
+
+
 def test_replicate_runs_until_interrupted(run, topic, tmp_path):
     value(run("append", topic, "a", "--text", "--expire-after", "1 ms", stdin=b"1\n2\n"))
     assert [row["lag"] for row in value(run("lag", "--topic-prefix", topic))] == [1]
