@@ -74,6 +74,9 @@ def test_one_of_a_million_records_is_found(page, expect):
     click(page, "Older")
     expect(page.get_by_role("link", name="First page")).to_be_visible()
     assert set(first_page).isdisjoint(page.locator("td.value").all_inner_texts())
+    click(page, "Newer")
+    expect(page.get_by_role("link", name="Newer")).to_be_hidden()
+    assert sorted(page.locator("td.value").all_inner_texts()) == sorted(first_page)
 
     page.get_by_label("Contains").fill("order-0000007")
     click(page, "Search", "button")

@@ -118,6 +118,8 @@ def save_aggregate(session):
 TOPIC = ("topic create @", "produce @")
 GROUP = (*TOPIC, "group reset-offsets @ @ --to start")
 OPEN = (*TOPIC, leave_transaction_open)
+ADD_ACL = "acl add --principal User:bob --operation read --topic @"
+STORE = "--store sqlite:@.db"
 CASES = [
     # the work, what an administrator has prepared, and the rights
     ("produce @", TOPIC, [WRITE]),
@@ -143,10 +145,13 @@ CASES = [
     ("user add @ --password-stdin", (), ["alter cluster"]),
     ("user delete @", ("user add @ --password-stdin",), ["alter cluster"]),
     ("user list", (), ["describe cluster"]),
-    ("acl add --principal User:bob --operation read --topic @", (), ["alter cluster"]),
+    (ADD_ACL, (), ["alter cluster"]),
+    ("acl delete --principal User:bob --topic @", (ADD_ACL,), ["alter cluster"]),
     ("acl list", (), ["describe cluster"]),
     *((f"{command} list", OPEN, []) for command in ("topic", "group", "txn")),
     ("cluster info", (), []),
+    ("doctor", (), []),
+    ("wal regions --namespace @", (create_region,), []),
     ("wal scan 1 --namespace @", (create_region,), READ_REGION),
     ("wal describe 1 --namespace @", (create_region,), READ_REGION),
     (
@@ -161,6 +166,9 @@ CASES = [
     ("journal append @ a", (append_event,), [READ, WRITE]),
     ("journal delete @ a --to 1 --yes", (append_event,), [READ, WRITE]),
     ("journal purge @ a --yes", (append_event,), [READ, WRITE]),
+    (f"journal snapshot @ a {STORE} --take", (append_event,), [READ]),
+    (f"journal accept-log @ {STORE} --yes", (append_event,), [READ]),
+    (f"journal lag {STORE} --topic-prefix @", (append_event,), []),
     (read_events, (append_event,), [READ]),
     (append_event, (append_event,), [READ, WRITE]),
     (commit_events, (append_event,), [READ, WRITE, JOURNAL_IDS]),
@@ -179,7 +187,9 @@ def broker():
 
 
 @pytest.fixture
-def attempt(broker, capsys, monkeypatch):
+def attempt(broker, capsys, monkeypatch, tmp_path):
+    monkeypatch.chdir(tmp_path)
+
     def run_with(work, preparation, rights):
         """Return the name of the new resources, and the error of alice's work on them."""
         name = new_name()
