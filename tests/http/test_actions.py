@@ -52,6 +52,7 @@ def test_previewed_reset_is_confirmed_after_a_write_but_not_on_a_recreated_topic
     http.append(topic, "a", "b")
     commit_offset(broker, topic, topic, 0)
     preview = http.get(f"/group/reset?id={topic}&to=end").body.decode()
+    assert "Skips 2 offsets" in preview
     offsets = html.unescape(re.search(r'name="offsets" value="([^"]*)"', preview)[1])
     http.append(topic, "c")
     assert submit(http, f"/group/reset?id={topic}", offsets=offsets).status == 303

@@ -19,6 +19,7 @@ from exactlog.core.model.errors import NotFoundError
 from exactlog.core.model.ids import TopicPartition
 from exactlog.core.model.isolation_level import IsolationLevel
 from exactlog.core.model.topic_name import is_internal
+from exactlog.core.text.epoch_times import other_notation
 from exactlog.pipeline.capabilities import has_admission_control
 from exactlog.pipeline.connection import Connection, connection_to, split_client_options
 from exactlog.pipeline.errors import InvalidOptionError as InvalidOptionError  # noqa: PLC0414  its released import path
@@ -525,7 +526,13 @@ def _parse_start(name: str, text: str) -> int | Start:
 def _parse_time(name: str, text: str) -> int:
     """Parse epoch milliseconds or an ISO 8601 time. A time without a zone is in UTC."""
     if _NUMBER.fullmatch(text):
-        return _parse_number(name, text)
+        number = _parse_number(name, text)
+        if (notation := other_notation(str(number))) is not None:
+            raise InvalidOptionError(
+                f"{name} is {text!r}, which looks like {notation}, but a number means milliseconds",
+                hint="for example 2026-11-27T10:00:00Z, or 1795773600000",
+            )
+        return number
     try:
         instant = datetime.fromisoformat(text)
     except ValueError:

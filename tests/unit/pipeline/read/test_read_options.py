@@ -234,3 +234,9 @@ def test_arbitrary_options_parse_or_raise_an_error_with_a_message(options, is_st
 
     assert rejected is None or (rejected and not rejected.isspace())
     assert rejected or (parsed.path is None) != (parsed.bootstrap is None)
+
+
+@pytest.mark.parametrize("text", ["20261127", "1795773600"])
+def test_date_or_seconds_are_not_taken_for_milliseconds(text):
+    with pytest.raises(InvalidOptionError, match="looks like"):
+        parse_read_options(PATH | {"timestampAsOf": text})
