@@ -11,6 +11,7 @@ from exactlog.journal import Journals
 from exactlog.log import open_partition
 from exactlog.testing import Broker
 from exactlog.wal import Wal
+from tests.support.byte_search import files_with
 
 pytestmark = pytest.mark.both_engines
 
@@ -77,3 +78,17 @@ def test_event_journal_keeps_events_snapshots_and_deletions(stored, replicate):
         "purged": [],
     }
     assert (snapshot.seq_nr, snapshot.state) == (2, {"sum": 3})
+
+
+@pytest.mark.slow
+def test_events_that_an_earlier_release_purged_or_deleted_can_be_erased(stored):
+    log, store = f"embedded:{stored / 'events' / 'log'}", f"sqlite:///{stored / 'events' / 'store.db'}"
+    assert files_with('{"n":1}', stored / "events") != []
+    with Journals.open_sync(log, store=store, replicate=["orders"]) as journals:
+        assert (journals["orders", "purged"].erase(), journals["orders", "trimmed"].erase(to=1)) == (1, 1)
+
+        assert files_with('{"n":1}', stored / "events") == []
+    with Journals.open_sync(log) as journals:
+        assert [record.event for record in journals["orders", "trimmed"].read()] == [{"n": 2}]
+        assert [record.event for record in journals["orders", "order-7"].read()] == [{"placed": 3}, {"paid": True}]
+    assert main(["log", "verify", "--deep", str(stored / "events" / "log")]) == 0
