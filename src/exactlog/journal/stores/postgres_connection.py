@@ -1,19 +1,20 @@
 """The `SqlConnection` of a PostgreSQL store, on psycopg 3.
 
-Rows are buffered and inserted by one statement per table, as a JSON array. A pipeline of single-row statements would
-be slower. It could also hold a lock forever if its client stalled, because the server's idle timeout does not apply in
-the middle of a pipeline.
+Buffered rows are inserted as JSON arrays by one statement, which the server runs while the job prepares the next rows.
+A pipeline of single-row statements would be slower. It could also hold a lock forever if its client stalled, because
+the server's idle timeout does not apply in the middle of a pipeline.
 """
 # ruff: noqa: S608  the statements are built from constants and a validated schema name
 
 import itertools
 import os
 import re
+import selectors
 import socket
 from collections.abc import Callable, Iterable, Sequence
 from contextlib import suppress
-from functools import lru_cache
-from typing import Final, TypeVar
+from functools import cache, lru_cache
+from typing import Any, Final, TypeVar
 
 import msgspec
 
@@ -28,8 +29,9 @@ _T = TypeVar("_T")
 
 STALL_MS_MAX: Final = 10_000
 """The server ends a session that is silent for this long in a transaction, which releases its lock."""
+_INSERT_ROWS_MAX: Final = 256
 _INSERT_BYTES_MAX: Final = 8 << 20
-"""The buffered rows are sent when their JSON reaches this size."""
+"""The buffered rows are sent when they reach either limit."""
 
 _DEFAULT_PARAMETERS: Final = {
     "connect_timeout": ("PGCONNECT_TIMEOUT", "10"),
@@ -38,7 +40,6 @@ _DEFAULT_PARAMETERS: Final = {
 }
 _TABLE: Final = re.compile(rf"\b(FROM|INTO) ({'|'.join(TABLES)})\b")
 _PAYLOAD_BYTES: Final = "coalesce(octet_length(payload_txt), 0)::bigint + coalesce(octet_length(payload_bin), 0)"
-_NEEDS_ESCAPE: Final = re.compile(rb"\\u0000|\xef\xbf\xbf")
 _encode: Final = msgspec.json.Encoder().encode
 
 
@@ -52,7 +53,8 @@ class PostgresConnection:
         self.schema = location.schema
         self._timeout_ms = max(1, round(location.request_timeout_s * 1_000))
         self._pending: dict[Table, dict[Columns, bytes]] = {}
-        self._pending_bytes = 0
+        self._pending_rows = self._pending_bytes = 0
+        self._is_inserting = False
         defaults = {
             name: value for name, (variable, value) in _DEFAULT_PARAMETERS.items() if variable not in os.environ
         }
@@ -86,8 +88,9 @@ class PostgresConnection:
             self._flush()
             self._driver.commit()
         except BaseException:
-            self._pending, self._pending_bytes = {}, 0
+            self._pending, self._pending_rows, self._pending_bytes = {}, 0, 0
             try:
+                self._wait_for_insert()
                 self._driver.rollback()
             except psycopg.Error:  # the first error is raised, and the server rolls back when the connection ends
                 self.close()
@@ -125,9 +128,10 @@ class PostgresConnection:
             encoded = _json_of(table, row)
             # One statement cannot write a key twice, so a later row replaces the earlier one here.
             self._pending.setdefault(table, {})[row[: table.key_length]] = encoded
+            self._pending_rows += 1
             self._pending_bytes += len(encoded)
-            if self._pending_bytes >= _INSERT_BYTES_MAX:
-                self._flush()
+            if self._pending_rows >= _INSERT_ROWS_MAX or self._pending_bytes >= _INSERT_BYTES_MAX:
+                self._start_insert()
 
     def lock(self, name: str) -> None:
         """See `SqlConnection.lock`. At a stricter isolation level, reads would miss the previous holder's writes."""
@@ -140,22 +144,57 @@ class PostgresConnection:
         )
 
     def _flush(self) -> None:
-        pending, self._pending, self._pending_bytes = self._pending, {}, 0
-        for table, rows in pending.items():
-            self._driver.execute(_insert_statement(table, self.schema), (f"[{b','.join(rows.values()).decode()}]",))
+        if self._pending:
+            self._start_insert()
+        self._wait_for_insert()
+
+    def _start_insert(self) -> None:
+        """Send the buffered rows through libpq, because a cursor would wait for the result."""
+        self._wait_for_insert()
+        pending, self._pending, self._pending_rows, self._pending_bytes = self._pending, {}, 0, 0
+        arrays = [b"[%b]" % b",".join(rows.values()) for rows in pending.values()]
+        libpq = self._driver.pgconn
+        libpq.send_query_params(_insert_statement(tuple(pending), self.schema), arrays)
+        self._is_inserting = True
+        while libpq.flush():
+            self._wait_for_socket(selectors.EVENT_READ | selectors.EVENT_WRITE)
+
+    def _wait_for_insert(self) -> None:
+        libpq, failed = self._driver.pgconn, None
+        while self._is_inserting:
+            while libpq.is_busy():
+                self._wait_for_socket(selectors.EVENT_READ)
+            result = libpq.get_result()
+            self._is_inserting = result is not None
+            if result is not None and result.status != psycopg.pq.ExecStatus.COMMAND_OK:
+                failed = failed or result
+        if failed is not None:
+            raise psycopg.errors.error_from_result(failed)
+
+    def _wait_for_socket(self, events: int) -> None:
+        with selectors.DefaultSelector() as selector:
+            selector.register(self._driver.fileno(), events)
+            selector.select()
+        self._driver.pgconn.consume_input()
 
 
 def _json_of(table: Table, row: Columns) -> bytes:
-    values = {name: value for name, value in zip(table.columns, row, strict=True) if value is not None}
-    values["id"] = postgres_format.stored_id(row[1])
-    if table is HEADS and values["id"] != row[1]:
-        values["long_id"] = row[1]
-    if "payload_bin" in values:
-        values["payload_bin"] = f"\\x{values['payload_bin'].hex()}"
+    values = _struct_of(table.name, table.columns)(*row)
+    values.id = postgres_format.stored_id(row[1])
+    if values.id != row[1] and table is HEADS:
+        values.long_id = row[1]
+    if table is not HEADS and values.payload_bin is not None:
+        values.payload_bin = f"\\x{values.payload_bin.hex()}"
     encoded = _encode(values)
-    if _NEEDS_ESCAPE.search(encoded):
-        return _encode(dict(zip(values, _converted(values.values(), escape_text), strict=True)))
+    if b"\\u0000" in encoded or b"\xef\xbf\xbf" in encoded:  # NUL, or the character that escapes it
+        return _encode(type(values)(*_converted(msgspec.structs.astuple(values), escape_text)))
     return encoded
+
+
+@cache
+def _struct_of(name: str, columns: tuple[str, ...]) -> type[Any]:
+    """Return a class for a table's rows, which is several times faster to build and encode than a dict."""
+    return msgspec.defstruct(name, [(column, Any, None) for column in (*columns, "long_id")], omit_defaults=True)
 
 
 def _converted(values: Iterable[object], convert: Callable[[str], str]) -> Columns:
@@ -170,10 +209,15 @@ def _translated(statement: str, schema: str) -> str:
 
 
 @lru_cache(maxsize=256)
-def _insert_statement(table: Table, schema: str) -> str:
-    name = f'"{schema}".{table.name}'
-    updates = ", ".join(f'"{column}" = excluded."{column}"' for column in table.columns[table.key_length :])
-    return (
-        f"INSERT INTO {name} SELECT * FROM json_populate_recordset(NULL::{name}, $1) "
-        f"ON CONFLICT ({table.names(0, table.key_length)}) DO UPDATE SET {updates}"
-    )
+def _insert_statement(tables: tuple[Table, ...], schema: str) -> bytes:
+    """Return one statement that upserts into each table from the parameter with its position."""
+    inserts = []
+    for number, table in enumerate(tables, start=1):
+        name = f'"{schema}".{table.name}'
+        updates = ", ".join(f'"{column}" = excluded."{column}"' for column in table.columns[table.key_length :])
+        inserts.append(
+            f"INSERT INTO {name} SELECT * FROM json_populate_recordset(NULL::{name}, ${number}) "
+            f"ON CONFLICT ({table.names(0, table.key_length)}) DO UPDATE SET {updates}"
+        )
+    others = ", ".join(f"insert_{number} AS ({insert})" for number, insert in enumerate(inserts[1:]))
+    return (f"WITH {others} {inserts[0]}" if others else inserts[0]).encode()

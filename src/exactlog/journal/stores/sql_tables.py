@@ -7,7 +7,7 @@ from typing import Final
 from uuid import UUID
 
 from exactlog.core.journal.event_journal_format import decode_row_metadata, encode_row_metadata
-from exactlog.core.journal.events import Event, EventRow
+from exactlog.core.journal.events import Event, EventRow, RecordMetadata
 from exactlog.core.journal.expiry import ExpireAfter, Expiry
 from exactlog.core.journal.keys import JournalKey, LogPosition, SeqNr, SeqRange
 from exactlog.core.journal.rows import (
@@ -67,6 +67,8 @@ SNAPSHOTS: Final = Table(
 _HEAD: Final = HEADS.names(2)
 _EVENT: Final = EVENTS.names(2)
 _SNAPSHOT: Final = SNAPSHOTS.names(2)
+_NO_METADATA: Final = RecordMetadata()
+_NO_METADATA_TEXT: Final = encode_row_metadata(_NO_METADATA)
 _IDS_PER_QUERY: Final = 500
 """Older versions of SQLite allow 999 parameters."""
 
@@ -318,7 +320,7 @@ def _event_columns(key: JournalKey, row: EventRow, segment_size: int) -> tuple[o
         uuid_text(row.record_id),
         row.event_id,
         tags_text(row.event.tags),
-        encode_row_metadata(row.metadata),
+        _NO_METADATA_TEXT if row.metadata == _NO_METADATA else encode_row_metadata(row.metadata),
         *payload_columns(row.event.payload),
         headers_text(row.headers),
     )
