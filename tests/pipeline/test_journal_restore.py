@@ -1,5 +1,6 @@
 """A store that Spark fills notices a restore that aborts a transaction whose records it has."""
 
+import asyncio
 from contextlib import closing
 
 import pytest
@@ -25,7 +26,8 @@ def test_restore_that_loses_a_commit_marker_after_the_batch_is_noticed(spark, st
         async def write(client):
             """Leave the committed record at offset 0, an open one at 1, and the first one's marker at 2."""
             partition = TopicPartition(TOPIC, 0)
-            async with client.transactional_producer("a") as first, client.transactional_producer("b") as second:
+            first, second = (client.transactional_producer(name, timeout_ms=900_000) for name in "ab")
+            async with first, second:
                 for producer, key in ((first, JournalKey(TOPIC, "a")), (second, JournalKey(TOPIC, "b"))):
                     await producer.begin()
                     record = encode_action(key, ActionScript(key).append(1).action, timestamp_ms=NOON_MS)
@@ -36,8 +38,12 @@ def test_restore_that_loses_a_commit_marker_after_the_batch_is_noticed(spark, st
                     lambda: client.describe_histories([partition]),
                     accept=lambda found: found[partition].end_offset == 3,
                 )
-                report = replicate_journals(
-                    spark, store=store, bootstrap=log.broker.bootstrap_servers, checkpoint=tmp_path / "checkpoint"
+                report = await asyncio.to_thread(
+                    replicate_journals,
+                    spark,
+                    store=store,
+                    bootstrap=log.broker.bootstrap_servers,
+                    checkpoint=tmp_path / "checkpoint",
                 )
                 assert report.pointers == {"orders/0": 0}
                 await second.abort()
