@@ -12,7 +12,7 @@ from functools import partial
 from pathlib import Path
 from typing import Final, TypeAlias
 
-from bench import saves, wal
+from bench import projections, saves, wal
 from bench.rows import Durations, Row, Sides
 from bench.workloads import MeasurementError
 from demo.served_broker import ServedBroker
@@ -136,6 +136,14 @@ ROWS: Final = (
         partial(_saves, _served, threads=1),
     ),
     Row("served-workers", "`eventsourcing` saves, four processes, served", "one process", "saves/s", 1, _workers),
+    Row(
+        "projection",
+        "A projection into SQLite catches up, served",
+        "`eventsourcing` on SQLite",
+        "events/s",
+        1,
+        projections.catch_up,
+    ),
     Row(
         "wal-write", "WAL, single 100-byte writes, embedded", _SYNCED, "writes/s", 0.4, partial(_wal_writes, _embedded)
     ),

@@ -3,6 +3,7 @@
 import asyncio
 import io
 import sys
+import tempfile
 from contextlib import closing
 
 import pytest
@@ -12,6 +13,7 @@ from eventsourcing.persistence import PersistenceError
 
 from exactlog.cli.main import main
 from exactlog.client import ClientSettings, NewRecord, connect
+from exactlog.client.tasks import stop_task
 from exactlog.errors import ExactlogError
 from exactlog.journal import Journals
 from exactlog.wal import Wal
@@ -25,6 +27,7 @@ REGION = ["topic @_data_1", "topic @_meta_1"]
 READ_REGION = [f"read {topic}" for topic in REGION]
 WRITE_REGION = [*READ_REGION, *(f"write {topic}" for topic in REGION), "write id @_wal_1"]
 WRITE_META = ["read topic @_meta_1", "write topic @_meta_1", "write id @_wal_1"]
+POSITIONS = ["read topic __projection-@", "write topic __projection-@"]
 JOURNAL_IDS = "write id exactlog-journals-*"
 
 
@@ -106,6 +109,37 @@ async def replicate_events(session):
         await async_wait_until(lambda: journals.parts.store.pointers(session.name))
 
 
+async def project_into_sql(session):
+    seen = []
+
+    def handle(event, _db):
+        seen.append(event.record.event)
+        projection.stop()
+
+    with tempfile.TemporaryDirectory() as folder:
+        async with session.journals() as journals:
+            projection = journals.projection(session.name, session.name, handle, database=f"sqlite:///{folder}/view.db")
+            await projection.run()
+    assert seen[0] == 1
+
+
+async def project_into_topic(session):
+    def handle(event, transaction):
+        transaction.produce(f"{session.name}-out", str(event.record.event))
+
+    async def has_caught_up():
+        return working.done() or not any(partition.lag for partition in await projection.status())
+
+    async with session.journals() as journals:
+        projection = journals.projection(session.name, session.name, handle, on_error="set_aside")
+        working = asyncio.create_task(projection.run())
+        try:
+            await async_wait_until(has_caught_up)
+        finally:
+            await stop_task(working)
+        assert not (await projection.status())[0].set_aside
+
+
 def save_aggregate(session):
     env = {f"EXACTLOG_CLIENT_{key.upper().replace('.', '_')}": value for key, value in session.properties.items()}
     env |= {"PERSISTENCE_MODULE": "exactlog.journal.eventsourcing", "EXACTLOG_URL": session.url}
@@ -172,6 +206,12 @@ CASES = [
     (read_events, (append_event,), [READ]),
     (append_event, (append_event,), [READ, WRITE]),
     (commit_events, (append_event,), [READ, WRITE, JOURNAL_IDS]),
+    (project_into_sql, (append_event,), [READ, "read group projection-@*"]),
+    (
+        project_into_topic,
+        (append_event, "topic create @-out", "topic create __projection-@ --config cleanup.policy=compact"),
+        [READ, "read group projection-@*", "write id projection-@-*", "write topic @-out", *POSITIONS],
+    ),
     (save_aggregate, (save_aggregate,), [READ, WRITE, JOURNAL_IDS]),
 ]
 

@@ -12,6 +12,7 @@ operation can raise these:
     DecodeError          a response or batch is malformed; a `DamagedBatchError` has the offsets
 """
 
+import asyncio
 from collections.abc import AsyncIterator, Awaitable, Callable, Collection, Mapping, Sequence
 from enum import IntEnum
 from types import TracebackType
@@ -543,6 +544,28 @@ class Consumer(Protocol):
             after_fetch: awaited when the caller has received the last record of a fetch, or the last one before a
                 rebalance. The next commit and the next fetch wait for it, so a caller can process records in bulk.
         """
+
+    def group_assignment(self, group_id: str, topic: str, settings: MemberSettings) -> "GroupAssignment":
+        """Return a group member that only receives partitions, for a caller that reads them itself."""
+
+
+class GroupAssignment(Protocol):
+    """The membership of a consumer group. Heartbeats are sent from `join` until `leave`.
+
+    Attributes:
+        is_stale: set when the member must join again.
+    """
+
+    is_stale: asyncio.Event
+
+    async def join(self) -> tuple[TopicPartition, ...]:
+        """Join or rejoin the group, and return this member's partitions."""
+
+    async def commit(self, offsets: Mapping[TopicPartition, Offset]) -> bool:
+        """Commit offsets. Return False if the partitions are no longer assigned to this member."""
+
+    async def leave(self) -> None:
+        """Leave the group, so that the other members need not wait for the session timeout."""
 
 
 class GroupConsumer(Protocol):

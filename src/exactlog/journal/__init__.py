@@ -30,6 +30,7 @@ if TYPE_CHECKING:
         JournalError,
         JournalInputError,
         NotYetReplicated,
+        ProjectionFailed,
         Repartitioned,
         Retriable,
         SnapshotMissing,
@@ -39,10 +40,14 @@ if TYPE_CHECKING:
     )
     from exactlog.core.journal.expectation import ANY, EXISTS, NO_STREAM, Expectation
     from exactlog.core.journal.keys import LogPosition
+    from exactlog.core.journal.projection_format import FailedEvent
     from exactlog.core.model.errors import UnavailableError
     from exactlog.journal.event_record import Envelope, EventRecord, Snapshot
     from exactlog.journal.journal import Journal
     from exactlog.journal.journals import Journals
+    from exactlog.journal.projections.projection import Projection
+    from exactlog.journal.projections.projection_transaction import ProjectionTransaction
+    from exactlog.journal.projections.status import PartitionStatus
     from exactlog.journal.queries import TaggedEvent
     from exactlog.journal.replication.replicator import Replicator, ReplicatorSettings
     from exactlog.journal.settings import JournalSettings, ReadBarrier
@@ -71,6 +76,7 @@ __all__ = [
     "EventIdReused",
     "EventRecord",
     "Expectation",
+    "FailedEvent",
     "Fenced",
     "ForkedError",
     "ForkedJournalError",
@@ -85,6 +91,10 @@ __all__ = [
     "NewerSchemaError",
     "NotYetReplicated",
     "OutcomeUnknownError",
+    "PartitionStatus",
+    "Projection",
+    "ProjectionFailed",
+    "ProjectionTransaction",
     "ReadBarrier",
     "Repartitioned",
     "Replicator",
@@ -122,6 +132,7 @@ __getattr__ = lazy_exports(
             "JournalError",
             "JournalInputError",
             "NotYetReplicated",
+            "ProjectionFailed",
             "Repartitioned",
             "Retriable",
             "SnapshotMissing",
@@ -132,11 +143,15 @@ __getattr__ = lazy_exports(
         ],
         "exactlog.core.journal.expectation": ["ANY", "EXISTS", "Expectation", "NO_STREAM"],
         "exactlog.core.journal.keys": ["LogPosition"],
+        "exactlog.core.journal.projection_format": ["FailedEvent"],
         "exactlog.core.model.errors": ["UnavailableError"],
         "exactlog.journal.event_record": ["Envelope", "EventRecord", "Snapshot"],
         "exactlog.journal.journal": ["Journal"],
         "exactlog.journal.journals": ["Journals"],
         "exactlog.journal.queries": ["TaggedEvent"],
+        "exactlog.journal.projections.projection": ["Projection"],
+        "exactlog.journal.projections.projection_transaction": ["ProjectionTransaction"],
+        "exactlog.journal.projections.status": ["PartitionStatus"],
         "exactlog.journal.replication.replicator": ["Replicator", "ReplicatorSettings"],
         "exactlog.journal.settings": ["JournalSettings", "ReadBarrier"],
         "exactlog.journal.stores.errors": [

@@ -14,6 +14,8 @@ from exactlog.journal.entity import Entity
 from exactlog.journal.event_record import EventRecord
 from exactlog.journal.journal import Journal
 from exactlog.journal.open_journals import JournalTransaction, OpenJournals
+from exactlog.journal.projections.projection import Projection, ProjectionOptions
+from exactlog.journal.projections.target import Handler
 from exactlog.journal.queries import TaggedEvent
 from exactlog.journal.subscription import SubscribedEvent
 from exactlog.journal.transaction import PendingAppend
@@ -81,6 +83,18 @@ class BlockingTransaction:
         return self._transaction.append(original, events, expect, **options)
 
 
+class BlockingProjection(BlockingWrapper[Projection]):
+    """A `Projection` with blocking methods."""
+
+    run = blocking_method(Projection.run)
+    rebuild = blocking_method(Projection.rebuild)
+    status = blocking_method(Projection.status)
+
+    def stop(self) -> None:
+        """See `Projection.stop`."""
+        self.original.stop()
+
+
 class BlockingJournals(BlockingWrapper[OpenJournals]):
     """A `Journals` with blocking methods."""
 
@@ -108,6 +122,12 @@ class BlockingJournals(BlockingWrapper[OpenJournals]):
     def read_tagged(self, topic: str, tag: str) -> Iterator[TaggedEvent]:
         """See `Journals.read_tagged`."""
         return self.loop.iterate(self.original.read_tagged(topic, tag))
+
+    def projection(
+        self, name: str, topic: str, handle: Handler, **options: Unpack[ProjectionOptions]
+    ) -> BlockingProjection:
+        """See `Journals.projection`."""
+        return BlockingProjection(self.original.projection(name, topic, handle, **options), self.loop)
 
     def subscribe(
         self,

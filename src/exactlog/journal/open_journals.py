@@ -1,83 +1,27 @@
 """Operations on open journals: lookup by key, transactions, subscriptions and maintenance."""
 
 import logging
-from collections.abc import AsyncIterator, Collection, Iterable, Mapping
+from collections.abc import AsyncIterator, Collection, Iterable
 from contextlib import asynccontextmanager
 from datetime import date
-from typing import Unpack, cast
+from typing import Unpack
 
 from exactlog.core.journal.errors import JournalInputError
-from exactlog.core.journal.expectation import ANY, Expectation
 from exactlog.core.journal.validation import check_key, check_text, check_topic, names_of
-from exactlog.core.model.ids import TopicPartition
-from exactlog.journal.appending import AppendOptions
 from exactlog.journal.journal import Journal
+from exactlog.journal.journal_transaction import JournalTransaction as JournalTransaction  # noqa: PLC0414  part of this API
 from exactlog.journal.log_acceptance import accept_log
 from exactlog.journal.metrics import JournalMetrics
 from exactlog.journal.parts import Parts
+from exactlog.journal.projections.projection import Projection, ProjectionOptions
+from exactlog.journal.projections.target import Handler
 from exactlog.journal.purge_expired import expiry_cutoff_ms, purge_expired, purge_unreplicated
 from exactlog.journal.queries import TaggedEvent, journal_ids, tagged_events
 from exactlog.journal.store_binding import LostOffsets
 from exactlog.journal.subscription import SubscribedEvent, Subscription
-from exactlog.journal.transaction import PendingAppend, Transaction, Transactor
+from exactlog.journal.transaction import Transaction, Transactor
 
 _log = logging.getLogger(__name__)
-
-
-class JournalTransaction(Transaction):
-    """Appends and consumer offsets that commit atomically. See `Journals.transaction`."""
-
-    def __init__(self, parts: Parts | None = None) -> None:
-        super().__init__()
-        self._parts = parts
-        self._is_closed = False
-
-    @property
-    def has_block(self) -> bool:
-        """Whether `Journals.transaction` created it, and commits it."""
-        return self._parts is not None
-
-    def close(self) -> None:
-        """Reject further writes, because they would never be sent."""
-        self._is_closed = True
-
-    def commit_offsets(self, group: str, offsets: Mapping[TopicPartition, int]) -> None:
-        """Commit a consumer group's offsets with the transaction. Each is the next offset to read."""
-        self._check_open()
-        super().commit_offsets(group, offsets)
-
-    def append(
-        self,
-        journal: Journal,
-        events: Iterable[object],
-        expect: Expectation | int = ANY,
-        **options: Unpack[AppendOptions],
-    ) -> PendingAppend:
-        """Queue an append. Its result is in `appended` of the returned object after the commit.
-
-        Takes the arguments of `Journal.append`. An append that repeats earlier `event_ids` is left out and gets its
-        original result, while the rest of the transaction is written. If that rest has an append without ids, the
-        commit raises `EventIdReused`, because that append could be a duplicate.
-
-        Raises:
-            JournalInputError: an argument is invalid, or the transaction's block has ended.
-        """
-        self._check_open()
-        if not isinstance(cast("object", journal), Journal) or (
-            self._parts is not None and not journal.belongs_to(self._parts)
-        ):
-            raise JournalInputError(
-                "the first argument of a transaction's append must be a journal of the Journals that began it",
-                hint='pass journals["topic", "id"]; a transaction cannot span two Journals',
-            )
-        return self.add(journal.key, journal.draft(events, expect, **options))
-
-    def _check_open(self) -> None:
-        if self._is_closed:
-            raise JournalInputError(
-                "cannot write to a transaction after its block has ended or its commit has begun",
-                hint="move the call into the block, or begin another transaction",
-            )
 
 
 class OpenJournals:
@@ -190,6 +134,10 @@ class OpenJournals:
         )
         async for event in subscription.events(is_followed=follow):
             yield event
+
+    def projection(self, name: str, topic: str, handle: Handler, **options: Unpack[ProjectionOptions]) -> Projection:
+        """Define a projection, which applies each event of a topic exactly once. `Projection` has the arguments."""
+        return Projection(self.parts, self.metrics.registry, name, topic, handle, **options)
 
     async def purge_expired(self, topics: Iterable[str] | None = None, *, today: date | None = None) -> int:
         """Write a purge for each journal whose time to live is over, and return their number.

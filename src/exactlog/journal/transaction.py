@@ -16,6 +16,7 @@ from collections.abc import Iterator, Mapping, Sequence
 from typing import Final
 from uuid import uuid4
 
+from exactlog.client.produced import ProducerIdentity
 from exactlog.client.tasks import stop_task
 from exactlog.client.transactions import OutcomeUnknownError, ProducerFencedError, TransactionalProducer
 from exactlog.core.journal.actions import Action, Mark
@@ -29,6 +30,7 @@ from exactlog.core.journal.state import JournalState
 from exactlog.core.journal.validation import check_offsets, check_text
 from exactlog.core.model.errors import ExactlogError
 from exactlog.core.model.ids import Offset, TopicPartition
+from exactlog.core.record.batch_builder import NewRecord
 from exactlog.journal.appending import Draft
 from exactlog.journal.direct_commits import DirectCommitter
 from exactlog.journal.parts import Parts
@@ -59,6 +61,12 @@ class Transaction:
     def __init__(self) -> None:
         self.appends: list[PendingAppend] = []
         self.offsets: dict[str, dict[TopicPartition, Offset]] = {}
+        self.records: dict[tuple[str, int | None], list[NewRecord]] = {}  # plain records, by topic and partition
+
+    @property
+    def has_only_appends(self) -> bool:
+        """Whether it has neither consumer offsets nor plain records."""
+        return not self.offsets and not self.records
 
     def add(self, key: JournalKey, draft: Draft) -> PendingAppend:
         """Queue an append for the commit."""
@@ -91,6 +99,25 @@ class Transactor:
         self._locks: defaultdict[str, asyncio.Lock] = defaultdict(asyncio.Lock)
         self._own_id = self._open.own_id
         self._finishing: dict[str, asyncio.Task[None]] = {}
+        self._held: set[str] = set()
+
+    async def hold(self, name: str) -> None:
+        """Take a transactional id now and never again, for a caller whose writes depend on what it reads next.
+
+        If the id is lost in any way, `execute` raises `Fenced`, because another producer may have used it since.
+        """
+        await self._producer(name)
+        self._held.add(name)
+
+    async def holds(self, name: str) -> bool:
+        """Return whether no other producer has taken an id since this object did, and the id has not expired."""
+        producer = self._producers.get(name)
+        found = (await self._client.describe_transactions([name])).get(name)
+        return (
+            producer is not None
+            and found is not None
+            and producer.identity == ProducerIdentity(found.producer_id, found.producer_epoch)
+        )
 
     async def close(self) -> None:
         """Stop trying to end failed transactions. The broker aborts them when they time out."""
@@ -107,7 +134,7 @@ class Transactor:
             Retriable: other writers were first in every attempt, or an earlier transaction is still open.
             OutcomeUnknownError: the transaction may have been committed.
         """
-        if not transaction.appends and not transaction.offsets:
+        if not transaction.appends and transaction.has_only_appends:
             return
         name = check_text(transactional_id or self._own_id, what="a transactional id")
         grouped = by_key(transaction.appends)
@@ -148,7 +175,8 @@ class Transactor:
         self, transaction: Transaction, grouped: Mapping[JournalKey, Sequence[PendingAppend]], name: str
     ) -> bool:
         """Commit a transaction as one direct append. Return False, with nothing written, if it is unsuitable."""
-        if self._direct is None or transaction.offsets or any(one.draft.has_ids for one in transaction.appends):
+        has_ids = any(one.draft.has_ids for one in transaction.appends)
+        if self._direct is None or has_ids or not transaction.has_only_appends:
             return False
         identity = (await self._producer(name)).identity
         assert identity is not None, "the producer is initialized"
@@ -178,7 +206,7 @@ class Transactor:
                 f"ids, so its append without ids to journal {unidentified[0].key} may already be written too",
                 hint="give every append of a transaction event_ids, so that a retry writes each of them once",
             )
-        if numbered or transaction.offsets:
+        if numbered or not transaction.has_only_appends:
             await self._commit(transaction, numbered, name, is_retry=is_retry)
         for one, original in repeated:
             one.appended = original
@@ -195,6 +223,8 @@ class Transactor:
         await producer.begin()
         try:
             validated = await self._write_and_validate(producer, numbered, is_retry=is_retry)
+            for (topic, partition), records in transaction.records.items():
+                await producer.produce(topic, records, partition=partition)
             for group, offsets in transaction.offsets.items():
                 await producer.send_offsets(group, offsets)
         except ConflictFoundError as found:
@@ -216,6 +246,8 @@ class Transactor:
     async def _producer(self, name: str) -> TransactionalProducer:
         producer = self._producers.get(name)
         if producer is None:
+            if name in self._held:
+                raise Fenced(f"transactional id {name} was given up after a failure")
             producer = self._client.transactional_producer(name, timeout_ms=self._settings.transaction_timeout_ms)
             await producer.init()  # also ends a transaction that the previous producer left open
             if name in self._finishing:
@@ -228,7 +260,7 @@ class Transactor:
         producer = self._producers.pop(name, None)
         if name == self._own_id:  # no other process knows this id
             return True
-        if producer is None or not await producer.recover():
+        if producer is None or name in self._held or not await producer.recover():
             return False
         self._producers[name] = producer
         return True

@@ -35,6 +35,7 @@ from tests.contract.positions.logs import settled
 from tests.http.support import Http
 from tests.support.spark_schemas import schema_of
 from tests.support.stream_queries import StreamQuery, through_json
+from tests.unit.journal.projections.views import SqliteView
 
 
 class Reader:
@@ -248,6 +249,34 @@ class Subscription(JournalReader):
         return list(self.values)
 
 
+class SqlProjection(JournalReader):
+    def resume(self, *, accepts_loss=False):
+        view = SqliteView(f"{self.state}.db")
+        view.name = self.topic
+        with Journals.open_sync(self.log.url) as journals:
+            journals.accept_log(self.topic)  # This store is new, so it is not what notices the change.
+            view.projection(journals, self.topic).run(follow=False, accept_loss=accepts_loss)
+        return [value for (value,) in view.query("SELECT event FROM seen ORDER BY rowid")]
+
+
+class TopicProjection(JournalReader):
+    """A projection whose positions and output are in the log, so that a restore rolls them back too."""
+
+    def __init__(self, log, name):
+        super().__init__(log, name)
+        self.output = f"{name}-output"
+        log.create([self.output])
+
+    def resume(self, *, accepts_loss=False):
+        def handle(event, transaction):
+            transaction.produce(self.output, event.record.event)
+
+        with Journals.open_sync(self.log.url) as journals:
+            journals.accept_log(self.topic)
+            journals.projection(self.topic, self.topic, handle).run(follow=False, accept_loss=accepts_loss)
+        return self.log.values(self.output)
+
+
 class Region(Reader):
     """A storage engine that replays its WAL, flushes the entries and marks them."""
 
@@ -351,6 +380,8 @@ READERS = {
     "journal-store": JournalStore,
     "journal-reads": JournalReads,
     "subscription": Subscription,
+    "sql-projection": SqlProjection,
+    "topic-projection": TopicProjection,
     "wal": Region,
     "event-stream": EventStream,
     "topic-cursor": TopicCursor,

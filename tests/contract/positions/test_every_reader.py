@@ -13,7 +13,7 @@ from tests.contract.positions.logs import ChangingLog
 from tests.contract.positions.readers import READERS
 
 WRITERS = ("sink", "receipts")
-JOURNALS = ("journal-store", "journal-reads", "subscription")
+JOURNALS = ("journal-store", "journal-reads", "subscription", "sql-projection", "topic-projection")
 
 
 class Scene:
@@ -134,8 +134,9 @@ def test_restore_that_loses_read_records_is_reported(scene, how):
     restore()
     scene.write(*new)
 
-    # A region's snapshots and the receipts are in the log, so they were rolled back with it.
-    scene.expect(LogChangedError, accepted=new, others={"wal": ["v1", "v2", *new], "sink": LogChangedError})
+    # A region's snapshots, the receipts and one projection are in the log, so they were rolled back with it.
+    rolled_back = dict.fromkeys(["wal", "topic-projection"], ["v1", "v2", *new])  # noqa: RUF024  never changed
+    scene.expect(LogChangedError, accepted=new, others=rolled_back | {"sink": LogChangedError})
 
 
 @pytest.mark.slow

@@ -12,6 +12,7 @@ import msgspec
 
 from exactlog.cli.arguments.input_options import argument_bytes, checked_input, input_options, standard_input
 from exactlog.cli.client import broker_url, client_settings, run_with_client
+from exactlog.cli.commands.journal_projections import projections
 from exactlog.cli.errors import InvalidUsageError
 from exactlog.cli.formats.input import InputFormat, InputOptions, InputReader
 from exactlog.cli.formats.output import Row, RowPrinter, cell, write_object, write_rows
@@ -72,6 +73,9 @@ _yes = click.option("--yes", is_flag=True, help="Confirm this irreversible chang
 @click.group(cls=Group)
 def journal() -> None:
     """Append to, read and replicate event journals."""
+
+
+journal.add_command(projections)
 
 
 @journal.command()

@@ -150,6 +150,12 @@ class WireClient:
         producer.resume(transaction)
         return producer
 
+    def group_assignment(self, group_id: str, topic: str | Sequence[str], settings: MemberSettings) -> GroupMembership:
+        """See `Client`."""
+        return GroupMembership(
+            self._cluster, self._coordinators, group_id, topic, client=self._settings, member=settings
+        )
+
     def join_group(
         self,
         group_id: str,
@@ -166,9 +172,7 @@ class WireClient:
     ) -> WireGroupConsumer:
         """See `Client`."""
         member = settings or MemberSettings()
-        membership = GroupMembership(
-            self._cluster, self._coordinators, group_id, topic, client=self._settings, member=member
-        )
+        membership = self.group_assignment(group_id, topic, member)
         return WireGroupConsumer(
             self._cluster,
             self._admin,

@@ -1,5 +1,6 @@
 """The errors of `exactlog.journal`. `Conflict` is in `conflict.py`."""
 
+from exactlog.core.journal.projection_format import FailedEvent
 from exactlog.core.model.error_code import ErrorCode
 from exactlog.core.model.errors import DataLossError, DecodeError, ExactlogError, FencedError, LogChangedError
 
@@ -87,6 +88,20 @@ class EventIdReused(JournalInputError):  # noqa: N818  named like the other erro
     """An append has event ids that the journal already holds for other events. Nothing was appended."""
 
     code = "event-id-reused"
+
+
+class ProjectionFailed(JournalError):  # noqa: N818  named like the other errors of this API
+    """A projection has stopped at an event that it cannot apply. All earlier events of that partition are applied.
+
+    Attributes:
+        event: which event it is. The handler's exception is this error's `__cause__`.
+    """
+
+    code = "projection-failed"
+
+    def __init__(self, message: str, *, hint: str = "", event: FailedEvent | None = None) -> None:
+        super().__init__(message, hint=hint)
+        self.event = event
 
 
 class UnreadableEventError(DecodeError):

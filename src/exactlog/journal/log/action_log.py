@@ -90,12 +90,16 @@ class ActionLog:
         """
         topic = key.topic
         count = await self._client.partition_count(topic)
+        await self.check_partition_count(topic, count)
+        return TopicPartition(topic, partition_of_key(key.id.encode(), partition_count=count))
+
+    async def check_partition_count(self, topic: str, count: int) -> None:
+        """Check a topic's current partition count. Raises the errors of `partition_of`."""
         if topic not in self._partition_counts:
             async with self._locks[topic]:
-                await self._check_partition_count(topic, count)
+                await self._record_partition_count(topic, count)
         if self._partition_counts[topic] != count:
             raise _repartitioned(topic, f"had {self._partition_counts[topic]} partitions and now has {count}")
-        return TopicPartition(topic, partition_of_key(key.id.encode(), partition_count=count))
 
     def known_partition_of(self, key: JournalKey) -> TopicPartition | None:
         """Return a journal's partition if its topic has been used here. Added partitions are not detected."""
@@ -287,7 +291,7 @@ class ActionLog:
             await self.transactions.is_stable(topic_partition, offsets.end)  # aborts an abandoned transaction
             unread = OffsetRange(unread.end, max(unread.end, await self.end(topic_partition)))
 
-    async def _check_partition_count(self, topic: str, partition_count: int) -> None:
+    async def _record_partition_count(self, topic: str, partition_count: int) -> None:
         """Record a topic's partition count, after checking that its first records were partitioned with it.
 
         Partitions can only be added, and old records stay in the lower partitions. A key still hashes to its old

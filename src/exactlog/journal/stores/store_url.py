@@ -48,7 +48,7 @@ def journal_store(url: str, *, segment_size: int = SEGMENT_SIZE_DEFAULT) -> Jour
                 raise StoreUrlError(f"invalid store URL {url!r}: nothing may follow memory:", hint=_HINT)
             return MemoryJournalStore(segment_size=segment_size)
         case "sqlite":
-            return SqliteJournalStore(_sqlite_path(url, rest), segment_size=segment_size)
+            return SqliteJournalStore(sqlite_path(url, rest), segment_size=segment_size)
         case "cassandra":
             location = cassandra_place(url)
             from exactlog.journal.stores.cassandra_store import CassandraJournalStore  # noqa: PLC0415  optional dependency
@@ -124,7 +124,7 @@ def _contact_point(host: str) -> tuple[str, int]:
     return name, int(port)
 
 
-def _sqlite_path(url: str, rest: str) -> str:
+def sqlite_path(url: str, rest: str) -> str:
     path = rest
     if rest.startswith("//"):
         host, slash, path = rest.removeprefix("//").partition("/")

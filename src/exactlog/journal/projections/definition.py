@@ -1,0 +1,22 @@
+"""What a projection is: its name, its events, its handlers and its rules for failures."""
+
+from msgspec import Struct
+
+from exactlog.journal.projections.target import Handler
+from exactlog.journal.subscription import Subscription
+
+
+class Definition(Struct, frozen=True, kw_only=True):
+    """The validated arguments of `Journals.projection`.
+
+    Attributes:
+        selection: filters and decodes the events, exactly as `subscribe` does.
+    """
+
+    name: str
+    topic: str
+    selection: Subscription
+    handle: Handler
+    forget: Handler | None
+    attempts: int
+    sets_aside: bool

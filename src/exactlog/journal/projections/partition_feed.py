@@ -1,0 +1,135 @@
+"""Turns the records of one partition into the steps that a projection has yet to apply."""
+
+from collections import deque
+from collections.abc import AsyncIterator, Iterator
+from contextlib import AsyncExitStack
+from typing import Final
+
+from msgspec import Struct
+
+from exactlog.client.ports import Client, IsolationLevel
+from exactlog.core.journal.actions import ActionRecord
+from exactlog.core.journal.errors import UnreadableEventError
+from exactlog.core.journal.event_journal_format import decode_action
+from exactlog.core.journal.projection_format import Progress
+from exactlog.core.log.positions import PartitionHistory
+from exactlog.core.model.errors import DecodeError
+from exactlog.core.model.ids import Offset, TopicPartition
+from exactlog.core.record.record_format import Record
+from exactlog.journal.log.closing import closing
+from exactlog.journal.parts import Parts
+from exactlog.journal.subscription import SubscribedEvent, Subscription
+from exactlog.journal.subscription_states import SubscriptionStates
+
+_RECORDS_MAX: Final = 1_000
+"""The most records that are decoded at a time, and so the most that one transaction covers."""
+
+
+class Step(Struct):
+    """An event to apply.
+
+    Attributes:
+        event: the event, or None if it cannot be decoded.
+        error: the reason for that, or for the last failed attempt to apply it.
+        failures: the number of failed attempts.
+    """
+
+    offset: int
+    key_id: str
+    seq_nr: int
+    event: SubscribedEvent | None = None
+    error: Exception | None = None
+    failures: int = 0
+
+
+class PartitionFeed:
+    """Reads a partition in ranges, each of which ends at a last stable offset.
+
+    Attributes:
+        steps: the decoded events that are not applied yet. The caller removes those that it has committed.
+        offset: the next offset to decode.
+        end: the end of the current range.
+    """
+
+    def __init__(
+        self, parts: Parts, client: Client, topic_partition: TopicPartition, selection: Subscription, start: Progress
+    ) -> None:
+        self.steps: list[Step] = []
+        self.offset = self.end = start.position.offset
+        self._parts = parts
+        self._client = client
+        self._topic_partition = topic_partition
+        self._selection = selection
+        self._start = start
+        self._history: PartitionHistory | None = None
+        self._states: SubscriptionStates | None = None
+        self._records: deque[Record] = deque()
+        self._fetches: AsyncIterator[tuple[TopicPartition, list[Record]]] | None = None
+        self._stack = AsyncExitStack()
+
+    async def extend(self, history: PartitionHistory, end: int) -> None:
+        """Begin the next range. The history must be newer than `end`, so that it covers the range's commit markers."""
+        await self.aclose()
+        topic_partition = self._topic_partition
+        self._history, self.end = history, end
+        self._states = self._states or SubscriptionStates(
+            self._parts, self._client, topic_partition, end=end, intact_from=history.intact_from, erasures=True
+        )
+        fetches = self._client.consume_lists(
+            {topic_partition: Offset(max(self.offset, history.start_offset))},
+            ends={topic_partition: Offset(end)},
+            isolation=IsolationLevel.READ_COMMITTED,
+        )
+        self._fetches = await self._stack.enter_async_context(closing(fetches))
+
+    async def fill(self) -> None:
+        """Decode the next records of the range. After an error, the feed must not be used again."""
+        assert self._states is not None, "a range has begun"
+        assert self._fetches is not None
+        for _ in range(_RECORDS_MAX):
+            if not self._records:
+                fetched = await anext(self._fetches, None)
+                if fetched is None:
+                    self.offset = self.end
+                    return
+                self._records.extend(fetched[1])
+            record = self._records.popleft()
+            self.offset = record.offset + 1
+            try:
+                action = decode_action(self._topic_partition, record)
+            except DecodeError as error:
+                self.steps.append(Step(record.offset, (record.key or b"").decode(errors="replace"), 0, error=error))
+                continue
+            if action is not None and (first := await self._states.apply(action)) is not None:
+                self.steps.extend(self._steps_of(action, first))
+
+    def progress_after(self, count: int) -> Progress:
+        """Return the progress once the first `count` steps are applied. It passes the skipped records after them."""
+        assert self._history is not None, "a range has begun"
+        offset, seq_nr = self.offset, 0
+        if count < len(self.steps):
+            offset, seq_nr = self.steps[count].offset, max(0, self.steps[count].seq_nr - 1)
+        return Progress(
+            self._history.advance(self._start.position, offset, stable_end=self._history.end_offset), seq_nr
+        )
+
+    async def aclose(self) -> None:
+        """End the read of the current range."""
+        await self._stack.aclose()
+
+    def _steps_of(self, action: ActionRecord, first_seq_nr: int) -> Iterator[Step]:
+        offset, key_id = action.offset, action.key.id
+        if offset == self._start.position.offset:
+            first_seq_nr = max(first_seq_nr, self._start.seq_nr + 1)
+        while True:
+            try:
+                for event in self._selection.wanted_events(action, first_seq_nr, ""):
+                    yield Step(offset, key_id, event.record.seq_nr, event)
+            except UnreadableEventError as error:
+                yield Step(offset, key_id, error.seq_nr, error=error)
+                first_seq_nr = error.seq_nr + 1
+            except DecodeError as error:
+                yield Step(offset, key_id, 0, error=error)
+                return
+            else:
+                return

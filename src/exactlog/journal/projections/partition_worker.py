@@ -1,0 +1,238 @@
+"""Applies one partition's events in batches, and finds, retries and reports an event that fails."""
+
+import logging
+import time
+from collections.abc import Callable, Sequence
+from typing import Final
+
+from msgspec.structs import replace
+
+from exactlog.core.journal.erasure import Erased
+from exactlog.core.journal.errors import ProjectionFailed
+from exactlog.core.journal.projection_format import FailedEvent, Progress
+from exactlog.core.log.positions import ChangeKind, PartitionHistory
+from exactlog.core.model.ids import TopicPartition
+from exactlog.journal.projections.definition import Definition
+from exactlog.journal.projections.log_changes import change_at, other_log, records_lost
+from exactlog.journal.projections.partition_feed import PartitionFeed, Step
+from exactlog.journal.projections.target import Call, Claim, RejectedError, Target
+
+_log = logging.getLogger(__name__)
+
+_BATCH_STEPS_MAX: Final = 1_000
+_BATCH_S: Final = 0.2
+"""A batch ends after the event that exceeds this time, so that slow handlers do not hold the database's locks."""
+_RETRY_S: Final = 0.1
+_RETRY_S_MAX: Final = 30.0
+
+
+class _Batch:
+    """One attempt to apply the first steps of a feed.
+
+    Attributes:
+        done: the number of steps whose handler has returned.
+        current: the step whose handler is running or has raised.
+    """
+
+    def __init__(self, definition: Definition, feed: PartitionFeed, steps: Sequence[Step]) -> None:
+        self.done = 0
+        self.current: Step | None = None
+        self._definition = definition
+        self._feed = feed
+        self._steps = steps
+
+    def apply(self, call: Call) -> Progress:
+        handle, forget = self._definition.handle, self._definition.forget
+        deadline = time.monotonic() + _BATCH_S
+        for step in self._steps:
+            event, self.current = step.event, step
+            assert event is not None, "an unreadable event is never in a batch"
+            if type(event.record.event) is not Erased:
+                call(handle, event)
+            elif forget is not None:
+                call(forget, event)
+            else:
+                _log.warning(
+                    "projection %s has no `forget` handler, so it keeps what it has derived from the removed events "
+                    "of journal %r",
+                    self._definition.name,
+                    step.key_id,
+                )
+            self.done += 1
+            if time.monotonic() > deadline:
+                break
+        self.current = None
+        return self._feed.progress_after(self.done)
+
+
+class PartitionWorker:
+    """Advances one partition while this process has it.
+
+    Attributes:
+        offset: the stored offset, when it was last loaded or committed.
+    """
+
+    def __init__(
+        self,
+        definition: Definition,
+        target: Target,
+        topic_partition: TopicPartition,
+        new_feed: Callable[[Progress], PartitionFeed],
+    ) -> None:
+        self.topic_partition = topic_partition
+        self.offset = 0
+        self._definition = definition
+        self._target = target
+        self._new_feed = new_feed
+        self._claim: Claim | None = None
+        self._feed: PartitionFeed | None = None
+        self._progress: Progress | None = None  # the stored progress at which the feed stands
+        self._steps_max = _BATCH_STEPS_MAX
+        self._retry_at = 0.0
+
+    @property
+    def has_backlog(self) -> bool:
+        """Whether a part of the current range is not committed yet."""
+        return self._feed is not None and self.offset < self._feed.end
+
+    @property
+    def is_started(self) -> bool:
+        """Whether the stored position has been checked against the log."""
+        return self._feed is not None
+
+    async def claim(self, *, verifies: bool) -> None:
+        """Load the stored progress, unless the claim is still held. With `verifies`, ask the target whether it is."""
+        if self._claim is not None and verifies and not await self._claim.is_current():
+            await self.release()
+        if self._claim is None:
+            self._claim = await self._target.claim(self.topic_partition.partition)
+            if self._claim.progress != self._progress:  # otherwise keep the feed, whose journal states are costly
+                await self._drop_feed()
+            self._note_progress()
+
+    async def release(self) -> None:
+        """Give up the claim. The next one shows the outcome of the last commit."""
+        claim, self._claim = self._claim, None
+        if claim is not None:
+            await claim.release()
+
+    async def close(self) -> None:
+        """Give up the claim and stop reading."""
+        await self.release()
+        await self._drop_feed()
+
+    async def extend(self, history: PartitionHistory, end: int, *, accepts_loss: bool) -> None:
+        """Check the position against the log, and continue up to `end`. Raises `CursorMismatch` and `HeadLost`."""
+        name, progress = self._definition.name, self._progress or Progress(history.begin(0))
+        while (change := change_at(progress.position, history)) is not None:
+            if not accepts_loss:
+                raise (other_log if change.kind.is_other_log else records_lost)(
+                    name, self.topic_partition, change.reason
+                )
+            _log.warning("projection %s accepts a loss in %s: %s", name, self.topic_partition, change.reason)
+            is_same_record = change.resume.offset == progress.position.offset and change.kind is ChangeKind.RESTORED
+            keeps_seq_nr = is_same_record and _has_record(history, progress)
+            progress = Progress(change.resume, progress.seq_nr if keeps_seq_nr else 0)
+        if progress != self._progress:
+            await self._drop_feed()
+            await self._commit(lambda _: progress)
+        self._feed = self._feed or self._new_feed(progress)
+        if (end := min(end, history.end_offset)) > self.offset:
+            await self._feed.extend(history, end)
+
+    async def advance(self) -> bool:
+        """Make one attempt to commit a batch. Return False if there is nothing to do now.
+
+        Raises:
+            ProjectionFailed: an event has failed in all attempts, and is not set aside.
+        """
+        feed = self._feed
+        if feed is None or not self.has_backlog:
+            return False
+        if not feed.steps and feed.offset == self.offset:
+            try:
+                await feed.fill()
+            except BaseException:
+                await self._drop_feed()
+                raise
+        first = feed.steps[0] if feed.steps else None
+        if first is not None and (first.event is None or first.failures >= self._definition.attempts):
+            await self._give_up(feed, first)
+        elif first is not None and first.failures and time.monotonic() < self._retry_at:
+            return False
+        else:
+            await self._apply(feed)
+        return True
+
+    async def _apply(self, feed: PartitionFeed) -> None:
+        steps = feed.steps[: self._steps_max]
+        # A step that has failed is retried alone, after the steps before it have been committed.
+        suspect = next((index for index, step in enumerate(steps) if step.error is not None), len(steps))
+        batch = _Batch(self._definition, feed, steps[: max(1, suspect)])
+        try:
+            await self._commit(batch.apply)
+        except RejectedError as rejected:
+            if batch.current is None and batch.done > 1:  # the commit failed, so bisect to find the step
+                self._steps_max = batch.done // 2
+            elif steps:
+                self._note_failure(batch.current or steps[0], rejected.cause)
+            else:
+                raise rejected.cause from None
+        else:
+            del feed.steps[: batch.done]
+            self._steps_max = min(_BATCH_STEPS_MAX, self._steps_max * 2)
+
+    def _note_failure(self, step: Step, error: Exception) -> None:
+        step.error = error
+        step.failures += 1
+        self._retry_at = time.monotonic() + min(_RETRY_S_MAX, _RETRY_S * 2 ** min(step.failures - 1, 16))
+        if step.failures < self._definition.attempts:
+            _log.warning("projection %s will retry %s: %r", self._definition.name, self._describe(step), error)
+
+    async def _give_up(self, feed: PartitionFeed, step: Step) -> None:
+        """Set a step aside, or record that it stops the projection. A view must not skip a notice of erasure."""
+        name, error = self._definition.name, step.error
+        failed = FailedEvent(
+            self.topic_partition.partition, step.offset, step.key_id, step.seq_nr, type(error).__name__
+        )
+        is_notice = step.event is not None and type(step.event.record.event) is Erased
+        if self._definition.sets_aside and not is_notice:
+            await self._commit(lambda _: feed.progress_after(1), failed)
+            del feed.steps[0]
+            _log.error("projection %s has set aside %s: %r", name, self._describe(step), error, exc_info=error)
+            return
+        await self._commit(lambda _: replace(feed.progress_after(0), stopped_at=failed))
+        raise ProjectionFailed(
+            f"projection {name} has stopped at {self._describe(step)}: {failed.error}: {error}",
+            hint="fix the `forget` handler and run the projection again"
+            if is_notice
+            else 'fix the handler or the event class and run the projection again, or pass on_error="set_aside"',
+            event=failed,
+        ) from error
+
+    def _describe(self, step: Step) -> str:
+        what = f"event {step.seq_nr}" if step.seq_nr else "a record"
+        return f"{what} of journal {step.key_id!r} (offset {step.offset} of {self.topic_partition})"
+
+    async def _commit(self, apply: Callable[[Call], Progress], set_aside: FailedEvent | None = None) -> None:
+        assert self._claim is not None, "the partition is claimed"
+        await self._claim.commit(apply, set_aside)
+        self._note_progress()
+
+    def _note_progress(self) -> None:
+        assert self._claim is not None, "the partition is claimed"
+        self._progress = self._claim.progress
+        self.offset = 0 if self._progress is None else self._progress.position.offset
+
+    async def _drop_feed(self) -> None:
+        feed, self._feed = self._feed, None
+        if feed is not None:
+            await feed.aclose()
+
+
+def _has_record(history: PartitionHistory, progress: Progress) -> bool:
+    """Return whether a restored log still has the append of which a part is applied."""
+    position = progress.position
+    further = replace(position, offset=position.offset + 1)
+    change = change_at(further, history)
+    return change is None or change.resume.offset == further.offset

@@ -1,0 +1,113 @@
+"""A projection's connection to PostgreSQL, with psycopg 3."""
+
+import zlib
+from collections.abc import Iterator, Sequence
+from contextlib import contextmanager
+from typing import Any, Final
+
+from exactlog.journal.projections.sql_target import TABLE
+from exactlog.journal.projections.target import RejectedError
+from exactlog.journal.stores.errors import StoreUrlError
+from exactlog.journal.stores.postgres_driver import check_parameters, connection_error, psycopg
+from exactlog.journal.stores.postgres_location import PostgresLocation, postgres_location
+
+IDLE_MS_MAX: Final = 30_000
+"""The server ends a transaction that is idle for this long, because a stalled worker's locks block its successor."""
+
+_DEFAULTS: Final = {"connect_timeout": 10, "keepalives_idle": 10, "tcp_user_timeout": 30_000}
+_LOCK_SPACE: Final = 0x65786C70
+_OUTAGES: Final = ("08", "25P03", "25006", "40", "53", "55P03", "57", "58")
+"""The SQLSTATEs of a lost connection, a standby, a deadlock, exhausted resources, a lock timeout and a shutdown."""
+
+_FORBID_COMMIT: Final = (
+    "DECLARE exactlog_guard CURSOR WITH HOLD FOR "
+    "SELECT ('the handler must not commit, because the projection commits ' || random())::int"
+)
+"""COMMIT evaluates the query of a holdable cursor, so it fails and rolls back until this cursor is closed."""
+
+
+class PostgresDatabase:
+    """A `Database` on a PostgreSQL server.
+
+    Raises:
+        StoreUrlError: the URL is malformed.
+    """
+
+    error: type[Exception] = psycopg.Error
+
+    def __init__(self, url: str) -> None:
+        self._location = location = postgres_location(url)
+        if location != PostgresLocation(parameters=location.parameters):
+            raise StoreUrlError(
+                f"the URL of {location} has an option that only a store has: schema or request_timeout",
+                hint="to select the schema of a view, add ?options=-csearch_path%3DSCHEMA",
+            )
+        check_parameters(location)
+        self.label = str(location)
+        self._connection: psycopg.Connection[Any] | None = None
+
+    def execute(self, statement: str, parameters: Sequence[object] = ()) -> psycopg.Cursor[tuple[Any, ...]]:
+        """See `Database`."""
+        cursor = self._connected().cursor(row_factory=psycopg.rows.tuple_row)
+        return cursor.execute(statement.replace("?", "%s"), parameters or None)
+
+    def has_table(self) -> bool:
+        """See `Database`."""
+        return bool(self.execute("SELECT to_regclass(?) IS NOT NULL", [TABLE]).fetchall()[0][0])
+
+    def identity(self) -> str:
+        """See `Database`."""
+        return str(self.execute("SELECT current_database(), to_regclass(?)::oid", [TABLE]).fetchall())
+
+    @contextmanager
+    def transaction(self, lock: str, *, is_exclusive: bool) -> Iterator[None]:
+        """See `Database`."""
+        function = "pg_advisory_xact_lock" if is_exclusive else "pg_advisory_xact_lock_shared"
+        is_committing = False
+        try:
+            with self._connected().transaction():
+                self.execute(
+                    f"SET LOCAL idle_in_transaction_session_timeout = {IDLE_MS_MAX}; "
+                    f"SELECT {function}({_LOCK_SPACE}, {zlib.crc32(lock.encode()) >> 1})"
+                )
+                yield
+                is_committing = True
+        except psycopg.Error as error:
+            if is_committing and not self.is_outage(error):  # a deferred constraint or trigger
+                raise RejectedError(error) from error
+            raise
+
+    @contextmanager
+    def lent(self) -> Iterator[psycopg.Connection[Any]]:
+        """See `Database`."""
+        self.execute(_FORBID_COMMIT)
+        yield self._connected()
+        self.execute("CLOSE exactlog_guard")
+
+    def is_in_transaction(self) -> bool:
+        """See `Database`."""
+        return self._connected().pgconn.transaction_status == psycopg.pq.TransactionStatus.INTRANS
+
+    def is_outage(self, error: Exception) -> bool:
+        """See `Database`."""
+        if isinstance(error, RejectedError) or self._connection is None:
+            return False
+        state = error.sqlstate if isinstance(error, psycopg.Error) else None
+        return self._connection.broken or (state or "").startswith(_OUTAGES)
+
+    def close(self) -> None:
+        """See `Database`."""
+        connection, self._connection = self._connection, None
+        if connection is not None:
+            connection.close()
+
+    def _connected(self) -> psycopg.Connection[Any]:
+        if self._connection is None:
+            options: dict[str, Any] = {**_DEFAULTS, **self._location.parameters}
+            try:
+                self._connection = psycopg.connect(autocommit=True, **options)
+            except psycopg.Error as error:
+                raise connection_error(error, self._location) from None
+            # After waiting for a lock, each statement must see what the previous holder has committed.
+            self._connection.isolation_level = psycopg.IsolationLevel.READ_COMMITTED
+        return self._connection

@@ -1,0 +1,235 @@
+"""`Projection`: the public API of projections."""
+
+import asyncio
+import inspect
+import re
+from collections.abc import AsyncIterator, Collection
+from contextlib import asynccontextmanager
+from typing import Final, Literal, TypedDict
+
+from exactlog.client.tasks import stop_task
+from exactlog.core.journal.errors import HeadLost, JournalInputError
+from exactlog.core.journal.projection_format import HEADER_KEY
+from exactlog.core.journal.validation import check_integer, check_text, check_topic
+from exactlog.core.model.metrics import Registry
+from exactlog.journal.parts import Parts
+from exactlog.journal.projections.definition import Definition
+from exactlog.journal.projections.sql_target import Database, SqlTarget
+from exactlog.journal.projections.sqlite_database import SqliteDatabase
+from exactlog.journal.projections.status import PartitionStatus, status_of
+from exactlog.journal.projections.target import Handler, RejectedError, Reset, Target, checked_header
+from exactlog.journal.projections.topic_target import TopicTarget
+from exactlog.journal.projections.worker import Worker
+from exactlog.journal.stores.errors import StoreUrlError
+from exactlog.journal.stores.postgres_location import POSTGRES_SCHEMES
+from exactlog.journal.stores.store_url import sqlite_path
+from exactlog.journal.subscription import Subscription
+
+_NAME: Final = re.compile(r"[A-Za-z0-9._-]{1,200}")
+_URL_HINT: Final = "for example sqlite:///view.db or postgresql://USER@HOST:PORT/DATABASE"
+_STOP_POLL_S: Final = 0.1
+
+
+class ProjectionOptions(TypedDict, total=False):
+    """The keyword arguments of `Projection`."""
+
+    database: str | None
+    reset: Reset | None
+    forget: Handler | None
+    types: Collection[type]
+    tags: Collection[str]
+    attempts: int
+    on_error: Literal["stop", "set_aside"]
+
+
+class Projection:
+    """A named subscription over all partitions of a topic, whose position commits together with its effects.
+
+    `Journals.projection` creates it. Handlers may be plain or async functions.
+
+    Args:
+        parts: the shared components.
+        registry: receives the metrics.
+        name: identifies the stored positions. Processes that use the same name and database share the partitions.
+        topic: the topic of the journals.
+        handle: `handle(event, db)` applies a `SubscribedEvent`. `db` is a sqlite3 or psycopg connection in an open
+            transaction, or a `ProjectionTransaction` if there is no `database`.
+        database: the URL of the SQLite or PostgreSQL database that holds the view and the positions.
+        reset: `reset(db)` creates the empty view. It is called when the projection is new, and by `rebuild`.
+        forget: `forget(event, db)` is called when a journal was purged or erased.
+        types: handle only events of these classes. Empty means all.
+        tags: handle only events with one of these tags. Empty means all.
+        attempts: how often a failing event is tried.
+        on_error: whether that event then stops the projection, or is recorded and skipped.
+
+    Raises:
+        JournalInputError: an argument is invalid.
+        StoreUrlError: the database's URL is malformed.
+        DriverMissingError: psycopg is not installed.
+    """
+
+    def __init__(
+        self,
+        parts: Parts,
+        registry: Registry,
+        name: str,
+        topic: str,
+        handle: Handler,
+        *,
+        database: str | None = None,
+        reset: Reset | None = None,
+        forget: Handler | None = None,
+        types: Collection[type] = (),
+        tags: Collection[str] = (),
+        attempts: int = 5,
+        on_error: Literal["stop", "set_aside"] = "stop",
+    ) -> None:
+        _check_function(handle, what="handle", parameters=("event", "db"))
+        if forget is not None:
+            _check_function(forget, what="forget", parameters=("event", "db"))
+        if reset is not None:
+            _check_function(reset, what="reset", parameters=("db",))
+        if database is not None:
+            database_at(database)
+        elif reset is not None:
+            raise JournalInputError("reset needs a database", hint=f"pass database=URL, {_URL_HINT}")
+        if check_text(on_error, what="on_error") not in {"stop", "set_aside"}:
+            raise JournalInputError(f'on_error must be "stop" or "set_aside", not {on_error!r:.80}')
+        self._definition = Definition(
+            name=check_name(name),
+            topic=check_topic(topic),
+            selection=Subscription(parts, topic, from_position=0, after=None, types=types, tags=tags, erasures=True),
+            handle=handle,
+            forget=forget,
+            attempts=check_integer(attempts, what="attempts", minimum=1),
+            sets_aside=on_error == "set_aside",
+        )
+        self._parts = parts
+        self._registry = registry
+        self._database = database
+        self._reset = reset
+        self._is_stopped = False
+
+    async def run(self, *, follow: bool = True, accept_loss: bool = False) -> None:
+        """Apply events from the stored positions on, until `stop` is called or the task is cancelled.
+
+        Args:
+            follow: with False, return once all events that exist now are applied, by this call or by other workers.
+            accept_loss: continue although the log has changed or lost records since the positions were stored.
+
+        Raises:
+            ProjectionFailed: an event failed in all attempts.
+            CursorMismatch: the topic was recreated or restored.
+            HeadLost: records were deleted before they were applied.
+            Retriable: the database is unreachable at the start. With `follow`, later outages are waited out.
+        """
+        working = asyncio.create_task(self._work(is_followed=follow, accepts_loss=accept_loss))
+        try:
+            # A flag is polled because it is the one thing that a signal handler or another thread can safely set.
+            while not working.done() and not self._is_stopped:
+                await asyncio.wait([working], timeout=_STOP_POLL_S)
+        finally:
+            self._is_stopped = False
+            await stop_task(working)
+
+    def stop(self) -> None:
+        """Make the current or next `run` return soon. It may be called from any thread, or from a signal handler."""
+        self._is_stopped = True
+
+    async def rebuild(self) -> None:
+        """Empty the view with `reset` and move the positions to the start. Running and later workers refill the view.
+
+        Without a database, the handler then writes all its records again.
+
+        Raises:
+            JournalInputError: the projection has a database but no `reset`.
+            HeadLost: the topic no longer has all its records. Nothing was changed.
+        """
+        name, topic = self._definition.name, self._definition.topic
+        if self._database is not None and self._reset is None:
+            raise JournalInputError(
+                f"cannot rebuild projection {name} without `reset`, because its events would be applied twice",
+                hint="pass reset=FUNCTION, which empties the view",
+            )
+        async with self._parts.brokers() as client:
+            for status in await status_of(client, topic, {}):
+                if status.problem is not None:
+                    raise HeadLost(
+                        f"cannot rebuild projection {name} from partition {status.partition}: {status.problem}",
+                        hint="to build a view of the remaining events, use a new name and run(accept_loss=True)",
+                    )
+        async with self._target() as target:
+            await target.rebuild(topic)
+
+    async def status(self) -> list[PartitionStatus]:
+        """Return the stored position, the lag and the failed events of each partition. No worker needs to run."""
+        async with self._target() as target, self._parts.brokers() as client:
+            entries = await target.entries()
+            if HEADER_KEY in entries:
+                checked_header(entries[HEADER_KEY], name=self._definition.name, topic=self._definition.topic)
+            return await status_of(client, self._definition.topic, entries)
+
+    async def _work(self, *, is_followed: bool, accepts_loss: bool) -> None:
+        parts = self._parts
+        async with self._target() as target, parts.views.topics.ids.connect() as client:
+            if self._database is not None:
+                await target.names()  # a wrong URL or password fails now, instead of looking like an outage
+            await Worker(
+                parts,
+                client,
+                self._definition,
+                target,
+                self._registry,
+                is_followed=is_followed,
+                accepts_loss=accepts_loss,
+            ).run()
+
+    @asynccontextmanager
+    async def _target(self) -> AsyncIterator[Target]:
+        target = target_of(self._parts, self._definition.name, self._database, self._reset)
+        try:
+            yield target
+        except RejectedError as rejected:  # `reset` has failed
+            raise rejected.cause from None
+        finally:
+            await target.aclose()
+
+
+def target_of(parts: Parts, name: str, database: str | None, reset: Reset | None = None) -> Target:
+    """Return the stored state of a projection. The caller closes it."""
+    return TopicTarget(parts, name) if database is None else SqlTarget(database_at(database), name, reset)
+
+
+def database_at(url: str) -> Database:
+    """Return the database of a URL, without connecting to it. Raises `StoreUrlError` and `DriverMissingError`."""
+    scheme, _, rest = check_text(url, what="database, which is a URL,").partition(":")
+    if scheme == "sqlite" and ":memory:" not in rest:
+        return SqliteDatabase(sqlite_path(url, rest))
+    if scheme not in POSTGRES_SCHEMES:
+        raise StoreUrlError("a projection's database must be a SQLite file or a PostgreSQL URL", hint=_URL_HINT)
+    from exactlog.journal.projections.postgres_database import PostgresDatabase  # noqa: PLC0415  optional dependency
+
+    return PostgresDatabase(url)
+
+
+def check_name(name: object) -> str:
+    """Return a projection's name. It becomes part of topic, group and transactional ids."""
+    text = check_text(name, what="a projection's name")
+    if not _NAME.fullmatch(text):
+        raise JournalInputError(
+            f"the projection name {text!r:.80} is invalid", hint="use 1 to 200 ASCII letters, digits, '.', '_' and '-'"
+        )
+    return text
+
+
+def _check_function(function: object, *, what: str, parameters: tuple[str, ...]) -> None:
+    """Reject a function that would fail for every event, so that they are not all set aside."""
+    wanted = f"{what} must be a function that is called as {what}({', '.join(parameters)})"
+    if not callable(function) or inspect.isgeneratorfunction(function) or inspect.isasyncgenfunction(function):
+        raise JournalInputError(f"{wanted}, not {'a generator' if callable(function) else type(function).__name__}")
+    try:
+        inspect.signature(function).bind(*parameters)
+    except TypeError as error:
+        raise JournalInputError(f"{wanted}: {error}") from None
+    except ValueError:  # a built-in function may have no signature
+        return

@@ -1,0 +1,243 @@
+"""Keeps a projection's positions in the SQL database that holds its view.
+
+Each transaction starts with a compare-and-set on the partition's position row, which also locks that row. A worker
+whose position is outdated therefore fails before its handler runs, whatever the consumer group believes. After an
+unknown outcome, the row shows whether the transaction was committed.
+"""
+
+from collections.abc import Callable, Iterator, Sequence
+from contextlib import AbstractContextManager, contextmanager
+from functools import partial
+from hashlib import sha256
+from typing import Any, Final, Protocol, TypeVar
+from uuid import uuid4
+
+from exactlog.core.journal.errors import Fenced, Retriable
+from exactlog.core.journal.projection_format import (
+    HEADER_KEY,
+    VERSION,
+    FailedEvent,
+    Header,
+    Progress,
+    decode_header,
+    decode_progress,
+    encode_entry,
+    encode_progress,
+    position_key,
+)
+from exactlog.journal.projections.target import (
+    Call,
+    Handler,
+    HandlerThread,
+    RejectedError,
+    Reset,
+    checked_header,
+    is_outage,
+)
+from exactlog.journal.stores.errors import StoreRejectedError
+from exactlog.journal.subscription import SubscribedEvent
+
+Result = TypeVar("Result")
+
+TABLE: Final = "exactlog_projections"
+_CREATE: Final = """CREATE TABLE IF NOT EXISTS exactlog_projections (
+    name TEXT NOT NULL, key TEXT NOT NULL, value TEXT NOT NULL, PRIMARY KEY (name, key)
+)"""
+_NAMES: Final = "SELECT name FROM exactlog_projections WHERE key = ?"
+_ENTRIES: Final = "SELECT key, value FROM exactlog_projections WHERE name = ?"
+_VALUE: Final = "SELECT value FROM exactlog_projections WHERE name = ? AND key = ?"
+_LOCK_NEW: Final = "INSERT INTO exactlog_projections VALUES (?, ?, '') ON CONFLICT (name, key) DO NOTHING"
+_LOCK: Final = "UPDATE exactlog_projections SET value = '' WHERE name = ? AND key = ? AND value = ?"
+_PUT: Final = (
+    "INSERT INTO exactlog_projections VALUES (?, ?, ?) ON CONFLICT (name, key) DO UPDATE SET value = excluded.value"
+)
+_CLEAR: Final = "DELETE FROM exactlog_projections WHERE name = ?"
+
+
+class Database(Protocol):
+    """One connection to a SQL database. It is opened on first use, and again after `close`.
+
+    Attributes:
+        label: the database's name in messages, without a password.
+        error: the base class of the driver's errors.
+    """
+
+    label: str
+    error: type[Exception]
+
+    def execute(self, statement: str, parameters: Sequence[str] = ()) -> Any:  # noqa: ANN401  the driver's cursor
+        """Run a statement whose parameters are written as `?`, and return a cursor of tuples."""
+
+    def has_table(self) -> bool:
+        """Return whether the table of positions exists. This creates nothing."""
+
+    def identity(self) -> str:
+        """Return a text that differs between this database and a copy of it."""
+
+    def transaction(self, lock: str, *, is_exclusive: bool) -> AbstractContextManager[None]:
+        """Run a transaction that holds a named lock, either alone or shared with other such transactions."""
+
+    def lent(self) -> AbstractContextManager[Any]:
+        """Yield the driver's connection for user code, which cannot commit the open transaction."""
+
+    def is_in_transaction(self) -> bool:
+        """Return whether the transaction is still open and can commit."""
+
+    def is_outage(self, error: Exception) -> bool:
+        """Return whether an error is due to the state of the database, and not to the statement."""
+
+    def close(self) -> None:
+        """Close the connection, which rolls back an open transaction."""
+
+
+class SqlTarget:
+    """A `Target` in a SQL database."""
+
+    def __init__(self, database: Database, name: str, reset: Reset | None = None) -> None:
+        self._database = database
+        self._name = name
+        self._reset = reset
+        self._thread = HandlerThread(name)
+
+    async def open(self, topic: str) -> str:
+        """See `Target`. Two databases never share a group, because each would get only some of the partitions."""
+        header = checked_header(await self._run(partial(self._header, topic)), name=self._name, topic=topic)
+        identity = await self._run(self._database.identity)
+        return f"projection-{self._name}-{sha256(f'{header.id} {identity}'.encode()).hexdigest()[:12]}"
+
+    async def claim(self, partition: int) -> "_SqlClaim":
+        """See `Target`."""
+        return _SqlClaim(self, partition, await self.value(position_key(partition)))
+
+    async def rebuild(self, topic: str) -> None:
+        """See `Target`. The view is emptied in the same transaction."""
+        await self._run(partial(self._start, topic, is_rebuild=True))
+
+    async def entries(self) -> dict[str, str]:
+        """See `Target`."""
+        return dict(await self._run(partial(self._rows, _ENTRIES, self._name)))
+
+    async def names(self) -> list[str]:
+        """See `Target`."""
+        return sorted(name for (name,) in await self._run(partial(self._rows, _NAMES, HEADER_KEY)))
+
+    async def aclose(self) -> None:
+        """See `Target`."""
+        await self._thread.close(self._database.close)
+
+    async def value(self, key: str) -> str | None:
+        """Return one stored entry."""
+        return await self._run(partial(self._value, key))
+
+    async def commit(
+        self, partition: int, expected: str | None, apply: Callable[[Call], Progress], set_aside: FailedEvent | None
+    ) -> str:
+        """Commit as `Claim.commit` does if a partition's entry is the expected one, and return its new entry."""
+        return await self._run(partial(self._commit, partition, expected, apply, set_aside))
+
+    async def _run(self, work: Callable[[], Result]) -> Result:
+        def translated() -> Result:
+            database = self._database
+            try:
+                return work()
+            except BaseException as error:
+                is_temporary = isinstance(error, Exception) and database.is_outage(error)
+                database.close()  # a handler may have left it in any state
+                if is_temporary:
+                    raise Retriable(
+                        f"{database.label}: {error}", hint="check that the database is available"
+                    ) from error
+                if isinstance(error, database.error):
+                    raise StoreRejectedError(
+                        f"projection {self._name} cannot use {database.label}: {error}",
+                        hint=f"check the URL, and the right to create, read and write the table {TABLE}",
+                    ) from error
+                raise
+
+        return await self._thread.run(translated)
+
+    # --- in the handler thread ----------------------------------------------------------------------------------------
+
+    def _rows(self, statement: str, parameter: str) -> list[tuple[Any, ...]]:
+        return list(self._database.execute(statement, [parameter])) if self._database.has_table() else []
+
+    def _value(self, key: str) -> str | None:
+        rows = self._database.execute(_VALUE, [self._name, key]).fetchall()
+        return rows[0][0] if rows else None
+
+    def _header(self, topic: str) -> str:
+        stored = self._value(HEADER_KEY) if self._database.has_table() else None
+        return stored or self._start(topic, is_rebuild=False)
+
+    def _start(self, topic: str, *, is_rebuild: bool) -> str:
+        """Give the projection an empty view and no positions, and return its header."""
+        database = self._database
+        if not database.has_table():
+            with database.transaction("", is_exclusive=True):
+                database.execute(_CREATE)
+        with database.transaction(self._name, is_exclusive=True):
+            stored = self._value(HEADER_KEY)
+            if stored is not None and not is_rebuild:  # another worker was first
+                return stored
+            header = encode_entry(Header(VERSION, topic, uuid4().hex if stored is None else decode_header(stored).id))
+            database.execute(_CLEAR, [self._name])
+            database.execute(_PUT, [self._name, HEADER_KEY, header])
+            if self._reset is not None:
+                with database.lent() as connection, self._rejecting():
+                    self._finish(self._reset(connection))
+        return header
+
+    def _commit(
+        self, partition: int, expected: str | None, apply: Callable[[Call], Progress], set_aside: FailedEvent | None
+    ) -> str:
+        database, key = self._database, position_key(partition)
+        with database.transaction(self._name, is_exclusive=False):
+            row = [self._name, key]
+            locked = database.execute(_LOCK_NEW, row) if expected is None else database.execute(_LOCK, [*row, expected])
+            if locked.rowcount != 1:
+                raise Fenced(f"another worker has moved the position of projection {self._name}")
+            with database.lent() as connection, self._rejecting():
+
+                def call(handler: Handler, event: SubscribedEvent) -> None:
+                    self._finish(handler(event, connection))
+
+                entries = encode_progress(partition, apply(call), set_aside)
+            for entry in entries.items():
+                database.execute(_PUT, [self._name, *entry])
+        return entries[key]
+
+    def _finish(self, result: object) -> None:
+        self._thread.finish(result)
+        if not self._database.is_in_transaction():
+            self._database.execute("SELECT 1")  # raises the driver's error if the connection was lost
+            raise RuntimeError("the handler has ended the projection's transaction; it must not commit or roll back")
+
+    @contextmanager
+    def _rejecting(self) -> Iterator[None]:
+        """Blame user code for an error, unless an outage has caused it."""
+        try:
+            yield
+        except Exception as error:
+            if is_outage(error) or self._database.is_outage(error):
+                raise
+            raise RejectedError(error) from error
+
+
+class _SqlClaim:
+    """A `Claim` that holds for as long as the partition's row is unchanged."""
+
+    def __init__(self, target: SqlTarget, partition: int, stored: str | None) -> None:
+        self.progress = decode_progress(stored)
+        self._target = target
+        self._partition = partition
+        self._stored = stored
+
+    async def is_current(self) -> bool:
+        return await self._target.value(position_key(self._partition)) == self._stored
+
+    async def commit(self, apply: Callable[[Call], Progress], set_aside: FailedEvent | None = None) -> None:
+        self._stored = await self._target.commit(self._partition, self._stored, apply, set_aside)
+        self.progress = decode_progress(self._stored)
+
+    async def release(self) -> None:
+        """Do nothing, because the claim holds no lock between transactions."""

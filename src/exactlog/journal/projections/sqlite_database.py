@@ -1,0 +1,119 @@
+"""A projection's connection to SQLite."""
+
+import sqlite3
+from collections.abc import Iterator, Sequence
+from contextlib import contextmanager
+from pathlib import Path
+from typing import Final
+
+from exactlog.journal.projections.sql_target import TABLE
+from exactlog.journal.projections.target import RejectedError
+
+_BUSY_TIMEOUT_S: Final = 5.0
+_PRAGMAS: Final = ("journal_mode = WAL", "synchronous = FULL", "foreign_keys = ON", "secure_delete = ON")
+_OUTAGES: Final = {
+    sqlite3.SQLITE_BUSY,
+    sqlite3.SQLITE_PROTOCOL,
+    sqlite3.SQLITE_FULL,
+    sqlite3.SQLITE_NOMEM,
+    sqlite3.SQLITE_IOERR,
+}
+
+
+class _Connection(sqlite3.Connection):
+    def executescript(self, script: str, /) -> sqlite3.Cursor:
+        """Run a script inside the open transaction. The standard method would commit that transaction first."""
+        cursor, statement = self.cursor(), ""
+        for part in script.split(";"):
+            statement += part + ";"
+            if sqlite3.complete_statement(statement):
+                cursor.execute(statement)
+                statement = ""
+        return cursor.execute(statement[:-1])
+
+
+class SqliteDatabase:
+    """A `Database` in a SQLite file. A write transaction locks the whole file, so it needs no named lock."""
+
+    error: type[Exception] = sqlite3.Error
+
+    def __init__(self, path: str) -> None:
+        self.label = f"the SQLite database {path}"
+        self._path = Path(path).absolute()
+        self._connection: sqlite3.Connection | None = None
+        self._is_configured = False
+        self._is_lent = False
+        self._has_denied = False
+
+    def execute(self, statement: str, parameters: Sequence[str] = ()) -> sqlite3.Cursor:
+        """See `Database`."""
+        cursor = self._connected().cursor()
+        cursor.row_factory = None  # a handler may have set one on the connection
+        return cursor.execute(statement, parameters)
+
+    def has_table(self) -> bool:
+        """See `Database`."""
+        query = "SELECT 1 FROM sqlite_master WHERE name = ?"
+        return self._path.exists() and bool(self.execute(query, [TABLE]).fetchall())
+
+    def identity(self) -> str:
+        """See `Database`."""
+        return str(self._path.stat().st_ino)
+
+    @contextmanager
+    def transaction(self, lock: str, *, is_exclusive: bool) -> Iterator[None]:  # noqa: ARG002
+        """See `Database`."""
+        if not self._is_configured:  # only a writer changes the file's journal mode
+            for pragma in _PRAGMAS:
+                self.execute(f"PRAGMA {pragma}").fetchall()
+            self._is_configured = True
+        self.execute("BEGIN IMMEDIATE")
+        yield  # after an error the caller closes the connection, which rolls back
+        try:
+            self._connected().commit()
+        except sqlite3.IntegrityError as error:  # a deferred constraint
+            raise RejectedError(error) from error
+
+    @contextmanager
+    def lent(self) -> Iterator[sqlite3.Connection]:
+        """See `Database`."""
+        self._is_lent, self._has_denied = True, False
+        try:
+            yield self._connected()
+        except RejectedError as error:
+            if self._has_denied:
+                reason = "the handler must not commit, roll back or use `with db:`, because the projection commits"
+                raise RejectedError(sqlite3.ProgrammingError(reason)) from error
+            raise
+        finally:
+            self._is_lent = False
+
+    def is_in_transaction(self) -> bool:
+        """See `Database`."""
+        return self._connected().in_transaction
+
+    def is_outage(self, error: Exception) -> bool:
+        """See `Database`."""
+        return isinstance(error, sqlite3.Error) and getattr(error, "sqlite_errorcode", 0) & 0xFF in _OUTAGES
+
+    def close(self) -> None:
+        """See `Database`."""
+        connection, self._connection, self._is_configured = self._connection, None, False
+        if connection is not None:
+            connection.close()
+
+    def _connected(self) -> sqlite3.Connection:
+        if self._connection is None:
+            # An async handler uses the connection in the event loop's thread, while the handler thread waits for it.
+            self._connection = sqlite3.connect(
+                self._path, timeout=_BUSY_TIMEOUT_S, isolation_level=None, check_same_thread=False, factory=_Connection
+            )
+            self._connection.set_authorizer(self._authorize)
+        return self._connection
+
+    def _authorize(self, action: int, *_: str | None) -> int:
+        """Deny COMMIT and ROLLBACK in user code. SQLite asks when it compiles a statement, and ours are not cached."""
+        if action == sqlite3.SQLITE_TRANSACTION and self._is_lent:
+            self._has_denied = True
+            return sqlite3.SQLITE_DENY
+        return sqlite3.SQLITE_OK

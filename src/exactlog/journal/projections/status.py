@@ -1,0 +1,75 @@
+"""Reports a projection's stored positions and its lag."""
+
+from collections.abc import Mapping
+
+from msgspec import Struct
+
+from exactlog.client.ports import Client
+from exactlog.core.journal.projection_format import (
+    FailedEvent,
+    Progress,
+    decode_progress,
+    decode_set_aside,
+    partitions_of,
+    position_key,
+)
+from exactlog.core.log.positions import PartitionHistory, ReadPosition
+from exactlog.core.model.errors import NotFoundError
+from exactlog.core.model.ids import TopicPartition
+from exactlog.journal.projections.log_changes import change_at
+
+
+class PartitionStatus(Struct, frozen=True, kw_only=True):
+    """The stored state of a projection in one partition.
+
+    Attributes:
+        partition: the partition's number.
+        offset: the next offset to apply.
+        end: the partition's end offset.
+        lag: the number of offsets from `offset` to `end`.
+        problem: why the projection cannot continue, or None.
+        set_aside: the events that were set aside, in log order.
+    """
+
+    partition: int
+    offset: int
+    end: int
+    lag: int
+    problem: str | None
+    set_aside: tuple[FailedEvent, ...]
+
+
+async def status_of(client: Client, topic: str, entries: Mapping[str, str]) -> list[PartitionStatus]:
+    """Compare stored entries with a topic's partitions. Stored partitions that no longer exist are included."""
+    try:
+        count = len((await client.describe_topic(topic, configs="none")).partitions)
+    except NotFoundError:
+        count = 0
+    histories = await client.describe_histories([TopicPartition(topic, number) for number in range(count)])
+    set_aside, statuses = decode_set_aside(entries), []
+    for number in sorted({*range(count), *partitions_of(entries)}):
+        history = histories.get(TopicPartition(topic, number))
+        progress = decode_progress(entries.get(position_key(number))) or Progress(ReadPosition(0))
+        offset, end = progress.position.offset, 0 if history is None else history.end_offset
+        statuses.append(
+            PartitionStatus(
+                partition=number,
+                offset=offset,
+                end=end,
+                lag=max(0, end - offset),
+                problem=_problem(progress, history),
+                set_aside=tuple(event for event in set_aside if event.partition == number),
+            )
+        )
+    return statuses
+
+
+def _problem(progress: Progress, history: PartitionHistory | None) -> str | None:
+    if history is None:
+        return "the partition no longer exists"
+    if (change := change_at(progress.position, history)) is not None:
+        return change.reason
+    if (failed := progress.stopped_at) is not None:
+        what = f"event {failed.seq_nr}" if failed.seq_nr else f"offset {failed.offset}"
+        return f"stopped by {failed.error} at {what} of journal {failed.key_id!r}"
+    return None

@@ -1,0 +1,208 @@
+"""Keeps a projection's positions in a compacted topic, in the Kafka transaction that holds the handler's records.
+
+Each source partition has a transactional id. A worker takes that id before it reads the position, which fences the
+previous worker and settles its open transaction. The positions are not consumer group offsets, because those expire
+while a projection is stopped, and it would then write everything again.
+"""
+
+from collections.abc import Callable, Mapping
+from typing import Final
+
+from exactlog.client.ports import EARLIEST, Client
+from exactlog.client.replication import check_replication_factor
+from exactlog.client.transactions import TOO_LARGE
+from exactlog.core.journal.conflict import Conflict
+from exactlog.core.journal.errors import ForkedJournalError, JournalInputError
+from exactlog.core.journal.projection_format import (
+    HEADER_KEY,
+    VERSION,
+    FailedEvent,
+    Header,
+    Progress,
+    decode_header,
+    decode_progress,
+    encode_entry,
+    encode_progress,
+    partition_of_key,
+    partitions_of,
+    position_key,
+)
+from exactlog.core.journal.read_plan import OffsetRange
+from exactlog.core.model.error_code import ErrorCode
+from exactlog.core.model.errors import ExactlogError, FencedError, KafkaError, NotFoundError
+from exactlog.core.model.ids import TopicPartition
+from exactlog.core.record.batch_builder import NewRecord
+from exactlog.journal.parts import Parts
+from exactlog.journal.projections.projection_transaction import ProjectionTransaction
+from exactlog.journal.projections.target import Call, HandlerThread, RejectedError, checked_header, is_outage
+from exactlog.journal.transaction import Transaction, Transactor
+
+TOPIC_PREFIX: Final = "__projection-"
+_CONFIGS: Final = {"cleanup.policy": "compact", "segment.bytes": str(1024 * 1024)}
+"""Small segments are compacted soon, so that a worker reads few outdated positions when it takes a partition."""
+
+
+class TopicTarget:
+    """A `Target` in the log."""
+
+    def __init__(self, parts: Parts, name: str) -> None:
+        self._parts = parts
+        self._client: Client = parts.client
+        self._name = name
+        self._positions = TopicPartition(TOPIC_PREFIX + name, 0)
+        self._thread = HandlerThread(name)
+
+    async def open(self, topic: str) -> str:
+        """See `Target`."""
+        await self._prepare_topic()
+        stored = (await self.entries()).get(HEADER_KEY)
+        if stored is None:
+            await self._write_header(topic)
+        else:
+            checked_header(stored, name=self._name, topic=topic)
+        return f"projection-{self._name}"
+
+    async def claim(self, partition: int) -> "_TopicClaim":
+        """See `Target`."""
+        claim = _TopicClaim(self._parts, self._thread, self._positions, partition, self._id(partition))
+        await claim.take()
+        claim.entries = await self._read(await self._parts.log.end(self._positions))
+        claim.progress = decode_progress(claim.entries.get(position_key(partition)))
+        return claim
+
+    async def rebuild(self, topic: str) -> None:
+        """See `Target`. The records that the handler has written stay in their topics."""
+        await self._prepare_topic()
+        entries = await self.entries()
+        if HEADER_KEY in entries:
+            decode_header(entries[HEADER_KEY])
+        for partition in partitions_of(entries):  # a killed worker's open transaction would block the reads below
+            await self._client.fence_producers(
+                self._id(partition), timeout_ms=self._parts.settings.transaction_timeout_ms
+            )
+        for partition in partitions_of(await self._read(await self._parts.log.end(self._positions))):
+            await self._clear(partition)
+        await self._write_header(topic)
+
+    async def entries(self) -> dict[str, str]:
+        """See `Target`. It does not wait for the open transaction of a worker that was killed."""
+        try:
+            await self._client.describe_topic(self._positions.topic, configs="none")
+        except NotFoundError:
+            return {}
+        return await self._read(await self._parts.log.stable_end(self._positions))
+
+    async def names(self) -> list[str]:
+        """See `Target`."""
+        topics = [topic.name for topic in await self._client.list_topics(include_internal=True)]
+        return [topic.removeprefix(TOPIC_PREFIX) for topic in topics if topic.startswith(TOPIC_PREFIX)]
+
+    async def aclose(self) -> None:
+        """See `Target`."""
+        await self._thread.close()
+
+    def _id(self, partition: int) -> str:
+        return f"projection-{self._name}-{partition}"
+
+    async def _clear(self, partition: int) -> None:
+        """Delete a partition's entries. A running worker may take the id back first, which fences this attempt."""
+        for attempts_left in reversed(range(self._parts.settings.append_attempts_max)):
+            claim = await self.claim(partition)
+            try:
+                keys = [key for key in claim.entries if partition_of_key(key) == partition]
+                await claim.execute(Transaction(), dict.fromkeys(keys))
+            except FencedError:
+                if not attempts_left:
+                    raise
+            else:
+                return
+            finally:
+                await claim.release()
+
+    async def _prepare_topic(self) -> None:
+        name = self._positions.topic
+        try:
+            found = await self._client.describe_topic(name, configs="optional")
+        except NotFoundError:
+            replicas = check_replication_factor(self._parts.settings.replication_factor)
+            try:
+                await self._client.create_topic(name, partition_count=1, replication_factor=replicas, configs=_CONFIGS)
+            except KafkaError as error:
+                if error.error_code is not ErrorCode.TOPIC_ALREADY_EXISTS:
+                    raise
+                await self._client.partition_count(name)  # waits until the broker's metadata lists it
+            return
+        if any(entry.name == "cleanup.policy" and entry.value != "compact" for entry in found.configs):
+            raise JournalInputError(
+                f"projection {self._name} cannot keep its positions in topic {name}, because they would expire",
+                hint=f"run `exactlog topic alter {name} --config cleanup.policy=compact`",
+            )
+
+    async def _write_header(self, topic: str) -> None:
+        record = NewRecord(encode_entry(Header(VERSION, topic)).encode(), HEADER_KEY.encode())
+        await self._client.produce(self._positions.topic, [record], partition=0)
+
+    async def _read(self, end: int) -> dict[str, str]:
+        start = (await self._client.list_offsets({self._positions: EARLIEST}))[self._positions].offset or 0
+        values = {
+            record.key: record.value
+            async for record in self._parts.log.records(self._positions, OffsetRange(start, end))
+        }
+        return {
+            key.decode(errors="replace"): value.decode(errors="replace")
+            for key, value in values.items()
+            if key and value
+        }
+
+
+class _TopicClaim:
+    """A `Claim` that holds for as long as this worker has the partition's transactional id."""
+
+    def __init__(
+        self, parts: Parts, thread: HandlerThread, positions: TopicPartition, partition: int, transactional_id: str
+    ) -> None:
+        self.progress: Progress | None = None
+        self.entries: dict[str, str] = {}  # as they were when the id was taken
+        self._parts = parts
+        self._thread = thread
+        self._positions = positions
+        self._partition = partition
+        self._id = transactional_id
+        self._transactor = Transactor(parts)
+
+    async def take(self) -> None:
+        await self._transactor.hold(self._id)
+
+    async def is_current(self) -> bool:
+        return await self._transactor.holds(self._id)
+
+    async def commit(self, apply: Callable[[Call], Progress], set_aside: FailedEvent | None = None) -> None:
+        transaction = ProjectionTransaction(self._parts)
+
+        def run() -> Progress:
+            try:
+                return apply(lambda handler, event: self._thread.finish(handler(event, transaction)))
+            except Exception as error:
+                if is_outage(error):
+                    raise
+                raise RejectedError(error) from error
+            finally:
+                transaction.close()
+
+        progress = await self._thread.run(run)
+        try:
+            await self.execute(transaction, encode_progress(self._partition, progress, set_aside))
+        except ExactlogError as error:
+            if isinstance(error, Conflict | ForkedJournalError | JournalInputError) or error.kafka_error in TOO_LARGE:
+                raise RejectedError(error) from error
+            raise
+        self.progress = progress
+
+    async def execute(self, transaction: Transaction, entries: Mapping[str, str | None]) -> None:
+        """Commit a transaction together with entries of the projection's state. None deletes an entry."""
+        records = [NewRecord(None if text is None else text.encode(), key.encode()) for key, text in entries.items()]
+        transaction.records[self._positions.topic, 0] = records
+        await self._transactor.execute(transaction, self._id)
+
+    async def release(self) -> None:
+        await self._transactor.close()

@@ -1,0 +1,251 @@
+"""One run of a projection: shares the partitions with other workers, polls the log, and waits out outages.
+
+The consumer group only spreads the work. Correctness rests on the target's claims, so a worker that has lost its
+partitions without noticing does no harm. The group's offsets are committed only for monitoring.
+"""
+
+import asyncio
+import logging
+import random
+import time
+from functools import partial
+from typing import Final
+
+from exactlog.client.groups import MemberSettings
+from exactlog.client.ports import (
+    LATEST,
+    AuthenticationError,
+    Client,
+    GroupAssignment,
+    IsolationLevel,
+    LogTruncatedError,
+)
+from exactlog.client.tasks import all_of
+from exactlog.core.journal.projection_format import decode_progress, partitions_of, position_key
+from exactlog.core.model.error_code import ErrorCode
+from exactlog.core.model.errors import ExactlogError, FencedError, KafkaError, NotFoundError, OffsetOutOfRangeError
+from exactlog.core.model.ids import Offset, TopicPartition
+from exactlog.core.model.metrics import Gauge, Registry
+from exactlog.journal.parts import Parts
+from exactlog.journal.projections.definition import Definition
+from exactlog.journal.projections.log_changes import other_log, records_lost
+from exactlog.journal.projections.partition_feed import PartitionFeed
+from exactlog.journal.projections.partition_worker import PartitionWorker
+from exactlog.journal.projections.target import Target, is_outage
+
+_log = logging.getLogger(__name__)
+
+MEMBER: Final = MemberSettings(session_timeout_ms=10_000, rebalance_timeout_ms=30_000, heartbeat_interval_ms=1_000)
+_POLL_S: Final = 0.01
+_POLL_S_MAX: Final = 0.2
+_CHECK_S: Final = 1.0
+"""The interval at which idle partitions are checked for a rebuild and a changed log, and offsets are committed."""
+_BACKOFF_S: Final = 0.1
+_BACKOFF_S_MAX: Final = 5.0
+
+
+class Worker:
+    """Runs a projection in this process.
+
+    Args:
+        parts: the shared components.
+        client: a client of its own, because joining a group blocks a connection.
+        definition: the projection.
+        target: where it commits.
+        registry: receives the gauges.
+        is_followed: join the group and run forever. Otherwise apply all partitions up to their current ends.
+        accepts_loss: continue after a change of the log that the first check of a partition finds.
+    """
+
+    def __init__(
+        self,
+        parts: Parts,
+        client: Client,
+        definition: Definition,
+        target: Target,
+        registry: Registry,
+        *,
+        is_followed: bool,
+        accepts_loss: bool,
+    ) -> None:
+        self._parts = parts
+        self._client = client
+        self._definition = definition
+        self._target = target
+        self._registry = registry
+        self._is_followed = is_followed
+        self._accepts_loss = accepts_loss
+        self._group = ""
+        self._member: GroupAssignment | None = None
+        self._is_joined = False
+        self._workers: dict[TopicPartition, PartitionWorker] = {}
+        self._goals: dict[TopicPartition, int] | None = None  # where a run that does not follow ends
+        self._checked: set[TopicPartition] = set()
+        self._reported: dict[TopicPartition, Offset] = {}
+        self._check_at = 0.0
+        self._has_waited_for_topic = False
+        self._lags: dict[TopicPartition, Gauge] = {}
+        self._failing = registry.gauge(
+            "exactlog_projection_failing", "1 during an outage and after a failure.", {"projection": definition.name}
+        )
+
+    async def run(self) -> None:
+        """Apply events until the goals are reached or the task is cancelled."""
+        try:
+            await self._run()
+        except Exception:
+            self._failing.set(1)
+            raise
+        finally:
+            for worker in self._workers.values():
+                await worker.close()
+            if self._member is not None:
+                await self._member.leave()
+
+    async def _run(self) -> None:
+        poll_s, backoff_s, failing_since, has_worked = _POLL_S, _BACKOFF_S, None, False
+        while True:
+            try:
+                is_busy = await self._turn()
+            except FencedError as error:
+                _log.info("projection %s loads its positions again: %s", self._definition.name, error)
+                await self._pause(_BACKOFF_S)
+                continue
+            except ExactlogError as error:
+                failing_since = failing_since or time.monotonic()
+                is_overdue = time.monotonic() - failing_since >= self._parts.settings.no_progress_ms / 1000
+                is_misconfigured = isinstance(error, AuthenticationError) and not has_worked
+                if not is_outage(error) or is_misconfigured or (is_overdue and not self._is_followed):
+                    raise
+                _log.warning("projection %s is waiting, and will try again: %s", self._definition.name, error)
+                self._failing.set(1)
+                await self._pause(backoff_s)
+                backoff_s = min(_BACKOFF_S_MAX, backoff_s * 2)
+                continue
+            self._failing.set(0)
+            backoff_s, failing_since, has_worked = _BACKOFF_S, None, True
+            if self._is_done():
+                return
+            if not is_busy:
+                await asyncio.sleep(poll_s)
+            poll_s = _POLL_S if is_busy else min(_POLL_S_MAX, poll_s * 1.5)
+
+    async def _pause(self, seconds: float) -> None:
+        for worker in self._workers.values():
+            await worker.release()
+        await asyncio.sleep(seconds * random.uniform(0.5, 1))  # noqa: S311  jitter
+
+    def _is_done(self) -> bool:
+        return self._goals is not None and all(
+            self._workers[each].is_started and self._workers[each].offset >= goal for each, goal in self._goals.items()
+        )
+
+    async def _turn(self) -> bool:
+        """Give each partition one batch. Return False if none had anything to do."""
+        name, topic = self._definition.name, self._definition.topic
+        self._group = self._group or await self._target.open(topic)
+        if not await self._parts.views.topics.exists(topic):
+            await self._wait_for_topic()
+            return False
+        await self._assign()
+        try:
+            ends = await self._extend()
+            results = [await worker.advance() for worker in self._workers.values()]
+        except OffsetOutOfRangeError as error:
+            raise records_lost(name, f"topic {topic}", error) from error
+        except (LogTruncatedError, NotFoundError, KafkaError) as error:
+            if isinstance(error, LogTruncatedError) or error.kafka_error is ErrorCode.OFFSET_OUT_OF_RANGE:
+                raise other_log(name, f"topic {topic}", error) from error
+            if isinstance(error, NotFoundError):
+                await self._parts.views.topics.verify(topic)  # the missing topic may also be one that it writes
+            raise
+        self._show_lag(ends)
+        return any(results)
+
+    async def _wait_for_topic(self) -> None:
+        name, topic = self._definition.name, self._definition.topic
+        if not self._has_waited_for_topic:
+            entries = await self._target.entries()
+            stored = [decode_progress(entries.get(position_key(partition))) for partition in partitions_of(entries)]
+            if any(progress and progress.position.end for progress in stored) and not self._accepts_loss:
+                raise other_log(name, f"topic {topic}", "the topic no longer exists")
+            _log.warning("projection %s has nothing to read, because topic %s does not exist yet", name, topic)
+            self._has_waited_for_topic = True
+        if not self._is_followed:
+            self._goals = {}
+
+    async def _assign(self) -> None:
+        """Make `_workers` match this process's partitions."""
+        topic = self._definition.topic
+        if self._is_followed:
+            self._member = self._member or self._client.group_assignment(self._group, topic, MEMBER)
+            if self._is_joined and not self._member.is_stale.is_set():
+                return
+            self._is_joined = False
+            assigned = set(await self._member.join())
+            self._is_joined, self._check_at, self._reported = True, 0.0, {}
+        elif self._goals is None:
+            every = [TopicPartition(topic, number) for number in range(await self._client.partition_count(topic))]
+            self._goals = await self._ends(every, IsolationLevel.READ_UNCOMMITTED)
+            assigned = set(every)
+        else:
+            return
+        for lost in self._workers.keys() - assigned:
+            await self._workers.pop(lost).close()
+            self._lag(lost).set(0)
+        for new in sorted(assigned - self._workers.keys()):
+            new_feed = partial(PartitionFeed, self._parts, self._client, new, self._definition.selection)
+            self._workers[new] = PartitionWorker(self._definition, self._target, new, new_feed)
+
+    async def _extend(self) -> dict[TopicPartition, int]:
+        """Claim the partitions, give a new range to those that have finished theirs, and return the stable ends."""
+        workers, is_due = list(self._workers.values()), time.monotonic() >= self._check_at
+        # All claims come first and concurrently, because one can wait for a transaction that another one aborts.
+        await all_of(worker.claim(verifies=is_due) for worker in workers)
+        ends = await self._ends(list(self._workers), IsolationLevel.READ_COMMITTED)
+        self._show_lag(ends)
+        ready = [
+            worker.topic_partition
+            for worker in workers
+            if not worker.has_backlog
+            and (is_due or not worker.is_started or ends[worker.topic_partition] != worker.offset)
+        ]
+        for each, history in (await self._client.describe_histories(ready)).items():
+            accepts_loss = self._accepts_loss and each not in self._checked
+            await self._workers[each].extend(history, ends[each], accepts_loss=accepts_loss)
+            self._checked.add(each)
+        if is_due:
+            self._check_at = time.monotonic() + _CHECK_S
+            await self._check_partition_count()
+            await self._report_offsets()
+        return ends
+
+    async def _check_partition_count(self) -> None:
+        """Raise `Repartitioned` if partitions were added, because one journal's events would then be in two."""
+        topic = self._definition.topic
+        count = await self._client.partition_count(topic)  # `describe_histories` has refreshed it
+        await self._parts.log.check_partition_count(topic, count)
+
+    async def _report_offsets(self) -> None:
+        offsets = {each: Offset(worker.offset) for each, worker in self._workers.items()}
+        if self._member is not None and offsets and offsets != self._reported and await self._member.commit(offsets):
+            self._reported = offsets
+
+    async def _ends(self, partitions: list[TopicPartition], isolation: IsolationLevel) -> dict[TopicPartition, int]:
+        listed = (
+            await self._client.list_offsets(dict.fromkeys(partitions, LATEST), isolation=isolation)
+            if partitions
+            else {}
+        )
+        return {each: found.offset or 0 for each, found in listed.items()}
+
+    def _show_lag(self, ends: dict[TopicPartition, int]) -> None:
+        for each, end in ends.items():
+            self._lag(each).set(max(0, end - self._workers[each].offset))
+
+    def _lag(self, topic_partition: TopicPartition) -> Gauge:
+        if topic_partition not in self._lags:
+            labels = {"projection": self._definition.name, "partition": str(topic_partition.partition)}
+            text = "Offsets that this worker has yet to apply."
+            self._lags[topic_partition] = self._registry.gauge("exactlog_projection_lag", text, labels)
+        return self._lags[topic_partition]
