@@ -11,17 +11,20 @@ from pathlib import Path
 from uuid import uuid4
 
 from confluent_kafka.admin import AdminClient
+from confluent_kafka.cimpl import NewTopic
 
 from bench.rows import Durations, Goal, Row, Sides
 from bench.run import SETTLE_SECONDS
-from bench.systems import EXACTLOG_COMMIT, KAFKA, KafkaServer, System, SystemKind, resident
+from bench.systems import EXACTLOG_COMMIT, KAFKA, ExactlogServer, KafkaServer, System, SystemKind, resident
 from bench.transactions import OPEN_TRANSACTIONS, TransactionCase, open_transactions, run_transactions
 from bench.workloads import RECORDS, Case, Load
+from exactlog.client.registry import RegistryClient
 from tests.peers import PROJECT
 from tests.peers.go_programs import build_go_program
 
 PEER = "Kafka, no fsync"
 RECORDS_PER_RUN_SECOND = 200_000
+SMALL_RECORDS_PER_RUN_SECOND = 750_000
 
 Workload = Callable[[System, float], float]
 """Runs a load on a server for about this many seconds, and returns the rate."""
@@ -66,6 +69,29 @@ def _warmed_up(workload: Workload, durations: Durations) -> Iterator[Sides]:
         yield Sides(partial(workload, exactlog, durations.run_s), partial(workload, kafka, durations.run_s))
 
 
+def _produce_with_ids(server: ExactlogServer, seconds: float, *, is_validated: bool) -> float:
+    """Produce small records, because validation costs the same for each record, whatever its size."""
+    topic = f"bench-{uuid4().hex}"
+    admin = AdminClient({"bootstrap.servers": server.address, "log_level": 0})
+    config = {"confluent.value.schema.validation": str(is_validated).lower()}
+    admin.create_topics([NewTopic(topic, 1, 1, config=config)])[topic].result()
+    found = RegistryClient(str(server.http_url)).request(
+        "POST", f"/subjects/{topic}-value/versions", {"schema": '"bytes"'}
+    )
+    case = Case("produce", 100, 64 * 1024, "franz-go", int(SMALL_RECORDS_PER_RUN_SECOND * seconds))
+    report = Load(_loadgen(), filled={}).produce(case, server, topic=topic, schema_id=found["id"])
+    admin.delete_topics([topic])[topic].result()
+    return float(report["records_per_s"])
+
+
+@contextmanager
+def _with_and_without_validation(durations: Durations) -> Iterator[Sides]:
+    with ExactlogServer(("--http-port", "0", "--set", "schema.registry.enable=true")) as server:
+        _produce_with_ids(server, min(1, durations.run_s), is_validated=True)
+        run = partial(_produce_with_ids, server, durations.run_s)
+        yield Sides(partial(run, is_validated=True), partial(run, is_validated=False))
+
+
 def _transaction_row(name: str, work: str, case: TransactionCase, *, aim: float) -> Row:
     return Row(name, work, PEER, "txn/s", aim, partial(_warmed_up, partial(_transact, case)))
 
@@ -79,6 +105,14 @@ RATE_ROWS = (
     ),
     _transaction_row("txn-one", "Transactions, one producer, protocol 1", TransactionCase("raw", "TV1", 1, 1), aim=1.3),
     Row("produce", "Produce 1 KiB records in 64 KiB batches", PEER, "records/s", 1, partial(_warmed_up, _produce)),
+    Row(
+        "schema-ids",
+        "Produce 100-byte records with schema validation",
+        "Without validation",
+        "records/s",
+        0.9,
+        _with_and_without_validation,
+    ),
     Row("consume", "Consume 1 KiB records", "Kafka", "records/s", 1, partial(_warmed_up, _consume)),
 )
 

@@ -126,6 +126,7 @@ class ExactlogServer:
                 )
             )
             self.address = broker.address
+            self.http_url = broker.ready.get("http_url")
             self.pid = int(broker.ready["pid"])
             self.start_ms = wait_for_metadata(broker.port, pid=self.pid).metadata_ms
             self._stack = stack.pop_all()

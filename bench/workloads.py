@@ -106,13 +106,13 @@ class Load:
             self.filled[key] = topic
         return self.filled[key]
 
-    def produce(self, case: Case, system: System, *, topic: str) -> dict[str, Any]:
-        """Run a produce case on the given topic, like `run`."""
+    def produce(self, case: Case, system: System, *, topic: str, schema_id: int = 0) -> dict[str, Any]:
+        """Run a produce case on the given topic, like `run`. With franz-go, values can start with a schema id."""
         records, value_bytes, batch_bytes = map(str, (case.records, case.value_bytes, case.batch_bytes))
         if case.client == "librdkafka":
             command = [*LIBRDKAFKA_LOAD, "produce", system.address, topic, records, value_bytes, batch_bytes]
         else:
-            sizes = ["-n", records, "-size", value_bytes, "-batch", batch_bytes]
+            sizes = ["-n", records, "-size", value_bytes, "-batch", batch_bytes, "-schema-id", str(schema_id)]
             command = [*self._loadgen("produce", system, topic), *sizes]
         return _run(command, case)
 

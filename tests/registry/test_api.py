@@ -180,6 +180,20 @@ def test_import_keeps_the_id_the_version_and_the_text(api, name):
 
 
 @pytest.mark.slow
+def test_imported_schema_that_is_invalid_here_is_found_but_not_compared(api, name):
+    lax = {"title": name, "properties": {"a": {"required": True}}}
+    schema_id = api.register(f"{name}-last", record(name)) + 1
+    api("PUT", f"/mode/{name}", {"mode": "IMPORT"})
+    api.register(name, lax, schemaType="JSON", id=schema_id)
+    api("DELETE", f"/mode/{name}")
+
+    rejected = api.try_register(name, {"title": name}, schemaType="JSON")
+
+    assert api.register(name, json.dumps(lax, indent=1), schemaType="JSON") == schema_id
+    assert (rejected.error, "Version 1 cannot be compared" in rejected.message) == (40901, True)
+
+
+@pytest.mark.slow
 def test_text_that_is_valid_in_two_types_gets_two_guids(api, name):
     schema = {"type": "string", "title": name}
 

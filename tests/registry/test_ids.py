@@ -84,6 +84,14 @@ def test_copy_of_the_directory_skips_the_ids_of_the_original(tmp_path):
 
 
 @pytest.mark.slow
+def test_deleting_the_startup_stamp_reports_a_rollback(tmp_path):
+    register_in(tmp_path, "kept")
+    (tmp_path / "startup.stamp").unlink()
+
+    assert register_in(tmp_path, "new")[0] > 100_000
+
+
+@pytest.mark.slow
 def test_id_of_a_deleted_schema_is_not_reused_after_compaction_and_a_crash():
     with Broker(registry=True) as broker:
         api = Api(broker.registry_url)

@@ -226,7 +226,13 @@ class SchemaRegistry:
             for is_reader_new in directions:
                 reader, writer = (new, old) if is_reader_new else (old, new)
                 compare = partial(self._checker.compare, reader=reader, writer=writer, is_reader_new=is_reader_new)
-                messages += await self._check(compare)
+                try:
+                    messages += await self._check(compare)
+                except RejectedError as error:
+                    if error.code is not Code.INVALID_SCHEMA:
+                        raise
+                    # The new schema is valid, so another registry has accepted the old one.
+                    return [f"Version {each.version} cannot be compared, so delete it or use the level NONE. {error}"]
             if messages:
                 return [f"Version {each.version}: {message}" for message in messages]
         return []

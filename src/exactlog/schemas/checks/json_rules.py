@@ -48,10 +48,10 @@ class _Writer(NamedTuple):
 
 def parse(source: Source, *, is_strict: bool) -> tuple[str, bytes]:
     """Return the text to store, and a canonical form."""
-    root = json_documents.load(source)
-    if is_strict:
-        json_documents.check_references(root)
-    return json_text.compact(root.content), json_text.canonical(root.content)
+    if is_strict:  # it is slow, and the first registration after a startup needs the form of every stored schema
+        json_documents.check_references(json_documents.load(source))
+    content = json_text.load(source.schema.text)
+    return json_text.compact(content), json_text.canonical(content)
 
 
 def compare(reader: Source, writer: Source, roles: Roles) -> list[str]:
