@@ -68,7 +68,7 @@ def test_strategy_derives_the_subject_from_the_record_name(broker, api, name, st
     schema = {
         "AVRO": {**record("Order"), "namespace": name},
         "JSON": {"title": f"{name}.Order"},
-        "PROTOBUF": f'syntax = "proto3"; option go_package = "a//b"; package {name}; message Order {{}} // message Other {{}}',
+        "PROTOBUF": f'option go_package = "a//b"; package {name}; message Order {{}} // message Other {{}}',
     }[kind]
     prefix = f"{name}-" if strategy == "TopicRecordName" else ""
     for subject in (f"{name}-value", f"{prefix}{name}.Other"):

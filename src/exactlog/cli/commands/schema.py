@@ -115,7 +115,7 @@ def register(
     references: tuple[str, ...],
     registry: str,
 ) -> None:
-    """Register the schema in FILE under SUBJECT, unless it is there already. FILE may be - for standard input."""
+    """Register the schema in FILE under SUBJECT, unless the subject has it. FILE may be - for standard input."""
     with _client(registry) as client:
         body = _body(client, file, kind, references)
         found = client.request("POST", f"{_path(subject)}/versions", body)

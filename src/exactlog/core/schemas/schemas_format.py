@@ -38,7 +38,7 @@ class Reference(Struct, frozen=True):
 
 
 class Schema(Struct, frozen=True, cache_hash=True):
-    """What an id stands for."""
+    """The text, type and references that an id names."""
 
     text: str
     type: SchemaType = "AVRO"

@@ -10,7 +10,7 @@ from exactlog.http.caller import Caller
 
 
 class Permissions:
-    """What one client may do in the registry. The `require` methods raise a 403 problem."""
+    """The permissions of one client. The `require` methods raise a 403 problem."""
 
     def __init__(self, caller: Caller, state: RegistryState) -> None:
         self._caller = caller

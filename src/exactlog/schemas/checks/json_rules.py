@@ -230,7 +230,7 @@ def _is_same(one: Node, other: Node, assumed: set[tuple[int, int]]) -> bool:
 
 
 def _has_same(one: Node, other: Node, keywords: Sequence[str], assumed: set[tuple[int, int]]) -> bool:
-    def text(node: Node) -> bytes:  # unlike Python's values, it tells 1 from true
+    def text(node: Node) -> bytes:  # unlike Python's values, JSON distinguishes 1 from true
         return json_text.canonical({each: node.content[each] for each in keywords if each in node.content})
 
     if text(one) != text(other):

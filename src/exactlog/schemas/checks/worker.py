@@ -21,7 +21,7 @@ _MESSAGE_LENGTH_MAX: Final = 1_000
 
 
 class _Rules(Protocol):
-    """What the module of each schema type provides. It is imported on first use."""
+    """The functions of each schema type's module. It is imported on first use."""
 
     def parse(self, source: Source, *, is_strict: bool) -> tuple[str, bytes]:
         """Return the text to store, and a canonical form."""
