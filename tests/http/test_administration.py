@@ -195,6 +195,7 @@ def test_append_whose_version_cannot_be_published_is_unknown_and_safe_to_retry(t
         with files.fail("link", "rename", path_pattern="*/_delta_log/*", error=errno.ENOSPC, times=None):
             reply = http.append("t", "a", txn_id="key")
             assert (reply.problem, http.values("t")) == ((504, "outcome-unknown"), ["a"])
+            assert "partitions that cannot publish a version: 1" in http.get("/readyz").json["notes"]
 
         wait_until(lambda: http.append("t", "a", txn_id="key").status == 201)
         assert http.values("t") == ["a"]

@@ -60,8 +60,12 @@ async def ready(exchange: Exchange) -> Response:
 
 def health_notes(services: BrokerServices) -> list[str]:
     """Describe the problems of partitions. Probes are anonymous, so this names no topics or paths."""
-    failing = sum(log.failure is None and log.storage_error is not None for log in services.topics.open_partitions())
-    counts = {"offline partitions": _offline_count(services), "partitions whose last write failed": failing}
+    online = [log for log in services.topics.open_partitions() if log.failure is None]
+    counts = {
+        "offline partitions": _offline_count(services),
+        "partitions whose last write failed": sum(log.storage_error is not None for log in online),
+        "partitions that cannot publish a version": sum(log.is_publishing_stalled for log in online),
+    }
     return [f"{what}: {count}" for what, count in counts.items() if count]
 
 

@@ -1,3 +1,4 @@
+import errno
 import resource
 import shutil
 import socket
@@ -273,3 +274,14 @@ def test_cluster_check_fails_if_the_cluster_becomes_unavailable(run, tmp_path, m
     ran = run("doctor", "--data-dir", tmp_path)
 
     assert (ran.code, by_check(ran)["cluster"]["message"]) == (7, "gone")
+
+
+def test_full_disk_gets_the_advice_to_free_space(monkeypatch, tmp_path):
+    def fail(_directory):
+        raise OSError(errno.ENOSPC, "No space left on device")
+
+    monkeypatch.setattr(machine_checks, "measure_sync", fail)
+
+    (finding,) = check_disk(tmp_path)
+
+    assert finding.hint.startswith("Free some space")

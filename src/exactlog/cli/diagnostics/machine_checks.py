@@ -1,5 +1,6 @@
 """The `doctor` checks of this machine: Python, packages, disk, clock and open-file limit."""
 
+import errno
 import platform
 import shutil
 import statistics
@@ -83,11 +84,14 @@ def check_disk(data_directory: Path) -> Iterator[Finding]:
     try:
         sync_ms = measure_sync(existing)
     except OSError as error:
+        hint = "Choose another directory with --data-dir, or run the broker as the directory's owner."
+        if error.errno in (errno.ENOSPC, errno.EDQUOT):
+            hint = "Free some space on this disk. A running broker then accepts writes again."
         yield fail(
             "data directory",
             f"{where}: {error.strerror or error}",
             why="the broker must be able to write there",
-            hint="Choose another directory with --data-dir, or run the broker as the directory's owner.",
+            hint=hint,
         )
         return
     yield ok("data directory", f"{where} is writable")

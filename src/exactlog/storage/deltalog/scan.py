@@ -6,7 +6,7 @@ first usable one, and does not hold the whole log in memory.
 
 import heapq
 import re
-from collections.abc import Iterator, Sequence
+from collections.abc import Iterable, Iterator, Sequence
 from itertools import groupby
 from typing import Final, NamedTuple
 
@@ -24,6 +24,7 @@ from exactlog.core.deltalog.log_path import (
     print_commit_name,
     print_compacted_name,
 )
+from exactlog.core.deltalog.version_cleanup import PACK_VERSIONS
 from exactlog.core.model.ids import DeltaVersion
 from exactlog.storage.fs.filesystem import Filesystem
 
@@ -90,10 +91,20 @@ class DeltaLogListing:
     def versions(self) -> Iterator[tuple[DeltaVersion, list[Document]]]:
         """Yield each existing version with all copies of its commit, in ascending order.
 
+        The newest loose files and the small packs are read first, because a running broker replaces them in seconds.
+
         Raises:
             FileNotFoundError: a file has disappeared since the listing.
         """
-        sources = [self._loose_documents(), *map(self._packed_documents, _without_overlap(self.packs))]
+        older, newest = self.loose[:-PACK_VERSIONS], self.loose[-PACK_VERSIONS:]
+        small = [pack for pack in self.packs if pack.last_version - pack.first_version + 1 < PACK_VERSIONS]
+        full = [pack for pack in self.packs if pack not in small]
+        sources: list[Iterable[_Versioned]] = [
+            self._loose_documents(older),
+            list(self._loose_documents(newest)),
+            *(list(self._packed_documents(packs)) for packs in _without_overlap(small)),
+            *map(self._packed_documents, _without_overlap(full)),
+        ]
         merged = heapq.merge(*sources, key=_version_of)
         for version, documents in groupby(merged, key=_version_of):
             yield version, [document for _, document in documents]
@@ -102,8 +113,8 @@ class DeltaLogListing:
         """Return the raw bytes of a checkpoint."""
         return self._filesystem.read_file(f"{self.directory}/{print_checkpoint_name(version)}")
 
-    def _loose_documents(self) -> Iterator[_Versioned]:
-        for version in self.loose:
+    def _loose_documents(self, versions: Sequence[DeltaVersion]) -> Iterator[_Versioned]:
+        for version in versions:
             name = print_commit_name(version)
             try:
                 content = self._filesystem.read_file(f"{self.directory}/{name}")

@@ -36,6 +36,7 @@ from exactlog.storage.engines.commit_journal_reader import count_torn_bytes, rea
 from exactlog.storage.fault_points import JOURNAL_BEFORE_REDO_SYNC
 from exactlog.storage.fs.atomic_write import publish_new, replace, sync_file, sync_names
 from exactlog.storage.fs.filesystem import Filesystem
+from exactlog.storage.fs.overlay_filesystem import OverlayFilesystem
 
 _logger = logging.getLogger(__name__)
 
@@ -79,6 +80,14 @@ def replay_commit_journal(filesystem: Filesystem, root: str) -> ReplayedCommitJo
     for found in replay.read():
         replay.apply(found)
     replay.sync()
+    return replay.journal
+
+
+def preview_commit_journal(overlay: OverlayFilesystem, root: str) -> ReplayedCommitJournal:
+    """Replay into an overlay, which needs no syncs. A broker may be writing the directory. Raises as a replay does."""
+    replay = _Replay(overlay, root, is_preview=True)
+    for found in replay.read():
+        replay.apply(found)
     return replay.journal
 
 
@@ -128,8 +137,9 @@ class _ReplayTarget:
 
 
 class _Replay:
-    def __init__(self, filesystem: Filesystem, root: str) -> None:
+    def __init__(self, filesystem: Filesystem, root: str, *, is_preview: bool = False) -> None:
         self.journal = ReplayedCommitJournal()
+        self._is_preview = is_preview
         self._filesystem = filesystem
         self._root = root
         self._targets: dict[tuple[str, str], _ReplayTarget | None] = {}
@@ -179,12 +189,11 @@ class _Replay:
             self._expected_sequence = found.sequence + 1
             start, end = found.position, found.end
         self.journal.next_sequence = self._expected_sequence
-        if is_last:
+        if is_last and not self._is_preview:
             self._resync_last_round(path, file.read_at(end - start, start), start)
         if last is not None:
             yield last
-        torn = count_torn_bytes(file, end, size)
-        if torn:
+        if not self._is_preview and (torn := count_torn_bytes(file, end, size)):
             _logger.warning("%s: ignoring %d bytes of a write that was torn by a crash", path, torn)
 
     def _resync_last_round(self, path: str, last: bytes, start: int) -> None:
@@ -212,7 +221,14 @@ class _Replay:
             self._restore_bytes(target, piece, content[: piece.size] if piece.crc is None else None)
             content = content[piece.stored_size :]
         for commit in partition.commits:
-            self._restore_commit_file(target, DeltaVersion(commit.version), bytes(content[: commit.size]))
+            version, document = DeltaVersion(commit.version), bytes(content[: commit.size])
+            try:
+                self._restore_commit_file(target, version, document)
+            except (FileNotFoundError, FileExistsError):  # A broker has packed or published it since the listing.
+                if not self._is_preview:
+                    raise
+                target.delta_log.list_names()
+                self._restore_commit_file(target, version, document)
             content = content[commit.size :]
 
     def _target_of(self, partition: JournaledPartition) -> _ReplayTarget | None:

@@ -194,6 +194,11 @@ class PartitionLog:
         """Why writes currently fail with KAFKA_STORAGE_ERROR, or None if the last write succeeded."""
         return self.failure or self._write_error or self._publication.unpublished_reason
 
+    @property
+    def is_publishing_stalled(self) -> bool:
+        """Whether the last attempt to publish a version failed. Appends may still succeed."""
+        return self._publication.last_error is not None
+
     # --- appending ----------------------------------------------------------------------------------------------
 
     def append(

@@ -26,7 +26,7 @@ from exactlog.core.model.errors import DamageError, UnavailableError
 from exactlog.core.model.limits import PARTITIONS_PER_TOPIC_MAX
 from exactlog.storage.catalog.catalog import CATALOG_NAME, CatalogTopic, TopicState, open_catalog_copy
 from exactlog.storage.catalog.owner_epoch import STAMP_NAME
-from exactlog.storage.engines.commit_journal_replay import JournaledTail, ReplayedCommitJournal, replay_commit_journal
+from exactlog.storage.engines.commit_journal_replay import JournaledTail, ReplayedCommitJournal, preview_commit_journal
 from exactlog.storage.fs.directory_lock import LOCK_NAME, MEMBER_FILE
 from exactlog.storage.fs.filesystem import Filesystem
 from exactlog.storage.fs.overlay_filesystem import OverlayFilesystem
@@ -171,7 +171,7 @@ class _ReplayedCommitJournal:
         for _ in range(_ATTEMPTS_MAX):
             overlay = OverlayFilesystem(self._below)
             try:
-                return overlay, replay_commit_journal(overlay, self._directory)
+                return overlay, preview_commit_journal(overlay, self._directory)
             except FileNotFoundError:  # a running broker removed a journal file
                 last = None
             except DamageError as error:  # a concurrent topic deletion looks like corruption, but only once
