@@ -118,6 +118,7 @@ if TYPE_CHECKING:
     from exactlog.pipeline.locations import StorageError
     from exactlog.pipeline.read.stream_offsets import OtherLogError
     from exactlog.pipeline.write.batch_record import InputChangedError, TargetChangedError, TwoQueriesError
+    from exactlog.schemas.values.value_types import UnsupportedSchemaError
     from exactlog.testing.broker import BrokerNotRunningError
     from exactlog.testing.loop_thread import StalledError, StandsStillError
 
@@ -222,6 +223,7 @@ __all__ = [
     "UnreplicatedRecordsLost",
     "UnsafeDiskError",
     "UnsupportedError",
+    "UnsupportedSchemaError",
     "VersionExpiredError",
     "VersionUnknownError",
     "WalError",
@@ -341,6 +343,7 @@ __getattr__ = lazy_exports(
         "exactlog.pipeline.locations": ["StorageError"],
         "exactlog.pipeline.read.stream_offsets": ["OtherLogError"],
         "exactlog.pipeline.write.batch_record": ["InputChangedError", "TargetChangedError", "TwoQueriesError"],
+        "exactlog.schemas.values.value_types": ["UnsupportedSchemaError"],
         "exactlog.testing.broker": ["BrokerNotRunningError"],
         "exactlog.testing.loop_thread": ["StalledError", "StandsStillError"],
     },

@@ -127,7 +127,7 @@ class RegistryClient:
                 except (OSError, HTTPException) as error:
                     failure = str(error) or type(error).__name__
                 else:
-                    if status < 500 and status not in {408, 429}:
+                    if (status < 500 and status not in {408, 429}) or status == 501:
                         return _result(server, status, text)
                     failure = f"status {status}: {_error_of(text)[1]}"
                 if is_sent and method == "DELETE":

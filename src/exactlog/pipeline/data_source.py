@@ -17,6 +17,8 @@ from exactlog.pipeline.errors import preserve_hints
 if TYPE_CHECKING:
     from pyspark.sql.types import StructType
 
+    from exactlog.pipeline.typed.registry.plan import RegistryPlan
+
 
 class ExactlogDataSource(DataSource):
     """Implements `format("exactlog")` for `spark.read`, `spark.readStream`, `df.write` and `df.writeStream`.
@@ -28,6 +30,7 @@ class ExactlogDataSource(DataSource):
         """Spark creates one instance for each `load()`, and gives a copy of it to every plan of that DataFrame."""
         super().__init__(options)
         self._frame_id = uuid4().hex
+        self._plan: RegistryPlan | None = None  # The schemas from which `schema` took the columns.
 
     @classmethod
     def name(cls) -> str:
@@ -36,24 +39,26 @@ class ExactlogDataSource(DataSource):
     def schema(self) -> str:
         """Return all columns. If the user passes a schema with a subset of them, Spark uses that instead."""
         from exactlog.pipeline.read.read_options import parse_read_options  # noqa: PLC0415  imported on demand
-        from exactlog.pipeline.read.row_layout import default_schema  # noqa: PLC0415
+        from exactlog.pipeline.read.row_layout import default_schema, registry_plan  # noqa: PLC0415
 
         with preserve_hints():
-            return default_schema(parse_read_options(self.options, is_stream=None))
+            options = parse_read_options(self.options, is_stream=None)
+            self._plan = registry_plan(options)
+            return default_schema(options, self._plan)
 
     def reader(self, schema: "StructType") -> DataSourceReader:
         from exactlog.pipeline.read.batch_reader import BatchReader  # noqa: PLC0415  imported on demand
 
-        return BatchReader(schema, self.options, frame_id=self._frame_id)
+        return BatchReader(schema, self.options, frame_id=self._frame_id, plan=self._plan)
 
     def streamReader(self, schema: "StructType") -> DataSourceStreamReader:  # noqa: N802  Spark's name
         if has_admission_control():
             from exactlog.pipeline.read.limited_stream_reader import StreamReader  # noqa: PLC0415  needs Spark 4.2
 
-            return StreamReader(schema, self.options)
+            return StreamReader(schema, self.options, plan=self._plan)
         from exactlog.pipeline.read.stream_reader import UnlimitedStreamReader  # noqa: PLC0415  imported on demand
 
-        return UnlimitedStreamReader(schema, self.options)
+        return UnlimitedStreamReader(schema, self.options, plan=self._plan)
 
     def writer(self, schema: "StructType", overwrite: bool) -> DataSourceWriter:  # noqa: FBT001  Spark's signature
         from exactlog.pipeline.write.batch_writer import BatchWriter  # noqa: PLC0415  imported on demand

@@ -23,6 +23,7 @@ from exactlog.core.model.errors import ExactlogError
 from exactlog.pipeline.capabilities import is_connect, parallelism
 from exactlog.pipeline.connection import Connection, connection_to
 from exactlog.pipeline.errors import InvalidOptionError, explain
+from exactlog.pipeline.typed.value_conventions import REGISTRY_OPTION
 from exactlog.pipeline.write.batch_input import fingerprint, input_of_query, input_of_rows
 from exactlog.pipeline.write.batch_record import (
     BatchId,
@@ -35,7 +36,7 @@ from exactlog.pipeline.write.batch_record import (
 from exactlog.pipeline.write.checkpoint_files import checkpoint_of_query
 from exactlog.pipeline.write.client_thread import ClientThread
 from exactlog.pipeline.write.partitioner import partitions_of_keys
-from exactlog.pipeline.write.record_input import check_input_schema, record_columns
+from exactlog.pipeline.write.record_input import check_input_schema, record_columns, with_registered_schema
 from exactlog.pipeline.write.sink_transaction import BATCH_PROPERTY, CONTACT_SETTINGS, QUERY_PROPERTY
 from exactlog.pipeline.write.target_positions import TargetPositions
 from exactlog.pipeline.write.task_writer import check_attempt
@@ -71,6 +72,8 @@ def write_exactly_once(
     tasks_max: int | None = None,
     value_format: str | None = None,
     key_column: str | None = None,
+    registry: str | None = None,
+    avro_schema: str | None = None,
     trust_replay: bool = False,
     consecutive: bool = False,
 ) -> bool:
@@ -88,8 +91,10 @@ def write_exactly_once(
             and rows from different tasks interleave.
         tasks_max: the maximum number of writing tasks. The default is one for each core, or for each partition if there
             are fewer.
-        value_format: `json` encodes each row, with any columns, as a JSON value.
+        value_format: `json` or `avro` encodes each row, with any columns, as one value.
         key_column: the column whose text is the key. It implies `value_format="json"`.
+        registry: the URL of the schema registry, for `avro`.
+        avro_schema: the schema to register for `avro`, or `latest`. None derives it from the columns.
         trust_replay: whether to skip the newest recorded micro-batch even if its input cannot be compared.
         consecutive: whether the job writes every version, so that a gap means that the target has lost batches.
 
@@ -111,6 +116,8 @@ def write_exactly_once(
         key_column,
         trust_replay,
         consecutive,
+        registry,
+        avro_schema,
     )
     is_micro_batch = _is_connect_worker(vars(sys.modules["__main__"]))
     return writer.write(df, txn_version, order_by=order_by, tasks_max=tasks_max, is_micro_batch=is_micro_batch)
@@ -127,6 +134,8 @@ def exactly_once_sink(
     tasks_max: int | None = None,
     value_format: str | None = None,
     key_column: str | None = None,
+    registry: str | None = None,
+    avro_schema: str | None = None,
     trust_replay: bool = False,
     consecutive: bool = False,
 ) -> "Callable[[DataFrame, int], None]":
@@ -146,6 +155,8 @@ def exactly_once_sink(
         key_column,
         trust_replay,
         consecutive,
+        registry,
+        avro_schema,
     )
     parse_write_options(writer.options(0))
     return partial(_write_micro_batch, writer=writer, order_by=tuple(order_by), tasks_max=tasks_max)
@@ -163,6 +174,12 @@ class _Writer(Struct, frozen=True):
     key_column: str | None
     trust_replay: bool
     consecutive: bool
+    registry: str | None
+    avro_schema: str | None
+
+    def __repr__(self) -> str:
+        """Omit the registry, because its URL can hold a password."""
+        return f"_Writer({self.txn_app_id!r})"
 
     def options(self, version: int) -> dict[str, str]:
         named = {
@@ -173,6 +190,8 @@ class _Writer(Struct, frozen=True):
             "compression": self.compression,
             "valueFormat": self.value_format,
             "keyColumn": self.key_column,
+            REGISTRY_OPTION: self.registry,
+            "avroSchema": self.avro_schema,
             "txnTrustReplay": "true" if self.trust_replay else None,
             "txnConsecutive": "true" if self.consecutive else None,
         }
@@ -200,11 +219,11 @@ class _Writer(Struct, frozen=True):
                 return False
             sort_keys = order_by
             if options.is_typed:
-                df, sort_keys = _encoded(df, options, order_by)
+                df, sort_keys = _encoded(df, with_registered_schema(df.schema, options), order_by)
             owned = _routed(df, options, counts, tasks_max or parallelism(spark))
             if order_by:
                 owned = owned.sortWithinPartitions(*sort_keys).drop(*(sort_keys if options.is_typed else ()))
-            plain = replace(self, value_format=None, key_column=None).options(version)
+            plain = replace(self, value_format=None, key_column=None, registry=None, avro_schema=None).options(version)
             owned.write.format(_FORMAT).mode("append").options(**plain, **identity).save()
             if target is not None:
                 target.record()

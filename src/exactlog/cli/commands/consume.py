@@ -10,6 +10,7 @@ from exactlog.cli.arguments.completion_names import complete_groups, complete_to
 from exactlog.cli.arguments.isolation import ISOLATION_LEVELS, control_option, isolation_option
 from exactlog.cli.arguments.offsets import ends_of, find_partitions, resolve, starts_of_last
 from exactlog.cli.arguments.positions import Last, Position, parse_position, parse_start
+from exactlog.cli.arguments.registry_option import registry_option
 from exactlog.cli.client import run_with_client
 from exactlog.cli.errors import InvalidUsageError, NotAvailableError
 from exactlog.cli.formats.output import OutputClosed, Row, flush_output
@@ -19,6 +20,7 @@ from exactlog.cli.record_output import record_output, template_option
 from exactlog.cli.settings import RecordCommand, Settings
 from exactlog.client.ports import Client, ConsumedRecord, IsolationLevel
 from exactlog.core.model.ids import Offset, TimestampMs, TopicPartition
+from exactlog.core.record.record_format import Record
 
 
 class ReadRange(Struct, frozen=True):
@@ -67,6 +69,7 @@ class ReadRange(Struct, frozen=True):
 @click.option("-n", "--count", "count_max", type=click.IntRange(1), help="Stop after this many records.")
 @click.option("-f", "--follow", is_flag=True, help="Keep waiting for new records.")
 @template_option
+@registry_option("Schema registry with which to print Avro, Protobuf and JSON Schema keys and values as JSON.")
 @isolation_option
 @control_option
 @click.option(
@@ -88,6 +91,7 @@ def consume(
     count_max: int | None,
     follow: bool,
     template: str | None,
+    registry: str | None,
     isolation: str,
     control: bool,
     group: str | None,
@@ -124,11 +128,18 @@ def consume(
         record_output(settings, template, topics=set(topics)) as write,
         Progress.of(settings, "records", is_wanted=is_output_stored()) as progress,
     ):
-        printer = RecordPrinter(read_range, write, progress)
+        printer = RecordPrinter(read_range, write, progress, None if registry is None else _decoder(settings, registry))
         if group is None:
             run_with_client(settings, lambda client: consume_range(client, read_range, printer))
         else:
             run_with_client(settings, lambda client: consume_in_group(client, group, read_range, printer))
+
+
+def _decoder(settings: Settings, registry: str) -> Callable[[TopicPartition, Record], Record]:
+    from exactlog.cli.formats.schema_values import RecordDecoding  # noqa: PLC0415  keeps startup fast
+    from exactlog.client.registry import RegistryClient  # noqa: PLC0415
+
+    return RecordDecoding(RegistryClient(registry, timeout_ms=settings.timeout_ms), settings.say).decoded
 
 
 class RecordPrinter(Struct, frozen=True):
@@ -137,6 +148,7 @@ class RecordPrinter(Struct, frozen=True):
     read_range: ReadRange
     write: Callable[[Row], None]
     progress: Progress
+    decode: Callable[[TopicPartition, Record], Record] | None = None
 
     def expect(self, starts: Mapping[TopicPartition, Offset], ends: Mapping[TopicPartition, Offset]) -> None:
         """Estimate the number of records from their offsets."""
@@ -147,7 +159,10 @@ class RecordPrinter(Struct, frozen=True):
         """Print records until the stream ends or `count_max` is reached."""
         count = 0
         async for found in records:
-            self.write(record_row(found.topic_partition, found.record, batch=found.batch))
+            record = found.record
+            if self.decode is not None and not (found.batch is not None and found.batch.is_control):
+                record = self.decode(found.topic_partition, record)
+            self.write(record_row(found.topic_partition, record, batch=found.batch))
             if self.read_range.is_followed:
                 flush_output()
             count += 1

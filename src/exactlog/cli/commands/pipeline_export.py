@@ -49,8 +49,8 @@ _TABLE_COLUMNS: Final = ("topic", "target", "rows", "corrupt", "lag", "error")
 )
 @click.option(
     "--schema",
-    metavar="DDL|infer",
-    help="Parse values as JSON of this type, such as 'id BIGINT, name STRING'. New fields are added to the target.",
+    metavar="DDL|infer|registry",
+    help="Decode the values into this type, such as 'id BIGINT, name STRING'. New fields are added to the target.",
 )
 @click.option("--flatten", is_flag=True, help="Make the fields of the values top-level columns.")
 @value_format_options

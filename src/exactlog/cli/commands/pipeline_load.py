@@ -8,6 +8,7 @@ import click
 import msgspec
 
 from exactlog.cli.arguments.input_options import checked_input
+from exactlog.cli.arguments.registry_option import registry_option, schema_file_option
 from exactlog.cli.arguments.value_options import value_format_options
 from exactlog.cli.client import run_with_client
 from exactlog.cli.commands.pipeline import connection_of
@@ -64,8 +65,10 @@ _DECODE_LATER = "Pass that option to pipeline sql or export, with --schema."
     metavar="MS",
     help="Time limit for one file. Default: 15 minutes.",
 )
+@registry_option("Schema registry with which to write the values as Avro.")
+@schema_file_option("value")
 @click.pass_obj
-@partial(value_format_options, unwraps=False)
+@partial(value_format_options, reads=False)
 def load(
     settings: Settings,
     /,
@@ -83,8 +86,10 @@ def load(
     is_new: bool,
     compression: str,
     transaction_timeout_ms: int | None,
+    registry: str | None,
+    value_schema: str | None,
 ) -> None:
-    """Write each row of CSV, JSON or Parquet files to TOPIC as a JSON value, exactly once.
+    """Write each row of CSV, JSON or Parquet files to TOPIC as a JSON or Avro value, exactly once.
 
     A SOURCE is a file, a directory or a pattern such as 'logs/**/*.csv.gz', on this machine or at s3://BUCKET/KEY. Each
     file is one transaction. Repeat the command after a failure or a kill: it skips the files that are already loaded.
@@ -93,7 +98,7 @@ def load(
     from exactlog.pipeline.spark.spark_requirements import require_arrow  # noqa: PLC0415  keeps startup fast
 
     require_arrow()
-    from exactlog.cli.commands.pipeline_load_file import FileOptions, open_file  # noqa: PLC0415  needs Arrow
+    from exactlog.cli.commands.pipeline_load_file import FileOptions, avro_target, open_file  # noqa: PLC0415  needs Arrow
     from exactlog.cli.commands.pipeline_load_sources import find_files  # noqa: PLC0415
     from exactlog.pipeline.jobs.load import LoadReport, load_records  # noqa: PLC0415
     from exactlog.pipeline.typed.value_conventions import ValueFormat  # noqa: PLC0415
@@ -101,6 +106,7 @@ def load(
     stated = ValueFormat(**value_format)
     if Path(topic.lower().removesuffix(".gz")).suffix in _SUFFIXES and Path(topic).is_file():
         raise InvalidUsageError(f"the last argument, {topic}, is a file", hint="Name the topic after the files.")
+    avro = avro_target(registry, topic, value_schema, timeout_ms=settings.timeout_ms)
     files = find_files(sources)
     formats = [file_format or _format_of(file.name) for file in files]
     _check_notation(stated, formats, infers=infer_numbers or infer_types)
@@ -110,7 +116,7 @@ def load(
     records = skipped = 0
     advice: dict[str, None] = {}
     for done, (file, name) in enumerate(zip(files, formats, strict=True)):
-        options = FileOptions(texts[name], key_field, stated, infer_numbers, infer_types)
+        options = FileOptions(texts[name], key_field, stated, infer_numbers, infer_types, avro)
         say = partial(_say_of_file, settings, file.name) if len(files) > 1 else settings.say
         try:
             with open_file(file, options, say=say) as opened, Progress.of(settings, "records") as progress:
@@ -138,7 +144,7 @@ def load(
             advice |= dict.fromkeys(opened.advice())
             if len(files) > 1:
                 say(f"loaded {report.records} record(s)")
-    has_text_numbers = "csv" in formats and not (infer_numbers or infer_types or stated.has_comma)
+    has_text_numbers = "csv" in formats and not (infer_numbers or infer_types or stated.has_comma or avro)
     _say_advice(settings, list(advice), has_text_numbers=has_text_numbers and skipped < len(files))
     total = LoadReport(topic, records, is_skipped=skipped == len(files), files=len(files), skipped_files=skipped)
     write_object(msgspec.to_builtins(total), output=settings.output_of_list())

@@ -16,13 +16,18 @@ from exactlog.cli.commands.produce import RecordOptions
 from exactlog.cli.errors import InvalidUsageError
 from exactlog.cli.formats.input import InputOptions, InputReader, Item
 from exactlog.cli.formats.records import ProducibleRecord
+from exactlog.cli.formats.schema_values import RecordEncoding, encoder_for
 from exactlog.cli.progress import Progress
+from exactlog.client.registry import RegistryClient
 from exactlog.core.codec.compression import Compression
+from exactlog.core.model.errors import NotFoundError
 from exactlog.core.model.ids import NO_TIMESTAMP
 from exactlog.pipeline.typed.csv_cells import CsvTypes
 from exactlog.pipeline.typed.encode import encode_rows
+from exactlog.pipeline.typed.registry.avro_rows import avro_schema_of, with_avro_values
 from exactlog.pipeline.typed.types_header_format import HEADER_NAME, declare, header_column, types_of
 from exactlog.pipeline.typed.value_conventions import PLAIN, ValueFormat
+from exactlog.schemas.values.avro_encoder import AvroEncoder
 
 _PARQUET_ROWS: Final = 4_096
 _RECORDS: Final = pa.schema(
@@ -38,6 +43,29 @@ _cells_of: Final = msgspec.json.Decoder(dict[str, str]).decode
 _members_of: Final = msgspec.json.Decoder(dict[str, msgspec.Raw]).decode
 
 
+class AvroTarget(msgspec.Struct, frozen=True):
+    """The registry of a load that writes Avro, and the schema if the user gave one."""
+
+    client: RegistryClient
+    topic: str
+    schema: str | None
+
+    def encoder(self, columns: pa.Schema | None = None) -> AvroEncoder:
+        """Use the given schema, or else the subject's latest, or else one for the columns of a Parquet file."""
+        try:
+            return encoder_for(self.client, self.topic, "value", self.schema)
+        except NotFoundError:
+            if columns is None:
+                raise
+            return encoder_for(self.client, self.topic, "value", avro_schema_of(columns))
+
+
+def avro_target(registry: str | None, topic: str, schema: str | None, *, timeout_ms: int | None) -> AvroTarget | None:
+    if registry is None and schema is not None:
+        raise InvalidUsageError("--value-schema requires --registry")
+    return None if registry is None else AvroTarget(RegistryClient(registry, timeout_ms=timeout_ms), topic, schema)
+
+
 class FileOptions(msgspec.Struct, frozen=True):
     """How a file becomes records. All of it is part of the file's fingerprint.
 
@@ -46,6 +74,7 @@ class FileOptions(msgspec.Struct, frozen=True):
         value_format: how the CSV cells are written.
         infers_numbers: whether a CSV column that holds only numbers, nulls and empty cells is written as numbers.
         infers_types: whether the same also holds for booleans, dates and times.
+        avro: how to write the values as Avro. Only its presence is part of the fingerprint.
     """
 
     text: InputOptions | None
@@ -53,6 +82,7 @@ class FileOptions(msgspec.Struct, frozen=True):
     value_format: ValueFormat = PLAIN
     infers_numbers: bool = False
     infers_types: bool = False
+    avro: AvroTarget | None = None
 
     def identity(self) -> str:
         """Describe the options. Brokers store a hash of this, so the text for given options must never change."""
@@ -60,7 +90,8 @@ class FileOptions(msgspec.Struct, frozen=True):
         notation.pop("nullValue", None)
         nulls = tuple(sorted(self.value_format.nulls))
         always = {"text": self.text, "key_field": self.key_field, "nulls": nulls, "infers_numbers": self.infers_numbers}
-        return ascii(msgspec.to_builtins(always | notation | ({"infers_types": True} if self.infers_types else {})))
+        later = {name: True for name, is_set in (("infers_types", self.infers_types), ("avro", self.avro)) if is_set}
+        return ascii(msgspec.to_builtins(always | notation | later))
 
 
 @contextmanager
@@ -100,7 +131,7 @@ class LoadedFile:
 
     def advice(self) -> list[str]:
         """Name the options that would turn text columns into numbers or dates. Call this after `rows`."""
-        return list(self._types.advice())
+        return [] if self._options.avro else list(self._types.advice())
 
     def rows(self, progress: Progress) -> Iterator[pa.RecordBatch]:
         """Yield the records. Raises `InputError` or `InvalidUsageError`."""
@@ -117,7 +148,7 @@ class LoadedFile:
         return status.st_size, status.st_mtime_ns
 
     def _parquet_rows(self, progress: Progress) -> Iterator[pa.RecordBatch]:
-        key_field, count = self._options.key_field, 0
+        key_field, avro, count, encoder = self._options.key_field, self._options.avro, 0, None
         try:
             parquet = pq.ParquetFile(self._stream)
             added = {
@@ -138,8 +169,12 @@ class LoadedFile:
                     *(pa.repeat(pa.scalar(text, pa.string()), len(batch)) for text in added.values()),
                 ]
                 rows = pa.RecordBatch.from_arrays(columns, names=names)
-                headers = header_column(declare(types_of(rows)), len(rows))
-                yield encode_rows(rows, key_column=key_field).append_column("headers", headers)
+                records = encode_rows(rows, key_column=key_field)
+                if avro is None:
+                    yield records.append_column("headers", header_column(declare(types_of(rows)), len(rows)))
+                else:
+                    encoder = encoder or avro.encoder(rows.schema)
+                    yield with_avro_values(records, encoder)
                 count += batch.num_rows
                 progress.update(count)
         except (pa.ArrowException, OSError) as error:
@@ -154,7 +189,7 @@ class LoadedFile:
             self._types.observe([(line, _cells_of(row)) for line, row in items])
             if not self._types.is_typed:  # The first rows are enough for the advice.
                 break
-        declaration = self._types.declaration()
+        declaration = None if options.avro else self._types.declaration()
         converter = RecordOptions(
             topic="",
             partition=None,
@@ -164,6 +199,7 @@ class LoadedFile:
             is_json=False,
             has_json_values=text.format != "csv",
             key_field=options.key_field,
+            encoding=None if options.avro is None else RecordEncoding(options.avro.encoder()),
         )
         progress.total = self._state[0]
         for items in self._readers.enter_context(closing(self._items(text, self._say))):

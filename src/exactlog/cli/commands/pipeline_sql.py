@@ -37,7 +37,7 @@ _NEEDS_QUOTES: Final = re.compile(r'[",\r\n]|^$|^\s|\s$')
     "schemas",
     metavar="[TOPIC=]DDL",
     multiple=True,
-    help="Type of the JSON values, such as 'id BIGINT, name STRING'; repeatable. Default: inferred from all values.",
+    help="Type of the values, such as 'id BIGINT, name STRING', or registry; repeatable. Default: inferred.",
 )
 @click.option("--raw", is_flag=True, help="Infer nothing: a topic without --schema has its values as bytes.")
 @click.pass_obj
@@ -54,7 +54,7 @@ def sql(
     raw: bool,
     value_format: "ValueFormatArguments",
 ) -> None:
-    """Run a Spark SQL QUERY, in which each topic is a table with the fields of its JSON values as columns.
+    """Run a Spark SQL QUERY, in which each topic is a table with the fields of its values as columns.
 
     A table has the topic's name, with _ for each . and -. Values that do not fit are in the column _corrupt_record.
     With -o csv, the result is printed as CSV.
@@ -71,7 +71,7 @@ def sql(
         run_with_client(settings, lambda client: client.describe_cluster())  # Report a missing broker immediately.
     past = as_of_options(as_of)
     views = view_names(list_topics(options_of_log(job.path, job.bootstrap, job.topics) | past))
-    value_schemas = _schemas_by_topic(schemas, views, raw=raw)
+    value_schemas = _schemas_by_topic(schemas, views, default=None if raw else stated.implied_schema)
     used = _mentioned(query, views)
     with running(settings, job) as (spark, _):
         options = options_of_log(job.path, job.bootstrap, ()) | past | stated.options()
@@ -81,7 +81,7 @@ def sql(
             result = spark.sql(query)
             columns = _distinct(result.columns)
             rows = result.toDF(*columns).toArrow().to_pylist(maps_as_pydicts="strict")
-            warnings = [describe_corrupt(spark, used[topic], ddl, stated) for topic, ddl in typed.items()]
+            warnings = [describe_corrupt(spark, used[topic], read) for topic, read in typed.items()]
         except Exception as error:
             cause = explain(error)
             if "TABLE_OR_VIEW_NOT_FOUND" in str(error):
@@ -146,14 +146,14 @@ def _name(key: object) -> str:
     return str(plain_value(key))
 
 
-def _schemas_by_topic(schemas: Sequence[str], views: Mapping[str, str], *, raw: bool) -> dict[str, str]:
-    from exactlog.pipeline.typed.value_schema import INFER, is_inferred, split_fields  # noqa: PLC0415
+def _schemas_by_topic(schemas: Sequence[str], views: Mapping[str, str], *, default: str | None) -> dict[str, str]:
+    from exactlog.pipeline.typed.value_schema import is_derived, split_fields  # noqa: PLC0415
 
-    default, own = None if raw else INFER, {}
+    own = {}
     for text in schemas:
         match = _OF_TOPIC.fullmatch(text)
         ddl = match[2] if match else text
-        if not is_inferred(ddl):
+        if not is_derived(ddl):
             split_fields(ddl)
         if match is None:
             default = ddl

@@ -4,12 +4,14 @@ import asyncio
 from collections import defaultdict
 from collections.abc import AsyncIterator, Callable, Iterable, Iterator, Sequence
 from itertools import groupby
-from typing import BinaryIO, Final, assert_never, get_args
+from typing import TYPE_CHECKING, BinaryIO, Final, assert_never, get_args
 
 import click
 from msgspec import Struct
+from msgspec.structs import replace
 
 from exactlog.cli.arguments.input_options import argument_bytes, checked_input, input_options, standard_input, unescape
+from exactlog.cli.arguments.registry_option import registry_option, schema_file_option
 from exactlog.cli.client import run_with_client
 from exactlog.cli.errors import InvalidUsageError, PartlyDoneError, PayloadDiffersError, VersionConflictError
 from exactlog.cli.formats.input import InputFormat, InputReader
@@ -28,6 +30,9 @@ from exactlog.core.model.errors import ExactlogError, NotFoundError, Unavailable
 from exactlog.core.model.limits import FRAME_BYTES_MAX
 from exactlog.core.record.batch_builder import NewRecord
 from exactlog.core.record.record_encoding import Headers
+
+if TYPE_CHECKING:
+    from exactlog.cli.formats.schema_values import RecordEncoding
 
 _HEADING: Final = f"{'PARTITION':>9}  {'FIRST OFFSET':>12}  {'LAST OFFSET':>12}  {'RECORDS':>9}"
 _APPEND_HEADING: Final = f"{_HEADING}  {'DELTA VERSION':>13}"
@@ -48,6 +53,7 @@ class RecordOptions(Struct, frozen=True):
         key_delimiter: separates a line's key from its value.
         is_empty_null: whether an empty value is written as null.
         ignores_partitions: whether to ignore the partitions that JSON records name.
+        encoding: encodes the records as Avro.
     """
 
     topic: str
@@ -61,9 +67,17 @@ class RecordOptions(Struct, frozen=True):
     key_delimiter: bytes | None = None
     is_empty_null: bool = False
     ignores_partitions: bool = False
+    encoding: "RecordEncoding | None" = None
 
     def record_of(self, item: bytes, *, number: int) -> ProducibleRecord | None:
         """Convert one input item to a record. Return None for a transaction marker."""
+        found = self._plain_record_of(item, number=number)
+        if found is None or self.encoding is None:
+            return found
+        is_json = self.has_json_values and found.record.value is item
+        return replace(found, record=self.encoding.encoded(found.record, line=number, is_json=is_json))
+
+    def _plain_record_of(self, item: bytes, *, number: int) -> ProducibleRecord | None:
         key, value = self.key, item
         if self.key_field is not None:
             key = key_in_field(item, self.key_field, number=number)
@@ -178,6 +192,9 @@ class ConditionOptions(Struct, frozen=True, kw_only=True):
 @click.option("--json", "is_json", is_flag=True, help="Read whole records, as consume and log read print them in JSON.")
 @click.option("--ignore-partitions", is_flag=True, help="Partition JSON records by key, not by their partition field.")
 @input_options
+@registry_option("Schema registry with which to write JSON values as Avro.")
+@schema_file_option("value")
+@schema_file_option("key")
 @click.option(
     "--expect-version",
     type=click.IntRange(0),
@@ -218,6 +235,9 @@ def produce(
     encoding: str | None,
     separator: str | None,
     skip_lines: int | None,
+    registry: str | None,
+    value_schema: str | None,
+    key_schema: str | None,
     expect_version: int | None,
     txn_id: str | None,
     transactional_id: str | None,
@@ -250,6 +270,7 @@ def produce(
         raise InvalidUsageError("--txn cannot be used with --expect-version or --txn-id")
     stream = file or standard_input()
     reader = InputReader(stream, checked_input(input_format, encoding, separator, skip_lines), say=settings.say)
+    options = replace(options, encoding=_encoding(settings, topic, registry, value=value_schema, key=key_schema))
     output = settings.output_of_records()
     with Progress.of(settings, "records", total=reader.size(), is_wanted=not stream.isatty()) as progress:
         source = RecordSource(reader, options, progress=progress, say=settings.say)
@@ -264,6 +285,22 @@ def produce(
         else:
             with RowPrinter(output, heading=_HEADING, line_of=_line_of) as printer:
                 run_with_client(settings, lambda client: produce_lines(client, source, printer))
+
+
+def _encoding(
+    settings: Settings, topic: str, registry: str | None, *, value: str | None, key: str | None
+) -> "RecordEncoding | None":
+    """Register the given schemas, and return their encoders. Return None without a registry."""
+    if registry is None:
+        if value is not None or key is not None:
+            raise InvalidUsageError("--value-schema and --key-schema require --registry")
+        return None
+    from exactlog.cli.formats.schema_values import RecordEncoding, encoder_for  # noqa: PLC0415  keeps startup fast
+    from exactlog.client.registry import RegistryClient  # noqa: PLC0415
+
+    client = RegistryClient(registry, timeout_ms=settings.timeout_ms)
+    values = encoder_for(client, topic, "value", value)
+    return RecordEncoding(values, None if key is None else encoder_for(client, topic, "key", key))
 
 
 def _check_options(options: RecordOptions, input_format: InputFormat) -> None:

@@ -7,10 +7,13 @@ from collections.abc import Collection
 from typing import Final
 
 from exactlog.pipeline.schema import COLUMN_NAMES
-from exactlog.pipeline.typed.value_schema import CORRUPT, DELETED
+from exactlog.pipeline.typed.value_schema import CORRUPT, CORRUPT_KEY, DELETED
 
 DATE: Final = "date"
 """The partition column: the UTC day of the timestamp."""
+
+DECODED_KEY: Final = "_decoded_key"
+"""The key as its schema describes it. The column of its bytes stays, because those identify a row of an upsert."""
 
 _IRREGULAR: Final = {
     DATE: "record_date",  # Readers of Parquet directories skip a directory that starts with an underscore.
@@ -23,7 +26,9 @@ def flat_name(name: str) -> str:
     return _IRREGULAR.get(name, f"_{name}")
 
 
-FLAT_NAMES: Final = frozenset({CORRUPT, DELETED, *map(flat_name, (*COLUMN_NAMES, DATE))}) - {"_value"}
+FLAT_NAMES: Final = frozenset(
+    {CORRUPT, DELETED, DECODED_KEY, CORRUPT_KEY, *map(flat_name, (*COLUMN_NAMES, DATE))} - {"_value"}
+)
 """The columns of a flat table that are not fields of the value."""
 
 

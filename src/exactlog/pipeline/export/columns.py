@@ -1,4 +1,4 @@
-"""The columns of an export: those of the log, optionally with the value parsed as JSON, and the date."""
+"""The columns of an export: those of the log, optionally with the value and the key decoded, and the date."""
 
 from collections.abc import Iterator
 from functools import cached_property
@@ -6,10 +6,11 @@ from typing import TYPE_CHECKING, Final
 
 from msgspec import Struct
 
-from exactlog.pipeline.export.column_names import DATE, FLAT_NAMES, flat_name
+from exactlog.pipeline.export.column_names import DATE, DECODED_KEY, FLAT_NAMES, flat_name
 from exactlog.pipeline.schema import COLUMNS, arrow_schema, spark_type
+from exactlog.pipeline.typed.registry.plan import RegistryPlan
 from exactlog.pipeline.typed.value_conventions import PLAIN, ValueFormat
-from exactlog.pipeline.typed.value_schema import CORRUPT, DDL_HINT, DELETED
+from exactlog.pipeline.typed.value_schema import CORRUPT, CORRUPT_KEY, DDL_HINT, DELETED
 from exactlog.pipeline.typed.value_schema import ValueSchemaError as ValueSchemaError  # noqa: PLC0414  its released import path
 
 if TYPE_CHECKING:
@@ -18,6 +19,7 @@ if TYPE_CHECKING:
     from pyspark.sql.types import DataType, StructType
 
     from exactlog.pipeline.typed.records import RecordDecoder
+    from exactlog.pipeline.typed.registry.keys import KeyDecoder
 
 LEFT_OUT: Final = frozenset({"row_seq", "control"})
 """Not exported: `row_seq` restarts with each run, and `control` is always false because markers are left out."""
@@ -35,7 +37,9 @@ class ExportColumns(Struct, frozen=True, dict=True):
         value_type: the type that values are parsed into. None keeps them as bytes.
         value_format: how the values are written.
         is_flat: whether the fields are top-level columns. Otherwise they are in the struct `value`.
-        is_inferred: whether `value_type` was inferred.
+        is_inferred: whether `value_type` was inferred or came from a registry.
+        value_registry: the schemas of the values, if they have schema ids.
+        key_registry: the same for the keys.
     """
 
     read_schema: "pa.Schema"
@@ -45,6 +49,8 @@ class ExportColumns(Struct, frozen=True, dict=True):
     value_format: ValueFormat = PLAIN
     is_flat: bool = False
     is_inferred: bool = False
+    value_registry: RegistryPlan | None = None
+    key_registry: RegistryPlan | None = None
 
     @property
     def partition_by(self) -> list[str]:
@@ -66,7 +72,9 @@ class ExportColumns(Struct, frozen=True, dict=True):
         if self.value_type is None:
             return rows
         columns = {self.name_of(name): rows.column(name) for name in rows.schema.names if name != "value"}
-        typed = self._decoder.decode(rows.column("value"))
+        typed = self._decoder.decode(rows.column("value"), rows.column("headers"))
+        if self._keys is not None:
+            columns[DECODED_KEY], columns[CORRUPT_KEY] = self._keys.decode(rows.column("key"), rows.column("headers"))
         if self.is_flat:
             columns |= zip(self.value_type.names, typed.columns, strict=True)
         else:
@@ -106,14 +114,32 @@ class ExportColumns(Struct, frozen=True, dict=True):
         """Show the first corrupt value of the written rows, and say why it does not fit. Return None if none is."""
         if self.value_type is None or rows.column(CORRUPT).null_count == rows.num_rows:
             return None
-        return self._decoder.explain(rows.column(CORRUPT).drop_null()[0].as_py())
+        return self._decoder.explain_first(rows.column(CORRUPT), rows.column(self.name_of("headers")))
+
+    def operations(self, records: "pa.RecordBatch") -> list[str | None]:
+        """Return the `op` of each change event among rows of `read_schema`, and None for any other value."""
+        return self._decoder.operations(records.column("value"), records.column("headers"))
+
+    def key_warning(self) -> str | None:
+        """Describe the corrupt keys that `build` has met, or return None if there were none."""
+        return None if self._keys is None else self._keys.warning()
+
+    @cached_property
+    def _keys(self) -> "KeyDecoder | None":
+        if self.key_registry is None or DECODED_KEY not in self.written_type.names:
+            return None
+        from exactlog.pipeline.typed.registry.keys import KeyDecoder  # noqa: PLC0415  needs Arrow
+
+        return KeyDecoder(self.arrow_schema.field(DECODED_KEY).type, self.value_format, self.key_registry)
 
     @cached_property
     def _decoder(self) -> "RecordDecoder":
         from exactlog.pipeline.typed.records import RecordDecoder  # noqa: PLC0415  needs Arrow
 
         assert self.value_type is not None, "else there is nothing to decode"
-        return RecordDecoder(arrow_schema(self.value_type), self.value_format, is_inferred=self.is_inferred)
+        return RecordDecoder(
+            arrow_schema(self.value_type), self.value_format, is_inferred=self.is_inferred, registry=self.value_registry
+        )
 
 
 def export_columns(
@@ -123,8 +149,9 @@ def export_columns(
     value_format: ValueFormat = PLAIN,
     is_flat: bool = False,
     is_inferred: bool = False,
+    key_type: "DataType | None" = None,
 ) -> ExportColumns:
-    """Build the columns of an export. The arguments are those of `ExportColumns`.
+    """Build the columns of an export. `key_type` adds `DECODED_KEY`, and `ExportColumns` has the other arguments.
 
     Raises:
         ValueSchemaError: a field has an unsupported type, or the name of another column.
@@ -138,6 +165,8 @@ def export_columns(
     marks = [StructField(CORRUPT, BinaryType())]
     if is_flat or value_format.unwrap is not None:  # Otherwise a NULL in `value` marks a tombstone.
         marks.append(StructField(DELETED, BooleanType()))
+    if key_type is not None:
+        marks += [StructField(DECODED_KEY, key_type), StructField(CORRUPT_KEY, BinaryType())]
     index = read_type.names.index("value")
     if is_flat:
         _reject_reserved_names(value_type)

@@ -58,8 +58,8 @@ def export_delta(
         bootstrap: the `host:port` of a Kafka-compatible broker to read.
         topics: the topics to export. The default is all except internal topics.
         connector: `kafka` reads the broker through Spark's Kafka source, which needs its jars.
-        schema: the type of the JSON values, as DDL or `infer`. `value` becomes a struct, and `_corrupt_record` holds
-            the bytes of values that do not parse. New fields are added to the table. None keeps values as bytes.
+        schema: the type of the values, as DDL, `infer` or `registry`. `value` becomes a struct, and `_corrupt_record`
+            holds the values that do not parse. New fields are added to the table. None keeps values as bytes.
         flatten: whether the fields of the values are top-level columns. `schema` then defaults to `infer`.
         partition_by: the top-level columns that partition the table, instead of the date.
         partition_by_date: whether to partition the table by `date`, the UTC day of the timestamp.
@@ -76,6 +76,8 @@ def export_delta(
         is_stopping: polled between commits. Earlier commits remain.
         value_format: `date_format`, `timestamp_format`, `time_zone`, `decimal_comma`, `thousands_comma`, `nulls` and
             `unwrap`, which say how the values are written. With any of them, `schema` defaults to `infer`.
+            `registry` is the URL of a schema registry, and `key_schema="registry"` also decodes the keys. With either,
+            `schema` defaults to `registry`.
 
     Raises:
         SparkMissingError: the Delta library is not installed.

@@ -19,6 +19,7 @@ from exactlog.core.model.errors import ExactlogError, OffsetOutOfRangeError, Una
 from exactlog.core.model.ids import TopicPartition
 from exactlog.pipeline.capabilities import parallelism
 from exactlog.pipeline.errors import InvalidOptionError, explain
+from exactlog.pipeline.export.column_names import DECODED_KEY
 from exactlog.pipeline.export.columns import ExportColumns, export_columns, parse_value_type
 from exactlog.pipeline.export.files import FilesMissingError, WrittenFile, discard_files
 from exactlog.pipeline.export.plan import (
@@ -42,13 +43,22 @@ from exactlog.pipeline.read.path_source import PathSource
 from exactlog.pipeline.read.read_options import ReadOptions
 from exactlog.pipeline.read.source import Extent, Slice
 from exactlog.pipeline.read.source_factory import open_source
-from exactlog.pipeline.typed.value_schema import INFER, ValueSchemaError, corrupt_message, is_inferred
+from exactlog.pipeline.typed.value_schema import (
+    ValueSchemaError,
+    corrupt_message,
+    is_derived,
+    is_from_registry,
+    is_inferred,
+    no_schema_error,
+)
 
 if TYPE_CHECKING:
     from pyspark.sql import SparkSession
-    from pyspark.sql.types import StructType
+    from pyspark.sql.types import DataType, StructType
 
     from exactlog.pipeline.read.broker_source import BrokerSource
+    from exactlog.pipeline.read.registry_schemas import UsedSchema
+    from exactlog.pipeline.typed.registry.plan import RegistryPlan
     from exactlog.pipeline.typed.shapes import Fields
 
 _log = logging.getLogger("exactlog.pipeline")
@@ -68,7 +78,7 @@ class ExportSettings(Struct, frozen=True, kw_only=True):
     Attributes:
         options: the read options.
         connector: the source that reads the log.
-        schema: the type of the JSON values, as Spark DDL or `infer`. None keeps values as bytes.
+        schema: the type of the values, as Spark DDL, `infer` or `registry`. None keeps values as bytes.
         is_flat: whether the fields of the values are top-level columns.
         is_upsert: whether the target keeps only the latest row of each key.
         is_by_date: whether files are partitioned by the day of the timestamp.
@@ -175,7 +185,9 @@ def run_export(
             try:
                 is_stopped = not (pause(settings.interval_s, is_stopping) and export.run_pass(is_stopping))
             except UnavailableError as error:
-                _log.warning("the export waits for the broker: %s", error)
+                _log.warning(
+                    "the export waits for the %s: %s", "registry" if "registry" in error.code else "broker", error
+                )
         return export.report(is_stopped=is_stopped)
 
 
@@ -185,9 +197,9 @@ def open_export(
 ) -> Iterator["Export"]:
     """Open the source and the target of a run, and close both afterwards. Every error becomes an `ExactlogError`."""
     if settings.schema is None and (settings.is_flat or not settings.options.value_format.is_default):
-        settings = replace(settings, schema=INFER)
+        settings = replace(settings, schema=settings.options.value_format.implied_schema)
     try:
-        is_given = settings.schema is not None and not is_inferred(settings.schema)
+        is_given = settings.schema is not None and not is_derived(settings.schema)
         value_type = parse_value_type(spark, settings.schema or "") if is_given else None
         columns = _columns_of(settings, value_type)
         with closing(open_source(settings.options, columns.read_schema.names)) as source, closing(target):
@@ -207,13 +219,16 @@ def pause(seconds: float, is_stopping: Callable[[], bool]) -> bool:
     return not is_stopped
 
 
-def _columns_of(settings: ExportSettings, value_type: "StructType | None") -> ExportColumns:
+def _columns_of(
+    settings: ExportSettings, value_type: "StructType | None", key_type: "DataType | None" = None
+) -> ExportColumns:
     return export_columns(
         value_type,
         is_by_date=settings.is_by_date,
         value_format=settings.options.value_format,
         is_flat=settings.is_flat,
-        is_inferred=is_inferred(settings.schema),
+        is_inferred=is_derived(settings.schema),
+        key_type=key_type,
     )
 
 
@@ -238,11 +253,17 @@ class Export:
         self._progress = progress
         self._cores = parallelism(spark)
         self._has_started = self._is_open = False
+        self._typed_options = replace(settings.options, value_schema=settings.schema)
+        self._registry_parts = self._typed_options.registry_parts
+        self._registry: RegistryPlan | None = None
+        self._used_schemas: set[UsedSchema] = set()
+        self._key_type: DataType | None = None
+        bits = option_bits(settings.options.value_format, has_registry="value" in self._registry_parts)
         self._positions = ExportPositions(
             lambda topic_id, partition: target.exported(topic_id, partition) if self._is_open else None,
             is_newest=settings.is_newest,
             fail_on_data_loss=settings.fail_on_data_loss,
-            option_bits=None if settings.schema is None else option_bits(settings.options.value_format),
+            option_bits=None if settings.schema is None else bits,
         )
         self._scanned: dict[tuple[str, int], int] = {}  # The values before these offsets have no field to infer.
         self._scanned_fields: Fields = {}  # What those values hold, such as an empty array.
@@ -266,12 +287,19 @@ class Export:
         return is_complete
 
     def _open_first(self) -> None:
-        """Open the target. With an inferred schema, a new target stays closed until there are values."""
+        """Open the target. Unless all types are given, a new target stays closed until they are known."""
         from exactlog.pipeline.export.evolution import in_stored_order, value_type_of  # noqa: PLC0415
 
         stored = self._target.stored_type()
         kept, wanted = None if stored is None else value_type_of(stored), self._columns.value_type
-        if not is_inferred(self._settings.schema):
+        if stored is not None and "key" in self._registry_parts:
+            if DECODED_KEY not in stored.names:
+                raise SchemaDiffersError(
+                    "earlier runs exported to this target without decoding the keys",
+                    hint="Leave the key schema out, or export into another directory.",
+                )
+            self._key_type = stored[DECODED_KEY].dataType
+        if not is_derived(self._settings.schema):
             self._open(in_stored_order(wanted, kept) if kept and wanted else wanted)
         elif kept is not None:
             self._open(kept)
@@ -282,9 +310,17 @@ class Export:
             )
 
     def _open(self, value_type: "StructType | None") -> None:
-        columns = _columns_of(self._settings, value_type)
-        self._target.open(columns)
-        self._columns, self._is_open = columns, True
+        columns = _columns_of(self._settings, value_type, self._key_type)
+        if self._lacking_part(value_type) is None:
+            self._target.open(columns)
+            self._is_open = True
+        self._columns = columns
+
+    def _lacking_part(self, value_type: "StructType | None") -> str | None:
+        """Return `value` or `key` if its type is not known yet."""
+        if value_type is None and self._settings.schema is not None:
+            return "value"
+        return "key" if self._key_type is None and "key" in self._registry_parts else None
 
     def _run_pass(self, is_stopping: Callable[[], bool], *, is_first: bool) -> bool:
         """Run a pass, and return False if it was stopped. Plan again if records or files vanish under it."""
@@ -313,13 +349,14 @@ class Export:
         if is_first:
             size = sum(part.size_bytes for part in parts)
             self._progress(f"to export: about {_shown_size(size)} of the log, in {len(parts)} partition(s)")
+        unscanned = [rest for part in parts for rest in self._not_scanned(part, slices[part.topic_partition])]
+        if parts and self._registry_parts:
+            self._add_registry_fields(unscanned)
         if parts and is_inferred(self._settings.schema):
-            self._add_inferred_fields(
-                [rest for part in parts for rest in self._not_scanned(part, slices[part.topic_partition])]
-            )
-            if not self._is_open:
-                self._wait_for_fields(parts)
-                return True
+            self._add_inferred_fields(unscanned)
+        if parts and not self._is_open:
+            self._wait_for_fields(parts)
+            return True
         for number, work in enumerate(waves, start=1):
             if is_stopping():
                 self._progress(f"stopped before wave {number} of {len(waves)}; the next run resumes there")
@@ -332,6 +369,47 @@ class Export:
         if self._positions.pending and self._is_open:  # No wave has recorded a new topic or an accepted loss.
             self._commit([], {})
         return True
+
+    def _add_registry_fields(self, slices: Sequence[Slice]) -> None:
+        """Find the schemas of all records of the slices, so that no field is dropped, and add their fields."""
+        from exactlog.pipeline.export.evolution import DigitsLostError  # noqa: PLC0415  only a registry needs these
+        from exactlog.pipeline.read.registry_schemas import plan_registry, scan_schemas  # noqa: PLC0415
+
+        used = self._used_schemas | scan_schemas(self._spark, self._typed_options, self._tasks(slices))
+        if self._registry is not None and self._is_open and used == self._used_schemas:
+            return
+        plan = plan_registry(self._typed_options, used)
+        value_type, key_type = self._columns.value_type, self._key_type
+        try:
+            self._extend(plan, can_widen=self._target.can_widen)
+        except DigitsLostError:  # A stored number does not fit the wider type, so new ones that need it are corrupt.
+            self._key_type = key_type
+            self._extend(plan, can_widen=False)
+        self._registry, self._used_schemas = plan, used
+        if (wider := self._columns.value_type) is not None and wider != value_type:
+            self._progress(f"the values now have the type {wider.simpleString()}")
+
+    def _extend(self, plan: "RegistryPlan", *, can_widen: bool) -> None:
+        from pyspark.sql.pandas.types import from_arrow_type  # noqa: PLC0415  only a registry needs these
+        from pyspark.sql.types import StructType  # noqa: PLC0415
+
+        from exactlog.pipeline.export.evolution import extended  # noqa: PLC0415
+        from exactlog.pipeline.typed.registry.columns import arrow_type, key_type  # noqa: PLC0415
+
+        known = value_type = self._columns.value_type
+        known_key = self._key_type
+        if plan.key is not None:
+            wanted = from_arrow_type(key_type(plan.key), prefer_timestamp_ntz=True)
+            self._key_type = extended(known_key, wanted, can_widen=can_widen)
+        if plan.value is not None and is_from_registry(self._settings.schema):
+            wider = extended(
+                known, from_arrow_type(arrow_type(plan.value), prefer_timestamp_ntz=True), can_widen=can_widen
+            )
+            assert isinstance(wider, StructType)
+            fixed = self._target.layout().partition_by if self._is_open and self._settings.is_flat else ()
+            value_type = StructType([known[f.name] if known and f.name in fixed else f for f in wider])
+        if (value_type, self._key_type) != (known, known_key):
+            self._open(value_type)
 
     def _add_inferred_fields(self, slices: Sequence[Slice]) -> None:
         """Read all values of the slices, so that no field or digit is dropped, and widen the target to hold them."""
@@ -372,11 +450,15 @@ class Export:
             ValueSchemaError: the run does not follow the log, so it has no later pass.
         """
         problem = "the records hold no JSON object with a field"
+        error = ValueSchemaError(
+            f"cannot infer the value schema: {problem}",
+            hint="Give the schema as DDL, or as registry for Avro or Protobuf, or leave it out to export bytes.",
+        )
+        if (part := self._lacking_part(self._columns.value_type)) in self._registry_parts:
+            error = no_schema_error(part)
+            problem = str(error)
         if not self._settings.follow:
-            raise ValueSchemaError(
-                f"cannot infer the value schema: {problem}",
-                hint="Give the schema as DDL, or leave it out to export the values as bytes.",
-            )
+            raise error
         if not self._scanned:
             _log.warning("the export waits for a value from which to infer the schema: %s", problem)
         self._scanned |= {(part.topic_id, part.partition): part.end_offset for part in parts}
@@ -440,7 +522,12 @@ class Export:
 
     def _write(self, slices: Sequence[Slice]) -> list[WrittenFile]:
         """Write the slices with Spark tasks, and return the descriptions of their files."""
-        settings, columns = self._settings, self._columns
+        settings = self._settings
+        columns = replace(
+            self._columns,
+            value_registry=self._registry if "value" in self._registry_parts else None,
+            key_registry=self._registry if "key" in self._registry_parts else None,
+        )
         tasks = self._tasks(slices)
         read = partial(read_slices, tasks=tasks, options=settings.options, schema=columns.read_schema)
         write = partial(write_rows, layout=self._target.layout(), columns=columns)

@@ -128,6 +128,35 @@ def evolved(stored: StructType | None, fields: Fields, *, can_widen: bool) -> St
     return StructType(list(members.values())) if members else None
 
 
+def extended(stored: DataType | None, wanted: DataType, *, can_widen: bool) -> DataType:
+    """Return the stored type with the fields that only `wanted` has. A stored type changes only to a wider number.
+
+    Raises:
+        ValueSchemaError: two names differ only in case.
+    """
+    if isinstance(stored, StructType) and isinstance(wanted, StructType):
+        members = {field.name.lower(): field for field in stored}
+        for field in wanted:
+            old = members.setdefault(field.name.lower(), field)
+            if old.name != field.name:
+                raise ValueSchemaError(
+                    f"the new field {field.name} differs from the field {old.name} only in case",
+                    hint="Give the schema as DDL, without the new field.",
+                )
+            data_type = extended(old.dataType, field.dataType, can_widen=can_widen)
+            members[field.name.lower()] = StructField(old.name, data_type, metadata=old.metadata)
+        return StructType(list(members.values()))
+    if isinstance(stored, ArrayType) and isinstance(wanted, ArrayType):
+        return ArrayType(extended(stored.elementType, wanted.elementType, can_widen=can_widen))
+    if isinstance(stored, MapType) and isinstance(wanted, MapType):
+        return MapType(stored.keyType, extended(stored.valueType, wanted.valueType, can_widen=can_widen))
+    if isinstance(stored, DecimalType) and isinstance(wanted, DecimalType):
+        scale = max(stored.scale, wanted.scale)
+        digits = max(each.precision - each.scale for each in (stored, wanted))
+        wanted = DecimalType(min(digits + scale, DECIMAL_DIGITS_MAX), scale)
+    return wanted if stored is None or (can_widen and _is_wider(wanted, stored)) else stored
+
+
 def convert_rows(rows: "pa.Table | pa.RecordBatch", schema: pa.Schema) -> "pa.Table | pa.RecordBatch":
     """Convert stored rows to a wider schema. Fields are matched by name, and a missing one is NULL.
 

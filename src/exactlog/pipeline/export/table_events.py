@@ -46,13 +46,13 @@ class TableEvents:
         import pyarrow as pa  # noqa: PLC0415
         import pyarrow.compute as pc  # noqa: PLC0415
 
-        from exactlog.pipeline.typed.debezium import operation_of  # noqa: PLC0415  needs Arrow
-
         numbers = pc.indices_nonzero(pc.or_(records["key"].is_null(), rows[CORRUPT].is_valid()))
-        candidates = records.select(["topic", "partition", "offset", "key", "value"]).take(numbers).to_pylist()
+        candidates = records.take(numbers)
+        positions = candidates.select(["topic", "partition", "offset", "key"]).to_pylist()
         is_truncate = np.zeros(len(rows), np.bool_)
-        for number, record in zip(numbers.to_pylist(), candidates, strict=True):
-            operation = operation_of(record["value"])
+        for number, record, operation in zip(
+            numbers.to_pylist(), positions, self._columns.operations(candidates), strict=True
+        ):
             if operation == "t" or (operation in {"u", "d"} and record["key"] is None):
                 is_truncate[number] = operation == "t"
                 event = TableEvent(record["topic"], record["partition"], record["offset"], operation == "t")

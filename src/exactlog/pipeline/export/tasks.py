@@ -14,6 +14,7 @@ from exactlog.pipeline.export.table_events import TableEvents
 from exactlog.pipeline.read.arrow_rows import read_rows
 from exactlog.pipeline.read.read_options import ReadOptions
 from exactlog.pipeline.read.source import Slice
+from exactlog.pipeline.worker_warnings import warn_from_worker
 
 if TYPE_CHECKING:
     import pyarrow as pa
@@ -69,6 +70,8 @@ def write_rows(
 
     with preserve_hints():
         files = write_files(map(built, rows), layout)
+    if warning := columns.key_warning():
+        warn_from_worker(warning)
     if files:
         noted = [msgspec.structs.replace(file, corrupt_example=example, events=events.found()) for file in files]
         texts = [msgspec.json.encode(file).decode() for file in noted]

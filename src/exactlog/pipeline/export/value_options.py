@@ -17,10 +17,11 @@ _FLAGS: Final = {
     8: "--time-zone",
     16: "--decimal-comma or --thousands-comma",
     32: "--null",
+    64: "--registry or --schema registry",
 }
 
 
-def option_bits(stated: ValueFormat) -> int:
+def option_bits(stated: ValueFormat, *, has_registry: bool = False) -> int:
     """Return the bits of the options that are set."""
     given = (
         stated.unwrap,
@@ -29,6 +30,7 @@ def option_bits(stated: ValueFormat) -> int:
         stated.time_zone,
         stated.has_comma,
         stated.nulls,
+        has_registry,
     )
     return sum(bit for bit, value in zip(_FLAGS, given, strict=True) if value)
 

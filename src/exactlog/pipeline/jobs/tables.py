@@ -19,18 +19,21 @@ from exactlog.pipeline.read.backup_source import choose_cut
 from exactlog.pipeline.read.lost_records import GuardedSource
 from exactlog.pipeline.read.planning import plan_tasks
 from exactlog.pipeline.read.read_options import ReadOptions, options_of_log, parse_read_options
+from exactlog.pipeline.read.row_layout import registry_plan
 from exactlog.pipeline.read.source import Slice
 from exactlog.pipeline.read.source_factory import open_source
 from exactlog.pipeline.schema import arrow_schema
-from exactlog.pipeline.typed.value_conventions import OPTION_NAMES, ValueFormat, ValueFormatArguments
+from exactlog.pipeline.typed.value_conventions import LOGIN_OPTIONS, OPTION_NAMES, ValueFormat, ValueFormatArguments
 from exactlog.pipeline.typed.value_schema import (
     CORRUPT,
     INFER,
+    REGISTRY,
     corrupt_message,
+    is_derived,
+    is_from_registry,
     is_inferred,
     log_column_name,
     quote,
-    split_fields,
 )
 
 if TYPE_CHECKING:
@@ -40,7 +43,7 @@ _log = logging.getLogger("exactlog.pipeline")
 
 _UNSUPPORTED: Final = re.compile(r"[^A-Za-z0-9_]")
 _SET_FOR_EACH_VIEW: Final = frozenset(
-    {"topics", "subscribe", "subscribepattern", "assign", "valueschema", *map(str.lower, OPTION_NAMES)}
+    {"topics", "subscribe", "subscribepattern", "assign", "valueschema", *map(str.lower, OPTION_NAMES), *LOGIN_OPTIONS}
 )
 _EXTENTS_DDL: Final = (
     "topic string, partition int, version bigint, log_start_offset bigint, last_stable_offset bigint, "
@@ -76,9 +79,10 @@ def register_tables(
         prefix: a prefix for every view name.
         options: more read options, such as `{"timestampAsOf": "2026-11-27T10:00:00Z"}`.
         value_schema: the option `valueSchema` for all topics, or for each topic by name. `infer` reads all values once,
-            and leaves a topic without JSON objects untyped.
+            and leaves a topic without JSON objects untyped. `registry` means `infer` for a topic that has no schema.
         value_format: `date_format`, `timestamp_format`, `time_zone`, `decimal_comma`, `thousands_comma`, `nulls` and
             `unwrap`, which say how the values are written. With any of them, `value_schema` defaults to `infer`.
+            With `registry`, the URL of a schema registry, or `key_schema="registry"`, it defaults to `registry`.
 
     Raises:
         InvalidOptionError: the arguments are invalid.
@@ -102,13 +106,13 @@ def create_views(
     options: Mapping[str, str],
     names: Mapping[str, str],
     value_schema: str | Mapping[str, str] | None,
-) -> dict[str, str]:
-    """Create a view for each topic in `names`, as `register_tables` documents. Return the DDL of the typed ones."""
+) -> dict[str, ReadOptions]:
+    """Create a view for each topic in `names`, as `register_tables` documents. Return the options of the typed ones."""
     options = _with_one_cut(options)
     parsed = parse_read_options(options)
     if value_schema is None and parsed.value_schema is None and not parsed.value_format.is_default:
-        value_schema = INFER
-    schemas = {}
+        value_schema = parsed.value_format.implied_schema
+    typed = {}
     with closing(open_source(parsed)) as source:
         extents = source.extents()
     shared = {name: value for name, value in options.items() if name.lower() not in _SET_FOR_EACH_VIEW}
@@ -120,31 +124,50 @@ def create_views(
                 if topic_partition.topic == topic
             ]
             schema = value_schema.get(topic) if isinstance(value_schema, Mapping) else value_schema
-            schema = schema or parsed.value_schema
+            own = {"subscribe" if parsed.has_kafka_columns else "topics": topic}
+            schema, stated = _registered(replace(parsed, topics=(topic,), value_schema=schema or parsed.value_schema))
             if is_inferred(schema):
                 schema = _infer(spark, parsed, pieces)
-            own = {"subscribe" if parsed.has_kafka_columns else "topics": topic}
             if schema:
-                schemas[topic] = schema
-                own |= {"valueSchema": schema, **parsed.value_format.options()}
-            rows = spark.read.format("exactlog").options(**shared, **own)
-            rows.load().where(_is_below(pieces, split_fields(schema) if schema else ())).createOrReplaceTempView(name)
+                own |= {"valueSchema": schema, **stated.options()}
+                typed[topic] = parse_read_options(shared | own)
+            elif stated.key_schema is not None:
+                own |= ValueFormat(registry=stated.registry, key_schema=stated.key_schema).options()
+            rows = spark.read.format("exactlog").options(**shared, **own).load()
+            rows.where(_is_below(pieces, _fields_of(rows))).createOrReplaceTempView(name)
     except Exception as error:
         raise explain(error) from error
-    return schemas
+    return typed
 
 
-def describe_corrupt(spark: "SparkSession", view: str, ddl: str, value_format: ValueFormat) -> str | None:
+def describe_corrupt(spark: "SparkSession", view: str, options: ReadOptions) -> str | None:
     """Read a typed view, and say how many of its values are corrupt and why one is. Return None if none is."""
     from exactlog.pipeline.typed.records import RecordDecoder  # noqa: PLC0415  needs Arrow
 
     rows = spark.table(view)
-    ((count, example),) = rows.selectExpr(f"count({CORRUPT})", f"first({CORRUPT}, true)").collect()
-    if not count:
+    names = _fields_of(rows)
+    example = f"first(if({CORRUPT} IS NULL, NULL, struct({CORRUPT}, {log_column_name('headers', names)})), true)"
+    counts, examples = rows.selectExpr(f"count({CORRUPT})", example).toArrow().columns
+    if not (count := counts[0].as_py()):
         return None
-    schema = arrow_schema(rows.select(*map(quote, split_fields(ddl))).schema)
-    decoder = RecordDecoder(schema, value_format, is_inferred=False)
-    return corrupt_message(count, decoder.explain(bytes(example)), where=f"table {view}")
+    schema = arrow_schema(rows.select(*map(quote, names)).schema)
+    plan = registry_plan(options) if "value" in options.registry_parts else None
+    decoder = RecordDecoder(schema, options.value_format, is_inferred=is_derived(options.value_schema), registry=plan)
+    return corrupt_message(count, decoder.explain_first(*examples.flatten()), where=f"table {view}")
+
+
+def _fields_of(rows: "DataFrame") -> list[str]:
+    """Return the names of the columns that are fields of the value."""
+    return rows.columns[: rows.columns.index(CORRUPT)] if CORRUPT in rows.columns else []
+
+
+def _registered(options: ReadOptions) -> tuple[str | None, ValueFormat]:
+    """Return a topic's value schema and format, without the registry for keys or values that it has no schema of."""
+    schema, stated = options.value_schema, options.value_format
+    if (plan := registry_plan(options)) is not None:
+        schema = INFER if is_from_registry(schema) and plan.value is None else schema
+        stated = replace(stated, key_schema=None if plan.key is None else REGISTRY)
+    return schema, stated
 
 
 def _infer(spark: "SparkSession", options: ReadOptions, pieces: Sequence[Slice]) -> str:

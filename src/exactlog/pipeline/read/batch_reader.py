@@ -24,6 +24,7 @@ from exactlog.pipeline.read.read_options import absolute_path, parse_read_option
 from exactlog.pipeline.read.row_layout import RowLayout
 from exactlog.pipeline.read.source import Extent, Slice
 from exactlog.pipeline.read.source_factory import open_source
+from exactlog.pipeline.typed.registry.plan import RegistryPlan
 from exactlog.pipeline.worker_warnings import warn_from_worker
 
 if TYPE_CHECKING:
@@ -48,16 +49,24 @@ class BatchReader(DataSourceReader):
         schema: the requested columns.
         options: the options of `read_options`. Names are case-insensitive.
         frame_id: identifies the DataFrame, so that all its plans use the same extents. None reads the current ones.
+        plan: see `RowLayout`.
 
     Raises:
         InvalidOptionError, InvalidSchemaError: the options or the schema are invalid.
     """
 
-    def __init__(self, schema: "StructType", options: Mapping[str, str], *, frame_id: str | None = None) -> None:
+    def __init__(
+        self,
+        schema: "StructType",
+        options: Mapping[str, str],
+        *,
+        frame_id: str | None = None,
+        plan: RegistryPlan | None = None,
+    ) -> None:
         self._frame_id = frame_id
         with preserve_hints():
             parsed = parse_read_options(options)
-            self._layout = RowLayout(schema, parsed)
+            self._layout = RowLayout(schema, parsed, plan=plan)
         if parsed.path is not None:
             parsed = replace(parsed, path=absolute_path(parsed.path))
         if parsed.reads_backup:  # All plans and tasks of the DataFrame read one cut.

@@ -29,6 +29,7 @@ from exactlog.pipeline.read.stream_offsets import (
     recreated_topics,
 )
 from exactlog.pipeline.read.stream_reader import ROW_COLUMN, BaseStreamReader, unread
+from exactlog.pipeline.typed.registry.plan import RegistryPlan
 
 if TYPE_CHECKING:
     from pyspark.sql.types import StructType
@@ -37,8 +38,8 @@ if TYPE_CHECKING:
 class StreamReader(BaseStreamReader, SupportsTriggerAvailableNow):
     """A stream reader with admission control."""
 
-    def __init__(self, schema: "StructType", options: Mapping[str, str]) -> None:
-        super().__init__(schema, options)
+    def __init__(self, schema: "StructType", options: Mapping[str, str], *, plan: RegistryPlan | None = None) -> None:
+        super().__init__(schema, options, plan=plan)
         self._turn = 0
         self._triggered_at: float | None = None
 

@@ -34,7 +34,15 @@ from exactlog.pipeline.read.kafka_options import (
     parse_offsets,
     parse_times,
 )
-from exactlog.pipeline.typed.value_conventions import OPTION_NAMES, PLAIN, ValueFormat, parse_nulls
+from exactlog.pipeline.typed.value_conventions import (
+    LOGIN_OPTIONS,
+    OPTION_NAMES,
+    PLAIN,
+    ValueFormat,
+    parse_nulls,
+    registry_url,
+)
+from exactlog.pipeline.typed.value_schema import is_from_registry, is_inferred
 
 T = TypeVar("T")
 
@@ -88,6 +96,7 @@ READ_OPTION_NAMES: Final = (
     "failOnDataLoss",
     "valueSchema",
     *OPTION_NAMES,
+    *LOGIN_OPTIONS,
     "warnOnCorrupt",
 )
 _TRIGGER_DELAY_MS_DEFAULT: Final = 15 * 60_000
@@ -107,7 +116,7 @@ class ReadOptions(Struct, frozen=True, kw_only=True):
         assignment: the partitions of `topics` to read. None means all.
         has_kafka_columns: whether the rows have the columns of Spark's Kafka source.
         include_headers: whether the default columns include `headers`.
-        value_schema: the type of the JSON values, as DDL or `infer`. None keeps them as bytes.
+        value_schema: the type of the values, as DDL, `infer` or `registry`. None keeps them as bytes.
         value_format: how the JSON values are written.
         warns_on_corrupt: whether a task logs how many of its values did not fit.
         fail_on_data_loss: see `lost_records`.
@@ -179,6 +188,13 @@ class ReadOptions(Struct, frozen=True, kw_only=True):
         """Return whether `path` is a backup."""
         names_cut = self.backup_cut is not None or self.backup_time_ms is not None
         return self.path is not None and (names_cut or is_backup(self.path))
+
+    @property
+    def registry_parts(self) -> tuple[str, ...]:
+        """Return which of `value` and `key` are decoded with the schemas of a registry."""
+        schema, stated = self.value_schema, self.value_format
+        has_ids = is_from_registry(schema) or (None not in {schema, stated.registry} and not is_inferred(schema))
+        return ("value",) * has_ids + ("key",) * (stated.key_schema is not None)
 
     def selects_topic(self, topic: str) -> bool:
         """Return whether a topic is read. An internal topic is read only if it is named."""
@@ -423,6 +439,8 @@ def _parse_value_format(given: Mapping[str, str]) -> ValueFormat:
         thousands_comma=_parse_or(given, "thousandsComma", _parse_boolean, default=False),
         nulls=_parse_or(given, "nullValue", parse_nulls, ()),
         unwrap=_parse(given, "unwrap", _parse_text),
+        registry=registry_url(given),
+        key_schema=_parse(given, "keySchema", _parse_text),
     )
 
 

@@ -1,28 +1,35 @@
 """The columns of one read, and how a task builds them.
 
 With `valueSchema`, the columns are the fields of the value, then `_corrupt_record`, then `_is_deleted` if change
-events are unwrapped, then the log's columns without `value`.
+events are unwrapped, then the log's columns without `value`. With `keySchema`, `key` is decoded, and
+`_corrupt_key` follows it.
 """
 
 from collections.abc import Collection, Iterator, Sequence
 from typing import TYPE_CHECKING
 
 from msgspec.structs import replace
-from pyspark.sql.types import BinaryType, StructField, StructType
+from pyspark.sql.types import StructField, StructType
 
 from exactlog.pipeline.errors import InvalidOptionError
 from exactlog.pipeline.read.arrow_rows import read_rows
 from exactlog.pipeline.read.lost_records import GuardedSource
 from exactlog.pipeline.read.read_options import ReadOptions
 from exactlog.pipeline.read.source import Slice, Source
-from exactlog.pipeline.schema import COLUMNS, KAFKA_COLUMNS, Column, arrow_schema, check_schema, ddl_of
+from exactlog.pipeline.schema import COLUMNS, KAFKA_COLUMNS, Column, arrow_schema, check_schema, ddl_of, spark_type
+from exactlog.pipeline.typed.registry.plan import RegistryPlan
+from exactlog.pipeline.typed.value_conventions import REGISTRY_OPTION
 from exactlog.pipeline.typed.value_schema import (
     CORRUPT,
+    CORRUPT_KEY,
     DELETED,
     ValueSchemaError,
     corrupt_message,
+    is_derived,
+    is_from_registry,
     is_inferred,
     log_column_name,
+    no_schema_error,
     quote,
     split_fields,
 )
@@ -32,14 +39,27 @@ if TYPE_CHECKING:
     import pyarrow as pa
 
     from exactlog.pipeline.typed.records import RecordDecoder
+    from exactlog.pipeline.typed.registry.keys import KeyDecoder
 
 
-def default_schema(options: ReadOptions) -> str:
+def registry_plan(options: ReadOptions) -> RegistryPlan | None:
+    """Look up the schemas of a read. Return None if it uses no registry."""
+    if not options.registry_parts:
+        return None
+    from exactlog.pipeline.read.registry_schemas import plan_registry  # noqa: PLC0415  only these reads need it
+
+    return plan_registry(options)
+
+
+def default_schema(options: ReadOptions, plan: RegistryPlan | None = None) -> str:
     """Return the DDL of a read that has no schema of its own. Raises `ValueSchemaError`."""
-    columns = [column for column in _log_columns(options) if options.include_headers or column.name != "headers"]
+    plan = plan or registry_plan(options)
+    all_columns = _log_columns(options, None if options.value_format.key_schema is None else _planned_ddl(plan, "key"))
+    columns = [column for column in all_columns if options.include_headers or column.name != "headers"]
     if options.value_schema is None:
         return ddl_of(columns)
-    fields = split_fields(_sampled_ddl(options) if is_inferred(options.value_schema) else options.value_schema)
+    ddl = _planned_ddl(plan, "value") if is_from_registry(options.value_schema) else options.value_schema
+    fields = split_fields(_sampled_ddl(options) if is_inferred(ddl) else ddl)
     typed = ", ".join(f"{quote(name)} {text}" for name, text in fields.items())
     return f"{typed}, {ddl_of(list(_beside_fields(columns, fields, options).values()))}"
 
@@ -52,34 +72,42 @@ class RowLayout:
 
     Args:
         nulls: log columns that are NULL instead of being read.
+        plan: the result of `registry_plan`, if the schema came from it.
 
     Raises:
         InvalidSchemaError, ValueSchemaError: the schema does not match the options.
     """
 
-    def __init__(self, schema: StructType, options: ReadOptions, *, nulls: Collection[str] = ()) -> None:
+    def __init__(
+        self, schema: StructType, options: ReadOptions, *, nulls: Collection[str] = (), plan: RegistryPlan | None = None
+    ) -> None:
         self._schema = schema
         self._options = options
         field_names = _field_names(schema, options)
         self._value_type = StructType([field for field in schema if field.name in field_names])
         others = StructType([field for field in schema if field.name not in field_names])
-        columns = {column.name: column for column in _log_columns(options)}
+        self._key_name = _key_name(others, field_names, options)
+        log_columns = _log_columns(options, self._key_name and others[self._key_name].dataType.simpleString())
+        columns = {column.name: column for column in log_columns}
         if field_names:
-            columns = _beside_fields(_log_columns(options), field_names, options)
+            columns = _beside_fields(log_columns, field_names, options)
         if others.fields or not field_names:
             check_schema(others, list(columns.values()))
         self._origins = {column.name: name for name, column in columns.items() if name not in nulls}
-        read = [
-            StructField(self._origins[field.name], field.dataType, field.nullable)
+        read = {
+            origin: StructField(origin, field.dataType, field.nullable)
             for field in others
-            if self._origins.get(field.name, CORRUPT) not in {CORRUPT, DELETED}
-        ]
+            if (origin := self._origins.get(field.name, CORRUPT)) not in {CORRUPT, CORRUPT_KEY, DELETED}
+        }
+        needed = {"key": self._key_name or not (read or field_names), "value": field_names}
+        needed["headers"] = options.registry_parts if "headers" not in read else None
+        read |= {each.name: StructField(each.name, spark_type(each)) for each in COLUMNS if needed.get(each.name)}
+        self._read_type = StructType(list(read.values()))
+        self.log_names = tuple(self._read_type.names)
+        self._plan = plan or registry_plan(options)
         if field_names:
             _check_value_type(self._value_type)
-            read.append(StructField("value", BinaryType()))
             self._decoder()  # This rejects unsupported types before any task starts.
-        self._read_type = StructType(read or [StructField("key", BinaryType())])
-        self.log_names = tuple(self._read_type.names)
 
     def read(self, source: Source, pieces: Sequence[Slice]) -> "Iterator[pa.RecordBatch]":
         """Yield the rows of the slices."""
@@ -87,33 +115,68 @@ class RowLayout:
 
         schema = arrow_schema(self._schema)
         guarded = GuardedSource(source, fail_on_data_loss=self._options.fail_on_data_loss)
-        decoder = self._decoder() if self._value_type.fields else None
-        corrupt_count, example = 0, b""
+        decoder, keys = self._decoder() if self._value_type.fields else None, self._key_decoder(schema)
+        corrupt_count, example = 0, ""
         for batch in read_rows(guarded, pieces, arrow_schema(self._read_type)):
             read = dict(zip(batch.schema.names, batch.columns, strict=True))
             columns = {}
+            if keys is not None:
+                read["key"], read[CORRUPT_KEY] = keys.decode(read["key"], read["headers"])
             if decoder is not None:
-                typed = decoder.decode(read["value"])
+                typed = decoder.decode(read["value"], read.get("headers"))
                 columns = dict(zip(self._value_type.names, typed.columns, strict=True))
                 read |= {CORRUPT: typed.corrupt, DELETED: typed.is_deleted}
-                if corrupt := typed.corrupt.drop_null():
-                    corrupt_count, example = corrupt_count + len(corrupt), example or corrupt[0].as_py()
+                if self._options.warns_on_corrupt and (count := len(typed.corrupt) - typed.corrupt.null_count):
+                    corrupt_count += count
+                    example = example or decoder.explain_first(typed.corrupt, read.get("headers"))
             columns |= {name: read[origin] for name, origin in self._origins.items() if origin in read}
             arrays = [columns[f.name] if f.name in columns else pa.nulls(batch.num_rows, f.type) for f in schema]
             yield pa.RecordBatch.from_arrays(arrays, schema=schema)
-        if decoder is not None and corrupt_count and self._options.warns_on_corrupt:
-            where = f"topic {pieces[0].topic}, partition {pieces[0].partition}"
-            warn_from_worker(corrupt_message(corrupt_count, decoder.explain(example), where=where))
+        where = f"topic {pieces[0].topic}, partition {pieces[0].partition}" if pieces else ""
+        if corrupt_count:
+            warn_from_worker(corrupt_message(corrupt_count, example, where=where))
+        if keys is not None and (warning := keys.warning()):
+            warn_from_worker(f"in {where}, {warning}")
+        if dropped := [*(decoder.dropped if decoder else ()), *(keys.dropped if keys else ())]:
+            warn_from_worker(
+                f"records in {where} have fields that were unknown when the query was planned, and that it drops: "
+                f"{', '.join(map(ascii, dropped))}; load the DataFrame again or restart the stream"
+            )
 
     def _decoder(self) -> "RecordDecoder":
         from exactlog.pipeline.typed.records import RecordDecoder  # noqa: PLC0415  only typed reads need it
 
         schema, options = arrow_schema(self._value_type), self._options
-        return RecordDecoder(schema, options.value_format, is_inferred=is_inferred(options.value_schema))
+        plan = self._plan if "value" in options.registry_parts else None
+        return RecordDecoder(schema, options.value_format, is_inferred=is_derived(options.value_schema), registry=plan)
+
+    def _key_decoder(self, schema: "pa.Schema") -> "KeyDecoder | None":
+        if self._key_name is None or self._plan is None:
+            return None
+        from exactlog.pipeline.typed.registry.keys import KeyDecoder  # noqa: PLC0415  only typed keys need it
+
+        return KeyDecoder(schema.field(self._key_name).type, self._options.value_format, self._plan)
 
 
-def _log_columns(options: ReadOptions) -> Sequence[Column]:
-    return KAFKA_COLUMNS if options.has_kafka_columns else COLUMNS
+def _key_name(others: StructType, field_names: Collection[str], options: ReadOptions) -> str | None:
+    """Return the name of the column of decoded keys, or None if the read has none."""
+    name = log_column_name("key", field_names)
+    return name if options.value_format.key_schema is not None and name in others.names else None
+
+
+def _planned_ddl(plan: RegistryPlan | None, part: str) -> str:
+    from exactlog.pipeline.typed.registry.columns import arrow_type, ddl_type, key_type  # noqa: PLC0415  needs Arrow
+
+    if (columns := getattr(plan, part, None)) is None:
+        raise no_schema_error(part)
+    return ddl_type(key_type(columns) if part == "key" else arrow_type(columns))
+
+
+def _log_columns(options: ReadOptions, key_type: str | None) -> Sequence[Column]:
+    key, *others = KAFKA_COLUMNS if options.has_kafka_columns else COLUMNS
+    if key_type is None:
+        return [key, *others]
+    return [replace(key, spark_type=key_type), Column(CORRUPT_KEY, "binary", is_nullable=True), *others]
 
 
 def _beside_fields(columns: Sequence[Column], field_names: Collection[str], options: ReadOptions) -> dict[str, Column]:
@@ -130,11 +193,12 @@ def _beside_fields(columns: Sequence[Column], field_names: Collection[str], opti
 def _field_names(schema: StructType, options: ReadOptions) -> Collection[str]:
     """Return the names of the value's fields, and check that a typed read has at least one of them."""
     if options.value_schema is None:
-        if stated := options.value_format.options():
-            raise InvalidOptionError(f"{next(iter(stated))} needs valueSchema", hint="Set valueSchema to DDL or infer.")
+        of_keys = ("keySchema", REGISTRY_OPTION) if options.value_format.key_schema is not None else ()
+        if stated := [name for name in options.value_format.options() if name not in of_keys]:
+            raise InvalidOptionError(f"{stated[0]} needs valueSchema", hint="Set it to DDL, infer or registry.")
         return ()
     names: Collection[str]
-    if is_inferred(options.value_schema):
+    if is_derived(options.value_schema):
         names = schema.names[: schema.names.index(CORRUPT)] if CORRUPT in schema.names else ()
     else:
         names = split_fields(options.value_schema)
@@ -163,6 +227,6 @@ def _sampled_ddl(options: ReadOptions) -> str:
     if not ddl:
         raise ValueSchemaError(
             "cannot infer the value schema: the sampled records hold no JSON object with a field",
-            hint="Give valueSchema as DDL, or leave it out to read the values as bytes.",
+            hint="Give valueSchema as DDL, or as registry for Avro or Protobuf, or leave it out to read bytes.",
         )
     return ddl

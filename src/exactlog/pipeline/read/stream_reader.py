@@ -42,6 +42,7 @@ from exactlog.pipeline.read.stream_offsets import (
     rejection,
 )
 from exactlog.pipeline.read.stream_source import StreamSource, open_stream_source
+from exactlog.pipeline.typed.registry.plan import RegistryPlan
 
 if TYPE_CHECKING:
     import pyarrow as pa
@@ -71,15 +72,23 @@ class BaseStreamReader(DataSourceStreamReader):
         schema: the requested columns.
         options: the options of `read_options`. Names are case-insensitive.
         can_count_rows: whether `row_seq` is computed. Otherwise it is NULL.
+        plan: see `RowLayout`.
 
     Raises:
         InvalidOptionError, InvalidSchemaError: the options or the schema are invalid.
     """
 
-    def __init__(self, schema: "StructType", options: Mapping[str, str], *, can_count_rows: bool = True) -> None:
+    def __init__(
+        self,
+        schema: "StructType",
+        options: Mapping[str, str],
+        *,
+        can_count_rows: bool = True,
+        plan: RegistryPlan | None = None,
+    ) -> None:
         with preserve_hints():
             parsed = parse_read_options(options, is_stream=True)
-            self._layout = RowLayout(schema, parsed, nulls=() if can_count_rows else (ROW_COLUMN,))
+            self._layout = RowLayout(schema, parsed, nulls=() if can_count_rows else (ROW_COLUMN,), plan=plan)
         if parsed.path is not None:
             parsed = replace(parsed, path=absolute_path(parsed.path))
         self._options = parsed
@@ -316,8 +325,8 @@ class UnlimitedStreamReader(BaseStreamReader):
     batch is the first, so each offset holds the stream's starting offsets. They are used only in the first batch.
     """
 
-    def __init__(self, schema: "StructType", options: Mapping[str, str]) -> None:
-        super().__init__(schema, options, can_count_rows=False)
+    def __init__(self, schema: "StructType", options: Mapping[str, str], *, plan: RegistryPlan | None = None) -> None:
+        super().__init__(schema, options, can_count_rows=False, plan=plan)
         self._begun: dict[TopicPartition, int] | None = None
         limit = next((name for name in options if name.lower().endswith("pertrigger")), None)
         if limit is not None:

@@ -20,8 +20,9 @@ from exactlog.pipeline.typed.shapes import DECIMAL_DIGITS_MAX
 
 _Convert: TypeAlias = Callable[[Any], object]
 
-_UNAVAILABLE: Final = ("__debezium_unavailable_value", "X19kZWJleml1bV91bmF2YWlsYWJsZV92YWx1ZQ==")
-"""The PostgreSQL connector's placeholder for a large value that an update did not change, as text and as bytes."""
+_PLACEHOLDER: Final = "__debezium_unavailable_value"
+_UNAVAILABLE: Final = (_PLACEHOLDER, _PLACEHOLDER.encode(), "X19kZWJleml1bV91bmF2YWlsYWJsZV92YWx1ZQ==")
+"""The PostgreSQL connector's placeholder for a large value that an update did not change, as text, bytes and base64."""
 _DECIMAL: Final = "org.apache.kafka.connect.data.Decimal"
 _VARIABLE_DECIMAL: Final = "io.debezium.data.VariableScaleDecimal"
 _NUMBER: Final = re.compile(r"[-+]?[0-9]+(\.[0-9]+)?([eE][-+]?[0-9]+)?")
@@ -101,16 +102,26 @@ class ChangeReader:
             row_type = _row_type(bytes(event.schema)) or self._stated
         except _FAILURES:
             return Change(None, problem="it is not a Debezium change event in JSON")
-        is_deleted = payload.op == "d"
-        row = payload.before if is_deleted else payload.after
-        if payload.op == "t":
-            return Change(None, problem="it truncates the source table, which only an upsert applies")
-        if not is_deleted and (row is None or payload.op not in {"c", "r", "u"}):
-            return Change(None, problem="it is not a Debezium event that creates, reads, updates or deletes a row")
+        row, is_deleted, problem = choose_row(
+            payload.op, before=payload.before, after=payload.after, converters=row_type.converters
+        )
         if row is None:
-            return Change(None, is_deleted=True)
-        problem = _convert_row(row, row_type.converters)
-        return Change(_encode(row), row_type.declaration, is_deleted, None if is_deleted else problem)
+            return Change(None, is_deleted=is_deleted, problem=problem)
+        return Change(_encode(row), row_type.declaration, is_deleted, problem)
+
+
+def choose_row(
+    op: object, *, before: dict[str, Any] | None, after: dict[str, Any] | None, converters: dict[str, _Convert]
+) -> tuple[dict[str, Any] | None, bool, str | None]:
+    """Return an event's converted row, whether the event deletes it, and why the event is corrupt or else None."""
+    is_deleted = op == "d"
+    row = before if is_deleted else after
+    if op == "t":
+        return None, False, "it truncates the source table, which only an upsert applies"
+    if not is_deleted and (row is None or op not in ("c", "r", "u")):
+        return None, False, "it is not a Debezium event that creates, reads, updates or deletes a row"
+    problem = None if row is None else _convert_row(row, converters)
+    return row, is_deleted, None if is_deleted else problem
 
 
 def operation_of(value: bytes | None) -> str | None:

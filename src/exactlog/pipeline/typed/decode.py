@@ -82,7 +82,7 @@ class ValueDecoder:
     def misfits(self, found: "dict[str, Json]") -> Iterator[pa.Field]:
         """Yield the fields of one object that do not fit their types."""
         for field, convert in zip(self._schema, self._converters, strict=True):
-            if _convert_cells(convert, [found.get(field.name)])[1][0]:
+            if convert_cells(convert, [found.get(field.name)])[1][0]:
                 yield field
 
     def _with_python(self, values: list[bytes]) -> Decoded:
@@ -90,7 +90,7 @@ class ValueDecoder:
         is_corrupt = np.array([found is None for found in objects])
         columns = []
         for field, convert in zip(self._schema, self._converters, strict=True):
-            cells, is_misfit = _convert_cells(convert, [found.get(field.name) if found else None for found in objects])
+            cells, is_misfit = convert_cells(convert, [found.get(field.name) if found else None for found in objects])
             columns.append(pa.array(cells, field.type))
             is_corrupt |= is_misfit
         return Decoded(columns, pa.array(is_corrupt))
@@ -136,7 +136,7 @@ class ValueDecoder:
             return plain
         rest = pc.if_else(plain.is_valid(), None, column).dictionary_encode()
         texts = [cell if isinstance(cell, str) else Number(cell) for cell in rest.dictionary.to_pylist()]
-        cells, is_misfit = _convert_cells(self._rules.converter(data_type, ""), texts)
+        cells, is_misfit = convert_cells(self._rules.converter(data_type, ""), texts)
         if is_misfit.any():
             if is_corrupt is None:
                 raise pa.ArrowInvalid("a nested value does not fit its type")
@@ -173,7 +173,7 @@ def _plain_notations(data_type: pa.DataType, value_format: ValueFormat) -> Itera
                 yield _TIME, pa.timestamp("us")
 
 
-def _convert_cells(convert: Converter, values: "Sequence[Json]") -> tuple[list[object], np.ndarray]:
+def convert_cells(convert: Converter, values: "Sequence[Json]") -> tuple[list[object], np.ndarray]:
     """Return the cells, with None for each misfit, and a mask of the misfits."""
     cells: list[object] = []
     is_misfit = np.zeros(len(values), bool)

@@ -20,7 +20,7 @@ _CONTROL_CHARACTERS: Final = range(0x20)
 
 
 class UnencodableTypeError(ExactlogError):
-    """A column has a type that cannot be written as JSON."""
+    """A column or one of its cells cannot be written as JSON or Avro."""
 
     code = "invalid-columns"
 

@@ -1,17 +1,17 @@
 """Decodes and infers the values of records. This is the entry point of reads, views and exports."""
 
-from collections.abc import Iterator
+from collections.abc import Collection, Iterator
 from typing import NamedTuple
 
 import pyarrow as pa
 import pyarrow.compute as pc
 
-from exactlog.pipeline.typed.advice import advise_cell, advise_columns, shortened
-from exactlog.pipeline.typed.cells import dump
-from exactlog.pipeline.typed.debezium import Change, ChangeReader
-from exactlog.pipeline.typed.decode import ValueDecoder
+from exactlog.pipeline.typed.advice import advise_columns, shortened
+from exactlog.pipeline.typed.debezium import ChangeReader
 from exactlog.pipeline.typed.infer import widen
 from exactlog.pipeline.typed.json_objects import load_object, select_objects
+from exactlog.pipeline.typed.json_rows import JsonRows, rows_of
+from exactlog.pipeline.typed.registry.plan import RegistryPlan
 from exactlog.pipeline.typed.shapes import Fields, shape_ddl
 from exactlog.pipeline.typed.types_header_format import declarations_in, parse_declaration
 from exactlog.pipeline.typed.value_conventions import ValueFormat
@@ -32,38 +32,50 @@ class TypedRows(NamedTuple):
 
 
 class RecordDecoder:
-    """Decodes the values of records into the fields of a schema. Raises `ValueSchemaError` for an unsupported type."""
+    """Decodes the values of records into the fields of a schema. Raises `ValueSchemaError` for an unsupported type.
 
-    def __init__(self, schema: pa.Schema, value_format: ValueFormat, *, is_inferred: bool) -> None:
-        self._format = value_format
-        self._values = ValueDecoder(schema, value_format, is_exact=is_inferred)
-        self._changes = None if value_format.unwrap is None else ChangeReader(None if is_inferred else schema)
+    The methods need the records' `headers` only with a registry, and then pass on the registry's errors.
 
-    def decode(self, values: pa.Array) -> TypedRows:
+    Args:
+        is_inferred: whether the schema was inferred or came from the registry, so that the user did not choose it.
+        registry: decodes the values that have a schema id. The others are JSON, or corrupt if `is_inferred`.
+    """
+
+    def __init__(
+        self, schema: pa.Schema, value_format: ValueFormat, *, is_inferred: bool, registry: RegistryPlan | None = None
+    ) -> None:
+        self._json = JsonRows(schema, value_format, is_inferred=is_inferred)
+        self._framed = None
+        if registry is not None:
+            from exactlog.pipeline.typed.registry.decoder import FramedDecoder  # noqa: PLC0415  JSON does not need it
+
+            self._framed = FramedDecoder(schema, value_format, registry, is_key=False, is_derived=is_inferred)
+
+    @property
+    def dropped(self) -> Collection[str]:
+        """Return the fields that the values' schemas had and the planned columns lack."""
+        return () if self._framed is None else self._framed.dropped
+
+    def decode(self, values: pa.Array, headers: pa.Array | None = None) -> TypedRows:
         """Return one row for each value."""
-        if self._changes is None:
-            columns, is_corrupt = self._values.decode(values)
-            return TypedRows(columns, pc.if_else(is_corrupt, values, None), values.is_null())
-        changes = [self._changes.read(value) for value in values.to_pylist()]
-        columns, is_corrupt = self._values.decode(_rows_of(changes))
-        is_deleted = pa.array([change.is_deleted for change in changes], pa.bool_())
-        is_corrupt = pc.or_(is_corrupt, pa.array([change.problem is not None for change in changes], pa.bool_()))
-        return TypedRows(columns, pc.if_else(is_corrupt, values, None), is_deleted)
+        rows = self._json.rows(values) if self._framed is None else self._framed.rows(values, headers)
+        return TypedRows(list(rows.columns), pc.if_else(rows.is_corrupt, values, None), rows.is_deleted)
 
     def explain(self, value: bytes) -> str:
-        """Show a corrupt value, say why it does not fit, and name the option that may help."""
-        change = Change(value) if self._changes is None else self._changes.read(value)
-        shown = shortened((change.row or value).decode(errors="backslashreplace"))
-        found = load_object(change.row or b"")
-        if change.problem is not None or found is None:
-            return f"{shown} ({shortened(change.problem or 'it is not one JSON object in UTF-8')})"
-        for field in self._values.misfits(found):
-            cell = found[field.name]
-            reason = shortened(f"field {field.name} has {dump(cell)}, which does not fit {_type_name(field.type)}")
-            is_time = pa.types.is_timestamp(field.type)
-            advice = advise_cell(cell, self._format, is_time=is_time) if isinstance(cell, str) else None
-            return f"{shown} ({reason}{f'; {advice}' if advice else ''})"
-        return shown
+        """Show a corrupt JSON value, say why it does not fit, and name the option that may help."""
+        return self._json.explain(value)
+
+    def explain_first(self, corrupt: pa.Array, headers: pa.Array | None) -> str:
+        """Explain the first value in a column `_corrupt_record`, which must have one."""
+        index = pc.index(corrupt.is_valid(), True).as_py()
+        value = corrupt[index].as_py()
+        return self.explain(value) if self._framed is None else self._framed.explain(value, headers.slice(index, 1))
+
+    def operations(self, values: pa.Array, headers: pa.Array) -> list[str | None]:
+        """Return the `op` of each change event, and None for any other value."""
+        if self._framed is None:
+            return [self._json.operation(value) for value in values.to_pylist()]
+        return self._framed.operations(values, headers)
 
 
 def infer_fields(fields: Fields, values: pa.Array, headers: pa.Array, value_format: ValueFormat) -> None:
@@ -72,7 +84,7 @@ def infer_fields(fields: Fields, values: pa.Array, headers: pa.Array, value_form
         declarations = declarations_in(headers)
     else:
         changes = list(map(ChangeReader().read, values.to_pylist()))
-        values, declarations = _rows_of(changes), pa.array([change.declaration for change in changes], pa.binary())
+        values, declarations = rows_of(changes), pa.array([change.declaration for change in changes], pa.binary())
     for declaration in pc.unique(declarations).to_pylist():
         mask = declarations.is_null() if declaration is None else pc.equal(declarations, declaration)
         some = values if mask.true_count == len(values) else values.filter(mask)
@@ -96,13 +108,3 @@ def advise_fields(fields: Fields, sample: pa.Array, value_format: ValueFormat) -
         if not isinstance(shape, dict | list) and shape_ddl(shape) == "string"
     }
     yield from map(shortened, advise_columns(columns, value_format))
-
-
-def _rows_of(changes: list[Change]) -> pa.Array:
-    return pa.array([change.row for change in changes], pa.binary())
-
-
-def _type_name(data_type: pa.DataType) -> str:
-    from pyspark.sql.pandas.types import from_arrow_type  # noqa: PLC0415  optional dependency
-
-    return str(from_arrow_type(data_type, prefer_timestamp_ntz=True).simpleString())

@@ -1,20 +1,29 @@
-"""The user's statements about how values are written: date patterns, a decimal comma, null markers and an envelope."""
+"""The user's statements about how values are written: date patterns, a decimal comma, null markers and an envelope.
+
+They also name the registry of values and keys that have a schema id.
+"""
 
 import json
 import re
-from collections.abc import Sequence
+from collections.abc import Mapping, Sequence
 from datetime import UTC, datetime
 from typing import Final, TypedDict
 from zoneinfo import ZoneInfo
 
 from msgspec import Struct
 
+from exactlog.core.model.errors import ConfigError
 from exactlog.pipeline.errors import InvalidOptionError
+from exactlog.pipeline.typed.value_schema import INFER, REGISTRY, is_from_registry
 
 DEBEZIUM: Final = "debezium"
 
 EPOCH_UNITS: Final = {"epoch-seconds": 10**9, "epoch-millis": 10**6, "epoch-micros": 10**3, "epoch-nanos": 1}
 """The timestamp formats that count from 1970, and the nanoseconds in a unit of each."""
+
+REGISTRY_OPTION: Final = "schema.registry.url"
+LOGIN_OPTIONS: Final = ("basic.auth.user.info", "schema.registry.basic.auth.user.info")
+"""Confluent's names for the registry's `USER:PASSWORD`."""
 
 OPTION_NAMES: Final = (
     "dateFormat",
@@ -24,6 +33,8 @@ OPTION_NAMES: Final = (
     "thousandsComma",
     "nullValue",
     "unwrap",
+    REGISTRY_OPTION,
+    "keySchema",
 )
 
 _TOKEN: Final = re.compile(r"'([^']*)'|([A-Za-z])\2*")
@@ -61,6 +72,8 @@ class ValueFormatArguments(TypedDict, total=False):
     thousands_comma: bool
     nulls: Sequence[str]
     unwrap: str | None
+    registry: str | None
+    key_schema: str | None
 
 
 class ValueFormat(Struct, frozen=True, kw_only=True, omit_defaults=True):
@@ -74,6 +87,8 @@ class ValueFormat(Struct, frozen=True, kw_only=True, omit_defaults=True):
         thousands_comma: whether a quoted number has commas between thousands, as in `1,234.56`.
         nulls: the strings that mean NULL.
         unwrap: `debezium` if each value is a change event, whose row is to be decoded.
+        registry: the URL of the schema registry, with its login.
+        key_schema: `registry` if the keys have schema ids and are to be decoded.
     """
 
     date_format: str | None = None
@@ -83,6 +98,8 @@ class ValueFormat(Struct, frozen=True, kw_only=True, omit_defaults=True):
     thousands_comma: bool = False
     nulls: Sequence[str] = ()
     unwrap: str | None = None
+    registry: str | None = None
+    key_schema: str | None = None
 
     def __post_init__(self) -> None:
         if isinstance(self.nulls, str):
@@ -91,6 +108,10 @@ class ValueFormat(Struct, frozen=True, kw_only=True, omit_defaults=True):
             raise InvalidOptionError("a comma cannot mark both fractions and thousands", hint="Remove one option.")
         if self.unwrap not in {None, DEBEZIUM}:
             raise InvalidOptionError(f"unwrap must be {DEBEZIUM}, not {self.unwrap!r}")
+        if self.key_schema is not None and not is_from_registry(self.key_schema):
+            raise InvalidOptionError(f"the key schema must be {REGISTRY}, not {self.key_schema!r}")
+        if self.registry is not None:
+            registry_url({REGISTRY_OPTION: self.registry})
         if self.date_format is not None:
             strptime_format(self.date_format)
         if self.timestamp_format is not None and self.timestamp_format not in EPOCH_UNITS:
@@ -101,6 +122,15 @@ class ValueFormat(Struct, frozen=True, kw_only=True, omit_defaults=True):
             raise InvalidOptionError(
                 f"{self.time_zone!r} is not a known time zone", hint="Give a name such as Europe/Berlin."
             ) from None
+
+    def __repr__(self) -> str:
+        """Omit the registry, because its URL can hold a password."""
+        return f"ValueFormat({ {name: text for name, text in self.options().items() if name != REGISTRY_OPTION} })"
+
+    @property
+    def implied_schema(self) -> str:
+        """Return the schema of values that must be typed although none was given."""
+        return INFER if self.registry is None and self.key_schema is None else REGISTRY
 
     @property
     def is_default(self) -> bool:
@@ -116,10 +146,27 @@ class ValueFormat(Struct, frozen=True, kw_only=True, omit_defaults=True):
         commas = ("true" if is_stated else None for is_stated in (self.decimal_comma, self.thousands_comma))
         nulls = json.dumps(list(self.nulls)) if self.nulls else None
         texts = (self.date_format, self.timestamp_format, self.time_zone, *commas, nulls, self.unwrap)
-        return {name: text for name, text in zip(OPTION_NAMES, texts, strict=True) if text is not None}
+        named = zip(OPTION_NAMES, (*texts, self.registry, self.key_schema), strict=True)
+        return {name: text for name, text in named if text is not None}
 
 
 PLAIN: Final = ValueFormat()
+
+
+def registry_url(given: Mapping[str, str]) -> str | None:
+    """Return the registry's URL among options, with the login in it. Raises `InvalidOptionError`."""
+    url, login = given.get(REGISTRY_OPTION), next(filter(None, map(given.get, LOGIN_OPTIONS)), None)
+    if url is None:
+        if login is not None:
+            raise InvalidOptionError(f"{LOGIN_OPTIONS[0]} needs {REGISTRY_OPTION}")
+        return None
+    from exactlog.client.registry import RegistryClient, with_login  # noqa: PLC0415  keeps workers' startup fast
+
+    try:
+        RegistryClient(url)
+        return url if login is None else with_login(url, login)
+    except ConfigError as error:
+        raise InvalidOptionError(str(error), hint=error.hint) from None
 
 
 def parse_nulls(name: str, text: str) -> tuple[str, ...]:

@@ -10,12 +10,15 @@ from typing import Final
 from exactlog.core.model.errors import ExactlogError
 
 INFER: Final = "infer"
+REGISTRY: Final = "registry"
 CORRUPT: Final = "_corrupt_record"
 """The column that holds a value that does not parse. This is Spark's default name for it."""
+CORRUPT_KEY: Final = "_corrupt_key"
+"""The column that holds a key that `keySchema` could not decode."""
 DELETED: Final = "_is_deleted"
 """The column that marks a tombstone, or a change event that deletes a row. Iceberg reserves `_deleted`."""
 
-DDL_HINT: Final = 'Write it as "id BIGINT, name STRING, tags ARRAY<STRING>", or as "infer".'
+DDL_HINT: Final = 'Write it as "id BIGINT, name STRING, tags ARRAY<STRING>", or as "infer" or "registry".'
 
 _TOKEN: Final = re.compile(r"""`(?:[^`]|``)*`|'(?:[^'\\]|\\.)*'|"(?:[^"\\]|\\.)*"|.""", re.DOTALL)
 _FIELD: Final = re.compile(r"\s*(?:`(?P<quoted>(?:[^`]|``)+)`|(?P<plain>\w+)\b)\s*:?\s*(?P<type>\w.*?)\s*", re.DOTALL)
@@ -23,13 +26,31 @@ _STRUCT: Final = re.compile(r"\s*struct\s*<(.*)>\s*", re.DOTALL | re.IGNORECASE)
 
 
 class ValueSchemaError(ExactlogError):
-    """The schema for JSON values is invalid or unsupported, or cannot be inferred."""
+    """The schema for the values is invalid or unsupported, or cannot be inferred."""
 
     code = "invalid-schema"
 
 
 def is_inferred(schema: str | None) -> bool:
     return schema is not None and schema.strip().lower() == INFER
+
+
+def is_from_registry(schema: str | None) -> bool:
+    return schema is not None and schema.strip().lower() == REGISTRY
+
+
+def is_derived(schema: str | None) -> bool:
+    """Return whether the columns follow from the log, because the user gave no DDL."""
+    return is_inferred(schema) or is_from_registry(schema)
+
+
+def no_schema_error(part: str) -> ValueSchemaError:
+    """Return the error for topics whose keys or values have no schema in the registry."""
+    return ValueSchemaError(
+        f"the registry has no subject TOPIC-{part} with fields, and the {part}s name none of its schemas",
+        hint=f"Check that this is the producers' registry, and that they write {part}s with its serializers. "
+        "To unwrap values, they must be change events.",
+    )
 
 
 def split_fields(ddl: str) -> dict[str, str]:

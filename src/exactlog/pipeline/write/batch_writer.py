@@ -16,7 +16,7 @@ from pyspark.sql.types import StructType
 from exactlog.pipeline.errors import InvalidOptionError, preserve_hints
 from exactlog.pipeline.write.batch_input import fingerprint
 from exactlog.pipeline.write.batch_record import BatchId
-from exactlog.pipeline.write.record_input import check_input_schema, record_columns
+from exactlog.pipeline.write.record_input import check_input_schema, record_columns, with_registered_schema
 from exactlog.pipeline.write.sink_transaction import (
     BATCH_PROPERTY,
     QUERY_PROPERTY,
@@ -117,7 +117,8 @@ class BatchWriter(DataSourceArrowWriter):
     def __init__(self, schema: StructType, options: Mapping[str, str], overwrite: bool) -> None:  # noqa: FBT001
         """Validate the options and begin the transaction."""
         with preserve_hints():
-            self._options = checked_options(schema, options, overwrite=overwrite, is_stream=False)
+            checked = checked_options(schema, options, overwrite=overwrite, is_stream=False)
+            self._options = with_registered_schema(schema, checked)
             # A write without a txnAppId is never deduplicated, so a random transactional id is enough.
             transactional_id = self._options.group_id or f"{SINK_PREFIX}{uuid4()}"
             self._transaction = None if self._options.is_at_least_once else begin(self._options, transactional_id)

@@ -3,8 +3,10 @@
 from collections.abc import Iterable, Iterator
 from typing import TYPE_CHECKING
 
+from msgspec.structs import replace
+
 from exactlog.pipeline.schema import arrow_schema
-from exactlog.pipeline.write.write_options import WriteOptions, check_columns, column_name, is_ignored
+from exactlog.pipeline.write.write_options import AvroOptions, WriteOptions, check_columns, column_name, is_ignored
 
 if TYPE_CHECKING:
     import pyarrow as pa
@@ -20,13 +22,40 @@ def check_input_schema(schema: "StructType", options: WriteOptions) -> None:
         check_encodable(arrow_schema(schema))
 
 
+def with_registered_schema(schema: "StructType", options: WriteOptions) -> WriteOptions:
+    """Register the schema of an Avro write. The driver does this before the first row, so tasks need no registry."""
+    avro = options.avro
+    if avro is None or avro.registered is not None:
+        return options
+    from exactlog.client.registry import RegistryClient  # noqa: PLC0415  only Avro writes need these
+    from exactlog.pipeline.typed.registry.avro_rows import avro_schema_of  # noqa: PLC0415
+    from exactlog.schemas.values.registration import latest, register  # noqa: PLC0415
+
+    client, subject = RegistryClient(avro.registry), f"{options.topic}-value"
+    if avro.schema == "latest":
+        registered = latest(client, subject, hint="Leave avroSchema out to derive a schema from the columns.")
+    else:
+        registered = register(client, subject, avro.schema or avro_schema_of(arrow_schema(schema)))
+    registered.encoder()  # This rejects an unusable schema before any task starts.
+    return replace(options, avro=replace(avro, registered=registered))
+
+
 def record_columns(rows: "Iterable[pa.RecordBatch]", options: WriteOptions) -> "Iterator[pa.RecordBatch]":
-    """Yield batches that have only writable columns. The input must have passed `check_input_schema`."""
+    """Yield batches that have only writable columns. It needs `check_input_schema` and `with_registered_schema`."""
     if options.is_typed:
         from exactlog.pipeline.typed.encode import encode_rows  # noqa: PLC0415  only typed writes need it
 
-        yield from (encode_rows(batch, key_column=options.key_column) for batch in rows)
+        records = (encode_rows(batch, key_column=options.key_column) for batch in rows)
+        yield from records if options.avro is None else _as_avro(records, options.avro)
         return
     for batch in rows:
         names = [column_name(name, options) for name in batch.schema.names]
         yield batch.rename_columns(names).select([name for name in names if not is_ignored(name, options)])
+
+
+def _as_avro(records: "Iterable[pa.RecordBatch]", avro: AvroOptions) -> "Iterator[pa.RecordBatch]":
+    from exactlog.pipeline.typed.registry.avro_rows import with_avro_values  # noqa: PLC0415  only Avro writes need it
+
+    assert avro.registered is not None, "the driver has registered the schema"
+    encoder = avro.registered.encoder()
+    return (with_avro_values(batch, encoder) for batch in records)

@@ -33,7 +33,7 @@ from exactlog.pipeline.write.batch_writer import (
     write_at_least_once,
 )
 from exactlog.pipeline.write.checkpoint_files import local_checkpoint
-from exactlog.pipeline.write.record_input import record_columns
+from exactlog.pipeline.write.record_input import record_columns, with_registered_schema
 from exactlog.pipeline.write.sink_transaction import SinkTransaction, abort, begin, commit
 from exactlog.pipeline.write.target_positions import TargetPositions
 from exactlog.pipeline.write.task_writer import TaskContextMissingError, run_task
@@ -56,6 +56,7 @@ class StreamWriter(DataSourceStreamArrowWriter):
         """Validate the options only, because Spark also creates a writer just to commit or abort."""
         with preserve_hints():
             self._options = checked_options(schema, options, overwrite=overwrite, is_stream=True)
+        self._schema = schema
         # The options of two queries in one application differ at least in the checkpoint location.
         options_hash = hashlib.sha256(json.dumps(sorted(options.items())).encode()).hexdigest()
         self._transaction_file_name = f".exactlog-sink-{options_hash}.json"
@@ -65,7 +66,9 @@ class StreamWriter(DataSourceStreamArrowWriter):
         self._transaction: SinkTransaction | None = None
 
     def __getstate__(self) -> dict[str, Any]:
-        """Begin the transaction, so that the copies for the tasks include it."""
+        """Register the schema and begin the transaction, so that the copies for the tasks include them."""
+        with preserve_hints():
+            self._options = with_registered_schema(self._schema, self._options)
         if self._transaction is None and not self._options.is_at_least_once:
             with preserve_hints():
                 assert self._options.group_id is not None, "a stream has a txnAppId"

@@ -9,11 +9,11 @@ topic       the target topic, if the option `topic` is not set
 A write with `kafka.bootstrap.servers` follows the rules of Spark's Kafka sink: it ignores other columns and
 `timestamp`, the option `topic` overrides the column, and it needs no `txnAppId`.
 
-With `valueFormat=json` or `keyColumn`, the columns can be any, and each row becomes a JSON value.
+With `valueFormat` or `keyColumn`, the columns can be any, and each row becomes a JSON or Avro value.
 """
 
 from collections.abc import Iterable, Mapping, Sequence
-from typing import Final
+from typing import TYPE_CHECKING, Final
 
 from msgspec import Struct
 
@@ -27,6 +27,10 @@ from exactlog.pipeline.connection import Connection, split_client_options
 from exactlog.pipeline.errors import InvalidOptionError
 from exactlog.pipeline.read.kafka_options import WRITE_TUNING
 from exactlog.pipeline.read.read_options import rename_options
+from exactlog.pipeline.typed.value_conventions import LOGIN_OPTIONS, REGISTRY_OPTION, registry_url
+
+if TYPE_CHECKING:
+    from exactlog.schemas.values.registration import RegisteredSchema
 
 TRANSACTION_TIMEOUT_MS_DEFAULT: Final = 900_000
 """Fifteen minutes, the default of the broker's `transaction.max.timeout.ms`."""
@@ -47,6 +51,9 @@ WRITE_OPTION_NAMES: Final = (
     "compression",
     "valueFormat",
     "keyColumn",
+    "avroSchema",
+    REGISTRY_OPTION,
+    *LOGIN_OPTIONS,
     "txnQuery",
     "txnTrustReplay",
     "txnConsecutive",
@@ -74,6 +81,24 @@ class InvalidColumnsError(ExactlogError):
     code = "invalid-columns"
 
 
+class AvroOptions(Struct, frozen=True):
+    """How rows are written as Avro.
+
+    Attributes:
+        registry: the URL of the registry, with its login.
+        schema: the schema to register, or `latest`. None derives it from the columns.
+        registered: the schema, once the driver has registered it or looked it up.
+    """
+
+    registry: str
+    schema: str | None = None
+    registered: "RegisteredSchema | None" = None
+
+    def __repr__(self) -> str:
+        """Omit the registry, because its URL can hold a password."""
+        return "AvroOptions(...)"
+
+
 class WriteOptions(Struct, frozen=True, kw_only=True):
     """The validated options of a write. Spark sends them to its workers.
 
@@ -88,7 +113,8 @@ class WriteOptions(Struct, frozen=True, kw_only=True):
         txn_query: the id of the streaming query, for Spark Connect, whose tasks do not know it.
         trusts_replay: whether the newest recorded micro-batch is skipped even if its input cannot be compared.
         is_consecutive: whether every batch number is written, so that a gap means that the target lost batches.
-        is_typed: whether each row is encoded as a JSON value.
+        is_typed: whether each row is encoded as one value.
+        avro: how the values are written as Avro. None writes JSON.
         key_column: the column of a typed row that is also its key.
         has_kafka_rules: whether the rules of Spark's Kafka sink apply.
     """
@@ -105,6 +131,7 @@ class WriteOptions(Struct, frozen=True, kw_only=True):
     trusts_replay: bool = False
     is_consecutive: bool = False
     is_typed: bool = False
+    avro: AvroOptions | None = None
     key_column: str | None = None
     has_kafka_rules: bool = False
 
@@ -145,8 +172,6 @@ def parse_write_options(options: Mapping[str, str], *, is_stream: bool = False) 
     codec = given.get("compression", "none").lower()
     if codec not in _CODECS:
         raise InvalidOptionError(f"compression must be one of {', '.join(_CODECS)}, not {codec!r}")
-    if given.get("valueFormat", "json").lower() != "json":
-        raise InvalidOptionError(f"valueFormat must be json, not {given['valueFormat']!r}")
     return WriteOptions(
         bootstrap=bootstrap,
         client_properties=properties,
@@ -160,9 +185,23 @@ def parse_write_options(options: Mapping[str, str], *, is_stream: bool = False) 
         trusts_replay=_flag(given, "txnTrustReplay"),
         is_consecutive=_flag(given, "txnConsecutive"),
         is_typed="valueFormat" in given or "keyColumn" in given,
+        avro=_avro_options(given),
         key_column=given.get("keyColumn"),
         has_kafka_rules=has_kafka_rules,
     )
+
+
+def _avro_options(given: Mapping[str, str]) -> AvroOptions | None:
+    value_format, registry = given.get("valueFormat", "json").lower(), registry_url(given)
+    if value_format not in {"json", "avro"}:
+        raise InvalidOptionError(f"valueFormat must be json or avro, not {given['valueFormat']!r}")
+    if value_format == "json":
+        if registry is not None or "avroSchema" in given:
+            raise InvalidOptionError(f"{REGISTRY_OPTION} and avroSchema need valueFormat=avro")
+        return None
+    if registry is None:
+        raise InvalidOptionError(f"valueFormat=avro needs {REGISTRY_OPTION}, or the argument registry")
+    return AvroOptions(registry, given.get("avroSchema"))
 
 
 def column_name(name: str, options: WriteOptions) -> str:

@@ -1,0 +1,70 @@
+"""Decodes JSON values, or the rows of change events in JSON, and explains those that do not fit."""
+
+from collections.abc import Sequence
+from typing import NamedTuple
+
+import pyarrow as pa
+import pyarrow.compute as pc
+
+from exactlog.pipeline.typed.advice import advise_cell, shortened
+from exactlog.pipeline.typed.cells import dump
+from exactlog.pipeline.typed.debezium import Change, ChangeReader, operation_of
+from exactlog.pipeline.typed.decode import ValueDecoder
+from exactlog.pipeline.typed.json_objects import load_object
+from exactlog.pipeline.typed.value_conventions import ValueFormat
+
+
+class Rows(NamedTuple):
+    """The columns of some values, and masks of the corrupt ones and of those that delete a row."""
+
+    columns: Sequence[pa.Array]
+    is_corrupt: pa.Array
+    is_deleted: pa.Array
+
+
+class JsonRows:
+    """Decodes JSON into the fields of a schema. Raises `ValueSchemaError` for an unsupported type."""
+
+    def __init__(self, schema: pa.Schema, value_format: ValueFormat, *, is_inferred: bool) -> None:
+        self._format = value_format
+        self._values = ValueDecoder(schema, value_format, is_exact=is_inferred)
+        self._changes = None if value_format.unwrap is None else ChangeReader(None if is_inferred else schema)
+
+    def rows(self, values: pa.Array) -> Rows:
+        """Return one row for each value."""
+        if self._changes is None:
+            return Rows(*self._values.decode(values), values.is_null())
+        changes = [self._changes.read(value) for value in values.to_pylist()]
+        columns, is_corrupt = self._values.decode(rows_of(changes))
+        has_problem = pa.array([change.problem is not None for change in changes], pa.bool_())
+        is_deleted = pa.array([change.is_deleted for change in changes], pa.bool_())
+        return Rows(columns, pc.or_(is_corrupt, has_problem), is_deleted)
+
+    def operation(self, value: bytes) -> str | None:
+        """Return the `op` of a change event, or None for any other value."""
+        return operation_of(value)
+
+    def explain(self, value: bytes) -> str:
+        """Show a corrupt value, say why it does not fit, and name the option that may help."""
+        change = Change(value) if self._changes is None else self._changes.read(value)
+        shown = shortened((change.row or value).decode(errors="backslashreplace"))
+        found = load_object(change.row or b"")
+        if change.problem is not None or found is None:
+            return f"{shown} ({shortened(change.problem or 'it is not one JSON object in UTF-8')})"
+        for field in self._values.misfits(found):
+            cell = found[field.name]
+            reason = shortened(f"field {field.name} has {dump(cell)}, which does not fit {_type_name(field.type)}")
+            is_time = pa.types.is_timestamp(field.type)
+            advice = advise_cell(cell, self._format, is_time=is_time) if isinstance(cell, str) else None
+            return f"{shown} ({reason}{f'; {advice}' if advice else ''})"
+        return shown
+
+
+def rows_of(changes: list[Change]) -> pa.Array:
+    return pa.array([change.row for change in changes], pa.binary())
+
+
+def _type_name(data_type: pa.DataType) -> str:
+    from pyspark.sql.pandas.types import from_arrow_type  # noqa: PLC0415  optional dependency
+
+    return str(from_arrow_type(data_type, prefer_timestamp_ntz=True).simpleString())

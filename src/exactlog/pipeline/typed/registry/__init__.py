@@ -1,0 +1,1 @@
+"""Keys and values that name a schema of a registry, as columns."""

@@ -1,0 +1,159 @@
+"""The rules by which a raw Avro or Protobuf value becomes a cell of a type. `raw_columns` must agree with them.
+
+A value is read by the writer's type, so a changed decimal scale or time unit cannot change it. The cell gets that
+value, or the conversion raises one of `MISFITS`.
+"""
+
+import struct
+from collections.abc import Callable
+from typing import Any, Final, NamedTuple, NoReturn, TypeAlias
+
+import pyarrow as pa
+
+from exactlog.pipeline.typed.cells import CellRules
+from exactlog.pipeline.typed.json_objects import Number
+from exactlog.pipeline.typed.registry.columns import as_union
+from exactlog.pipeline.typed.value_conventions import EPOCH_UNITS
+from exactlog.schemas.values.json_form import json_text, scalar_text
+from exactlog.schemas.values.value_types import (
+    INTEGER_RANGES,
+    JSON,
+    NUMBERS,
+    Field,
+    ListOf,
+    MapOf,
+    Record,
+    Scalar,
+    ValueType,
+)
+
+Convert: TypeAlias = Callable[[Any], object]
+
+DAYS: Final = range(-719_162, 2_932_897)
+MICROS: Final = range(DAYS.start * 86_400 * 10**6, DAYS.stop * 86_400 * 10**6)
+"""Both cover the years 1 to 9999."""
+TIMESTAMPS: Final = {"timestamp": pa.timestamp("us", "UTC"), "local_timestamp": pa.timestamp("us")}
+
+
+class Member(NamedTuple):
+    """Where a column or a member of a struct comes from.
+
+    Attributes:
+        written: the writer's field, or None if it has none. `convert` then ignores its argument.
+        wanted: the type of the planned column, or None if there is no plan.
+    """
+
+    written: Field | None
+    wanted: ValueType | None
+    convert: Convert
+
+
+class RawCells:
+    """Builds converters. Their `wanted` argument is the planned column, which has the aliases, numbers and defaults."""
+
+    def __init__(self, rules: CellRules) -> None:
+        self.rules = rules
+        self._drops_nanos = not rules.is_exact or rules.format.timestamp_format == "epoch-micros"
+
+    def member(self, record: Record, target: pa.Field, wanted: ValueType | None) -> Member:
+        """Find a column in a writer's record. If it is missing, its cells hold the default or else NULL."""
+        planned = wanted.fields if isinstance(wanted, Record) else ()
+        field = next((each for each in planned if each.name == target.name), None) or Field(target.name, JSON)
+        if (own := record.match(field)) is not None:
+            return Member(own, field.type, self.converter(own.type, target.type, field.type))
+        if field.default is None or field.owners.isdisjoint(record.names):
+            return Member(None, None, lambda _: None)
+        convert, default = self.converter(field.default.type, target.type, field.type), field.default.value
+        return Member(None, None, lambda _: convert(default))
+
+    def converter(self, written: ValueType, target: pa.DataType, wanted: ValueType | None) -> Convert:
+        """Return the function that converts a raw value or None for `pa.array`."""
+        convert = self._of_types(written, target, wanted)
+        return lambda value: None if value is None else convert(value)
+
+    def _of_types(self, written: ValueType, target: pa.DataType, wanted: ValueType | None) -> Convert:
+        is_union = isinstance(written, Record) and written.is_union
+        if is_union or (isinstance(wanted, Record) and wanted.is_union):
+            union, names = as_union(written), target.names if pa.types.is_struct(target) else ()
+            if any(branch.name in names for branch in union.fields):
+                return self._branches(union, target, wanted, is_wrapped=is_union)
+            if is_union:
+                branches = {each.name: self.converter(each.type, target, None) for each in union.fields}
+                return lambda value: next(branches[name](member) for name, member in value.items())
+        item = wanted.item if isinstance(wanted, ListOf | MapOf) else None
+        match written:
+            case Scalar():
+                return self._scalar(written, target)
+            case Record() if pa.types.is_struct(target):
+                members = [(field.name, self.member(written, field, wanted)) for field in target]
+                return lambda value: {name: m.convert(m.written and value.get(m.written.name)) for name, m in members}
+            case ListOf() if pa.types.is_list(target):
+                element = self.converter(written.item, target.value_type, item)
+                return lambda value: [element(each) for each in value]
+            case MapOf() if pa.types.is_map(target):
+                entry = self.converter(written.item, target.item_type, item)
+                return lambda value: [(key, entry(each)) for key, each in dict(value).items()]
+            case _:
+                return (lambda value: json_text(written, value).decode()) if target == pa.string() else _misfit
+
+    def _branches(self, union: Record, target: pa.DataType, wanted: ValueType | None, *, is_wrapped: bool) -> Convert:
+        """Convert a union to a struct of its branches. A branch that the struct lacks is a misfit."""
+        members = {field.name: self.member(union, field, wanted).convert for field in target}
+
+        def convert(value: Any) -> object:  # noqa: ANN401  a raw value
+            ((name, member),) = value.items() if is_wrapped else [(union.fields[0].name, value)]
+            return {name: members.get(name, _misfit)(member)}
+
+        return convert
+
+    def _scalar(self, written: Scalar, target: pa.DataType) -> Convert:
+        kind, stated, by_text = written.kind, self.rules.format, self.rules.converter(target, "")
+        if kind == "string" and target != pa.binary():
+            return by_text
+        if target == pa.string():
+            return bytes.decode if kind == "bytes" else lambda value: scalar_text(written, value)
+        if target == pa.binary():
+            return {"string": str.encode, "bytes": bytes, "uuid": bytes}.get(kind, _misfit)
+        if kind in NUMBERS and _is_number(target):
+            return self._number(written, target, by_text)
+        if (kind, target) == ("boolean", pa.bool_()):
+            return bool
+        if (kind, target) == ("date", pa.date32()):
+            return lambda days: _within(days, DAYS)
+        if TIMESTAMPS.get(kind) == target:
+            return lambda count: self._micros(count * written.unit)
+        is_count = kind in INTEGER_RANGES and stated.timestamp_format in EPOCH_UNITS and pa.types.is_timestamp(target)
+        if (is_count or kind in {"date", *TIMESTAMPS}) and pa.types.is_temporal(target) and not self.rules.is_exact:
+            return lambda value: by_text(scalar_text(written, value))
+        return _misfit
+
+    def _number(self, written: Scalar, target: pa.DataType, by_text: Convert) -> Convert:
+        if written.kind in INTEGER_RANGES and pa.types.is_integer(target):
+            own, limit = INTEGER_RANGES[written.kind], 1 << (target.bit_width - 1)
+            both = range(max(own.start, -limit), min(own.stop, limit))
+            return lambda number: _within(number, both)
+        if (written.kind, target) in {("float", pa.float32()), ("float", pa.float64()), ("double", pa.float64())}:
+            return float
+
+        def convert(value: object) -> object:
+            number = by_text(Number(scalar_text(written, value)))
+            is_rounded = target == pa.float32() and struct.unpack("<f", struct.pack("<f", number)) != (number,)
+            return _misfit(value) if is_rounded and self.rules.is_exact else number
+
+        return convert
+
+    def _micros(self, nanos: int) -> int:
+        micros, rest = divmod(nanos, 1_000)
+        return _misfit(nanos) if rest and not self._drops_nanos else _within(micros, MICROS)
+
+
+def _is_number(data_type: pa.DataType) -> bool:
+    return any(is_kind(data_type) for is_kind in (pa.types.is_integer, pa.types.is_floating, pa.types.is_decimal))
+
+
+def _within(number: int, allowed: range) -> int:
+    return number if number in allowed else _misfit(number)
+
+
+def _misfit(value: object) -> NoReturn:
+    raise ValueError(value)
