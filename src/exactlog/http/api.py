@@ -21,6 +21,7 @@ from exactlog.http.operations.listing import page_of
 from exactlog.http.operations.selection import Cursor, Selection, parse_cursor, print_cursor
 from exactlog.http.operations.transaction_runner import TopicRecord
 from exactlog.http.problems import invalid
+from exactlog.http.record_decoding import decode_records
 from exactlog.http.record_json import json_record, new_record
 from exactlog.http.times import parse_as_of, parse_time
 from exactlog.storage.partition.partition_log import PartitionLog
@@ -198,7 +199,8 @@ async def browse_records(exchange: Exchange, *, topic: str, query: models.Browse
     """Read or search the records of all partitions, newest or oldest first."""
     reading = browsing.browse(exchange.caller, exchange.server.pacer, topic, _start_of(query), limit=query.limit)
     page = await exchange.unless_disconnected(reading)
-    records = [json_record(TopicPartition(topic, partition), each.record, each.batch) for partition, each in page.found]
+    decoded = await decode_records(exchange.caller, [each for _, each in page.found])
+    records = [json_record(TopicPartition(topic, partition), each.record, each.batch, decoded=parts) for (partition, each), parts in zip(page.found, decoded, strict=True)]
     cursor = print_cursor(page.cursor)
     tail_cursor = cursor if not page.remaining and page.cursor.selection.order == "oldest" else None
     return models.TopicRecordPage(
@@ -231,8 +233,8 @@ async def read_records(exchange: Exchange, *, topic: str, partition: int, query:
             page = await exchange.unless_disconnected(_read(exchange, log, query, wait_s))
     else:
         page = await _read(exchange, log, query, 0)
-    records = [json_record(log.topic_partition, each.record, each.batch, each.delta_version) for each in page.found]
     log_id = log_id_of(log, max(page.next_offset, page.end_offset))
+    records = [json_record(log.topic_partition, each.record, each.batch, each.delta_version, decoded=parts) for each, parts in zip(page.found, await decode_records(exchange.caller, page.found), strict=True)]
     return models.RecordPage(records, log_id, page.next_offset, page.version, page.end_offset)
 
 

@@ -10,11 +10,13 @@ from msgspec.structs import replace
 from exactlog.core.log.positions import ReadPosition
 from exactlog.core.model.authorization import Operation, ResourceType
 from exactlog.core.model.errors import ExactlogError, VersionUnknownError
+from exactlog.http.caller import Caller
 from exactlog.http.event_ids import history_of, print_event_id, resume_offset
 from exactlog.http.exchange import Exchange
 from exactlog.http.models import Isolation
 from exactlog.http.operations.reads import Page, check_online, publish, read_page, readable_end
 from exactlog.http.problems import as_problem
+from exactlog.http.record_decoding import decode_records
 from exactlog.http.record_json import json_record
 from exactlog.storage.partition.partition_log import PartitionLog
 
@@ -64,9 +66,9 @@ async def stream(exchange: Exchange, log: PartitionLog, start: ReadPosition, iso
     read = partial(read_page, log, isolation=isolation, limit=_EVENTS_PER_WRITE_MAX, bytes_max=_BYTES_PER_WRITE_MAX)
     page = await read(resume_offset(log, start))  # can still fail with a status
     await send({"type": "http.response.start", "status": 200, "headers": _STREAM_HEADERS})
-    events = _Events(log, start)
+    events = _Events(exchange.caller, log, start)
     # An id without data sets the position to resume from, even if the client reconnects before the first record.
-    content, last = b"id: %b\n\n" % print_event_id(start).encode() + events.encode(page), b""
+    content, last = b"id: %b\n\n" % print_event_id(start).encode() + await events.encode(page), b""
     try:
         while not waits.is_stopping and exchange.scope["method"] != "HEAD":
             await send({"type": "http.response.body", "body": content or b":\n\n", "more_body": True})
@@ -79,7 +81,7 @@ async def stream(exchange: Exchange, log: PartitionLog, start: ReadPosition, iso
                 offset = resume_offset(log, replace(start, offset=offset, epoch=None))
             page = await read(offset)
             _check_may_read(exchange, log)
-            content = events.encode(page)
+            content = await events.encode(page)
     except (ExactlogError, OSError) as error:
         last = b"event: error\ndata: %b\n\n" % msgspec.json.encode(as_problem(error).problem)
     await send({"type": "http.response.body", "body": last})
@@ -93,16 +95,17 @@ def _check_may_read(exchange: Exchange, log: PartitionLog) -> None:
 class _Events:
     """Encodes the pages of one stream."""
 
-    def __init__(self, log: PartitionLog, start: ReadPosition) -> None:
+    def __init__(self, caller: Caller, log: PartitionLog, start: ReadPosition) -> None:
+        self._caller = caller
         self._log = log
         self._position = start
 
-    def encode(self, page: Page) -> bytes:
+    async def encode(self, page: Page) -> bytes:
         history, events = history_of(self._log), []
-        for each in page.found:
+        for each, parts in zip(page.found, await decode_records(self._caller, page.found), strict=True):
             # A restore that loses the marker of a transaction aborts it, so the id also covers that marker.
             stable_end = page.end_offset if each.batch.is_transactional else self._position.stable_end
             self._position = history.advance(self._position, each.record.offset + 1, stable_end=stable_end)
-            data = msgspec.json.encode(json_record(self._log.topic_partition, each.record, each.batch))
+            data = msgspec.json.encode(json_record(self._log.topic_partition, each.record, each.batch, decoded=parts))
             events.append(b"id: %b\ndata: %b\n\n" % (print_event_id(self._position).encode(), data))
         return b"".join(events)

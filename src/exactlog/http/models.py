@@ -210,8 +210,19 @@ Stored = str | Base64 | None
 NextCursor = Annotated[str, Meta(description="Present with `limit`, and null on the last page.")] | UnsetType | None
 
 
+class Decoded(Struct, frozen=True):
+    """A key or value as its schema describes it. If there is an `error`, `json` is null."""
+
+    schema_id: Annotated[int | str, Meta(description="The id, or the GUID if the record names one.")]
+    json: Raw
+    error: str | None
+
+
 class Record(Struct, frozen=True, kw_only=True):
-    """A stored record. `delta_version` is set in reads by version or time."""
+    """A stored record. `delta_version` is set in reads by version or time.
+
+    `decoded_key` and `decoded_value` are present if the content names a schema of the broker's registry.
+    """
 
     topic: str
     partition: int
@@ -227,6 +238,8 @@ class Record(Struct, frozen=True, kw_only=True):
     producer_epoch: int | None
     sequence: int | None
     delta_version: int | None
+    decoded_key: Decoded | UnsetType = UNSET
+    decoded_value: Decoded | UnsetType = UNSET
 
 
 class RecordPage(Struct, frozen=True):

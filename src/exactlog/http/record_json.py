@@ -1,7 +1,7 @@
 """Converts records between their JSON form and their stored form."""
 
 import msgspec
-from msgspec import UNSET
+from msgspec import UNSET, UnsetType
 
 from exactlog.core.model.ids import NO_SEQUENCE, NO_TIMESTAMP, TimestampMs, TopicPartition
 from exactlog.core.model.sequences import add_to_sequence
@@ -9,7 +9,7 @@ from exactlog.core.record.batch_builder import NewRecord
 from exactlog.core.record.batch_format import BatchHeader
 from exactlog.core.record.record_format import Record as StoredRecord
 from exactlog.http.limits import JSON_DEPTH_MAX
-from exactlog.http.models import Base64, Content, Record, RecordInput, Stored
+from exactlog.http.models import Base64, Content, Decoded, Record, RecordInput, Stored
 from exactlog.http.problems import ProblemError, invalid
 
 _AS_SQUARE = bytes.maketrans(b"{}", b"[]")
@@ -28,7 +28,7 @@ def new_record(record: RecordInput) -> NewRecord:
 
 
 def json_record(
-    topic_partition: TopicPartition, record: StoredRecord, batch: BatchHeader, delta_version: int | None = None
+    topic_partition: TopicPartition, record: StoredRecord, batch: BatchHeader, delta_version: int | None = None, *, decoded: tuple[Decoded | UnsetType, Decoded | UnsetType] = (UNSET, UNSET)
 ) -> Record:
     """Convert a stored record to the form that `exactlog consume -o jsonl` prints."""
     has_producer = batch.has_producer_id
@@ -48,6 +48,8 @@ def json_record(
         producer_epoch=batch.producer_epoch if has_producer else None,
         sequence=add_to_sequence(batch.base_sequence, record.offset - batch.base_offset) if has_sequence else None,
         delta_version=delta_version,
+        decoded_key=decoded[0],
+        decoded_value=decoded[1],
     )
 
 

@@ -8,6 +8,7 @@ import msgspec
 from exactlog.core.deltalog.timestamps import TIMESTAMP_MS_MAX, format_timestamp
 from exactlog.core.model.ids import TimestampMs
 from exactlog.http.limits import JSON_DEPTH_MAX, MIB
+from exactlog.http.models import Decoded
 from exactlog.http.record_json import is_too_deep
 
 MISSING: Final = "\N{EN DASH}"
@@ -82,6 +83,11 @@ def content(value: bytes | str) -> str:
         start = stored[: _SHOWN_BYTES_MAX // 3]
         text = f"0x{start.hex()}"
     return text if len(start) == len(stored) else f"{text}\N{HORIZONTAL ELLIPSIS} ({size(len(stored))})"
+
+
+def readable(stored: bytes | None, decoded: Decoded | msgspec.UnsetType) -> bytes | None:
+    """Return the JSON of a key or value that was decoded, and otherwise its stored bytes."""
+    return stored if decoded is msgspec.UNSET or decoded.error else bytes(decoded.json)
 
 
 def whole(stored: bytes | None) -> Whole | None:

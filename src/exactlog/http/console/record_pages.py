@@ -22,6 +22,7 @@ from exactlog.http.operations import appends, browsing, reads, topics, versions
 from exactlog.http.operations.log_scan import ALL_STATES, DATA_STATES, Found
 from exactlog.http.operations.selection import Selection, parse_cursor, print_cursor
 from exactlog.http.problems import invalid
+from exactlog.http.record_decoding import DecodedParts, decode_records
 from exactlog.http.times import parse_typed_time
 
 _PAGE_BYTES_MAX: Final = 16 * MIB  # of the records that are read; a page shows only the start of each
@@ -107,6 +108,7 @@ async def _records(exchange: Exchange) -> Response:
         previous_cursor=previous and print_cursor(previous),
         next_cursor=following and print_cursor(following),
         log=log,
+        decoded=await _decoded(caller, page.found),
         owners=await _owners(caller, (each for _, each in page.found)),
         may_write=not topics.is_internal(caller, topic) and caller.allows(Operation.WRITE, ResourceType.TOPIC, name),
     )
@@ -145,8 +147,15 @@ async def _records_as_of(exchange: Exchange, name: str, query: _BrowserQuery, ve
         query=query,
         partition=partition,
         found=[(partition, each) for each in found],
+        decoded=await _decoded(caller, [(partition, each) for each in found]),
         older=found[-1].record.offset - 1 if has_older else None,
     )
+
+
+async def _decoded(caller: Caller, found: Sequence[tuple[int, Found]]) -> dict[tuple[int, int], DecodedParts]:
+    """Return the decoded keys and values of a page, by partition and offset."""
+    decoded = await decode_records(caller, [each for _, each in found])
+    return {(partition, each.record.offset): parts for (partition, each), parts in zip(found, decoded, strict=True)}
 
 
 async def _owners(caller: Caller, found: Iterable[Found]) -> dict[int, str]:
@@ -173,9 +182,11 @@ async def _record(exchange: Exchange) -> Response:
     caller, name, query = exchange.caller, topic_name(exchange), exchange.query(_RecordQuery)
     found = await _find(caller, name, query)
     record, headers = found.record, found.record.headers[:_HEADERS_SHOWN_MAX]
+    (decoded,) = await decode_records(caller, [found])
 
     def format_all() -> tuple[formats.Whole | None, formats.Whole | None, list[tuple[str, formats.Whole | None]]]:
-        return formats.whole(record.key), formats.whole(record.value), [(n, formats.whole(v)) for n, v in headers]
+        key, value = formats.readable(record.key, decoded.key), formats.readable(record.value, decoded.value)
+        return formats.whole(key), formats.whole(value), [(n, formats.whole(v)) for n, v in headers]
 
     key, value, shown_headers = await asyncio.to_thread(format_all)
     return render(
@@ -184,6 +195,7 @@ async def _record(exchange: Exchange) -> Response:
         topic=caller.topic(name, Operation.READ),
         query=query,
         found=found,
+        decoded=decoded,
         key=key,
         value=value,
         headers=shown_headers,

@@ -44,6 +44,7 @@ _TEMPORAL: Final[Mapping[str, tuple[Kind, int]]] = {
     "io.debezium.time.MicroTimestamp": ("local_timestamp", 10**3),
     "io.debezium.time.NanoTimestamp": ("local_timestamp", 1),
 }
+_EMPTY_MAX: Final = 100
 _SCALE_MAX: Final = 1_000
 _MALFORMED: Final = (ValueError, TypeError, LookupError, AttributeError, RecursionError)
 _TOO_DEEP: Final = {"type": "fixed", "size": 2**31 - 1}  # No value has this many bytes left.
@@ -67,6 +68,7 @@ class AvroSchema:
         self._open: set[Record] = set()
         self._encodings: dict[Record, list[object]] = {}
         self._printed: dict[tuple[Record, int], str] = {}
+        self._empty_counts: dict[Record, int] = {}
         self._name_count = 0
         try:
             for each in imports:
@@ -91,7 +93,7 @@ class AvroSchema:
         if attributes and kind in {"array", "map"}:
             member = "items" if kind == "array" else "values"
             item, has_nulls, encoding = self._parse(node[member], namespace)
-            if kind == "array" and self._is_empty(encoding):  # A few bytes could claim any number of such items.
+            if kind == "array" and self._empty_count(encoding):  # A few bytes could claim any number of such items.
                 raise UnsupportedSchemaError("the Avro schema has an array of nulls or of empty records")
             return (ListOf if kind == "array" else MapOf)(item, has_nulls), False, {"type": kind, member: encoding}
         if attributes and kind in {"record", "error", "enum", "fixed"}:
@@ -128,6 +130,10 @@ class AvroSchema:
                 encodings.append(encoding)
             if len({field.name for field in record.fields}) < len(record.fields):
                 raise ValueError(f"record {name} has two fields with one name")
+            counts = list(map(self._empty_count, encodings))
+            if sum(counts) > _EMPTY_MAX:
+                raise UnsupportedSchemaError(f"Avro record {name} has more than {_EMPTY_MAX} fields that take no bytes")
+            self._empty_counts[record] = 1 + sum(counts) if all(counts) else 0
             self._open.remove(record)
         return name
 
@@ -151,10 +157,11 @@ class AvroSchema:
             encodings.append(wrapper)
         return union, is_nullable, encodings
 
-    def _is_empty(self, encoding: object) -> bool:
+    def _empty_count(self, encoding: object) -> int:
+        """Return the number of values in a type that takes no bytes, or 0 for any other type."""
         if isinstance(encoding, Record):
-            return encoding not in self._open and all(map(self._is_empty, self._encodings[encoding]))
-        return encoding in ("null", {"type": "fixed", "size": 0})
+            return self._empty_counts.get(encoding, 0)
+        return int(encoding in ("null", {"type": "fixed", "size": 0}))
 
     def _print(self, encoding: object, depth: int) -> object:
         """Name the records and fixed types. A recursive record gets one definition for each depth."""

@@ -31,7 +31,7 @@ def json_text(value_type: ValueType, value: object) -> bytes:
     return _encode(_json_form(value_type, value))
 
 
-def scalar_text(scalar: Scalar, value: Any) -> str:  # noqa: ANN401  the kind determines the type
+def scalar_text(scalar: Scalar, value: Any) -> str:  # noqa: ANN401, C901  one case for each kind
     """Return a raw value as text, without quotes. Raises one of `BAD_VALUE`."""
     match scalar.kind:
         case "string":

@@ -155,8 +155,8 @@ def _merge_records(newer: Record, older: Record) -> Record:
     matches = {field.name: older.match(field) for field in newer.fields}
     fields = [replace(f, type=_merge(f.type, old.type)) if (old := matches[f.name]) else f for f in newer.fields]
     matched = {old.name for old in matches.values() if old is not None}
-    for old in (old for old in older.fields if old.name not in matched):
-        fields.append(replace(old, name=f"{old.name}_{old.number}") if old.name in matches else old)
+    added = (old for old in older.fields if old.name not in matched)
+    fields += (replace(old, name=f"{old.name}_{old.number}") if old.name in matches else old for old in added)
     return replace(newer, names=newer.names | older.names, fields=fields)
 
 
