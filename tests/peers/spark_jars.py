@@ -36,6 +36,13 @@ def spark_jars() -> list[Path]:
     return sorted(jars.glob("*.jar"))
 
 
+def spark_avro_jar() -> Path:
+    """Return the jar of Spark's `from_avro`, against which tests compare. It raises as `spark_jars` does."""
+    pom = _POM.with_name("spark_avro_pom.xml")
+    (jar,) = jars_of_pom("spark-avro", pom, "-DincludeArtifactIds=spark-avro_2.13").glob("*.jar")
+    return jar
+
+
 def main() -> int:
     """Download the jars and print their paths."""
     try:
