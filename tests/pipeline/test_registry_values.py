@@ -3,7 +3,6 @@
 import json
 import random
 import runpy
-import threading
 from datetime import UTC, datetime
 from decimal import Decimal
 from uuid import uuid4
@@ -30,7 +29,6 @@ from tests.pipeline.test_spark_page import pieces, program
 from tests.registry.support import Api, produce
 from tests.support.export_targets import KINDS, Delta
 from tests.support.generated_schemas import avro, avro_record, decimal_type, record
-from tests.support.waiting import wait_until
 
 pytestmark = pytest.mark.peer
 
@@ -64,7 +62,9 @@ def options_of(broker, **more):
 
 
 def typed(spark, broker, topic, **more):
-    return spark.read.format("exactlog").options(**options_of(broker, topics=topic, valueSchema="registry", **more)).load()
+    return (
+        spark.read.format("exactlog").options(**options_of(broker, topics=topic, valueSchema="registry", **more)).load()
+    )
 
 
 def cells(rows, *names):
@@ -129,7 +129,9 @@ def test_export_gains_fields_and_keeps_values_through_a_schema_change(spark, bro
     report = target.run(spark, schema="registry", **arguments)
 
     is_widened = name != "parquet"
-    rows = target.rows() if is_widened else spark.read.option("mergeSchema", "true").parquet(str(target.address)).toArrow()
+    rows = (
+        target.rows() if is_widened else spark.read.option("mergeSchema", "true").parquet(str(target.address)).toArrow()
+    )
     assert cells(rows, "id", "price", "unit") == [
         (1, Decimal("1234567.89"), None),
         (2, Decimal("0.10"), "kg"),

@@ -30,7 +30,9 @@ class Schemas:
         """Register an Avro schema, a `FileDescriptorProto` or a `Schema`, and return its id."""
         if isinstance(schema, FileDescriptorProto):
             schema = Schema(b64encode(schema.SerializeToString()).decode(), "PROTOBUF")
-        self.sources[len(self.sources) + 1] = Source(schema if isinstance(schema, Schema) else Schema(json.dumps(schema)))
+        self.sources[len(self.sources) + 1] = Source(
+            schema if isinstance(schema, Schema) else Schema(json.dumps(schema))
+        )
         return len(self.sources)
 
     def find(self, key):
@@ -40,7 +42,11 @@ class Schemas:
 def record(name="Order", /, **fields):
     """Return an Avro record. A field is a type, or a type and its other attributes."""
     pairs = {key: each if isinstance(each, tuple) else (each, {}) for key, each in fields.items()}
-    return {"type": "record", "name": name, "fields": [{"name": n, "type": t, **more} for n, (t, more) in pairs.items()]}
+    return {
+        "type": "record",
+        "name": name,
+        "fields": [{"name": n, "type": t, **more} for n, (t, more) in pairs.items()],
+    }
 
 
 def decimal_type(precision, scale):
@@ -77,7 +83,9 @@ def instant(dice, step=1):
 def avro_record(dice, names=None, depth=0):
     """Return a record and a function that draws its values, which are also their cells."""
     names = names or count()
-    members = {f"f{index}": _avro_type(dice, names, depth + 1) for index in range(dice.randint(1, 8 // (depth + 1) + 1))}
+    members = {
+        f"f{index}": _avro_type(dice, names, depth + 1) for index in range(dice.randint(1, 8 // (depth + 1) + 1))
+    }
     schema = record(f"R{next(names)}", **{name: each for name, (each, _) in members.items()})
     return schema, lambda: {name: draw() for name, (_, draw) in members.items()}
 
@@ -91,7 +99,9 @@ def _avro_type(dice, names, depth):
         if shape < 0.2:
             return {"type": "array", "items": item}, lambda: [draw() for _ in range(dice.randrange(3))]
         if shape < 0.27:
-            return {"type": "map", "values": item}, lambda: {key: draw() for key in dice.sample(TEXTS, dice.randrange(3))}
+            return {"type": "map", "values": item}, lambda: {
+                key: draw() for key in dice.sample(TEXTS, dice.randrange(3))
+            }
         if not isinstance(item, list):
             return dice.choice([["null", item], [item, "null"]]), lambda: draw() if dice.random() < 0.7 else None
         return item, draw

@@ -200,7 +200,10 @@ async def browse_records(exchange: Exchange, *, topic: str, query: models.Browse
     reading = browsing.browse(exchange.caller, exchange.server.pacer, topic, _start_of(query), limit=query.limit)
     page = await exchange.unless_disconnected(reading)
     decoded = await decode_records(exchange.caller, [each for _, each in page.found])
-    records = [json_record(TopicPartition(topic, partition), each.record, each.batch, decoded=parts) for (partition, each), parts in zip(page.found, decoded, strict=True)]
+    records = [
+        json_record(TopicPartition(topic, partition), each.record, each.batch, decoded=parts)
+        for (partition, each), parts in zip(page.found, decoded, strict=True)
+    ]
     cursor = print_cursor(page.cursor)
     tail_cursor = cursor if not page.remaining and page.cursor.selection.order == "oldest" else None
     return models.TopicRecordPage(
@@ -234,7 +237,10 @@ async def read_records(exchange: Exchange, *, topic: str, partition: int, query:
     else:
         page = await _read(exchange, log, query, 0)
     log_id = log_id_of(log, max(page.next_offset, page.end_offset))
-    records = [json_record(log.topic_partition, each.record, each.batch, each.delta_version, decoded=parts) for each, parts in zip(page.found, await decode_records(exchange.caller, page.found), strict=True)]
+    records = [
+        json_record(log.topic_partition, each.record, each.batch, each.delta_version, decoded=parts)
+        for each, parts in zip(page.found, await decode_records(exchange.caller, page.found), strict=True)
+    ]
     return models.RecordPage(records, log_id, page.next_offset, page.version, page.end_offset)
 
 

@@ -28,7 +28,12 @@ def new_record(record: RecordInput) -> NewRecord:
 
 
 def json_record(
-    topic_partition: TopicPartition, record: StoredRecord, batch: BatchHeader, delta_version: int | None = None, *, decoded: tuple[Decoded | UnsetType, Decoded | UnsetType] = (UNSET, UNSET)
+    topic_partition: TopicPartition,
+    record: StoredRecord,
+    batch: BatchHeader,
+    delta_version: int | None = None,
+    *,
+    decoded: tuple[Decoded | UnsetType, Decoded | UnsetType] = (UNSET, UNSET),
 ) -> Record:
     """Convert a stored record to the form that `exactlog consume -o jsonl` prints."""
     has_producer = batch.has_producer_id

@@ -106,7 +106,15 @@ def _environment() -> Environment:
         trim_blocks=True,
         lstrip_blocks=True,
     )
-    filters = (formats.number, formats.short_number, formats.size, formats.duration, formats.time, formats.content, formats.readable)
+    filters = (
+        formats.number,
+        formats.short_number,
+        formats.size,
+        formats.duration,
+        formats.time,
+        formats.content,
+        formats.readable,
+    )
     environment.filters.update({function.__name__: function for function in filters})
     environment.globals.update(version=__version__, missing=formats.MISSING, charts=charts)
     return environment

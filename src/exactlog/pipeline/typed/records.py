@@ -65,7 +65,7 @@ class RecordDecoder:
         """Show a corrupt JSON value, say why it does not fit, and name the option that may help."""
         return self._json.explain(value)
 
-    def explain_first(self, corrupt: pa.Array, headers: pa.Array | None) -> str:
+    def explain_first(self, corrupt: pa.Array, headers: pa.Array) -> str:
         """Explain the first value in a column `_corrupt_record`, which must have one."""
         index = pc.index(corrupt.is_valid(), True).as_py()
         value = corrupt[index].as_py()

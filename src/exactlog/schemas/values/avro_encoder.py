@@ -75,6 +75,8 @@ def _raw(value_type: ValueType, given: object, path: str, *, is_nullable: bool) 
         case Scalar() as scalar, str() | int() | Decimal():
             with suppress(TypeError, *BAD_VALUE):
                 return _scalar(scalar, given)
+        case _:
+            pass
     shown = json.dumps(given, default=str, ensure_ascii=False) if not isinstance(given, Decimal) else str(given)
     where = f"field {path} has" if path else "it is"
     raise EncodeError(f"{where} {shown[:_SHOWN_LENGTH_MAX]}, which does not fit {_described(value_type)}")

@@ -77,7 +77,8 @@ class _Types:
 
     def _target(self, reference: str, document: Any) -> tuple[object, object]:  # noqa: ANN401  JSON
         name, _, pointer = reference.partition("#")
-        node = document = self._documents.get(name) if name else document
+        document = self._documents.get(name) if name else document
+        node: Any = document
         try:
             for step in (unquote(each).replace("~1", "/").replace("~0", "~") for each in pointer.split("/")[1:]):
                 node = node[int(step) if isinstance(node, list) else step]

@@ -165,7 +165,9 @@ def test_defaults_aliases_and_removed_fields(either_path):
 
 def test_long_without_a_unit_is_not_read_as_a_time(either_path):
     topic = Topic(record(at="long"), record(at=logical("timestamp-millis")))
-    assert topic.rows(topic.avro(1, {"at": 1_700_000_000}), topic.avro(2, {"at": 2**62})) == [{"at": None, BAD: True}] * 2
+    assert (
+        topic.rows(topic.avro(1, {"at": 1_700_000_000}), topic.avro(2, {"at": 2**62})) == [{"at": None, BAD: True}] * 2
+    )
 
 
 @pytest.mark.parametrize(("stated", "micros"), [({}, None), ({"timestamp_format": "epoch-micros"}, 1)])
@@ -179,12 +181,19 @@ def test_union_has_a_field_for_each_branch_of_every_version():
     topic = Topic(record(u="string"), record(u=["null", "string", "long", record("Point", x="int")]))
     rows = topic.rows(topic.avro(1, {"u": "a"}), *(topic.avro(2, {"u": u}) for u in (5, {"x": 1}, None)))
     empty = {"string": None, "long": None, "Point": None}
-    assert [row["u"] for row in rows] == [empty | {"string": "a"}, empty | {"long": 5}, empty | {"Point": {"x": 1}}, None]
+    assert [row["u"] for row in rows] == [
+        empty | {"string": "a"},
+        empty | {"long": 5},
+        empty | {"Point": {"x": 1}},
+        None,
+    ]
 
 
 def test_recursive_type_is_json_and_a_deep_value_is_corrupt():
     topic = Topic(record("Node", n="int", next=["null", "Node"]))
-    rows = topic.rows(topic.avro(1, {"n": 1, "next": {"n": 2, "next": None}}), id_prefix(1) + b"\2\2" * 200_000 + b"\2\0")
+    rows = topic.rows(
+        topic.avro(1, {"n": 1, "next": {"n": 2, "next": None}}), id_prefix(1) + b"\2\2" * 200_000 + b"\2\0"
+    )
     assert rows == [{"n": 1, "next": '{"n":2,"next":null}'}, {"n": None, "next": None, BAD: True}]
 
 
@@ -228,7 +237,9 @@ def test_protobuf_fields_match_by_number(either_path):
 
     def file(**numbers):
         fields = [{"name": name, "number": at, "type": "TYPE_STRING"} for name, at in numbers.items()]
-        return FileDescriptorProto(name="a.proto", package="p", syntax="proto3", message_type=[{"name": "M", "field": fields}])
+        return FileDescriptorProto(
+            name="a.proto", package="p", syntax="proto3", message_type=[{"name": "M", "field": fields}]
+        )
 
     old = file(first=1, last=2)
     topic, prefix = Topic(old, file(last=1, family=2, added=3)), id_prefix(1) + b"\0"

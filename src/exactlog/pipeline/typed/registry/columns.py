@@ -143,8 +143,10 @@ def _merge(newer: ValueType, older: ValueType) -> ValueType:
     match newer, older:
         case Record() as new, Record() as old:
             return _merge_records(new, old)
-        case (ListOf(item), ListOf(other)) | (MapOf(item), MapOf(other)):
-            return replace(newer, item=_merge(item, other))  # type: ignore[call-arg]
+        case ListOf(item), ListOf(other):
+            return ListOf(_merge(item, other))
+        case MapOf(item), MapOf(other):
+            return MapOf(_merge(item, other))
         case Scalar() as first, Scalar() as second if {first.kind, second.kind} <= NUMBERS:
             return _wider(first, second)
         case _:

@@ -200,7 +200,7 @@ class _BinaryDecoder:
         if raw.problem is not None or raw.row is None:
             return f"{shown} ({raw.problem})"
         for field, (written, _, convert) in zip(self._schema, self._members, strict=True):
-            if convert_cells(convert, [written and raw.row.get(written.name)])[1][0]:
+            if convert_cells(convert, [raw.row.get(written.name) if written else None])[1][0]:
                 has_nanos = written is not None and isinstance(written.type, Scalar) and written.type.unit == 1
                 advice = "; to drop digits below a microsecond, pass --timestamp-format epoch-micros" * has_nanos
                 return f"{shown} (field {field.name} does not fit its column{advice})"
@@ -230,8 +230,8 @@ class _BinaryDecoder:
         has_row = np.array([raw.row is not None for raw in raws], np.bool_)
         columns = []
         for field, (written, _, convert) in zip(self._schema, self._members, strict=True):
-            name = written and written.name
-            cells, is_misfit = convert_cells(convert, [row.get(name) for row in rows])  # type: ignore[arg-type]
+            name = "" if written is None else written.name
+            cells, is_misfit = convert_cells(convert, [row.get(name) for row in rows])
             columns.append(pa.array(cells, field.type))
             is_corrupt[has_row] |= is_misfit
         if len(rows) < len(raws):

@@ -43,7 +43,7 @@ def fast_path(writer: Writer) -> FastPath | None:
 
 
 def _avro_path(writer: AvroWriter) -> FastPath | None:
-    import pyruhvro  # noqa: PLC0415  optional dependency
+    import pyruhvro  # type: ignore[import-untyped]  # noqa: PLC0415  optional dependency
 
     plain = writer.schema.plain
     if not isinstance(writer.type, Record) or not isinstance(plain, dict):

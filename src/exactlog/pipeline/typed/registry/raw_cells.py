@@ -33,6 +33,7 @@ DAYS: Final = range(-719_162, 2_932_897)
 MICROS: Final = range(DAYS.start * 86_400 * 10**6, DAYS.stop * 86_400 * 10**6)
 """Both cover the years 1 to 9999."""
 TIMESTAMPS: Final = {"timestamp": pa.timestamp("us", "UTC"), "local_timestamp": pa.timestamp("us")}
+_AS_BYTES: Final[dict[str, Convert]] = {"string": str.encode, "bytes": bytes, "uuid": bytes}
 
 
 class Member(NamedTuple):
@@ -113,7 +114,7 @@ class RawCells:
         if target == pa.string():
             return bytes.decode if kind == "bytes" else lambda value: scalar_text(written, value)
         if target == pa.binary():
-            return {"string": str.encode, "bytes": bytes, "uuid": bytes}.get(kind, _misfit)
+            return _AS_BYTES.get(kind, _misfit)
         if kind in NUMBERS and _is_number(target):
             return self._number(written, target, by_text)
         if (kind, target) == ("boolean", pa.bool_()):

@@ -33,7 +33,7 @@ def _convert(
 ) -> pa.Array:
     match written:
         case _ if isinstance(wanted, Record) and wanted.is_union:
-            pass
+            raise ValueError(target)
         case Record() if pa.types.is_struct(target):
             members = [convert_member(cells, column, cells.member(written, f, wanted), f.type) for f in target]
             return pa.StructArray.from_arrays(members, fields=list(target), mask=column.is_null())
@@ -45,7 +45,8 @@ def _convert(
             return column
         case Scalar():
             return _scalars(column, written, target)
-    raise ValueError(target)
+        case _:
+            raise ValueError(target)
 
 
 def _scalars(column: pa.Array, written: Scalar, target: pa.DataType) -> pa.Array:
