@@ -1,8 +1,8 @@
 """Benchmark the Spark data source against Spark's own sources: rows per second, micro-batch latency and memory.
 
 It uses one session, one broker and a topic with two partitions. Each read is repeated after one warm-up run. --markdown
-writes the results to bench/RESULTS.md. --typed runs the section on typed reads instead, in under four minutes, and
---export the one on typed exports, in under two.
+writes the results to bench/RESULTS.md. --typed runs the section on typed reads instead, in under four minutes,
+--export the one on typed exports, in under two, and --registry the one on Avro and Protobuf, in under two.
 """
 
 import argparse
@@ -19,10 +19,11 @@ from pathlib import Path
 from typing import TYPE_CHECKING, Final
 
 from bench.pipeline_export import DELTA_CONFIG, measure_export
-from bench.pipeline_typed import measure_typed
+from bench.pipeline_typed import measure_registry, measure_typed
 from bench.quantiles import last_quantile
 from bench.report import Table, cell, describe_machine, put_table
 from bench.run import PAGE
+from demo.ports import reserve_ports
 from demo.served_broker import ServedBroker
 from exactlog.pipeline import session, write_exactly_once
 from tests.peers import PROJECT, PeerMissingError
@@ -57,12 +58,14 @@ def main() -> int:
     section.add_argument(
         "--export", action="store_true", help="compare a typed export with from_json and Delta's writer"
     )
+    section.add_argument("--registry", action="store_true", help="compare typed reads of Avro and Protobuf with JSON")
     parser.add_argument("--markdown", action="store_true", help=f"write the table into {PAGE.relative_to(PROJECT)}")
     arguments = parser.parse_args()
     jars = sorted((PROJECT / ".cache" / "spark-jars").glob("*.jar"))
     arguments.records = arguments.records or (TYPED_RECORDS if arguments.typed else RECORDS)
     try:
-        loadgen = None if arguments.typed or arguments.export else build_go_program(PROJECT / "bench" / "loadgen")
+        is_section = arguments.typed or arguments.export or arguments.registry
+        loadgen = None if is_section else build_go_program(PROJECT / "bench" / "loadgen")
     except PeerMissingError as missing:
         print(f"bench: {missing}", file=sys.stderr)
         return 1
@@ -79,19 +82,24 @@ def main() -> int:
     table = markdown(measured)
     print(table)
     if arguments.markdown:
-        name = (
-            Table.PIPELINE_TYPED if arguments.typed else Table.PIPELINE_EXPORT if arguments.export else Table.PIPELINE
-        )
+        sections = {"typed": Table.PIPELINE_TYPED, "export": Table.PIPELINE_EXPORT, "registry": Table.PIPELINE_REGISTRY}
+        name = next((each for flag, each in sections.items() if getattr(arguments, flag)), Table.PIPELINE)
         put_table(PAGE, table, table=name, machine=machine, repetitions=arguments.repeat)
     return 0
 
 
 def measure_typed_section(folder: Path, jars: list[Path], arguments: argparse.Namespace) -> Rows:
     config = FULL_JIT | (DELTA_CONFIG if arguments.export else {})
+    options, (port,) = ["--flush-mode", "none"], reserve_ports(1)
+    if arguments.registry:
+        options += ["--http-port", str(port), "--set", "schema.registry.enable=true"]
     with (
-        ServedBroker(folder / "data", log=folder / "broker.log", options=["--flush-mode", "none"]) as broker,
+        ServedBroker(folder / "data", log=folder / "broker.log", options=options) as broker,
         session(f"local[{os.cpu_count()}]", app_name="bench", config=config, jars=jars) as spark,
     ):
+        if arguments.registry:
+            url = f"http://127.0.0.1:{port}"
+            return measure_registry(spark, broker, url, records=arguments.records, repeat=arguments.repeat)
         if arguments.export:
             return measure_export(spark, broker, records=arguments.records, repeat=arguments.repeat, folder=folder)
         return measure_typed(spark, broker, records=arguments.records, repeat=arguments.repeat)

@@ -2,14 +2,18 @@
 
 Both read the flights from one broker with the same options. The query uses all 19 fields, and neither side prunes the
 log's columns by hand. The runs alternate, after a warm-up of each.
+
+The registry section runs the same query on the same flights as JSON, Avro and Protobuf, all through `valueSchema`.
 """
 
+import json
 import os
 import re
 import statistics
 import subprocess
 import time
-from collections.abc import Sequence
+from base64 import b64encode
+from collections.abc import Callable, Sequence
 from contextlib import suppress
 from itertools import cycle, islice
 from pathlib import Path
@@ -17,13 +21,17 @@ from typing import TYPE_CHECKING, Final
 
 import msgspec
 import pyarrow as pa
+from google.protobuf import descriptor_pb2, descriptor_pool, message_factory
 from pyspark.sql import functions as sf
 
 from demo.exchange import create_topic
 from demo.flight_table import TEXT_COLUMNS, Flight, fetch_archive, read_flights
 from demo.served_broker import ServedBroker
+from exactlog.client.registry import RegistryClient
+from exactlog.core.schemas.framing import id_prefix
 from exactlog.pipeline.connection import Connection
 from exactlog.pipeline.jobs.load import load_records
+from exactlog.schemas.values.registration import register
 from tests.peers import PROJECT
 
 if TYPE_CHECKING:
@@ -64,6 +72,54 @@ def measure_typed(spark: "SparkSession", broker: ServedBroker, *, records: int, 
     }
 
 
+def measure_registry(
+    spark: "SparkSession", broker: ServedBroker, url: str, *, records: int, repeat: int
+) -> dict[str, list[float]]:
+    """Measure typed reads of `records` rows in each format."""
+    flights = read_flights(fetch_archive(PROJECT / ".cache" / "nycflights13"), count=min(records, _DISTINCT_FLIGHTS))
+    fields, client = list(msgspec.json.decode(flights[0].value)), RegistryClient(url)
+    encoders = {"JSON": bytes, "Avro": _avro_encoder(client, fields), "Protobuf": _protobuf_encoder(client, fields)}
+    seconds: dict[str, list[float]] = {name: [] for name in encoders}
+    for name, encode in encoders.items():
+        _fill(broker, name, flights, records, encode)
+    for _ in range(repeat + 1):
+        results = set()
+        for name, times in seconds.items():
+            taken, sums = _time_query(spark, "exactlog", broker.address, name, fields, None if name == "JSON" else url)
+            times.append(taken)
+            results.add(sums)
+        if [sums[0] for sums in results] != [records]:
+            raise RuntimeError(f"the formats disagree on {records:,} records: {results}")
+    medians = {name: statistics.median(times[1:]) for name, times in seconds.items()}
+    rates = {f"typed read of {name}, rows/s": [records / each for each in times[1:]] for name, times in seconds.items()}
+    return rates | {
+        f"{name}, percent of JSON (aim: at least 200)": [100 * medians["JSON"] / medians[name]]
+        for name in ("Avro", "Protobuf")
+    }
+
+
+def _avro_encoder(client: RegistryClient, fields: Sequence[str]) -> Callable[[bytes], bytes]:
+    members = [{"name": name, "type": ["null", "string" if name in TEXT_COLUMNS else "int"]} for name in fields]
+    schema = json.dumps({"type": "record", "name": "Flight", "fields": members})
+    return register(client, "Avro-value", schema).encoder().encode
+
+
+def _protobuf_encoder(client: RegistryClient, fields: Sequence[str]) -> Callable[[bytes], bytes]:
+    file = descriptor_pb2.FileDescriptorProto(name="flight.proto", syntax="proto3")
+    message = file.message_type.add(name="Flight")
+    for index, name in enumerate(fields):
+        kind = "TYPE_STRING" if name in TEXT_COLUMNS else "TYPE_SINT32"
+        message.oneof_decl.add(name=f"_{name}")
+        message.field.add(
+            name=name, number=index + 1, type=kind, label="LABEL_OPTIONAL", proto3_optional=True, oneof_index=index
+        )
+    body = {"schemaType": "PROTOBUF", "schema": b64encode(file.SerializeToString()).decode()}
+    prefix = id_prefix(client.request("POST", "/subjects/Protobuf-value/versions", body)["id"]) + b"\0"
+    described = descriptor_pool.DescriptorPool().AddSerializedFile(file.SerializeToString())
+    flight = message_factory.GetMessageClass(described.message_types_by_name["Flight"])
+    return lambda value: prefix + flight(**msgspec.json.decode(value)).SerializeToString()
+
+
 def fill_topics(broker: ServedBroker, records: int) -> list[str]:
     """Write `records` flights to the topic `many` and a tenth of them to `few`. Return the names of their fields."""
     flights = read_flights(fetch_archive(PROJECT / ".cache" / "nycflights13"), count=min(records, _DISTINCT_FLIGHTS))
@@ -76,16 +132,18 @@ def schema_of(fields: Sequence[str]) -> str:
     return ", ".join(f"{name} {'STRING' if name in TEXT_COLUMNS else 'INT'}" for name in fields)
 
 
-def _fill(broker: ServedBroker, topic: str, flights: Sequence[Flight], count: int) -> None:
+def _fill(
+    broker: ServedBroker, topic: str, flights: Sequence[Flight], count: int, encode: Callable[[bytes], bytes] = bytes
+) -> None:
     create_topic(broker, topic, partitions=os.cpu_count() or 1)
-    table = pa.table({"key": [flight.key for flight in flights], "value": [flight.value for flight in flights]})
+    table = pa.table({"key": [flight.key for flight in flights], "value": [encode(flight.value) for flight in flights]})
     copies = islice(cycle([table]), -(-count // len(flights)))
     batches = pa.concat_tables(copies).slice(0, count).to_batches(10_000)
     load_records(batches, connection=Connection(broker.address), topic=topic, name=topic, contents=topic)
 
 
 def _time_query(
-    spark: "SparkSession", source: str, address: str, topic: str, fields: Sequence[str]
+    spark: "SparkSession", source: str, address: str, topic: str, fields: Sequence[str], registry: str | None = None
 ) -> tuple[float, tuple[int, ...]]:
     """Return the seconds from `load` to the result, and the result."""
     schema = schema_of(fields)
@@ -94,6 +152,8 @@ def _time_query(
     reader = spark.read.format(source).options(**options)
     if source == "kafka":
         rows = reader.load().select(sf.from_json(sf.col("value").cast("string"), schema).alias("row")).select("row.*")
+    elif registry is not None:
+        rows = reader.options(valueSchema="registry", **{"schema.registry.url": registry}).load()
     else:
         rows = reader.option("valueSchema", schema).load()
     sums = (f"sum(octet_length({name}))" if name in TEXT_COLUMNS else f"sum({name})" for name in fields)

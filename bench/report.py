@@ -29,6 +29,7 @@ class Table(StrEnum):
     TRANSACTIONS = "make bench-transactions ARGS=--markdown"
     PIPELINE = "make bench-pipeline ARGS=--markdown"
     PIPELINE_EXPORT = "make bench-pipeline ARGS='--export --markdown'"
+    PIPELINE_REGISTRY = "make bench-pipeline ARGS='--registry --markdown'"
     PIPELINE_TYPED = "make bench-pipeline ARGS='--typed --markdown'"
     WAL = "make bench-wal ARGS=--markdown"
     JOURNAL = "make bench-journal ARGS=--markdown"

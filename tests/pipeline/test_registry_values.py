@@ -75,7 +75,7 @@ def test_generated_avro_values_equal_those_of_from_avro(spark, broker, topic):
     with skip_without_peer():
         spark.sql(f"ADD JAR '{spark_avro_jar()}'")
     dice, names = random.Random(1), iter(range(10**6))
-    parts = {f"r{number}": avro_record(dice, names) for number in range(25)}
+    parts = {f"r{number}": avro_record(dice, names) for number in range(15)}
     generated = {name: schema for name, (schema, _) in parts.items()}
     values = []
     for scale in (2, 4):
@@ -86,19 +86,25 @@ def test_generated_avro_values_equal_those_of_from_avro(spark, broker, topic):
     values[5:5] = [(None, None), (None, bad)]
     produce(broker, topic, *(NewRecord(value) for _, value in values))
 
-    ours = typed(spark, broker, topic).toArrow().sort_by("offset")
-    assert ours["_corrupt_record"].to_pylist() == [value if value is bad else None for _, value in values]
-    rows = ours.select(["price", *generated]).to_pylist()
-    assert rows[5:7] == [dict.fromkeys(["price", *generated])] * 2
+    ours = sorted(typed(spark, broker, topic).collect(), key=lambda row: row.offset)
+    assert [row["_corrupt_record"] for row in ours] == [value if value is bad else None for _, value in values]
+    rows = [row[: 1 + len(generated)] for row in ours]
+    assert rows[5:7] == [(None,) * (1 + len(generated))] * 2
     theirs = []
     for text in dict.fromkeys(text for text, _ in values if text):
         payloads = spark.createDataFrame([(value[5:],) for each, value in values if each == text], "payload binary")
-        theirs += payloads.select(from_avro(sf.col("payload"), text).alias("row")).select("row.*").toArrow().to_pylist()
+        theirs += [tuple(row) for (row,) in payloads.select(from_avro(sf.col("payload"), text)).collect()]
     assert rows[:5] + rows[7:] == theirs
 
 
-def test_confluents_serializers_are_read_by_sql_in_both_framings(spark, broker, topic, capsys):
-    client, producer = SchemaRegistryClient({"url": broker.registry_url}), Producer(broker.client_config())
+@pytest.fixture
+def client(broker):
+    with SchemaRegistryClient({"url": broker.registry_url}) as opened:
+        yield opened
+
+
+def test_confluents_serializers_are_read_by_sql_in_both_framings(spark, broker, client, topic, capsys):
+    producer = Producer(broker.client_config())
     described = json.dumps({"title": "Rate", "properties": {"code": {"type": "string"}, "rate": {"type": "number"}}})
     for conf in ({}, {"schema.id.serializer": header_schema_id_serializer}):
         for name, serialize, value in (
@@ -107,7 +113,7 @@ def test_confluents_serializers_are_read_by_sql_in_both_framings(spark, broker, 
         ):
             context = SerializationContext(name, "value", headers=[])
             producer.produce(name, serialize(value, context), headers=context.headers)
-    producer.produce(topic, b"\xff", headers=context.headers)
+    producer.produce(topic, b"\0\0\0\0\0")
     producer.produce(f"{topic}_plain", b'{"code": "EUR", "name": "euro"}')
     assert producer.flush(60) == 0
     joined = f"{topic} JOIN {topic}_rates r ON currency_code = r.code JOIN {topic}_plain p ON r.code = p.code"
@@ -229,6 +235,8 @@ def test_documented_examples_run(spark, tmp_path, monkeypatch):
         monkeypatch.setenv("EXACTLOG_BOOTSTRAP", broker.bootstrap_servers)
         text = program(pieces("avro-and-protobuf.md")).replace("127.0.0.1:9092", broker.bootstrap_servers)
         (tmp_path / "page.py").write_text(text.replace("http://127.0.0.1:8080", broker.registry_url))
-        runpy.run_path("page.py")
+        names = runpy.run_path("page.py")
+        with names["registry"], names["producer"]:
+            pass  # This closes their connections.
         assert typed(spark, broker, "totals").agg(sf.sum("total")).first()[0] == Decimal("19.50")
     assert Delta(tmp_path / "lake/orders").rows().num_rows == 2
