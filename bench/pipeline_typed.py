@@ -85,7 +85,9 @@ def measure_registry(
     for _ in range(repeat + 1):
         results = set()
         for name, times in seconds.items():
-            taken, sums = _time_query(spark, "exactlog", broker.address, name, fields, None if name == "JSON" else url)
+            taken, sums = _time_query(
+                spark, "exactlog", broker.address, name, fields, url=None if name == "JSON" else url
+            )
             times.append(taken)
             results.add(sums)
         if [sums[0] for sums in results] != [records]:
@@ -143,7 +145,7 @@ def _fill(
 
 
 def _time_query(
-    spark: "SparkSession", source: str, address: str, topic: str, fields: Sequence[str], registry: str | None = None
+    spark: "SparkSession", source: str, address: str, topic: str, fields: Sequence[str], *, url: str | None = None
 ) -> tuple[float, tuple[int, ...]]:
     """Return the seconds from `load` to the result, and the result."""
     schema = schema_of(fields)
@@ -152,8 +154,8 @@ def _time_query(
     reader = spark.read.format(source).options(**options)
     if source == "kafka":
         rows = reader.load().select(sf.from_json(sf.col("value").cast("string"), schema).alias("row")).select("row.*")
-    elif registry is not None:
-        rows = reader.options(valueSchema="registry", **{"schema.registry.url": registry}).load()
+    elif url is not None:
+        rows = reader.options(valueSchema="registry", **{"schema.registry.url": url}).load()
     else:
         rows = reader.option("valueSchema", schema).load()
     sums = (f"sum(octet_length({name}))" if name in TEXT_COLUMNS else f"sum({name})" for name in fields)

@@ -160,7 +160,7 @@ class RecordPrinter(Struct, frozen=True):
         count = 0
         async for found in records:
             record = found.record
-            if self.decode is not None and not (found.batch is not None and found.batch.is_control):
+            if self.decode is not None and not found.batch.is_control:
                 record = self.decode(found.topic_partition, record)
             self.write(record_row(found.topic_partition, record, batch=found.batch))
             if self.read_range.is_followed:

@@ -99,8 +99,11 @@ class RowLayout:
             for field in others
             if (origin := self._origins.get(field.name, CORRUPT)) not in {CORRUPT, CORRUPT_KEY, DELETED}
         }
-        needed = {"key": self._key_name or not (read or field_names), "value": field_names}
-        needed["headers"] = options.registry_parts if "headers" not in read else None
+        needed = {
+            "key": self._key_name is not None or not (read or field_names),
+            "value": bool(field_names),
+            "headers": bool(options.registry_parts) and "headers" not in read,
+        }
         read |= {each.name: StructField(each.name, spark_type(each)) for each in COLUMNS if needed.get(each.name)}
         self._read_type = StructType(list(read.values()))
         self.log_names = tuple(self._read_type.names)
