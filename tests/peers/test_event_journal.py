@@ -20,6 +20,7 @@ from exactlog.testing.journal_store_contract.action_script import ActionScript, 
 from tests.conformance.event_journal.replication_stages import WORLDS
 from tests.conformance.event_journal.test_journal_spec import check
 from tests.support.waiting import async_wait_until
+from tests.unit.journal.projections.views import SqliteView, TopicView, running
 from tests.unit.journal.replicating import pointer_at, replicating
 
 pytestmark = [pytest.mark.peer, pytest.mark.slow, pytest.mark.xdist_group("kafka")]
@@ -332,3 +333,22 @@ async def test_erasure_on_apache_kafka_is_rejected_and_deletes_nothing(log_url, 
             await journal.erase(allow_remnants=True)
 
         assert await numbers(journal) == [1]
+
+
+async def test_projections_share_partitions_and_apply_each_event_once(log_url, topic, tmp_path):
+    first, second = ([f"{letter}{number}" for letter in "abcdef"] for number in (1, 2))
+    async with Journals.open(log_url) as journals:
+        await journals.parts.client.create_topic(f"{topic}-view", partition_count=1)
+        for view in (SqliteView(tmp_path / "view.db"), TopicView(journals, f"{topic}-view")):
+            async with (
+                running(view.projection(journals, topic)) as caught_up,
+                running(view.projection(journals, topic)),
+            ):
+                for event in first:
+                    await journals[topic, event[0]].append([event], event_ids=[event])
+                await caught_up()
+            for event in second:
+                await journals[topic, event[0]].append([event], event_ids=[event])
+            await view.projection(journals, topic).run(follow=False)
+
+            assert await view.events() == sorted(first + second)

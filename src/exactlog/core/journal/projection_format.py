@@ -20,13 +20,14 @@ from exactlog.core.log.positions import ReadPosition
 from exactlog.core.model.errors import DecodeError
 
 VERSION: Final = 1
+TOPIC_PREFIX: Final = "__projection-"
 HEADER_KEY: Final = "projection"
 _POSITION: Final = "position/"
 _SET_ASIDE: Final = "set-aside/"
 
 
 class Header(Struct, frozen=True, omit_defaults=True):
-    """What a projection reads. `id` is random, and distinguishes equal names in different databases."""
+    """The topic that a projection reads. `id` is random, and distinguishes equal names in different databases."""
 
     version: int
     topic: str
@@ -52,7 +53,7 @@ class FailedEvent(Struct, frozen=True):
 
 
 class Progress(Struct, frozen=True, omit_defaults=True):
-    """How far a projection has applied one partition.
+    """A projection's position in one partition.
 
     Attributes:
         position: the next record to apply.

@@ -1,4 +1,4 @@
-"""What a projection is: its name, its events, its handlers and its rules for failures."""
+"""The definition of a projection: its name, events, handlers and rules for failures."""
 
 from msgspec import Struct
 

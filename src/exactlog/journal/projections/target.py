@@ -8,7 +8,7 @@ from typing import Any, Protocol, TypeAlias, TypeVar
 
 from exactlog.client.ports import AuthenticationError
 from exactlog.client.transactions import TransactionFailedError
-from exactlog.core.journal.errors import JournalInputError
+from exactlog.core.journal.errors import JournalError, JournalInputError
 from exactlog.core.journal.projection_format import FailedEvent, Header, Progress, decode_header
 from exactlog.core.model.errors import ExactlogError, OutcomeUnknownError
 from exactlog.journal.subscription import SubscribedEvent
@@ -89,7 +89,16 @@ class HandlerThread:
 
     async def run(self, work: Callable[[], Result]) -> Result:
         """Return the result of a function that runs in the thread."""
-        return await self._loop.run_in_executor(self._executor, work)
+
+        def contained() -> Result:
+            try:
+                return work()
+            except (SystemExit, KeyboardInterrupt) as error:  # it would end the event loop, and its callers would hang
+                raise JournalError(
+                    f"a projection's handler raised {error!r}", hint="call the projection's stop() instead"
+                ) from error
+
+        return await self._loop.run_in_executor(self._executor, contained)
 
     def finish(self, result: object) -> None:
         """From the thread, complete a handler's call: run the result of an async handler on the event loop."""

@@ -15,6 +15,7 @@ from exactlog.core.journal.conflict import Conflict
 from exactlog.core.journal.errors import ForkedJournalError, JournalInputError
 from exactlog.core.journal.projection_format import (
     HEADER_KEY,
+    TOPIC_PREFIX,
     VERSION,
     FailedEvent,
     Header,
@@ -37,7 +38,6 @@ from exactlog.journal.projections.projection_transaction import ProjectionTransa
 from exactlog.journal.projections.target import Call, HandlerThread, RejectedError, checked_header, is_outage
 from exactlog.journal.transaction import Transaction, Transactor
 
-TOPIC_PREFIX: Final = "__projection-"
 _CONFIGS: Final = {"cleanup.policy": "compact", "segment.bytes": str(1024 * 1024)}
 """Small segments are compacted soon, so that a worker reads few outdated positions when it takes a partition."""
 

@@ -35,7 +35,7 @@ from exactlog.journal.projections.target import Target, is_outage
 
 _log = logging.getLogger(__name__)
 
-MEMBER: Final = MemberSettings(session_timeout_ms=10_000, rebalance_timeout_ms=30_000, heartbeat_interval_ms=1_000)
+MEMBER: Final = MemberSettings(session_timeout_ms=10_000, rebalance_timeout_ms=60_000, heartbeat_interval_ms=1_000)
 _POLL_S: Final = 0.01
 _POLL_S_MAX: Final = 0.2
 _CHECK_S: Final = 1.0
@@ -140,6 +140,9 @@ class Worker:
             self._workers[each].is_started and self._workers[each].offset >= goal for each, goal in self._goals.items()
         )
 
+    def _must_rejoin(self) -> bool:
+        return self._member is not None and self._member.is_stale.is_set()
+
     async def _turn(self) -> bool:
         """Give each partition one batch. Return False if none had anything to do."""
         name, topic = self._definition.name, self._definition.topic
@@ -150,7 +153,7 @@ class Worker:
         await self._assign()
         try:
             ends = await self._extend()
-            results = [await worker.advance() for worker in self._workers.values()]
+            results = [await worker.advance() for worker in self._workers.values() if not self._must_rejoin()]
         except OffsetOutOfRangeError as error:
             raise records_lost(name, f"topic {topic}", error) from error
         except (LogTruncatedError, NotFoundError, KafkaError) as error:
@@ -179,7 +182,7 @@ class Worker:
         topic = self._definition.topic
         if self._is_followed:
             self._member = self._member or self._client.group_assignment(self._group, topic, MEMBER)
-            if self._is_joined and not self._member.is_stale.is_set():
+            if self._is_joined and not self._must_rejoin():
                 return
             self._is_joined = False
             assigned = set(await self._member.join())

@@ -20,6 +20,7 @@ from exactlog.client.groups import MemberSettings
 from exactlog.client.ports import AuthenticationError, Client, ConsumedRecord
 from exactlog.client.tasks import all_of
 from exactlog.core.journal.errors import HeadLost
+from exactlog.core.journal.projection_format import TOPIC_PREFIX
 from exactlog.core.journal.read_plan import head_lost
 from exactlog.core.journal.validation import check_topic_prefixes
 from exactlog.core.model.clock import Clock
@@ -175,7 +176,10 @@ class Replicator:
         return [
             topic.name
             for topic in listed
-            if not topic.is_internal and topic.name not in self._topics and topic.name.startswith(self._topic_prefixes)
+            if not topic.is_internal
+            and topic.name not in self._topics
+            and topic.name.startswith(self._topic_prefixes)
+            and not topic.name.startswith(TOPIC_PREFIX)  # compaction of its positions would look like lost events
         ]
 
 

@@ -32,8 +32,9 @@ def postgres_view(postgresql):
 
 
 @pytest.fixture
-def topic_view(broker, journals):
-    return TopicView(broker, journals)
+def topic_view(broker, journals, topic):
+    broker.create_topic(f"view-{topic}.out")
+    return TopicView(journals, f"view-{topic}.out")
 
 
 @pytest.fixture(params=["sqlite", POSTGRES])

@@ -4,6 +4,7 @@ import asyncio
 import json
 import shutil
 import sqlite3
+import sys
 import threading
 from dataclasses import dataclass
 
@@ -18,6 +19,7 @@ from exactlog.core.journal.payload import TextPayload
 from exactlog.errors import (
     Conflict,
     HeadLost,
+    JournalError,
     JournalInputError,
     ProjectionFailed,
     Repartitioned,
@@ -172,6 +174,62 @@ async def test_view_forgets_a_purged_journal_and_equals_its_rebuild(journals, to
     assert await sql_view.events() == []
     await projection.run(follow=False)
     assert await sql_view.events() == ["a again", "b1", "c1", "c2"]
+
+
+async def test_partial_erasure_is_reported_to_a_view_in_the_file_of_the_store(log_url, topic, sqlite_view):
+    def forget(event, db):
+        db.execute("DELETE FROM seen WHERE seq_nr <= ?", [event.record.event.to_seq])
+
+    async with Journals.open(log_url, store=sqlite_view.url) as journals:
+        projection = sqlite_view.projection(journals, topic, forget=forget, types=[str])
+        await journals[topic, "a"].append(["a1", "a2", "a3"])
+        await projection.run(follow=False)
+        await journals[topic, "a"].erase(to=2)
+
+        await projection.run(follow=False)
+        assert await sqlite_view.events() == ["a3"]
+        await projection.rebuild()
+        await projection.run(follow=False)
+        assert await sqlite_view.events() == ["a3"]
+
+
+@pytest.mark.parametrize("rebuilds", [False, True])
+async def test_open_transaction_of_a_killed_worker_is_aborted(journals, wide_topic, topic_view, rebuilds):
+    projection = topic_view.projection(journals, wide_topic)
+    await projection.run(follow=False)
+    await fill(journals, wide_topic, "a1")
+    killed = journals.parts.client.transactional_producer(f"projection-{topic_view.name}-3")
+    await killed.begin()
+    await killed.produce(topic_view.name, [NewRecord(b'[1, "half done"]', b"z")])
+    await killed.produce(f"__projection-{topic_view.name}", [NewRecord(b"{}", b"position/3")])
+
+    if rebuilds:
+        await projection.rebuild()
+    await projection.run(follow=False)
+
+    assert await topic_view.events() == ["a1"]
+
+
+@pytest.mark.slow
+async def test_group_offsets_follow_the_positions_for_the_lag_metric(journals, topic, sqlite_view):
+    async def committed():
+        groups = [each.group_id for each in await client.list_groups() if sqlite_view.name in each.group_id]
+        return [found.offset for group in groups for found in (await client.list_committed_offsets(group)).values()]
+
+    client = journals.parts.client
+    await fill(journals, topic, "a1", "a2")
+    async with running(sqlite_view.projection(journals, topic)):
+        assert await async_wait_until(committed, accept=lambda offsets: offsets not in ([], [0])) == [2]
+
+
+def test_exit_in_a_handler_ends_the_run_and_commits_nothing(log_url, topic, sqlite_view):
+    with Journals.open_sync(log_url) as journals:
+        journals[topic, "a"].append(["a1"])
+        projection = sqlite_view.projection(journals, topic, lambda *_: sys.exit(1), on_error="set_aside")
+
+        with pytest.raises(JournalError, match="SystemExit"):
+            projection.run(follow=False)
+        assert projection.status()[0].offset == 0
 
 
 async def test_failing_forget_is_never_set_aside(journals, topic, sqlite_view):

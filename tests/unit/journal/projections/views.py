@@ -57,10 +57,11 @@ class PostgresView(SqliteView):
 
 
 class TopicView:
-    def __init__(self, broker, journals):
-        self.name = f"view-{uuid4().hex[:8]}"
+    """The projection and its output topic, which must exist, have the same name."""
+
+    def __init__(self, journals, name):
+        self.name = name
         self.client = journals.parts.client
-        broker.create_topic(self.name)
 
     def projection(self, journals, topic, handle=None, **options):
         return journals.projection(self.name, topic, handle or self.handle, **({"forget": self.forget} | options))
