@@ -9,7 +9,9 @@ import contextlib
 import itertools
 import math
 import time
-from collections.abc import Collection, Coroutine, Iterator, Mapping, Sequence
+from collections.abc import Callable, Collection, Coroutine, Iterator, Mapping, Sequence
+from concurrent.futures import ThreadPoolExecutor
+from functools import partial
 from typing import Any, Final, TypeVar
 
 from msgspec.structs import replace
@@ -169,14 +171,14 @@ class BrokerSource:
 
     def close(self) -> None:
         if self._runner is not None:
-            self._runner.run(self._cluster.close())
-            self._runner.close()
+            self._run(self._cluster.close())
+            _outside_event_loop(self._runner.close)
             self._runner = None
 
     def _run(self, operation: Coroutine[Any, Any, Result]) -> Result:
         if self._runner is None:
             self._runner = asyncio.Runner()
-        return self._runner.run(operation)
+        return _outside_event_loop(partial(self._runner.run, operation))
 
     def _fetched(self, piece: Slice) -> Iterator[FetchedBatch]:
         topic_partition = _partition_of(piece)
@@ -279,6 +281,18 @@ class BrokerSource:
     def _size(self, topic_partition: TopicPartition, offset_count: int) -> int:
         """Estimate the size of a number of offsets, or return 0 if it is unknown."""
         return math.ceil(self._bytes_per_offset.get(topic_partition, 0) * offset_count)
+
+
+def _outside_event_loop(call: Callable[[], Result]) -> Result:
+    """Make a call that runs an event loop. If this thread already runs one, as a notebook does, use another thread."""
+    try:
+        asyncio.get_running_loop()
+    except RuntimeError:
+        pass
+    else:
+        with ThreadPoolExecutor(1, "exactlog-source") as thread:
+            return thread.submit(call).result()
+    return call()
 
 
 def _requested_topics(response: MetadataResponse, options: ReadOptions) -> list[MetadataResponseTopic]:

@@ -2,6 +2,7 @@
 
 import asyncio
 import itertools
+from contextlib import closing
 from uuid import UUID
 
 import pytest
@@ -42,7 +43,7 @@ from exactlog.pipeline.read.source import Extent, Slice
 from tests.unit.client.toy_broker import SETTINGS, ToyCluster, running
 from tests.unit.network.harness import ManualClock
 
-PLACE = TopicPartition("orders", 0)
+ORDERS = TopicPartition("orders", 0)
 
 
 def batch(*values: bytes, producer_id: int = -1, **options) -> bytes:
@@ -112,10 +113,10 @@ async def test_extents_have_current_offsets_sizes_and_ids():
 
     size = len(log.batches)
     committed, cluster_id, topic_ids = await asked(cluster, look)
-    assert committed == {PLACE: Extent(1, 2, size_bytes=size)}
+    assert committed == {ORDERS: Extent(1, 2, size_bytes=size)}
     assert (cluster_id, topic_ids) == ("toy", {"orders": str(UUID(int=1))})
     uncommitted, *_ = await asked(cluster, look, isolation=IsolationLevel.READ_UNCOMMITTED)
-    assert uncommitted == {PLACE: Extent(1, 3, size_bytes=size)}
+    assert uncommitted == {ORDERS: Extent(1, 3, size_bytes=size)}
     named, *_ = await asked(cluster, look, topics=("__of_its_own",))
     assert named == {TopicPartition("__of_its_own", 0): Extent(0, 0)}
 
@@ -129,8 +130,8 @@ async def test_new_topics_and_partitions_are_discovered():
         return before, set(source.extents())
 
     before, after = await asked(cluster, look_twice)
-    assert before == {PLACE}
-    assert after == {PLACE, TopicPartition("payments", 0), TopicPartition("payments", 1)}
+    assert before == {ORDERS}
+    assert after == {ORDERS, TopicPartition("payments", 0), TopicPartition("payments", 1)}
 
 
 async def test_missing_topic_is_reported():
@@ -239,6 +240,16 @@ async def test_topic_recreated_during_a_read_fails_the_read():
         await asked(cluster, lambda source: values(source, 0, 1))
 
 
+async def test_source_works_inside_a_running_event_loop_as_in_a_notebook():
+    async def cell(source):
+        with closing(source):
+            return source.extents()[ORDERS].end_offset, values(source, 0, 2)
+
+    found = await asked(cluster_with(batch(b"0", b"1")), lambda source: asyncio.run(cell(source)))
+
+    assert found == (2, [b"0", b"1"])
+
+
 async def test_denied_size_lookup_is_tolerated_and_not_repeated():
     cluster = cluster_with(batch(b"0"))
     cluster.scripts[ApiKey.DESCRIBE_LOG_DIRS].append(
@@ -248,7 +259,7 @@ async def test_denied_size_lookup_is_tolerated_and_not_repeated():
     def look_twice(source):
         return source.extents(), source.extents()
 
-    assert await asked(cluster, look_twice) == ({PLACE: Extent(0, 1)}, {PLACE: Extent(0, 1)})
+    assert await asked(cluster, look_twice) == ({ORDERS: Extent(0, 1)}, {ORDERS: Extent(0, 1)})
     assert not cluster.scripts[ApiKey.DESCRIBE_LOG_DIRS]
 
 
