@@ -43,10 +43,10 @@ class Promised:
 
 
 class Workload:
-    """One leader's broker. `promised` is shared by all leaders, and holds the topics that must exist, by id."""
+    """One leader's broker. All leaders share `promised`, the topics that must exist by id, and the `deleted` ids."""
 
-    def __init__(self, scheduler, leader, promised, events):
-        self._events = events
+    def __init__(self, scheduler, leader, promised, deleted, *, events):
+        self._events, self._deleted = events, deleted
         self._scheduler, self._chance, self._leader, self._promised = scheduler, scheduler.chance, leader, promised
         self._filesystem = ReplicatedFilesystem(leader.replica.files, leader.commit)
         self._engine = ClusterEngine(self._filesystem)
@@ -147,6 +147,7 @@ class Workload:
             return
         topic_id, _ = self._logs.pop(partition)
         self._promised.pop(topic_id, None)
+        self._deleted.add(topic_id)
         self._store.remove_deleted(self._store.remove(partition, topic_id))
 
     def _create(self, partition):
@@ -154,7 +155,8 @@ class Workload:
         self._store.create(partition, topic_id, config=CONFIG, created_ms=self.now_ms())
         self._store.sync_root()
         self._logs[partition] = topic_id, self._store.open(partition, topic_id, CONFIG)
-        self._promised[topic_id] = Promised()
+        if topic_id not in self._deleted:  # A slow leader may respond after its successor has deleted the topic.
+            self._promised[topic_id] = Promised()
 
     def _commit(self, take, complete):
         """Commit the pending work of all partitions as one entry."""

@@ -136,7 +136,7 @@ class World:
         self.network = Network(scheduler)
         self.etcd = Etcd(self.network)
         self.disks, self.processes, self.slow_until = {}, {}, {}
-        self.promised, self.applied, self.events = {}, {}, Counter()
+        self.promised, self.deleted, self.applied, self.events = {}, set(), {}, Counter()
         self.count = Count() if has_broker else None
         self.victim, self.snapshot, self.replicas = self.chance.choice(NODE_IDS), None, {}
         self.is_loaded, self.finished = True, []
@@ -215,7 +215,7 @@ class World:
             workload = (
                 Transactions(self.scheduler, running, leading, self.count)
                 if self.count
-                else Workload(self.scheduler, leading, self.promised, self.events)
+                else Workload(self.scheduler, leading, self.promised, self.deleted, events=self.events)
             )
             if workload.run(lambda: self.is_loaded and leading not in handing_over):
                 if leading in handing_over:
