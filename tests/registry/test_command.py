@@ -1,8 +1,10 @@
 import json
+import shutil
 
 import pytest
 
 from exactlog.cli.main import main
+from exactlog.node.config import load_config
 from exactlog.testing import Broker
 from tests.registry.support import Api, record, reference
 
@@ -86,6 +88,45 @@ def test_copy_keeps_ids_versions_guids_deletions_and_levels(run):
         assert target.get("/schemas?deleted=true") == source.get("/schemas?deleted=true")
         assert target.get("/config/orders-value") == {"compatibilityLevel": "NONE"}
         assert target.register("orders-value", record("Order", c="int")) == 7
+
+
+@pytest.mark.parametrize("fate", ["purged", "lost", "not copied"])
+def test_target_of_a_copy_never_assigns_an_id_that_the_source_has_used(run, tmp_path, fate):
+    with Broker(tmp_path / "old", registry=True) as old:
+        Api(old.registry_url).register("kept", record("Kept"))
+    shutil.copytree(tmp_path / "old", tmp_path / "restored")
+    with Broker(tmp_path / "old", registry=True) as old:
+        used = Api(old.registry_url).register("other", record("Other"))
+        if fate == "purged":
+            Api(old.registry_url).purge("other")
+    with (
+        Broker(tmp_path / ("restored" if fate == "lost" else "old"), registry=True) as old,
+        Broker(registry=True) as new,
+    ):
+        target, arguments = (
+            Api(new.registry_url),
+            ("copy", "kept", "--registry", old.registry_url, "--to", new.registry_url),
+        )
+
+        first, again = run(*arguments), run(*arguments)
+
+        assert (first[0], [step["change"] for step in json.loads(again[1])]) == (0, ["present"])
+        assert (target.get("/subjects"), target("GET", f"/schemas/ids/{used}").error) == (["kept"], 40403)
+        assert target.register("new", record("New")) > used
+
+
+def test_numbers_keep_all_their_digits(run, name, tmp_path):
+    texts = [f'{{\n  "maximum": 1234567890123456789{end},\n  "enum": []\n}}\n' for end in ("0.12", "1.99")]
+
+    ids = [json.loads(run("register", name, saved(tmp_path / "a", each), "--type", "json")[1])["id"] for each in texts]
+
+    assert [run("show", "--id", each)[1] for each in ids] == texts
+
+
+def test_variables_of_the_command_are_not_settings_of_a_broker():
+    names = ("EXACTLOG_REGISTRY", "EXACTLOG_REGISTRY_LOGIN", "EXACTLOG_TO_REGISTRY")
+
+    assert load_config(environment=dict.fromkeys(names, "a:b")) == load_config()
 
 
 @pytest.mark.parametrize("subject", ["orders-value", "other"])

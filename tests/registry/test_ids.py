@@ -166,7 +166,12 @@ def test_followers_serve_the_registry_and_a_failover_continues_the_ids(tmp_path)
 
         cluster.kill(leader)
 
-        wait_until(lambda: first.try_register("new", record("new")).status == 200)
+        def is_registered():
+            reply = first.try_register("new", record("new"))
+            assert reply.status == 200 or reply.error in {50003, 50004, 503}
+            return reply.status == 200
+
+        wait_until(is_registered)
         assert [(each["subject"], each["id"]) for each in second.get("/schemas")] == [("dir/kept", 1), ("new", 3)]
 
         cluster.stop(survivor := cluster.leader)
@@ -174,6 +179,16 @@ def test_followers_serve_the_registry_and_a_failover_continues_the_ids(tmp_path)
     node_id = detach_directory(tmp_path / "detached", None)
     with Broker(tmp_path / "detached", registry=True, config={"node.id": node_id}) as broker:
         assert Api(broker.registry_url).register("after", record("after")) > 100_000
+
+
+@pytest.mark.slow
+def test_deposed_leader_reports_an_unknown_outcome_in_the_registrys_format():
+    with Cluster(config=FAST | {"schema.registry.enable": True}, http=True) as cluster:
+        api = Api(cluster.http_url(leader := cluster.leader))
+        api.register("first", record("first"))
+        cluster.isolate(leader)
+
+        assert api.try_register("second", record("second")).error in {50001, 50002, 50003, 50004, 503}
 
 
 @pytest.mark.slow

@@ -93,6 +93,7 @@ def test_global_settings_and_imports_need_the_cluster(secured, name):
     assert owner("PUT", f"/mode/{name}-value", {"mode": "IMPORT"}).status == 200
 
     assert owner.try_register(f"{name}-value", record(name), id=5_000).error == 40301
+    assert owner("POST", "/schemas/last-id").error == 40301
     for method in ("PUT", "DELETE"):
         assert [owner(method, path, {}).error for path in ("/config", "/mode")] == [40301, 40301]
     assert secured.user(("ALTER_CONFIGS", None))("PUT", "/config", {"compatibility": "BACKWARD"}).status == 200
@@ -108,6 +109,8 @@ def test_consumer_reads_the_references_of_its_topic_and_nothing_else(secured, na
 
     consumer, producer = secured.user(("READ", name)), secured.user(("WRITE", name))
 
+    denied = consumer("GET", f"/schemas/ids/{admin.register(hidden, record('Secret'))}")
+    assert (denied.error, "hidden" in denied.text) == (40301, False)
     assert consumer.get(f"/subjects/{shared}/versions/1")["version"] == 1
     assert consumer("GET", f"/subjects/{shared}/versions/2").error == 40301
     assert consumer.get("/subjects") == consumer.get(f"/schemas/ids/{schema_id}/subjects") == [f"{name}-value"]

@@ -80,6 +80,13 @@ def test_strategy_derives_the_subject_from_the_record_name(broker, api, name, st
     assert produce(broker, name, NewRecord(value)).error_code == 0
 
 
+@pytest.mark.parametrize("schema", ['"double"', {"type": "double", "doc": "a price"}])
+def test_record_name_of_a_primitive_is_its_type(broker, api, name, schema):
+    broker.create_topic(name, config=VALUES | {"confluent.value.subject.name.strategy": STRATEGY.format("RecordName")})
+
+    assert produce(broker, name, NewRecord(id_prefix(api.register("double", schema)))).error_code == 0
+
+
 def test_http_writes_are_checked(broker, api, name):
     broker.create_topic(name, config=VALUES)
     value = {"base64": base64.b64encode(id_prefix(api.register(f"{name}-value", record(name)))).decode()}

@@ -1,6 +1,6 @@
 """Copies schemas to another registry under their ids, because the records that move with them carry those ids."""
 
-from collections.abc import Callable, Sequence
+from collections.abc import Callable, Iterator, Sequence
 from graphlib import TopologicalSorter
 from typing import Any, Final
 
@@ -10,6 +10,8 @@ from exactlog.client.registry import RegistryClient, RegistryError, quote_subjec
 from exactlog.core.model.errors import ExactlogError
 
 _SCHEMA_FIELDS: Final = ("schema", "schemaType", "references", "metadata", "ruleSet")
+
+_PLACEHOLDER: Final = "_exactlog-last-id"
 
 Name = tuple[str, int]
 
@@ -53,6 +55,7 @@ def copy_schemas(
     *,
     is_dry_run: bool,
     report: Callable[[Step], None],
+    warn: Callable[[str], None],
 ) -> None:
     """Import the versions that the target lacks, including soft-deleted ones and all that they refer to.
 
@@ -64,12 +67,17 @@ def copy_schemas(
         RegistryError, RegistryUnavailableError: a request failed. Repeating the copy completes it.
     """
     versions = _read(source, subjects or source.request("GET", "/subjects?deleted=true"))
-    present = {name for name, each in versions.items() if _is_present(target, each)}
-    known_ids = {versions[name].id for name in present}
-    for each in versions.values():
-        found = None if each.id in known_ids else _optional(target, "GET", f"/schemas/ids/{each.id}")
-        if found is not None and found["schema"] != each.body["schema"]:
-            raise _differs(f"the id {each.id} of {each.subject} belongs to another schema on the target")
+    present = _find_present(target, versions)
+    last_id = _last_id(source)
+    if last_id is None:
+        warn("the source does not report its last id, so the target may reuse the ids of permanently deleted schemas")
+    elif last_id > max((each.id for each in versions.values()), default=0) and not _has_used(target, last_id):
+        skipped = None if is_dry_run else _skip_ids(source, target)
+        report(Step(_PLACEHOLDER, None, skipped, "keep the target from assigning ids that the source has used"))
+    if not subjects and (level := _level(source, None)) != _level(target, None):
+        warn(
+            f"the source's default level is {level}; the copied subjects keep it, but new ones get the target's default"
+        )
     referenced = {name for each in versions.values() for name in each.references}
     for name, each in versions.items():
         change = "present" if name in present else "import" if is_dry_run else _import(target, each)
@@ -79,11 +87,19 @@ def copy_schemas(
     for name in reversed(versions):
         if versions[name].is_deleted and name in referenced and not is_dry_run:
             _optional(target, "DELETE", versions[name].path)
-    for subject in sorted({each.subject for each in versions.values() if not each.is_deleted}):
+    live = sorted({each.subject for each in versions.values() if not each.is_deleted})
+    for step in _copy_levels(source, target, live, is_dry_run=is_dry_run):
+        report(step)
+
+
+def _copy_levels(
+    source: RegistryClient, target: RegistryClient, subjects: Sequence[str], *, is_dry_run: bool
+) -> Iterator[Step]:
+    for subject in subjects:
         if (level := _level(source, subject)) != _level(target, subject):
             if not is_dry_run:
                 target.request("PUT", f"/config/{quote_subject(subject)}", {"compatibility": level})
-            report(Step(subject, None, None, f"compatibility={level}"))
+            yield Step(subject, None, None, f"compatibility={level}")
 
 
 def _read(source: RegistryClient, subjects: Sequence[str]) -> dict[Name, _Version]:
@@ -105,6 +121,17 @@ def _read(source: RegistryClient, subjects: Sequence[str]) -> dict[Name, _Versio
             pending |= {name: None for name, _ in each.references if name not in seen}
             seen.update(pending)
     return {name: versions[name] for name in TopologicalSorter(dict(sorted(needs.items()))).static_order()}
+
+
+def _find_present(target: RegistryClient, versions: dict[Name, _Version]) -> set[Name]:
+    """Return the versions that the target has, after checking that it can take the others."""
+    present = {name for name, each in versions.items() if _is_present(target, each)}
+    known_ids = {versions[name].id for name in present}
+    for each in versions.values():
+        found = None if each.id in known_ids else _optional(target, "GET", f"/schemas/ids/{each.id}")
+        if found is not None and found["schema"] != each.body["schema"]:
+            raise _differs(f"the id {each.id} of {each.subject} belongs to another schema on the target")
+    return present
 
 
 def _is_present(target: RegistryClient, version: _Version) -> bool:
@@ -139,8 +166,34 @@ def _import(target: RegistryClient, version: _Version) -> str:
     return "import" if has_guid else "import, but without its GUID, so only records with an id prefix resolve"
 
 
-def _level(client: RegistryClient, subject: str) -> str:
-    own = _optional(client, "GET", f"/config/{quote_subject(subject)}") or {}
+def _last_id(client: RegistryClient) -> int | None:
+    """Return the highest id that a registry has used, or None if it is not exactlog's and so does not report that."""
+    try:
+        return int(client.request("GET", "/schemas/last-id")["id"])
+    except RegistryError:
+        return None
+
+
+def _has_used(target: RegistryClient, schema_id: int) -> bool:
+    return (_last_id(target) or 0) >= schema_id or _optional(target, "GET", f"/schemas/ids/{schema_id}") is not None
+
+
+def _skip_ids(source: RegistryClient, target: RegistryClient) -> int:
+    """Make the target continue above the source's ids, including those of deleted, lost and uncopied schemas.
+
+    A registry continues after its highest id, so import a placeholder. Its id must be one that no record carries.
+    """
+    schema_id = int(source.request("POST", "/schemas/last-id")["id"])
+    if not _has_used(target, schema_id):
+        body = {"schema": f'{{"type":"record","name":"LastId{schema_id}","fields":[]}}'}
+        placeholder = _Version(_PLACEHOLDER, schema_id, schema_id, None, is_deleted=True, body=body)
+        _import(target, placeholder)
+        target.request("DELETE", placeholder.path)
+    return schema_id
+
+
+def _level(client: RegistryClient, subject: str | None) -> str:
+    own = {} if subject is None else _optional(client, "GET", f"/config/{quote_subject(subject)}") or {}
     return str(own.get("compatibilityLevel") or client.request("GET", "/config")["compatibilityLevel"])
 
 

@@ -6,6 +6,7 @@ up ten times a second. The subclass adds the connection limits that uvicorn leav
 
 import asyncio
 import socket
+from http import HTTPStatus
 from typing import Any, Final
 
 import msgspec
@@ -24,6 +25,7 @@ from exactlog.http.guard import is_loopback
 from exactlog.http.limits import HEAD_BYTES_MAX, IDLE_TIMEOUT_S, RECEIVE_TIMEOUT_S, SEND_TIMEOUT_S
 from exactlog.http.local_connection import LocalBroker
 from exactlog.http.problems import MEDIA_TYPE, RETRY_AFTER_S, ProblemError, invalid, outcome_unknown, unavailable
+from exactlog.http.registry import serving as registry
 from exactlog.network.connection import Peer
 from exactlog.network.server import LISTEN_BACKLOG, bind
 from exactlog.network.tls import Certificates, TlsLayer
@@ -229,7 +231,9 @@ class _Protocol(HttpToolsProtocol):
         if cycle is None or cycle.response_started or self.transport.is_closing():  # type: ignore[redundant-expr]
             return
         cycle.disconnected = True
-        if may_have_written and cycle.scope["method"] not in ("GET", "HEAD"):
+        if registry.is_registry_path(cycle.scope["path"]):  # a follower may have passed it on
+            self._respond(500, registry.MEDIA_TYPE, registry.interrupted(cycle.scope["method"]), is_retryable=True)
+        elif may_have_written and cycle.scope["method"] not in ("GET", "HEAD"):
             has_key = any(name == b"idempotency-key" for name, _ in cycle.scope["headers"])
             is_kept = has_key and cycle.scope["path"].endswith(_KEYED_PATH_ENDS)
             self._reject(outcome_unknown("this member is no longer the leader", has_key=is_kept))
@@ -237,11 +241,14 @@ class _Protocol(HttpToolsProtocol):
             self._reject(unavailable("the leader of the cluster has changed"))
 
     def _reject(self, error: ProblemError) -> None:
-        """Respond without the application, and close the connection."""
         body = msgspec.json.encode(error.problem)
-        retry_after = f"retry-after: {RETRY_AFTER_S}\r\n" if error.retryable else ""
+        self._respond(error.problem.status, MEDIA_TYPE, body, is_retryable=error.retryable)
+
+    def _respond(self, status: int, media_type: str, body: bytes, *, is_retryable: bool) -> None:
+        """Respond without the application, and close the connection."""
+        retry_after = f"retry-after: {RETRY_AFTER_S}\r\n" if is_retryable else ""
         head = (
-            f"HTTP/1.1 {error.problem.status} {error.problem.title}\r\ncontent-type: {MEDIA_TYPE}\r\n"
+            f"HTTP/1.1 {status} {HTTPStatus(status).phrase}\r\ncontent-type: {media_type}\r\n"
             f"content-length: {len(body)}\r\n{retry_after}connection: close\r\n\r\n"
         )
         self.transport.write(head.encode() + body)

@@ -42,6 +42,9 @@ ENVIRONMENT_OTHERS: Final = frozenset(
         "EXACTLOG_INTERPRETED",
         "EXACTLOG_JOURNAL_STORE",
         "EXACTLOG_KILL_AT",
+        "EXACTLOG_REGISTRY",
+        "EXACTLOG_REGISTRY_LOGIN",
+        "EXACTLOG_TO_REGISTRY",
         # read by exactlog.journal.eventsourcing
         "EXACTLOG_REPLICATE",
         "EXACTLOG_REPLICATION_FACTOR",

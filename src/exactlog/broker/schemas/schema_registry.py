@@ -167,6 +167,22 @@ class SchemaRegistry:
                 self._fingerprints = {each: known for each, known in self._fingerprints.items() if each in stored}
             return result
 
+    async def last_id(self) -> int:
+        """Return the highest id that a record may carry. Its schema may be deleted, or lost in a restore."""
+        state = await self.current()
+        return await self._in_catalog(partial(self._catalog.last_schema_id, at_least=state.id_max))
+
+    async def skip_id(self) -> int:
+        """Return an id that no schema of this registry has had or will get."""
+        async with self._change() as state:
+            return await self._new_id(state)
+
+    async def _new_id(self, state: RegistryState) -> int:
+        schema_id = await self._in_catalog(partial(self._catalog.reserve_schema_id, above=state.id_max))
+        if schema_id > ID_MAX:
+            raise RejectedError(Code.NOT_PERMITTED, f"The registry has used all ids up to {ID_MAX}.")
+        return schema_id
+
     @asynccontextmanager
     async def _change(self) -> AsyncIterator[RegistryState]:
         async with self._changing:
@@ -191,9 +207,7 @@ class SchemaRegistry:
         stored = replace(schema, text=parsed.text)
         while state.by_guid(stored.guid) is not None:  # a GUID ignores the type, and some texts are valid in two
             stored = replace(stored, text=f"{stored.text} ")
-        schema_id = await self._in_catalog(partial(self._catalog.reserve_schema_id, above=state.id_max))
-        if schema_id > ID_MAX:
-            raise RejectedError(Code.NOT_PERMITTED, f"The registry has used all ids up to {ID_MAX}.")
+        schema_id = await self._new_id(state)
         self._fingerprints[stored] = parsed.fingerprint
         return Version(subject, following, schema_id, stored)
 

@@ -10,18 +10,20 @@ from typing import IO, Any, Final, TypeVar
 import click
 from msgspec.structs import asdict
 
-from exactlog.cli.arguments.registry_option import registry_option
+from exactlog.cli.arguments.registry_option import LOGIN_VARIABLE, registry_option
 from exactlog.cli.errors import InvalidUsageError, RegistryDeniedError, SchemaIncompatibleError
 from exactlog.cli.formats.output import write_line, write_object, write_rows
 from exactlog.cli.settings import Group, Settings
 from exactlog.client import schema_copy
 from exactlog.client.registry import RegistryClient, RegistryError, quote_subject
 from exactlog.core.model.errors import NotFoundError
+from exactlog.core.schemas.json_layout import indented
 from exactlog.core.schemas.limits import SOURCE_BYTES_MAX
 from exactlog.core.text.decoding import decode_text
 
 F = TypeVar("F", bound=Callable[..., object])
 
+_LOGIN_HINT: Final = f"Set {LOGIN_VARIABLE}=USER:PASSWORD for --registry. For --to, write https://USER:PASSWORD@HOST."
 _REFERENCE: Final = re.compile(r"([^=]+)=(.+?)(?::([0-9]{1,10}|latest))?")
 _TYPE_BY_SUFFIX: Final = {".avsc": "AVRO", ".proto": "PROTOBUF"}
 _AVRO_DEFINITIONS: Final = ("record", "error", "enum", "fixed", "map")
@@ -98,7 +100,7 @@ def show(
     elif found.get("schemaType") == "PROTOBUF":
         write_line(text.replace("\r\n", "\n").rstrip("\n"))
     else:
-        write_line(json.dumps(json.loads(text.removeprefix("\ufeff")), indent=2, ensure_ascii=False))
+        write_line(indented(text))
 
 
 @schema.command()
@@ -179,7 +181,9 @@ def copy(settings: Settings, /, *, subjects: tuple[str, ...], to: str, dry_run: 
         if source.url == target.url:
             raise InvalidUsageError("--to and --registry name the same registry")
         try:
-            schema_copy.copy_schemas(source, target, subjects, is_dry_run=dry_run, report=steps.append)
+            schema_copy.copy_schemas(
+                source, target, subjects, is_dry_run=dry_run, report=steps.append, warn=settings.say
+            )
         except Exception:
             if imported := sum(step.change.startswith("import") for step in steps if not dry_run):
                 settings.say(f"{imported} versions were imported before the error; repeat the command to continue")
@@ -194,7 +198,7 @@ def _client(url: str) -> Iterator[RegistryClient]:
         yield RegistryClient(url)
     except RegistryError as error:
         if error.status in {401, 403}:
-            raise RegistryDeniedError(str(error), hint=error.hint) from error
+            raise RegistryDeniedError(str(error), hint=_LOGIN_HINT if error.status == 401 else "") from error
         if (error.error_code or 0) // 100 == 404:
             raise NotFoundError(str(error), hint="`exactlog schema list` shows the subjects.") from error
         if error.status == 409:

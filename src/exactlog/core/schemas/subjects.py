@@ -26,6 +26,7 @@ class _Named(msgspec.Struct, frozen=True):
     name: str = ""
     namespace: str | None = None
     title: str = ""
+    type: object = ""
 
 
 def checked_subject(name: str) -> str:
@@ -89,11 +90,15 @@ class SubjectRule(msgspec.Struct, frozen=True):
 
 @lru_cache(maxsize=1_024)
 def _record_name(schema: Schema) -> str:
-    named = _Named()
-    with suppress(msgspec.DecodeError, RecursionError):  # a primitive type or a union has no name
-        named = msgspec.json.decode(schema.text, type=_Named)
+    named: _Named | str = _Named()
+    with suppress(msgspec.DecodeError, RecursionError):  # a union has no name
+        named = msgspec.json.decode(schema.text, type=_Named | str)
+    if isinstance(named, str):
+        return named
     if schema.type == "JSON":
         return named.title
+    if not named.name:  # serializers name a primitive after its type
+        return str(named.type)
     return f"{named.namespace}.{named.name}" if named.namespace and "." not in named.name else named.name
 
 

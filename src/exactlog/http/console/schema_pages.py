@@ -1,12 +1,12 @@
 """The pages that list the schema registry's subjects, and show their versions."""
 
-import json
 from collections.abc import Sequence
 from typing import Final
 
 from starlette.responses import Response
 
 from exactlog.core.model.errors import NotFoundError
+from exactlog.core.schemas.json_layout import indented
 from exactlog.core.schemas.schemas_format import Schema
 from exactlog.core.schemas.state import RegistryState
 from exactlog.core.schemas.subjects import guarding_topic
@@ -61,13 +61,8 @@ async def _state(exchange: Exchange) -> RegistryState:
 
 
 def _readable(schema: Schema) -> str:
-    if schema.type == "PROTOBUF" or len(schema.text) > _INDENTED_LENGTH_MAX:
-        return schema.text
-    try:
-        indented = json.dumps(json.loads(schema.text), indent=2, ensure_ascii=False)
-    except (ValueError, RecursionError):  # another registry stored it
-        return schema.text
-    return indented.encode(errors="backslashreplace").decode()
+    is_laid_out = schema.type != "PROTOBUF" and len(schema.text) <= _INDENTED_LENGTH_MAX
+    return indented(schema.text) if is_laid_out else schema.text
 
 
 ROUTES: Final[Sequence[tuple[str, str, Handler]]] = (

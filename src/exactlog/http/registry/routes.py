@@ -13,7 +13,7 @@ from exactlog.core.schemas import rules
 from exactlog.core.schemas.limits import MIB
 from exactlog.core.schemas.rejections import Code, RejectedError
 from exactlog.core.schemas.schemas_format import SCHEMA_TYPES, Schema, Version
-from exactlog.http.problems import invalid
+from exactlog.http.problems import ProblemError, invalid
 from exactlog.http.registry.calls import Call, SchemaBody, SettingsBody
 
 Route = tuple[str, str, Callable[[Call], Awaitable[object]]]
@@ -51,6 +51,17 @@ async def _schemas(call: Call) -> object:
     return [await _version_fields(call, each) for each in found]
 
 
+async def _last_id(call: Call) -> object:
+    return {"id": await call.registry.last_id()}
+
+
+async def _skip_id(call: Call) -> object:
+    call.permissions.require(Operation.ALTER_CONFIGS, None)
+    with _audited(call, "skip-schema-id", None) as details:
+        details.update(id=await call.registry.skip_id())
+    return details
+
+
 async def _types(_: Call) -> object:
     return SCHEMA_TYPES
 
@@ -67,7 +78,12 @@ def _named_versions(call: Call) -> list[Version]:
     if not versions:
         raise RejectedError(Code.SCHEMA_NOT_FOUND, f"Schema {text} not found.")
     versions.sort(key=lambda each: each.subject != call.query.get("subject"))
-    call.permissions.require_read(versions[0].subject, versions)
+    try:
+        call.permissions.require_read(versions[0].subject, versions)
+    except ProblemError as error:  # only the audit log may name the subject, because anyone can count through the ids
+        detail = f"reading schema {text} needs describe on the topic of one of its subjects"
+        hint = "An administrator can allow it with `exactlog acl add`."
+        raise ProblemError(error.problem.status, "not-allowed", detail, hint=hint, headers=error.headers) from error
     return versions
 
 
@@ -310,6 +326,8 @@ def _settings(root: str, *operations: Callable[[Call], Awaitable[object]]) -> It
 ROUTES: Final[Sequence[Route]] = (
     ("GET", "/schemas", _schemas),
     ("GET", "/schemas/types", _types),
+    ("GET", "/schemas/last-id", _last_id),
+    ("POST", "/schemas/last-id", _skip_id),
     ("GET", "/schemas/guids/{guid}", _schema),
     ("GET", "/schemas/ids/{id}", _schema),
     ("GET", "/schemas/ids/{id}/schema", _schema_text),

@@ -84,6 +84,14 @@ def error_response(exchange: Exchange, error: ProblemError) -> Response:
     return Response(reply.body, reply.status, error.headers, _media_type(exchange))
 
 
+def interrupted(method: str) -> bytes:
+    """Return the body of the response to a request that was in flight when this member's role changed."""
+    if method in {"GET", "HEAD"}:
+        return _rejection(RejectedError(Code.NO_LEADER, "The leader has changed. Retry.")).body
+    message = "The leader has changed, so the outcome is unknown. A registration is safe to repeat."
+    return _rejection(RejectedError(Code.FORWARDING_FAILED, message)).body
+
+
 def _request_of(exchange: Exchange, body: bytes) -> _Request:
     scope = exchange.scope
     method = "GET" if scope["method"] == "HEAD" else scope["method"]
@@ -153,7 +161,8 @@ def _rejection(error: RejectedError) -> _Reply:
 
 def _problem(error: ProblemError) -> _Reply:
     status = error.problem.status
-    return _error(status, status * 100 + 1 if status in {401, 403} else status, f"{error}. {error.hint}".strip())
+    hint = "Log in with Basic authentication." if "Basic" in error.hint else error.hint  # few of these clients are curl
+    return _error(status, status * 100 + 1 if status in {401, 403} else status, f"{error}. {hint}".strip())
 
 
 def _error(status: int, code: int, message: str) -> _Reply:

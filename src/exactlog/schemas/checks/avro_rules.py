@@ -2,6 +2,7 @@
 
 from typing import Any, Final
 
+from exactlog.core.schemas.json_layout import minified
 from exactlog.core.schemas.state import Source
 from exactlog.schemas.checks import json_text
 from exactlog.schemas.checks.avro_types import NAMED, AvroSchema, AvroType
@@ -20,7 +21,7 @@ _PROMOTIONS: Final = {
 def parse(source: Source, *, is_strict: bool) -> tuple[str, bytes]:
     """Return the text to store, and a canonical form."""
     schema = AvroSchema(source, is_strict=is_strict)
-    return json_text.compact(schema.document), json_text.canonical(schema.root)
+    return minified(source.schema.text), json_text.canonical(schema.root)
 
 
 def compare(reader: Source, writer: Source, roles: Roles) -> list[str]:

@@ -5,6 +5,7 @@ the field. The rewritten schema has only full names, and keeps defaults, documen
 """
 
 import re
+from decimal import Decimal
 from typing import Any, Final, TypeAlias
 
 from exactlog.core.schemas.rejections import RejectedError, invalid_schema
@@ -26,7 +27,6 @@ class AvroSchema:
     """A parsed schema with its imports.
 
     Attributes:
-        document: the schema's JSON as it was written.
         root: the rewritten schema.
         named: the definition of each named type, by its full name.
 
@@ -41,8 +41,7 @@ class AvroSchema:
         for name, each in source.imports:
             self._parse(json_text.load(each.text), "", name)
         self._is_strict = is_strict
-        self.document = json_text.load(source.schema.text)
-        self.root = self._parse(self.document, "", "")
+        self.root = self._parse(json_text.load(source.schema.text), "", "")
         for where, field in self._defaults:  # last, because a default may be of the record that contains it
             if not self._fits(field["default"], field["type"]):
                 default, kind = json_text.compact(field["default"]), self.describe(field["type"])
@@ -169,7 +168,7 @@ class AvroSchema:
             case "int" | "long" as kind:
                 return type(value) is int and -(2 ** _INTEGER_BITS[kind]) <= value < 2 ** _INTEGER_BITS[kind]
             case "float" | "double":
-                return type(value) in {int, float} or value in ("NaN", "Infinity", "-Infinity")
+                return type(value) in {int, float, Decimal} or value in ("NaN", "Infinity", "-Infinity")
             case "enum":
                 return value in node["symbols"]
             case "array":

@@ -7,7 +7,7 @@ from urllib.parse import urljoin
 from jsonschema import Draft3Validator, Draft4Validator, Draft6Validator, Draft7Validator, SchemaError
 from jsonschema.validators import validator_for
 from referencing import Registry, Resource
-from referencing.exceptions import Unresolvable
+from referencing.exceptions import InvalidAnchor, NoSuchAnchor, PointerToNowhere, Unresolvable
 from referencing.jsonschema import specification_with
 
 from exactlog.core.schemas.rejections import invalid_schema
@@ -45,6 +45,8 @@ class Node(NamedTuple):
         """Return the node that this one's `$ref` names, or raise `RejectedError`."""
         try:
             found = self.resolver.lookup(self.content["$ref"])
+        except (PointerToNowhere, NoSuchAnchor, InvalidAnchor) as error:
+            raise invalid_schema(f"the $ref {self.content['$ref']} names a part that does not exist") from error
         except (Unresolvable, ValueError, TypeError, AttributeError) as error:
             reason = "add it to `references` under that name, because the registry fetches no URL and reads no file"
             raise invalid_schema(f"the $ref {self.content['$ref']} is unknown; {reason}") from error
@@ -107,8 +109,11 @@ def _check_keywords(content: Any, dialect: Any) -> None:  # noqa: ANN401
         # Without a format checker, because Python's regular expressions reject some that JSON Schema allows.
         dialect.check_schema(content, format_checker=None)
     except SchemaError as error:
-        where = "/".join(map(str, ("#", *error.absolute_path)))
-        raise invalid_schema(f"{where}: {error.message}") from error
+        cause = error
+        while cause.context:  # the keyword has several forms, and the deepest error is that of the form that was meant
+            cause = max(cause.context, key=lambda each: len(each.absolute_path))
+        where = "/".join(map(str, ("#", *cause.absolute_path)))
+        raise invalid_schema(f"{where}: {cause.message}") from error
 
 
 def _dialect_of(content: Any, default: Any) -> Any:  # noqa: ANN401

@@ -9,9 +9,11 @@ As in Confluent's registry, the reader's `oneOf` counts as `anyOf`, so a branch 
 
 import re
 from collections.abc import Iterator, Sequence
+from decimal import Decimal
 from fractions import Fraction
 from typing import Any, Final, NamedTuple
 
+from exactlog.core.schemas.json_layout import minified
 from exactlog.core.schemas.state import Source
 from exactlog.schemas.checks import json_documents, json_text
 from exactlog.schemas.checks.json_documents import Node
@@ -50,8 +52,7 @@ def parse(source: Source, *, is_strict: bool) -> tuple[str, bytes]:
     """Return the text to store, and a canonical form."""
     if is_strict:  # it is slow, and the first registration after a startup needs the form of every stored schema
         json_documents.check_references(json_documents.load(source))
-    content = json_text.load(source.schema.text)
-    return json_text.compact(content), json_text.canonical(content)
+    return minified(source.schema.text), json_text.canonical(json_text.load(source.schema.text))
 
 
 def compare(reader: Source, writer: Source, roles: Roles) -> list[str]:
@@ -108,8 +109,8 @@ class _Inclusion:
         try:
             allowed = [each for each in values if _type_of(each) in writer.types]
             lost = [each for each in allowed if all(p.accepts(each) for p in writer.parts) and not reader.accepts(each)]
-        except re.error:
-            return [self._narrowed(where, "has changed, and has a pattern that cannot be evaluated")]
+        except (re.error, TypeError, ArithmeticError):
+            return [self._narrowed(where, "has changed, and has a pattern or a number that cannot be evaluated")]
         return [self._narrowed(where, f"does not allow {json_text.compact(lost)[1:-1]}")] if lost else []
 
     def _check_type(self, reader: Node, writer: _Writer, where: str) -> Iterator[str]:
@@ -248,8 +249,8 @@ def _has_type(node: Node, kind: str) -> bool:
 
 
 def _type_of(value: object) -> str:
-    if isinstance(value, float):
-        return "integer" if value.is_integer() else "number"
+    if isinstance(value, float | Decimal):
+        return "integer" if value == int(value) else "number"
     return {bool: "boolean", int: "integer", str: "string", list: "array", dict: "object"}.get(type(value), "null")
 
 
@@ -272,11 +273,14 @@ def _stricter_bounds(reader: dict[str, Any], writer: _Writer) -> Iterator[str]:
             yield "multipleOf"
 
 
-def _bound(content: dict[str, Any], keyword: str, sign: int) -> tuple[float, ...]:
+def _bound(content: dict[str, Any], keyword: str, sign: int) -> tuple[Fraction | bool, ...]:
     """Return a lower or upper bound in a form that is greater if it is stricter. It is empty without a bound."""
     exclusive = content.get(f"exclusive{keyword.title()}", False)  # a flag in draft 4, and later a number
-    bounds = [] if isinstance(exclusive, bool) else [(sign * exclusive, True)]
-    return max(bounds + ([(sign * content[keyword], exclusive is True)] if keyword in content else []), default=())
+    bounds = [] if isinstance(exclusive, bool) else [(sign * Fraction(str(exclusive)), True)]
+    return max(
+        bounds + ([(sign * Fraction(str(content[keyword])), exclusive is True)] if keyword in content else []),
+        default=(),
+    )
 
 
 def _of_property(node: Node, name: str, *, if_unknown: bool) -> list[Node]:

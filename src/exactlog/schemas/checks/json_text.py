@@ -1,17 +1,20 @@
 """Reads and prints the JSON of Avro schemas and JSON Schemas."""
 
 import json
-import math
-from typing import Any, NoReturn
+from decimal import Decimal, InvalidOperation
+from fractions import Fraction
+from typing import Any, Final, NoReturn
 
 from exactlog.core.schemas.limits import SCHEMA_DEPTH_MAX
 from exactlog.core.schemas.rejections import RejectedError, invalid_schema, too_large
+
+_EXPONENT_MAX: Final = 1_000
 
 
 def load(text: str) -> Any:  # noqa: ANN401  any JSON value
     """Parse a schema's text, or raise `RejectedError`."""
     try:
-        document = json.loads(text.removeprefix("\ufeff"), parse_constant=_reject_number, parse_float=_finite)
+        document = json.loads(text.removeprefix("\ufeff"), parse_constant=_reject_number, parse_float=_exact)
     except RecursionError:
         raise _too_deep() from None
     except ValueError as error:
@@ -27,22 +30,32 @@ def load(text: str) -> Any:  # noqa: ANN401  any JSON value
 
 
 def compact(document: object) -> str:
-    """Print JSON without whitespace, in the document's own order."""
-    text = json.dumps(document, separators=(",", ":"), ensure_ascii=False)
+    """Print a value for a message."""
+    text = json.dumps(document, separators=(",", ":"), ensure_ascii=False, default=str)
     return text.encode(errors="backslashreplace").decode()  # half a surrogate pair becomes its JSON escape again
 
 
 def canonical(document: object) -> bytes:
-    return json.dumps(document, separators=(",", ":"), sort_keys=True).encode()
+    return json.dumps(document, separators=(",", ":"), sort_keys=True, default=_exact_form).encode()
 
 
-def _finite(text: str) -> float:
-    number = float(text)
-    return number if math.isfinite(number) else _reject_number(text)
+def _exact(text: str) -> float | Decimal:
+    """Return a float if that prints as the same number, and otherwise keep all digits."""
+    try:
+        number = Decimal(text)
+    except InvalidOperation:
+        _reject_number(text)
+    if abs(number.adjusted()) > _EXPONENT_MAX or len(text) > _EXPONENT_MAX:
+        _reject_number(text)
+    return float(text) if Decimal(repr(float(text))) == number else number
+
+
+def _exact_form(number: Decimal) -> dict[str, str]:
+    return {"\0number": str(Fraction(number))}
 
 
 def _reject_number(text: str) -> NoReturn:
-    raise ValueError(f"{text} is not a finite number")
+    raise ValueError(f"the number {text[:50]} is out of range")
 
 
 def _too_deep() -> RejectedError:

@@ -195,13 +195,23 @@ class Catalog:
         without `flush.mode=commit` a power cut can take its last records.
         """
         with self._locked(), self._transaction():
-            last = max(above, self._number(_SCHEMA_ID_LAST, default=0))
-            is_forked = self._number(_SCHEMA_IDS_FORKED, default=0)
-            schema_id = forked_schema_id(last) if is_forked else last + 1
+            schema_id = self._last_schema_id(at_least=above) + 1
             self._put(_SCHEMA_ID_LAST, str(schema_id))
-            if is_forked:
-                self._put(_SCHEMA_IDS_FORKED, "0")
         return schema_id
+
+    def last_schema_id(self, *, at_least: int) -> int:
+        """Return the highest schema id that this or a lost history may have used."""
+        with self._locked(), self._transaction():
+            return self._last_schema_id(at_least=at_least)
+
+    def _last_schema_id(self, *, at_least: int) -> int:
+        """Make a pending jump. It waits until it is needed, so that a series of copies uses up no ids."""
+        last = max(at_least, self._number(_SCHEMA_ID_LAST, default=0))
+        if self._number(_SCHEMA_IDS_FORKED, default=0):
+            last = forked_schema_id(last)
+            self._put(_SCHEMA_ID_LAST, str(last))
+            self._put(_SCHEMA_IDS_FORKED, "0")
+        return last
 
     def note_schema_id(self, schema_id: int) -> None:
         """Keep `reserve_schema_id` from returning an id that came from elsewhere."""

@@ -86,6 +86,13 @@ def test_compatible_reader_accepts_every_sample_of_the_writer():
         assert not found if reader is writer else found or written <= read, (reader, writer)
 
 
+def test_bounds_that_differ_beyond_the_digits_of_a_double_are_compared_exactly():
+    low, high = (Source(Schema(f'{{"maximum": {each}}}', "JSON")) for each in ("9999999999999999.99", "1e16"))
+
+    assert parse(low, is_strict=True)[0] == '{"maximum":9999999999999999.99}'
+    assert (compare(high, low, Roles("new", "old")), bool(compare(low, high, Roles("new", "old")))) == ([], True)
+
+
 def test_new_property_of_an_open_schema_is_explained():
     (problem,) = problems(opened(item=TEXT, price=INT), opened(item=TEXT))
 
@@ -112,8 +119,8 @@ def test_change_in_a_reference_is_found_below_the_same_text():
 @pytest.mark.parametrize(
     ("schema", "named"),
     [
-        (opened(price={"type": "money"}), "properties/price"),
-        (opened(to={"$ref": "#/definitions/none"}), "#/definitions/none"),
+        (opened(price={"type": "money"}), "properties/price/type: 'money' is not one of"),
+        (opened(to={"$ref": "#/definitions/none"}), "#/definitions/none names a part"),
         ({"required": "a"}, "required"),
         ([], "object"),
     ],
