@@ -313,6 +313,21 @@ async def test_documented_privileges_are_needed_and_enough(url, sql, schema, rol
             assert await seq_nrs(store, KEY) == [1]
 
 
+async def test_erasure_by_a_reader_fails_before_it_purges_and_succeeds_with_the_privileges(url, sql, schema, role):
+    name, own_url = role
+    await open_and_close(url)
+    sql(f"GRANT USAGE ON SCHEMA {schema} TO {name}; GRANT SELECT ON ALL TABLES IN SCHEMA {schema} TO {name}")
+    async with Journals.open("memory:", store=own_url) as journals:
+        await journals[KEY].append([Envelope("private", {"red"})])
+        with pytest.raises(StoreAccessError):
+            await journals[KEY].erase(allow_remnants=True)
+        assert [record.event async for record in journals[KEY].read()] == ["private"]
+
+        sql(f"GRANT INSERT, UPDATE, DELETE ON ALL TABLES IN SCHEMA {schema} TO {name}")
+        assert await journals[KEY].erase(allow_remnants=True) == 1
+        assert [event async for event in journals.read_tagged(KEY.topic, "red")] == []
+
+
 async def test_owner_of_an_empty_schema_needs_no_privilege_on_the_database(sql, schema, role):
     sql(f"CREATE SCHEMA {schema} AUTHORIZATION {role[0]}; CREATE TABLE {schema}.balances (id text)")
     assert await open_and_close(role[1]) == frozenset()

@@ -19,7 +19,7 @@ from exactlog.journal.read.view import StateAtOffset
 from exactlog.journal.replication.partition_replicator import PartitionReplicator
 from exactlog.journal.replication.replication_metrics import ReplicationMetrics
 from exactlog.journal.store_binding import checked_topic
-from exactlog.journal.store_ports import ScrubbableStore
+from exactlog.journal.store_ports import IdentifiedStore, ScrubbableStore
 from exactlog.journal.store_positions import record_applied_end
 from exactlog.journal.stores.memory_store import MemoryJournalStore
 
@@ -43,6 +43,8 @@ async def erase(key: JournalKey, parts: Parts, to_seq_nr: int | None, *, allow_r
             f"cannot erase journal {key}: the eventsourcing library keeps a copy of its events in {_NOTIFICATIONS_ID}",
             hint="keep personal data out of the events of an eventsourcing application",
         )
+    if isinstance(store, IdentifiedStore):
+        await store.store_id()  # a harmless write, so that a caller who may only read the store fails here
     await topics.prepare_write(key.topic)
     topic_partition = await parts.log.partition_of(key)
     async with topics.ids.connect() as client:  # its own, because the broker delays the responses

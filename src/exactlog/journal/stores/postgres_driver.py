@@ -36,7 +36,7 @@ _REJECTIONS: Final = (
 """libpq reports a failed connection without an error code, so the cause is recognized by its English message."""
 
 _PRIVILEGES: Final = (
-    "a reader needs USAGE on schema {schema} and SELECT on its tables, and a replicator or a writer of snapshots also "
+    "a reader needs USAGE on schema {schema} and SELECT on its tables, and replication, snapshots and erasure also "
     "INSERT, UPDATE and DELETE; the first use needs CREATE on the database, or on the schema if it exists"
 )
 _TRANSIENT_CLASSES: Final = ("08", "25", "40", "53", "55", "57", "58")
