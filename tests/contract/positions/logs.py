@@ -20,7 +20,7 @@ class ChangingLog:
         self.data_dir = root / "data"
         self.broker = None
         self._port = 0
-        self._start()
+        self.start()
 
     @property
     def url(self):
@@ -90,21 +90,21 @@ class ChangingLog:
         self.broker.stop()
         for _ in range(2):  # The first run only gives the tombstones their delete horizon.
             compact_topics(self.data_dir)
-        self._start()
+        self.start()
         self.run(lambda client: configure(client, "delete"))
 
     def copy(self):
         """Copy the directory of the stopped broker, and return a function that copies it back."""
         self.broker.stop()
         shutil.copytree(self.data_dir, self.root / "copy")
-        self._start()
+        self.start()
         return lambda: self._replace(lambda: shutil.copytree(self.root / "copy", self.data_dir))
 
     def back_up(self):
         """Back up the stopped broker, and return a function that restores the backup in its place."""
         self.broker.stop()
         create_backup(self.root / "backup", self.data_dir)
-        self._start()
+        self.start()
         return lambda: self._replace(lambda: restore_backup(self.root / "backup", self.data_dir))
 
     def close(self):
@@ -114,9 +114,9 @@ class ChangingLog:
         self.broker.stop()
         shutil.rmtree(self.data_dir)
         restore()
-        self._start()
+        self.start()
 
-    def _start(self):
+    def start(self):
         config = {"flush.mode": "none", "offsets.topic.num.partitions": 1, "transaction.state.log.num.partitions": 1}
         config["group.initial.rebalance.delay.ms"] = 0
         self.broker = Broker(data_dir=self.data_dir, port=self._port, config=config, http=True)

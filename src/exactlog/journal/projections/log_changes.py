@@ -2,6 +2,8 @@
 
 from exactlog.core.journal.errors import CursorMismatch, HeadLost
 from exactlog.core.log.positions import ChangeKind, LogChange, PartitionHistory, ReadPosition, check_position
+from exactlog.core.model.ids import TopicPartition
+from exactlog.journal.store_ports import JournalStore
 
 
 def change_at(position: ReadPosition, history: PartitionHistory) -> LogChange | None:
@@ -27,5 +29,34 @@ def records_lost(name: str, source: object, reason: object) -> HeadLost:
     return HeadLost(
         f"projection {name} cannot continue in {source}: {reason}",
         hint="keep retention.ms and retention.bytes at -1; to continue without these records, open the journals with "
-        "a store that has them and call run(accept_loss=True)",
+        "a store that has replicated them and call run(accept_loss=True)",
+    )
+
+
+async def check_store(
+    name: str, store: JournalStore, topic_partition: TopicPartition, history: PartitionHistory
+) -> None:
+    """Raise `HeadLost` if neither the log nor the store has the first records of a partition.
+
+    An append takes effect only if its expectation holds, which depends on all earlier records of its journal.
+    """
+    if not history.intact_from:
+        return
+    pointer = await store.pointer(topic_partition)
+    if pointer is None or pointer.offset + 1 < history.intact_from:
+        raise HeadLost(
+            f"projection {name} cannot tell which later appends of {topic_partition} took effect, because the records "
+            f"before offset {history.intact_from} are in neither the log nor the journals' store",
+            hint="pass Journals.open a store that has replicated them, as reads of these journals need too; or call "
+            f'journals.accept_log("{topic_partition.topic}") first, which gives up the journals that had such records, '
+            "including their later events",
+        )
+
+
+def replay_impossible(name: str, topic: str, oldest: int) -> HeadLost:
+    """Build the error for an append whose outcome a later purge or delete has removed from the store."""
+    return HeadLost(
+        f"projection {name} cannot tell whether an append to topic {topic} took effect, because the records before "
+        f"offset {oldest} were deleted, and a later purge or delete has changed its journal in the store",
+        hint="restore the log from a backup that has all records, and keep retention.ms and retention.bytes at -1",
     )

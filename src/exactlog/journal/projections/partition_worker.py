@@ -121,18 +121,25 @@ class PartitionWorker:
         await self.release()
         await self._drop_feed()
 
-    async def extend(self, history: PartitionHistory, end: int, *, accepts_loss: bool) -> None:
-        """Check the position against the log, and continue up to `end`. Raises `CursorMismatch` and `HeadLost`."""
-        name, progress = self._definition.name, self._progress or Progress(history.begin(0))
+    def checked_progress(self, history: PartitionHistory, *, accepts_loss: bool) -> tuple[Progress, list[str]]:
+        """Return the progress to continue from, and the accepted losses. Raises `CursorMismatch` and `HeadLost`."""
+        progress, losses = self._progress or Progress(history.begin(0)), []
         while (change := change_at(progress.position, history)) is not None:
             if not accepts_loss:
-                raise (other_log if change.kind.is_other_log else records_lost)(
-                    name, self.topic_partition, change.reason
-                )
-            _log.warning("projection %s accepts a loss in %s: %s", name, self.topic_partition, change.reason)
-            is_same_record = change.resume.offset == progress.position.offset and change.kind is ChangeKind.RESTORED
-            keeps_seq_nr = is_same_record and _has_record(history, progress)
-            progress = Progress(change.resume, progress.seq_nr if keeps_seq_nr else 0)
+                error = other_log if change.kind.is_other_log else records_lost
+                raise error(self._definition.name, self.topic_partition, change.reason)
+            losses.append(change.reason)
+            is_same_offset = change.resume.offset == progress.position.offset and change.kind is ChangeKind.RESTORED
+            progress = Progress(
+                change.resume, progress.seq_nr if is_same_offset and _has_record(history, progress) else 0
+            )
+        return progress, losses
+
+    async def extend(self, history: PartitionHistory, end: int, *, accepts_loss: bool) -> None:
+        """Check the position against the log, and continue up to `end`. Raises the errors of `checked_progress`."""
+        progress, losses = self.checked_progress(history, accepts_loss=accepts_loss)
+        for reason in losses:
+            _log.warning("projection %s accepts a loss in %s: %s", self._definition.name, self.topic_partition, reason)
         if progress != self._progress:
             await self._drop_feed()
             await self._commit(lambda _: progress)

@@ -19,10 +19,8 @@ _LOCK_SPACE: Final = 0x65786C70
 _OUTAGES: Final = ("08", "25P03", "25006", "40", "53", "55P03", "57", "58")
 """The SQLSTATEs of a lost connection, a standby, a deadlock, exhausted resources, a lock timeout and a shutdown."""
 
-_FORBID_COMMIT: Final = (
-    "DECLARE exactlog_guard CURSOR WITH HOLD FOR "
-    "SELECT ('the handler must not commit, because the projection commits ' || random())::int"
-)
+_NO_COMMIT: Final = "the handler must not commit, because the projection commits"
+_FORBID_COMMIT: Final = f"DECLARE exactlog_guard CURSOR WITH HOLD FOR SELECT ('{_NO_COMMIT}' || random())::int"
 """COMMIT evaluates the query of a holdable cursor, so it fails and rolls back until this cursor is closed."""
 
 
@@ -81,7 +79,12 @@ class PostgresDatabase:
     def lent(self) -> Iterator[psycopg.Connection[Any]]:
         """See `Database`."""
         self.execute(_FORBID_COMMIT)
-        yield self._connected()
+        try:
+            yield self._connected()
+        except RejectedError as error:
+            if isinstance(error.cause, psycopg.errors.InvalidTextRepresentation) and _NO_COMMIT in str(error.cause):
+                raise RejectedError(psycopg.ProgrammingError(_NO_COMMIT)) from None
+            raise
         self.execute("CLOSE exactlog_guard")
 
     def is_in_transaction(self) -> bool:
@@ -94,6 +97,10 @@ class PostgresDatabase:
             return False
         state = error.sqlstate if isinstance(error, psycopg.Error) else None
         return self._connection.broken or (state or "").startswith(_OUTAGES)
+
+    def is_denied(self, error: Exception) -> bool:
+        """See `Database`."""
+        return isinstance(error, psycopg.errors.InsufficientPrivilege)
 
     def close(self) -> None:
         """See `Database`."""

@@ -34,7 +34,7 @@ from exactlog.journal.projections.target import (
     checked_header,
     is_outage,
 )
-from exactlog.journal.stores.errors import StoreRejectedError
+from exactlog.journal.stores.errors import StoreAccessError, StoreRejectedError
 from exactlog.journal.subscription import SubscribedEvent
 
 Result = TypeVar("Result")
@@ -85,6 +85,9 @@ class Database(Protocol):
 
     def is_outage(self, error: Exception) -> bool:
         """Return whether an error is due to the state of the database, and not to the statement."""
+
+    def is_denied(self, error: Exception) -> bool:
+        """Return whether an error is due to a missing right."""
 
     def close(self) -> None:
         """Close the connection, which rolls back an open transaction."""
@@ -148,9 +151,9 @@ class SqlTarget:
                         f"{database.label}: {error}", hint="check that the database is available"
                     ) from error
                 if isinstance(error, database.error):
-                    raise StoreRejectedError(
+                    raise (StoreAccessError if database.is_denied(error) else StoreRejectedError)(
                         f"projection {self._name} cannot use {database.label}: {error}",
-                        hint=f"check the URL, and the right to create, read and write the table {TABLE}",
+                        hint=f"check the URL, and the right to create, read and write the view and {TABLE}",
                     ) from error
                 raise
 
@@ -214,11 +217,11 @@ class SqlTarget:
 
     @contextmanager
     def _rejecting(self) -> Iterator[None]:
-        """Blame user code for an error, unless an outage has caused it."""
+        """Blame user code for an error, unless an outage or a missing right has caused it."""
         try:
             yield
         except Exception as error:
-            if is_outage(error) or self._database.is_outage(error):
+            if is_outage(error) or self._database.is_outage(error) or self._database.is_denied(error):
                 raise
             raise RejectedError(error) from error
 

@@ -96,6 +96,10 @@ class SqliteDatabase:
         """See `Database`."""
         return isinstance(error, sqlite3.Error) and getattr(error, "sqlite_errorcode", 0) & 0xFF in _OUTAGES
 
+    def is_denied(self, error: Exception) -> bool:
+        """See `Database`."""
+        return getattr(error, "sqlite_errorcode", 0) & 0xFF in {sqlite3.SQLITE_READONLY, sqlite3.SQLITE_PERM}
+
     def close(self) -> None:
         """See `Database`."""
         connection, self._connection, self._is_configured = self._connection, None, False

@@ -20,7 +20,7 @@ from exactlog.client.ports import (
     IsolationLevel,
     LogTruncatedError,
 )
-from exactlog.client.tasks import all_of
+from exactlog.client.tasks import all_of, stop_task
 from exactlog.core.journal.projection_format import decode_progress, partitions_of, position_key
 from exactlog.core.model.error_code import ErrorCode
 from exactlog.core.model.errors import ExactlogError, FencedError, KafkaError, NotFoundError, OffsetOutOfRangeError
@@ -28,7 +28,7 @@ from exactlog.core.model.ids import Offset, TopicPartition
 from exactlog.core.model.metrics import Gauge, Registry
 from exactlog.journal.parts import Parts
 from exactlog.journal.projections.definition import Definition
-from exactlog.journal.projections.log_changes import other_log, records_lost
+from exactlog.journal.projections.log_changes import check_store, other_log, replay_impossible
 from exactlog.journal.projections.partition_feed import PartitionFeed
 from exactlog.journal.projections.partition_worker import PartitionWorker
 from exactlog.journal.projections.target import Target, is_outage
@@ -40,6 +40,7 @@ _POLL_S: Final = 0.01
 _POLL_S_MAX: Final = 0.2
 _CHECK_S: Final = 1.0
 """The interval at which idle partitions are checked for a rebuild and a changed log, and offsets are committed."""
+_PROBE_S: Final = 2.0
 _BACKOFF_S: Final = 0.1
 _BACKOFF_S_MAX: Final = 5.0
 
@@ -84,6 +85,8 @@ class Worker:
         self._reported: dict[TopicPartition, Offset] = {}
         self._check_at = 0.0
         self._has_waited_for_topic = False
+        self._was_out_of_range = False
+        self._turns = 0
         self._lags: dict[TopicPartition, Gauge] = {}
         self._failing = registry.gauge(
             "exactlog_projection_failing", "1 during an outage and after a failure.", {"projection": definition.name}
@@ -91,12 +94,14 @@ class Worker:
 
     async def run(self) -> None:
         """Apply events until the goals are reached or the task is cancelled."""
+        watching = asyncio.create_task(self._watch_broker())
         try:
             await self._run()
         except Exception:
             self._failing.set(1)
             raise
         finally:
+            await stop_task(watching)
             for worker in self._workers.values():
                 await worker.close()
             if self._member is not None:
@@ -123,12 +128,28 @@ class Worker:
                 backoff_s = min(_BACKOFF_S_MAX, backoff_s * 2)
                 continue
             self._failing.set(0)
+            self._turns += 1
             backoff_s, failing_since, has_worked = _BACKOFF_S, None, True
             if self._is_done():
                 return
             if not is_busy:
                 await asyncio.sleep(poll_s)
             poll_s = _POLL_S if is_busy else min(_POLL_S_MAX, poll_s * 1.5)
+
+    async def _watch_broker(self) -> None:
+        """Report a broker outage early, because the client retries a request in silence until its deadline."""
+        while True:
+            turns = self._turns
+            await asyncio.sleep(_CHECK_S)
+            if turns != self._turns or self._failing.value:
+                continue
+            try:  # a slow handler or a rebalance may also have delayed the turn
+                async with asyncio.timeout(_PROBE_S):
+                    await self._client.describe_cluster()
+            except (TimeoutError, ExactlogError):
+                if turns == self._turns:
+                    _log.warning("projection %s is waiting, because the broker does not respond", self._definition.name)
+                    self._failing.set(1)
 
     async def _pause(self, seconds: float) -> None:
         for worker in self._workers.values():
@@ -146,6 +167,7 @@ class Worker:
     async def _turn(self) -> bool:
         """Give each partition one batch. Return False if none had anything to do."""
         name, topic = self._definition.name, self._definition.topic
+        is_repeated, self._was_out_of_range = self._was_out_of_range, False
         self._group = self._group or await self._target.open(topic)
         if not await self._parts.views.topics.exists(topic):
             await self._wait_for_topic()
@@ -155,7 +177,10 @@ class Worker:
             ends = await self._extend()
             results = [await worker.advance() for worker in self._workers.values() if not self._must_rejoin()]
         except OffsetOutOfRangeError as error:
-            raise records_lost(name, f"topic {topic}", error) from error
+            if is_repeated:
+                raise replay_impossible(name, topic, error.oldest) from error
+            self._was_out_of_range = True  # the next turn checks the position and the store, to find the cause
+            return True
         except (LogTruncatedError, NotFoundError, KafkaError) as error:
             if isinstance(error, LogTruncatedError) or error.kafka_error is ErrorCode.OFFSET_OUT_OF_RANGE:
                 raise other_log(name, f"topic {topic}", error) from error
@@ -215,6 +240,9 @@ class Worker:
         ]
         for each, history in (await self._client.describe_histories(ready)).items():
             accepts_loss = self._accepts_loss and each not in self._checked
+            if not self._workers[each].is_started:
+                self._workers[each].checked_progress(history, accepts_loss=accepts_loss)  # its errors come first
+                await check_store(self._definition.name, self._parts.store, each, history)
             await self._workers[each].extend(history, ends[each], accepts_loss=accepts_loss)
             self._checked.add(each)
         if is_due:

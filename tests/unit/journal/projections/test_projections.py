@@ -6,12 +6,13 @@ import shutil
 import sqlite3
 import sys
 import threading
+from contextlib import closing
 from dataclasses import dataclass
 
 import pytest
 
 from exactlog.cli.main import main
-from exactlog.client import NewRecord, TopicPartition
+from exactlog.client import ClientSettings, NewRecord, TopicPartition
 from exactlog.core.journal.event_journal_format import ACTION_HEADER, encode_action
 from exactlog.core.journal.keys import JournalKey
 from exactlog.core.journal.new_actions import NewEvent, new_append
@@ -32,8 +33,10 @@ from exactlog.journal import NO_STREAM, Envelope, FailedEvent, Journals
 from exactlog.journal.projections import sqlite_database
 from exactlog.journal.projections.sql_target import SqlTarget
 from exactlog.journal.transaction import Transactor
+from tests.contract.positions.logs import ChangingLog
 from tests.support.waiting import async_wait_until, wait_until
 from tests.unit.journal.projections.views import SqliteView, running
+from tests.unit.journal.replicating import pointer_at
 
 
 @pytest.fixture
@@ -297,7 +300,7 @@ async def test_handler_cannot_commit_without_the_position(journals, topic, sql_v
         end(db)
 
     await fill(journals, topic, "a1")
-    with pytest.raises(ProjectionFailed):
+    with pytest.raises(ProjectionFailed, match="ProgrammingError"):
         await sql_view.projection(journals, topic, handle, attempts=1).run(follow=False)
     await sql_view.projection(journals, topic).run(follow=False)
 
@@ -461,6 +464,65 @@ async def test_wrong_postgresql_password_fails_at_the_start_and_is_not_shown(jou
         await sqlite_view.projection(journals, topic, database=postgresql.url(password="hunter2")).run()
 
     assert "hunter2" not in f"{failed.value} {failed.value.__cause__}"
+
+
+@pytest.mark.peer
+@pytest.mark.parametrize("granted", ["seen", "exactlog_projections"])
+async def test_missing_postgresql_right_is_not_blamed_on_events(journals, topic, postgres_view, postgresql, granted):
+    await postgres_view.projection(journals, topic).run(follow=False)
+    postgres_view.query(f"CREATE USER only_{granted} PASSWORD 'secret'; GRANT ALL ON {granted} TO only_{granted}")
+    url = postgresql.url(postgres_view.url.rpartition("/")[2], user=f"only_{granted}", password="secret")
+    await fill(journals, topic, "a1")
+
+    with pytest.raises(StoreAccessError):
+        await postgres_view.projection(journals, topic, database=url, on_error="set_aside").run(follow=False)
+
+
+@pytest.mark.parametrize("applied", [0, 2])
+async def test_trimmed_topic_needs_a_store_and_outlasts_its_outage(log_url, topic, sqlite_view, store, applied):
+    async with Journals.open(log_url, store=store, replicate=[topic]) as journals:
+        await fill(journals, topic, *["a1", "a2"][:applied])
+        await sqlite_view.projection(journals, topic).run(follow=False)
+        await fill(journals, topic, *["a1", "a2", "a3"][applied:])
+        await pointer_at(store, topic, 2)
+        await journals.parts.client.delete_records({TopicPartition(topic, 0): 2})
+    async with Journals.open(log_url) as without_store:
+        projection = sqlite_view.projection(without_store, topic)
+        with pytest.raises(HeadLost, match="neither the log nor the journals' store"):
+            await projection.run(follow=False, accept_loss=True)
+        assert (await projection.status())[0].offset == applied
+
+    async def failing_once(_key):
+        del store.head
+        raise Retriable("the store is down")
+
+    store.head = failing_once
+    async with Journals.open(log_url, store=store) as journals:
+        await sqlite_view.projection(journals, topic).run(follow=False, accept_loss=not applied)
+    assert "head" not in vars(store)
+    assert await sqlite_view.events() == [*["a1", "a2"][:applied], "a3"]
+
+
+@pytest.mark.slow
+async def test_broker_outage_is_reported_before_the_client_gives_up(sqlite_view, tmp_path, caplog):
+    def is_failing():
+        return journals.metrics.snapshot()[f'exactlog_projection_failing{{projection="{sqlite_view.name}"}}']
+
+    with closing(ChangingLog(tmp_path)) as log:
+        patient = ClientSettings(deadline_ms=600_000)
+        async with Journals.open(log.url, client_settings=patient) as journals:
+            await fill(journals, "accounts", "a1")
+            async with running(sqlite_view.projection(journals, "accounts")) as caught_up:
+                await caught_up()
+                log.broker.stop()
+                await async_wait_until(is_failing)
+                assert "the broker does not respond" in caplog.text
+                log.start()
+                await fill(journals, "accounts", "a2")
+                await caught_up()
+                await async_wait_until(lambda: not is_failing())
+
+    assert await sqlite_view.events() == ["a1", "a2"]
 
 
 async def test_name_cannot_continue_with_another_topic(journals, topic, wide_topic, view):
