@@ -86,6 +86,7 @@ _BY_CODE: Final = {
     "backup-conflict": ExitCode.CONFLICT,
     "directory-not-empty": ExitCode.CONFLICT,
     "not-allowed": ExitCode.NOT_ALLOWED,
+    "store-access": ExitCode.NOT_ALLOWED,
     "damage": ExitCode.DAMAGE,
     "malformed": ExitCode.DAMAGE,
     "head-lost": ExitCode.DAMAGE,
