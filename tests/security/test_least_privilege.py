@@ -152,6 +152,7 @@ def save_aggregate(session):
 TOPIC = ("topic create @", "produce @")
 GROUP = (*TOPIC, "group reset-offsets @ @ --to start")
 OPEN = (*TOPIC, leave_transaction_open)
+BLOCKING = (*GROUP, leave_transaction_open)
 ADD_ACL = "acl add --principal User:bob --operation read --topic @"
 STORE = "--store sqlite:@.db"
 CASES = [
@@ -174,7 +175,7 @@ CASES = [
     ("txn abort @ --yes", OPEN, ["write id @"]),
     ("txn producers @", OPEN, [READ]),
     ("txn find-hanging @", OPEN, [READ, "describe id *"]),
-    ("txn abort @:0 --start-offset 1 --force --yes", OPEN, [READ, "describe id *", "alter cluster"]),
+    ("txn abort @:0 --start-offset 1 --force --yes", BLOCKING, [READ, "describe id *", "alter cluster"]),
     ("group copy-offsets @ @ --to TARGET", GROUP, ["read group @", READ]),
     ("user add @ --password-stdin", (), ["alter cluster"]),
     ("user delete @", ("user add @ --password-stdin",), ["alter cluster"]),

@@ -70,7 +70,7 @@ class HeldPartition(msgspec.Struct, frozen=True):
     Attributes:
         last_stable_offset: the limit for read_committed consumers.
         end_offset: the limit for read_uncommitted consumers.
-        waiting_groups: the groups whose committed offset equals the last stable offset.
+        waiting_groups: the groups whose committed offset equals the last stable offset, if the user may describe them.
     """
 
     last_stable_offset: Offset
@@ -183,7 +183,12 @@ async def _groups_at(client: Client, offsets: Mapping[TopicPartition, Offset]) -
     """Return, for each partition, the groups whose committed offset equals the given one."""
     found: defaultdict[TopicPartition, list[str]] = defaultdict(list)
     for listing in await client.list_groups():
-        committed = await client.list_committed_offsets(listing.group_id)
+        try:
+            committed = await client.list_committed_offsets(listing.group_id)
+        except ExactlogError as error:
+            if error.kafka_error != ErrorCode.GROUP_AUTHORIZATION_FAILED:
+                raise
+            continue  # A user who may describe the cluster gets the ids of all groups, but not their offsets.
         for topic_partition, offset in offsets.items():
             if topic_partition in committed and committed[topic_partition].offset == offset:
                 found[topic_partition].append(listing.group_id)
