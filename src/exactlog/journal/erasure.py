@@ -5,6 +5,7 @@ repeated, so calling `erase` again completes an interrupted one.
 """
 
 import asyncio
+import logging
 import time
 from typing import Final
 
@@ -22,6 +23,8 @@ from exactlog.journal.store_binding import checked_topic
 from exactlog.journal.store_ports import IdentifiedStore, ScrubbableStore
 from exactlog.journal.store_positions import record_applied_end
 from exactlog.journal.stores.memory_store import MemoryJournalStore
+
+_log = logging.getLogger(__name__)
 
 REPLICATOR_IDLE_S: Final = 2.0
 """If the store's pointer stays behind the erasure and does not move for this long, the caller replicates."""
@@ -122,12 +125,19 @@ async def _replicate_to(parts: Parts, topic_partition: TopicPartition, offset: i
             last, moved_at = pointer, time.monotonic()
         await asyncio.sleep(_POLL_S)
     topic, partition = topic_partition
+    if last is None:
+        _log.warning(
+            "nothing of %s was ever replicated into this store; if the application uses another one, erase there too",
+            topic_partition,
+        )
     end = await parts.log.stable_end(topic_partition)
     if (info := await checked_topic(parts.client, parts.store, topic, record=True)) is not None:
         # The commit markers of the records before `end` can be anywhere in the log.
         await record_applied_end(parts.store, topic_partition, info.histories[partition].end_offset)
     journal = parts.store.topic(topic).partition(partition)
-    replicator = PartitionReplicator(topic_partition, journal, parts.log, parts.clock, ReplicationMetrics())
+    replicator = PartitionReplicator(
+        topic_partition, journal, parts.log, parts.clock, ReplicationMetrics(), snapshots=parts.store
+    )
     await replicator.catch_up(end)
     if replicator.pointer is None or replicator.pointer < offset:
         raise NotYetReplicated(

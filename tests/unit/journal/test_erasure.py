@@ -41,6 +41,7 @@ from exactlog.testing import Broker, Cluster, faults
 from tests.backup.support import assert_no_damage, back_up_now, backed_up_broker
 from tests.cluster.support import FAST, stop_and_compare
 from tests.support.byte_search import files_with
+from tests.support.waiting import wait_until
 
 SECRET = "ann@example.org"
 PARTITION = TopicPartition("people", 0)
@@ -157,6 +158,19 @@ def test_erasure_up_to_a_number_keeps_the_later_events_of_the_same_append(opened
             ]
             notices = [Erased(), "three", "four", Erased(2), Erased(2)]
             assert [event for _, event in delivered(journals, erasures=True)] == notices
+
+
+def test_replicator_of_another_store_deletes_the_snapshots_before_the_last_erased_event(opened):
+    with opened("other.db", replicate=["people"]) as others, opened(None) as journals:
+        ann = others["people", "ann"]
+        ann.append([1, 2, 3])
+        ann.snapshot(SECRET, seq_nr=1)
+        ann.snapshot("state", seq_nr=2)
+
+        journals["people", "ann"].erase(to=2)
+
+        wait_until(lambda: ann.latest_snapshot(to_seq=1) is None)
+        assert ann.latest_snapshot().state == "state"
 
 
 def test_subscription_reports_only_the_purges_that_take_effect():

@@ -111,9 +111,11 @@ def test_snapshot_delete_and_purge_commands_take_effect(run, topic):
 
 
 @pytest.mark.slow
-def test_erase_command_needs_yes_and_reports_the_rewritten_appends(run, topic):
+def test_erase_command_needs_yes_and_reports_the_rewritten_appends(run, topic, tmp_path):
     value(run("append", topic, "a", "--text", stdin=b"1\n2\n"))
     assert run("erase", topic, "a")[0] == 2
+    assert run("erase", topic, "a", "--yes", "--store", f"sqlite:///{tmp_path / 'typo.db'}")[0] == 2
+    assert not (tmp_path / "typo.db").exists()
     assert value(run("erase", topic, "a", "--to", 1, "--yes")) == {"rewritten_appends": 1}
     assert [row["seq_nr"] for row in rows(run("read", topic, "a"))] == [2]
     assert value(run("erase", topic, "a", "--yes")) == {"rewritten_appends": 1}

@@ -5,6 +5,7 @@ import logging
 import re
 from collections.abc import Awaitable, Callable
 from contextlib import AsyncExitStack
+from pathlib import Path
 from typing import BinaryIO, Final, TypeVar
 
 import click
@@ -36,7 +37,7 @@ from exactlog.journal.replication.replicator import Replicator
 from exactlog.journal.settings import JournalSettings
 from exactlog.journal.store_binding import checked_topic
 from exactlog.journal.store_ports import JournalStore
-from exactlog.journal.stores.store_url import journal_store, redacted_url
+from exactlog.journal.stores.store_url import journal_store, redacted_url, sqlite_path
 from exactlog.node.clock import SystemClock
 
 _log = logging.getLogger(__name__)
@@ -290,6 +291,12 @@ def erase(
     """Delete a journal's events, and remove them from the files of the broker and the store."""
     what = "all events" if to is None else f"the events up to {to}"
     _check_yes(yes=yes, what=f"this erases {what} of journal {topic}/{key_id}")
+    scheme, _, rest = store.partition(":")
+    if scheme == "sqlite" and not (path := Path(sqlite_path(store, rest)).absolute()).exists():
+        raise InvalidUsageError(
+            f"the store {path} does not exist, so the application's store would keep the events",
+            hint="name the store that the application uses, or pass --store memory: if it has none",
+        )
     count = _run(settings, store, lambda journals: journals[topic, key_id].erase(to=to, allow_remnants=allow_remnants))
     write_object({"rewritten_appends": count}, output=settings.output_of_list())
 

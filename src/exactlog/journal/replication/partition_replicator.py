@@ -9,7 +9,7 @@ from collections import defaultdict
 from collections.abc import AsyncIterator, Awaitable, Callable, Iterable, Mapping, Sequence
 from typing import Final, Protocol
 
-from exactlog.core.journal.actions import ActionRecord
+from exactlog.core.journal.actions import ActionRecord, Delete
 from exactlog.core.journal.batch_optimizer import optimize_actions
 from exactlog.core.journal.event_journal_format import decode_action
 from exactlog.core.journal.key_plan import KeyPlan
@@ -21,7 +21,7 @@ from exactlog.core.model.ids import TopicPartition
 from exactlog.core.record.record_format import Record
 from exactlog.journal.replication.quarantine import Quarantine, QuarantinedRecord
 from exactlog.journal.replication.replication_metrics import ReplicationMetrics
-from exactlog.journal.store_ports import BulkJournal, Outcomes, PartitionJournal
+from exactlog.journal.store_ports import BulkJournal, Outcomes, PartitionJournal, SnapshotStore
 from exactlog.journal.stores.write_path import apply_each
 
 _log = logging.getLogger(__name__)
@@ -50,14 +50,22 @@ class ActionApplier:
         journal: the store's writer for this partition.
         clock: the source of the store's `created` and `updated` times.
         metrics: the counters to update.
+        snapshots: the store's snapshots, of which an erasure deletes those that show only erased events.
 
     Attributes:
         quarantine: the quarantined and skipped records.
     """
 
     def __init__(
-        self, topic_partition: TopicPartition, journal: PartitionJournal, clock: Clock, metrics: ReplicationMetrics
+        self,
+        topic_partition: TopicPartition,
+        journal: PartitionJournal,
+        clock: Clock,
+        metrics: ReplicationMetrics,
+        *,
+        snapshots: SnapshotStore | None = None,
     ) -> None:
+        self._snapshots = snapshots
         self.topic_partition = topic_partition
         self.quarantine = Quarantine(topic_partition)
         self._journal = journal
@@ -145,6 +153,7 @@ class ActionApplier:
         for key_id, outcome in (await self._write(by_key)).items():
             if isinstance(outcome, KeyPlan):
                 self._report(key_id, outcome, actions=len(by_key[key_id]))
+                await self._erase_snapshots(by_key[key_id], outcome)
             else:
                 await self._apply_singly(key_id, by_key[key_id])
 
@@ -185,6 +194,18 @@ class ActionApplier:
                 self._quarantine_record(key_id, action.offset, str(outcome))
                 return
             self._report(key_id, outcome, actions=1)
+            await self._erase_snapshots([action], outcome)
+
+    async def _erase_snapshots(self, applied: Sequence[ActionRecord], plan: KeyPlan) -> None:
+        """Delete the snapshots before the last erased event. The time limit protects a later incarnation's."""
+        if self._snapshots is None or plan.head is None:
+            return
+        for record in applied:
+            action = record.action
+            if type(action) is Delete and action.erase and action.to > 1 and action.expect.holds(plan.head.state):
+                await self._snapshots.delete_snapshots(
+                    record.key, to_seq_nr=action.to - 1, to_timestamp_ms=record.timestamp_ms
+                )
 
     def _report(self, key_id: str, plan: KeyPlan, *, actions: int) -> None:
         self._metrics.actions.inc(actions)
@@ -228,10 +249,11 @@ class PartitionReplicator:
         metrics: ReplicationMetrics,
         *,
         before_apply: Callable[[int], Awaitable[None]] | None = None,
+        snapshots: SnapshotStore | None = None,
     ) -> None:
         self._before_apply = before_apply
         self.topic_partition = topic_partition
-        self._applier = ActionApplier(topic_partition, journal, clock, metrics)
+        self._applier = ActionApplier(topic_partition, journal, clock, metrics, snapshots=snapshots)
         self._log = log
         self._is_open = False
 

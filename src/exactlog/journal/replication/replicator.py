@@ -401,6 +401,7 @@ class _TopicReplicator:
                 self._shared.clock,
                 self._shared.metrics,
                 before_apply=partial(self._before_apply, topic_partition),
+                snapshots=self._shared.store,
             )
             for offset in self._skipped.get(topic_partition, ()):
                 partition.quarantine.skip(offset)

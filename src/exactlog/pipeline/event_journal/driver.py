@@ -263,7 +263,9 @@ class JournalDriver:
         async with self._log_of_gaps() as log:
             for topic_partition in partitions:
                 journal = self._opened.store.topic(topic_partition.topic).partition(topic_partition.partition)
-                replicator = PartitionReplicator(topic_partition, journal, log, self._clock, self._metrics)
+                replicator = PartitionReplicator(
+                    topic_partition, journal, log, self._clock, self._metrics, snapshots=self._opened.store
+                )
                 for offset in self._skipped.get(topic_partition, ()):
                     replicator.quarantine.skip(offset)
                 await replicator.catch_up(self._positions[topic_partition])

@@ -119,7 +119,7 @@ class PartitionTask:
         self._is_retried = is_retried
         self._metrics = ReplicationMetrics()
         journal = store.topic(topic_partition.topic).partition(topic_partition.partition)
-        self._applier = ActionApplier(topic_partition, journal, FrozenClock(now_ms), self._metrics)
+        self._applier = ActionApplier(topic_partition, journal, FrozenClock(now_ms), self._metrics, snapshots=store)
         for offset in assignment.skipped:
             self._applier.quarantine.skip(offset)
 
