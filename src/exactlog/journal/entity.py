@@ -195,7 +195,7 @@ async def _states(key: JournalKey, parts: Parts, fold: Fold, view: JournalView) 
     yield seq_nr, state
     if seq_nr < found.seq_nr:
         async for row in parts.reader.read_view(key, view, SeqRange(SeqNr(seq_nr + 1), SEQ_NR_MAX)):
-            state = fold.evolve(state, event_record_of(key, row, parts.codec, state=state).event)
+            state = fold.evolve(state, event_record_of(key, row, parts.codec, is_strict=True, state=state).event)
             yield row.seq_nr, state
 
 

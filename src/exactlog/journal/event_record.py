@@ -81,11 +81,19 @@ class Snapshot(Struct, frozen=True, kw_only=True):
 
 
 def event_record_of(
-    key: JournalKey, row: EventRow, codec: EventCodec, *, wanted: tuple[type, ...] = (), state: object = None
+    key: JournalKey,
+    row: EventRow,
+    codec: EventCodec,
+    *,
+    is_strict: bool = False,
+    wanted: tuple[type, ...] = (),
+    state: object = None,
 ) -> EventRecord:
     """Decode a row into an `EventRecord`.
 
     Args:
+        is_strict: whether to reject an event whose class seems renamed. Only callers that build state do, because
+            other readers need not list the classes that they ignore.
         wanted: the only classes that the caller uses, if it filters by class.
         state: the entity's state, whose class is listed but is not an event class.
 
@@ -96,7 +104,7 @@ def event_record_of(
         event = codec.decode(row.event.payload)
         if type(event) is not dict:
             check_no_nested_revision(codec, event)
-        elif (kind := resembled_class(codec, event, state, wanted)) is not None:
+        elif is_strict and (kind := resembled_class(codec, event, state, wanted)) is not None:
             raise DecodeError(
                 f"it has the fields of {kind.__name__}, but a type that no listed class has",
                 hint="if the class was renamed, list its old name in __former_names__; if the event has another "

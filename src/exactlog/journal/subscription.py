@@ -1,6 +1,7 @@
 """Delivers the events of all journals of a single-partition topic in log order."""
 
 import asyncio
+import logging
 import re
 from collections.abc import AsyncIterator, Collection, Iterator
 from contextlib import aclosing
@@ -27,12 +28,14 @@ from exactlog.core.log.positions import (
 )
 from exactlog.core.model.errors import NotFoundError, OffsetOutOfRangeError
 from exactlog.core.model.ids import Offset, TopicPartition
-from exactlog.journal.event_record import EventRecord, event_record_of
+from exactlog.journal.event_record import EventRecord, event_record_of, resembled_class
 from exactlog.journal.log.closing import closing
 from exactlog.journal.log.commit_markers import CommitMarker, CommitMarkers
 from exactlog.journal.parts import Parts
 from exactlog.journal.subscription_states import SubscriptionStates
 from exactlog.journal.typed_events import EventCodec, TypedEvents
+
+_log = logging.getLogger(__name__)
 
 _CURSOR: Final = re.compile(r"([0-9]{1,19}):([0-9]{1,19})(" + ORIGIN_PATTERN + ")")
 _TOPIC_POLL_S: Final = 0.5
@@ -77,7 +80,10 @@ class Subscription:
         types: Collection[type],
         tags: Collection[str],
         erasures: bool = False,
+        is_strict: bool = False,
     ) -> None:
+        self._is_strict = is_strict
+        self._warned_of: set[type] = set()
         self._reports_erasures = erasures
         self._parts = parts
         self._topic = check_topic(topic)
@@ -209,7 +215,9 @@ class Subscription:
                 continue
             cursor = _cursor_after(append, row.seq_nr) + origin
             try:
-                record = event_record_of(append.key, row, self._parts.codec, wanted=self._types)
+                record = event_record_of(
+                    append.key, row, self._parts.codec, is_strict=self._is_strict, wanted=self._types
+                )
             except UnreadableEventError as error:
                 if self._is_of_another_type(row):
                     continue
@@ -218,6 +226,20 @@ class Subscription:
                 raise
             if not self._types or isinstance(record.event, self._types):
                 yield SubscribedEvent(append.offset, append.key.id, record, cursor)
+            else:
+                self._warn_if_renamed(record.event)
+
+    def _warn_if_renamed(self, skipped: object) -> None:
+        """Log a warning once. It cannot be an error, because a subscriber need not list the classes that it skips."""
+        kind = resembled_class(self._parts.codec, skipped, None, self._types)
+        if kind is not None and kind not in self._warned_of:
+            self._warned_of.add(kind)
+            _log.warning(
+                "the subscription to topic %s skips events of an unlisted class that has the fields of %s; if that "
+                "class was renamed, list its old name in __former_names__",
+                self._topic,
+                kind.__name__,
+            )
 
     def _is_of_another_type(self, row: EventRow) -> bool:
         """Return True if an unreadable event certainly does not have one of the wanted types."""

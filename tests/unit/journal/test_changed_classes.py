@@ -84,23 +84,32 @@ def load(journals, topic):
         return entity.state.amount
 
 
-def test_renamed_class_fails_every_read_until_it_lists_its_former_name(define, log_url, topic):
+def test_renamed_class_fails_a_load_until_it_lists_its_former_name(define, log_url, topic):
     old, new = define("Deposited", amount=(int, 0)), define("Credited", amount=(int, 0))
     with Journals.open_sync(log_url, events=[old]) as journals:
         journals[topic, "a"].append([old(amount=15)])
 
     with Journals.open_sync(log_url, events=[new, Total]) as journals:
-        with pytest.raises(UnreadableEventError):
+        with pytest.raises(UnreadableEventError) as raised:
             load(journals, topic)
-        for events in (journals[topic, "a"].read(), journals.subscribe(topic, types=[new], follow=False)):
-            with pytest.raises(UnreadableEventError) as raised:
-                list(events)
-            assert "__former_names__" in raised.value.hint
-        assert list(journals.subscribe(topic, types=[str], follow=False)) == []
+        assert "__former_names__" in raised.value.hint
 
     new.__former_names__ = ("Deposited",)
     with Journals.open_sync(log_url, events=[new, Total]) as journals:
         assert load(journals, topic) == 15
+
+
+def test_reader_need_not_list_a_class_that_has_the_fields_of_a_listed_one(define, log_url, topic, caplog):
+    deposited, withdrawn = define("Deposited", amount=(int, 0)), define("Withdrawn", amount=(int, 0))
+    with Journals.open_sync(log_url, events=[deposited, withdrawn]) as journals:
+        journals[topic, "a"].append([deposited(amount=15), withdrawn(amount=5)])
+
+    with Journals.open_sync(log_url, events=[deposited]) as journals:
+        assert [type(record.event) for record in journals[topic, "a"].read()] == [deposited, dict]
+        (found,) = journals.subscribe(topic, types=[deposited], follow=False)
+
+    assert found.record.event == deposited(amount=15)
+    assert "__former_names__" in caplog.text
 
 
 def test_entity_takes_a_dict_with_the_fields_of_a_listed_class_only_if_dict_is_listed(log_url, topic):

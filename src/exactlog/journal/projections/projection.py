@@ -98,7 +98,9 @@ class Projection:
         self._definition = Definition(
             name=check_name(name),
             topic=check_topic(topic),
-            selection=Subscription(parts, topic, from_position=0, after=None, types=types, tags=tags, erasures=True),
+            selection=Subscription(
+                parts, topic, from_position=0, after=None, types=types, tags=tags, erasures=True, is_strict=True
+            ),
             handle=handle,
             forget=forget,
             attempts=check_integer(attempts, what="attempts", minimum=1),
