@@ -28,12 +28,17 @@ from tests.peers.spark_jars import spark_avro_jar
 from tests.pipeline.test_spark_page import pieces, program
 from tests.registry.support import Api, produce
 from tests.support.export_targets import KINDS, Delta
-from tests.support.generated_schemas import avro, avro_record, decimal_type, record
+from tests.support.generated_schemas import avro, avro_record, decimal_type, logical, record
 
 pytestmark = pytest.mark.peer
 
 V1 = record(id="int", price=decimal_type(9, 2))
-V2 = record(id="long", price=decimal_type(9, 4), unit=("string", {"default": "kg"}))
+V2 = record(
+    id="long",
+    price=decimal_type(9, 4),
+    unit=("string", {"default": "kg"}),
+    seen=(["null", logical("local-timestamp-micros")], {"default": None}),
+)
 
 
 @pytest.fixture(scope="module")
@@ -143,6 +148,7 @@ def test_export_gains_fields_and_keeps_values_through_a_schema_change(spark, bro
         (2, Decimal("0.10"), "kg"),
         (3, Decimal("0.1234") if is_widened else None, "l"),
     ]
+    assert name != "delta" or "timestampNtz" in target.table().protocol().reader_features
     assert report.corrupt == (not is_widened)
     assert not any(b"hunter2" in path.read_bytes() for path in tmp_path.rglob("*") if path.is_file())
     with pytest.raises(errors.SchemaDiffersError, match="--registry"):
@@ -191,8 +197,8 @@ def test_following_upsert_mirrors_avro_change_events_with_decoded_keys(spark, br
         is_stopping=lambda: bool(done),
     )
     assert [row[1:] for row in cells(Delta(tmp_path).rows(), "offset", "_decoded_key", "value")] == [
-        ({"id": 2}, {"id": 2, "price": 2, "unit": None}),
-        ({"id": 3}, {"id": 3, "price": 3, "unit": "l"}),
+        ({"id": 2}, {"id": 2, "price": 2, "unit": None, "seen": None}),
+        ({"id": 3}, {"id": 3, "price": 3, "unit": "l", "seen": None}),
     ]
 
 

@@ -9,7 +9,7 @@ from decimal import Decimal
 import pyarrow as pa
 import pyarrow.parquet as pq
 import pytest
-from pyspark.sql.types import StructType
+from pyspark.sql.types import DecimalType, StructType
 
 from demo.ports import reserve_ports
 from exactlog.cli.exit_codes import ExitCode
@@ -24,6 +24,7 @@ from exactlog.testing import Broker
 from tests.http.support import Http
 from tests.registry.support import Api, produce, reference
 from tests.support.generated_schemas import avro, decimal_type, logical, record
+from tests.support.waiting import wait_until
 
 ORDER = record(id="long", total=decimal_type(9, 2), note=(["null", "string"], {"default": None}))
 PROTO = """syntax = "proto3"; import "part.proto"; import "google/protobuf/timestamp.proto";
@@ -68,6 +69,46 @@ def test_consume_fails_if_the_registry_is_down_and_hides_the_password(run, order
     code, out, err = run("consume", orders, "--timeout", "1s", "-o", "jsonl", registry=url)
     assert (code, out, json.loads(err)["error"]["code"]) == (ExitCode.UNAVAILABLE, "", "registry-unavailable")
     assert "secret" not in err
+
+
+@pytest.mark.slow
+def test_group_does_not_commit_a_record_that_it_could_not_decode(run, orders):
+    down = f"http://127.0.0.1:{reserve_ports(1)[0]}"
+    assert run("consume", orders, "-g", orders, "--timeout", "5s", registry=down)[0] == ExitCode.UNAVAILABLE
+    assert run("consume", orders, "-g", orders, "-n", 1, "--format", "%o")[1] == "0"
+
+
+@pytest.mark.slow
+def test_undeclared_json_properties_become_columns(broker, api, name):
+    item = {"properties": {"a": {"type": "integer"}}}
+    members = {"items": {"items": item}, "by": {"type": "object", "additionalProperties": item}, "free": {}}
+    prefix = id_prefix(api.register(f"{name}-value", {"properties": members}, schemaType="JSON"))
+    broker.create_topic(name)
+    value = b'{"items": [{"a": 1.5, "b": true}], "by": {"k": {"c": 1}}, "free": {"x": 1}, "new": "text", "no": null}'
+    produce(broker, name, NewRecord(prefix + value), NewRecord(prefix + b"{"))
+    options = parse_read_options({"bootstrap": broker.bootstrap_servers, "topics": name, "valueSchema": "registry"})
+    assert default_schema(options).replace("`", "").split(", ")[:5] == [
+        "items array<struct<a:bigint,b:boolean>>",
+        "by map<string,struct<a:bigint,c:bigint>>",
+        "free string",
+        "new string",
+        "_corrupt_record binary",
+    ]
+
+
+@pytest.mark.peer
+def test_topic_on_apache_kafka_is_written_and_read_with_this_registry(apache_kafka, broker, api, name, tmp_path):
+    api.register(f"{name}-value", ORDER)
+    (tmp_path / "rows.jsonl").write_text('{"id": 1, "total": 12.5}')
+    address = ["-b", apache_kafka.bootstrap_servers]
+    assert main(["topic", "create", name, *address]) == 0
+    assert (
+        main(["pipeline", "load", str(tmp_path / "rows.jsonl"), name, "--registry", broker.registry_url, *address]) == 0
+    )
+    columns = StructType().add("total", DecimalType(9, 2)).add("_corrupt_record", "binary")
+    options = {"kafka.bootstrap.servers": address[1], "subscribe": name, "schema.registry.url": broker.registry_url}
+    wait_until(lambda: read(columns, valueSchema="registry", **options), "the commit")
+    assert read(columns, valueSchema="registry", **options) == [{"total": Decimal("12.50"), "_corrupt_record": None}]
 
 
 def test_url_of_another_server_is_an_error_and_not_an_unknown_id(broker, orders):

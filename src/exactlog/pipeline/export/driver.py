@@ -198,6 +198,7 @@ def open_export(
     """Open the source and the target of a run, and close both afterwards. Every error becomes an `ExactlogError`."""
     if settings.schema is None and (settings.is_flat or not settings.options.value_format.is_default):
         settings = replace(settings, schema=settings.options.value_format.implied_schema)
+    settings = replace(settings, options=replace(settings.options, value_schema=settings.schema))
     try:
         is_given = settings.schema is not None and not is_derived(settings.schema)
         value_type = parse_value_type(spark, settings.schema or "") if is_given else None
@@ -253,8 +254,7 @@ class Export:
         self._progress = progress
         self._cores = parallelism(spark)
         self._has_started = self._is_open = False
-        self._typed_options = replace(settings.options, value_schema=settings.schema)
-        self._registry_parts = self._typed_options.registry_parts
+        self._registry_parts = settings.options.registry_parts
         self._registry: RegistryPlan | None = None
         self._used_schemas: set[UsedSchema] = set()
         self._key_type: DataType | None = None
@@ -375,10 +375,10 @@ class Export:
         from exactlog.pipeline.export.evolution import DigitsLostError  # noqa: PLC0415  only a registry needs these
         from exactlog.pipeline.read.registry_schemas import plan_registry, scan_schemas  # noqa: PLC0415
 
-        used = self._used_schemas | scan_schemas(self._spark, self._typed_options, self._tasks(slices))
+        used = self._used_schemas | scan_schemas(self._spark, self._settings.options, self._tasks(slices))
         if self._registry is not None and self._is_open and used == self._used_schemas:
             return
-        plan = plan_registry(self._typed_options, used)
+        plan = plan_registry(self._settings.options, used)
         value_type, key_type = self._columns.value_type, self._key_type
         try:
             self._extend(plan, can_widen=self._target.can_widen)

@@ -18,7 +18,7 @@ from exactlog.core.config.definition import nearest_name
 from exactlog.core.model.errors import NotFoundError
 from exactlog.core.model.ids import TopicPartition
 from exactlog.core.model.isolation_level import IsolationLevel
-from exactlog.core.model.topic_name import is_internal
+from exactlog.core.model.topic_name import SCHEMAS_TOPIC, is_internal
 from exactlog.core.text.epoch_times import other_notation
 from exactlog.pipeline.capabilities import has_admission_control
 from exactlog.pipeline.connection import Connection, connection_to, split_client_options
@@ -197,10 +197,11 @@ class ReadOptions(Struct, frozen=True, kw_only=True):
         return ("value",) * has_ids + ("key",) * (stated.key_schema is not None)
 
     def selects_topic(self, topic: str) -> bool:
-        """Return whether a topic is read. An internal topic is read only if it is named."""
+        """Return whether a topic is read. An internal topic, or `_schemas` in a read with schemas, must be named."""
         if self.topics:
             return topic in self.topics
-        return not is_internal(topic) and (self.topic_pattern is None or bool(re.search(self.topic_pattern, topic)))
+        is_hidden = is_internal(topic) or (topic == SCHEMAS_TOPIC and bool(self.registry_parts))
+        return not is_hidden and (self.topic_pattern is None or bool(re.search(self.topic_pattern, topic)))
 
     def selects(self, topic_partition: TopicPartition) -> bool:
         """Return whether a partition of a selected topic is read."""

@@ -19,8 +19,10 @@ from exactlog.pipeline.read.read_options import ReadOptions, absolute_path
 from exactlog.pipeline.read.source import Slice, Source
 from exactlog.pipeline.read.source_factory import open_source
 from exactlog.pipeline.typed.registry.columns import merged, row_type
-from exactlog.pipeline.typed.registry.decoder import groups_of, id_headers
+from exactlog.pipeline.typed.registry.decoder import Group, groups_of, id_headers
 from exactlog.pipeline.typed.registry.plan import RegistryPlan
+from exactlog.pipeline.typed.registry.undeclared import undeclared_schema
+from exactlog.schemas.values.json_schema import json_schema_type
 from exactlog.schemas.values.lookup import HttpLookup, SchemaLookup, StoredLookup
 from exactlog.schemas.values.resolver import Resolver, WriterName
 from exactlog.schemas.values.value_types import Record
@@ -35,10 +37,14 @@ _RECORDS: Final = pa.schema([("key", pa.binary()), ("value", pa.binary()), ("hea
 
 
 class UsedSchema(NamedTuple):
-    """A schema that a key or a value was written with. `part` is `key` or `value`."""
+    """A schema that a key or a value was written with. `part` is `key` or `value`.
+
+    `undeclared` is a JSON Schema of the properties that the content had beyond it.
+    """
 
     part: str
     name: WriterName
+    undeclared: str | None = None
 
 
 def open_lookup(options: ReadOptions) -> SchemaLookup:
@@ -62,12 +68,15 @@ def plan_registry(options: ReadOptions, used: Collection[UsedSchema] | None = No
         topics = sorted({name.topic for name in source.extents()})
         for part in options.registry_parts:
             subjects = [lookup.ids_of(f"{topic}-{part}") for topic in topics]
-            # Only the records say which message of a Protobuf file they hold.
-            if used is None and not all(ids and not _is_protobuf(lookup, ids[0]) for ids in subjects):
+            # Only the records say which Protobuf message they hold, or which properties beyond their JSON Schema.
+            if used is None and not all(ids and _is_avro(lookup, ids[0]) for ids in subjects):
                 used = _used_by(source, end_slices(source, SAMPLED_OFFSETS), options, resolver)
             names = [each.name for each in used or () if each.part == part]
             unwraps = part == "value" and options.value_format.unwrap is not None
-            columns[part] = merged(_rows(resolver, [id_ for ids in subjects for id_ in ids], names, unwraps=unwraps))
+            declared = _rows(resolver, [each for ids in subjects for each in ids], names, unwraps=unwraps)
+            extras = sorted({each.undeclared for each in used or () if each.part == part and each.undeclared})
+            others = (json_schema_type(text, {}) for text in extras)
+            columns[part] = merged([*declared, *(each for each in others if isinstance(each, Record))])
     return RegistryPlan(partial(open_lookup, options), **columns)
 
 
@@ -81,16 +90,22 @@ def _used_by(
 ) -> set[UsedSchema]:
     resolver = resolver or Resolver(open_lookup(options).find)
     return {
-        UsedSchema(part, group.framed.name)
+        UsedSchema(part, group.framed.name, _undeclared(group, options))
         for rows in tolerant_rows(source, pieces, _RECORDS)
         for part in options.registry_parts
         for group in groups_of(resolver, rows[part], id_headers(rows["headers"], is_key=part == "key"))
     }
 
 
-def _is_protobuf(lookup: SchemaLookup, schema_id: int) -> bool:
+def _undeclared(group: Group, options: ReadOptions) -> str | None:
+    writer = group.framed.writer
+    is_open = writer.format == "JSON" and options.value_format.unwrap is None
+    return undeclared_schema(writer.type, group.payloads) if is_open else None
+
+
+def _is_avro(lookup: SchemaLookup, schema_id: int) -> bool:
     source = lookup.find(schema_id)
-    return source is not None and source.schema.type == "PROTOBUF"
+    return source is not None and source.schema.type == "AVRO"
 
 
 def _rows(resolver: Resolver, ids: Sequence[int], used: Sequence[WriterName], *, unwraps: bool) -> Iterator[Record]:

@@ -26,6 +26,9 @@ from exactlog.schemas.values.writers import AvroWriter
 _NUMBER: Final = re.compile(r"[-+]?(?:[0-9]+\.?[0-9]*|\.[0-9]+)(?:[eE][-+]?[0-9]{1,3})?")
 _CLOCK: Final = r"([01][0-9]|2[0-3]):([0-5][0-9])(?::([0-5][0-9])(?:\.([0-9]{1,9}))?)?"
 _TIMESTAMP: Final = re.compile(rf"([0-9]{{4}}-[0-9]{{2}}-[0-9]{{2}})[T ]{_CLOCK}(Z|[-+][0-9]{{2}}:?[0-9]{{2}})?")
+_UNCHANGED: Final = frozenset({(str, "string"), (bool, "boolean")})
+_INTEGERS: Final = frozenset({"int", "long"})
+_SMALL: Final = INTEGER_RANGES["int"]
 _EXPONENT_MAX: Final = 1_000
 _EPOCH: Final = datetime(1970, 1, 1, tzinfo=UTC)
 _SHOWN_LENGTH_MAX: Final = 60
@@ -84,7 +87,10 @@ def _raw(value_type: ValueType, given: object, path: str, *, is_nullable: bool) 
 
 def _field(field: Field, members: dict[str, object], path: str) -> object:
     if field.name in members:
-        return _raw(field.type, members[field.name], path, is_nullable=field.is_nullable)
+        given, kind = members[field.name], getattr(field.type, "kind", None)
+        if (type(given), kind) in _UNCHANGED or (type(given) is int and given in _SMALL and kind in _INTEGERS):
+            return given  # This shortcut for the most common fields makes encoding several times faster.
+        return _raw(field.type, given, path, is_nullable=field.is_nullable)
     if field.default is not None and field.default.value is not None:
         return field.default.value
     if not field.is_nullable:
