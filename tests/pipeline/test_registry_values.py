@@ -108,7 +108,7 @@ def client(broker):
         yield opened
 
 
-def test_confluents_serializers_are_read_by_sql_in_both_framings(spark, broker, client, topic, capsys):
+def test_confluents_serializers_are_read_by_sql_in_both_framings(spark, broker, client, topic, capsys, caplog):
     producer = Producer(broker.client_config())
     described = json.dumps({"title": "Rate", "properties": {"code": {"type": "string"}, "rate": {"type": "number"}}})
     for conf in ({}, {"schema.id.serializer": header_schema_id_serializer}):
@@ -125,8 +125,8 @@ def test_confluents_serializers_are_read_by_sql_in_both_framings(spark, broker, 
     query = f"SELECT name, sum(units * rate) AS total FROM {joined} GROUP BY name"
     arguments = ["-b", broker.bootstrap_servers, "--registry", broker.registry_url, "--key-schema", "registry"]
     assert main(["pipeline", "sql", query, "-o", "csv", *arguments]) == 0
-    out, err = capsys.readouterr()
-    assert (out, "1 value(s)" in err) == ("name,total\neuro,18.0\n", True)
+    assert capsys.readouterr().out == "name,total\neuro,18.0\n"
+    assert "(the registry has no schema 0)" in caplog.text
 
 
 @pytest.mark.parametrize("name", KINDS)

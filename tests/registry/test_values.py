@@ -107,7 +107,7 @@ def test_topic_on_apache_kafka_is_written_and_read_with_this_registry(apache_kaf
     )
     columns = StructType().add("total", DecimalType(9, 2)).add("_corrupt_record", "binary")
     options = {"kafka.bootstrap.servers": address[1], "subscribe": name, "schema.registry.url": broker.registry_url}
-    wait_until(lambda: read(columns, valueSchema="registry", **options), "the commit")
+    wait_until(lambda: read(columns, valueSchema="registry", **options))
     assert read(columns, valueSchema="registry", **options) == [{"total": Decimal("12.50"), "_corrupt_record": None}]
 
 

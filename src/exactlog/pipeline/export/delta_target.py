@@ -31,7 +31,7 @@ from exactlog.pipeline.export.delta_progress import (
     DeltaProgress,
     progress_transactions,
 )
-from exactlog.pipeline.export.evolution import convert_rows, covers, needs_rewrite
+from exactlog.pipeline.export.evolution import convert_rows, covers, extended, needs_rewrite
 from exactlog.pipeline.export.files import FileLayout, FilesMissingError, WrittenFile, discard_files, require_visible
 from exactlog.pipeline.export.key_search import open_parquet
 from exactlog.pipeline.export.partitioning import log_names, partition_columns
@@ -91,11 +91,16 @@ class DeltaTarget:
         return self._stored_type()
 
     def open(self, columns: ExportColumns) -> None:
-        schema, partition_by = _delta_schema(columns), partition_columns(columns, self._partition_by)
+        schema, partition_by = _delta_schema(columns.written_type), partition_columns(columns, self._partition_by)
         if not self._log.exists():
             require_empty(self._location, kind="a Delta table")
             self._log.create(schema, partition_by)
         self._layout = FileLayout(self._location, "delta", partition_by, log_names(columns))
+        has_feature = "timestampNtz" in (self._log.table.protocol().writer_features or ())
+        if not has_feature and '"timestamp_ntz"' in columns.written_type.json():
+            # delta-rs enables this feature when it adds a column, but not in a rewrite, after which no reader could
+            # open the table.
+            self._transact(partial(self._change_of_schema, widens=False), columns)
         self._transact(self._change_of_schema, columns)
         self._columns, self._upserts = columns, Upserts(self._layout)  # A rejected change leaves the target usable.
         if self._is_upsert:
@@ -247,23 +252,23 @@ class DeltaTarget:
                 hint="Remove that feature with Delta's ALTER TABLE DROP FEATURE, or export into another directory.",
             )
 
-    def _change_of_schema(self, rewrite: Rewrite) -> Change | None:
+    def _change_of_schema(self, rewrite: Rewrite, *, widens: bool = True) -> Change | None:
         """Prepare the commit that gives the table the wanted columns. Earlier rows have NULL in a new field."""
         self._require_same_mode()
         stored, wanted = self._stored_type(), rewrite.columns.written_type
         require_only_new_fields(self._location, stored, wanted, can_widen=True)
         require_same_partitions(self._location, self._log.table.metadata().partition_columns, self._layout.partition_by)
-        if needs_rewrite(stored, wanted):
+        if widens and needs_rewrite(stored, wanted):
             self._require_plain_files()
             _log.warning("a column of %s gets a wider type, so the driver rewrites the table", self._location)
             files = self._log.files()
             for file in files:
                 rewrite.write(rewrite.read(file))
-            return Change(added=rewrite.added, removed=files, new_schema=_delta_schema(rewrite.columns))
-        if covers(stored, wanted):
-            return None
-        new = {name for name in wanted.names if not covers(stored, StructType([wanted[name]]))}
-        return Change(new_fields=[field for field in _delta_schema(rewrite.columns).fields if field.name in new])
+            return Change(added=rewrite.added, removed=files, new_schema=_delta_schema(wanted))
+        grown = extended(stored, wanted, can_widen=False)
+        assert isinstance(grown, StructType)
+        new = StructType([field for field in grown if not covers(stored, StructType([field]))])
+        return Change(new_fields=_delta_schema(new).fields) if new.fields else None
 
     def _merge(self, staged: Sequence[WrittenFile], transactions: Mapping[str, int], rewrite: Rewrite) -> Change:
         marks_id = self._progress.marks_id(self._log.table)
@@ -301,8 +306,8 @@ class DeltaTarget:
                 staging.child(file.base_name).delete()
 
 
-def _delta_schema(columns: ExportColumns) -> Schema:
+def _delta_schema(columns: StructType) -> Schema:
     try:
-        return Schema.from_json(columns.written_type.json())
+        return Schema.from_json(columns.json())
     except Exception as error:
         raise ValueSchemaError(f"Delta has no type for a column of the export: {first_line(error)}") from error

@@ -276,3 +276,16 @@ def test_vacuum_deletes_the_files_of_killed_runs_but_no_other_table(tmp_path):
 
     assert not (tmp_path / left.path).exists()
     assert DeltaTable(tmp_path / "inner").to_pyarrow_table().num_rows == Delta(tmp_path).rows().num_rows == 1
+
+
+@pytest.mark.parametrize("wider", ["long", "double"])
+def test_delta_table_stays_readable_when_it_gains_a_local_timestamp(tmp_path, wider):
+    kind = Delta(tmp_path / "target")
+    for n, columns in enumerate([columns_of(), columns_of(wider, seen="timestamp_ntz")]):
+        with closing(kind.target()) as target:
+            Exporter(target, columns).commit(record(n, seen="2026-02-03T10:00:00"))
+
+    assert [(n, seen and seen.isoformat()) for n, seen in cells(kind, "n", "seen")] == [
+        (0, None),
+        (1, "2026-02-03T10:00:00"),
+    ]

@@ -38,7 +38,7 @@ def _extras(value: object, declared: ValueType) -> Iterator[object]:
     elif isinstance(declared, ListOf) and isinstance(value, list):
         yield from ([each] for item in value for each in _extras(item, declared.item))
     elif isinstance(declared, MapOf) and isinstance(value, dict):
-        yield from ({"": each} for item in value.values() for each in _extras(item, declared.item))
+        yield from ({"item": each} for item in value.values() for each in _extras(item, declared.item))
 
 
 def _schema(shape: Shape, declared: ValueType | None) -> dict[str, object] | None:
