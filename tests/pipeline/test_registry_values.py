@@ -108,7 +108,7 @@ def client(broker):
         yield opened
 
 
-def test_confluents_serializers_are_read_by_sql_in_both_framings(spark, broker, client, topic, capsys, caplog):
+def test_confluents_serializers_are_read_by_sql_in_both_framings(spark, broker, topic, *, client, capsys, caplog):
     producer = Producer(broker.client_config())
     described = json.dumps({"title": "Rate", "properties": {"code": {"type": "string"}, "rate": {"type": "number"}}})
     for conf in ({}, {"schema.id.serializer": header_schema_id_serializer}):

@@ -149,6 +149,8 @@ def test_http_reads_and_the_console_show_the_json(broker, orders):
     assert good["decoded_value"]["json"] == {"id": 1, "total": 12.5, "note": "<b>"}
     assert (bad["decoded_value"]["json"], "not valid Avro" in bad["decoded_value"]["error"]) == (None, True)
     assert not any("decoded_value" in each or "decoded_key" in each for each in others)
+    produce(broker, orders, NewRecord(id_prefix(999_999)))
+    assert "no such schema" in http.read(orders).json["records"][-1]["decoded_value"]["error"]
     assert http.get(f"topics/{orders}/records?order=oldest").json["records"][0] == good
     for path in ("", "/record?partition=0&offset=0"):
         page = http.get(f"/topics/{orders}{path}").body.decode()

@@ -221,7 +221,7 @@ class Decoded(Struct, frozen=True):
 class Record(Struct, frozen=True, kw_only=True):
     """A stored record. `delta_version` is set in reads by version or time.
 
-    `decoded_key` and `decoded_value` are present if the content names a schema of the broker's registry.
+    `decoded_key` and `decoded_value` are present if the broker has a registry and the content has a schema id.
     """
 
     topic: str

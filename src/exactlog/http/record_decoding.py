@@ -23,7 +23,7 @@ PAGE_BYTES_MAX: Final = 32 * MIB
 
 
 class DecodedParts(NamedTuple):
-    """A record's decoded key and value. Each is unset unless it names a schema that the caller may read."""
+    """A record's decoded key and value. Each is unset unless it names a schema."""
 
     key: Decoded | UnsetType = UNSET
     value: Decoded | UnsetType = UNSET
@@ -64,7 +64,12 @@ def _framed(found: Found, *, is_key: bool) -> _Framed | None:
         return None
     header = id_header(found.record.headers, is_key=is_key)
     named = read_schema_key(content if header is None else header)
-    return None if named is None or (header is None and content[0]) else _Framed(named[0], content, header)
+    # A small number in eight bytes starts like id 0.
+    return (
+        None
+        if named is None or (header is None and (content[0] or not named[0]))
+        else _Framed(named[0], content, header)
+    )
 
 
 def _decode_all(framed: Sequence[_Framed | None], sources: Mapping[SchemaKey, Source]) -> list[Decoded | UnsetType]:
@@ -74,8 +79,10 @@ def _decode_all(framed: Sequence[_Framed | None], sources: Mapping[SchemaKey, So
     resolver, size = Resolver(sources.get), 0
     parts: list[Decoded | UnsetType] = []
     for each in framed:
-        if each is None or each.key not in sources:
+        if each is None:
             parts.append(UNSET)
+        elif each.key not in sources:
+            parts.append(_failure(each, "the registry has no such schema, or you may not read it"))
         elif len(each.content) > CONTENT_BYTES_MAX or size > PAGE_BYTES_MAX:
             parts.append(_failure(each, "it or its page is too large to decode here; use exactlog consume --registry"))
         else:

@@ -40,6 +40,7 @@ class ExportColumns(Struct, frozen=True, dict=True):
         is_inferred: whether `value_type` was inferred or came from a registry.
         value_registry: the schemas of the values, if they have schema ids.
         key_registry: the same for the keys.
+        has_binary_floats: see `convert_rows`.
     """
 
     read_schema: "pa.Schema"
@@ -51,6 +52,7 @@ class ExportColumns(Struct, frozen=True, dict=True):
     is_inferred: bool = False
     value_registry: RegistryPlan | None = None
     key_registry: RegistryPlan | None = None
+    has_binary_floats: bool = False
 
     @property
     def partition_by(self) -> list[str]:
@@ -94,7 +96,8 @@ class ExportColumns(Struct, frozen=True, dict=True):
 
         from exactlog.pipeline.export.evolution import convert_rows  # noqa: PLC0415  needs Arrow
 
-        return convert_rows(rows, pa.schema([field for field in self.arrow_schema if field.name != self.name_of(DATE)]))
+        schema = pa.schema([field for field in self.arrow_schema if field.name != self.name_of(DATE)])
+        return convert_rows(rows, schema, has_binary_floats=self.has_binary_floats)
 
     def is_corrupt(self, rows: "pa.Table | pa.RecordBatch") -> "pa.Array | pa.ChunkedArray":
         """Mark the written rows whose value did not fit the schema."""

@@ -223,7 +223,7 @@ def pause(seconds: float, is_stopping: Callable[[], bool]) -> bool:
 def _columns_of(
     settings: ExportSettings, value_type: "StructType | None", key_type: "DataType | None" = None
 ) -> ExportColumns:
-    return export_columns(
+    columns = export_columns(
         value_type,
         is_by_date=settings.is_by_date,
         value_format=settings.options.value_format,
@@ -231,6 +231,7 @@ def _columns_of(
         is_inferred=is_derived(settings.schema),
         key_type=key_type,
     )
+    return replace(columns, has_binary_floats=bool(settings.options.registry_parts))
 
 
 class Export:

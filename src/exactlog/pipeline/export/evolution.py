@@ -1,5 +1,6 @@
 """Schema evolution of an export. The value may gain fields, a number's type may widen, and nothing else may change."""
 
+from functools import partial
 from typing import Final
 
 import pyarrow as pa
@@ -157,8 +158,13 @@ def extended(stored: DataType | None, wanted: DataType, *, can_widen: bool) -> D
     return wanted if stored is None or (can_widen and _is_wider(wanted, stored)) else stored
 
 
-def convert_rows(rows: "pa.Table | pa.RecordBatch", schema: pa.Schema) -> "pa.Table | pa.RecordBatch":
+def convert_rows(
+    rows: "pa.Table | pa.RecordBatch", schema: pa.Schema, *, has_binary_floats: bool = False
+) -> "pa.Table | pa.RecordBatch":
     """Convert stored rows to a wider schema. Fields are matched by name, and a missing one is NULL.
+
+    Args:
+        has_binary_floats: whether a FLOAT was written as binary, as in Avro. As a DOUBLE it then keeps that value.
 
     Raises:
         DigitsLostError: a number would change.
@@ -168,7 +174,7 @@ def convert_rows(rows: "pa.Table | pa.RecordBatch", schema: pa.Schema) -> "pa.Ta
         column = rows.column(field.name) if field.name in rows.schema.names else pa.nulls(rows.num_rows, field.type)
         column = column.combine_chunks() if isinstance(column, pa.ChunkedArray) else column
         try:
-            columns.append(_convert(column, field.type))
+            columns.append(_convert(column, field.type, has_binary_floats=has_binary_floats))
         except pa.ArrowInvalid as cause:
             error = DigitsLostError(
                 f"the target has a number in column {field.name} that its new type cannot hold; nothing was changed",
@@ -179,23 +185,24 @@ def convert_rows(rows: "pa.Table | pa.RecordBatch", schema: pa.Schema) -> "pa.Ta
     return type(rows).from_arrays(columns, schema=schema)
 
 
-def _convert(column: pa.Array, data_type: pa.DataType) -> pa.Array:
-    types = pa.types
+def _convert(column: pa.Array, data_type: pa.DataType, *, has_binary_floats: bool) -> pa.Array:
+    types, convert = pa.types, partial(_convert, has_binary_floats=has_binary_floats)
     if column.type == data_type and not types.is_nested(data_type):
         return column
     if types.is_struct(data_type):
         stored = dict(zip((field.name for field in column.type), column.flatten(), strict=True))
-        members = [_convert(stored.get(f.name, pa.nulls(len(column), f.type)), f.type) for f in data_type]
+        members = [convert(stored.get(f.name, pa.nulls(len(column), f.type)), f.type) for f in data_type]
         return pa.StructArray.from_arrays(members, fields=list(data_type), mask=column.is_null())
     if types.is_nested(data_type):
         column = pa.concat_arrays([column])  # `from_arrays` takes no mask with the offsets of a slice.
         offsets, mask = column.offsets.cast(pa.int32()), column.is_null()
         if types.is_map(data_type):
-            keys, items = column.keys.cast(data_type.key_type), _convert(column.items, data_type.item_type)
+            keys, items = column.keys.cast(data_type.key_type), convert(column.items, data_type.item_type)
             return pa.MapArray.from_arrays(offsets, keys, items, type=data_type, mask=mask)
-        items = _convert(column.values, data_type.value_type)
+        items = convert(column.values, data_type.value_type)
         return pa.ListArray.from_arrays(offsets, items, type=data_type, mask=mask)
-    if types.is_floating(column.type):  # A float stands for the shortest number that prints as it.
+    if types.is_floating(column.type) and not (has_binary_floats and types.is_floating(data_type)):
+        # A float stands for the shortest number that prints as it.
         return _from_floats(column.cast(pa.string()), data_type)
     if types.is_integer(column.type) and types.is_floating(data_type):
         if pc.greater_equal(pc.abs(column.cast(data_type, safe=False)), float(DOUBLE_INTEGER_MAX)).true_count:

@@ -1,7 +1,7 @@
 """Encodes JSON as Avro with a schema id in front. The JSON has the form that `json_form` prints.
 
-Nothing is rounded or dropped, except that a float or double is the nearest binary number. A number, a boolean or an
-empty string for null may be quoted, as in a CSV file.
+Nothing is rounded or dropped, except that a float or double is the nearest binary number to a fraction. A number, a
+boolean or an empty string for null may be quoted, as in a CSV file.
 """
 
 import json
@@ -19,7 +19,7 @@ from uuid import UUID
 from exactlog.core.model.errors import EncodeError
 from exactlog.core.schemas.framing import id_prefix
 from exactlog.schemas.values.avro_schema import DEPTH_MAX
-from exactlog.schemas.values.json_form import BAD_VALUE, EPOCH_DAY
+from exactlog.schemas.values.json_form import BAD_VALUE, EPOCH_DAY, scalar_text
 from exactlog.schemas.values.value_types import INTEGER_RANGES, NANOS, Field, ListOf, MapOf, Record, Scalar, ValueType
 from exactlog.schemas.values.writers import AvroWriter
 
@@ -29,6 +29,8 @@ _TIMESTAMP: Final = re.compile(rf"([0-9]{{4}}-[0-9]{{2}}-[0-9]{{2}})[T ]{_CLOCK}
 _UNCHANGED: Final = frozenset({(str, "string"), (bool, "boolean")})
 _INTEGERS: Final = frozenset({"int", "long"})
 _SMALL: Final = INTEGER_RANGES["int"]
+_BRANCH_RANKS: Final = {"string": -1, "double": 1, "float": 2}
+_COUNT: Final = re.compile(r"-?(?![0-9]{8}$|[0-9]{12}$|[0-9]{14}$)[0-9]+")  # 202401151030 may be a compact time.
 _EXPONENT_MAX: Final = 1_000
 _EPOCH: Final = datetime(1970, 1, 1, tzinfo=UTC)
 _SHOWN_LENGTH_MAX: Final = 60
@@ -99,11 +101,14 @@ def _field(field: Field, members: dict[str, object], path: str) -> object:
 
 
 def _branch(union: Record, given: object, path: str) -> object:
-    """Take the branch that an object with one member names, or else the first that fits. Text prefers a string."""
+    """Take the branch that an object with one member names, or else the first that fits.
+
+    Text prefers a string, and a number takes a float or double only if no exact type holds it.
+    """
     for branch in union.fields:
         if isinstance(given, dict) and given.keys() == {branch.name}:
             return {branch.name: _raw(branch.type, given[branch.name], path, is_nullable=False)}
-    for branch in sorted(union.fields, key=lambda each: each.name != "string"):
+    for branch in sorted(union.fields, key=lambda each: _BRANCH_RANKS.get(each.name, 0)):
         with suppress(EncodeError):
             return {branch.name: _raw(branch.type, given, path, is_nullable=False)}
     names = ", ".join(branch.name for branch in union.fields)
@@ -113,9 +118,11 @@ def _branch(union: Record, given: object, path: str) -> object:
 def _scalar(scalar: Scalar, given: Any) -> object:  # noqa: ANN401  JSON
     """Convert a JSON scalar. Raises `TypeError` or one of `BAD_VALUE`."""
     kind = scalar.kind
-    if kind in INTEGER_RANGES or (kind in {"date", "time", "timestamp", "local_timestamp"} and type(given) is int):
+    is_count = type(given) is int or (kind != "time" and type(given) is str and _COUNT.fullmatch(given))
+    if kind in INTEGER_RANGES or (kind in {"date", "time", "timestamp", "local_timestamp"} and is_count):
         whole = given if type(given) is int else _unscaled(given, 0)
-        return _checked(whole, is_valid=whole in INTEGER_RANGES["int" if kind in {"int", "date"} else "long"])
+        scalar_text(scalar, whole)  # This rejects a number out of range, and a date after the year 9999.
+        return _checked(whole, is_valid=whole in INTEGER_RANGES["long"])
     if kind in {"float", "double"}:
         return _float(given, is_single=kind == "float")
     if kind == "decimal":
@@ -159,6 +166,7 @@ def _float(given: object, *, is_single: bool) -> object:
         return float(str(given))
     number = _number(given)
     nearest = struct.unpack("<f", struct.pack("<f", float(number)))[0] if is_single else float(number)
+    _checked(nearest, is_valid=nearest == number or not str(given).strip().lstrip("+-").isdigit())
     return _checked(nearest, is_valid=math.isfinite(nearest) and bool(nearest) == bool(number))
 
 

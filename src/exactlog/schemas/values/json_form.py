@@ -99,7 +99,7 @@ def _symbol(scalar: Scalar, number: int) -> str:
 def _float_text(number: float, *, is_single: bool) -> str:
     if not math.isfinite(number):
         return str(Decimal(number))
-    for digits in range(1, 9) if is_single else ():
+    for digits in range(1, 10) if is_single else ():
         short = float(f"{number:.{digits}g}")
         if abs(short) < 3.4028235e38 and _SINGLE.pack(short) == _SINGLE.pack(number):
             return repr(short)

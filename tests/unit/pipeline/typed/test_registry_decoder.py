@@ -1,5 +1,6 @@
 import json
 import random
+from contextlib import nullcontext
 from datetime import UTC, date, datetime
 from decimal import Decimal
 
@@ -10,6 +11,7 @@ from exactlog.client.registry import RegistryUnavailableError
 from exactlog.core.model.errors import EncodeError
 from exactlog.core.schemas.framing import VALUE_ID_HEADER, id_prefix
 from exactlog.core.schemas.schemas_format import Schema
+from exactlog.pipeline.export.evolution import convert_rows
 from exactlog.pipeline.read.inference import HEADERS
 from exactlog.pipeline.typed.records import RecordDecoder
 from exactlog.pipeline.typed.registry import decoder as decoder_module
@@ -170,6 +172,40 @@ def test_defaults_aliases_and_removed_fields(either_path):
         {"title": "tea", "unit": "kg", "inner": {"a": 2, "b": Decimal("12.34")}, "gone": 1},
         {"title": "x", "unit": None, "inner": None, "gone": None},  # A default belongs to its own record type.
     ]
+
+
+def test_old_column_of_a_renamed_field_does_not_make_a_wider_value_corrupt(either_path):
+    stored = pa.schema([("s", pa.struct([("x", pa.int32()), ("y", pa.int64())]))])
+    topic = Topic(record(s=record("S", x="int")), record(s=record("S", y=("long", {"aliases": ["x"]}))), columns=stored)
+    rows = topic.rows(topic.avro(1, {"s": {"x": 1}}), topic.avro(2, {"s": {"y": 2**40}}))
+    assert rows == [{"s": {"x": 1, "y": 1}}, {"s": {"x": None, "y": 2**40}}]
+
+
+def test_float_becomes_the_same_double_in_a_read_and_in_a_rewritten_table(either_path):
+    topic, stored = Topic(record(x="float"), record(x="double")), pa.table({"x": pa.array([0.1], pa.float32())})
+    rewritten = convert_rows(stored, topic.schema, has_binary_floats=True).to_pylist()
+    assert topic.rows(topic.avro(1, {"x": 0.1})) == rewritten == [{"x": 0.10000000149011612}]
+
+
+@pytest.mark.parametrize(
+    ("kind", "given", "expected"),
+    [
+        (["null", "float", "long"], "16777217", '{"long":16777217}'),
+        (["float", "double"], "0.123456789", '{"double":0.123456789}'),
+        ("float", "0.1", "0.1"),
+        ("float", "16777217", None),
+        (logical("timestamp-millis"), '"1705312800000"', '"2024-01-15T10:00:00Z"'),
+        (logical("timestamp-millis"), '"20240115100000"', None),
+        (logical("date", "int"), '"20240115"', '"2024-01-15"'),
+        (logical("date", "int"), "20240115", None),
+    ],
+    ids=str,
+)
+def test_encoder_keeps_a_number_or_rejects_it(kind, given, expected):
+    (writer,) = Topic(record(x=kind)).writers
+    with pytest.raises(EncodeError) if expected is None else nullcontext():
+        value = AvroEncoder(1, writer).encode(f'{{"x":{given}}}'.encode())
+        assert decode_to_json(writer, value[5:]).decode() == f'{{"x":{expected}}}'
 
 
 def test_long_without_a_unit_is_not_read_as_a_time(either_path):

@@ -184,7 +184,7 @@ class _BinaryDecoder:
         self._writer, self._schema, self._cells = writer, schema, cells
         self._unwraps = cells.rules.format.unwrap is not None
         self._row = row_type(writer.type, unwraps=self._unwraps)
-        self._members = [cells.member(self._row or Record(), field, planned) for field in schema]
+        self._members = cells.members(self._row or Record(), list(schema), planned)
         self._fast = None if self._unwraps else fast_path(writer)
 
     def rows(self, values: pa.Array) -> Rows:

@@ -5,7 +5,7 @@ value, or the conversion raises one of `MISFITS`.
 """
 
 import struct
-from collections.abc import Callable
+from collections.abc import Callable, Collection, Sequence
 from typing import Any, Final, NamedTuple, NoReturn, TypeAlias
 
 import pyarrow as pa
@@ -56,11 +56,17 @@ class RawCells:
         self.rules = rules
         self._drops_nanos = not rules.is_exact or rules.format.timestamp_format == "epoch-micros"
 
-    def member(self, record: Record, target: pa.Field, wanted: ValueType | None) -> Member:
-        """Find a column in a writer's record. If it is missing, its cells hold the default or else NULL."""
-        planned = wanted.fields if isinstance(wanted, Record) else ()
-        field = next((each for each in planned if each.name == target.name), None) or Field(target.name, JSON)
-        if (own := record.match(field)) is not None:
+    def members(self, record: Record, targets: Sequence[pa.Field], wanted: ValueType | None) -> list[Member]:
+        """Find each column in a writer's record. If one is missing, its cells hold the default or else NULL."""
+        planned = {field.name: field for field in wanted.fields} if isinstance(wanted, Record) else {}
+        names = {target.name for target in targets}
+        return [self._member(record, target, planned.get(target.name), names) for target in targets]
+
+    def _member(self, record: Record, target: pa.Field, planned: Field | None, names: Collection[str]) -> Member:
+        field = planned or Field(target.name, JSON)
+        own = record.match(field)
+        # A table keeps the old column of a renamed field. Its type never widens, so it must not get the new values.
+        if own is not None and (planned is not None or own.name == target.name or own.name not in names):
             return Member(own, field.type, self.converter(own.type, target.type, field.type))
         if field.default is None or field.owners.isdisjoint(record.names):
             return Member(None, None, lambda _: None)
@@ -86,7 +92,7 @@ class RawCells:
             case Scalar():
                 return self._scalar(written, target)
             case Record() if pa.types.is_struct(target):
-                members = [(field.name, self.member(written, field, wanted)) for field in target]
+                members = list(zip(target.names, self.members(written, list(target), wanted), strict=True))
                 return lambda value: {name: m.convert(m.written and value.get(m.written.name)) for name, m in members}
             case ListOf() if pa.types.is_list(target):
                 element = self.converter(written.item, target.value_type, item)
@@ -99,7 +105,11 @@ class RawCells:
 
     def _branches(self, union: Record, target: pa.DataType, wanted: ValueType | None, *, is_wrapped: bool) -> Convert:
         """Convert a union to a struct of its branches. A branch that the struct lacks is a misfit."""
-        members = {field.name: self.member(union, field, wanted).convert for field in target}
+        members = {
+            field.name: member.convert
+            for field, member in zip(target, self.members(union, list(target), wanted), strict=True)
+            if member.written
+        }
 
         def convert(value: Any) -> object:  # noqa: ANN401  a raw value
             ((name, member),) = value.items() if is_wrapped else [(union.fields[0].name, value)]

@@ -35,7 +35,8 @@ def _convert(
         case _ if isinstance(wanted, Record) and wanted.is_union:
             raise ValueError(target)
         case Record() if pa.types.is_struct(target):
-            members = [convert_member(cells, column, cells.member(written, f, wanted), f.type) for f in target]
+            pairs = zip(cells.members(written, list(target), wanted), target, strict=True)
+            members = [convert_member(cells, column, member, field.type) for member, field in pairs]
             return pa.StructArray.from_arrays(members, fields=list(target), mask=column.is_null())
         case ListOf() if pa.types.is_list(target):
             item = wanted.item if isinstance(wanted, ListOf) else None
