@@ -52,7 +52,8 @@ class Rewrite:
         """Yield the rows of a file in order, with all current columns and types."""
         with open_parquet(self.layout.root.child(file.path)) as parquet:
             for batch in parquet.iter_batches(_ROWS_PER_BATCH):
-                yield convert_rows(self.with_partition_values(pa.table(batch), file), self._schema)
+                rows = self.with_partition_values(pa.table(batch), file)
+                yield convert_rows(rows, self._schema, has_binary_floats=self.columns.has_binary_floats)
 
     def with_partition_values(self, rows: pa.Table, file: StoredFile) -> pa.Table:
         """Add the columns that Delta keeps in its log."""

@@ -96,8 +96,7 @@ class DeltaTarget:
             require_empty(self._location, kind="a Delta table")
             self._log.create(schema, partition_by)
         self._layout = FileLayout(self._location, "delta", partition_by, log_names(columns))
-        has_feature = "timestampNtz" in (self._log.table.protocol().writer_features or ())
-        if not has_feature and '"timestamp_ntz"' in columns.written_type.json():
+        if '"timestamp_ntz"' in columns.written_type.json():
             # delta-rs enables this feature when it adds a column, but not in a rewrite, after which no reader could
             # open the table.
             self._transact(partial(self._change_of_schema, widens=False), columns)
@@ -265,6 +264,8 @@ class DeltaTarget:
             for file in files:
                 rewrite.write(rewrite.read(file))
             return Change(added=rewrite.added, removed=files, new_schema=_delta_schema(wanted))
+        if not widens and "timestampNtz" in (self._log.table.protocol().writer_features or ()):
+            return None
         grown = extended(stored, wanted, can_widen=False)
         assert isinstance(grown, StructType)
         new = StructType([field for field in grown if not covers(stored, StructType([field]))])

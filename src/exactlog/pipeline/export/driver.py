@@ -310,18 +310,19 @@ class Export:
                 hint="Leave the schema out, or export into another directory.",
             )
 
-    def _open(self, value_type: "StructType | None") -> None:
-        columns = _columns_of(self._settings, value_type, self._key_type)
-        if self._lacking_part(value_type) is None:
+    def _open(self, value_type: "StructType | None", key_type: "DataType | None" = None) -> None:
+        key_type = self._key_type if key_type is None else key_type
+        columns = _columns_of(self._settings, value_type, key_type)
+        if self._lacking_part(value_type, key_type) is None:
             self._target.open(columns)
             self._is_open = True
-        self._columns = columns
+        self._columns, self._key_type = columns, key_type
 
-    def _lacking_part(self, value_type: "StructType | None") -> str | None:
+    def _lacking_part(self, value_type: "StructType | None", key_type: "DataType | None") -> str | None:
         """Return `value` or `key` if its type is not known yet."""
         if value_type is None and self._settings.schema is not None:
             return "value"
-        return "key" if self._key_type is None and "key" in self._registry_parts else None
+        return "key" if key_type is None and "key" in self._registry_parts else None
 
     def _run_pass(self, is_stopping: Callable[[], bool], *, is_first: bool) -> bool:
         """Run a pass, and return False if it was stopped. Plan again if records or files vanish under it."""
@@ -373,44 +374,25 @@ class Export:
 
     def _add_registry_fields(self, slices: Sequence[Slice]) -> None:
         """Find the schemas of all records of the slices, so that no field is dropped, and add their fields."""
-        from exactlog.pipeline.export.evolution import DigitsLostError  # noqa: PLC0415  only a registry needs these
+        from exactlog.pipeline.export.registry_types import extend_types  # noqa: PLC0415  only a registry needs these
         from exactlog.pipeline.read.registry_schemas import plan_registry, scan_schemas  # noqa: PLC0415
 
         used = self._used_schemas | scan_schemas(self._spark, self._settings.options, self._tasks(slices))
         if self._registry is not None and self._is_open and used == self._used_schemas:
             return
         plan = plan_registry(self._settings.options, used)
-        value_type, key_type = self._columns.value_type, self._key_type
-        try:
-            self._extend(plan, can_widen=self._target.can_widen)
-        except DigitsLostError:  # A stored number does not fit the wider type, so new ones that need it are corrupt.
-            self._key_type = key_type
-            self._extend(plan, can_widen=False)
+        known = self._columns.value_type
+        extend_types(
+            known,
+            self._key_type,
+            plan if is_from_registry(self._settings.schema) else plan._replace(value=None),
+            can_widen=self._target.can_widen,
+            fixed=self._target.layout().partition_by if self._is_open and self._settings.is_flat else (),
+            apply=self._open,
+        )
         self._registry, self._used_schemas = plan, used
-        if (wider := self._columns.value_type) is not None and wider != value_type:
+        if (wider := self._columns.value_type) is not None and wider != known:
             self._progress(f"the values now have the type {wider.simpleString()}")
-
-    def _extend(self, plan: "RegistryPlan", *, can_widen: bool) -> None:
-        from pyspark.sql.pandas.types import from_arrow_type  # noqa: PLC0415  only a registry needs these
-        from pyspark.sql.types import StructType  # noqa: PLC0415
-
-        from exactlog.pipeline.export.evolution import extended  # noqa: PLC0415
-        from exactlog.pipeline.typed.registry.columns import arrow_type, key_type  # noqa: PLC0415
-
-        known = value_type = self._columns.value_type
-        known_key = self._key_type
-        if plan.key is not None:
-            wanted = from_arrow_type(key_type(plan.key), prefer_timestamp_ntz=True)
-            self._key_type = extended(known_key, wanted, can_widen=can_widen)
-        if plan.value is not None and is_from_registry(self._settings.schema):
-            wider = extended(
-                known, from_arrow_type(arrow_type(plan.value), prefer_timestamp_ntz=True), can_widen=can_widen
-            )
-            assert isinstance(wider, StructType)
-            fixed = self._target.layout().partition_by if self._is_open and self._settings.is_flat else ()
-            value_type = StructType([known[f.name] if known and f.name in fixed else f for f in wider])
-        if (value_type, self._key_type) != (known, known_key):
-            self._open(value_type)
 
     def _add_inferred_fields(self, slices: Sequence[Slice]) -> None:
         """Read all values of the slices, so that no field or digit is dropped, and widen the target to hold them."""
@@ -455,7 +437,7 @@ class Export:
             f"cannot infer the value schema: {problem}",
             hint="Give the schema as DDL, or as registry for Avro or Protobuf, or leave it out to export bytes.",
         )
-        if (part := self._lacking_part(self._columns.value_type)) in self._registry_parts:
+        if (part := self._lacking_part(self._columns.value_type, self._key_type)) in self._registry_parts:
             error = no_schema_error(part)
             problem = str(error)
         if not self._settings.follow:

@@ -362,7 +362,8 @@ class IcebergTarget:
 
     def _rows(self, task: FileScanTask, columns: ExportColumns) -> Iterator[pa.Table]:
         scan = arrow_io.ArrowScan(self._table.metadata, self._table.io, self._table.schema(), AlwaysTrue())
-        return (convert_rows(pa.table(batch), columns.arrow_schema) for batch in scan.to_record_batches([task]))
+        convert = partial(convert_rows, schema=columns.arrow_schema, has_binary_floats=columns.has_binary_floats)
+        return (convert(pa.table(batch)) for batch in scan.to_record_batches([task]))
 
     def _data_files(self, files: Sequence[WrittenFile], transaction: Transaction) -> list[DataFile]:
         """Describe files for a manifest. `add_files` would guess their partitions from truncated statistics."""

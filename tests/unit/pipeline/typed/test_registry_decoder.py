@@ -6,12 +6,14 @@ from decimal import Decimal
 
 import pyarrow as pa
 import pytest
+from pyspark.sql.types import StructType
 
 from exactlog.client.registry import RegistryUnavailableError
 from exactlog.core.model.errors import EncodeError
 from exactlog.core.schemas.framing import VALUE_ID_HEADER, id_prefix
 from exactlog.core.schemas.schemas_format import Schema
-from exactlog.pipeline.export.evolution import convert_rows
+from exactlog.pipeline.export.evolution import DigitsLostError, convert_rows
+from exactlog.pipeline.export.registry_types import extend_types
 from exactlog.pipeline.read.inference import HEADERS
 from exactlog.pipeline.typed.records import RecordDecoder
 from exactlog.pipeline.typed.registry import decoder as decoder_module
@@ -181,6 +183,19 @@ def test_old_column_of_a_renamed_field_does_not_make_a_wider_value_corrupt(eithe
     assert rows == [{"s": {"x": 1, "y": 1}}, {"s": {"x": None, "y": 2**40}}]
 
 
+def test_number_that_cannot_widen_does_not_hold_back_the_others():
+    topic, applied = Topic(record(a="double", b="long", c="string")), []
+
+    def apply(value, key):
+        if value["a"].dataType.simpleString() == "double":
+            raise DigitsLostError("a stored number is too large")
+        applied.append(value.simpleString())
+
+    plan = RegistryPlan(Schemas, merged([topic.writers[0].type]))
+    extend_types(StructType().add("a", "long").add("b", "integer"), None, plan, can_widen=True, fixed=(), apply=apply)
+    assert applied == ["struct<a:bigint,b:int,c:string>", "struct<a:bigint,b:bigint,c:string>"]
+
+
 def test_float_becomes_the_same_double_in_a_read_and_in_a_rewritten_table(either_path):
     topic, stored = Topic(record(x="float"), record(x="double")), pa.table({"x": pa.array([0.1], pa.float32())})
     rewritten = convert_rows(stored, topic.schema, has_binary_floats=True).to_pylist()
@@ -294,6 +309,8 @@ def test_protobuf_fields_match_by_number(either_path):
         {"last": "", "family": "", "added": None},
         {"last": None, "family": None, "added": None, BAD: True},
     ]
+    reused = Topic(old, file(first=1, family=2, last=6))
+    assert reused.rows(prefix + payload) == [{"first": "Ann", "family": "Lee", "last": None}]
 
 
 def test_json_schema_gives_the_columns():

@@ -60,11 +60,21 @@ class RawCells:
         """Find each column in a writer's record. If one is missing, its cells hold the default or else NULL."""
         planned = {field.name: field for field in wanted.fields} if isinstance(wanted, Record) else {}
         names = {target.name for target in targets}
-        return [self._member(record, target, planned.get(target.name), names) for target in targets]
+        numbers = {field.number for field in planned.values() if not field.owners.isdisjoint(record.names)} - {None}
+        return [self._member(record, target, planned.get(target.name), names, numbers) for target in targets]
 
-    def _member(self, record: Record, target: pa.Field, planned: Field | None, names: Collection[str]) -> Member:
+    def _member(
+        self,
+        record: Record,
+        target: pa.Field,
+        planned: Field | None,
+        names: Collection[str],
+        numbers: Collection[int | None],
+    ) -> Member:
         field = planned or Field(target.name, JSON)
         own = record.match(field)
+        if own is not None and field.number in numbers and own.number != field.number and own.number in numbers:
+            own = None  # It only has the same name. Its number belongs to another column.
         # A table keeps the old column of a renamed field. Its type never widens, so it must not get the new values.
         if own is not None and (planned is not None or own.name == target.name or own.name not in names):
             return Member(own, field.type, self.converter(own.type, target.type, field.type))
