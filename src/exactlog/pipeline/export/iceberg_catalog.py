@@ -85,7 +85,6 @@ def table_name(text: str) -> str:
 def open_catalog(address: TableAddress) -> "Catalog":
     """Connect to the catalog. This creates a missing SQLite file. Raises `InvalidOptionError` or `IcebergError`."""
     from pyiceberg.catalog import load_catalog  # noqa: PLC0415  optional dependency
-    from pyiceberg.catalog.sql import SqlCatalog  # noqa: PLC0415
     from pyiceberg.utils.config import Config  # noqa: PLC0415
 
     name = address.catalog
@@ -93,9 +92,9 @@ def open_catalog(address: TableAddress) -> "Catalog":
         if name is None:
             assert address.catalog_file is not None, "a table without a catalog has a location"
             make_directory(address.catalog_file.parent)
-            return SqlCatalog(_CATALOG_NAME, uri=f"sqlite:///{quote(str(address.catalog_file))}", **_PROPERTIES)
+            return _open_sqlite(f"sqlite:///{quote(str(address.catalog_file))}")
         if name.startswith("sqlite:"):
-            return SqlCatalog(_CATALOG_NAME, uri=name, **_PROPERTIES)
+            return _open_sqlite(name)
         if name.startswith(("http://", "https://")):
             return load_catalog("exactlog-rest", type="rest", uri=name, **_PROPERTIES)
         settings = Config().get_catalog_config(name)
@@ -105,6 +104,20 @@ def open_catalog(address: TableAddress) -> "Catalog":
                 hint=f"Describe it in ~/.pyiceberg.yaml, set PYICEBERG_CATALOG__{name.upper()}__URI, or give its URL.",
             )
         return load_catalog(name, **{**settings, **_PROPERTIES})  # type: ignore[arg-type]  # It takes nested settings.
+
+
+def _open_sqlite(uri: str) -> "Catalog":
+    """Open a SQLite catalog. pyiceberg creates its missing tables without a lock, so another export may win each."""
+    from pyiceberg.catalog.sql import SqlCatalog, SqlCatalogBaseTable  # noqa: PLC0415
+    from sqlalchemy.exc import OperationalError  # noqa: PLC0415
+
+    for _ in SqlCatalogBaseTable.metadata.tables:
+        try:
+            return SqlCatalog(_CATALOG_NAME, uri=uri, **_PROPERTIES)
+        except OperationalError as error:
+            if "already exists" not in str(error):
+                raise
+    return SqlCatalog(_CATALOG_NAME, uri=uri, **_PROPERTIES)
 
 
 @contextmanager
