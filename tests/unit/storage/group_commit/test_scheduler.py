@@ -232,7 +232,8 @@ async def test_gather_callback_can_request_another_round_when_nothing_was_writte
 
 
 @pytest.mark.parametrize("flush_mode", FlushMode)
-async def test_deferred_write_joins_the_next_round(serve, flush_mode):
+async def test_deferred_write_joins_the_next_round(serve, monkeypatch, flush_mode):
+    monkeypatch.setattr(commit_scheduler, "DEFERRED_WRITE_DELAY_MS", 3_600_000)
     served = serve(flush_mode)
     partition = served.make()
     asks = []
