@@ -26,6 +26,8 @@ Payload = TypeVar("Payload")
 
 _STALL_S: Final = 5.0
 """After this long without a record, a read checks whether the log still reaches its end. The time then doubles."""
+_LISTS_PER_TURN: Final = 128
+"""The event loop frees cancelled timeouts only when it runs, and a backend in memory never lets it run."""
 
 
 class _Scan(Struct):
@@ -154,7 +156,9 @@ class RegionReader(Generic[Payload]):
             found = readable_records(self._backend, self._topics.data, start, end, on_damage=reject)
             try:
                 async with aclosing(found) as lists:
-                    while True:
+                    for count in itertools.count(1):
+                        if count % _LISTS_PER_TURN == 0:
+                            await asyncio.sleep(0)
                         async with asyncio.timeout(stall_s):
                             records = await anext(lists, None)
                         await self._log_check.verify_if_leader_changed()

@@ -19,7 +19,6 @@ from exactlog.pipeline.read.backup_source import choose_cut
 from exactlog.pipeline.read.lost_records import GuardedSource
 from exactlog.pipeline.read.planning import plan_tasks
 from exactlog.pipeline.read.read_options import ReadOptions, options_of_log, parse_read_options
-from exactlog.pipeline.read.row_layout import registry_plan
 from exactlog.pipeline.read.source import Slice
 from exactlog.pipeline.read.source_factory import open_source
 from exactlog.pipeline.schema import arrow_schema
@@ -142,6 +141,7 @@ def create_views(
 
 def describe_corrupt(spark: "SparkSession", view: str, options: ReadOptions) -> str | None:
     """Read a typed view, and say how many of its values are corrupt and why one is. Return None if none is."""
+    from exactlog.pipeline.read.row_layout import registry_plan  # noqa: PLC0415  needs Spark
     from exactlog.pipeline.typed.records import RecordDecoder  # noqa: PLC0415  needs Arrow
 
     rows = spark.table(view)
@@ -163,6 +163,8 @@ def _fields_of(rows: "DataFrame") -> list[str]:
 
 def _registered(options: ReadOptions) -> tuple[str | None, ValueFormat]:
     """Return a topic's value schema and format, without the registry for keys or values that it has no schema of."""
+    from exactlog.pipeline.read.row_layout import registry_plan  # noqa: PLC0415  needs Spark
+
     schema, stated = options.value_schema, options.value_format
     if (plan := registry_plan(options)) is not None:
         schema = INFER if is_from_registry(schema) and plan.value is None else schema
