@@ -1,7 +1,7 @@
 """The broker components that API handlers can use."""
 
 from collections.abc import Callable, Mapping, Sequence
-from typing import Protocol
+from typing import TYPE_CHECKING, Protocol
 from uuid import UUID, uuid4
 
 from msgspec import Struct, field
@@ -13,7 +13,6 @@ from exactlog.broker.coordinator.transactions import TransactionCoordinator
 from exactlog.broker.erasures import Erasures
 from exactlog.broker.producer_ids import ProducerIds
 from exactlog.broker.running_config import RunningConfig
-from exactlog.broker.schemas.schema_registry import SchemaRegistry
 from exactlog.broker.security.access import AccessControl
 from exactlog.broker.state.direct_appends import DirectAppends
 from exactlog.broker.state.fetch_budget import FetchBudget
@@ -30,6 +29,9 @@ from exactlog.core.model.metrics import Registry
 from exactlog.core.model.topic_name import INTERNAL_TOPICS, SCHEMAS_TOPIC
 from exactlog.core.protocol.messages.api_versions import ApiVersion
 from exactlog.storage.group_commit.scheduler import CommitScheduler
+
+if TYPE_CHECKING:
+    from exactlog.broker.schemas.schema_registry import SchemaRegistry
 
 _FIRST_SIX_BITS_OF_A_DASH = 0b111110  # in the URL-safe base64 that Kafka's tools use for ids
 
@@ -176,7 +178,7 @@ class BrokerServices(Struct, frozen=True, kw_only=True):
     """None without `backup.url`, and on a follower."""
     erasures: Erasures | None = None
     """None on a follower."""
-    schemas: SchemaRegistry | None = None
+    schemas: "SchemaRegistry | None" = None
     """None without `schema.registry.enable`."""
     first_sequences: FirstSequences = field(default_factory=FirstSequences)
     long_work: LongWork = field(default_factory=LongWork)

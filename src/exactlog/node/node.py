@@ -27,8 +27,6 @@ from exactlog.broker.maintenance import TopicMaintenance
 from exactlog.broker.producer_ids import ProducerIds
 from exactlog.broker.running_config import RunningConfig
 from exactlog.broker.schemas.relay import Relay
-from exactlog.broker.schemas.schema_log import SchemaLog
-from exactlog.broker.schemas.schema_registry import SchemaRegistry
 from exactlog.broker.security.access import AccessControl
 from exactlog.broker.security.audit import AuditLog
 from exactlog.broker.services import BrokerServices, Membership, allows_current_format, random_topic_id
@@ -66,6 +64,7 @@ from exactlog.storage.settings import FlushMode
 if TYPE_CHECKING:
     from exactlog.backup.continuous import ContinuousBackup
     from exactlog.backup.object_store import ObjectStore
+    from exactlog.broker.schemas.schema_registry import SchemaRegistry
     from exactlog.http.server import HttpServer
 
 _logger = logging.getLogger(__name__)
@@ -461,7 +460,10 @@ class _Parts:
             metrics=node.metrics_registry,
         )
 
-    def _make_schemas(self) -> SchemaRegistry:
+    def _make_schemas(self) -> "SchemaRegistry":
+        from exactlog.broker.schemas.schema_log import SchemaLog  # noqa: PLC0415  most brokers have no registry
+        from exactlog.broker.schemas.schema_registry import SchemaRegistry  # noqa: PLC0415
+
         node = self._node
         log = SchemaLog(
             self.topics, node.clock, defaults=lambda: self.running.current.topic_defaults, new_topic_id=random_topic_id
