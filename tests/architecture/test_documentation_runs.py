@@ -22,7 +22,13 @@ from tests.architecture.snippets import (
 from tests.architecture.tree import markdown_pages, shown
 
 PAGE_SECONDS = 100
-PAGES = [page for page in markdown_pages() if page_commands(page)]
+FIRST_PAGES = {"README.md", "docs/getting-started.md", "docs/transactions.md"}
+"""The pages whose examples also run in the quick tier."""
+PAGES = [
+    pytest.param(page, marks=() if shown(page) in FIRST_PAGES else pytest.mark.slow)
+    for page in markdown_pages()
+    if page_commands(page)
+]
 
 
 def run_script(script: str, folder: Path) -> str:

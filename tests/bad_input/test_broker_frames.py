@@ -67,6 +67,7 @@ def test_advertised_but_unsupported_produce_version_closes_the_connection(raw, v
 # --- truncated requests and trailing bytes ------------------------------------------------------------------------
 
 
+@pytest.mark.sample(12)
 @EACH_API
 def test_request_truncated_at_any_byte_closes_the_connection(connect, raw, topic, api):
     whole = encode_request(VALID_REQUESTS[api.key](topic, api.max_version), api.max_version)

@@ -61,6 +61,7 @@ def test_random_bytes_raise_only_decode_error(case, data):
         decode_or_reject(message_class, version, buffer)
 
 
+@pytest.mark.sample(3)
 @pytest.mark.parametrize("bad_size", BAD_SIZES.values(), ids=BAD_SIZES)
 def test_impossible_size_allocates_no_memory(bad_size):
     for message_class, version in MESSAGES_AND_VERSIONS:

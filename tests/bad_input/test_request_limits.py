@@ -81,6 +81,7 @@ def response_size(raw, request, version):
         return None
 
 
+@pytest.mark.sample(24)
 @EACH_SHAPE
 def test_entries_up_to_the_limit_get_a_response_and_more_close_the_connection(large, shape):
     raw, topic_id = large
@@ -91,6 +92,7 @@ def test_entries_up_to_the_limit_get_a_response_and_more_close_the_connection(la
     assert response_size(raw, beyond, shape.version) is None
 
 
+@pytest.mark.sample(24)
 @EACH_SHAPE
 def test_repeated_entries_do_not_multiply_a_large_response(large, shape):
     raw, topic_id = large

@@ -61,6 +61,7 @@ async def kit(request, broker, log_url):
 ALL = [1, 2, 3, 4, 5]
 
 
+@pytest.mark.sample(10)
 @pytest.mark.parametrize(
     ("bounds", "count", "expected"),
     [

@@ -71,6 +71,7 @@ class TestExampleOnABroker(OnABroker, AnExample, application.ExampleApplicationT
 class TestApplicationsEmbedded(Embedded, application.ApplicationTestCase): ...
 
 
+@pytest.mark.slow
 @pytest.mark.filterwarnings("default:'log' is deprecated:DeprecationWarning")
 class TestApplicationsOnABroker(OnABroker, application.ApplicationTestCase): ...
 

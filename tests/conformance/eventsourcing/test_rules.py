@@ -346,6 +346,7 @@ subscription.stop()
 """
 
 
+@pytest.mark.slow
 def test_process_exits_cleanly_without_closing(tmp_path):
     env = env_of(f"embedded:{tmp_path / 'log'}")
     for number in (1, 2):

@@ -47,6 +47,7 @@ def test_every_served_api_has_a_valid_request():
     assert set(VALID_REQUESTS) == set(API_TABLE)
 
 
+@pytest.mark.sample(80)
 @pytest.mark.parametrize(("api_key", "version"), SERVED)
 def test_valid_request_succeeds_in_every_version(raw, topic, api_key, version):
     prepare(raw, topic)
@@ -59,6 +60,7 @@ def test_valid_request_succeeds_in_every_version(raw, topic, api_key, version):
     assert errors_in(response) == ([WITHOUT_SECURITY[api_key]] if api_key in WITHOUT_SECURITY else [])
 
 
+@pytest.mark.sample(40)
 @pytest.mark.parametrize(("api_key", "version"), SERVED)
 def test_request_does_not_disturb_the_next_one_on_its_connection(raw, topic, api_key, version):
     raw.send_all((VALID_REQUESTS[api_key](topic, version), version), (ApiVersionsRequest(), 0))

@@ -48,6 +48,7 @@ def offset_in(version, response):
     return response.offset
 
 
+@pytest.mark.sample(33)
 @pytest.mark.parametrize(
     ("asked_ms", "offset_and_ms"),
     [
@@ -112,6 +113,7 @@ def test_tiered_storage_timestamps_find_only_the_local_log(raw, timed):
     assert (local_start, tiered_end, pending) == ((0, -1), (-1, -1), (-1, -1))
 
 
+@pytest.mark.sample(22)
 @pytest.mark.parametrize("version", WITH_TIMESTAMPS)
 @pytest.mark.parametrize("time", [*SINCE, -7, -(2**63)])
 def test_special_timestamp_is_unsupported_before_its_version(raw, timed, version, time):

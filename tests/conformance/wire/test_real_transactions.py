@@ -281,6 +281,7 @@ def wait_for_committed(bootstrap, name, count):
     return [json.loads(line)["value"] for line in ran.stdout.splitlines()]
 
 
+@pytest.mark.slow
 def test_produce_command_writes_lines_in_transactions(bootstrap, name):
     assert run(bootstrap, "topic", "create", name).returncode == 0
     batches = run(bootstrap, "produce", name, "--txn", name, "--batch", 2, stdin="a\nb\nc\n")
@@ -326,6 +327,7 @@ def open_transaction(bootstrap, name):
     yield producer
 
 
+@pytest.mark.slow
 def test_txn_commands_show_blocked_groups_and_abort_by_transactional_id(bootstrap, name):
     run(bootstrap, "topic", "create", name)
     run(bootstrap, "produce", name, stdin="a\n")

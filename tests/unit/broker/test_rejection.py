@@ -76,6 +76,7 @@ def is_there(structure, where, version):
     return version in field.versions and (not rest or is_there(field.type.element.structure, rest, version))
 
 
+@pytest.mark.sample(80)
 @pytest.mark.parametrize(("api", "version"), VERSIONS, ids=lambda of: getattr(of, "name", of))
 def test_every_error_field_of_the_response_carries_the_error(api, version):
     told = [

@@ -78,6 +78,7 @@ def test_collect_rarely_freezes_startup_objects_and_raises_the_threshold(collect
     assert gc.get_threshold() == (10_000, 4, 1)
 
 
+@pytest.mark.slow
 def test_many_survivors_are_exempted_until_too_many_are(collector, monkeypatch):
     class Link:
         pass

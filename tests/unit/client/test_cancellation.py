@@ -28,6 +28,7 @@ async def with_a_client(cluster, use):
         await use(client)
 
 
+@pytest.mark.sample(2)
 @pytest.mark.parametrize("use", [produce, connect_again, read])
 async def test_cancellation_propagates_at_every_loop_iteration(use):
     for turns in itertools.count():

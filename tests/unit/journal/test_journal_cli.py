@@ -122,6 +122,7 @@ def test_erase_command_needs_yes_and_reports_the_rewritten_appends(run, topic, t
     assert value(run("pointer", topic, "a"))["seq_nr"] is None
 
 
+@pytest.mark.slow
 def test_replicate_runs_until_interrupted(run, topic, tmp_path):
     value(run("append", topic, "a", "--text", "--expire-after", "1 ms", stdin=b"1\n2\n"))
     assert [row["lag"] for row in value(run("lag", "--topic-prefix", topic))] == [1]

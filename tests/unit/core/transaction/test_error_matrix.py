@@ -107,6 +107,7 @@ def ask(runtime, request, version, epoch):
             return runtime.end(producer, is_commit=kind == "commit", version=version)
 
 
+@pytest.mark.sample(300)
 @pytest.mark.parametrize(
     ("request_of", "state", "expected"),
     [
@@ -154,6 +155,7 @@ def test_init_with_only_an_id_or_only_an_epoch_is_invalid(state, producer_id, ep
     assert runtime.log == log
 
 
+@pytest.mark.sample(100)
 @pytest.mark.parametrize("state", STATES[1:])
 @pytest.mark.parametrize(("request_of", "version"), [*product((*EITHER_END, "init", "add"), (1, 2))])
 @pytest.mark.parametrize("epoch", [-32_768, -1, 0, 5, 6, 7, 8, 32_765, 32_766, 32_767])

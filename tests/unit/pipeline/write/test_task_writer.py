@@ -119,6 +119,7 @@ def test_aborted_batch_leaves_no_rows_and_no_record(options):
     assert values_of(options) == [b"kept"]
 
 
+@pytest.mark.sample(1)
 def test_many_rows_are_sent_in_ordered_bounded_batches(options):
     count, per_batch = 150_000, 10_000
     numbers = [b"%0100d" % number for number in range(count)]

@@ -57,6 +57,7 @@ def vacuumed(filesystem, keep, **options):
 # --- expired and kept versions ------------------------------------------------------------------------------------
 
 
+@pytest.mark.sample(24)
 @pytest.mark.parametrize("keep", range(1, VERSIONS + 3))
 @pytest.mark.parametrize("fixture", ["written", "packed"])
 def test_kept_versions_read_as_before_and_the_oldest_is_reported(request, fixture, keep):
