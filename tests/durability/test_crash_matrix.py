@@ -344,6 +344,7 @@ def test_partition_recovers_from_a_crash_at_every_step(part, engine):
             go_on(life.client, content, **engine)
 
 
+@pytest.mark.slow
 @pytest.mark.sample(1)
 @pytest.mark.parametrize("part", range(4))
 def test_partition_recovers_with_the_other_engine_from_a_crash_at_every_step(part):

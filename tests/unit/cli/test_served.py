@@ -130,6 +130,7 @@ def test_produce_from_a_pipe_sends_lines_as_they_arrive_and_can_be_interrupted(s
     assert producer.returncode == 130
 
 
+@pytest.mark.slow
 def test_consume_exits_quietly_when_its_output_pipe_closes(start):
     _, ready = start("--in-memory")
     broker = ("-b", ready["bootstrap_servers"])

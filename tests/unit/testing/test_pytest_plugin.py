@@ -80,6 +80,7 @@ def test_names_differ(exactlog_topic, exactlog_group):
     assert "3 passed" in shown, shown
 
 
+@pytest.mark.slow
 def test_documented_example_tests_pass(run_suite):
     page = (PROJECT / "docs" / "testing-your-app.md").read_text()
     examples = [block.text for block in blocks(page) if "def test_" in block.text]
@@ -143,6 +144,7 @@ def test_worker(exactlog_broker, exactlog_topic, worker_id, n):
     assert "4 passed" in shown, shown
 
 
+@pytest.mark.slow
 def test_failure_report_includes_the_brokers_state(run_suite):
     shown = run_suite(
         """

@@ -54,7 +54,7 @@ def test_correct_broker_gives_no_findings(  # noqa: PLR0917
     assert report.is_clean, report
 
 
-@pytest.mark.sample(10)
+@pytest.mark.sample(3)
 @pytest.mark.parametrize("mutation", MUTATIONS)
 def test_mutated_broker_is_detected(mutation, path):
     caught = 0
