@@ -91,7 +91,7 @@ class AsyncBroker:
 
     @property
     def registry_url(self) -> str:
-        """See `Broker.registry_url`."""
+        """The URL of the schema registry, for a client's `schema.registry.url`. It does not change across restarts."""
         return self._broker.registry_url
 
     @property

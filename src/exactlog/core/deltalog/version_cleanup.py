@@ -36,7 +36,7 @@ class PackPlan(Struct, frozen=True, kw_only=True):
     last_version: DeltaVersion
 
 
-def _pack_sizes(pack_versions: int) -> list[int]:
+def pack_sizes(pack_versions: int) -> list[int]:
     """Return the sizes of packs in versions, largest first. Each is a multiple of the next."""
     sizes = [pack_versions]
     while sizes[-1] % _MERGED == 0 and sizes[-1] >= _MERGED * _MERGED:
@@ -62,7 +62,7 @@ def find_first_unpacked(
     oldest_loose = min(
         (version for version in loose_versions if version >= oldest_version), default=DeltaVersion(newest_version + 1)
     )
-    return max(oldest_version, DeltaVersion(oldest_loose - oldest_loose % _pack_sizes(pack_versions)[-1]))
+    return max(oldest_version, DeltaVersion(oldest_loose - oldest_loose % pack_sizes(pack_versions)[-1]))
 
 
 def plan_pack(
@@ -87,7 +87,7 @@ def plan_pack(
     """
     if checkpoint_version is None:
         return None
-    for size in _pack_sizes(pack_versions):
+    for size in pack_sizes(pack_versions):
         start = first_version - first_version % size
         last_version = DeltaVersion(start + size - 1)
         if last_version <= min(checkpoint_version, newest_version - versions_keep):

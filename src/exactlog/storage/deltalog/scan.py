@@ -24,11 +24,12 @@ from exactlog.core.deltalog.log_path import (
     print_commit_name,
     print_compacted_name,
 )
-from exactlog.core.deltalog.version_cleanup import PACK_VERSIONS
+from exactlog.core.deltalog.version_cleanup import PACK_VERSIONS, pack_sizes
 from exactlog.core.model.ids import DeltaVersion
 from exactlog.storage.fs.filesystem import Filesystem
 
 _CHUNK_BYTES: Final = 256 * 1024
+_MERGED_SIZES: Final = pack_sizes(PACK_VERSIONS)[1:]  # the packs that a larger one will replace; there are few
 _STATED_VERSION: Final = re.compile(rb'\{"version":([0-9]{1,19}),')
 _HOLE: Final = bytes(2)  # valid JSON contains no zero bytes
 _TRUNCATED: Final = "truncated"  # in msgspec's error for JSON that ends early
@@ -97,7 +98,7 @@ class DeltaLogListing:
             FileNotFoundError: a file has disappeared since the listing.
         """
         older, newest = self.loose[:-PACK_VERSIONS], self.loose[-PACK_VERSIONS:]
-        small = [pack for pack in self.packs if pack.last_version - pack.first_version + 1 < PACK_VERSIONS]
+        small = [pack for pack in self.packs if pack.last_version - pack.first_version + 1 in _MERGED_SIZES]
         full = [pack for pack in self.packs if pack not in small]
         sources: list[Iterable[_Versioned]] = [
             self._loose_documents(older),
