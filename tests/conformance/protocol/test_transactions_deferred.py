@@ -33,6 +33,7 @@ class Parked:
         self.kept = []
         self.raw = RawClient(broker.port)
         self.topic = self.raw.create_topic("topic")
+        self.raw.list_offset(self.topic, -1)  # opens the partition, which would otherwise pause the first write
         self.producer = TransactionalProducer(self.raw, "mine")
         assert self.producer.init() is NONE
         self.coordinator.add_for_write = lambda *asked: self.kept.append(asked)
@@ -58,7 +59,7 @@ class Parked:
 
     def settle(self):
         """Wait until the broker stops reading from the connection."""
-        wait_until(lambda: self.pauses > self.pauses_before)
+        wait_until(lambda: self.kept and self.pauses > self.pauses_before)
         with RawClient(self.broker.port) as other:  # other clients are served; this also lets the event loop run
             other.create_topic("other")
 
@@ -126,7 +127,6 @@ def test_response_waits_for_earlier_deferred_writes_with_acks_0(parked):
 @pytest.mark.parametrize("acks", [0, -1])
 def test_rejected_writes_no_longer_count_against_the_limit(parked, acks):
     parked.send(1, size=2 * BYTES_MAX, acks=acks).join()
-    wait_until(lambda: parked.kept)  # opening the partition also pauses the connection, before the write is held
     parked.settle()
 
     parked.let_go(ErrorCode.CONCURRENT_TRANSACTIONS)
