@@ -379,3 +379,52 @@ def test_session_by_name_finds_a_recreated_topic(raw, topic):
     raw.produce(topic, BATCH)
 
     assert reader.fetch((topic, 0, 0)) == (OK, {reader.key(topic, 0): (OK, [0])})
+
+
+# --- reading in turns -----------------------------------------------------------------------------------------------
+
+
+@pytest.fixture
+def filled(monkeypatch, raw):
+    """A topic with one batch in each of three partitions, which a fetch reads in two turns."""
+    monkeypatch.setattr(fetch, "READS_PER_TURN", 2)
+    topic = raw.create_topic(partitions=4)
+    for partition in range(3):
+        raw.produce(topic, BATCH, partition=partition)
+    raw.list_offset(topic, -1, partition=3)
+    return topic
+
+
+@pytest.mark.parametrize(("max_bytes", "count"), [(2**20, 3), (2 * len(BATCH), 2), (1, 1)])
+def test_fetch_in_turns_keeps_the_order_and_the_byte_limit(raw, filled, max_bytes, count):
+    reader = Reader(raw)
+    _, found = reader.fetch(*[(filled, partition, 0) for partition in range(4)], max_bytes=max_bytes)
+    assert list(found.values()) == [(OK, [0])] * count + [(OK, [])] * (4 - count)
+    assert reader.order == [0, 1, 2, 3]
+
+
+def test_fetch_in_turns_waits_for_min_bytes_and_then_returns_everything(broker, raw, filled):
+    parts = tuple(FetchPartition(partition=index, partition_max_bytes=2**20) for index in range(4))
+    topics = (FetchTopic(topic=filled.name, partitions=parts),)
+    raw.send(FetchRequest(max_wait_ms=LONG_MS, min_bytes=4 * len(BATCH), topics=topics), BY_NAME)
+    wait_until(lambda: broker._running_node().services.topics.open_partition(filled.name, 3).committed._watchers)
+    with RawClient(broker.port) as other:
+        other.produce(filled, BATCH, partition=3)
+    assert list(Reader(raw).receive()[1].values()) == [(OK, [0])] * 4
+
+
+def test_fetch_in_turns_returns_no_records_of_a_topic_that_was_deleted_between_them(monkeypatch, broker, raw, filled):
+    last_turns = []
+    monkeypatch.setattr(fetch._Fetch, "_execute_and_respond", lambda waiting: last_turns.extend([waiting]))
+    reader = Reader(raw, BY_NAME)
+    reader.send(*[(filled, partition, 0) for partition in range(3)])
+    wait_until(lambda: last_turns)
+    monkeypatch.undo()
+    with RawClient(broker.port) as other:
+        other.ask(DeleteTopicsRequest(topic_names=(filled.name,)), 5)
+
+    async def continue_fetch():
+        last_turns[0]._execute_and_respond()
+
+    broker._thread.call(continue_fetch)
+    assert list(reader.receive()[1].values()) == [(ErrorCode.UNKNOWN_TOPIC_OR_PARTITION, [])] * 3

@@ -25,7 +25,8 @@ In a cluster, the leader sends a consumer to an in-sync follower of its rack (KI
 OFFSET_NOT_AVAILABLE beyond its own end, and leaves every other error but TOPIC_AUTHORIZATION_FAILED to the leader.
 """
 
-from collections.abc import Coroutine, Hashable, Sequence
+import asyncio
+from collections.abc import Callable, Coroutine, Hashable, Sequence
 from functools import partial
 from typing import TypeGuard
 from uuid import UUID
@@ -67,6 +68,9 @@ from exactlog.storage.partition.partition_log import PartitionLog
 STORAGE_ERROR_SINCE = 6
 TOPIC_IDS_SINCE = 13
 LEADER_ADDRESS_SINCE = 16
+READS_PER_TURN = 1_000
+"""A fetch with records in more partitions than this reads them in several turns of the event loop."""
+TURN_PAUSE_S = 0.001
 READ_COMMITTED = IsolationLevel.READ_COMMITTED.value
 ISOLATION_LEVELS = frozenset(IsolationLevel)
 NON_URGENT_ERRORS = frozenset(
@@ -107,7 +111,7 @@ def handle(
         for part in requested
         if part.partition is ErrorCode.LEADER_NOT_AVAILABLE and part.topic is not None
     ]
-    return fetch.execute_when_open(closed) if closed else fetch.execute(requested)
+    return fetch.execute_when_open(closed) if closed else fetch.start(requested)
 
 
 def _reject_isolation_level(request: FetchRequest, context: RequestContext) -> FetchResponse:
@@ -121,6 +125,7 @@ class _Fetch:
     """A Fetch request in progress."""
 
     __slots__ = (
+        "ahead",
         "conditions",
         "context",
         "is_committed_only",
@@ -140,6 +145,7 @@ class _Fetch:
         self.is_committed_only = request.isolation_level == READ_COMMITTED
         self.nearer = _followers_in_rack(context, request.rack_id) if request.rack_id and not self.is_follower else ()
         self.conditions: Hashable = None
+        self.ahead: dict[PartitionLog, PartitionData] = {}
 
     def _current_conditions(self) -> Hashable:
         """Return what the result of a read depends on, besides the partition and its entry in the request."""
@@ -202,7 +208,17 @@ class _Fetch:
     async def execute_when_open(self, closed: list[TopicPartition]) -> FetchResponse | None:
         """Open the closed partitions, then execute the fetch."""
         await open_partitions(self.context.broker.topics, closed)
-        return self.execute(self.resolve())
+        return self.start(self.resolve())
+
+    def start(self, requested: Sequence[_Resolved]) -> FetchResponse | None:
+        """Execute the fetch, after reading its records ahead if they are in very many partitions."""
+        if len(requested) > READS_PER_TURN and self._read_ahead(requested, then=self._execute_and_respond):
+            return None
+        return self.execute(requested)
+
+    def _execute_and_respond(self) -> None:
+        if (response := self.execute(self.resolve())) is not None:
+            self.context.respond(response)
 
     def execute(self, requested: Sequence[_Resolved]) -> FetchResponse | None:
         """Return the response, or return None and respond once there is enough data or the wait has expired."""
@@ -228,14 +244,48 @@ class _Fetch:
     def _respond_after_wait(self, requested: Sequence[_Resolved], idle: _Idle, topics_version: int) -> None:
         """Read again. Without a session, keep the first result of each partition that is still idle."""
         is_same = topics_version == self.context.broker.topics.version and self.conditions == self._current_conditions()
-        if self.scope.idle is None and is_same and all(_is_open(part.partition) for part in requested):
-            found = self._read(requested, idle)
-        else:
-            found = self._read(self.resolve())
-        self.context.respond(self._response(found))
+        if not (self.scope.idle is None and is_same and all(_is_open(part.partition) for part in requested)):
+            requested, idle = self.resolve(), {}
+        if len(requested) <= READS_PER_TURN or not self._read_ahead(requested, then=self._respond_now):
+            self.context.respond(self._response(self._read(requested, idle)))
+
+    def _respond_now(self) -> None:
+        self.context.respond(self._response(self._read(self.resolve())))
+
+    def _read_ahead(self, requested: Sequence[_Resolved], *, then: Callable[[], None]) -> bool:
+        """Read records in turns for the next `_read`, and then call `then`. Return False if one turn is enough.
+
+        That `_read` still decides the response. It uses a result only if the partition has not changed since.
+        """
+        unread = [
+            (part.partition, part.request)
+            for part in requested
+            if _is_open(part.partition) and part.request.fetch_offset < part.partition.committed.end_offset
+        ]
+        if len(unread) <= READS_PER_TURN:
+            return False
+        loop, broker = asyncio.get_running_loop(), self.context.broker
+        topics_version = broker.topics.version
+
+        def read_from(start: int, bytes_left: int) -> None:
+            if start >= len(unread) or bytes_left <= 0 or broker.topics.version != topics_version:
+                then()
+                return
+            for partition, request in unread[start : start + READS_PER_TURN]:
+                if _is_open(partition):
+                    data = self._read_partition(partition, request, bytes_left=bytes_left, is_first=False)
+                    if data.records:
+                        self.ahead[partition] = data
+                        bytes_left -= len(data.records)
+            loop.call_later(TURN_PAUSE_S, self.context.finish, partial(read_from, start + READS_PER_TURN, bytes_left))
+
+        bytes_max = broker.fetch_budget.clip(self.request.max_bytes)
+        loop.call_later(TURN_PAUSE_S, self.context.finish, partial(read_from, 0, bytes_max))
+        return True
 
     def _read(self, requested: Sequence[_Resolved], idle_before: _Idle | None = None) -> "_ReadResult":
         """Read all partitions within the byte limits of the request and the broker."""
+        ahead, self.ahead = self.ahead, {}
         bytes_left = self.context.broker.fetch_budget.clip(self.request.max_bytes)
         bytes_read = 0
         is_urgent = False
@@ -254,7 +304,11 @@ class _Fetch:
                 idle[part] = before
                 read.append((part.key, before))
                 continue
-            data = self._read_partition(partition, part.request, bytes_left=bytes_left, is_first=bytes_read == 0)
+            early = ahead.get(partition)
+            if early is not None and _is_current(early, partition) and len(early.records or b"") <= bytes_left:
+                data = early
+            else:
+                data = self._read_partition(partition, part.request, bytes_left=bytes_left, is_first=bytes_read == 0)
             size = len(data.records) if data.records is not None else 0
             bytes_read += size
             bytes_left = max(0, bytes_left - size)
