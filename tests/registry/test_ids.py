@@ -21,6 +21,7 @@ pytestmark = pytest.mark.xdist_group("registry")
 
 OLD_KEY = b'{"subject":"old","version":1,"magic":1,"keytype":"SCHEMA"}'
 OLD_VALUE = b'{"subject":"old","version":1,"id":41,"schema":"\\"string\\"","deleted":false}'
+RULES = b'{"domainRules":[{"name":"hide","kind":"TRANSFORM","type":"ENCRYPT"}]}'
 EAGER = {"segment.bytes": "14", "min.cleanable.dirty.ratio": "0", "delete.retention.ms": "0"}
 
 
@@ -124,6 +125,20 @@ def test_topic_of_another_registry_is_adopted_and_its_deleted_schemas_stay_delet
         broker.restart()
 
         assert (api.get("/subjects?deleted=true"), api.register("new", record("new"))) == ([], 42)
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize(("rules", "later", "status"), [(RULES, [], 500), (RULES, [None], 404), (b"{}", [], 200)])
+def test_adopted_schema_is_not_served_without_its_rules(tmp_path, rules, later, status):
+    with Broker(tmp_path) as broker:
+        broker.create_topic("_schemas")
+        values = [OLD_VALUE[:-1] + b',"ruleSet":' + rules + b"}", *later]
+        assert produce(broker, "_schemas", *(NewRecord(value, OLD_KEY) for value in values)).error_code == 0
+
+    with Broker(tmp_path, registry=True) as broker:
+        response = Api(broker.registry_url)("GET", "/schemas/ids/41")
+
+    assert (response.status, "has a rule set" in response.text) == (status, status == 500)
 
 
 @pytest.mark.parametrize(

@@ -98,6 +98,13 @@ class SchemaLog:
                     await asyncio.sleep(0)
                 if log.last_stable_offset < log.high_watermark:  # it began while the registry was off
                     raise UnavailableError(f"{SCHEMAS_TOPIC} has an open transaction, which must end first")
+                if self._state.keys_with_rules:  # Without its rules, a producer would stop encrypting its fields.
+                    key = min(self._state.keys_with_rules).decode(errors="replace")
+                    raise UnavailableError(
+                        f"{SCHEMAS_TOPIC} has a rule set, which this registry cannot serve, in the record {key}",
+                        hint="Start the broker without schema.registry.enable. Keep the registry that wrote the topic, "
+                        "or use it to delete every version and setting with a rule set permanently.",
+                    )
             self.loaded = self._state
             return self._state
 

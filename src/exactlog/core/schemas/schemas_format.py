@@ -121,6 +121,12 @@ class _SettingValue(Struct, frozen=True, rename="camel"):
     mode: str | None = None
 
 
+class _RulesValue(Struct, frozen=True, rename="camel"):
+    rule_set: dict[str, object] | None = None
+    default_rule_set: dict[str, object] | None = None
+    override_rule_set: dict[str, object] | None = None
+
+
 class _DeletionValue(Struct, frozen=True):
     version: Number
 
@@ -177,6 +183,18 @@ def decode_change(key: bytes | None, value: bytes | None) -> Change | None:
     if found.keytype == "DELETE_SUBJECT" and subject is not None and value is not None:
         return SubjectDeletion(subject, _decode(value, _DeletionValue).version)
     return SubjectClearing(subject) if found.keytype == "CLEAR_SUBJECT" and value is not None else None
+
+
+def has_rules(value: bytes | None) -> bool:
+    """Return whether a record holds another registry's rules, by which clients encrypt, check or migrate values.
+
+    Raises:
+        DecodeError: the record is malformed.
+    """
+    if value is None or b"uleSet" not in value:
+        return False
+    found = _decode(value, _RulesValue)
+    return any(any(each.values()) for each in (found.rule_set, found.default_rule_set, found.override_rule_set) if each)
 
 
 def _version(subject: str, version: int, value: bytes) -> Version:

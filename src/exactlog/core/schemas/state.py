@@ -18,6 +18,7 @@ from exactlog.core.schemas.schemas_format import (
     Version,
     VersionChange,
     decode_change,
+    has_rules,
     version_key,
 )
 
@@ -42,6 +43,7 @@ class RegistryState:
         levels: the compatibility level of each subject that has its own. The key None holds the registry's.
         modes: the same for modes.
         id_max: the highest id in the replayed records. After a compaction, higher ones may have existed.
+        keys_with_rules: the keys of the versions and settings whose rule sets this state leaves out.
     """
 
     def __init__(self) -> None:
@@ -50,6 +52,7 @@ class RegistryState:
         self.id_max = 0
         self.version_count = 0
         self.text_length = 0
+        self.keys_with_rules: set[bytes] = set()
         self._subjects: dict[str, dict[int, Version]] = {}
         self._by_id: dict[int, dict[VersionName, None]] = {}
         self._by_guid: dict[UUID, dict[VersionName, None]] = {}
@@ -62,7 +65,12 @@ class RegistryState:
         Raises:
             DecodeError: the record is malformed. The state is then unchanged.
         """
-        match change := decode_change(key, value):
+        change = decode_change(key, value)
+        if change is not None and has_rules(value):
+            self.keys_with_rules.add(key or b"")
+        else:
+            self.keys_with_rules.discard(key or b"")
+        match change:
             case VersionChange(subject, number, found):
                 self._replace(subject, number, found, key or b"")
             case SettingChange(kind, subject, setting):
