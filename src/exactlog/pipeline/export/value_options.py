@@ -37,6 +37,11 @@ def option_bits(stated: ValueFormat, *, has_registry: bool = False) -> int:
 
 def require_earlier_options(topic: str, *, stored: int, bits: int) -> None:
     """Raise `SchemaDiffersError` if a run omits an option that the stored bits have, or adds `unwrap`."""
+    if stored & ~sum(_FLAGS):
+        raise SchemaDiffersError(
+            f"a newer release exported topic {topic} with an option that this release does not know",
+            hint="Upgrade exactlog, or export into another directory.",
+        )
     if omitted := [flag for bit, flag in _FLAGS.items() if bit & stored & ~bits]:
         raise SchemaDiffersError(
             f"earlier runs exported topic {topic} with {', '.join(omitted)}, unlike this run",
