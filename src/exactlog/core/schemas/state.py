@@ -66,10 +66,7 @@ class RegistryState:
             DecodeError: the record is malformed. The state is then unchanged.
         """
         change = decode_change(key, value)
-        if change is not None and has_rules(value):
-            self.keys_with_rules.add(key or b"")
-        else:
-            self.keys_with_rules.discard(key or b"")
+        self._note_rules(key or b"", is_present=change is not None and has_rules(value))
         match change:
             case VersionChange(subject, number, found):
                 self._replace(subject, number, found, key or b"")
@@ -168,6 +165,12 @@ class RegistryState:
                     raise too_large(f"it may refer to {REFERENCES_MAX} schemas with {SOURCE_BYTES_MAX} bytes in all")
                 pending.append((reference.name, found.schema, iter(found.schema.references)))
         return Source(schema, tuple(imports[:-1]))
+
+    def _note_rules(self, key: bytes, *, is_present: bool) -> None:
+        if is_present:
+            self.keys_with_rules.add(key)
+        else:
+            self.keys_with_rules.discard(key)
 
     def _replace(self, subject: str, number: int, found: Version | None, key: bytes) -> None:
         self._remove(subject, number)
