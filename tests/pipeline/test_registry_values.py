@@ -14,6 +14,7 @@ from confluent_kafka.schema_registry.json_schema import JSONSerializer
 from confluent_kafka.schema_registry.protobuf import ProtobufSerializer
 from confluent_kafka.serialization import SerializationContext
 from google.type.money_pb2 import Money
+from pyspark.errors import StreamingQueryException
 from pyspark.sql import functions as sf
 from pyspark.sql.avro.functions import from_avro
 
@@ -21,6 +22,7 @@ from demo.ports import reserve_ports
 from exactlog import errors, pipeline
 from exactlog.cli.main import main
 from exactlog.core.record.batch_builder import NewRecord
+from exactlog.core.schemas.framing import id_prefix
 from exactlog.pipeline.connection import Connection
 from exactlog.testing import Broker
 from tests.peers.gate import skip_without_peer
@@ -119,6 +121,9 @@ def test_confluents_serializers_are_read_by_sql_in_both_framings(spark, broker, 
             context = SerializationContext(name, "value", headers=[])
             producer.produce(name, serialize(value, context), headers=context.headers)
     producer.produce(topic, b"\0\0\0\0\0")
+    prefix = id_prefix(client.get_latest_version(f"{topic}_rates-value").schema_id)
+    for number in range(2_100):  # The sample lacks the middle.
+        producer.produce(f"{topic}_rates", prefix + (b'{"rare": 1}' if number == 1_050 else b"{}"), partition=0)
     producer.produce(f"{topic}_plain", b'{"code": "EUR", "name": "euro"}')
     assert producer.flush(60) == 0
     joined = f"{topic} JOIN {topic}_rates r ON currency_code = r.code JOIN {topic}_plain p ON r.code = p.code"
@@ -127,6 +132,7 @@ def test_confluents_serializers_are_read_by_sql_in_both_framings(spark, broker, 
     assert main(["pipeline", "sql", query, "-o", "csv", *arguments]) == 0
     assert capsys.readouterr().out == "name,total\neuro,18.0\n"
     assert "(the registry has no schema 0)" in caplog.text
+    assert "without a column for 'rare'" in caplog.text
 
 
 @pytest.mark.parametrize("name", KINDS)
@@ -200,25 +206,42 @@ def test_following_upsert_mirrors_avro_change_events_with_decoded_keys(spark, br
         ({"id": 2}, {"id": 2, "price": 2, "unit": None, "seen": None}),
         ({"id": 3}, {"id": 3, "price": 3, "unit": "l", "seen": None}),
     ]
+    key_schema = record("Key", id="long")
+    produce(broker, topic, change(V2, "d", 2, unit=""))
+    where = {"bootstrap": broker.bootstrap_servers, "topics": [topic], "registry": broker.registry_url}
+    with pytest.raises(errors.SchemaDiffersError, match="have the schema ids"):
+        pipeline.export_delta(spark, **where, target=tmp_path, key_schema="registry", unwrap="debezium", upsert=True)
 
 
-def test_stream_is_copied_as_avro_and_keeps_the_password_to_itself(spark, broker, topic, tmp_path, capsys):
+def test_stream_stops_at_a_new_field_resumes_with_it_and_hides_the_password(spark, broker, topic, tmp_path, capsys):
     send(broker, topic, V1, {"id": 1, "price": Decimal("1.50")})
     broker.create_topic(f"{topic}_copy")
     options = options_of(broker, **{"basic.auth.user.info": "ann:hunter2"})
-    rows = spark.readStream.format("exactlog").options(**options, topics=topic, valueSchema="registry").load()
-    writer = rows.select("id", "price").writeStream.format("exactlog").option("checkpointLocation", str(tmp_path))
-    query = writer.options(**options, topic=f"{topic}_copy", txnAppId=topic, valueFormat="avro").start()
+
+    def start():
+        rows = spark.readStream.format("exactlog").options(**options, topics=topic, valueSchema="registry").load()
+        fields = rows.select(*rows.columns[: rows.columns.index("_corrupt_record")])
+        fields = fields.withColumn("price", sf.col("price").cast("decimal(9,2)"))
+        writer = fields.writeStream.format("exactlog").option("checkpointLocation", str(tmp_path))
+        return writer.options(**options, topic=f"{topic}_copy", txnAppId=topic, valueFormat="avro").start()
+
+    query = start()
     try:
         query.processAllAvailable()
         send(broker, topic, V2, {"id": 2, "price": Decimal("2.2500"), "unit": "l"})
+        with pytest.raises(StreamingQueryException) as raised:
+            query.processAllAvailable()
+        error = pipeline.explain(raised.value)
+        assert (error.code, "'unit', 'seen'" in str(error), "Restart" in error.hint) == ("invalid-schema", True, True)
+        query.stop()
+        query = start()
         query.processAllAvailable()
         query.explain(extended=True)
         progress = str(query.recentProgress)
     finally:
         query.stop()
     copy = typed(spark, broker, f"{topic}_copy", **{"basic.auth.user.info": "ann:hunter2"})
-    assert cells(copy.toArrow(), "id", "price") == [(1, Decimal("1.50")), (2, Decimal("2.25"))]
+    assert cells(copy.toArrow(), "id", "price", "unit") == [(1, Decimal("1.50"), None), (2, Decimal("2.25"), "l")]
     copy.explain(extended=True)
     assert "hunter2" not in capsys.readouterr().out + progress
     assert not any(b"hunter2" in path.read_bytes() for path in tmp_path.rglob("*") if path.is_file())

@@ -38,6 +38,9 @@ class Schemas:
     def find(self, key):
         return self.sources.get(key) or next((s for s in self.sources.values() if s.schema.guid == key), None)
 
+    def ids_of(self, subject):
+        return []
+
 
 def record(name="Order", /, **fields):
     """Return an Avro record. A field is a type, or a type and its other attributes."""

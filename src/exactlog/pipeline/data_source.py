@@ -17,7 +17,7 @@ from exactlog.pipeline.errors import preserve_hints
 if TYPE_CHECKING:
     from pyspark.sql.types import StructType
 
-    from exactlog.pipeline.typed.registry.plan import RegistryPlan
+    from exactlog.pipeline.read.row_layout import ColumnPlan
 
 
 class ExactlogDataSource(DataSource):
@@ -30,7 +30,7 @@ class ExactlogDataSource(DataSource):
         """Spark creates one instance for each `load()`, and gives a copy of it to every plan of that DataFrame."""
         super().__init__(options)
         self._frame_id = uuid4().hex
-        self._plan: RegistryPlan | None = None  # The schemas from which `schema` took the columns.
+        self._plan: ColumnPlan | None = None  # Spark does not call `schema` if the user passes one.
 
     @classmethod
     def name(cls) -> str:
@@ -39,12 +39,12 @@ class ExactlogDataSource(DataSource):
     def schema(self) -> str:
         """Return all columns. If the user passes a schema with a subset of them, Spark uses that instead."""
         from exactlog.pipeline.read.read_options import parse_read_options  # noqa: PLC0415  imported on demand
-        from exactlog.pipeline.read.row_layout import default_schema, registry_plan  # noqa: PLC0415
+        from exactlog.pipeline.read.row_layout import ColumnPlan, default_schema, registry_plan  # noqa: PLC0415
 
         with preserve_hints():
             options = parse_read_options(self.options, is_stream=None)
-            self._plan = registry_plan(options)
-            return default_schema(options, self._plan)
+            self._plan = ColumnPlan(registry_plan(options))
+            return default_schema(options, self._plan.registry)
 
     def reader(self, schema: "StructType") -> DataSourceReader:
         from exactlog.pipeline.read.batch_reader import BatchReader  # noqa: PLC0415  imported on demand

@@ -5,7 +5,7 @@ import re
 from collections.abc import Callable, Iterator
 from contextlib import contextmanager
 from pathlib import PurePath
-from typing import IO, Any, Final, TypeVar
+from typing import IO, Any, Final, TypedDict, Unpack
 
 import click
 from msgspec.structs import asdict
@@ -21,8 +21,6 @@ from exactlog.core.schemas.json_layout import indented
 from exactlog.core.schemas.limits import SOURCE_BYTES_MAX
 from exactlog.core.text.decoding import decode_text
 
-F = TypeVar("F", bound=Callable[..., object])
-
 _LOGIN_HINT: Final = f"Set {LOGIN_VARIABLE}=USER:PASSWORD for --registry. For --to, write https://USER:PASSWORD@HOST."
 _REFERENCE: Final = re.compile(r"([^=]+)=(.+?)(?::([0-9]{1,10}|latest))?")
 _TYPE_BY_SUFFIX: Final = {".avsc": "AVRO", ".proto": "PROTOBUF"}
@@ -34,7 +32,17 @@ _registry = registry_option(
 )
 
 
-def _schema_arguments(command: F) -> F:
+class _SchemaSource(TypedDict):
+    """The arguments that give a schema."""
+
+    file: IO[bytes]
+    kind: str | None
+    references: tuple[str, ...]
+
+
+def _schema_command(command: Callable[..., None]) -> click.Command:
+    """Add a command that takes a subject and a schema."""
+    command = _registry(click.pass_obj(command))
     for decorate in (
         click.option(
             "--reference",
@@ -53,7 +61,7 @@ def _schema_arguments(command: F) -> F:
         click.argument("subject"),
     ):
         command = decorate(command)
-    return command
+    return schema.command()(command)
 
 
 @click.group(cls=Group)
@@ -103,23 +111,11 @@ def show(
         write_line(indented(text))
 
 
-@schema.command()
-@_schema_arguments
-@_registry
-@click.pass_obj
-def register(
-    settings: Settings,
-    /,
-    *,
-    subject: str,
-    file: IO[bytes],
-    kind: str | None,
-    references: tuple[str, ...],
-    registry: str,
-) -> None:
+@_schema_command
+def register(settings: Settings, /, *, subject: str, registry: str, **source: Unpack[_SchemaSource]) -> None:
     """Register the schema in FILE under SUBJECT, unless the subject has it. FILE may be - for standard input."""
     with _client(registry) as client:
-        body = _body(client, file, kind, references)
+        body = _body(client, **source)
         found = client.request("POST", f"{_path(subject)}/versions", body)
         if "version" not in found:  # older registries return only the id
             found = client.request("POST", _path(subject), body)
@@ -128,23 +124,11 @@ def register(
     )
 
 
-@schema.command()
-@_schema_arguments
-@_registry
-@click.pass_obj
-def check(
-    settings: Settings,
-    /,
-    *,
-    subject: str,
-    file: IO[bytes],
-    kind: str | None,
-    references: tuple[str, ...],
-    registry: str,
-) -> None:
+@_schema_command
+def check(settings: Settings, /, *, subject: str, registry: str, **source: Unpack[_SchemaSource]) -> None:
     """Check that SUBJECT would accept the schema in FILE, and change nothing. An incompatible one exits with 4."""
     with _client(registry) as client:
-        body = _body(client, file, kind, references)
+        body = _body(client, **source)
         result = client.request("POST", f"/compatibility{_path(subject)}/versions?verbose=true", body)
         if not result["is_compatible"]:
             reasons = ". ".join(result.get("messages") or ["The registry gives no reason"])

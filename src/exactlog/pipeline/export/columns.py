@@ -1,6 +1,6 @@
 """The columns of an export: those of the log, optionally with the value and the key decoded, and the date."""
 
-from collections.abc import Iterator
+from collections.abc import Callable, Iterator
 from functools import cached_property
 from typing import TYPE_CHECKING, Final
 
@@ -20,6 +20,7 @@ if TYPE_CHECKING:
 
     from exactlog.pipeline.typed.records import RecordDecoder
     from exactlog.pipeline.typed.registry.keys import KeyDecoder
+    from exactlog.schemas.values.lookup import SchemaLookup
 
 LEFT_OUT: Final = frozenset({"row_seq", "control"})
 """Not exported: `row_seq` restarts with each run, and `control` is always false because markers are left out."""
@@ -40,6 +41,7 @@ class ExportColumns(Struct, frozen=True, dict=True):
         is_inferred: whether `value_type` was inferred or came from a registry.
         value_registry: the schemas of the values, if they have schema ids.
         key_registry: the same for the keys.
+        open_lookup: returns the registry, if the export uses one.
         has_binary_floats: see `convert_rows`.
     """
 
@@ -52,6 +54,7 @@ class ExportColumns(Struct, frozen=True, dict=True):
     is_inferred: bool = False
     value_registry: RegistryPlan | None = None
     key_registry: RegistryPlan | None = None
+    open_lookup: "Callable[[], SchemaLookup] | None" = None
     has_binary_floats: bool = False
 
     @property

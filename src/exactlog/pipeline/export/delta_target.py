@@ -11,7 +11,7 @@ import time
 from collections.abc import Callable, Mapping, Sequence
 from functools import partial
 from pathlib import Path
-from typing import Final
+from typing import TYPE_CHECKING, Final
 
 import pyarrow as pa
 from deltalake import Schema
@@ -51,6 +51,9 @@ from exactlog.pipeline.export.target import (
 from exactlog.pipeline.export.upsert import Upserts
 from exactlog.pipeline.locations import Location, StorageError
 
+if TYPE_CHECKING:
+    from exactlog.pipeline.export.key_versions import KeyVersions
+
 _log = logging.getLogger("exactlog.pipeline")
 
 _STAGING: Final = "_exactlog/staging"
@@ -80,6 +83,8 @@ class DeltaTarget:
         self._planned: set[tuple[str, int]] = set()
         self._layout = FileLayout(location)
         self._upserts = Upserts(self._layout)
+        self._accepts_loss = accepts_loss
+        self._key_versions: KeyVersions | None = None
         self._columns: ExportColumns | None = None
         self._compacted_version: int | None = None
         self._vacuumed_at: float | None = None
@@ -277,10 +282,19 @@ class DeltaTarget:
         if staged:
             self._require_plain_files()
             new = pa.concat_tables(map(self._read_staged, staged))
+            self._check_key_versions(new, rewrite)
             truncated = truncated_offsets([event for file in staged for event in file.events])
             removed, marks_id = self._upserts.merge(new, self._log.files(), marks_id, rewrite, truncated)
         own = {UPSERT_ID: self._log.table.version(), MARKS_ID: marks_id}
         return Change(added=rewrite.added, removed=removed, transactions={**transactions, **own})
+
+    def _check_key_versions(self, new: pa.Table, rewrite: Rewrite) -> None:
+        if (open_lookup := self._wanted.open_lookup) is None:
+            return
+        from exactlog.pipeline.export.key_versions import KeyVersions  # noqa: PLC0415  only a registry needs it
+
+        self._key_versions = self._key_versions or KeyVersions(open_lookup, accepts_loss=self._accepts_loss)
+        self._key_versions.check(new, self._log.files(), rewrite)
 
     def _read_staged(self, file: WrittenFile) -> pa.Table:
         with open_parquet(self.layout().root.child(file.path)) as parquet:

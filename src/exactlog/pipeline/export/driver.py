@@ -231,7 +231,11 @@ def _columns_of(
         is_inferred=is_derived(settings.schema),
         key_type=key_type,
     )
-    return replace(columns, has_binary_floats=bool(settings.options.registry_parts))
+    if not settings.options.registry_parts:
+        return columns
+    from exactlog.pipeline.read.registry_schemas import open_lookup  # noqa: PLC0415  only a registry needs it
+
+    return replace(columns, open_lookup=partial(open_lookup, settings.options), has_binary_floats=True)
 
 
 class Export:

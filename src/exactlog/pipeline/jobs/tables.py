@@ -152,7 +152,8 @@ def describe_corrupt(spark: "SparkSession", view: str, options: ReadOptions) -> 
         return None
     schema = arrow_schema(rows.select(*map(quote, names)).schema)
     plan = registry_plan(options) if "value" in options.registry_parts else None
-    decoder = RecordDecoder(schema, options.value_format, is_inferred=is_derived(options.value_schema), registry=plan)
+    derived = is_derived(options.value_schema)
+    decoder = RecordDecoder(schema, options.value_format, is_inferred=derived, marks_unknown=derived, registry=plan)
     return corrupt_message(count, decoder.explain_first(*examples.flatten()), where=f"table {view}")
 
 

@@ -21,10 +21,9 @@ from exactlog.pipeline.read.path_source import PathSource
 from exactlog.pipeline.read.pinned_extents import pinned, pinned_extents
 from exactlog.pipeline.read.planning import plan_tasks
 from exactlog.pipeline.read.read_options import absolute_path, parse_read_options
-from exactlog.pipeline.read.row_layout import RowLayout
+from exactlog.pipeline.read.row_layout import ColumnPlan, RowLayout
 from exactlog.pipeline.read.source import Extent, Slice
 from exactlog.pipeline.read.source_factory import open_source
-from exactlog.pipeline.typed.registry.plan import RegistryPlan
 from exactlog.pipeline.worker_warnings import warn_from_worker
 
 if TYPE_CHECKING:
@@ -61,7 +60,7 @@ class BatchReader(DataSourceReader):
         options: Mapping[str, str],
         *,
         frame_id: str | None = None,
-        plan: RegistryPlan | None = None,
+        plan: ColumnPlan | None = None,
     ) -> None:
         self._frame_id = frame_id
         with preserve_hints():

@@ -18,6 +18,7 @@ from exactlog.core.model.errors import UnsupportedError
 from exactlog.core.model.ids import TopicPartition
 from exactlog.pipeline.errors import preserve_hints
 from exactlog.pipeline.read.admission import admit
+from exactlog.pipeline.read.row_layout import ColumnPlan
 from exactlog.pipeline.read.source import Extent, Slice
 from exactlog.pipeline.read.stream_offsets import (
     START_AGAIN,
@@ -29,7 +30,6 @@ from exactlog.pipeline.read.stream_offsets import (
     recreated_topics,
 )
 from exactlog.pipeline.read.stream_reader import ROW_COLUMN, BaseStreamReader, unread
-from exactlog.pipeline.typed.registry.plan import RegistryPlan
 
 if TYPE_CHECKING:
     from pyspark.sql.types import StructType
@@ -38,7 +38,7 @@ if TYPE_CHECKING:
 class StreamReader(BaseStreamReader, SupportsTriggerAvailableNow):
     """A stream reader with admission control."""
 
-    def __init__(self, schema: "StructType", options: Mapping[str, str], *, plan: RegistryPlan | None = None) -> None:
+    def __init__(self, schema: "StructType", options: Mapping[str, str], *, plan: ColumnPlan | None = None) -> None:
         super().__init__(schema, options, plan=plan)
         self._turn = 0
         self._triggered_at: float | None = None

@@ -18,6 +18,8 @@ from exactlog.pipeline.read.inference import HEADERS, end_slices, scan_tasks, to
 from exactlog.pipeline.read.read_options import ReadOptions, absolute_path
 from exactlog.pipeline.read.source import Slice, Source
 from exactlog.pipeline.read.source_factory import open_source
+from exactlog.pipeline.typed.debezium import ChangeReader
+from exactlog.pipeline.typed.json_rows import rows_of
 from exactlog.pipeline.typed.registry.columns import merged, row_type
 from exactlog.pipeline.typed.registry.decoder import Group, groups_of, id_headers
 from exactlog.pipeline.typed.registry.plan import RegistryPlan
@@ -89,18 +91,23 @@ def _used_by(
     source: Source, pieces: Sequence[Slice], options: ReadOptions, resolver: Resolver | None = None
 ) -> set[UsedSchema]:
     resolver = resolver or Resolver(open_lookup(options).find)
+    unwraps = options.value_format.unwrap is not None
     return {
-        UsedSchema(part, group.framed.name, _undeclared(group, options))
+        UsedSchema(part, group.framed.name, _undeclared(group, unwraps=part == "value" and unwraps))
         for rows in tolerant_rows(source, pieces, _RECORDS)
         for part in options.registry_parts
         for group in groups_of(resolver, rows[part], id_headers(rows["headers"], is_key=part == "key"))
     }
 
 
-def _undeclared(group: Group, options: ReadOptions) -> str | None:
+def _undeclared(group: Group, *, unwraps: bool) -> str | None:
     writer = group.framed.writer
-    is_open = writer.format == "JSON" and options.value_format.unwrap is None
-    return undeclared_schema(writer.type, group.payloads) if is_open else None
+    if writer.format != "JSON":
+        return None
+    if not unwraps:
+        return undeclared_schema(writer.type, group.payloads)
+    row, changes = row_type(writer.type, unwraps=True), list(map(ChangeReader().read, group.payloads.to_pylist()))
+    return None if row is None else undeclared_schema(row, rows_of(changes).drop_null())
 
 
 def _is_avro(lookup: SchemaLookup, schema_id: int) -> bool:

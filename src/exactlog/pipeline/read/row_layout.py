@@ -3,10 +3,13 @@
 With `valueSchema`, the columns are the fields of the value, then `_corrupt_record`, then `_is_deleted` if change
 events are unwrapped, then the log's columns without `value`. With `keySchema`, `key` is decoded, and
 `_corrupt_key` follows it.
+
+Only a schema that the user gave drops fields. Otherwise a record with a field that has no column is marked as corrupt,
+which keeps its bytes. A stream stops instead if the record's schema declares the field, because a restart adds it.
 """
 
 from collections.abc import Collection, Iterator, Sequence
-from typing import TYPE_CHECKING
+from typing import TYPE_CHECKING, NamedTuple
 
 from msgspec.structs import replace
 from pyspark.sql.types import StructField, StructType
@@ -42,6 +45,12 @@ if TYPE_CHECKING:
     from exactlog.pipeline.typed.registry.keys import KeyDecoder
 
 
+class ColumnPlan(NamedTuple):
+    """Says that `default_schema` chose the columns of a read, and with which result of `registry_plan`."""
+
+    registry: RegistryPlan | None
+
+
 def registry_plan(options: ReadOptions) -> RegistryPlan | None:
     """Look up the schemas of a read. Return None if it uses no registry."""
     if not options.registry_parts:
@@ -72,14 +81,21 @@ class RowLayout:
 
     Args:
         nulls: log columns that are NULL instead of being read.
-        plan: the result of `registry_plan`, if the schema came from it.
+        plan: None if the user gave the schema.
+        is_stream: whether a field that the registry's schemas have gained is an error.
 
     Raises:
         InvalidSchemaError, ValueSchemaError: the schema does not match the options.
     """
 
     def __init__(
-        self, schema: StructType, options: ReadOptions, *, nulls: Collection[str] = (), plan: RegistryPlan | None = None
+        self,
+        schema: StructType,
+        options: ReadOptions,
+        *,
+        nulls: Collection[str] = (),
+        plan: ColumnPlan | None = None,
+        is_stream: bool = False,
     ) -> None:
         self._schema = schema
         self._options = options
@@ -107,19 +123,21 @@ class RowLayout:
         read |= {each.name: StructField(each.name, spark_type(each)) for each in COLUMNS if needed.get(each.name)}
         self._read_type = StructType(list(read.values()))
         self.log_names = tuple(self._read_type.names)
-        self._plan = plan or registry_plan(options)
+        self._plan = registry_plan(options) if plan is None else plan.registry
+        self._is_projection, self._is_stream = plan is None, is_stream
         if field_names:
             _check_value_type(self._value_type)
             self._decoder()  # This rejects unsupported types before any task starts.
 
     def read(self, source: Source, pieces: Sequence[Slice]) -> "Iterator[pa.RecordBatch]":
-        """Yield the rows of the slices."""
+        """Yield the rows of the slices. In a stream, it raises `ValueSchemaError` before a record with a new field."""
         import pyarrow as pa  # noqa: PLC0415  optional dependency
 
         schema = arrow_schema(self._schema)
         guarded = GuardedSource(source, fail_on_data_loss=self._options.fail_on_data_loss)
         decoder, keys = self._decoder() if self._value_type.fields else None, self._key_decoder(schema)
         corrupt_count, example = 0, ""
+        where = f"topic {pieces[0].topic}, partition {pieces[0].partition}" if pieces else ""
         for batch in read_rows(guarded, pieces, arrow_schema(self._read_type)):
             read = dict(zip(batch.schema.names, batch.columns, strict=True))
             columns = {}
@@ -132,33 +150,44 @@ class RowLayout:
                 if self._options.warns_on_corrupt and (count := len(typed.corrupt) - typed.corrupt.null_count):
                     corrupt_count += count
                     example = example or decoder.explain_first(typed.corrupt, read.get("headers"))
+            if self._is_stream and not self._is_projection:
+                _reject_new_fields([*(decoder.dropped if decoder else ()), *(keys.dropped if keys else ())], pieces)
             columns |= {name: read[origin] for name, origin in self._origins.items() if origin in read}
             arrays = [columns[f.name] if f.name in columns else pa.nulls(batch.num_rows, f.type) for f in schema]
             yield pa.RecordBatch.from_arrays(arrays, schema=schema)
-        where = f"topic {pieces[0].topic}, partition {pieces[0].partition}" if pieces else ""
         if corrupt_count:
             warn_from_worker(corrupt_message(corrupt_count, example, where=where))
         if keys is not None and (warning := keys.warning()):
             warn_from_worker(f"in {where}, {warning}")
-        if dropped := [*(decoder.dropped if decoder else ()), *(keys.dropped if keys else ())]:
-            warn_from_worker(
-                f"records in {where} have fields that were unknown when the query was planned, and that it drops: "
-                f"{', '.join(map(ascii, dropped))}; load the DataFrame again or restart the stream"
-            )
 
     def _decoder(self) -> "RecordDecoder":
         from exactlog.pipeline.typed.records import RecordDecoder  # noqa: PLC0415  only typed reads need it
 
         schema, options = arrow_schema(self._value_type), self._options
         plan = self._plan if "value" in options.registry_parts else None
-        return RecordDecoder(schema, options.value_format, is_inferred=is_derived(options.value_schema), registry=plan)
+        derived = is_derived(options.value_schema)
+        marks = derived and not self._is_projection
+        return RecordDecoder(schema, options.value_format, is_inferred=derived, marks_unknown=marks, registry=plan)
 
     def _key_decoder(self, schema: "pa.Schema") -> "KeyDecoder | None":
         if self._key_name is None or self._plan is None:
             return None
         from exactlog.pipeline.typed.registry.keys import KeyDecoder  # noqa: PLC0415  only typed keys need it
 
-        return KeyDecoder(schema.field(self._key_name).type, self._options.value_format, self._plan)
+        key_type = schema.field(self._key_name).type
+        return KeyDecoder(key_type, self._options.value_format, self._plan, marks_unknown=not self._is_projection)
+
+
+def _reject_new_fields(paths: Sequence[str], pieces: Sequence[Slice]) -> None:
+    if paths:
+        topics = " or ".join(sorted({piece.topic for piece in pieces}))
+        raise ValueSchemaError(
+            f"records of topic {topics} have fields that were unknown when the stream was loaded: "
+            f"{', '.join(map(ascii, paths))}; the stream stopped before it committed this micro-batch",
+            hint="Restart the program, or call load() and start() again, with the same checkpoint. That adds the "
+            "fields of all versions of the subjects TOPIC-value and TOPIC-key. To continue without the fields, or to "
+            "add those of another subject, give valueSchema as DDL or pass the columns to schema().",
+        )
 
 
 def _key_name(others: StructType, field_names: Collection[str], options: ReadOptions) -> str | None:

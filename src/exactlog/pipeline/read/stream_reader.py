@@ -28,7 +28,7 @@ from exactlog.pipeline.errors import InvalidOptionError, preserve_hints
 from exactlog.pipeline.read.lost_records import ACCEPT_LOSS, GuardedSource, LostRange, warn_of_loss
 from exactlog.pipeline.read.planning import plan_tasks
 from exactlog.pipeline.read.read_options import absolute_path, parse_read_options
-from exactlog.pipeline.read.row_layout import RowLayout
+from exactlog.pipeline.read.row_layout import ColumnPlan, RowLayout
 from exactlog.pipeline.read.source import Extent, Slice
 from exactlog.pipeline.read.stream_offsets import (
     START_AGAIN,
@@ -42,7 +42,6 @@ from exactlog.pipeline.read.stream_offsets import (
     rejection,
 )
 from exactlog.pipeline.read.stream_source import StreamSource, open_stream_source
-from exactlog.pipeline.typed.registry.plan import RegistryPlan
 
 if TYPE_CHECKING:
     import pyarrow as pa
@@ -84,11 +83,13 @@ class BaseStreamReader(DataSourceStreamReader):
         options: Mapping[str, str],
         *,
         can_count_rows: bool = True,
-        plan: RegistryPlan | None = None,
+        plan: ColumnPlan | None = None,
     ) -> None:
         with preserve_hints():
             parsed = parse_read_options(options, is_stream=True)
-            self._layout = RowLayout(schema, parsed, nulls=() if can_count_rows else (ROW_COLUMN,), plan=plan)
+            self._layout = RowLayout(
+                schema, parsed, nulls=() if can_count_rows else (ROW_COLUMN,), plan=plan, is_stream=True
+            )
         if parsed.path is not None:
             parsed = replace(parsed, path=absolute_path(parsed.path))
         self._options = parsed
@@ -325,7 +326,7 @@ class UnlimitedStreamReader(BaseStreamReader):
     batch is the first, so each offset holds the stream's starting offsets. They are used only in the first batch.
     """
 
-    def __init__(self, schema: "StructType", options: Mapping[str, str], *, plan: RegistryPlan | None = None) -> None:
+    def __init__(self, schema: "StructType", options: Mapping[str, str], *, plan: ColumnPlan | None = None) -> None:
         super().__init__(schema, options, can_count_rows=False, plan=plan)
         self._begun: dict[TopicPartition, int] | None = None
         limit = next((name for name in options if name.lower().endswith("pertrigger")), None)

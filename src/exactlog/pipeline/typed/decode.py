@@ -1,7 +1,7 @@
 """Decodes JSON values into typed Arrow columns. Reads, views and exports all use this decoder.
 
-A missing field is NULL and an unknown field is dropped. A field that does not fit its type (see `cells`) is NULL and
-marks the value as corrupt.
+A missing field is NULL. An unknown field is dropped, unless the caller has it mark the value as corrupt. A field that
+does not fit its type (see `cells`) is NULL and marks the value as corrupt.
 
 Arrow converts what it certainly reads as `cells` does. Python converts the other distinct cells of a column, and the
 few values around one that Arrow rejects. So the result of a row does not depend on its neighbors.
@@ -28,6 +28,7 @@ from exactlog.pipeline.typed.json_objects import (
     reject_large_scales,
     select_objects,
 )
+from exactlog.pipeline.typed.shapes import is_column_name
 from exactlog.pipeline.typed.value_conventions import PLAIN, ValueFormat
 
 _SHORT_INTEGER: Final = re.compile(r"-?[0-9]{1,18}")
@@ -51,10 +52,19 @@ class ValueDecoder:
 
     Args:
         is_exact: see `CellRules`.
+        marks_unknown: whether a value is corrupt if it has data in a field that the schema lacks.
     """
 
-    def __init__(self, schema: pa.Schema, value_format: ValueFormat = PLAIN, *, is_exact: bool = False) -> None:
+    def __init__(
+        self,
+        schema: pa.Schema,
+        value_format: ValueFormat = PLAIN,
+        *,
+        is_exact: bool = False,
+        marks_unknown: bool = False,
+    ) -> None:
         self._schema = schema
+        self._marks_unknown, self._row_type = marks_unknown, pa.struct(schema)
         self._rules = CellRules(value_format, is_exact=is_exact)
         self._converters = [self._rules.converter(field.type, field.name) for field in schema]
         self._nulls = pa.array(value_format.nulls, pa.string())
@@ -85,9 +95,13 @@ class ValueDecoder:
             if convert_cells(convert, [found.get(field.name)])[1][0]:
                 yield field
 
+    def unknown_field(self, found: "dict[str, Json]") -> str | None:
+        """Return the path of a field without a column that makes one object corrupt, or None."""
+        return next(_unknown_paths(found, self._row_type, ""), None) if self._marks_unknown else None
+
     def _with_python(self, values: list[bytes]) -> Decoded:
         objects = [load_object(value) for value in values]
-        is_corrupt = np.array([found is None for found in objects])
+        is_corrupt = np.array([found is None or self.unknown_field(found) is not None for found in objects])
         columns = []
         for field, convert in zip(self._schema, self._converters, strict=True):
             cells, is_misfit = convert_cells(convert, [found.get(field.name) if found else None for found in objects])
@@ -100,7 +114,8 @@ class ValueDecoder:
         self._parsed = _parsed_type(pa.struct(self._schema), load_object(objects[0].as_py()), self._parsed)
         schema = pa.schema(self._parsed)
         reject_large_scales(objects, schema)
-        parsed = [chunks.combine_chunks() for chunks in parse_objects(objects, schema, unknown="ignore").columns]
+        table = parse_objects(objects, schema, unknown="error" if self._marks_unknown else "ignore")
+        parsed = [chunks.combine_chunks() for chunks in table.columns]
         doubles = [leaf for column in parsed for leaf in leaves(column) if leaf.type == pa.float64()]
         if self._rules.is_exact:
             reject_inexact_doubles(objects, doubles)
@@ -184,6 +199,34 @@ def convert_cells(convert: Converter, values: "Sequence[Json]") -> tuple[list[ob
             is_misfit[len(cells)] = True
             cells.append(None)
     return cells, is_misfit
+
+
+def _unknown_paths(value: Json, data_type: pa.DataType, prefix: str) -> Iterator[str]:
+    """Yield the paths of the fields that have data and that the type lacks."""
+    if isinstance(value, dict) and pa.types.is_struct(data_type):
+        for name, member in value.items():
+            index = data_type.get_field_index(name) if is_column_name(name) else -1
+            if index < 0 and _has_data(member):
+                yield prefix + name
+            elif index >= 0 and isinstance(member, dict | list):
+                yield from _unknown_paths(member, data_type.field(index).type, f"{prefix}{name}.")
+    elif isinstance(value, dict) and pa.types.is_map(data_type):
+        for member in value.values():
+            yield from _unknown_paths(member, data_type.item_type, prefix)
+    elif isinstance(value, list) and pa.types.is_list(data_type):
+        for member in value:
+            yield from _unknown_paths(member, data_type.value_type, prefix)
+
+
+def _has_data(value: Json) -> bool:
+    """Return whether a value is more than nulls and empty containers, from which no type can be inferred."""
+    pending = [value]  # Recursion would fail on a deeply nested value.
+    while pending:
+        if isinstance(each := pending.pop(), dict | list):
+            pending += each.values() if isinstance(each, dict) else each
+        elif each is not None:
+            return True
+    return False
 
 
 def _parsed_type(data_type: pa.DataType, example: Json, previous: pa.DataType | None) -> pa.DataType:

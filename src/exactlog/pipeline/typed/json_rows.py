@@ -1,6 +1,6 @@
 """Decodes JSON values, or the rows of change events in JSON, and explains those that do not fit."""
 
-from collections.abc import Sequence
+from collections.abc import Iterable, Sequence
 from typing import NamedTuple
 
 import pyarrow as pa
@@ -25,9 +25,11 @@ class Rows(NamedTuple):
 class JsonRows:
     """Decodes JSON into the fields of a schema. Raises `ValueSchemaError` for an unsupported type."""
 
-    def __init__(self, schema: pa.Schema, value_format: ValueFormat, *, is_inferred: bool) -> None:
+    def __init__(
+        self, schema: pa.Schema, value_format: ValueFormat, *, is_inferred: bool, marks_unknown: bool = False
+    ) -> None:
         self._format = value_format
-        self._values = ValueDecoder(schema, value_format, is_exact=is_inferred)
+        self._values = ValueDecoder(schema, value_format, is_exact=is_inferred, marks_unknown=marks_unknown)
         self._changes = None if value_format.unwrap is None else ChangeReader(None if is_inferred else schema)
 
     def rows(self, values: pa.Array) -> Rows:
@@ -57,7 +59,14 @@ class JsonRows:
             is_time = pa.types.is_timestamp(field.type)
             advice = advise_cell(cell, self._format, is_time=is_time) if isinstance(cell, str) else None
             return f"{shown} ({reason}{f'; {advice}' if advice else ''})"
-        return shown
+        unknown = self._values.unknown_field(found)
+        return shown if unknown is None else f"{shown} ({no_column_reason([unknown])})"
+
+
+def no_column_reason(paths: Iterable[str]) -> str:
+    """Say why a value with these fields is marked as corrupt, and what to do."""
+    names = shortened(", ".join(map(ascii, paths)))
+    return f"the query was planned without a column for {names}; give the schema as DDL to add or ignore such a field"
 
 
 def rows_of(changes: list[Change]) -> pa.Array:

@@ -38,18 +38,27 @@ class RecordDecoder:
 
     Args:
         is_inferred: whether the schema was inferred or came from the registry, so that the user did not choose it.
+        marks_unknown: whether a value is corrupt if it has a field that the schema lacks.
         registry: decodes the values that have a schema id. The others are JSON, or corrupt if `is_inferred`.
     """
 
     def __init__(
-        self, schema: pa.Schema, value_format: ValueFormat, *, is_inferred: bool, registry: RegistryPlan | None = None
+        self,
+        schema: pa.Schema,
+        value_format: ValueFormat,
+        *,
+        is_inferred: bool,
+        marks_unknown: bool = False,
+        registry: RegistryPlan | None = None,
     ) -> None:
-        self._json = JsonRows(schema, value_format, is_inferred=is_inferred)
+        self._json = JsonRows(schema, value_format, is_inferred=is_inferred, marks_unknown=marks_unknown)
         self._framed = None
         if registry is not None:
             from exactlog.pipeline.typed.registry.decoder import FramedDecoder  # noqa: PLC0415  JSON does not need it
 
-            self._framed = FramedDecoder(schema, value_format, registry, is_key=False, is_derived=is_inferred)
+            self._framed = FramedDecoder(
+                schema, value_format, registry, is_key=False, is_derived=is_inferred, marks_unknown=marks_unknown
+            )
 
     @property
     def dropped(self) -> Collection[str]:

@@ -19,7 +19,7 @@ from exactlog.pipeline.typed.cells import MISFITS, CellRules
 from exactlog.pipeline.typed.debezium import choose_row
 from exactlog.pipeline.typed.decode import convert_cells
 from exactlog.pipeline.typed.json_objects import by_halves
-from exactlog.pipeline.typed.json_rows import JsonRows, Rows
+from exactlog.pipeline.typed.json_rows import JsonRows, Rows, no_column_reason
 from exactlog.pipeline.typed.registry.columns import WRAPPER, missing_fields, row_type
 from exactlog.pipeline.typed.registry.fast_paths import fast_path
 from exactlog.pipeline.typed.registry.plan import RegistryPlan
@@ -87,18 +87,27 @@ class FramedDecoder:
 
     Args:
         is_derived: whether the schema came from the registry. Otherwise content without a schema id is read as JSON.
+        marks_unknown: whether content is corrupt if it has a field that the schema lacks.
 
     Attributes:
         dropped: the fields that the writers' schemas had and the planned columns lack.
     """
 
     def __init__(
-        self, schema: pa.Schema, value_format: ValueFormat, plan: RegistryPlan, *, is_key: bool, is_derived: bool
+        self,
+        schema: pa.Schema,
+        value_format: ValueFormat,
+        plan: RegistryPlan,
+        *,
+        is_key: bool,
+        is_derived: bool,
+        marks_unknown: bool = False,
     ) -> None:
         self.dropped: dict[str, None] = {}
         self._schema, self._cells = schema, RawCells(CellRules(value_format, is_exact=is_derived))
         self._resolver, self._planned = Resolver(plan.open_lookup().find), plan.key if is_key else plan.value
-        self._json, self._takes_plain_json = JsonRows(schema, value_format, is_inferred=is_derived), not is_derived
+        self._json = JsonRows(schema, value_format, is_inferred=is_derived, marks_unknown=marks_unknown)
+        self._takes_plain_json, self._marks_unknown = not is_derived, marks_unknown
         self._is_key, self._unwraps = is_key, value_format.unwrap is not None
         self._decoders: dict[WriterName, PayloadDecoder] = {}
 
@@ -147,10 +156,13 @@ class FramedDecoder:
     def _decoder(self, framed: Framed) -> PayloadDecoder:
         if framed.name not in self._decoders:
             writer, row = framed.writer, row_type(framed.writer.type, unwraps=self._unwraps)
+            missing = []
             if self._planned is not None and row is not None and not self._takes_plain_json:
-                self.dropped |= dict.fromkeys(missing_fields(self._planned, row))
+                missing = missing_fields(self._planned, row)
+            self.dropped |= dict.fromkeys(missing)
             if writer.format != "JSON":
-                self._decoders[framed.name] = _BinaryDecoder(writer, self._schema, self._cells, self._planned)
+                binary = _BinaryDecoder(writer, self._schema, self._cells, self._planned)
+                self._decoders[framed.name] = _Marked(binary, missing) if missing and self._marks_unknown else binary
             else:
                 self._decoders[framed.name] = _Wrapped(self._json) if row and row.names == WRAPPER else self._json
         return self._decoders[framed.name]
@@ -169,6 +181,22 @@ class _Wrapped(NamedTuple):
 
     def operation(self, value: bytes) -> None:  # noqa: ARG002  only an object has one
         return None
+
+
+class _Marked(NamedTuple):
+    """Marks every payload of a writer schema as corrupt, because some of its fields have no column."""
+
+    binary: PayloadDecoder
+    missing: Sequence[str]
+
+    def rows(self, values: pa.Array) -> Rows:
+        return self.binary.rows(values)._replace(is_corrupt=values.is_valid())
+
+    def explain(self, value: bytes) -> str:
+        return f"{self.binary.explain(value)} ({no_column_reason(self.missing)})"
+
+    def operation(self, value: bytes) -> str | None:
+        return self.binary.operation(value)
 
 
 class _Raw(NamedTuple):

@@ -15,10 +15,14 @@ from exactlog.pipeline.typed.value_schema import CORRUPT_KEY
 class KeyDecoder:
     """Decodes keys into a struct of their fields, or into a scalar if they are not records."""
 
-    def __init__(self, data_type: pa.DataType, value_format: ValueFormat, plan: RegistryPlan) -> None:
+    def __init__(
+        self, data_type: pa.DataType, value_format: ValueFormat, plan: RegistryPlan, *, marks_unknown: bool = False
+    ) -> None:
         self._type = data_type
         schema = pa.schema(data_type if pa.types.is_struct(data_type) else [("value", data_type)])
-        self._decoder = FramedDecoder(schema, replace(value_format, unwrap=None), plan, is_key=True, is_derived=True)
+        self._decoder = FramedDecoder(
+            schema, replace(value_format, unwrap=None), plan, is_key=True, is_derived=True, marks_unknown=marks_unknown
+        )
         self._corrupt_count, self._example = 0, ""
 
     @property
