@@ -5,6 +5,7 @@ import asyncio
 import pytest
 
 from exactlog.broker.apis import api_versions
+from exactlog.broker.coordinator.transactions import TransactionCoordinator
 from exactlog.client import ClientSettings, NewRecord, TopicPartition, connect
 from exactlog.client.ports import LATEST
 from exactlog.client.wire.connection import WireConnection
@@ -18,6 +19,7 @@ from tests.support.sent_requests import recorded_requests
 
 SETTINGS = ClientSettings(backoff_ms=2, backoff_ms_max=20)
 DAY_MS = 86_400_000
+DATA = TopicPartition("wal_data_1", 0)
 
 
 @pytest.fixture
@@ -46,6 +48,16 @@ async def stored(url):
         payloads = [entry.payload async for entry in region.scan()]
         assert (await region.stats()).end == len(payloads)
         return payloads
+
+
+async def restart(broker, url):
+    """Start the broker, and wait until it has loaded the region's transactional id.
+
+    Before that a write falls back to a transaction, and `stored` would take its marker for a duplicate.
+    """
+    await asyncio.to_thread(broker.start)
+    async with connect(url) as client:
+        await client.describe_transaction("wal_wal_1")
 
 
 async def leave_unknown(broker, region, *, is_applied):
@@ -77,7 +89,7 @@ async def test_unknown_write_is_resolved_before_the_next(broker, url, region, ev
     await leave_unknown(broker, region, is_applied=is_applied)
     if event == "kill":
         await asyncio.to_thread(broker.kill)
-        await asyncio.to_thread(broker.start)
+        await restart(broker, url)
     elif event == "producer expires":
         broker.clock.advance_ms(2 * DAY_MS)
 
@@ -85,6 +97,21 @@ async def test_unknown_write_is_resolved_before_the_next(broker, url, region, ev
     assert await region.sequence_num(3) == 1 + len(unknown)
     await region.write(3, [b"last"])
     assert await stored(url) == [b"first", *unknown, b"last"]
+
+
+async def test_write_before_the_coordinator_has_loaded_is_a_transaction(monkeypatch, broker, url, region):
+    await leave_unknown(broker, region, is_applied=False)
+    monkeypatch.setattr(TransactionCoordinator, "start", lambda _: None)  # only a request now loads the id
+    await asyncio.to_thread(broker.kill)
+    await asyncio.to_thread(broker.start)
+
+    assert await region.write(3, [b"last"]) == 2
+    progress = []
+    assert [entry.payload async for entry in region.scan(on_progress=progress.append)] == [b"first", b"last"]
+    assert progress[-1].duplicate_count == 0
+    async with connect(url) as client:
+        records = client.consume({DATA: 0}, ends={DATA: 3}, include_control=True)
+        assert [found.batch.is_control async for found in records] == [False, False, True]
 
 
 @pytest.mark.parametrize("is_applied", [True, False])
@@ -125,7 +152,7 @@ async def test_write_to_a_stopped_broker_is_reported_as_not_written(broker, url,
         await region.stats()  # the client notices that its connection is closed
     with impatient(SETTINGS, deadline_ms=300), pytest.raises(UnavailableError) as failure:
         await region.write(3, [b"lost"])
-    await asyncio.to_thread(broker.start)
+    await restart(broker, url)
 
     assert not isinstance(failure.value, WriteOutcomeUnknownError)
     await region.write(3, [b"last"])
@@ -139,7 +166,7 @@ async def test_write_to_a_recreated_topic_of_the_same_length_is_rejected(url, re
         await client.produce("wal_data_1", [NewRecord(b"other")], partition=0)
         with pytest.raises(RegionTopicsError):
             await region.write(3, [b"late"])
-        (end,) = (await client.list_offsets({TopicPartition("wal_data_1", 0): LATEST})).values()
+        (end,) = (await client.list_offsets({DATA: LATEST})).values()
     assert end.offset == 1
 
 
