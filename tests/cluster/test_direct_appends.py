@@ -6,10 +6,11 @@ from threading import Event
 import pytest
 
 from exactlog.client.wire.connection import WireConnection
+from exactlog.cluster.admin import force_leader, join_cluster
 from exactlog.core.model.errors import UnavailableError
 from exactlog.core.protocol.messages.produce import ProduceRequest
 from exactlog.testing import Cluster
-from exactlog.wal import RegionFenced, Wal
+from exactlog.wal import RegionFenced, RegionLogChangedError, Wal
 from tests.cluster.support import FAST
 from tests.conformance.eventsourcing.workers import Workers, event, save
 from tests.support.waiting import wait_until
@@ -54,6 +55,28 @@ def test_wal_write_in_flight_is_stored_once(monkeypatch, cluster, is_applied):
         progress = []
         assert [entry.payload for entry in region.scan(on_progress=progress.append)] == [b"before", b"during", b"after"]
         assert progress[-1].duplicate_count == 0
+
+
+def test_region_requires_flushed_after_a_forced_leader(cluster):
+    with Wal.open_sync(f"kafka://{cluster.bootstrap_servers}") as wal:
+        wal.open_region(1, create=True).write(3, [b"kept"])
+    cluster.stop(3)
+    with Wal.open_sync(f"kafka://{cluster.address(cluster.leader)}") as wal:
+        assert wal.open_region(1).write(3, [b"flushed"]) == 2
+    cluster.kill(2)
+    cluster.kill(1)
+    force_leader(cluster.data_dir(3), lambda _: cluster._store)
+    cluster.restart(3)
+    join_cluster(cluster.data_dir(1), cluster._store, node_id=1, replaces=False, discards=True)
+    cluster.restart(1)
+    cluster.wait_in_sync()
+
+    with Wal.open_sync(f"kafka://{cluster.address(3)}") as wal:
+        with pytest.raises(RegionLogChangedError):
+            wal.open_region(1)
+        assert wal.open_region(1, flushed={3: 2}, accept_loss=True).write(3, [b"next"]) == 3
+        wal.close_region(1)
+        assert wal.open_region(1).write(3, [b"later"]) == 4
 
 
 def test_previous_owner_stays_fenced_after_a_failover(cluster):

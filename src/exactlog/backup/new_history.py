@@ -94,6 +94,7 @@ def _write_catalog(root: str, manifest: Manifest, stored: StoredCatalog) -> int:
         for name, text in stored.settings.items():
             catalog.put(name, text)
         catalog.put("owner_epoch", str(epoch))
+        catalog.note_restore()
         catalog.fork_schema_ids()
         catalog.reserve_producer_ids(secrets.choice(_PRODUCER_ID_GAPS))
         security = catalog.security_state()

@@ -172,6 +172,8 @@ class BrokerServices(Struct, frozen=True, kw_only=True):
     access: AccessControl
     api_versions: tuple[ApiVersion, ...]
     """The version ranges in the ApiVersions response."""
+    restored_epoch: int = 0
+    """See `PartitionHistory`."""
     cluster: Membership | None = None
     """None on a single node."""
     backups: Backups | None = None

@@ -400,7 +400,7 @@ def force_leader(data_dir: Path, open_store: Callable[[str], StateStore]) -> Clu
         stored = store.read()
         if stored is not None:
             _check_is_abandoned(root, old, stored.cluster)
-        _detach(root, old)
+        _detach(root, old, may_lack_data=True)
         # The directory is now a single node's. If the rest fails, `init` under another name keeps its data.
         epoch = max(old.epoch, 0 if stored is None else stored.cluster.epoch) + _DETACH_EPOCHS
         cluster = _first_state(root, _convert(root, old.cluster_name, old.node_id), epoch=epoch)
@@ -456,10 +456,10 @@ def detach_directory(data_dir: Path, open_store: Callable[[str], StateStore] | N
             _check_in_sync(root, member, cluster)
             _check_intact(root, member, cluster)
             member = _require_member(root)
-        return _detach(root, member)
+        return _detach(root, member, may_lack_data=open_store is None)
 
 
-def _detach(root: str, member: MemberFile) -> int:
+def _detach(root: str, member: MemberFile, *, may_lack_data: bool) -> int:
     # Once the last entry is applied, the directory must never again act as a member: a leader could drop it.
     # Format 1 computes the manifest again, so that a corrupt one is no obstacle.
     member = replace(member, is_detaching=True, format=1)
@@ -469,6 +469,8 @@ def _detach(root: str, member: MemberFile) -> int:
     with closing(Catalog(f"{root}/{CATALOG_NAME}", allow_member=True)) as catalog:
         catalog.put("owner_epoch", str(catalog.next_owner_epoch() + _DETACH_EPOCHS))
         catalog.fork_owner_epoch()
+        if may_lack_data:
+            catalog.note_restore()
         catalog.fork_schema_ids()
         catalog.reserve_producer_ids(_DETACH_PRODUCER_IDS)
         asyncio.run(_recover_partitions(root, catalog, is_member=True))

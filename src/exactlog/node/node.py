@@ -538,6 +538,7 @@ class _Parts:
         return BrokerServices(
             running=self.running,
             cluster_id=_cluster_id(self.catalog),
+            restored_epoch=self.catalog.restored_epoch(),
             leader_epoch=leader_epoch,
             topics=self.topics,
             groups=self.groups,

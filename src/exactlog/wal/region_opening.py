@@ -9,9 +9,11 @@ from typing import Final, cast
 from msgspec import Struct
 
 from exactlog.client.arguments import INT64_MAX, check_integer
+from exactlog.core.log.positions import PartitionHistory
 from exactlog.core.model.errors import DecodeError, NotFoundError, OffsetOutOfRangeError, UnavailableError
 from exactlog.core.record.record_format import Record
 from exactlog.core.wal.errors import (
+    RegionLogChangedError,
     RegionMetaLostError,
     RegionNotFoundError,
     RegionTrimmedError,
@@ -40,7 +42,7 @@ class OpenOptions(Struct, frozen=True):
         is_read_only: read the region without fencing its owner.
         skip_offsets: offsets of the data topic to skip, now and in later openings.
         is_loss_accepted: open the region even if records or snapshots are missing.
-        flushed: each table's last sequence that the caller has stored elsewhere.
+        flushed: each table's last sequence that the caller has stored elsewhere, or None if the caller has not said.
         acknowledged: each table's last sequence when this process noticed that the region's log had changed.
     """
 
@@ -48,7 +50,7 @@ class OpenOptions(Struct, frozen=True):
     is_read_only: bool = False
     skip_offsets: frozenset[int] = frozenset()
     is_loss_accepted: bool = False
-    flushed: Mapping[int, int] = {}
+    flushed: Mapping[int, int] | None = None
     acknowledged: Mapping[int, int] = {}
 
 
@@ -60,7 +62,7 @@ class OpenedRegion(Struct, frozen=True):
         writer: None for a read-only region.
         replayed_count: the number of entries read after the snapshot.
         findings: warnings for the user.
-        is_changed: whether the metadata has skips or accepted losses that only a new snapshot can preserve.
+        is_changed: whether the metadata has skips, accepted losses or a checked restore that need a new snapshot.
         meta_end: the stable end of the meta topic when the snapshot was read.
         epoch: the leader epoch of the last record of the data topic that `meta` reflects, or None.
     """
@@ -82,6 +84,7 @@ class RegionOpening:
         self._topics = topics
         self._options = options
         self._findings: list[str] = []
+        self._snapshot_end = 0  # the offset after the snapshot that recovery uses
 
     async def open(self) -> OpenedRegion:
         """Open the region.
@@ -91,6 +94,7 @@ class RegionOpening:
             RegionTopicsError: one of its topics has several partitions.
             RegionMetaLostError: its snapshots were deleted.
             RegionDataLostError: unmarked entries were deleted.
+            RegionLogChangedError: it could assign a sequence again.
             UnreadableRecordError: a snapshot or an entry cannot be read.
         """
         is_meta_new = await self._find_topics()
@@ -167,6 +171,7 @@ class RegionOpening:
             for record in records:
                 try:
                     newest, damage = self._decode(record), None
+                    self._snapshot_end = record.offset + 1
                 except (DecodeError, ValueError) as error:
                     damage = newest_snapshot_error(self._topics.region, offset=record.offset, error=error)
         if damage is not None:
@@ -227,7 +232,9 @@ class RegionOpening:
                     recovery.replay(record.offset, record.key, record.value)
         except OffsetOutOfRangeError as error:
             raise trimmed(self._topics.region, error) from error
-        used = dict(sorted((*options.flushed.items(), *options.acknowledged.items())))  # the higher one of each table
+        is_changed |= await self._check_restore(history)
+        flushed = options.flushed or {}
+        used = dict(sorted((*flushed.items(), *options.acknowledged.items())))  # the higher one of each table
         if options.is_loss_accepted:
             lacking = recovery.meta.lacking(used)
             is_changed |= bool(recovery.lost or lacking) or plan.missing_from is not None
@@ -236,14 +243,38 @@ class RegionOpening:
                 for table, (first, last) in sorted((*recovery.lost.items(), *lacking.items()))
             )
             recovery.accept_losses()
-            for table in recovery.meta.lacking(options.flushed):
-                recovery.meta.replay_flushed(table, options.flushed[table])
+            for table in recovery.meta.lacking(flushed):
+                recovery.meta.replay_flushed(table, flushed[table])
         else:
             recovery.check_nothing_is_lost()
             recovery.check_has_reached(used)
         recovery.meta.replay_trim(bounds.start)
         recovery.meta.topic_id = history.topic_id
         return recovery, is_changed, history.epoch_before(recovery.meta.high_watermark)
+
+    async def _check_restore(self, history: PartitionHistory) -> bool:
+        """Require `flushed` from the first owner after a restore, and return whether this is that owner.
+
+        Only the caller knows which sequences the lost records had, and a new region may have existed among them too.
+        That owner then writes a snapshot, whose leader epoch shows later owners that the check was made.
+        """
+        if not history.restored_epoch or self._options.is_read_only:
+            return False
+        meta_history = await history_of(self._backend, self._topics.meta)
+        if (meta_history.epoch_before(self._snapshot_end) or 0) >= history.restored_epoch:
+            return False
+        if self._options.flushed is None:
+            raise RegionLogChangedError(
+                f"region {self._topics.region}: the log was restored from a backup or a cluster member, so the region "
+                "could assign sequences again that its storage engine has already flushed",
+                region=self._topics.region,
+                lost={},
+                first_offset=history.end_offset,
+                log_start=history.start_offset,
+                hint="open it once with open_region(..., flushed={table: last_flushed_sequence}), or with flushed={} "
+                "if nothing was flushed; read_only=True needs neither",
+            )
+        return True
 
     async def _bounds(self, topic: str) -> TopicBounds:
         """Return a topic's offset range after waiting briefly for open transactions.
@@ -278,15 +309,17 @@ def trimmed(region: int, error: OffsetOutOfRangeError) -> RegionTrimmedError:
     )
 
 
-def flushed_sequences(flushed: Mapping[int, int] | None) -> dict[int, int]:
+def flushed_sequences(flushed: Mapping[int, int] | None) -> dict[int, int] | None:
     """Validate the `flushed` argument of `Wal.open_region`."""
-    if not isinstance(cast("object", flushed), Mapping | None):
+    if flushed is None:
+        return None
+    if not isinstance(cast("object", flushed), Mapping):
         raise TypeError(f"flushed must be a mapping from table id to sequence, not {type(flushed).__name__}")
     return {
         check_integer("table", table, lowest=0, highest=TABLE_MAX): check_integer(
             "a flushed sequence", sequence, lowest=0, highest=SEQUENCE_MAX - 1
         )
-        for table, sequence in (flushed or {}).items()
+        for table, sequence in flushed.items()
     }
 
 

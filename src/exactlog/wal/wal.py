@@ -173,13 +173,14 @@ class Wal(Generic[Payload]):
             skip_offsets: offsets of unreadable records to skip from now on.
             accept_loss: open the region even if entries or snapshots are missing. Its `findings` list them.
             flushed: each table's last sequence that the caller has stored elsewhere. The region never assigns these
-                sequences again, which a log that was restored from a backup otherwise would.
+                sequences again. The first owner after a restore must pass it, as `{}` if nothing was flushed.
 
         Raises:
             RegionNotFoundError: the region does not exist.
             UnreadableRecordError: a record cannot be read. The error has its offset.
             RegionDataLostError, RegionMetaLostError: entries or snapshots are missing.
-            RegionLogChangedError: the log was recreated, or ends before a sequence in `flushed`.
+            RegionLogChangedError: the log was recreated, ends before a sequence in `flushed`, or was restored and
+                `flushed` is None.
             RegionTopicsError: a topic has several partitions.
         """
         region = check_integer("region", region, lowest=0, highest=REGION_MAX)
@@ -193,7 +194,7 @@ class Wal(Generic[Payload]):
             if known is not None and known.is_usable and not read_only:
                 if not options.skip_offsets <= self._skip_offsets[region]:
                     raise ValueError(f"region {region} must be closed before skip_offsets can apply; call close_region")
-                for table, sequence in options.flushed.items():
+                for table, sequence in (options.flushed or {}).items():
                     if await known.sequence_num(table) < sequence:
                         raise ValueError(f"region {region} must be closed before flushed can apply; call close_region")
                 return known

@@ -278,7 +278,7 @@ class TopicProjection(JournalReader):
 
 
 class Region(Reader):
-    """A storage engine that replays its WAL, flushes the entries and marks them."""
+    """A storage engine that replays its WAL, flushes the entries and marks them. It stores no sequences."""
 
     def __init__(self, log, _name):
         super().__init__(log, "wal_data_1")
@@ -293,7 +293,7 @@ class Region(Reader):
 
     def resume(self, *, accepts_loss=False):
         with Wal.open_sync(self.log.url) as wal:
-            region = wal.open_region(1, create=True, accept_loss=accepts_loss)
+            region = wal.open_region(1, create=True, accept_loss=accepts_loss, flushed={})
             entries = {entry.sequence: entry.payload.decode() for entry in region.scan()}
             if entries:
                 region.mark_deleted(3, max(entries), durable=True)

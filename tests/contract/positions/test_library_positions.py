@@ -5,9 +5,11 @@ from contextlib import closing
 
 import pytest
 
+from exactlog.broker.apis import api_versions
 from exactlog.client import NewRecord, TopicPartition
 from exactlog.core.journal.event_journal_format import ACTION_HEADER
 from exactlog.core.journal.keys import JournalKey
+from exactlog.core.protocol.messages.list_offsets import ListOffsetsRequest
 from exactlog.errors import CursorMismatch, LogChangedError, RegionLogChangedError, StoreMismatch
 from exactlog.journal import Journals, JournalSettings
 from exactlog.journal.replication.replicator import ReplicatorSettings
@@ -16,6 +18,7 @@ from exactlog.journal.stores.store_url import journal_store
 from exactlog.wal import Wal, region_reader
 from tests.contract.positions.logs import ChangingLog, settled
 from tests.contract.positions.readers import JournalReader
+from tests.support.sent_requests import recorded_requests
 from tests.support.waiting import async_wait_until
 from tests.unit.journal.replicating import pointer_at, replicating
 
@@ -60,6 +63,41 @@ def test_open_journals_keep_rejecting_a_recreated_topic(log, first_call, new_cou
                 CALLS[call](journals)
 
     assert len(log.values(TOPIC)) == new_count
+
+
+READS = {
+    "pointer": lambda journals: journals[TOPIC, "ann"].pointer(),
+    "read": CALLS["read"],
+    "ids": lambda journals: list(journals.ids(TOPIC)),
+}
+
+
+@pytest.mark.sample(2)
+@pytest.mark.parametrize("is_exactlog", [True, False])
+@pytest.mark.parametrize("read", READS)
+def test_first_read_rejects_a_recreated_topic_of_the_same_length(log, monkeypatch, read, is_exactlog):
+    """The store has every record, so the read needs only the end offset."""
+
+    async def replicate(_client):
+        async with replicating(log.url, store, TOPIC):
+            await async_wait_until(lambda: store.head(JournalKey(TOPIC, "ann")))
+            assert await pointer_at(store, TOPIC, 0) == 0
+
+    if not is_exactlog:  # the client then takes it for a broker whose offsets come without a topic id
+        monkeypatch.setattr(api_versions, "SUPPORTED_FEATURES", ())
+    store, record = MemoryJournalStore(), JournalReader(log, TOPIC).record("v1")
+    append(log, "ann", 1)
+    log.run(replicate)
+    with Journals.open_sync(log.url, store=store, settings=JournalSettings(head_cache=False)) as journals:
+        assert READS[read](journals)
+        requests = recorded_requests(monkeypatch)
+        assert journals[TOPIC, "ann"].pointer() == 1
+        assert ([type(request) for request in requests] == [ListOffsetsRequest]) is is_exactlog
+        log.recreate([TOPIC])
+        log.run(lambda client: client.produce(TOPIC, [record], partition=0))
+
+        with pytest.raises(StoreMismatch):
+            READS[read](journals)
 
 
 def back_up_within_a_transaction(log):
@@ -167,6 +205,34 @@ def test_restored_region_does_not_assign_a_known_sequence_again(log):
         region = wal.open_region(1, flushed=flushed)
         assert region.write(5, [b"next"]) == 2
         assert [(entry.table, entry.sequence) for entry in region.scan()] == [(4, 1), (3, 4), (5, 2)]
+
+
+def test_first_owner_after_a_restore_must_pass_its_flushed_sequences(log):
+    with Wal.open_sync(log.url) as wal:
+        region = wal.open_region(1, create=True)
+        region.write(3, [b"kept"])
+        region.clean()
+    restore = log.back_up()
+    with Wal.open_sync(log.url) as wal:
+        assert wal.open_region(1).write(3, [b"flushed"]) == 2
+        wal.open_region(2, create=True).write(3, [b"flushed"])
+    restore()
+
+    with Wal.open_sync(log.url) as wal:
+        assert [entry.payload for entry in wal.open_region(1, read_only=True).scan()] == [b"kept"]
+        for region, accept_loss in [(1, False), (1, True), (2, False), (2, False)]:
+            with pytest.raises(RegionLogChangedError) as rejected:
+                wal.open_region(region, create=True, accept_loss=accept_loss)
+            assert "flushed=" in rejected.value.hint
+        assert wal.open_region(1, flushed={3: 2}, accept_loss=True).write(3, [b"next"]) == 3
+        wal.open_region(3, create=True, flushed={})
+    with Wal.open_sync(log.url) as wal:
+        assert wal.open_region(1).write(3, [b"later"]) == 4
+        assert wal.open_region(3).write(3, [b"first"]) == 1
+
+    restore()
+    with Wal.open_sync(log.url) as wal, pytest.raises(RegionLogChangedError):
+        wal.open_region(1)
 
 
 @pytest.mark.sample(4)

@@ -24,7 +24,7 @@ from exactlog.broker.topics.partition_lookup import closed_partitions, find_part
 from exactlog.core.model.authorization import Operation, ResourceType
 from exactlog.core.model.error_code import ErrorCode
 from exactlog.core.model.errors import DamageError, DecodeError, KafkaError
-from exactlog.core.model.ids import TopicPartition
+from exactlog.core.model.ids import ZERO_UUID, TopicPartition
 from exactlog.core.model.isolation_level import IsolationLevel
 from exactlog.core.model.steps import Steps, run_steps
 from exactlog.core.protocol.messages.list_offsets import (
@@ -82,7 +82,11 @@ def _respond(request: ListOffsetsRequest, context: RequestContext) -> Steps[List
                 partitions.append((yield from _look_up(request, context, topic.name, part, is_duplicate=count > 1)))
                 yield None
         if partitions:
-            topics.append(ListOffsetsTopicResponse(name=topic.name, partitions=tuple(partitions)))
+            # An error may be a denial, which must not reveal the id.
+            has_id = request.wants_topic_ids and any(not part.error_code for part in partitions)
+            known = context.broker.topics.by_name(topic.name) if has_id else None
+            topic_id = ZERO_UUID if known is None else known.topic_id
+            topics.append(ListOffsetsTopicResponse(name=topic.name, partitions=tuple(partitions), topic_id=topic_id))
     return ListOffsetsResponse(topics=tuple(topics))
 
 

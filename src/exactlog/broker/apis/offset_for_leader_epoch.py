@@ -83,4 +83,5 @@ def _find_end(
         deleted_records_epoch=table.deleted_records_epoch,
         removed_tombstones_end=table.removed_tombstones_end,
         compacted_end=compacted_end(table),
+        restored_epoch=context.broker.restored_epoch,
     )

@@ -5,6 +5,8 @@ from collections.abc import Awaitable, Callable, Mapping, Sequence
 from typing import Final, TypeVar
 from uuid import UUID
 
+from msgspec.structs import replace
+
 from exactlog.client.arguments import check_offsets
 from exactlog.client.ports import (
     BrokerAddress,
@@ -79,6 +81,7 @@ from exactlog.core.protocol.messages.list_offsets import (
     ListOffsetsResponse,
     ListOffsetsTopic,
 )
+from exactlog.core.protocol.messages.produce import APPEND_FEATURE
 from exactlog.core.security.needs import Need, on_cluster, on_topic
 
 Result = TypeVar("Result")
@@ -404,9 +407,14 @@ class WireAdmin:
         # One offset per partition needs version 1, and an isolation level needs version 2.
         version = connection.versions.pick(ApiKey.LIST_OFFSETS, at_least=1 + (isolation > 0))
         request = _list_offsets_request(timestamps, isolation, self._cluster)
+        checks_ids = self._cluster.checks_topic_ids
+        if checks_ids and APPEND_FEATURE in connection.versions.features:  # only exactlog knows the field
+            request = replace(request, wants_topic_ids=True)
         response = await connection.request(request, ListOffsetsResponse, version=version)
         errors = []
         for topic in response.topics:
+            if checks_ids and any(not partition.error_code for partition in topic.partitions):
+                await self._cluster.check_topic_id(topic.name, topic.topic_id)
             for partition in topic.partitions:
                 topic_partition = TopicPartition(topic.name, partition.partition_index)
                 if partition.error_code:

@@ -89,6 +89,7 @@ class Cluster:
         self._newest: dict[UUID, TopicMetadata] = {}  # unlike `_topics` it survives `forget`, to detect stale epochs
         self._first_refused_at: float | None = None
         self._is_closed = False
+        self.checks_topic_ids = False
         self._id_rejection: Callable[[str, UUID], ExactlogError | None] = lambda _name, _topic_id: None
 
     @property
@@ -303,6 +304,17 @@ class Cluster:
     def check_topic_ids_with(self, reject: Callable[[str, UUID], ExactlogError | None]) -> None:
         """See `Admin`. A rejected topic is never cached, so `topic` raises for every request."""
         self._id_rejection = lambda name, topic_id: None if topic_id == ZERO_UUID else reject(name, topic_id)
+        self.checks_topic_ids = True
+
+    async def check_topic_id(self, name: str, topic_id: UUID) -> None:
+        """Apply that check to the topic of a response. If the response has no id, request the current one."""
+        if topic_id == ZERO_UUID:
+            if has_topic_id(await self.topic(name)):
+                await self.metadata([name])  # `forget` would hide the leader epochs from concurrent calls
+                await self.topic(name)
+        elif (rejected := self._id_rejection(name, topic_id)) is not None:
+            self.forget(name)
+            raise rejected
 
     def forget(self, topic: str | None = None) -> None:
         """Remove a topic from the cache, or all topics and the controller for None."""

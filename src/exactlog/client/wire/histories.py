@@ -99,6 +99,7 @@ class WireHistories:
                 deleted_records_epoch=extra.deleted_records_epoch,
                 removed_tombstones_end=extra.removed_tombstones_end,
                 compacted_end=extra.compacted_end,
+                restored_epoch=extra.restored_epoch,
             )
         return histories
 

@@ -70,6 +70,8 @@ class PartitionHistory(Struct, frozen=True, kw_only=True):
         deleted_records_epoch: the leader epoch of the offset before `deleted_records_end`, or 0 if it is unknown.
         removed_tombstones_end: the offset after the last tombstone that compaction has removed, or 0.
         compacted_end: the offset up to which the partition has been compacted, or 0.
+        restored_epoch: the first leader epoch after the broker's last restore from a backup or from a cluster member
+            that may have lacked records. It is 0 if there was none, or if the broker does not report it.
     """
 
     topic_id: str | None
@@ -80,6 +82,7 @@ class PartitionHistory(Struct, frozen=True, kw_only=True):
     deleted_records_epoch: int = 0
     removed_tombstones_end: int = 0
     compacted_end: int = 0
+    restored_epoch: int = 0
 
     @property
     def complete_from(self) -> int:

@@ -120,7 +120,7 @@ class RegionDataLostError(WalError, DataLossError):
 
 
 class RegionLogChangedError(RegionDataLostError, LogChangedError):
-    """The data topic was recreated or truncated, so it lacks records that the region had written."""
+    """The data topic was recreated, truncated or restored, so it may lack records that the region had written."""
 
 
 class RegionTopicsError(WalError, LogChangedError):

@@ -62,6 +62,7 @@ CREATE TABLE IF NOT EXISTS topics (
 );
 CREATE TABLE IF NOT EXISTS partition_plans (topic_id TEXT NOT NULL PRIMARY KEY, partitions INTEGER NOT NULL);
 """
+_RESTORED_EPOCH = "restored_epoch"
 _SCHEMA_ID_LAST = "schema_id_last"
 _SCHEMA_IDS_FORKED = "schema_ids_forked"
 
@@ -183,6 +184,16 @@ class Catalog:
         """Skip every epoch that another history of this directory may have used, so that readers notice the fork."""
         with self._locked():
             self._put("owner_epoch", str(forked_epoch(self._number("owner_epoch", default=-1))))
+
+    def note_restore(self) -> None:
+        """Record that acknowledged records may have been lost before the current owner epoch. Fork that epoch first."""
+        with self._locked():
+            self._put(_RESTORED_EPOCH, str(self._number("owner_epoch", default=0)))
+
+    def restored_epoch(self) -> int:
+        """Return the owner epoch at the last `note_restore`, or 0 if there was none."""
+        with self._locked():
+            return self._number(_RESTORED_EPOCH, default=0)
 
     def fork_schema_ids(self) -> None:
         """Make the next schema id skip those that a lost history of this directory may have assigned."""

@@ -9,12 +9,17 @@
 - v9: timestamp -5 selects the last offset in tiered storage (KIP-1005).
 - v10: a timeout (KIP-1075).
 - v11: timestamp -6 selects the earliest offset not yet in tiered storage (KIP-1023).
+
+exactlog adds two tagged fields (KIP-482). If a request sets `wants_topic_ids`, the response has each topic's id,
+because a name does not reveal that the offsets are those of a recreated topic.
 """
 
 from typing import Annotated
 
 from exactlog.core.codec.message_schema import Message, Structure
-from exactlog.core.codec.wire_types import Field, Int8, Int16, Int32, Int64, String
+from exactlog.core.codec.wire_types import Bool, Field, Int8, Int16, Int32, Int64, String, Uuid
+from exactlog.core.model.ids import ZERO_UUID
+from exactlog.core.protocol.messages.produce import FIRST_TAG_OF_OUR_OWN
 
 
 class ListOffsetsPartition(Structure):
@@ -40,6 +45,7 @@ class ListOffsetsRequest(Message):
     isolation_level: Annotated[Int8, Field("2+")] = 0
     topics: tuple[ListOffsetsTopic, ...] = ()
     timeout_ms: Annotated[Int32, Field("10+", ignorable=True)] = 0
+    wants_topic_ids: Annotated[Bool, Field("6+", tag=FIRST_TAG_OF_OUR_OWN, ignorable=True)] = False
 
 
 class ListOffsetsPartitionResponse(Structure):
@@ -56,6 +62,7 @@ class ListOffsetsPartitionResponse(Structure):
 class ListOffsetsTopicResponse(Structure):
     name: String = ""
     partitions: tuple[ListOffsetsPartitionResponse, ...] = ()
+    topic_id: Annotated[Uuid, Field("6+", tag=FIRST_TAG_OF_OUR_OWN, ignorable=True)] = ZERO_UUID
 
 
 class ListOffsetsResponse(Message):

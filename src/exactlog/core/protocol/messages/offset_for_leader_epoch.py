@@ -4,8 +4,8 @@
 - v2: the client's current leader epoch (KIP-320).
 - v3: replica id.
 
-exactlog adds three tagged fields (KIP-482) to the response, which other clients skip. They tell a reader what trimming
-and compaction have removed. `core.log.positions.PartitionHistory` describes them.
+exactlog adds tagged fields (KIP-482) to the response, which other clients skip. They tell a reader what trimming,
+compaction and a restore have removed. `core.log.positions.PartitionHistory` describes them.
 """
 
 from typing import Annotated
@@ -46,6 +46,7 @@ class EpochEndOffset(Structure):
     removed_tombstones_end: Annotated[Int64, Field("4+", tag=FIRST_TAG_OF_OUR_OWN + 1, ignorable=True)] = 0
     compacted_end: Annotated[Int64, Field("4+", tag=FIRST_TAG_OF_OUR_OWN + 2, ignorable=True)] = 0
     deleted_records_epoch: Annotated[Int32, Field("4+", tag=FIRST_TAG_OF_OUR_OWN + 3, ignorable=True)] = 0
+    restored_epoch: Annotated[Int32, Field("4+", tag=FIRST_TAG_OF_OUR_OWN + 4, ignorable=True)] = 0
 
 
 class OffsetForLeaderTopicResult(Structure):
