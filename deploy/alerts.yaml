@@ -11,6 +11,10 @@ groups:
         expr: kafka_controller_kafkacontroller_offlinepartitionscount{job="exactlog"} > 0
         labels: {severity: critical}
         annotations: {summary: A partition is offline. The broker's log has the reason.}
+      - alert: ExactlogCorruptRecords
+        expr: increase(exactlog_corrupt_fetches_total[1h]) > 0
+        labels: {severity: critical}
+        annotations: {summary: A consumer has reached a corrupt batch. The broker's log names the partition.}
       - alert: ExactlogCommitsFail
         expr: increase(exactlog_rounds_refused_total[5m]) > 0
         labels: {severity: critical}

@@ -7,6 +7,7 @@ tests:
       - {series: 'exactlog_cluster_members{job="exactlog"}', values: 3x40}
       - {series: 'up{job="exactlog"}', values: 1x20 0x19}
       - {series: 'kafka_controller_kafkacontroller_offlinepartitionscount{job="exactlog"}', values: 0x20 1x19}
+      - {series: 'exactlog_corrupt_fetches_total{job="exactlog"}', values: 0x20 1x19}
       - {series: 'exactlog_rounds_refused_total{job="exactlog"}', values: 0x20 1+1x19}
       - {series: 'exactlog_disk_free_bytes{job="exactlog"}', values: 50x20 5x19}
       - {series: 'exactlog_transaction_age_seconds_max{job="exactlog"}', values: 60x20 400x19}
@@ -23,6 +24,7 @@ tests:
         exp_samples:
           - {labels: '{alertname="ExactlogDown"}', value: 1}
           - {labels: '{alertname="ExactlogPartitionOffline"}', value: 1}
+          - {labels: '{alertname="ExactlogCorruptRecords"}', value: 1}
           - {labels: '{alertname="ExactlogCommitsFail"}', value: 1}
           - {labels: '{alertname="ExactlogDiskNearlyFull"}', value: 1}
           - {labels: '{alertname="ExactlogTransactionStuck"}', value: 1}

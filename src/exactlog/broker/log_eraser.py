@@ -19,6 +19,7 @@ from exactlog.core.journal.erasure import Erasure
 from exactlog.core.model.clock import Clock
 from exactlog.core.model.error_code import ErrorCode
 from exactlog.core.model.errors import DamageError, DecodeError, KafkaError
+from exactlog.core.record.batch_format import crc_is_valid
 from exactlog.core.record.record_format import decode_records
 from exactlog.storage.fs.atomic_write import SyncFailedError
 from exactlog.storage.maintenance.compaction import CompactionSource
@@ -154,6 +155,8 @@ async def _read_erasure(partition: PartitionLog, offset: int) -> Erasure:
     batch = bytes(partition.committed.read(offset, end_offset=end_offset, bytes_max=1, at_least_one_batch=True))
 
     def decode() -> Erasure:
+        if not crc_is_valid(batch):
+            raise DecodeError(f"{partition.topic_partition}: the batch at offset {offset} is corrupt")
         for record in decode_records(batch):
             if record.offset == offset:
                 return Erasure(partition.topic_partition, record)

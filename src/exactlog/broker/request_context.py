@@ -114,6 +114,15 @@ class RequestContext(Struct, eq=False):
         return self._header.client_id
 
     @property
+    def client_software(self) -> str:
+        """The name of the client's library, from the connection's ApiVersions request. It may be empty."""
+        return self._connection.client_software
+
+    @client_software.setter
+    def client_software(self, name: str) -> None:
+        self._connection.client_software = name
+
+    @property
     def principal(self) -> str:
         return self._connection.principal
 

@@ -25,7 +25,7 @@ from exactlog.core.config.broker_configs import BrokerConfig
 from exactlog.core.config.listeners import Listener
 from exactlog.core.model.authorization import AllowAll, Authorizer
 from exactlog.core.model.clock import Clock
-from exactlog.core.model.metrics import Registry
+from exactlog.core.model.metrics import Counter, Registry
 from exactlog.core.model.topic_name import INTERNAL_TOPICS, SCHEMAS_TOPIC
 from exactlog.core.protocol.messages.api_versions import ApiVersion
 from exactlog.storage.group_commit.scheduler import CommitScheduler
@@ -182,6 +182,7 @@ class BrokerServices(Struct, frozen=True, kw_only=True):
     """None on a follower."""
     schemas: "SchemaRegistry | None" = None
     """None without `schema.registry.enable`."""
+    corrupt_fetches: Counter = field(default_factory=Counter)
     first_sequences: FirstSequences = field(default_factory=FirstSequences)
     long_work: LongWork = field(default_factory=LongWork)
     new_topic_id: Callable[[], UUID] = random_topic_id

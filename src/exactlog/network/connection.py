@@ -53,6 +53,7 @@ class RequestSource(Protocol):
     peer: Peer
     principal: str
     listener: str
+    client_software: str
     session: Any
     is_closing: bool
 
@@ -137,6 +138,7 @@ class Connection(asyncio.BufferedProtocol):
         peer: the remote address.
         principal: who the client has proven to be.
         listener: the name of the listener that accepted the connection.
+        client_software: the name of the client's library, once the handler knows it.
         session: per-connection state that belongs to the handler.
         is_closing: whether closing has begun. No more frames are read and later responses are ignored.
     """
@@ -164,6 +166,7 @@ class Connection(asyncio.BufferedProtocol):
         "_unsent_bytes",
         "_unsent_bytes_max",
         "_unwritten_bytes",
+        "client_software",
         "id",
         "is_closing",
         "is_noted_unwritten",
@@ -178,6 +181,7 @@ class Connection(asyncio.BufferedProtocol):
         self.peer = Peer("", 0)
         self.principal = ANONYMOUS
         self.listener = ""
+        self.client_software = ""
         self._login: Login | None = None
         self._login_deadline_ms: int | None = None
         self._is_revoked: Callable[[], bool] | None = None

@@ -552,6 +552,9 @@ class _Parts:
             fetch_sessions=Sessions(
                 self.topics, node.clock, node.metrics_registry, sessions_max=config.fetch_session_slots_max
             ),
+            corrupt_fetches=node.metrics_registry.counter(
+                "exactlog_corrupt_fetches_total", "Fetches that were rejected because a stored batch is corrupt."
+            ),
             clock=node.clock,
             timers=self.timers,
             metrics=node.metrics_registry,

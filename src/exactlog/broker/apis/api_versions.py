@@ -55,6 +55,7 @@ def handle(request: ApiVersionsRequest, context: RequestContext) -> ApiVersionsR
         return ApiVersionsResponse(error_code=ErrorCode.INVALID_REQUEST)
     if request.cluster_id is not None and expected != (context.broker.cluster_id, context.broker.node_id):
         return ApiVersionsResponse(error_code=ErrorCode.REBOOTSTRAP_REQUIRED)
+    context.client_software = request.client_software_name
     return ApiVersionsResponse(
         api_keys=context.broker.api_versions,
         supported_features=supported_features(context.broker.config, context.api_version),

@@ -8,6 +8,10 @@ broker reads only the partitions that have changed.
 With read_committed (KIP-98), the last stable offset replaces the high watermark. The response also lists the aborted
 transactions that overlap its batches, and the consumer skips their records.
 
+Batches are verified before they are sent, because librdkafka does not check their CRC by default. A response ends
+before a corrupt batch, and a fetch of that batch gets CORRUPT_MESSAGE. exactlog's own client gets it unchecked, because
+it verifies every batch and reports which offsets are lost.
+
 Session errors: FETCH_SESSION_ID_NOT_FOUND, INVALID_FETCH_SESSION_EPOCH, FETCH_SESSION_TOPIC_ID_ERROR (topic names and
 ids are mixed in one session).
 
@@ -64,6 +68,7 @@ from exactlog.core.protocol.messages.fetch import (
 )
 from exactlog.storage.partition.committed_log import CommittedLog
 from exactlog.storage.partition.partition_log import PartitionLog
+from exactlog.storage.segments.lookup import verify_batches
 
 STORAGE_ERROR_SINCE = 6
 TOPIC_IDS_SINCE = 13
@@ -71,6 +76,9 @@ LEADER_ADDRESS_SINCE = 16
 READS_PER_TURN = 1_000
 """A fetch with records in more partitions than this reads them in several turns of the event loop."""
 TURN_PAUSE_S = 0.001
+VERIFIED_PER_TURN_MAX = 50_000
+"""The batches that one turn verifies. A response ends there, even if its byte limit allows more."""
+SELF_VERIFYING_CLIENT = "exactlog"
 READ_COMMITTED = IsolationLevel.READ_COMMITTED.value
 ISOLATION_LEVELS = frozenset(IsolationLevel)
 NON_URGENT_ERRORS = frozenset(
@@ -126,6 +134,7 @@ class _Fetch:
 
     __slots__ = (
         "ahead",
+        "batches_left",
         "conditions",
         "context",
         "is_committed_only",
@@ -145,6 +154,7 @@ class _Fetch:
         self.is_committed_only = request.isolation_level == READ_COMMITTED
         self.nearer = _followers_in_rack(context, request.rack_id) if request.rack_id and not self.is_follower else ()
         self.conditions: Hashable = None
+        self.batches_left = VERIFIED_PER_TURN_MAX
         self.ahead: dict[PartitionLog, PartitionData] = {}
 
     def _current_conditions(self) -> Hashable:
@@ -271,6 +281,7 @@ class _Fetch:
             if start >= len(unread) or bytes_left <= 0 or broker.topics.version != topics_version:
                 then()
                 return
+            self.batches_left = VERIFIED_PER_TURN_MAX
             for partition, request in unread[start : start + READS_PER_TURN]:
                 if _is_open(partition):
                     data = self._read_partition(partition, request, bytes_left=bytes_left, is_first=False)
@@ -285,7 +296,7 @@ class _Fetch:
 
     def _read(self, requested: Sequence[_Resolved], idle_before: _Idle | None = None) -> "_ReadResult":
         """Read all partitions within the byte limits of the request and the broker."""
-        ahead, self.ahead = self.ahead, {}
+        ahead, self.ahead, self.batches_left = self.ahead, {}, VERIFIED_PER_TURN_MAX
         bytes_left = self.context.broker.fetch_budget.clip(self.request.max_bytes)
         bytes_read = 0
         is_urgent = False
@@ -349,9 +360,15 @@ class _Fetch:
             records: Buffer = committed.read(
                 offset,
                 end_offset=stable_offset if is_committed_only else high_watermark,
-                bytes_max=min(bytes_left, part.partition_max_bytes),
+                bytes_max=min(bytes_left, part.partition_max_bytes) if self.batches_left else 0,
                 at_least_one_batch=is_first,
             )
+            if len(records) and self.context.client_software != SELF_VERIFYING_CLIENT:
+                try:
+                    records, count = verify_batches(committed.segments, offset, records, count_max=self.batches_left)
+                except DamageError as damage:
+                    return self._corrupt(part, damage)
+                self.batches_left -= count
             if is_committed_only:
                 is_clean = not committed.has_aborted_transactions or not len(records)
                 aborted = () if is_clean else _aborted_in(committed, Offset(offset), records)
@@ -367,6 +384,11 @@ class _Fetch:
             aborted_transactions=aborted,
             records=records,
         )
+
+    def _corrupt(self, part: FetchPartition, damage: DamageError) -> PartitionData:
+        self.context.broker.corrupt_fetches.inc()
+        log_rejection("Fetch", ErrorCode.CORRUPT_MESSAGE, str(damage))
+        return self._failed(part, ErrorCode.CORRUPT_MESSAGE)
 
     def _check_history(self, partition: PartitionLog, part: FetchPartition) -> PartitionData | None:
         """Return the partition's response if the client's log has diverged from this one (KIP-595), else None."""

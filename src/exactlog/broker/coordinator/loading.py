@@ -10,7 +10,7 @@ from typing import Final
 from exactlog.broker.coordinator.machine import Machine
 from exactlog.core.codec.wire_types import Buffer
 from exactlog.core.model.errors import DecodeError
-from exactlog.core.record.batch_format import BatchHeader, iter_headers
+from exactlog.core.record.batch_format import BatchHeader, crc_is_valid, iter_headers
 from exactlog.core.record.control_record_format import decode_marker
 from exactlog.core.record.record_format import decode_records
 from exactlog.storage.partition.partition_log import PartitionLog
@@ -28,7 +28,7 @@ async def load_shard(partition: PartitionLog, machine: Machine, *, is_wanted: Ca
         The number of bytes read.
 
     Raises:
-        DecodeError: a record matches no known schema.
+        DecodeError: a batch is corrupt, or a record matches no known schema.
         OSError: the partition cannot be read.
     """
     await await_callback(partition.when_committed)
@@ -40,6 +40,8 @@ async def load_shard(partition: PartitionLog, machine: Machine, *, is_wanted: Ca
         )
         next_offset = offset
         for position, header in iter_headers(batches):
+            if not crc_is_valid(batches, position):
+                raise DecodeError(f"the batch at offset {header.base_offset} is corrupt; run `exactlog log verify`")
             next_offset = header.last_offset + 1
             _restore(machine, batches, position, header, from_offset=offset)
         if next_offset == offset:

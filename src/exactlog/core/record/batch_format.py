@@ -78,6 +78,7 @@ DELETE_HORIZON_BIT: Final = 1 << 6
 LENGTH_OVERHEAD: Final = 12
 """The bytes that `batch_length` excludes: the base offset and the length field."""
 
+_OFFSETS_AND_CRC: Final = struct.Struct(">qi4xbI2xi")
 _INT64: Final = struct.Struct(">q")
 _INT32: Final = struct.Struct(">i")
 _INT16: Final = struct.Struct(">h")
@@ -207,6 +208,34 @@ def crc_is_valid(buffer: Buffer, position: int = 0) -> bool:
     """
     header = decode_header(buffer, position)
     return position + header.size_bytes <= len(buffer) and header.crc == checksum(buffer, position, header.size_bytes)
+
+
+def intact_batches(buffer: Buffer, *, offsets: range, has_gaps: bool, count_max: int) -> tuple[int, int]:
+    """Return the size and the number of the leading batches that are intact, up to `count_max`.
+
+    The CRC does not cover a batch's offset, so that is compared with the batch before it.
+
+    Args:
+        offsets: the range that was read. The first batch may begin before it.
+        has_gaps: whether compaction may have removed offsets.
+    """
+    view, end, unpack = memoryview(buffer), len(buffer), _OFFSETS_AND_CRC.unpack_from
+    position, next_offset, end_offset = 0, offsets.start, offsets.stop
+    for count in range(count_max):
+        if position + BATCH_OVERHEAD > end:
+            return position, count
+        base_offset, length, magic, crc, last_delta = unpack(view, position)
+        following = position + LENGTH_OVERHEAD + length
+        if (
+            ((base_offset > next_offset and not has_gaps) or (base_offset < next_offset and count))
+            or base_offset + last_delta >= end_offset
+            or magic != MAGIC
+            or not position + BATCH_OVERHEAD <= following <= end
+            or crc32c(view[position + ATTRIBUTES_POSITION : following]) != crc
+        ):
+            return position, count
+        position, next_offset = following, base_offset + last_delta + 1
+    return position, count_max
 
 
 def checksum(buffer: Buffer, position: int, size_bytes: int) -> int:

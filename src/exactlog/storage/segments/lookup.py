@@ -3,7 +3,8 @@
 from bisect import bisect_right
 from collections.abc import Sequence
 
-from exactlog.core.record.batch_format import decode_header
+from exactlog.core.model.errors import DamageError
+from exactlog.core.record.batch_format import decode_header, intact_batches
 from exactlog.storage.fs.filesystem import Buffer
 from exactlog.storage.segments.segment import Segment
 
@@ -64,6 +65,26 @@ def end_of_batches(segments: Sequence[Segment], offset: int, content: Buffer) ->
     first_offset = decode_header(content).base_offset
     segment = segments[segment_of(segments, first_offset)]
     return segment.offset_at(segment.locate(first_offset)[0] + len(content))
+
+
+def verify_batches(segments: Sequence[Segment], offset: int, content: Buffer, *, count_max: int) -> tuple[Buffer, int]:
+    """Return the intact start of `content`, which `read_batches` has just returned for `offset`, and its batch count.
+
+    Raises:
+        DamageError: the first batch is corrupt.
+    """
+    if not len(content) or count_max <= 0:
+        return b"", 0
+    segment = segments[segment_of(segments, offset)]
+    has_gaps = segment.is_rewritten or not segment.base_offset <= offset < segment.next_offset
+    offsets = range(offset, (segments[-1] if has_gaps else segment).next_offset)
+    size, count = intact_batches(content, offsets=offsets, has_gaps=has_gaps, count_max=count_max)
+    if not count:
+        raise DamageError(
+            f"{segment.directory}: the batch at offset {offset} is corrupt",
+            hint="run `exactlog log verify` on the partition's directory",
+        )
+    return content if size == len(content) else memoryview(content)[:size], count
 
 
 def _skip_empty_batches(segments: Sequence[Segment], index: int, offset: int, end_offset: int) -> tuple[int, int]:
