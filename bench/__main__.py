@@ -53,7 +53,14 @@ def _parser() -> argparse.ArgumentParser:
     add("--python", type=Path, metavar="PROGRAM", help="run single brokers with another build of this Python version")
 
     add = parser.add_argument_group("options of single rows").add_argument
-    add("--records", "--backlog", "--events", type=_count, metavar="N", help="size of the Spark and compaction data")
+    add(
+        "--records",
+        "--backlog",
+        "--events",
+        type=_count,
+        metavar="N",
+        help="size of the Spark, compaction and replication data",
+    )
     add("--minutes", type=_positive, help="length of soak (default 30) and compaction-flat (default 10)")
     add("--rate", type=_count, help=f"records a second for each topic of compaction-flat (default {Options.rate})")
     add("--cases", nargs="+", metavar="TEXT", help="run only the cases of stalls whose name contains a TEXT")

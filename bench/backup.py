@@ -116,7 +116,7 @@ def _memory_row(command: str) -> Row:
 ROWS: Final = (
     _rate_row("backup-many", "50 producers", FIFTY_PRODUCERS, is_default=True),
     _rate_row("backup-one", "one producer", ONE_CLIENT, is_default=False),
-    Row("backup-restore", "Restore 1 GiB from a directory", "s", _restoring, _copying, "`cp` and `sync`"),
+    Row("backup-restore", "Restore 1 GiB from a directory", "s", _restoring, _copying, "`cp` and `sync`", rounds_max=2),
     _memory_row("create"),
     _memory_row("restore"),
 )

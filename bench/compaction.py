@@ -189,6 +189,7 @@ ROWS: Final = (
         _cost,
         "Accepting them",
         (VALUE, "ingest"),
+        rounds_max=2,
     ),
     Row(
         "compaction-latency",
@@ -198,6 +199,7 @@ ROWS: Final = (
         _latency,
         "No compaction",
         (VALUE, "idle"),
+        rounds_max=2,
     ),
     Row(
         "compaction-flat",

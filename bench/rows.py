@@ -27,7 +27,7 @@ class Options:
     """The settings of a run. `python -m bench --help` describes them."""
 
     rounds: int = 3
-    seconds: float = 1.5
+    seconds: float = 1
     warm_up_s: float = 30
     is_quick: bool = False
     has_peers: bool = True

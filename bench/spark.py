@@ -229,6 +229,7 @@ ROWS: Final = (
         _EXPORT,
         _exporting(_delta_writer, EXPORTED_COPIES),
         "Kafka source, `from_json` and Delta's writer",
+        rounds_max=2,
     ),
     Row(
         "spark-export-time",
