@@ -3,6 +3,8 @@
 import itertools
 import os
 import random
+import re
+import shlex
 import shutil
 import threading
 
@@ -20,6 +22,7 @@ from exactlog.backup import (
     verify_backup,
 )
 from exactlog.backup.directory_store import DirectoryStore
+from exactlog.cli.main import main
 from exactlog.core.backup.planning import EXTENT_BYTES_MAX
 from exactlog.core.model.ids import ZERO_UUID
 from exactlog.errors import ConfigError, UnavailableError
@@ -101,6 +104,66 @@ def test_interval_takes_cuts_and_the_age_metric_follows_them(tmp_path, url, rest
         broker.clock.advance_ms(HOUR_MS // 2)
         wait_until(lambda: broker.metrics()["exactlog_backup_age_seconds"] < 1_800)
         assert restored() == [b"a"]
+
+
+def age_s(broker):
+    return broker.metrics()["exactlog_backup_age_seconds"]
+
+
+def fail_request(*_):
+    raise BackupUnavailableError("the disk is not mounted")
+
+
+def test_age_survives_a_restart_while_the_target_is_unreachable(tmp_path, url, monkeypatch):
+    with backed_up_broker(tmp_path / "data", url) as broker:
+        back_up_now(broker.bootstrap_servers)
+        broker.clock.advance_ms(HOUR_MS)
+        back_up_now(broker.bootstrap_servers)  # The broker is idle, so the newest manifest stays an hour old.
+        back_up_now(broker.bootstrap_servers)
+        monkeypatch.setattr(DirectoryStore, "sizes", fail_request)
+        monkeypatch.setattr(DirectoryStore, "create", fail_request)
+        write(broker, b"not backed up")
+        broker.clock.advance_ms(HOUR_MS)
+        broker.kill()
+        broker.restart()
+        assert 3_600 <= age_s(broker) < 3_900
+
+        monkeypatch.undo()
+        back_up_now(broker.bootstrap_servers)
+        assert age_s(broker) < 300
+
+    monkeypatch.setattr(DirectoryStore, "sizes", fail_request)
+    with backed_up_broker(tmp_path / "data", tmp_path / "unreachable") as broker:
+        assert age_s(broker) > 1e9, "the age of the backup at another URL does not count"
+
+
+@pytest.mark.slow
+def test_age_ignores_the_cuts_of_another_broker(tmp_path, url, monkeypatch):
+    with backed_up_broker(tmp_path / "other", url):
+        pass
+    monkeypatch.setattr(DirectoryStore, "sizes", fail_request)
+    with backed_up_broker(tmp_path / "data", url) as broker:
+        monkeypatch.undo()
+        with pytest.raises(UnavailableError, match="holds a backup of cluster"):
+            back_up_now(broker.bootstrap_servers)
+        assert age_s(broker) > 1e9
+
+
+def test_commands_that_startup_advises_after_a_loss_restore_the_broker(tmp_path, url, monkeypatch, restored):
+    monkeypatch.setattr(continuous, "STARTUP_CHECK_S", 60)
+    data_dir = tmp_path / "my data"
+    with backed_up_broker(data_dir, url) as broker:
+        write(broker, b"a")
+    shutil.rmtree(data_dir)
+
+    for _ in range(2):  # a container engine starts it again
+        with pytest.raises(BackupConflictError) as raised:
+            backed_up_broker(data_dir, url).start()
+    assert [main(shlex.split(each)) for each in re.findall(r"`exactlog (.*?)`", raised.value.hint)] == [0, 0]
+
+    with backed_up_broker(data_dir, url) as broker:
+        write(broker, b"b")
+    assert restored() == [b"a", b"b"]
 
 
 def test_pruning_frees_deleted_data_and_keeps_old_objects_that_are_needed(tmp_path, url, restored):
@@ -287,6 +350,8 @@ def test_other_broker_and_restored_copy_cannot_start_on_the_url(tmp_path, url, m
     with backed_up_broker(tmp_path / "data", url) as broker:
         write(broker, b"a")
     restore_backup(url, tmp_path / "copy")
+    with Broker(tmp_path / "other"):
+        pass
     before = contents(url)
 
     for name in ("other", "copy"):

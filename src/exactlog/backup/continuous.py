@@ -5,6 +5,7 @@ Nothing in the write path waits for this module. A failed cut is logged and coun
 
 import asyncio
 import logging
+import shlex
 import threading
 from collections.abc import Callable, Mapping
 from concurrent.futures import Future
@@ -22,6 +23,7 @@ from exactlog.backup.cut import (
 )
 from exactlog.backup.errors import BackupConflictError, BackupUnavailableError
 from exactlog.backup.object_store import ObjectStore
+from exactlog.backup.reader import BackupReader
 from exactlog.backup.writer import BackupWriter
 from exactlog.broker.backups import BackupSummary
 from exactlog.broker.coordinator.shards import LoadedShards
@@ -39,7 +41,7 @@ from exactlog.core.model.topic_name import TRANSACTION_STATE
 from exactlog.core.protocol.messages.describe_log_dirs import BackupStatus
 from exactlog.core.transaction.entry import TransactionEntry
 from exactlog.core.transaction.shard import TransactionShard
-from exactlog.storage.catalog.catalog import Catalog
+from exactlog.storage.catalog.catalog import CATALOG_NAME, Catalog
 from exactlog.storage.fs.filesystem import Filesystem
 from exactlog.storage.partition.partition_log import PartitionLog
 
@@ -56,10 +58,31 @@ _STATUS_WAIT_S: Final = 0.5
 _CUTS_PER_ATTEMPT_MAX: Final = 20
 _PRUNE_INTERVAL_MS_MAX: Final = 600_000
 _REPEAT_ERROR_MS: Final = 300_000
+_SAVE_INTERVAL_MS: Final = 60_000
+"""Limits the catalog writes that carry the age across a restart, because a cluster replicates the whole catalog."""
 _TICKETS_PER_EPOCH: Final = 2**32
 _MEMBER_CONFLICT_HINT: Final = (
     "That is harmless if another member has just become the leader. If it lasts, give the cluster a new backup.url."
 )
+
+
+async def check_new_directory(store: ObjectStore, data_dir: str) -> None:
+    """Raise if a data directory without a catalog is configured with an existing backup, as after a loss.
+
+    Call this before the catalog is created, because a restore needs an empty directory.
+    """
+    try:
+        numbers = await asyncio.wait_for(_in_thread(BackupReader(store).numbers), STARTUP_CHECK_S)
+    except (TimeoutError, BackupUnavailableError):
+        return  # the first cut checks the location again, and logs the error
+    if numbers:
+        arguments = shlex.join([store.url, "--data-dir", data_dir])
+        raise BackupConflictError(
+            f"{store.url} already holds a backup, but data directory {data_dir} has no {CATALOG_NAME}",
+            hint="Check that the data disk is mounted, and that no other broker uses this URL. If the data is lost, "
+            f"run `exactlog backup restore {arguments}` and then `exactlog backup create {arguments} --take-over`, "
+            "both as the broker's user.",
+        )
 
 
 class ContinuousBackup:
@@ -102,9 +125,12 @@ class ContinuousBackup:
         self._error = ""
         self._error_logged_ms = 0
         self._progress = (0, 0)
-        self._started_ms = clock.now_ms()
-        self._current_ms: int | None = None
-        """Everything that was acknowledged before this time is in the backup."""
+        self._saved_ms = self._writer.load_complete_ms()
+        self._current_ms = self._saved_ms if (self._saved_ms or 0) <= clock.now_ms() else None
+        """Everything that was acknowledged before this time is in the backup. None if no such time is known.
+
+        The newest manifest cannot supply it, because that may be unreachable or belong to another writer.
+        """
         self._prune_due_ms = 0
         self._cuts = metrics.counter("exactlog_backup_cuts_total", "Cuts that were stored in the backup.")
         self._failures = metrics.counter("exactlog_backup_failures_total", "Cuts and prunings that failed.")
@@ -128,8 +154,7 @@ class ContinuousBackup:
 
     def summary(self) -> BackupSummary:
         """See `Backups`."""
-        newest = self._writer.newest
-        return BackupSummary(self._current_ms or (None if newest is None else newest.time_ms), self._error)
+        return BackupSummary(self._current_ms, self._error)
 
     async def status(self, ticket: int) -> BackupStatus:
         """See `Backups`."""
@@ -158,9 +183,8 @@ class ContinuousBackup:
                 work.exception()  # it is no longer of interest
 
     def _age_s(self) -> float:
-        newest = self._writer.newest
-        since_ms = self._current_ms or (self._started_ms if newest is None else newest.time_ms)
-        return max(0, self._clock.now_ms() - since_ms) / 1_000
+        """Return the backup's age. An unknown age counts from 1970, so that it exceeds every alert's threshold."""
+        return max(0, self._clock.now_ms() - (self._current_ms or 0)) / 1_000
 
     async def _wait(self, ticket: int, *, timeout_s: float) -> None:
         if ticket > self._begun:
@@ -186,6 +210,7 @@ class ContinuousBackup:
                 self._report(error)
             for log in self._topics.open_partitions():
                 log.committed.pin_checkpoint(is_pinned=False)
+            await self._save_age_if_due()
             self._uploaded.value = self._writer.uploaded_bytes
             self._ended, self._progress = self._begun, (0, 0)
             self._attempt_ended.set()
@@ -222,6 +247,20 @@ class ContinuousBackup:
             is_expected = isinstance(error, ExactlogError | OSError)
             _logger.error("the backup failed and will be retried: %s", text, exc_info=None if is_expected else error)
         self._error = text
+
+    async def _save_age_if_due(self) -> None:
+        """Save the time of the last good cut. An outdated value only makes the backup look older after a restart."""
+        current_ms = self._current_ms
+        if current_ms is None or current_ms == self._saved_ms:
+            return
+        if not self._error and 0 < current_ms - (self._saved_ms or 0) < _SAVE_INTERVAL_MS:
+            return
+        self._saved_ms = current_ms
+        try:
+            await _in_thread(partial(self._writer.save_complete_ms, current_ms))
+        except Exception as error:
+            is_expected = isinstance(error, ExactlogError | OSError)
+            _logger.error("cannot save the time of the last backup: %s", error, exc_info=None if is_expected else error)
 
     async def _prune_if_due(self) -> None:
         now_ms, retention_ms = self._clock.monotonic_ms(), self._config.backup_retention_ms

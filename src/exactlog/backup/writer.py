@@ -46,7 +46,8 @@ _logger = logging.getLogger(__name__)
 
 _WRITERS_SETTING: Final = "backup_writers."
 _WRITERS_REMEMBERED: Final = 16
-_LOCAL_SETTINGS: Final = ("format_version", "owner_epoch", "startup", "boot_", _WRITERS_SETTING)
+_COMPLETE_SETTING: Final = "backup_complete"
+_LOCAL_SETTINGS: Final = ("format_version", "owner_epoch", "startup", "boot_", _WRITERS_SETTING, _COMPLETE_SETTING)
 """The prefixes of the catalog's settings that describe one directory, and so are not restored."""
 _TAKE_OVER: Final = (
     "Use another URL. If this directory replaces the one that wrote the backup, stop both brokers and run "
@@ -165,6 +166,16 @@ class BackupWriter:
             self._uploader.flush()
             self._forget_unusable(self._store.sizes(DATA))
 
+    def save_complete_ms(self, time_ms: int) -> None:
+        """Record in the catalog that the backup has everything that was acknowledged before this time."""
+        self._check_cancelled()
+        self._catalog.put(_COMPLETE_SETTING, f"{time_ms} {self._store.url}")
+
+    def load_complete_ms(self) -> int | None:
+        """Return the saved time without reading the backup, or None if none was saved for this location."""
+        time_ms, _, url = (self._catalog.get(_COMPLETE_SETTING) or "").partition(" ")
+        return int(time_ms) if url == self._store.url else None
+
     # --- ownership ---
 
     def _read_newest(self, numbers: list[int]) -> Manifest | None:
@@ -179,7 +190,8 @@ class BackupWriter:
         if newest.cluster_id != cluster_id:
             raise BackupConflictError(
                 f"{self._store.url} holds a backup of cluster {newest.cluster_id}, but this is cluster {cluster_id}",
-                hint="Give each broker or cluster its own URL. To serve that backup, run `exactlog backup restore`.",
+                hint="Give each broker or cluster its own URL. To serve that backup, stop the broker, move its data "
+                "directory away, and run `exactlog backup restore`.",
             )
         if not self._takes_over and newest.writer not in self._known_writers(newest.series):
             raise BackupConflictError(f"another data directory writes the backup at {self._store.url}", hint=_TAKE_OVER)

@@ -11,7 +11,7 @@ class BackupSummary(Struct, frozen=True):
     """The state of a backup.
 
     Attributes:
-        complete_ms: the backup has everything that was acknowledged before this time. None without any cut.
+        complete_ms: the backup has everything that was acknowledged before this time. None if that is unknown.
         error: why the last attempt failed, or empty.
     """
 

@@ -12,6 +12,7 @@ import socket
 import uuid
 from collections.abc import Callable, Mapping
 from concurrent.futures import ThreadPoolExecutor
+from pathlib import Path
 from typing import TYPE_CHECKING, NamedTuple
 
 from msgspec.structs import replace
@@ -182,6 +183,7 @@ class Node:
         try:
             if self.membership is None and self.config.data_dir is not None:  # the lock checks only the real disk
                 check_no_sync_failure(self.filesystem, str(self.config.data_dir))
+                await _check_for_lost_directory(backup_store, self.config.data_dir)
             self._parts = _Parts(self, self._inherited, backup_store)
             services = self._parts.services
             self.cluster_id = services.cluster_id
@@ -663,6 +665,14 @@ def _open_backup_store(config: BrokerConfig) -> "ObjectStore | None":
     from exactlog.backup.location import open_store  # noqa: PLC0415  a broker without backups starts faster
 
     return open_store(config.backup_url, data_dir=config.data_dir)
+
+
+async def _check_for_lost_directory(store: "ObjectStore | None", data_dir: Path) -> None:
+    """Raise if the data directory is new but its backup is not."""
+    if store is not None and not (data_dir / CATALOG_NAME).exists():
+        from exactlog.backup.continuous import check_new_directory  # noqa: PLC0415  most brokers have no backup
+
+        await check_new_directory(store, str(data_dir))
 
 
 def _open_catalog(config: BrokerConfig) -> Catalog:
