@@ -30,7 +30,9 @@ ENV PATH=/venv/bin:/usr/sbin:/usr/bin:/sbin:/bin \
     EXACTLOG_HOST=0.0.0.0 \
     EXACTLOG_ADVERTISED=127.0.0.1:9092
 EXPOSE 9092 8080
+# The kernel accepts connections even for a hung broker. So the check closes its half of one, and waits until the broker
+# closes the other half. Unlike a Kafka request, that also works on a TLS listener and is not logged as a failed login.
 HEALTHCHECK --interval=10s --start-period=30s \
-    CMD ["python3", "-c", "import socket; socket.create_connection(('127.0.0.1', 9092), 5)"]
+    CMD ["python3", "-c", "import socket; s = socket.create_connection(('127.0.0.1', 9092), 5); s.shutdown(socket.SHUT_WR); s.recv(1)"]
 ENTRYPOINT ["exactlog"]
 CMD ["serve"]

@@ -33,9 +33,17 @@ groups:
         labels: {severity: warning}
         annotations: {summary: A compaction has failed. The broker's log has the reason.}
       - alert: ExactlogBackupOld
-        expr: exactlog_backup_age_seconds > 900
+        # The range keeps the alert firing while the broker restarts. The delay lets a new broker take its first cut.
+        expr: last_over_time(exactlog_backup_age_seconds[5m]) > 900
+        for: 2m
         labels: {severity: warning}
-        annotations: {summary: The last good backup is more than 15 minutes old.}
+        annotations: {summary: The last good backup is more than 15 minutes old or is unknown.}
+      - alert: ExactlogBackupFails
+        # The age does not reveal failed pruning, which runs every ten minutes. A single failure does not fire.
+        expr: increase(exactlog_backup_failures_total[15m]) > 0
+        for: 20m
+        labels: {severity: warning}
+        annotations: {summary: Cuts or pruning of the backup keep failing. The broker's log has the reason.}
       - alert: ExactlogCertificateExpires
         expr: exactlog_tls_certificate_expiry_timestamp_seconds - time() < 14 * 86400
         labels: {severity: warning}

@@ -34,3 +34,18 @@ tests:
           - {labels: '{alertname="ExactlogClusterHasNoLeader"}', value: 1}
           - {labels: '{alertname="ExactlogMemberOutOfSync"}', value: 1}
           - {labels: '{alertname="ExactlogEtcdUnavailable"}', value: 1}
+  # An old backup whose broker restarts, and pruning that fails once or every ten minutes.
+  - interval: 1m
+    input_series:
+      - {series: 'exactlog_backup_age_seconds{instance="restarts"}', values: 1000x38 stale _ 1000x9}
+      - {series: 'exactlog_backup_failures_total{instance="once"}', values: 0x9 1x40}
+      - {series: 'exactlog_backup_failures_total{instance="always"}', values: 0x9 1x9 2x9 3x9 4x10}
+    promql_expr_test:
+      - expr: count by (alertname, instance) (count_over_time(ALERTS{alertstate="firing"}[1h]))
+        eval_time: 50m
+        exp_samples:
+          - {labels: '{alertname="ExactlogBackupOld", instance="restarts"}', value: 1}
+          - {labels: '{alertname="ExactlogBackupFails", instance="always"}', value: 1}
+      - expr: count(ALERTS{alertname="ExactlogBackupOld", alertstate="firing"})
+        eval_time: 40m
+        exp_samples: [{labels: '{}', value: 1}]
