@@ -59,7 +59,7 @@ from exactlog.journal.parts import Fold, Parts
 from exactlog.journal.read.backwards import read_backwards
 from exactlog.journal.read.view import JournalView, StateAtOffset
 from exactlog.journal.round_trip import event_payload, metadata_text, state_payload
-from exactlog.journal.snapshots import current_snapshots, decode_snapshot
+from exactlog.journal.snapshots import check_not_erased, current_snapshots, decode_snapshot
 from exactlog.journal.state_shape import shape_of
 from exactlog.journal.typed_events import TypedEvents
 from exactlog.journal.value_difference import shared_part
@@ -378,8 +378,8 @@ class Journal:
             revision: see `for_writing`. The default is the revision with which this process last loaded the entity.
 
         Raises:
-            JournalInputError: the state would not be read back equal, the journal or the event does not exist, or the
-                number cannot be inferred or is not the state's.
+            JournalInputError: the state would not be read back equal, the journal or the event does not exist, the
+                event is erased, or the number cannot be inferred or is not the state's.
         """
         parts = self._parts
         if revision is None and (fold := parts.folds.get(self.key)) is not None:
@@ -391,6 +391,7 @@ class Journal:
             )
         )
         check_row_sizes((payload,), (recorded,), row_bytes_max=parts.row_bytes_max)
+        now_ms = parts.clock.now_ms()  # before the load, so that an erasure that the view misses deletes this snapshot
         view = await parts.views.load(self.key)
         found = view.state
         if found is None:
@@ -400,6 +401,7 @@ class Journal:
             raise JournalInputError(
                 f"cannot take a snapshot of journal {self.key} at event {number}: its last event is {found.seq_nr}"
             )
+        await check_not_erased(parts, self.key, view, number, revision=revision)
         if seq_nr is not None:
             await self._check_loaded_state(state, view, number)
         await self._check_nothing_shared(state, payload, view)
@@ -407,7 +409,7 @@ class Journal:
             seq_nr=number,
             record_id=found.record_id,
             place=_last_seen(view.topic_partition.partition, view.end),
-            timestamp_ms=parts.clock.now_ms(),
+            timestamp_ms=now_ms,
             payload=payload,
             metadata=recorded,
         )

@@ -10,6 +10,7 @@ from typing import NamedTuple
 
 import msgspec
 
+from exactlog.core.journal.actions import Delete
 from exactlog.core.journal.errors import JournalInputError
 from exactlog.core.journal.keys import SEQ_NR_MIN, JournalKey
 from exactlog.core.journal.payload import JsonPayload
@@ -18,7 +19,10 @@ from exactlog.core.journal.snapshot_metadata_format import SnapshotMetadata, dec
 from exactlog.core.journal.state import JournalState
 from exactlog.core.model.errors import DecodeError
 from exactlog.journal.event_record import Snapshot
+from exactlog.journal.log.closing import closing
 from exactlog.journal.parts import Parts
+from exactlog.journal.read.view import JournalView
+from exactlog.journal.retained_actions import retained_actions
 from exactlog.journal.state_shape import shape_of
 from exactlog.journal.typed_events import EventCodec
 
@@ -71,6 +75,41 @@ async def current_snapshots(
             yield stored
         else:
             _log.info("journal %s: skipping snapshot %d, whose revision or class has changed", key, row.seq_nr)
+
+
+async def check_not_erased(
+    parts: Parts, key: JournalKey, view: JournalView, seq_nr: int, *, revision: int | None
+) -> None:
+    """Reject a new snapshot at an erased event, because its state can hold the erased data.
+
+    A journal's state does not distinguish erased from deleted events, so the log is searched if the event is deleted.
+    An outdated snapshot at the last erased event may be replaced, because the entity cannot be loaded without it.
+    """
+    journal, erased_to = view.state, 0
+    if journal is None or seq_nr > journal.delete_to:
+        return
+    async for record in retained_actions(parts, key, view):
+        action = record.action
+        if isinstance(action, Delete) and action.erase and action.expect.record_id == journal.record_id:
+            erased_to = max(erased_to, action.to)
+    if seq_nr > erased_to or (seq_nr == erased_to and await _has_outdated(parts, key, journal, seq_nr, revision)):
+        return
+    raise JournalInputError(
+        f"cannot take a snapshot of journal {key} at event {seq_nr}: the events up to {erased_to} are erased, and the "
+        "state may hold their data",
+        hint="load the entity again, with allow_deleted=True if it has no snapshot, and take one at a later event",
+    )
+
+
+async def _has_outdated(
+    parts: Parts, key: JournalKey, journal: JournalState, seq_nr: int, revision: int | None
+) -> bool:
+    row = await parts.store.latest_snapshot(key, record_id=journal.record_id, to_seq_nr=seq_nr)
+    if row is None or row.seq_nr != seq_nr:
+        return False
+    async with closing(current_snapshots(parts, key, journal, revision=revision, to_seq_nr=seq_nr)) as snapshots:
+        current = await anext(snapshots, None)
+    return current is None or current.snapshot.seq_nr != seq_nr
 
 
 def _has_same_shape(stored: StoredSnapshot, row: SnapshotRow, codec: EventCodec) -> bool:

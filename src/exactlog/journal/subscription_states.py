@@ -10,6 +10,8 @@ Whether an append took effect depends on its journal's state before it. There ar
 A later delete or purge removes the evidence from the store. So after it has read the store, a lookup reads ahead to the
 end of the log, which shows every delete and purge that the store can have applied. A subscription replays if one of
 them may have interfered, if the store fails, or once its lookups have cost as much as a replay.
+
+A trimmed topic cannot be replayed. There, the journal's retained actions decide (see `retained_actions.py`).
 """
 
 import logging
@@ -20,6 +22,7 @@ from exactlog.client.ports import Client, IsolationLevel
 from exactlog.core.journal.action_fold import apply_action
 from exactlog.core.journal.actions import ActionRecord, Append, Delete, Purge
 from exactlog.core.journal.erasure import erased_by
+from exactlog.core.journal.errors import HeadLost
 from exactlog.core.journal.event_journal_format import decode_action
 from exactlog.core.journal.rows import HeadRow
 from exactlog.core.journal.state import JournalState, next_free_seq_nr
@@ -28,6 +31,7 @@ from exactlog.core.model.ids import Offset, TopicPartition
 from exactlog.core.record.record_format import Record
 from exactlog.journal.log.closing import closing
 from exactlog.journal.parts import Parts
+from exactlog.journal.retained_actions import RetainedJournal
 
 _log = logging.getLogger(__name__)
 
@@ -59,6 +63,7 @@ class SubscriptionStates:
         end: the end of the topic when the subscription started. Purges before it hide the events that they removed.
         intact_from: the first offset from which the topic has all its records. A replay is possible only if it is 0.
         erasures: whether purges and erasures are delivered too.
+        accepts_loss: assume the likely outcome of an append if the evidence was deleted, instead of raising `HeadLost`.
     """
 
     def __init__(
@@ -70,7 +75,9 @@ class SubscriptionStates:
         end: int,
         intact_from: int = 0,
         erasures: bool = False,
+        accepts_loss: bool = False,
     ) -> None:
+        self._accepts_loss = accepts_loss
         self._reports_erasures = erasures
         self._parts = parts
         self._client = client
@@ -84,6 +91,7 @@ class SubscriptionStates:
         self._read_ahead_to = 0
         self._last_purge: dict[str, int] = {}  # among the records read ahead, with or without effect
         self._deleted_to: dict[str, int] = {}  # likewise
+        self._assumed: dict[int, int | None] = {}  # by offset, the outcomes that `accepts_loss` has guessed
 
     async def apply(self, record: ActionRecord) -> int | None:
         """Apply the next action. For an append that is to be delivered, return its first new sequence number.
@@ -114,12 +122,12 @@ class SubscriptionStates:
         if record.action.expect.is_any:
             return True
         if not self._is_replayed and record.key.id not in self._states:
-            if self._intact_from:  # a replay is impossible, but the journal's current state may decide
-                now = (await self._parts.views.load(record.key)).state
-                if now is None:  # if this action failed, a later purge makes the subscriber forget as much
-                    return True
-                if now.record_id is not None and now.record_id == record.action.expect.record_id:
-                    return isinstance(record.action, Delete)
+            if self._intact_from:
+                journal = await RetainedJournal.load(self._parts, record)
+                if record.offset < journal.live_from:
+                    return True  # if this action failed, a later purge makes the subscriber forget as much
+                # The incarnation has survived this action. An erasure expects only the incarnation.
+                return isinstance(record.action, Delete) and record.action.expect.holds(journal.state)
             await self._replay(record.offset)
         return record.action.expect.holds(self._states.get(record.key.id))
 
@@ -130,21 +138,27 @@ class SubscriptionStates:
 
     async def _look_up(self, record: ActionRecord, append: Append) -> _Outcome | None:
         """Return the outcome of an append, or None if that takes a replay."""
+        if record.offset in self._assumed:  # it gives no state, so that a wrong guess cannot hide the stored events
+            return _Outcome(self._assumed.pop(record.offset))
         self._lookup_cost += LOOKUP_COST
         if self._lookup_cost > record.offset and not self._intact_from:
             return None
         try:
             outcome = await self._from_store(record, append)
         except ExactlogError as error:
+            if self._intact_from and error.retryable:
+                raise
             _log.warning("cannot look up journal %s, so the subscription reads its whole topic: %s", record.key, error)
             return None
         await self._read_ahead(record.offset)
         if self._is_purged(record):
             return _Outcome()
         key_id = record.key.id
-        if outcome is None or self._last_purge.get(key_id, 0) > record.offset:
-            return None
-        return None if outcome.is_from_rows and self._deleted_to.get(key_id, 0) >= append.range.first else outcome
+        may_be_purged = self._last_purge.get(key_id, 0) > record.offset
+        may_be_deleted = self._deleted_to.get(key_id, 0) >= append.range.first
+        if outcome is not None and not may_be_purged and not (outcome.is_from_rows and may_be_deleted):
+            return outcome
+        return await self._from_retained(record, append, outcome) if self._intact_from else None
 
     async def _from_store(self, record: ActionRecord, append: Append) -> _Outcome | None:
         """Return the outcome that holds unless a later delete or purge has changed the store, or None if in doubt."""
@@ -168,6 +182,38 @@ class SubscriptionStates:
                     after = JournalState(append.range.last, record_id=head.record_id)  # `delete_to` decides nothing
                     return _Outcome(row.seq_nr, after, is_from_rows=True)
         return _Outcome(is_from_rows=True)
+
+    async def _from_retained(self, record: ActionRecord, append: Append, stored: _Outcome | None) -> _Outcome:
+        """Return the outcome in a trimmed topic, where a later delete or purge may have falsified the `stored` one."""
+        journal = await RetainedJournal.load(self._parts, record)
+        if journal.state is None or record.offset < journal.live_from:
+            self._purged_at[record.key.id] = journal.live_from
+            return _Outcome()
+        if journal.live_from:
+            before = journal.state_before(record.offset)
+            return _Outcome(_first_seq_nr(record, before), apply_action(before, record))
+        if stored is not None and (certain := _despite_delete(stored, append, journal.state.delete_to)) is not None:
+            return certain
+        if append.erased_to >= append.range.last or not journal.assumed_history(record):
+            return _Outcome()
+        self._accept_doubt(record)
+        self._assumed |= journal.likely_outcomes()
+        return _Outcome(self._assumed.get(record.offset, append.range.first))
+
+    def _accept_doubt(self, record: ActionRecord) -> None:
+        """Report an append that may have lost a race against a trimmed one with the same sequence numbers."""
+        doubt = (
+            f"cannot tell whether the append to journal {record.key} at offset {record.offset} of "
+            f"{self._topic_partition} took effect, because its events were deleted from the store, and the records "
+            f"before offset {self._intact_from} from the log"
+        )
+        if not self._accepts_loss:
+            raise HeadLost(
+                doubt,
+                hint="a projection continues with run(accept_loss=True), which assumes the likeliest outcome; "
+                f"a subscription skips it with from_position={record.offset + 1}",
+            )
+        _log.warning("%s; assuming the likeliest outcome for the journal's deleted appends", doubt)
 
     async def _read_ahead(self, start: int) -> None:
         """Note the deletes and purges from `start` up to the current end of the log."""
@@ -227,6 +273,16 @@ async def committed_records(
     async with closing(records):
         async for found in records:
             yield found.record
+
+
+def _despite_delete(stored: _Outcome, append: Append, delete_to: int) -> _Outcome | None:
+    """Return the outcome of an append if a delete has left enough of its rows to show it, and otherwise None."""
+    if not stored.is_from_rows or delete_to < append.range.first or stored.first_seq_nr == append.range.first:
+        return stored
+    if stored.first_seq_nr is None:  # an append that takes effect always adds its last event
+        return stored if delete_to < append.range.last else None
+    is_whole = append.expect.seq_nr is not None and append.expect.seq_nr < append.range.first
+    return stored._replace(first_seq_nr=append.range.first) if is_whole else None
 
 
 def _first_seq_nr(record: ActionRecord, before: JournalState | None) -> int | None:

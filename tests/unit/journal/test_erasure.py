@@ -160,6 +160,40 @@ def test_erasure_up_to_a_number_keeps_the_later_events_of_the_same_append(opened
             assert [event for _, event in delivered(journals, erasures=True)] == notices
 
 
+@pytest.mark.parametrize("store", ["store.db", None])
+def test_snapshot_at_an_erased_event_is_rejected(opened, store, tmp_path):
+    with opened(store) as journals, opened(store) as others:
+        ann = journals["people", "ann"]
+        ann.append([SECRET, SECRET, "deleted", "kept"])
+        others["people", "ann"].erase(to=2)
+        ann.delete(3)
+
+        for seq_nr in (1, 2):
+            with pytest.raises(JournalInputError, match="up to 2 are erased"):
+                ann.snapshot(SECRET, seq_nr=seq_nr)
+
+        assert (ann.latest_snapshot(), files_with(SECRET, tmp_path)) == (None, [])
+        assert ann.snapshot("state", seq_nr=3) == 3
+        ann.purge()
+        ann.append(["again"])
+        ann.delete(1)
+        assert ann.snapshot("state", seq_nr=1) == 1
+
+
+def test_snapshot_at_the_last_erased_event_is_replaced_only_if_it_is_outdated():
+    with Journals.open_sync("memory:") as journals:
+        ann = journals["people", "ann"]
+        ann.append([SECRET, "removed"])
+        ann.snapshot("state", seq_nr=2)
+        ann.erase(to=2)
+
+        with pytest.raises(JournalInputError, match="erased"):
+            ann.snapshot(SECRET)
+        assert ann.latest_snapshot().state == "state"
+        ann.snapshot("converted", seq_nr=2, revision=2)
+        assert ann.latest_snapshot(revision=2).state == "converted"
+
+
 def test_replicator_of_another_store_deletes_the_snapshots_before_the_last_erased_event(opened):
     with opened("other.db", replicate=["people"]) as others, opened(None) as journals:
         ann = others["people", "ann"]

@@ -54,9 +54,18 @@ async def check_store(
 
 
 def replay_impossible(name: str, topic: str, oldest: int) -> HeadLost:
-    """Build the error for an append whose outcome a later purge or delete has removed from the store."""
+    """Build the error for an append whose journal can be read neither from the store nor from the log."""
     return HeadLost(
         f"projection {name} cannot tell whether an append to topic {topic} took effect, because the records before "
-        f"offset {oldest} were deleted, and a later purge or delete has changed its journal in the store",
-        hint="restore the log from a backup that has all records, and keep retention.ms and retention.bytes at -1",
+        f"offset {oldest} were deleted, and its journal cannot be read from the store",
+        hint="fix the cause that the preceding warning names, and run the projection again",
+    )
+
+
+def positions_lost(name: str, positions_topic: str) -> CursorMismatch:
+    """Build the error for a projection that has run before, but whose position topic was deleted."""
+    return CursorMismatch(
+        f"projection {name} has run before, but its positions in topic {positions_topic} were deleted, so it would "
+        "write all its output again",
+        hint="restore the log from a backup, or call rebuild() to write everything again",
     )

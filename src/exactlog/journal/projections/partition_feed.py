@@ -52,7 +52,14 @@ class PartitionFeed:
     """
 
     def __init__(
-        self, parts: Parts, client: Client, topic_partition: TopicPartition, selection: Subscription, start: Progress
+        self,
+        parts: Parts,
+        client: Client,
+        topic_partition: TopicPartition,
+        selection: Subscription,
+        start: Progress,
+        *,
+        accepts_loss: bool,
     ) -> None:
         self.steps: list[Step] = []
         self.offset = self.end = start.position.offset
@@ -61,6 +68,7 @@ class PartitionFeed:
         self._topic_partition = topic_partition
         self._selection = selection
         self._start = start
+        self._accepts_loss = accepts_loss
         self._history: PartitionHistory | None = None
         self._states: SubscriptionStates | None = None
         self._records: deque[Record] = deque()
@@ -73,7 +81,13 @@ class PartitionFeed:
         topic_partition = self._topic_partition
         self._history, self.end = history, end
         self._states = self._states or SubscriptionStates(
-            self._parts, self._client, topic_partition, end=end, intact_from=history.intact_from, erasures=True
+            self._parts,
+            self._client,
+            topic_partition,
+            end=end,
+            intact_from=history.intact_from,
+            erasures=True,
+            accepts_loss=self._accepts_loss,
         )
         fetches = self._client.consume_lists(
             {topic_partition: Offset(max(self.offset, history.start_offset))},

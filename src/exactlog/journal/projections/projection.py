@@ -121,7 +121,7 @@ class Projection:
 
         Raises:
             ProjectionFailed: an event failed in all attempts.
-            CursorMismatch: the topic was recreated or restored.
+            CursorMismatch: the topic was recreated or restored, or the topic of the positions was deleted.
             HeadLost: records were deleted before they were applied.
             Retriable: the database is unreachable at the start. With `follow`, later outages are waited out.
         """

@@ -3,6 +3,8 @@
 Each source partition has a transactional id. A worker takes that id before it reads the position, which fences the
 previous worker and settles its open transaction. The positions are not consumer group offsets, because those expire
 while a projection is stopped, and it would then write everything again.
+
+The header is written before any transactional id is taken. So an id without a header shows that the topic was deleted.
 """
 
 from collections.abc import Callable, Mapping
@@ -34,6 +36,7 @@ from exactlog.core.model.errors import ExactlogError, FencedError, KafkaError, N
 from exactlog.core.model.ids import TopicPartition
 from exactlog.core.record.batch_builder import NewRecord
 from exactlog.journal.parts import Parts
+from exactlog.journal.projections.log_changes import positions_lost
 from exactlog.journal.projections.projection_transaction import ProjectionTransaction
 from exactlog.journal.projections.target import Call, HandlerThread, RejectedError, checked_header, is_outage
 from exactlog.journal.transaction import Transaction, Transactor
@@ -54,8 +57,12 @@ class TopicTarget:
 
     async def open(self, topic: str) -> str:
         """See `Target`."""
-        await self._prepare_topic()
         stored = (await self.entries()).get(HEADER_KEY)
+        if stored is None and await self._claimed_partitions(topic):
+            stored = (await self.entries()).get(HEADER_KEY)  # another worker may have just started the projection
+            if stored is None:
+                raise positions_lost(self._name, self._positions.topic)
+        await self._prepare_topic()
         if stored is None:
             await self._write_header(topic)
         else:
@@ -64,10 +71,9 @@ class TopicTarget:
 
     async def claim(self, partition: int) -> "_TopicClaim":
         """See `Target`."""
-        claim = _TopicClaim(self._parts, self._thread, self._positions, partition, self._id(partition))
-        await claim.take()
-        claim.entries = await self._read(await self._parts.log.end(self._positions))
-        claim.progress = decode_progress(claim.entries.get(position_key(partition)))
+        claim = await self._claim(partition) if await self._exists() else None
+        if claim is None or HEADER_KEY not in claim.entries:
+            raise positions_lost(self._name, self._positions.topic)
         return claim
 
     async def rebuild(self, topic: str) -> None:
@@ -76,7 +82,8 @@ class TopicTarget:
         entries = await self.entries()
         if HEADER_KEY in entries:
             decode_header(entries[HEADER_KEY])
-        for partition in partitions_of(entries):  # a killed worker's open transaction would block the reads below
+        # A killed worker's open transaction would block the reads below, and a running one may have lost its entries.
+        for partition in sorted({*partitions_of(entries), *await self._claimed_partitions(topic)}):
             await self._client.fence_producers(
                 self._id(partition), timeout_ms=self._parts.settings.transaction_timeout_ms
             )
@@ -86,9 +93,7 @@ class TopicTarget:
 
     async def entries(self) -> dict[str, str]:
         """See `Target`. It does not wait for the open transaction of a worker that was killed."""
-        try:
-            await self._client.describe_topic(self._positions.topic, configs="none")
-        except NotFoundError:
+        if not await self._exists():
             return {}
         return await self._read(await self._parts.log.stable_end(self._positions))
 
@@ -104,10 +109,33 @@ class TopicTarget:
     def _id(self, partition: int) -> str:
         return f"projection-{self._name}-{partition}"
 
+    async def _exists(self) -> bool:
+        return await self._partition_count(self._positions.topic) > 0
+
+    async def _partition_count(self, topic: str) -> int:
+        """Return a topic's partition count, or 0 if it does not exist. This never creates the topic."""
+        try:
+            return len((await self._client.describe_topic(topic, configs="none")).partitions)
+        except NotFoundError:
+            return 0
+
+    async def _claimed_partitions(self, topic: str) -> list[int]:
+        """Return the partitions whose transactional id a worker has taken, unless it has expired since."""
+        partitions = range(max(1, await self._partition_count(topic)))
+        found = await self._client.describe_transactions([self._id(partition) for partition in partitions])
+        return [partition for partition in partitions if self._id(partition) in found]
+
+    async def _claim(self, partition: int) -> "_TopicClaim":
+        claim = _TopicClaim(self._parts, self._thread, self._positions, partition, self._id(partition))
+        await claim.take()
+        claim.entries = await self._read(await self._parts.log.end(self._positions))
+        claim.progress = decode_progress(claim.entries.get(position_key(partition)))
+        return claim
+
     async def _clear(self, partition: int) -> None:
         """Delete a partition's entries. A running worker may take the id back first, which fences this attempt."""
         for attempts_left in reversed(range(self._parts.settings.append_attempts_max)):
-            claim = await self.claim(partition)
+            claim = await self._claim(partition)
             try:
                 keys = [key for key in claim.entries if partition_of_key(key) == partition]
                 await claim.execute(Transaction(), dict.fromkeys(keys))
@@ -140,7 +168,8 @@ class TopicTarget:
 
     async def _write_header(self, topic: str) -> None:
         record = NewRecord(encode_entry(Header(VERSION, topic)).encode(), HEADER_KEY.encode())
-        await self._client.produce(self._positions.topic, [record], partition=0)
+        async with self._parts.brokers() as client:  # the shared one may have sequence numbers of a deleted topic
+            await client.produce(self._positions.topic, [record], partition=0)
 
     async def _read(self, end: int) -> dict[str, str]:
         start = (await self._client.list_offsets({self._positions: EARLIEST}))[self._positions].offset or 0

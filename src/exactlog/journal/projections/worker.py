@@ -55,7 +55,8 @@ class Worker:
         target: where it commits.
         registry: receives the gauges.
         is_followed: join the group and run forever. Otherwise apply all partitions up to their current ends.
-        accepts_loss: continue after a change of the log that the first check of a partition finds.
+        accepts_loss: continue after a change of the log that the first check of a partition finds, and after
+            any append whose outcome was deleted.
     """
 
     def __init__(
@@ -222,7 +223,14 @@ class Worker:
             await self._workers.pop(lost).close()
             self._lag(lost).set(0)
         for new in sorted(assigned - self._workers.keys()):
-            new_feed = partial(PartitionFeed, self._parts, self._client, new, self._definition.selection)
+            new_feed = partial(
+                PartitionFeed,
+                self._parts,
+                self._client,
+                new,
+                self._definition.selection,
+                accepts_loss=self._accepts_loss,
+            )
             self._workers[new] = PartitionWorker(self._definition, self._target, new, new_feed)
 
     async def _extend(self) -> dict[TopicPartition, int]:

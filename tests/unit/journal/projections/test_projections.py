@@ -19,6 +19,7 @@ from exactlog.core.journal.new_actions import NewEvent, new_append
 from exactlog.core.journal.payload import TextPayload
 from exactlog.errors import (
     Conflict,
+    CursorMismatch,
     HeadLost,
     JournalError,
     JournalInputError,
@@ -501,6 +502,42 @@ async def test_trimmed_topic_needs_a_store_and_outlasts_its_outage(log_url, topi
         await sqlite_view.projection(journals, topic).run(follow=False, accept_loss=not applied)
     assert "head" not in vars(store)
     assert await sqlite_view.events() == [*["a1", "a2"][:applied], "a3"]
+
+
+async def test_deleted_position_topic_stops_the_projection_until_it_is_rebuilt(journals, wide_topic, topic_view):
+    projection = topic_view.projection(journals, wide_topic)
+    await fill(journals, wide_topic, "a1", "b1")
+    await projection.run(follow=False)
+    await journals.parts.client.delete_topic(f"__projection-{topic_view.name}")
+
+    for accept_loss in (False, True):
+        with pytest.raises(CursorMismatch, match="has run before"):
+            await projection.run(follow=False, accept_loss=accept_loss)
+    assert await topic_view.events() == ["a1", "b1"]
+
+    await projection.rebuild()
+    await projection.run(follow=False)
+    assert await topic_view.events() == ["a1", "a1", "b1", "b1"]
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("then", ["idle", "append", "recreate"])
+async def test_running_worker_repeats_nothing_after_its_position_topic_is_deleted(journals, topic, topic_view, then):
+    projection, client = topic_view.projection(journals, topic), journals.parts.client
+    await fill(journals, topic, "a1")
+    working = asyncio.create_task(projection.run())
+    await async_wait_until(topic_view.events)
+    await client.delete_topic(f"__projection-{topic_view.name}")
+    if then == "append":
+        await fill(journals, topic, "a2")
+        await asyncio.wait([working], timeout=1)
+    elif then == "recreate":
+        await client.create_topic(f"__projection-{topic_view.name}", configs={"cleanup.policy": "compact"})
+    await client.fence_producers(f"projection-{topic_view.name}-0", timeout_ms=10_000)  # as a rebalance does
+
+    with pytest.raises(CursorMismatch, match="has run before"):
+        await asyncio.wait_for(working, 60)
+    assert await topic_view.events() in (["a1"], ["a1", "a2"])
 
 
 @pytest.mark.slow
