@@ -111,6 +111,7 @@ if TYPE_CHECKING:
     from exactlog.pipeline.export.table_events import ChangeNotAppliedError
     from exactlog.pipeline.export.target import (
         ExportConflictError,
+        KeyOrderUnknownError,
         SchemaDiffersError,
         TargetError,
         TargetRestoredError,
@@ -163,6 +164,7 @@ __all__ = [
     "JournalError",
     "JournalInputError",
     "KafkaError",
+    "KeyOrderUnknownError",
     "LogChangedError",
     "LogReplacedError",
     "LogTruncatedError",
@@ -336,6 +338,7 @@ __getattr__ = lazy_exports(
         "exactlog.pipeline.export.table_events": ["ChangeNotAppliedError"],
         "exactlog.pipeline.export.target": [
             "ExportConflictError",
+            "KeyOrderUnknownError",
             "SchemaDiffersError",
             "TargetError",
             "TargetRestoredError",

@@ -1,11 +1,13 @@
 """Stored exports resume at their offsets, and a stored upsert still knows its deleted keys."""
 
 import shutil
-from contextlib import closing
+from contextlib import closing, nullcontext
 from pathlib import Path
 
 import pytest
 
+from exactlog.core.log.commit_spans import CommitSpan
+from exactlog.errors import KeyOrderUnknownError
 from tests.compatibility.write_export_fixture import COLUMNS, HERE, TARGETS
 from tests.support.export_targets import Exporter, Record
 
@@ -23,3 +25,18 @@ def test_export_of_format_1_resumes(tmp_path, monkeypatch, name, numbers):
         export.commit(Record(b"b", b'{"n": 2, "shop": "y"}', 10), partition=1)
 
     assert sorted(kind.rows()["n"].drop_null().to_pylist()) == numbers
+
+
+@pytest.mark.skipif(not Path(HERE).exists(), reason="the targets' paths need /proc")
+@pytest.mark.parametrize("version", [1, 2])
+def test_stored_delete_is_ordered_by_commit_only_if_its_mark_has_an_offset(tmp_path, monkeypatch, version):
+    shutil.unpack_archive(Path(__file__).with_name(f"export_{version}.tar.gz"), tmp_path, filter="data")
+    monkeypatch.chdir(tmp_path)
+    kind, options = TARGETS["upsert"]
+    target = kind.target(**options)
+    target.order_by_commit(lambda name, offsets: [CommitSpan(-name.partition, 1 - name.partition)] * len(offsets))
+
+    with pytest.raises(KeyOrderUnknownError) if version == 1 else nullcontext():
+        Exporter(target, COLUMNS).commit(Record(b"b", b'{"n": 2, "shop": "y"}', 30), partition=1)
+
+    assert kind.rows()["n"].to_pylist() == [1]

@@ -1,6 +1,7 @@
 """Writes an upsert table, an Iceberg table and partitioned Parquet files, without Spark.
 
-Usage: `python -m tests.compatibility.write_export_fixture export_1.tar.gz`. That archive must never be regenerated.
+Usage: `python -m tests.compatibility.write_export_fixture export_2.tar.gz`. An archive must never be regenerated.
+`export_1.tar.gz` has marks of format 1.
 """
 
 import sys

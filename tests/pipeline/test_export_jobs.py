@@ -120,9 +120,24 @@ def test_following_upsert_deletes_keys_of_another_partitioner_next_to_an_optimiz
 
     where = {"bootstrap": broker.bootstrap_servers, "target": delta.address, "bytes_per_commit": 1}
     following = {"follow": True, "interval_s": 0.1, "progress": after_pass, "is_stopping": lambda: bool(done)}
-    export_delta(spark, **where, **following, schema="n INT", flatten=True, upsert=True)
+    export_delta(spark, **where, **following, schema="n INT", flatten=True, upsert=True, order_by_timestamp=True)
 
     assert numbers(delta) == [7, 8]
+
+
+def test_upsert_fails_at_a_key_that_only_timestamps_order_unless_the_user_chooses_them(spark, broker, tmp_path):
+    broker.create_topic("stock", partitions=2)
+    producer = Producer({"bootstrap.servers": broker.bootstrap_servers})
+    for partition, time_ms in enumerate((2_000, 1_000)):
+        producer.produce("stock", json.dumps({"n": partition}).encode(), b"a", partition, timestamp=time_ms)
+    assert producer.flush(60) == 0
+    arguments = {"bootstrap": broker.bootstrap_servers, "target": tmp_path, "flatten": True, "upsert": True}
+
+    (table,) = export_topics(spark, pattern="stock", **arguments).tables
+    assert (table.code, table.rows) == ("key-order-unknown", 0)
+
+    assert export_topics(spark, pattern="stock", **arguments, order_by_timestamp=True).failed == 0
+    assert numbers(Delta(tmp_path / "stock")) == [0]
 
 
 @pytest.mark.parametrize(

@@ -107,6 +107,7 @@ class Record(NamedTuple):
     key: bytes | None
     value: bytes | None
     time_ms: int = 0
+    time_type: str = "CreateTime"
 
 
 class Exporter:
@@ -136,8 +137,8 @@ class Exporter:
     def write(self, records: Sequence[Record], partition: int = 0) -> list[WrittenFile]:
         rows = [
             {"key": key, "value": value, "topic": "t", "partition": partition, "offset": offset}
-            | {"timestamp": time_ms * 1000, "timestamp_type": "CreateTime", "headers": [{"name": "h", "value": b"v"}]}
-            for offset, (key, value, time_ms) in enumerate(records, self.offset(partition))
+            | {"timestamp": time_ms * 1000, "timestamp_type": time_type, "headers": [{"name": "h", "value": b"v"}]}
+            for offset, (key, value, time_ms, time_type) in enumerate(records, self.offset(partition))
         ]
         batch = pa.RecordBatch.from_pylist(rows, schema=self.columns.read_schema)
         results = write_rows([batch], layout=self.target.layout(), columns=self.columns)

@@ -33,6 +33,7 @@ if TYPE_CHECKING:
     from exactlog.pipeline.export.table_events import ChangeNotAppliedError
     from exactlog.pipeline.export.target import (
         ExportConflictError,
+        KeyOrderUnknownError,
         SchemaDiffersError,
         TargetError,
         TargetRestoredError,
@@ -60,6 +61,7 @@ __all__ = [
     "IcebergError",
     "InputChangedError",
     "InvalidOptionError",
+    "KeyOrderUnknownError",
     "LogReplacedError",
     "NewerSchemaError",
     "NotFoundError",
@@ -125,6 +127,7 @@ __getattr__ = lazy_exports(
         "exactlog.pipeline.export.table_events": ["ChangeNotAppliedError"],
         "exactlog.pipeline.export.target": [
             "ExportConflictError",
+            "KeyOrderUnknownError",
             "SchemaDiffersError",
             "TargetError",
             "TargetRestoredError",

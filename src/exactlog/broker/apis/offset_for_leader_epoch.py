@@ -2,29 +2,38 @@
 
 Returns the highest known epoch at or below the requested one, and its end offset. Clients use it to detect log
 truncation (KIP-320). An epoch newer than all known ones returns -1 for both. The replica id is ignored, because there
-is only one replica.
+is only one replica. One partition of a request can also request commit spans (docs/formats/commit_spans.md).
 
 Errors: UNKNOWN_TOPIC_OR_PARTITION, TOPIC_AUTHORIZATION_FAILED, FENCED_LEADER_EPOCH, UNKNOWN_LEADER_EPOCH,
-KAFKA_STORAGE_ERROR, LEADER_NOT_AVAILABLE.
+KAFKA_STORAGE_ERROR, LEADER_NOT_AVAILABLE, INVALID_REQUEST (too many spans).
 """
 
+import asyncio
 from collections.abc import Coroutine
 
+from msgspec.structs import replace
+
 from exactlog.broker.handling.leader_epochs import leader_epoch_error
+from exactlog.broker.rejection_log import log_rejection
 from exactlog.broker.request_context import RequestContext
 from exactlog.broker.topics.partition_lookup import closed_partitions, find_partition, open_partitions
 from exactlog.core.deltalog.table_history import compacted_end
 from exactlog.core.model.authorization import Operation, ResourceType
 from exactlog.core.model.error_code import ErrorCode
+from exactlog.core.model.errors import DamageError, DecodeError
 from exactlog.core.model.ids import LeaderEpoch, TopicPartition
 from exactlog.core.protocol.messages.offset_for_leader_epoch import (
+    SPANS_PER_REQUEST_MAX,
     EpochEndOffset,
     OffsetForLeaderEpochRequest,
     OffsetForLeaderEpochResponse,
     OffsetForLeaderPartition,
     OffsetForLeaderTopic,
     OffsetForLeaderTopicResult,
+    OffsetSpan,
 )
+from exactlog.storage.deltalog.files import DeltaLogFiles
+from exactlog.storage.deltalog.table_versions import TableVersions
 
 
 def handle(
@@ -34,6 +43,8 @@ def handle(
         context.broker.topics,
         (TopicPartition(topic.topic, part.partition) for topic in request.topics for part in topic.partitions),
     )
+    if any(part.span_offsets for topic in request.topics for part in topic.partitions):
+        return _respond_with_spans(request, context, closed)
     return _respond_when_open(request, context, closed) if closed else _respond(request, context)
 
 
@@ -42,6 +53,44 @@ async def _respond_when_open(
 ) -> OffsetForLeaderEpochResponse:
     await open_partitions(context.broker.topics, closed)
     return _respond(request, context)
+
+
+async def _respond_with_spans(
+    request: OffsetForLeaderEpochRequest, context: RequestContext, closed: list[TopicPartition]
+) -> OffsetForLeaderEpochResponse:
+    response = await _respond_when_open(request, context, closed) if closed else _respond(request, context)
+    is_alone = sum(len(topic.partitions) for topic in request.topics) == 1
+    topics = []
+    for topic, found in zip(request.topics, response.topics, strict=True):
+        results = []
+        for part, result in zip(topic.partitions, found.partitions, strict=True):
+            if not is_alone or len(part.span_offsets) > SPANS_PER_REQUEST_MAX:
+                results.append(EpochEndOffset(error_code=ErrorCode.INVALID_REQUEST, partition=part.partition))
+            else:
+                results.append(result if result.error_code else await _with_spans(context, topic, part, result))
+        topics.append(replace(found, partitions=tuple(results)))
+    return replace(response, topics=tuple(topics))
+
+
+async def _with_spans(
+    context: RequestContext, topic: OffsetForLeaderTopic, part: OffsetForLeaderPartition, result: EpochEndOffset
+) -> EpochEndOffset:
+    partition = find_partition(context.broker.topics, topic.topic, part.partition)
+    assert not isinstance(partition, ErrorCode), "the result has no error, and nothing was awaited since"
+    name, newest, end_offset = f"{topic.topic}-{part.partition}", partition.table.version, partition.high_watermark
+    now_ms = context.broker.clock.now_ms()
+
+    def read() -> tuple[OffsetSpan, ...]:
+        files = DeltaLogFiles(partition.files.filesystem, partition.directory)
+        versions = TableVersions(files, table=name, newest=newest)
+        spans = versions.commit_spans(part.span_offsets, end_offset=end_offset, now_ms=now_ms)
+        return tuple(OffsetSpan(after_ms=each.after_ms, until_ms=each.until_ms) for each in spans)
+
+    try:
+        return replace(result, spans=await asyncio.to_thread(read))
+    except (DamageError, DecodeError, OSError) as fault:
+        log_rejection("OffsetForLeaderEpoch", ErrorCode.KAFKA_STORAGE_ERROR, f"cannot read versions of {name}: {fault}")
+        return EpochEndOffset(error_code=ErrorCode.KAFKA_STORAGE_ERROR, partition=part.partition)
 
 
 def _respond(request: OffsetForLeaderEpochRequest, context: RequestContext) -> OffsetForLeaderEpochResponse:

@@ -69,6 +69,11 @@ _TABLE_COLUMNS: Final = ("topic", "target", "rows", "corrupt", "lag", "error")
     help="Pause between the passes of --follow. Default: 5, or 60 for Iceberg.",
 )
 @click.option("--upsert", is_flag=True, help="Keep only the latest row of each key, and apply tombstones. Delta only.")
+@click.option(
+    "--order-by-timestamp",
+    is_flag=True,
+    help="With --upsert, let the records' timestamps order a key that is in several partitions.",
+)
 @click.option("--allow-loss", is_flag=True, help="Continue if records were deleted before they were exported.")
 @click.pass_obj
 @job_options
@@ -91,6 +96,7 @@ def export(
     follow: bool,
     interval: float | None,
     upsert: bool,
+    order_by_timestamp: bool,
     allow_loss: bool,
 ) -> int:
     """Export new committed records to a Delta table, an Iceberg table or a directory of Parquet files.
@@ -102,8 +108,7 @@ def export(
     from exactlog.pipeline.locations import parse_location  # noqa: PLC0415
 
     version, timestamp_ms = version_and_time(as_of)
-    if upsert and kind != "delta":
-        raise click.UsageError("--upsert needs --format delta, because the export cannot update the other formats")
+    upserts = _upsert_arguments(kind, upsert=upsert, order_by_timestamp=order_by_timestamp)
     if catalog is not None and kind != "iceberg":
         raise click.UsageError("--catalog needs --format iceberg")
     if follow and as_of is not None:
@@ -128,9 +133,9 @@ def export(
         arguments["interval_s"] = interval
     run: Callable[..., Any]
     if topic_pattern is not None:
-        run = partial(pipeline.export_topics, pattern=topic_pattern, kind=kind, catalog=catalog, upsert=upsert)
+        run = partial(pipeline.export_topics, pattern=topic_pattern, kind=kind, catalog=catalog, **upserts)
     elif kind == "delta":
-        run = partial(pipeline.export_delta, topics=job.topics, upsert=upsert)
+        run = partial(pipeline.export_delta, topics=job.topics, **upserts)
     elif kind == "iceberg":
         run = partial(pipeline.export_iceberg, topics=job.topics, catalog=catalog)
     else:
@@ -143,3 +148,11 @@ def export(
         return ExitCode.OK
     write_report(settings, report, rows_of="tables", columns=_TABLE_COLUMNS)
     return ExitCode.PARTLY_DONE if report.failed else ExitCode.OK
+
+
+def _upsert_arguments(kind: "TableKind", *, upsert: bool, order_by_timestamp: bool) -> dict[str, Any]:
+    if upsert and kind != "delta":
+        raise click.UsageError("--upsert needs --format delta, because the export cannot update the other formats")
+    if order_by_timestamp and not upsert:
+        raise click.UsageError("--order-by-timestamp needs --upsert")
+    return {"upsert": upsert, "order_by_timestamp": order_by_timestamp}

@@ -54,6 +54,7 @@ def export_settings(
     follow: bool = False,
     interval_s: float = INTERVAL_S_DEFAULT,
     upsert: bool = False,
+    order_by_timestamp: bool = False,
     **value_format: Unpack[ValueFormatArguments],
 ) -> ExportSettings:
     """Validate the arguments as far as possible without Spark. Raises `InvalidOptionError`."""
@@ -67,6 +68,7 @@ def export_settings(
         schema=schema,
         is_flat=flatten,
         is_upsert=upsert,
+        is_ordered_by_timestamp=order_by_timestamp,
         is_by_date=(flat_name(DATE) if flatten else DATE) in columns if columns else partition_by_date,
         bytes_per_wave_max=min(bytes_per_commit, UPSERT_BYTES_MAX) if upsert else bytes_per_commit,
         fail_on_data_loss=fail_on_data_loss,

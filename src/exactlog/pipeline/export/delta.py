@@ -42,6 +42,7 @@ def export_delta(
     follow: bool = False,
     interval_s: float = INTERVAL_S_DEFAULT,
     upsert: bool = False,
+    order_by_timestamp: bool = False,
     progress: Progress = lambda _: None,
     is_stopping: Callable[[], bool] = lambda: False,
     **value_format: Unpack[ValueFormatArguments],
@@ -72,6 +73,8 @@ def export_delta(
         follow: whether to keep exporting new records until `is_stopping` returns True, and to maintain the table.
         interval_s: the pause between the passes of a following export.
         upsert: whether to keep only the latest row of each topic and key. A record without a value deletes its key.
+        order_by_timestamp: whether the records' timestamps decide which record is the latest if a key is in several
+            partitions. Otherwise the broker's order decides.
         progress: called with one line for each commit.
         is_stopping: polled between commits. Earlier commits remain.
         value_format: `date_format`, `timestamp_format`, `time_zone`, `decimal_comma`, `thousands_comma`, `nulls` and
@@ -86,6 +89,7 @@ def export_delta(
         TargetRestoredError: the table was restored to a version that cannot be identified.
         LogReplacedError, RecordsLostError: the log was replaced, or unexported records were deleted.
         ChangeNotAppliedError: a change event does not say which rows of an upsert it changes.
+        KeyOrderUnknownError: a key is in several partitions, and the broker's order of its records is not known.
         ExportConflictError: another run committed first, so this run's last commit was discarded.
         FilesMissingError: the driver and the workers do not share the target.
         OutcomeUnknownError: a commit got no response. Running the export again is safe.
@@ -108,6 +112,7 @@ def export_delta(
         interval_s=interval_s,
         bytes_per_commit=bytes_per_commit,
         upsert=upsert,
+        order_by_timestamp=order_by_timestamp,
         **value_format,
     )
     table = delta_target(target, upsert=upsert, partition_by=partition_by, accepts_loss=not fail_on_data_loss)

@@ -19,6 +19,7 @@ from deltalake.exceptions import DeltaError as LibraryError
 from msgspec.structs import replace
 from pyspark.sql.types import StructType
 
+from exactlog.core.log.commit_spans import SpanLookup
 from exactlog.pipeline.export import delta_files
 from exactlog.pipeline.export.columns import ExportColumns, ValueSchemaError
 from exactlog.pipeline.export.delta_checksum import MODULUS, checksum
@@ -39,6 +40,7 @@ from exactlog.pipeline.export.plan import ExportedUpTo
 from exactlog.pipeline.export.table_events import truncated_offsets
 from exactlog.pipeline.export.target import (
     ExportConflictError,
+    KeyOrderUnknownError,
     SchemaDiffersError,
     TargetError,
     commit_attempts,
@@ -85,9 +87,13 @@ class DeltaTarget:
         self._upserts = Upserts(self._layout)
         self._accepts_loss = accepts_loss
         self._key_versions: KeyVersions | None = None
+        self._spans: SpanLookup | None = None
         self._columns: ExportColumns | None = None
         self._compacted_version: int | None = None
         self._vacuumed_at: float | None = None
+
+    def order_by_commit(self, spans: SpanLookup) -> None:
+        self._spans = spans
 
     def stored_type(self) -> StructType | None:
         if not self._log.exists():
@@ -106,7 +112,8 @@ class DeltaTarget:
             # open the table.
             self._transact(partial(self._change_of_schema, widens=False), columns)
         self._transact(self._change_of_schema, columns)
-        self._columns, self._upserts = columns, Upserts(self._layout)  # A rejected change leaves the target usable.
+        # A rejected change leaves the target usable.
+        self._columns, self._upserts = columns, Upserts(self._layout, self._spans)
         if self._is_upsert:
             self._vacuum_upsert_state()
             if self._location.is_local:
@@ -146,7 +153,7 @@ class DeltaTarget:
 
         try:
             self._transact(prepare, self._wanted)
-        except (ExportConflictError, SchemaDiffersError, FilesMissingError, DeltaError):
+        except (ExportConflictError, SchemaDiffersError, FilesMissingError, KeyOrderUnknownError, DeltaError):
             discard_files(root, files)
             raise
         if self._is_upsert:

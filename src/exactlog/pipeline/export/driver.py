@@ -15,6 +15,8 @@ from typing import TYPE_CHECKING, Final
 from msgspec import Struct
 from msgspec.structs import replace
 
+from exactlog.core.log.commit_spans import UNKNOWN_SPAN, CommitSpan
+from exactlog.core.log.positions import ChangeKind
 from exactlog.core.model.errors import ExactlogError, OffsetOutOfRangeError, UnavailableError
 from exactlog.core.model.ids import TopicPartition
 from exactlog.pipeline.capabilities import parallelism
@@ -33,7 +35,7 @@ from exactlog.pipeline.export.plan import (
 from exactlog.pipeline.export.positions import ExportPositions
 from exactlog.pipeline.export.table_events import rejection_of
 from exactlog.pipeline.export.target import ExportConflictError as ExportConflictError  # noqa: PLC0414  a released path
-from exactlog.pipeline.export.target import ExportTarget, SchemaDiffersError
+from exactlog.pipeline.export.target import ExportTarget, SchemaDiffersError, UpsertTarget
 from exactlog.pipeline.export.target import TargetError as TargetError  # noqa: PLC0414
 from exactlog.pipeline.export.tasks import WRITTEN, decode_written, read_slices, write_rows, write_slices
 from exactlog.pipeline.export.value_options import option_bits
@@ -81,6 +83,7 @@ class ExportSettings(Struct, frozen=True, kw_only=True):
         schema: the type of the values, as Spark DDL, `infer` or `registry`. None keeps values as bytes.
         is_flat: whether the fields of the values are top-level columns.
         is_upsert: whether the target keeps only the latest row of each key.
+        is_ordered_by_timestamp: whether timestamps order the records of a key that is in several partitions.
         is_by_date: whether files are partitioned by the day of the timestamp.
         bytes_per_wave_max: the amount of the log in one commit.
         fail_on_data_loss: whether to fail if records were deleted before they were exported.
@@ -93,6 +96,7 @@ class ExportSettings(Struct, frozen=True, kw_only=True):
     schema: str | None = None
     is_flat: bool = False
     is_upsert: bool = False
+    is_ordered_by_timestamp: bool = False
     is_by_date: bool = True
     bytes_per_wave_max: int = BYTES_PER_WAVE_DEFAULT
     fail_on_data_loss: bool = True
@@ -105,6 +109,8 @@ class ExportSettings(Struct, frozen=True, kw_only=True):
             raise InvalidOptionError(
                 f"the bytes per commit must be a positive integer, not {self.bytes_per_wave_max!r}"
             )
+        if self.is_ordered_by_timestamp and not self.is_upsert:
+            raise InvalidOptionError("order_by_timestamp applies only to an upsert", hint="Add upsert=True.")
         if self.follow and not self.is_newest:
             raise InvalidOptionError("an export up to a past version or time cannot follow the log", hint="Remove one.")
         if not 0 <= self.interval_s < math.inf:
@@ -277,6 +283,9 @@ class Export:
         self._reached: dict[TopicPartition, int] = {}
         self._partition_counts: Counter[str] = Counter()
         self._waves = self._files = self._bytes = self._corrupt = 0
+        if settings.is_upsert and not settings.is_ordered_by_timestamp:
+            assert isinstance(target, UpsertTarget), "other targets reject upsert"
+            target.order_by_commit(self._commit_spans)
 
     def run_pass(self, is_stopping: Callable[[], bool]) -> bool:
         """Export everything up to the current end of the log. Return False if a stop request interrupted that."""
@@ -463,6 +472,14 @@ class Export:
             first = self._parts.get(part.topic_partition, part)
             self._parts[part.topic_partition] = replace(part, start_offset=min(first.start_offset, part.start_offset))
         return parts
+
+    def _commit_spans(self, name: TopicPartition, offsets: Sequence[int]) -> Sequence[CommitSpan]:
+        """Look up when records were committed, unless the offsets of exported ones may belong to a replaced log."""
+        replaced = {kind.value for kind in ChangeKind if kind.is_other_log}
+        is_replaced = any(lost.topic == name.topic and lost.kind in replaced for lost in self._positions.lost.values())
+        if is_replaced or name.partition >= self._partition_counts[name.topic]:
+            return [UNKNOWN_SPAN] * len(offsets)
+        return self._source.commit_spans(name, offsets)
 
     def _commit(self, files: Sequence[WrittenFile], reached: Mapping[TopicPartition, ExportedUpTo]) -> None:
         positions = self._positions

@@ -4,9 +4,10 @@ import random
 import time
 from collections.abc import Collection, Iterator, Mapping, Sequence
 from pathlib import Path
-from typing import TYPE_CHECKING, Final, Protocol
+from typing import TYPE_CHECKING, Final, Protocol, runtime_checkable
 
 from exactlog.core.deltalog.log_path import parse_partition_directory_name
+from exactlog.core.log.commit_spans import SpanLookup
 from exactlog.core.model.errors import ExactlogError, OutcomeUnknownError
 from exactlog.pipeline.export.columns import ExportColumns
 from exactlog.pipeline.export.files import FileLayout, WrittenFile
@@ -44,6 +45,23 @@ class TargetRestoredError(ExactlogError):
     """A table was restored or rolled back, and the export cannot determine which rows it lacks."""
 
     code = "target-restored"
+
+
+class KeyOrderUnknownError(ExactlogError):
+    """A key of an upsert is in several partitions, and the log does not say which of its records is the latest."""
+
+    code = "key-order-unknown"
+
+
+@runtime_checkable
+class UpsertTarget(Protocol):
+    """What an `ExportTarget` needs in addition if it keeps the latest row of each key."""
+
+    def order_by_commit(self, spans: SpanLookup) -> None:
+        """Order the records of a key in several partitions as the broker did, not by timestamp. Call it before `open`.
+
+        `commit` then raises `KeyOrderUnknownError` if the result depends on an order that is not known.
+        """
 
 
 class ExportTarget(Protocol):

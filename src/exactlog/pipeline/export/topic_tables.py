@@ -81,6 +81,7 @@ def export_topics(
     kind: TableKind = "delta",
     catalog: str | None = None,
     upsert: bool = False,
+    order_by_timestamp: bool = False,
     progress: Progress = lambda _: None,
     is_stopping: Callable[[], bool] = lambda: False,
     **arguments: Unpack[ExportArguments],
@@ -103,7 +104,7 @@ def export_topics(
     """
     if kind == "iceberg":
         arguments.setdefault("interval_s", ICEBERG_INTERVAL_S_DEFAULT)
-    settings = export_settings(upsert=upsert, **arguments)
+    settings = export_settings(upsert=upsert, order_by_timestamp=order_by_timestamp, **arguments)
     lake = _Lake(target, kind, catalog, upsert, arguments.get("partition_by", ()), not settings.fail_on_data_loss)
     lake.target_of("topic")  # This checks the arguments, and opens nothing.
     matcher = _compiled(pattern)

@@ -4,7 +4,6 @@ The table's files are small and sorted by key, and a merge rewrites only those i
 defines the latest record. A record without a key replaces nothing, so it is always added.
 """
 
-import logging
 from collections.abc import Iterator, Mapping, Sequence
 from concurrent.futures import ThreadPoolExecutor
 from functools import partial
@@ -14,17 +13,17 @@ import numpy as np
 import pyarrow as pa
 import pyarrow.compute as pc
 
+from exactlog.core.log.commit_spans import SpanLookup
 from exactlog.pipeline.export.delta_files import Rewrite, rows_per_file
 from exactlog.pipeline.export.delta_log import StoredFile
-from exactlog.pipeline.export.files import FileLayout, LogNames
+from exactlog.pipeline.export.files import FileLayout
 from exactlog.pipeline.export.key_search import ROW, KeySearch
 from exactlog.pipeline.export.upsert_marks import Marks
-from exactlog.pipeline.export.upsert_order import KEY, RANKS, keys_in_several_partitions, latest_records, ranks_of
+from exactlog.pipeline.export.upsert_order import KEY, RANKS, latest_records, ranks_of
 from exactlog.pipeline.typed.value_schema import CORRUPT
 
-_log = logging.getLogger("exactlog.pipeline")
-
 _THREADS: Final = 4
+_RANKED: Final = ("topic", "key", "partition", "offset", "timestamp", "timestamp_type")
 
 
 class Upserts:
@@ -32,13 +31,16 @@ class Upserts:
 
     Attributes:
         marks: the table's marks.
+
+    Args:
+        spans: see `latest_records`.
     """
 
-    def __init__(self, layout: FileLayout) -> None:
+    def __init__(self, layout: FileLayout, spans: SpanLookup | None = None) -> None:
         self.marks = Marks(layout.root)
         self._names = layout.names
         self._search = KeySearch(layout.root, layout.names.key)
-        self._has_warned = False
+        self._spans = spans
 
     def merge(
         self, new: pa.Table, files: Sequence[StoredFile], marks_id: int, rewrite: Rewrite, truncated: Mapping[str, int]
@@ -61,9 +63,7 @@ class Upserts:
         keys = pc.unique(keyed[names.key]).cast(pa.binary()).sort()
         stored = _without_topics(self._stored_ranks(files, keys, rewrite), "topic", truncated)
         known = pa.concat_tables([stored.select(RANKS.names), *self.marks.find(marks_id, keys)])
-        ranks = _ranks(keyed, names, is_deleted=_is_deleted(keyed, rewrite))
-        self._warn_of_clocks(pa.concat_tables([known, ranks]), keyed[rewrite.columns.name_of("timestamp_type")])
-        latest = latest_records(ranks, keyed[names.offset], known)
+        latest = latest_records(_ranks(keyed, rewrite, is_deleted=_is_deleted(keyed, rewrite)), known, self._spans)
         winners = keyed.take(latest.rows).combine_chunks()
         is_deleted = _is_deleted(winners, rewrite)
         is_pending = ~is_deleted
@@ -96,46 +96,26 @@ class Upserts:
         hidden = latest.ranks.filter(pc.or_(latest.is_outranked, pa.array(is_deleted)))
         return [files[number] for number in changes], self.marks.add(marks_id, hidden)
 
-    def _warn_of_clocks(self, ranks: pa.Table, timestamp_types: pa.ChunkedArray) -> None:
-        """Say once that producers' clocks decide a key, because no reader can detect that they disagree."""
-        if self._has_warned or not pc.any(pc.equal(timestamp_types, "CreateTime")).as_py():
-            return
-        if (keys := keys_in_several_partitions(ranks)).num_rows:
-            self._has_warned = True
-            _log.warning(
-                "%d key(s) are in several partitions, such as %r of topic %s, so the producers' timestamps decide "
-                "which record is the latest; if their clocks can differ, use one partitioner or set the topic's "
-                "message.timestamp.type=LogAppendTime",
-                keys.num_rows,
-                keys["key"][0].as_py()[:100],
-                keys["topic"][0].as_py(),
-            )
-
     def _stored_ranks(self, files: Sequence[StoredFile], keys: pa.Array, rewrite: Rewrite) -> pa.Table:
         """Return the ranks of the table's rows with these keys, and the file number and position of each."""
-        names = self._names
-        columns = (names.key, names.topic, names.partition, names.timestamp, CORRUPT)
+        columns = (*map(rewrite.columns.name_of, _RANKED), CORRUPT)
         found = self._search.find([file.path for file in files], keys, columns)
         parts = [pa.schema([*RANKS, ("file", pa.int64()), (ROW, pa.int64())]).empty_table()]
         for number, file in enumerate(files):
             if (rows := found.get(file.path)) is not None:
                 ranks = _ranks(
-                    rewrite.with_partition_values(rows, file), names, is_deleted=np.zeros(len(rows), np.bool_)
+                    rewrite.with_partition_values(rows, file), rewrite, is_deleted=np.zeros(len(rows), np.bool_)
                 )
                 parts.append(ranks.append_column("file", pa.repeat(number, len(rows))).append_column(ROW, rows[ROW]))
         return pa.concat_tables(parts)
 
 
-def _ranks(rows: pa.Table, names: LogNames, *, is_deleted: "np.typing.NDArray[np.bool_]") -> pa.Table:
+def _ranks(rows: pa.Table, rewrite: Rewrite, *, is_deleted: "np.typing.NDArray[np.bool_]") -> pa.Table:
     """Rank rows. A delete event is good even if its old row is corrupt, because only its key matters."""
     is_readable = np.asarray(rows[CORRUPT].is_null(), np.bool_) if CORRUPT in rows.column_names else True
-    return ranks_of(
-        topic=rows[names.topic],
-        key=rows[names.key],
-        is_good=pa.array(is_deleted | is_readable, pa.bool_()),
-        timestamp=rows[names.timestamp],
-        partition=rows[names.partition],
-    )
+    records = pa.table({name: rows[rewrite.columns.name_of(name)] for name in _RANKED})
+    is_good = pa.array(is_deleted | is_readable, pa.bool_())
+    return ranks_of(records, is_good=is_good, is_deleted=pa.array(is_deleted, pa.bool_()))
 
 
 def _without_topics(rows: pa.Table, column: str, topics: Mapping[str, int]) -> pa.Table:

@@ -25,11 +25,11 @@ from exactlog.pipeline.export.compaction import similar_sizes
 from exactlog.pipeline.export.files import sync_files
 from exactlog.pipeline.export.key_search import KeySearch, open_parquet
 from exactlog.pipeline.export.target import make_directory
-from exactlog.pipeline.export.upsert_order import RANKS, highest_ranks
+from exactlog.pipeline.export.upsert_order import RANKS, as_ranks, highest_ranks
 from exactlog.pipeline.locations import Location
 
 _FOLDER: Final = "_exactlog/marks"
-_FORMAT_VERSION: Final = 1
+_FORMAT_VERSION: Final = 2
 _ROWS_PER_GROUP: Final = 16_384
 _MERGED_BYTES_MAX: Final = 8 * 1024 * 1024
 
@@ -55,7 +55,7 @@ class Marks:
     def find(self, manifest_id: int, keys: pa.Array) -> list[pa.Table]:
         """Return the marks of some keys, which are distinct and sorted. Raises `DamageError` or `StorageError`."""
         names = [file.name for file in self._files(manifest_id)]
-        return [rows.select(RANKS.names) for rows in self._search.find(names, keys, RANKS.names).values()]
+        return [as_ranks(rows) for rows in self._search.find(names, keys, RANKS.names).values()]
 
     def add(self, manifest_id: int, ranks: pa.Table) -> int:
         """Write a set that also has these ranks, and return its id. The old set remains readable."""
@@ -96,7 +96,7 @@ class Marks:
             manifest = None if content is None else msgspec.json.decode(content, type=_Manifest)
         except msgspec.MsgspecError:
             manifest = None
-        if manifest is None or manifest.v != _FORMAT_VERSION:
+        if manifest is None or not 1 <= manifest.v <= _FORMAT_VERSION:
             raise DamageError(
                 f"the list of the table's deleted keys, {location}, is missing, corrupt or of a newer format",
                 hint="Copy a table together with its directory _exactlog, or export into a new table.",
@@ -110,7 +110,7 @@ class Marks:
 
     def _read(self, file: _File) -> pa.Table:
         with open_parquet(self._folder.child(file.name)) as parquet:
-            return parquet.read()
+            return as_ranks(parquet.read())
 
     def _write(self, ranks: pa.Table) -> _File:
         content = pa.BufferOutputStream()

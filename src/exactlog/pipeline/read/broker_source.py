@@ -19,10 +19,12 @@ from msgspec.structs import replace
 from exactlog.client.ports import EARLIEST, LATEST, ClientSettings
 from exactlog.client.wire.admin import WireAdmin
 from exactlog.client.wire.cluster import describe, topic_error
+from exactlog.client.wire.commit_spans import request_commit_spans
 from exactlog.client.wire.consumer import FetchLoop
 from exactlog.client.wire.fetched_batches import FetchedBatch
 from exactlog.client.wire.histories import WireHistories
 from exactlog.client.wire.retries import retry
+from exactlog.core.log.commit_spans import CommitSpan
 from exactlog.core.log.positions import PartitionHistory
 from exactlog.core.model.errors import (
     DamageError,
@@ -101,6 +103,10 @@ class BrokerSource:
 
     def histories(self, topic_partitions: Collection[TopicPartition]) -> Mapping[TopicPartition, PartitionHistory]:
         return self._run(self._histories.describe_histories(topic_partitions))
+
+    def commit_spans(self, topic_partition: TopicPartition, offsets: Sequence[int]) -> list[CommitSpan]:
+        """Return when the broker accepted each offset. Only an exactlog broker knows it."""
+        return self._run(request_commit_spans(self._cluster, self._settings, topic_partition, offsets))
 
     def offsets_at(self, times: Mapping[TopicPartition, int]) -> dict[TopicPartition, int | None]:
         """Return the first readable offset at or after each time, or None if the partition has none."""

@@ -5,7 +5,7 @@ The reader takes no lock and writes nothing. `storage.deltalog.table_reader` dec
 
 import time
 from bisect import bisect_right
-from collections.abc import Collection, Iterator, Mapping
+from collections.abc import Collection, Iterator, Mapping, Sequence
 from contextlib import contextmanager
 from pathlib import Path
 from typing import Final
@@ -21,6 +21,7 @@ from exactlog.core.deltalog.log_path import (
     print_partition_directory_name,
 )
 from exactlog.core.deltalog.table_history import table_history
+from exactlog.core.log.commit_spans import CommitSpan
 from exactlog.core.log.positions import PartitionHistory
 from exactlog.core.model.errors import (
     DamageError,
@@ -110,6 +111,13 @@ class PathSource:
                 name: table_history((self._with_tails.get(name) or self._open(name)).snapshot())
                 for name in topic_partitions
             }
+
+    def commit_spans(self, topic_partition: TopicPartition, offsets: Sequence[int]) -> list[CommitSpan]:
+        """Return when the broker accepted each offset. The table is opened again, because it may have new versions."""
+        with correcting_advice(self._path):
+            planned = (self._with_tails.get(topic_partition) or self._open(topic_partition)).snapshot()
+            table = open_table(self._directory_of(topic_partition))
+            return table.commit_spans(offsets, end_offset=planned.next_offset, now_ms=time.time_ns() // 10**6)
 
     def split(self, piece: Slice, *, bytes_max: int) -> list[Slice]:
         """Halve a slice repeatedly, until each part is small enough or is a single batch."""

@@ -19,6 +19,7 @@ from exactlog.core.deltalog.checkpoint_format import SegmentEntry
 from exactlog.core.deltalog.commit_format import DeltaCommit, TableMetadata
 from exactlog.core.deltalog.log_path import parse_partition_directory_name
 from exactlog.core.deltalog.table_state import TableSegment, TableSnapshot, TableState
+from exactlog.core.log.commit_spans import CommitSpan
 from exactlog.core.model.errors import DamageError, OffsetOutOfRangeError, VersionExpiredError
 from exactlog.core.model.ids import DeltaVersion, Offset, TimestampMs
 from exactlog.core.model.isolation_level import IsolationLevel
@@ -259,6 +260,10 @@ class TableReader:
     def adding_versions(self) -> AddingVersions:
         """Return a cursor that maps ascending offsets to the delta commits that added them."""
         return AddingVersions(self._versions)
+
+    def commit_spans(self, offsets: Sequence[int], *, end_offset: int, now_ms: int) -> list[CommitSpan]:
+        """See `TableVersions.commit_spans`."""
+        return self._versions.commit_spans(offsets, end_offset=end_offset, now_ms=now_ms)
 
     def size_between(self, start_offset: int, end_offset: int) -> int:
         """Return the size of the batches from the one that holds `start_offset` up to `end_offset` (exclusive).

@@ -4,7 +4,8 @@ A search reads O(log n) commits. Vacuum may run concurrently: a search that hits
 remaining ones, and a direct lookup raises an error that names the oldest remaining version.
 """
 
-from collections.abc import Callable, Iterable, Iterator
+from collections.abc import Callable, Iterable, Iterator, Sequence
+from functools import cache, partial
 from typing import TypeVar
 
 from msgspec import Struct
@@ -19,6 +20,7 @@ from exactlog.core.deltalog.as_of import (
 )
 from exactlog.core.deltalog.commit_format import DeltaCommit
 from exactlog.core.deltalog.timestamps import parse_timestamp
+from exactlog.core.log.commit_spans import UNKNOWN_SPAN, CommitSpan
 from exactlog.core.model.errors import DamageError, VersionExpiredError, VersionUnknownError
 from exactlog.core.model.ids import DeltaVersion, Offset, TimestampMs
 from exactlog.storage.deltalog.files import DeltaLogFiles
@@ -156,6 +158,39 @@ class TableVersions:
                 oldest=self.oldest, newest=self.newest, holds=lambda version: holds(self._bounds(version))
             )
         )
+
+    def commit_spans(self, offsets: Sequence[int], *, end_offset: int, now_ms: int) -> list[CommitSpan]:
+        """Return when each offset was accepted. Ascending offsets are the fastest.
+
+        Args:
+            end_offset: the end of the log, including records without a version. Later offsets get `UNKNOWN_SPAN`.
+            now_ms: the current time, which ends the span of a record without a version.
+        """
+        bounds, spans = cache(self._bounds), []
+        same, span = range(0), UNKNOWN_SPAN
+        for offset in offsets:
+            is_in_log = 0 <= offset < end_offset
+            if is_in_log and offset not in same:
+                end, span = self._search(partial(self._span_of, offset, bounds, now_ms))
+                same = range(offset, end or end_offset)
+            spans.append(span if is_in_log else UNKNOWN_SPAN)
+        return spans
+
+    def _span_of(
+        self, offset: int, bounds: Callable[[DeltaVersion], VersionBounds], now_ms: int
+    ) -> tuple[int | None, CommitSpan]:
+        """Return the end offset of the version that added an offset, or None if it has none yet, and its span.
+
+        If that version has expired, the oldest one takes its place, and the span has no start.
+        """
+        oldest, newest = self.oldest, self.newest
+        version = find_first_version(oldest=oldest, newest=newest, holds=lambda each: bounds(each).end_offset > offset)
+        until_ms = now_ms if version is None else parse_timestamp(bounds(version).timestamp)
+        # Versions that were published together have one time, which says nothing about the start of the later ones.
+        earlier = range(newest if version is None else version - 1, oldest - 1, -1)
+        times = (parse_timestamp(bounds(DeltaVersion(each)).timestamp) for each in earlier)
+        after_ms = next((each for each in times if each < until_ms), UNKNOWN_SPAN.after_ms)
+        return None if version is None else bounds(version).end_offset, CommitSpan(after_ms, until_ms)
 
     def _search(self, search: Callable[[], T]) -> T:
         while True:

@@ -213,17 +213,6 @@ def test_truncate_event_deletes_the_earlier_rows_for_any_commit_size(tmp_path, c
     assert table_of(tmp_path) == {(b"b", 4): 1, (b"c", CORRUPT): 1}
 
 
-def test_key_in_several_partitions_is_reported_once(tmp_path, caplog):
-    export = exporter(tmp_path)
-    export.commit_parts({0: [good(b"a", 1)], 1: [good(b"b", 2)]})
-    assert caplog.messages == []
-
-    for number in (3, 4):
-        export.commit(good(b"a", number, 10), partition=1)
-
-    assert ["b'a'" in message and "LogAppendTime" in message for message in caplog.messages] == [True]
-
-
 def test_expired_restore_that_keeps_the_row_count_is_rejected_but_an_optimize_is_not(tmp_path):
     export = exporter(tmp_path)
     export.commit(good(b"a", 1))

@@ -6,19 +6,24 @@
 
 exactlog adds tagged fields (KIP-482) to the response, which other clients skip. They tell a reader what trimming,
 compaction and a restore have removed. `core.log.positions.PartitionHistory` describes them.
+Another pair of tagged fields requests and returns the commit spans of offsets (docs/formats/commit_spans.md).
 """
 
-from typing import Annotated
+from typing import Annotated, Final
 
 from exactlog.core.codec.message_schema import Message, Structure
 from exactlog.core.codec.wire_types import Field, Int16, Int32, Int64, String
 from exactlog.core.protocol.messages.produce import FIRST_TAG_OF_OUR_OWN
+
+FIRST_VERSION_WITH_SPANS: Final = 4
+SPANS_PER_REQUEST_MAX: Final = 1_000
 
 
 class OffsetForLeaderPartition(Structure):
     partition: Int32 = 0
     current_leader_epoch: Annotated[Int32, Field("2+", ignorable=True)] = -1
     leader_epoch: Int32 = 0
+    span_offsets: Annotated[tuple[Int64, ...], Field("4+", tag=FIRST_TAG_OF_OUR_OWN)] = ()
 
 
 class OffsetForLeaderTopic(Structure):
@@ -37,6 +42,11 @@ class OffsetForLeaderEpochRequest(Message):
     topics: tuple[OffsetForLeaderTopic, ...] = ()
 
 
+class OffsetSpan(Structure):
+    after_ms: Int64 = 0
+    until_ms: Int64 = 0
+
+
 class EpochEndOffset(Structure):
     error_code: Int16 = 0
     partition: Int32 = 0
@@ -47,6 +57,7 @@ class EpochEndOffset(Structure):
     compacted_end: Annotated[Int64, Field("4+", tag=FIRST_TAG_OF_OUR_OWN + 2, ignorable=True)] = 0
     deleted_records_epoch: Annotated[Int32, Field("4+", tag=FIRST_TAG_OF_OUR_OWN + 3, ignorable=True)] = 0
     restored_epoch: Annotated[Int32, Field("4+", tag=FIRST_TAG_OF_OUR_OWN + 4, ignorable=True)] = 0
+    spans: Annotated[tuple[OffsetSpan, ...], Field("4+", tag=FIRST_TAG_OF_OUR_OWN + 5, ignorable=True)] = ()
 
 
 class OffsetForLeaderTopicResult(Structure):
