@@ -4,6 +4,8 @@ SHELL := /bin/sh
 .DEFAULT_GOAL := help
 .DELETE_ON_ERROR:
 MAKEFLAGS += --no-print-directory
+# The tests start hundreds of Python processes, and each would recompile its imports without cached bytecode.
+unexport PYTHONDONTWRITEBYTECODE
 
 VENV := .venv
 BIN := $(VENV)/bin
@@ -57,7 +59,8 @@ spark-jars: $(VENV)/.spark ## download Spark's Kafka and Delta connectors into .
 
 ##@ Test
 .PHONY: test
-test: static ## static checks and the quick tier; under 15 minutes on two cores (Spark cases need JDK 17+)
+test: $(VENV)/.dev compile ## static checks and the quick tier; under 15 minutes on two cores (Spark cases need JDK 17+)
+	@$(MAKE) -j2 static $(VENV)/.collected
 	$(PYTEST) -q -n $(JOBS) $(ARGS)
 
 .PHONY: test-fast
@@ -178,8 +181,12 @@ $(VENV)/.spark: requirements/spark.txt $(VENV)/.run
 
 $(VENV)/.dev: requirements/dev.txt $(VENV)/.run
 	@echo "Installing the development tools into $(VENV)"
-	@$(INSTALL_LOCKED) requirements/dev.txt
+	@$(INSTALL_LOCKED) requirements/dev.txt --no-compile  # most of these modules are never imported
 	@touch $@
+
+# The first collection compiles the tests and their imports. Otherwise every worker would do that at the same time.
+$(VENV)/.collected: $(VENV)/.dev | compile
+	@$(PYTEST) --collect-only -qq > $@ || { cat $@; exit 1; }
 
 $(VENV)/.full: requirements/full.txt $(VENV)/.dev
 	@echo "Installing the tools of the full tier into $(VENV)"

@@ -53,6 +53,7 @@ jobs:
           - demo
           - deploy
           - peers
+          - libraries
           - core
           - files-engine
     steps:

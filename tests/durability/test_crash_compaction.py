@@ -115,6 +115,7 @@ def test_kill_at_any_operation_leaves_the_old_or_the_new_log(log, expectation):
         expectation.check(crashed_at(log, step).after_kill())
 
 
+@pytest.mark.slow
 @pytest.mark.sample(1)
 @pytest.mark.parametrize("first", range(3))
 def test_power_cut_at_any_operation_leaves_the_old_or_the_new_log(log, expectation, first):

@@ -226,6 +226,7 @@ async def check_what_is_left(content, mode, script, *, responded):
     assert life.state() == expected[-1]
 
 
+@pytest.mark.slow
 @pytest.mark.sample(1)
 @pytest.mark.parametrize("mode", [FILES, JOURNAL, UNSYNCED], ids=NAMES)
 @pytest.mark.parametrize("script", SCRIPTS.values(), ids=SCRIPTS)

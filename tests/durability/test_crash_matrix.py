@@ -332,7 +332,7 @@ def go_on(client, content, **mode):
     check(life.filesystem.after_power_cut(), life.client, **mode)
 
 
-@pytest.mark.sample(2)
+@pytest.mark.sample(1)
 @on_each_engine
 @pytest.mark.parametrize("part", range(8))
 def test_partition_recovers_from_a_crash_at_every_step(part, engine):

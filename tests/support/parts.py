@@ -55,6 +55,7 @@ PARTS = (
     Part("demo", ("demo/*", "packaging/*"), is_serial=True),
     Part("deploy", ("deploy/*",), is_serial=True),
     Part("peers", trait="peer", is_serial=True),
+    Part("libraries", ("unit/pipeline/*", "unit/wal/*", "unit/journal/*", "conformance/event*")),
     Part("core"),
 )
 PARTS_BY_NAME = {part.name: part for part in PARTS}

@@ -55,6 +55,7 @@ def rejection(command):
     return run
 
 
+@pytest.mark.slow
 def test_topic_commands_create_extend_describe_and_delete(admin, rejection, new_name):
     admin(f"topics create -t {new_name} --num-partitions 2")
     assert rejection(f"topics create -t {new_name}") == 36
@@ -117,6 +118,7 @@ def test_console_clients_and_group_commands_agree_on_offsets(admin, command, con
     assert new_name not in [group["group_id"] for group in admin("groups list")]
 
 
+@pytest.mark.slow
 def test_partition_commands_list_offsets_and_delete_records(admin, command, new_name):
     admin(f"topics create -t {new_name}")
     command("-t", new_name, module="kafka.producer", written="one\ntwo\nthree\n")

@@ -94,6 +94,7 @@ def test_data_directory_that_is_a_file_fails_with_cannot_start(tmp_path, clean_e
     assert json.loads(served.stderr)["error"]["code"] == "cannot-start"
 
 
+@pytest.mark.slow
 def test_follow_prints_new_records_and_exits_with_130_on_interrupt(start):
     _, ready = start("--in-memory")
     broker = ("-b", ready["bootstrap_servers"])
@@ -167,6 +168,7 @@ def test_group_member_commits_printed_records_and_leaves_on_a_signal(start, numb
     assert (described["state"], described["lag"]) == ("Empty", 0)
 
 
+@pytest.mark.slow
 def test_group_member_with_a_closed_output_pipe_leaves_without_committing(start):
     _, ready = start("--in-memory")
     broker = ("-b", ready["bootstrap_servers"])

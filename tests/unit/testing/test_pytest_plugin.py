@@ -106,6 +106,7 @@ def test_next(exactlog_broker):
     assert "2 passed" in shown, shown
 
 
+@pytest.mark.slow
 def test_clock_fixture_advances_only_the_per_test_broker(run_suite):
     shown = run_suite(
         """
