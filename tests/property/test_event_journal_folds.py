@@ -2,6 +2,7 @@
 
 from itertools import pairwise
 
+import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
@@ -191,6 +192,7 @@ def test_merging_actions_preserves_result(data):
     assert together.rows == one_by_one.rows
 
 
+@pytest.mark.slow
 @settings(max_examples=150)
 @given(st.data())
 def test_replicator_crash_at_any_step_is_recovered(data):

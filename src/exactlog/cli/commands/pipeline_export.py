@@ -2,7 +2,7 @@
 
 from collections.abc import Callable
 from functools import partial
-from typing import TYPE_CHECKING, Any, Final
+from typing import TYPE_CHECKING, Any, Final, TypedDict
 
 import click
 
@@ -150,7 +150,12 @@ def export(
     return ExitCode.PARTLY_DONE if report.failed else ExitCode.OK
 
 
-def _upsert_arguments(kind: "TableKind", *, upsert: bool, order_by_timestamp: bool) -> dict[str, Any]:
+class _UpsertArguments(TypedDict):
+    upsert: bool
+    order_by_timestamp: bool
+
+
+def _upsert_arguments(kind: "TableKind", *, upsert: bool, order_by_timestamp: bool) -> _UpsertArguments:
     if upsert and kind != "delta":
         raise click.UsageError("--upsert needs --format delta, because the export cannot update the other formats")
     if order_by_timestamp and not upsert:
