@@ -6,6 +6,8 @@ from pathlib import Path
 import msgspec
 import pytest
 
+from exactlog.backup.location import open_store
+from exactlog.backup.writer import BackupWriter
 from exactlog.core.deltalog.checkpoint_format import decode_checkpoint, encode_checkpoint
 from exactlog.core.deltalog.commit_format import decode_commit, encode_commit
 from exactlog.core.journal.snapshot_metadata_format import SnapshotMetadata, decode_snapshot_metadata
@@ -15,6 +17,7 @@ from exactlog.pipeline.export.target import SchemaDiffersError
 from exactlog.pipeline.export.value_options import option_bits, require_earlier_options
 from exactlog.pipeline.typed.value_conventions import ValueFormat
 from exactlog.storage.catalog.catalog import Catalog
+from exactlog.storage.fs.filesystem import OsFilesystem
 
 HERE = Path(__file__).parent
 
@@ -45,6 +48,16 @@ def test_schema_id_settings_of_a_catalog_are_read():
         catalog.put("schema_ids_forked", "1")
         assert catalog.reserve_schema_id(above=0) > 100_042
         assert catalog.get("schema_ids_forked") == "0"
+
+
+def test_restore_and_backup_settings_of_a_catalog_are_read(tmp_path):
+    store = open_store(str(tmp_path))
+    with closing(Catalog(None)) as catalog:
+        catalog.put("restored_epoch", "65537")
+        catalog.put("backup_complete", f"1798329600000 {store.url}")
+
+        assert catalog.restored_epoch() == 65537
+        assert BackupWriter(store, OsFilesystem(), catalog).load_complete_ms() == 1_798_329_600_000
 
 
 def test_http_receipt_of_format_2_is_read():

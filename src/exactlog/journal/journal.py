@@ -59,7 +59,7 @@ from exactlog.journal.parts import Fold, Parts
 from exactlog.journal.read.backwards import read_backwards
 from exactlog.journal.read.view import JournalView, StateAtOffset
 from exactlog.journal.round_trip import event_payload, metadata_text, state_payload
-from exactlog.journal.snapshots import check_not_erased, current_snapshots, decode_snapshot
+from exactlog.journal.snapshots import check_not_erased, current_snapshots, decode_snapshot, remove_if_overtaken
 from exactlog.journal.state_shape import shape_of
 from exactlog.journal.typed_events import TypedEvents
 from exactlog.journal.value_difference import shared_part
@@ -415,6 +415,7 @@ class Journal:
         )
         await parts.views.topics.bind_store(view.topic_partition, view.end)
         await parts.store.save_snapshot(self.key, row)
+        await remove_if_overtaken(parts, self.key, row, deleted_to=found.delete_to)
         return number
 
     async def latest_snapshot(

@@ -24,6 +24,7 @@ from exactlog.journal.parts import Parts
 from exactlog.journal.read.view import JournalView
 from exactlog.journal.retained_actions import retained_actions
 from exactlog.journal.state_shape import shape_of
+from exactlog.journal.store_ports import ScrubbableStore
 from exactlog.journal.typed_events import EventCodec
 
 _log = logging.getLogger(__name__)
@@ -85,13 +86,10 @@ async def check_not_erased(
     A journal's state does not distinguish erased from deleted events, so the log is searched if the event is deleted.
     An outdated snapshot at the last erased event may be replaced, because the entity cannot be loaded without it.
     """
-    journal, erased_to = view.state, 0
+    journal = view.state
     if journal is None or seq_nr > journal.delete_to:
         return
-    async for record in retained_actions(parts, key, view):
-        action = record.action
-        if isinstance(action, Delete) and action.erase and action.expect.record_id == journal.record_id:
-            erased_to = max(erased_to, action.to)
+    erased_to = await _erased_to(parts, key, view, journal)
     if seq_nr > erased_to or (seq_nr == erased_to and await _has_outdated(parts, key, journal, seq_nr, revision)):
         return
     raise JournalInputError(
@@ -99,6 +97,33 @@ async def check_not_erased(
         "state may hold their data",
         hint="load the entity again, with allow_deleted=True if it has no snapshot, and take one at a later event",
     )
+
+
+async def remove_if_overtaken(parts: Parts, key: JournalKey, row: SnapshotRow, *, deleted_to: int) -> None:
+    """Remove a snapshot that has just been saved, if a purge or an erasure that would remove it ran during the save.
+
+    Args:
+        deleted_to: the journal's last deleted event before the save.
+    """
+    view = await parts.views.load(key)
+    journal = view.state
+    if journal is not None and journal.record_id == row.record_id:
+        has_newly_deleted = journal.delete_to > max(deleted_to, row.seq_nr)
+        if not has_newly_deleted or await _erased_to(parts, key, view, journal) <= row.seq_nr:
+            return
+    store = parts.store
+    await store.delete_snapshots(key, from_seq_nr=row.seq_nr, to_seq_nr=row.seq_nr, to_timestamp_ms=row.timestamp_ms)
+    if isinstance(store, ScrubbableStore):
+        await store.scrub()
+
+
+async def _erased_to(parts: Parts, key: JournalKey, view: JournalView, journal: JournalState) -> int:
+    erased_to = 0
+    async for record in retained_actions(parts, key, view):
+        action = record.action
+        if isinstance(action, Delete) and action.erase and action.expect.record_id == journal.record_id:
+            erased_to = max(erased_to, action.to)
+    return erased_to
 
 
 async def _has_outdated(

@@ -35,6 +35,7 @@ from exactlog.journal import (
     Retriable,
     erasure,
 )
+from exactlog.journal.stores.sql_store import SqlJournalStore
 from exactlog.journal.stores.sqlite_store import SqliteJournalStore
 from exactlog.storage.deltalog.table_reader import open_table
 from exactlog.testing import Broker, Cluster, faults
@@ -178,6 +179,23 @@ def test_snapshot_at_an_erased_event_is_rejected(opened, store, tmp_path):
         ann.append(["again"])
         ann.delete(1)
         assert ann.snapshot("state", seq_nr=1) == 1
+
+
+@pytest.mark.parametrize("to", [2, None])
+def test_snapshot_that_is_saved_after_a_concurrent_erasure_is_removed(monkeypatch, opened, tmp_path, to):
+    save = SqlJournalStore.save_snapshot
+    with opened("store.db") as journals, opened("store.db") as others:
+
+        async def save_late(store, key, snapshot):
+            await asyncio.to_thread(others["people", "ann"].erase, to=to)
+            await save(store, key, snapshot)
+
+        ann = journals["people", "ann"]
+        ann.append([SECRET, "removed", "kept"])
+        monkeypatch.setattr(SqlJournalStore, "save_snapshot", save_late)
+        ann.snapshot(SECRET, seq_nr=1)
+
+        assert (ann.latest_snapshot(), files_with(SECRET, tmp_path)) == (None, [])
 
 
 def test_snapshot_at_the_last_erased_event_is_replaced_only_if_it_is_outdated():
