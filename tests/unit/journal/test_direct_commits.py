@@ -43,6 +43,9 @@ class Writers:
         operations = [partial(self.commit, name), partial(self.cancel, name), self.append, self.remove, self.fail_write]
         for operation in self.chance.choices(operations, weights=[30, 3, 1, 1, 1], k=60):
             await operation()
+        # A cancelled commit can still take effect. These writes follow it, so the log is complete when they return.
+        await self.commit(name)
+        await self.append()
 
     async def commit(self, name):
         events = {key_id: next(self.names) for key_id in self.chance.sample(IDS, 2)}
