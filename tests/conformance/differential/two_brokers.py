@@ -11,8 +11,12 @@ from tests.peers.apache_kafka import ApacheKafka, kafka_jars
 from tests.peers.gate import skip_without_peer
 from tests.support.broker_fixtures import NO_RETENTION
 
+KEEP_EMPTY_GROUPS = {"offsets.retention.check.interval.ms": "86400000"}
+"""By default, each broker deletes its empty groups every ten minutes, which can be in the middle of a scenario."""
 OUR_SETTINGS = {"offsets.topic.num.partitions": 3, "check_interval_ms": 100, "min_timeout_ms": 1, **NO_RETENTION}
+OUR_SETTINGS |= KEEP_EMPTY_GROUPS
 THEIR_SETTINGS = {
+    **KEEP_EMPTY_GROUPS,
     "offsets.topic.num.partitions": "3",
     "transaction.abort.timed.out.transaction.cleanup.interval.ms": "100",
     "group.consumer.assignment.interval.ms": "0",
