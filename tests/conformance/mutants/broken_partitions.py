@@ -5,6 +5,7 @@ from pathlib import Path
 
 from msgspec.structs import replace
 
+from exactlog.broker.apis import fetch
 from exactlog.core.log import producer_state
 from exactlog.core.log.producer_state import ProducerStates
 from exactlog.core.record.batch_format import iter_headers
@@ -157,6 +158,8 @@ def on_read(patch, change):
         return read
 
     wrap(patch, CommittedLog, "read", make)
+    # The broker's own check would cut the response before the change, and the checker would have nothing to find.
+    wrap(patch, fetch, "verify_batches", lambda _: lambda _segments, _offset, content, **_limit: (content, 0))
 
 
 @mutant("a fetch leaves out a batch", "skipped-record", "offsets-broken")
