@@ -16,17 +16,21 @@ import time
 from pathlib import Path
 from typing import Final
 
-from bench.loads import Transactions, loadgen
+from bench.transactions import TransactionCase, run_loadgen
 from demo.served_broker import ServedBroker
 from tests.peers import PROJECT
+from tests.peers.go_programs import build_go_program
 
 WARM_UP: Final = 400
 """Transactions to run before counting, because the first ones open partitions and fill caches."""
 SIGNAL_SECONDS: Final = 0.5
 
 
-def count(case: Transactions, options: list[str], *, transactions: int, checkout: Path = PROJECT) -> dict[str, float]:
+def count(
+    case: TransactionCase, options: list[str], *, transactions: int, checkout: Path = PROJECT
+) -> dict[str, float]:
     """Return the bytecodes per transaction for each function of the broker in `checkout`, largest first."""
+    loadgen = build_go_program(PROJECT / "bench" / "loadgen")
     with tempfile.TemporaryDirectory(prefix="exactlog-bytecodes-") as name:
         folder = Path(name)
         command = (sys.executable, "-m", "bench.traced_broker", str(folder / "counts"))
@@ -34,10 +38,11 @@ def count(case: Transactions, options: list[str], *, transactions: int, checkout
         with ServedBroker(
             folder / "data", log=folder / "log", options=options, command=command, environment=environment
         ) as broker:
-            loadgen("txn", broker.address, **case.flags, n=WARM_UP)
+            load = [str(loadgen), "txn", "-broker", broker.address, "-topic", "counted", *case.options]
+            run_loadgen([*load, "-n", str(WARM_UP)], "warm-up")
             os.kill(int(broker.ready["pid"]), signal.SIGUSR1)
             time.sleep(SIGNAL_SECONDS)
-            done = loadgen("txn", broker.address, **case.flags, n=transactions, max="600s")["ops"]
+            done = run_loadgen([*load, "-n", str(transactions), "-max", "600s"], case.name)["ops"]
         counts: dict[str, int] = json.loads((folder / "counts").read_text())
     return {function: found / done for function, found in counts.items()}
 
@@ -52,9 +57,9 @@ def main() -> int:
     parser.add_argument("--rows", type=int, default=40, help="number of functions to show")
     parser.add_argument("options", nargs="*", help="options for exactlog serve, after --")
     arguments = parser.parse_args()
-    case = Transactions(arguments.producers, arguments.partitions, int(arguments.protocol))
+    case = TransactionCase("raw", f"TV{arguments.protocol}", arguments.producers, arguments.partitions)
     found = count(case, arguments.options, transactions=arguments.transactions, checkout=arguments.checkout)
-    print(f"{sum(found.values()):8,.0f} in each transaction")
+    print(f"{sum(found.values()):8,.0f} {case.name}")
     for function, bytecodes in list(found.items())[: arguments.rows]:
         print(f"{bytecodes:8,.1f} {function}")
     return 0
