@@ -95,60 +95,24 @@ static: $(VENV)/.dev compile ## formatting, lint, types and import contracts
 
 ##@ Measure
 .PHONY: bench
-bench: $(VENV)/.dev compile ## every part against its peer, with aims; about 12 minutes (needs JDK 17+, Maven, Go)
-	@$(BIN)/python -m bench.compare $(ARGS)
-
-.PHONY: bench-broker
-bench-broker: $(VENV)/.dev ## produce, consume, startup and memory, compared with Apache Kafka (needs JDK 17+, Maven, Go)
-	@$(BIN)/python -m bench.run $(ARGS)
-
-.PHONY: bench-transactions
-bench-transactions: $(VENV)/.dev ## transaction rate, commit latency and recovery, compared with Apache Kafka (JDK 17+, Maven, Go)
-	@$(BIN)/python -m bench.transactions $(ARGS)
-
-.PHONY: bench-pipeline
-bench-pipeline: $(VENV)/.dev ## Spark read and write rates, compared with Spark's own sources (JDK 17+, Maven, Go)
-	@$(BIN)/python -m bench.pipeline $(ARGS)
-
-.PHONY: bench-wal
-bench-wal: $(VENV)/.dev ## WAL write and replay rates, compared with SQLite (JDK 17+, Maven)
-	@$(BIN)/python -m bench.wal $(ARGS)
-
-.PHONY: bench-journal
-bench-journal: $(VENV)/.dev ## event journal appends, recovery and replication, compared with eventsourcing on SQLite (JDK 17+, Maven)
-	@$(BIN)/python -m bench.journal $(ARGS)
-
-.PHONY: bench-journal-spark
-bench-journal-spark: $(VENV)/.dev ## event journal jobs on Spark, compared with one process (JDK 17+, Maven)
-	@$(BIN)/python -m bench.journal_spark $(ARGS)
-
-.PHONY: bench-http
-bench-http: $(VENV)/.run ## appends over HTTP as a ratio to the Kafka protocol; idle memory with and without HTTP
-	@$(BIN)/python -m bench.http $(ARGS)
-
-.PHONY: bench-console
-bench-console: $(VENV)/.dev ## the console's first pages at ten times the size; commit P99 during a search
-	@$(BIN)/python -m bench.console $(ARGS)
-
-.PHONY: bench-security
-bench-security: $(VENV)/.dev ## transaction rate with SASL_SSL and 1,000 ACLs as a ratio to plaintext (Go)
-	@$(BIN)/python -m bench.security $(ARGS)
-
-.PHONY: bench-backup
-bench-backup: $(VENV)/.dev ## transaction rate during a backup; restore time as a ratio to cp and sync (Go)
-	@$(BIN)/python -m bench.backup $(ARGS)
-
-.PHONY: bench-cluster
-bench-cluster: $(VENV)/.dev ## failover times; transaction rate compared with one node and three Kafka brokers (JDK 17+, Maven, Go)
-	@$(BIN)/python -m bench.cluster $(ARGS)
-
-.PHONY: bench-stalls
-bench-stalls: $(VENV)/.run ## how long the most expensive request of every API delays another client (needs Linux)
-	@$(BIN)/python -m bench.stalls $(ARGS)
+bench: $(VENV)/.dev compile ## every part against its peer; under 15 minutes; see ARGS=--help (needs JDK 17+, Maven, Go)
+	@$(BIN)/python -m bench $(if $(AMONG),--among $(AMONG)) $(ARGS)
 
 .PHONY: soak
-soak: $(VENV)/.dev ## half an hour of load: memory, descriptors and P99 stay flat (needs Go)
-	@$(BIN)/python -m bench.soak $(ARGS)
+soak: ## half an hour of load: memory, descriptors and P99 stay flat (needs Go)
+	@$(MAKE) bench AMONG=soak
+
+# Each of these targets runs the rows whose name contains one of its texts.
+ROWS_broker := produce consume requests startup memory-idle
+ROWS_transactions := txn-many txn-one memory-open recovery
+ROWS_pipeline := spark-
+ROWS_journal := saves projection replicate
+ROWS_journal-spark := replicate-spark
+BENCH_ALIASES := broker transactions pipeline wal journal journal-spark http console security backup cluster stalls
+
+.PHONY: $(BENCH_ALIASES:%=bench-%)
+$(BENCH_ALIASES:%=bench-%): bench-%:
+	@$(MAKE) bench AMONG='$(or $(ROWS_$*),$*)'
 
 ##@ Maintain
 .PHONY: fix

@@ -1,33 +1,24 @@
-"""Benchmark transactions during a backup as a ratio to none, and a restore as a ratio to `cp` and `sync`.
+"""Transactions during a backup, the time of a restore, and the memory of both commands at two sizes."""
 
-Both brokers run on this machine and take turns under the same load. Each figure is the median of the repetitions.
-"""
-
-import argparse
 import os
 import re
 import shutil
 import subprocess
 import sys
-import tempfile
 import time
-from contextlib import ExitStack
+from functools import cache, partial
 from pathlib import Path
-from statistics import median
-from uuid import uuid4
+from typing import Final, NamedTuple
 
-from confluent_kafka import Producer
-
-from bench.transactions import NO_END, TransactionCase, run_loadgen
-from demo.served_broker import ServedBroker
+from bench.loads import FIFTY_PRODUCERS, KIB, ONE_CLIENT, Transactions, loadgen, on
+from bench.rows import VALUE, Figures, Row, Run, Session, seconds_of
+from bench.systems import UNSYNCED, exactlog, new_broker, new_folder
 from tests.peers import PROJECT
-from tests.peers.go_programs import build_go_program
 
-CASES = (TransactionCase("raw", "TV2", 50, 4), TransactionCase("franz-go", "TV2", 1, 1))
-MIB = 1024 * 1024
-RECORD_BYTES = 64 * 1024
-INTERVAL_MS = 1_000
-"""Ten times as many cuts as by default, so that every short run has several."""
+RECORD_BYTES = 64 * KIB
+PARTITIONS = 4
+INTERVAL_MS = 500
+"""Twenty times as many cuts as by default, so that every short run has several."""
 
 # Runs the command line, and then prints its own peak memory. A child's `ru_maxrss` would include this process's.
 MEASURED = """
@@ -40,105 +31,92 @@ sys.exit(code)
 """
 
 
-def print_row(name: str, pairs: list[tuple[float, float]], *, digits: int = 0) -> None:
-    ratios = [ours / peer for peer, ours in pairs]
-    figures = "".join(f"{median(column):>12,.{digits}f}" for column in zip(*pairs, strict=True))
-    print(f"{name:<44}{figures}{median(ratios):>7.2f}  {min(ratios):.2f} to {max(ratios):.2f}", flush=True)
+class Backups(NamedTuple):
+    """A data directory, its backup, and the peak memory of both commands with a quarter and with all of the data."""
+
+    data: Path
+    backup: Path
+    peaks_mb: Figures
 
 
-def compare_transactions(folder: Path, *, seconds: float, repeat: int) -> None:
-    loadgen = build_go_program(PROJECT / "bench" / "loadgen")
-
-    def run(broker: ServedBroker, case: TransactionCase, seconds: float) -> tuple[float, float]:
-        """Return the transactions per second, and the broker's processor time for each in microseconds."""
-        command = [str(loadgen), "txn", "-broker", broker.address, "-pid", str(broker.ready["pid"]), *case.options]
-        command += ["-topic", f"txn-{uuid4().hex}", "-n", str(NO_END), "-max", f"{seconds}s"]
-        result = run_loadgen(command, case.name)
-        return result["ops_per_s"], result["broker_cpu_s"] * 1e6 / result["ops"]
-
-    options = [f"--set=backup.url={folder / 'live-backup'}", f"--set=backup.interval.ms={INTERVAL_MS}"]
-    with ExitStack() as stack:
-        plain = stack.enter_context(ServedBroker(folder / "plain", log=folder / "plain.log"))
-        backed_up = stack.enter_context(ServedBroker(folder / "live", log=folder / "live.log", options=options))
-        for broker in (plain, backed_up):
-            run(broker, CASES[0], 0.5)  # warms up
-        print(f"{'':<44}{'no backup':>12}{'backup':>12}{'ratio':>7}  range")
-        for case in CASES:
-            runs = [(run(plain, case, seconds), run(backed_up, case, seconds)) for _ in range(repeat)]
-            for index, unit in enumerate(("txn/s", "broker CPU us/txn")):
-                print_row(f"{case.name}, {unit}", [(without[index], within[index]) for without, within in runs])
-        exactlog("backup", "now", "-b", backed_up.address)  # fails if the backup has not been working
-
-
-def exactlog(*arguments: object) -> tuple[float, float]:
-    """Run a command, and return its duration in seconds and its peak memory in MiB."""
+def _command(*arguments: object) -> tuple[float, float]:
+    """Run `exactlog backup`, and return its duration in seconds and its peak memory in MB."""
     began = time.perf_counter()
-    command = [sys.executable, "-c", MEASURED, *map(str, arguments)]
+    command = [sys.executable, "-c", MEASURED, "backup", *map(str, arguments)]
     output = subprocess.run(command, cwd=PROJECT, stdout=subprocess.PIPE, text=True, check=True).stdout
-    return time.perf_counter() - began, int(re.findall(r"^peak (\d+)$", output, re.MULTILINE)[0]) / MIB
+    return time.perf_counter() - began, int(re.findall(r"^peak (\d+)$", output, re.MULTILINE)[0]) / 1e6
 
 
-def fill(data: Path, size_mib: int) -> None:
-    """Append incompressible records to four partitions."""
-    value = os.urandom(RECORD_BYTES)
-    with ServedBroker(data, log=data.with_suffix(".log"), options=["--set=num.partitions=4"]) as broker:
-        producer = Producer({"bootstrap.servers": broker.address, "enable.idempotence": True})
-        for number in range(size_mib * MIB // RECORD_BYTES):
-            producer.produce("large", value, partition=number % 4)
-            if number % 1_024 == 1_023:
-                producer.flush()
-        producer.flush()
+@cache
+def _backed_up_broker(session: Session) -> str:
+    options = (f"--set=backup.url={new_folder() / 'backup'}", f"--set=backup.interval.ms={INTERVAL_MS}")
+    return session.enter_context(new_broker(session, *options)).address
 
 
-def compare_restore(folder: Path, *, size_mib: int, repeat: int) -> None:
-    data, copy = folder / "data", folder / "copy"
-
-    def copy_and_sync() -> float:
-        began = time.perf_counter()
-        subprocess.run(["cp", "-R", data, copy], check=True)
-        os.sync()
-        return time.perf_counter() - began
-
-    def restore(backup: Path) -> tuple[float, float]:
-        return exactlog("backup", "restore", backup, "--data-dir", copy)
-
-    def clean() -> None:
-        shutil.rmtree(copy, ignore_errors=True)
-        os.sync()
-
-    peaks = []
-    for name, added_mib in (("small", size_mib // 4), ("large", size_mib - size_mib // 4)):
-        fill(data, added_mib)
-        backup_peak = exactlog("backup", "create", folder / name, "--data-dir", data)[1]
-        peaks.append((backup_peak, restore(folder / name)[1]))
-        clean()
-    pairs = []
-    for _ in range(repeat):
-        peer_s = copy_and_sync()
-        clean()
-        pairs.append((peer_s, restore(folder / "large")[0]))
-        clean()
-    print(f"\n{'':<44}{'cp and sync':>12}{'restore':>12}")
-    print_row(f"{size_mib:,} MiB, seconds", pairs, digits=2)
-    print(f"\n{'':<44}{f'{size_mib // 4:,} MiB':>12}{f'{size_mib:,} MiB':>12}")
-    for index, command in enumerate(("create", "restore")):
-        print_row(f"backup {command}, peak memory in MiB", [(peaks[0][index], peaks[1][index])])
+def _with_backup(load: Transactions, address: str, seconds: float) -> Figures:
+    figures = load(address, seconds)
+    _command("now", "-b", address)  # fails if the backup does not work, and leaves no work for the peer's turn
+    return figures
 
 
-def main() -> int:
-    parser = argparse.ArgumentParser(description=__doc__)
-    parser.add_argument("--seconds", type=float, default=2, help="duration of each run (default 2)")
-    parser.add_argument("--repeat", type=int, default=3, metavar="N", help="repetitions (default 3)")
-    parser.add_argument("--mib", type=int, default=1_024, help="size of the restored data (default 1024)")
-    parser.add_argument("--only", choices=["transactions", "restore"], help="run one of the two parts")
-    arguments = parser.parse_args()
-    with tempfile.TemporaryDirectory(prefix="exactlog-bench-") as folder:
-        if arguments.only != "restore":
-            compare_transactions(Path(folder), seconds=arguments.seconds, repeat=arguments.repeat)
-        if arguments.only != "transactions":
-            compare_restore(Path(folder), size_mib=arguments.mib, repeat=arguments.repeat)
-    return 0
+def _restore(backup: Path) -> tuple[float, float]:
+    copy = new_folder() / "copy"
+    measured = _command("restore", backup, "--data-dir", copy)
+    shutil.rmtree(copy)
+    return measured
 
 
-if __name__ == "__main__":
-    sys.exit(main())
+@cache
+def _backups(session: Session) -> Backups:
+    folder, peaks = new_folder(), {}
+    quarter = session.size(256, quick=4) * KIB * KIB // RECORD_BYTES
+    for size, count in (("small", quarter), ("large", 3 * quarter)):
+        with new_broker(session, *UNSYNCED, data=folder / "data") as broker:
+            shape = {"partitions": PARTITIONS, "size": RECORD_BYTES, "batch": 8 * RECORD_BYTES}
+            loadgen("produce", broker.address, topic="large", **shape, n=count)
+        peaks[f"create-{size}"] = _command("create", folder / size, "--data-dir", folder / "data")[1]
+        peaks[f"restore-{size}"] = _restore(folder / size)[1]
+    return Backups(folder / "data", folder / "large", peaks)
+
+
+def _restoring(session: Session) -> Run:
+    backup = _backups(session).backup
+    return lambda _: {VALUE: _restore(backup)[0]}
+
+
+def _copying(session: Session) -> Run:
+    data = _backups(session).data
+
+    def run(_seconds: float) -> Figures:
+        copy = new_folder() / "copy"
+        seconds = seconds_of(lambda: subprocess.run(["cp", "-R", data, copy], check=True)) + seconds_of(os.sync)
+        shutil.rmtree(copy)
+        return {VALUE: seconds}
+
+    return run
+
+
+def _peaks(session: Session) -> Run:
+    peaks_mb = _backups(session).peaks_mb
+    return lambda _: peaks_mb
+
+
+def _rate_row(name: str, producers: str, load: Transactions, *, is_default: bool) -> Row:
+    ours, peer = on(_backed_up_broker, partial(_with_backup, load)), on(exactlog(), load)
+    return Row(
+        name, f"Transactions during a backup, {producers}", "txn/s", ours, peer, "No backup", is_default=is_default
+    )
+
+
+def _memory_row(command: str) -> Row:
+    work, figures = f"Peak memory of `backup {command}`, 1 GiB", (f"{command}-large", f"{command}-small")
+    return Row(f"backup-memory-{command}", work, "MB", _peaks, _peaks, "256 MiB", figures, rounds_max=1)
+
+
+ROWS: Final = (
+    _rate_row("backup-many", "50 producers", FIFTY_PRODUCERS, is_default=True),
+    _rate_row("backup-one", "one producer", ONE_CLIENT, is_default=False),
+    Row("backup-restore", "Restore 1 GiB from a directory", "s", _restoring, _copying, "`cp` and `sync`", rounds_max=2),
+    _memory_row("create"),
+    _memory_row("restore"),
+)

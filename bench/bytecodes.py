@@ -16,21 +16,17 @@ import time
 from pathlib import Path
 from typing import Final
 
-from bench.transactions import TransactionCase, run_loadgen
+from bench.loads import Transactions, loadgen
 from demo.served_broker import ServedBroker
 from tests.peers import PROJECT
-from tests.peers.go_programs import build_go_program
 
 WARM_UP: Final = 400
 """Transactions to run before counting, because the first ones open partitions and fill caches."""
 SIGNAL_SECONDS: Final = 0.5
 
 
-def count(
-    case: TransactionCase, options: list[str], *, transactions: int, checkout: Path = PROJECT
-) -> dict[str, float]:
+def count(case: Transactions, options: list[str], *, transactions: int, checkout: Path = PROJECT) -> dict[str, float]:
     """Return the bytecodes per transaction for each function of the broker in `checkout`, largest first."""
-    loadgen = build_go_program(PROJECT / "bench" / "loadgen")
     with tempfile.TemporaryDirectory(prefix="exactlog-bytecodes-") as name:
         folder = Path(name)
         command = (sys.executable, "-m", "bench.traced_broker", str(folder / "counts"))
@@ -38,11 +34,10 @@ def count(
         with ServedBroker(
             folder / "data", log=folder / "log", options=options, command=command, environment=environment
         ) as broker:
-            load = [str(loadgen), "txn", "-broker", broker.address, "-topic", "counted", *case.options]
-            run_loadgen([*load, "-n", str(WARM_UP)], "warm-up")
+            loadgen("txn", broker.address, **case.flags, n=WARM_UP)
             os.kill(int(broker.ready["pid"]), signal.SIGUSR1)
             time.sleep(SIGNAL_SECONDS)
-            done = run_loadgen([*load, "-n", str(transactions), "-max", "600s"], case.name)["ops"]
+            done = loadgen("txn", broker.address, **case.flags, n=transactions, max="600s")["ops"]
         counts: dict[str, int] = json.loads((folder / "counts").read_text())
     return {function: found / done for function, found in counts.items()}
 
@@ -57,9 +52,9 @@ def main() -> int:
     parser.add_argument("--rows", type=int, default=40, help="number of functions to show")
     parser.add_argument("options", nargs="*", help="options for exactlog serve, after --")
     arguments = parser.parse_args()
-    case = TransactionCase("raw", f"TV{arguments.protocol}", arguments.producers, arguments.partitions)
+    case = Transactions(arguments.producers, arguments.partitions, int(arguments.protocol))
     found = count(case, arguments.options, transactions=arguments.transactions, checkout=arguments.checkout)
-    print(f"{sum(found.values()):8,.0f} {case.name}")
+    print(f"{sum(found.values()):8,.0f} in each transaction")
     for function, bytecodes in list(found.items())[: arguments.rows]:
         print(f"{bytecodes:8,.1f} {function}")
     return 0

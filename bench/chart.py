@@ -7,7 +7,8 @@ from html import escape
 
 TICKS = (0.1, 0.3, 1, 3, 10)
 RATIO_MIN, RATIO_MAX = 0.05, 20
-WIDTH, AXIS_LEFT, AXIS_RIGHT, TOP, ROW_HEIGHT = 820, 400, 760, 34, 36
+WIDTH, AXIS_LEFT, AXIS_RIGHT, TOP, ROW_HEIGHT = 880, 460, 820, 34, 36
+TITLE = "Rate as a multiple of the peer's. A black line is the range of the rounds."
 STYLE = "font: 13px sans-serif"
 FASTER, SLOWER = "#2b7bba", "#d9822b"
 
@@ -19,16 +20,17 @@ class Bar:
     work: str
     peer: str
     ratio: float
-    aim: float
+    lowest: float
+    highest: float
 
 
-def bar_chart(bars: Sequence[Bar]) -> str:
-    """Return the SVG document."""
+def bar_chart(bars: Sequence[Bar], *, warning: str = "") -> str:
+    """Return the SVG document. A warning replaces its title."""
     bottom = TOP + ROW_HEIGHT * len(bars)
     lines = [
         f'<svg xmlns="http://www.w3.org/2000/svg" width="{WIDTH}" height="{bottom + 26}" style="{STYLE}">',
         '<rect width="100%" height="100%" fill="white"/>',
-        '<text x="10" y="20" font-weight="bold">Rate as a multiple of the peer\'s. A black mark is the aim.</text>',
+        f'<text x="10" y="20" font-weight="bold">{_text(warning or TITLE)}</text>',
     ]
     for tick in TICKS:
         lines += [
@@ -42,7 +44,7 @@ def bar_chart(bars: Sequence[Bar]) -> str:
             f'<text x="10" y="{y + 15}">{_text(bar.work)}</text>',
             f'<text x="10" y="{y + 29}" font-size="11" fill="#666">{_text(bar.peer)}</text>',
             f'<path d="M{_x(1)} {y + 18}H{_x(bar.ratio)}" stroke="{colour}" stroke-width="16"/>',
-            f'<path d="M{_x(bar.aim)} {y + 6}v24" stroke="black" stroke-width="2"/>',
+            f'<path d="M{_x(bar.lowest)} {y + 18}H{_x(bar.highest)}" stroke="black" stroke-width="2"/>',
             f'<text x="{WIDTH - 10}" y="{y + 22}" text-anchor="end">{bar.ratio:.2f}x</text>',
         ]
     return "\n".join([*lines, "</svg>\n"])

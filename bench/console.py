@@ -1,38 +1,27 @@
-"""Measure the console's first pages at two sizes, and how a search delays another client's commits.
+"""The console's first pages at two sizes, and how a search delays another client's commits.
 
-The larger broker has 2,000 small topics and a topic with a million records. The smaller has a tenth of
-each. A librdkafka client commits one-record transactions, alone and while the million records are searched in a loop.
+The larger broker has 2,000 small topics and a topic with a million records. The smaller has a tenth of each.
 """
 
-import argparse
 import json
-import os
 import statistics
-import sys
-import tempfile
 import threading
-import time
 from concurrent.futures import ThreadPoolExecutor
-from contextlib import ExitStack
-from pathlib import Path
+from functools import cache, partial
+from typing import Final
 from urllib.request import urlopen
 
 from confluent_kafka import Producer
 from confluent_kafka.admin import AdminClient
 from confluent_kafka.cimpl import NewTopic
 
-from bench.quantiles import last_quantile
+from bench.loads import client_settings
+from bench.rows import VALUE, Figures, MeasurementError, Row, Run, Session, latencies_ms, p99
+from bench.systems import UNSYNCED, WITH_HTTP, new_broker, new_folder
 from demo.served_broker import ServedBroker
 
 TOPICS = 2_000
 RECORDS = 1_000_000
-PAGES = {"topics": "/topics", "records": "/topics/orders"}
-SEARCHES = {
-    "for text that one record has": ("contains=order-0000007", 1),
-    "that decodes every record": ("until=1", 0),
-}
-PAGE_RATIO_MAX = 1.5
-P99_RATIO_MAX = 2
 _TOPICS_PER_REQUEST = 250
 
 
@@ -54,105 +43,93 @@ def fill(address: str, *, topic_count: int, record_count: int) -> None:
     producer.flush()
 
 
-def page_ms(url: str) -> float:
-    began = time.perf_counter()
+def _divisor(session: Session, *, is_large: bool) -> int:
+    return session.size(1, quick=100) * (1 if is_large else 10)
+
+
+@cache
+def _broker(session: Session, *, is_large: bool) -> ServedBroker:
+    data, divisor = new_folder(), _divisor(session, is_large=is_large)
+    with new_broker(session, *UNSYNCED, data=data) as filled:
+        fill(filled.address, topic_count=TOPICS // divisor, record_count=RECORDS // divisor)
+    return session.enter_context(new_broker(session, *WITH_HTTP, data=data))
+
+
+def _get(url: str) -> bytes:
     with urlopen(url) as response:
-        response.read()
-    return (time.perf_counter() - began) * 1000
+        return bytes(response.read())
 
 
-def search(url: str, query: str, match_count: int) -> float:
-    """Search all of `orders`, check the result, and return the seconds that it took."""
-    began, found, scanned = time.perf_counter(), 0, 0
+def _page(path: str, session: Session, *, is_large: bool) -> Run:
+    load = partial(_get, _broker(session, is_large=is_large).ready["http_url"] + path)
+    load()
+    return lambda seconds: {VALUE: statistics.median(latencies_ms(load, seconds / 5))}
+
+
+def _search(session: Session, query: str, match_count: int) -> None:
+    """Search all of `orders`, and check the result."""
+    url, found, scanned = _broker(session, is_large=True).ready["http_url"], 0, 0
     cursor: str | None = ""
     while cursor is not None:
-        with urlopen(f"{url}/api/v1/topics/orders/records?{query}&cursor={cursor}") as response:
-            page = json.load(response)
+        page = json.loads(_get(f"{url}/api/v1/topics/orders/records?{query}&cursor={cursor}"))
         cursor, found, scanned = page["next_cursor"], found + len(page["records"]), scanned + page["scanned"]
-    if (found, scanned) != (match_count, RECORDS):
-        raise RuntimeError(f"the search {query} found {found} of {scanned} records")
-    return time.perf_counter() - began
+    if (found, scanned) != (match_count, RECORDS // _divisor(session, is_large=True)):
+        raise MeasurementError(f"the search {query} found {found} of {scanned} records")
 
 
-def commit_ms(producer: Producer, seconds: float) -> list[float]:
-    times, end = [], time.perf_counter() + seconds
-    while (began := time.perf_counter()) < end:
+@cache
+def _commits(session: Session) -> Run:
+    """Time the one-record transactions of a librdkafka client."""
+    address = _broker(session, is_large=True).address
+    producer = Producer({**client_settings(address), "transactional.id": "bench", "linger.ms": 0})
+    session.callback(producer.close)
+
+    def commit() -> None:
         producer.begin_transaction()
         producer.produce("events-0000", b"x", partition=0)
         producer.commit_transaction()
-        times.append((time.perf_counter() - began) * 1000)
-    return times
 
-
-def commit_ms_during_search(producer: Producer, url: str, name: str, seconds: float) -> list[float]:
-    stop = threading.Event()
-
-    def repeat() -> None:
-        while not stop.is_set():
-            search(url, *SEARCHES[name])
-
-    with ThreadPoolExecutor(1) as pool:
-        searching = pool.submit(repeat)
-        try:
-            times = commit_ms(producer, seconds)
-        finally:
-            stop.set()
-        searching.result()
-    return times
-
-
-def compare_pages(small: str, large: str) -> bool:
-    is_met = True
-    for name, path in PAGES.items():
-        first = page_ms(small + path), page_ms(large + path)
-        runs = [(page_ms(small + path), page_ms(large + path)) for _ in range(31)]
-        low, high = map(statistics.median, zip(*runs, strict=True))
-        print(
-            f"first page of {name}: {low:.1f} ms, and {high:.1f} ms at ten times the size, ratio {high / low:.2f} "
-            f"(after a restart: {first[0]:.0f} and {first[1]:.0f} ms)"
-        )
-        is_met &= high <= PAGE_RATIO_MAX * low
-    return is_met
-
-
-def compare_commits(broker: ServedBroker, seconds: float) -> bool:
-    url = broker.ready["http_url"]
-    alone_s = {name: search(url, *case) for name, case in SEARCHES.items()}
-    producer = Producer({"bootstrap.servers": broker.address, "transactional.id": "bench", "linger.ms": 0})
     producer.init_transactions()
     producer.list_topics("events-0000")
-    commit_ms(producer, 1)
-    alone: list[float] = []
-    during: dict[str, list[float]] = {name: [] for name in SEARCHES}
-    for _ in range(3):  # alternate the cases, so that a change in the machine's load affects all of them
-        alone += commit_ms(producer, seconds)
-        for name in SEARCHES:
-            during[name] += commit_ms_during_search(producer, url, name, seconds)
-    base = last_quantile(alone, n=100)
-    print(f"commit P99 without a search: {base:.2f} ms")
-    for name, times in during.items():
-        p99 = last_quantile(times, n=100)
-        print(f"commit P99 during a search {name}: {p99:.2f} ms, ratio {p99 / base:.2f} (alone: {alone_s[name]:.2f} s)")
-    return all(last_quantile(times, n=100) <= P99_RATIO_MAX * base for times in during.values())
+    latencies_ms(commit, session.brief_s)
+    return lambda seconds: {VALUE: p99(latencies_ms(commit, seconds))}
 
 
-def main() -> int:
-    parser = argparse.ArgumentParser(description=__doc__)
-    parser.add_argument("--seconds", type=float, default=2, help="duration of one run of commits (default: 2)")
-    seconds = parser.parse_args().seconds
-    with tempfile.TemporaryDirectory(prefix="exactlog-bench-") as name, ExitStack() as stack:
-        brokers, log = [], Path(name) / "log"
-        for divisor in (10, 1):
-            data = Path(name) / f"data-{divisor}"
-            with ServedBroker(data, log=log, options=("--flush-mode", "none")) as filled:
-                fill(filled.address, topic_count=TOPICS // divisor, record_count=RECORDS // divisor)
-            brokers.append(stack.enter_context(ServedBroker(data, log=log, options=("--http-port", "0"))))
-        os.sync()  # otherwise the first commits would wait for the unsynced topics
-        is_met = compare_pages(*(broker.ready["http_url"] for broker in brokers))
-        is_met &= compare_commits(brokers[1], seconds)
-    print(f"targets (pages at most {PAGE_RATIO_MAX}, P99 at most {P99_RATIO_MAX}): {'met' if is_met else 'MISSED'}")
-    return 0 if is_met else 1
+def _commits_during_search(query: str, match_count: int, session: Session) -> Run:
+    commits = _commits(session)
+
+    def run(seconds: float) -> Figures:
+        stop = threading.Event()
+
+        def repeat() -> None:
+            while not stop.is_set():
+                _search(session, query, match_count)
+
+        with ThreadPoolExecutor(1) as pool:
+            searching = pool.submit(repeat)
+            try:
+                figures = commits(seconds)
+            finally:
+                stop.set()
+            searching.result()
+        return figures
+
+    return run
 
 
-if __name__ == "__main__":
-    sys.exit(main())
+def _page_row(name: str, path: str) -> Row:
+    large, small = (partial(_page, path, is_large=is_large) for is_large in (True, False))
+    return Row(f"console-{name}", f"The console's first page of {name}", "ms", large, small, "A tenth of the size")
+
+
+def _search_row(name: str, work: str, query: str, match_count: int) -> Row:
+    ours = partial(_commits_during_search, query, match_count)
+    return Row(f"console-search-{name}", f"Commit P99 during a search {work}", "ms", ours, _commits, "No search")
+
+
+ROWS: Final = (
+    _page_row("topics", "/topics"),
+    _page_row("records", "/topics/orders"),
+    _search_row("text", "for rare text", "contains=order-0000007", 1),
+    _search_row("decoding", "that decodes every record", "until=1", 0),
+)

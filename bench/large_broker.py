@@ -1,18 +1,20 @@
-"""Measure how long a large broker's work delays another client: `python -m bench.large_broker`.
+"""How long a large broker's work delays another client.
 
 The broker has 5,000 partitions, and 2,000 groups with 100 offsets each. It handles what clients and tools send to such
 a broker, while a second client repeats ApiVersions. The delay is the processor time that the event loop uses during one
-of these round trips. The run also prints the memory of the empty broker. The exit code is 1 if an aim is missed.
+of these round trips.
 """
 
-import argparse
 import sys
-import time
 from collections.abc import Iterator
+from functools import partial
 from pathlib import Path
+from typing import Final
 
-from bench.stalls import AIM_MS, connect, frame, longest_delay_ms, receive
-from bench.systems import ExactlogServer, resident
+from bench.rows import VALUE, Figures, Row, Session
+from bench.stalls import connect, frame, longest_delay_ms, receive
+from bench.systems import new_broker
+from demo.served_broker import ServedBroker
 from exactlog.core.codec.message_codec import decode
 from exactlog.core.codec.message_schema import Message
 from exactlog.core.protocol.messages import (
@@ -32,7 +34,6 @@ from exactlog.core.protocol.messages import (
 )
 from exactlog.core.record.batch_builder import NewRecord, build_batch
 
-IDLE_MB_MAX = 60
 TOPIC = "wide"
 OFFSETS_PER_GROUP = 100
 TOPIC_RESOURCE = 2
@@ -40,24 +41,18 @@ TOPIC_RESOURCE = 2
 Case = tuple[str, list[bytes]]
 
 
-def main() -> int:
-    parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
-    parser.add_argument("--partitions", default=5_000, type=int)
-    parser.add_argument("--groups", default=2_000, type=int)
-    arguments = parser.parse_args()
-    with ExactlogServer(()) as server:
-        time.sleep(1)
-        idle_mb, delays = resident(server), {}
-        for name, frames in cases(server, arguments.partitions, [f"group-{each}" for each in range(arguments.groups)]):
-            delays[name] = longest_delay_ms(server.pid, port_of(server), frames, clock=event_loop_ms)
-            print(f"{delays[name]:6.0f} ms  {name}", flush=True)
+def _longest_wait(session: Session, _seconds: float) -> Figures:
+    groups, delays = [f"group-{each}" for each in range(session.size(2_000, quick=20))], {}
+    with new_broker(session) as server:
+        for name, frames in cases(server, session.size(5_000, quick=100), groups):
+            delays[name] = longest_delay_ms(server.ready["pid"], server.port, frames, clock=event_loop_ms)
+            print(f"{delays[name]:6.0f} ms  {name}", file=sys.stderr)
     worst = max(delays, key=delays.__getitem__)
-    print(f"longest delay {delays[worst]:.0f} ms ({worst}); aim {AIM_MS} ms")
-    print(f"idle memory of the empty broker {idle_mb:.0f} MB; aim {IDLE_MB_MAX} MB")
-    return int(delays[worst] > AIM_MS or idle_mb > IDLE_MB_MAX)
+    session.remarks.append(f'The longest wait was in the step "{worst}".')
+    return {VALUE: delays[worst]}
 
 
-def cases(server: ExactlogServer, partition_count: int, groups: list[str]) -> Iterator[Case]:
+def cases(server: ServedBroker, partition_count: int, groups: list[str]) -> Iterator[Case]:
     """Yield each case's name and frames. A case uses the state that the earlier ones have left."""
     indexes = range(partition_count)
     topic = create_topics.CreatableTopic(name=TOPIC, num_partitions=partition_count, replication_factor=1)
@@ -76,7 +71,7 @@ def cases(server: ExactlogServer, partition_count: int, groups: list[str]) -> It
     yield "delete the topic and its offsets", [deletion, wait(3_000)]
 
 
-def partition_cases(server: ExactlogServer, indexes: range) -> Iterator[Case]:
+def partition_cases(server: ServedBroker, indexes: range) -> Iterator[Case]:
     yield "the first Fetch, which opens the partitions", [frame(fetch_of(indexes), 12)]
     yield "DescribeLogDirs", [frame(describe_log_dirs.DescribeLogDirsRequest(topics=None), 4)]
     yield "an idle Fetch without a session", [frame(fetch_of(indexes), 12)]
@@ -94,7 +89,7 @@ def partition_cases(server: ExactlogServer, indexes: range) -> Iterator[Case]:
     yield "ListOffsets", [frame(list_offsets.ListOffsetsRequest(replica_id=-1, topics=topics), 7)]
 
 
-def group_cases(server: ExactlogServer, indexes: range, groups: list[str]) -> Iterator[Case]:
+def group_cases(server: ServedBroker, indexes: range, groups: list[str]) -> Iterator[Case]:
     ask(server, find_coordinator.FindCoordinatorRequest(key=groups[0]), 0)
     listing = frame(list_groups.ListGroupsRequest(), 4)
     ask(server, list_groups.ListGroupsRequest(), 4)
@@ -106,7 +101,8 @@ def group_cases(server: ExactlogServer, indexes: range, groups: list[str]) -> It
     yield "DescribeGroups", [frame(describe_groups.DescribeGroupsRequest(groups=tuple(groups)), 5)]
     named = tuple(offset_fetch.OffsetFetchRequestGroup(group_id=group, topics=None) for group in groups)
     yield "OffsetFetch of all groups", [frame(offset_fetch.OffsetFetchRequest(groups=named), 8)]
-    server.kill_and_restart_ms()
+    server.kill()
+    server.start()
     yield "loading the offsets after a restart", [listing] * 3
 
 
@@ -122,14 +118,10 @@ def wait(duration_ms: int) -> bytes:
     return frame(fetch.FetchRequest(max_wait_ms=duration_ms, min_bytes=1, topics=topics), 12)
 
 
-def ask(server: ExactlogServer, request: Message, version: int) -> bytes:
-    with connect(port_of(server)) as link:
+def ask(server: ServedBroker, request: Message, version: int) -> bytes:
+    with connect(server.port) as link:
         link.sendall(frame(request, version))
         return receive(link)
-
-
-def port_of(server: ExactlogServer) -> int:
-    return int(server.address.rpartition(":")[2])
 
 
 def event_loop_ms(pid: int) -> float:
@@ -137,5 +129,12 @@ def event_loop_ms(pid: int) -> float:
     return int(Path(f"/proc/{pid}/task/{pid}/schedstat").read_text().split()[0]) / 1e6
 
 
-if __name__ == "__main__":
-    sys.exit(main())
+ROWS: Final = (
+    Row(
+        "large-broker",
+        "Longest wait with 5,000 partitions and 2,000 groups",
+        "ms",
+        lambda session: partial(_longest_wait, session),
+        rounds_max=1,
+    ),
+)

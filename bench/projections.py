@@ -7,12 +7,9 @@ projections do. Its SQLite recorder has no subscriptions, so its events are read
 
 import asyncio
 import sqlite3
-import tempfile
 import time
-from collections.abc import Iterator
-from contextlib import closing, contextmanager
+from contextlib import closing
 from dataclasses import dataclass
-from itertools import count
 from pathlib import Path
 from typing import Any, Final
 from uuid import UUID
@@ -23,13 +20,11 @@ from eventsourcing.persistence import Tracking
 from eventsourcing.projection import Projection
 from eventsourcing.sqlite import SQLiteDatastore, SQLiteTrackingRecorder
 
-from bench.rows import Durations, Sides
-from bench.workloads import MeasurementError
-from demo.served_broker import ServedBroker
+from bench.rows import VALUE, Figures, MeasurementError, Row, Run, Session
+from bench.systems import new_folder, shared_broker
 from exactlog.journal import Journals, SubscribedEvent
 
 ACCOUNTS: Final = 500
-_EVENTS_PER_S: Final = 5_000
 _CREATE: Final = "CREATE TABLE balances (account TEXT PRIMARY KEY, cents INTEGER)"
 _ADD: Final = "INSERT INTO balances VALUES (?, ?) ON CONFLICT (account) DO UPDATE SET cents = cents + excluded.cents"
 
@@ -66,12 +61,12 @@ def _handle(event: SubscribedEvent, db: sqlite3.Connection) -> None:
     db.execute(_ADD, (event.key_id, event.record.event.cents))
 
 
-def _rate(view: Path, events: int, began: float) -> float:
+def _rate(view: Path, events: int, began: float) -> Figures:
     elapsed = time.monotonic() - began
     with closing(sqlite3.connect(view)) as db:
         if db.execute("SELECT sum(cents) FROM balances").fetchone() != (events,):
             raise MeasurementError("the view does not have each event once")
-    return events / elapsed
+    return {VALUE: events / elapsed}
 
 
 async def _fill_journals(url: str, each: int) -> None:
@@ -92,13 +87,17 @@ def _fill_application(application: Application[UUID], each: int) -> None:
     application.save(*accounts)
 
 
-@contextmanager
-def catch_up(durations: Durations) -> Iterator[Sides]:
-    """Write the events once. Each run then builds a new view."""
-    each, numbers = max(1, round(durations.run_s * _EVENTS_PER_S / ACCOUNTS)), count()
+def _events_of_account(session: Session) -> int:
+    return session.size(15, quick=1)
 
-    def ours() -> float:
-        view, began = folder / f"view-{next(numbers)}.db", time.monotonic()
+
+def _on_exactlog(session: Session) -> Run:
+    """Write the events once. Each round then builds a new view."""
+    url, each = f"kafka://{shared_broker(session).address}", _events_of_account(session)
+    asyncio.run(_fill_journals(url, each))
+
+    def run(_seconds: float) -> Figures:
+        view, began = new_folder() / "view.db", time.monotonic()
         with Journals.open_sync(url, events=[Deposited]) as journals:
             database = f"sqlite:///{view}"
             projection = journals.projection(
@@ -107,8 +106,16 @@ def catch_up(durations: Durations) -> Iterator[Sides]:
             projection.run(follow=False)
         return _rate(view, each * ACCOUNTS, began)
 
-    def peer() -> float:
-        view, began = folder / f"view-{next(numbers)}.db", time.monotonic()
+    return run
+
+
+def _on_sqlite(session: Session) -> Run:
+    env = {"PERSISTENCE_MODULE": "eventsourcing.sqlite", "SQLITE_DBNAME": f"{new_folder()}/events.db"}
+    application, each = session.enter_context(closing(Application[UUID](env))), _events_of_account(session)
+    _fill_application(application, each)
+
+    def run(_seconds: float) -> Figures:
+        view, began = new_folder() / "view.db", time.monotonic()
         with closing(SQLiteDatastore(str(view))) as datastore:
             recorder = SQLiteTrackingRecorder(datastore)
             recorder.create_table_statements.append(_CREATE)
@@ -121,14 +128,16 @@ def catch_up(durations: Durations) -> Iterator[Sides]:
                 start = page[-1].id + 1
         return _rate(view, each * ACCOUNTS, began)
 
-    with tempfile.TemporaryDirectory(prefix="exactlog-bench-") as name:
-        folder = Path(name)
-        env = {"PERSISTENCE_MODULE": "eventsourcing.sqlite", "SQLITE_DBNAME": f"{folder}/events.db"}
-        with (
-            ServedBroker(folder / "log", log=folder / "broker.log") as broker,
-            closing(Application[UUID](env)) as application,
-        ):
-            url = f"kafka://{broker.address}"
-            asyncio.run(_fill_journals(url, each))
-            _fill_application(application, each)
-            yield Sides(ours, peer)
+    return run
+
+
+ROWS: Final = (
+    Row(
+        "projection",
+        "A projection into SQLite catches up, served",
+        "events/s",
+        _on_exactlog,
+        _on_sqlite,
+        "`eventsourcing` on SQLite",
+    ),
+)

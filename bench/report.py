@@ -1,180 +1,134 @@
-"""Collects measurements and formats them as tables."""
+"""Formats results for the terminal, and publishes them as bench/RESULTS.md, a chart and the README's headlines."""
 
-import os
-import platform
-import re
-import statistics
-import subprocess
-from collections import defaultdict
-from collections.abc import Iterator, Sequence
-from datetime import UTC, datetime
-from enum import StrEnum
-from importlib.metadata import version
+from collections.abc import Sequence
+from itertools import groupby
 from pathlib import Path
-from typing import Any
+from statistics import median
+from typing import Final, NamedTuple
 
-from bench.systems import KAFKA, SystemKind
-from exactlog import __version__
+from bench.chart import Bar, bar_chart
+from bench.results import Result, Results
+from bench.rows import Row, Section
 
-END = "<!-- end of measurements -->"
-
-
-class Table(StrEnum):
-    """The tables of the results pages, each identified by the command that writes it."""
-
-    COMPARISON = "make bench ARGS=--markdown"
-    SPEEDUP = "python -m bench.speedup BASELINE --markdown"
-    LOG = "make bench-broker ARGS=--markdown"
-    REQUESTS = "make bench-broker ARGS='--only requests --markdown'"
-    TRANSACTIONS = "make bench-transactions ARGS=--markdown"
-    PIPELINE = "make bench-pipeline ARGS=--markdown"
-    PIPELINE_EXPORT = "make bench-pipeline ARGS='--export --markdown'"
-    PIPELINE_REGISTRY = "make bench-pipeline ARGS='--registry --markdown'"
-    PIPELINE_TYPED = "make bench-pipeline ARGS='--typed --markdown'"
-    WAL = "make bench-wal ARGS=--markdown"
-    JOURNAL = "make bench-journal ARGS=--markdown"
-    JOURNAL_SPARK = "make bench-journal-spark ARGS=--markdown"
-
-    @property
-    def begin(self) -> str:
-        """The comment that marks the start of the table."""
-        return f"<!-- measurements: `{self}` writes them -->"
+PAGE: Final = Path("bench", "RESULTS.md")
+CHART: Final = Path("docs", "images", "performance.svg")
+BEGIN: Final = "<!-- headlines: `make bench ARGS=--markdown` writes them -->"
+END: Final = "<!-- end of headlines -->"
+SMOKE_RUN: Final = "**These figures are from a smoke run, and say nothing about speed.**"
+LEGEND: Final = """\
+Each figure is the median of the rounds. A ratio is exactlog's figure divided by the peer's in the same round, and the
+range is that of the ratios, or of the figure if there is no peer. More is better for a rate, and less is better for
+every other unit. [Performance](../docs/performance.md) describes the work and explains the weak ratios."""
 
 
-class Measurements:
-    """All measurements, by row label and system."""
+class Line(NamedTuple):
+    """The cells of one row."""
 
-    def __init__(self) -> None:
-        self._numbers: defaultdict[str, defaultdict[SystemKind, list[float]]] = defaultdict(lambda: defaultdict(list))
-
-    def add(self, what: str, kind: SystemKind, number: float) -> None:
-        self._numbers[what][kind].append(number)
-
-    def median(self, what: str, kind: SystemKind) -> float | None:
-        """Return the median, or None if nothing was measured."""
-        numbers = self._numbers[what].get(kind)
-        return statistics.median(numbers) if numbers else None
-
-    def __iter__(self) -> Iterator[str]:
-        """Iterate over the row labels in the order of their first measurement."""
-        return iter(self._numbers)
-
-    def as_json(self) -> dict[str, Any]:
-        """Return every measurement in JSON-ready form."""
-        return {
-            what: {kind.name: list(numbers) for kind, numbers in rows.items()} for what, rows in self._numbers.items()
-        }
+    name: str
+    work: str
+    peer_name: str
+    unit: str
+    ours: str
+    peer: str
+    ratio: str
+    spread: str
+    p99: str
+    rounds: str
 
 
-def rows(measurements: Measurements, kinds: Sequence[SystemKind]) -> Iterator[list[str]]:
-    """Yield a heading and one row per label. Each exactlog result shows its ratio to Apache Kafka."""
-    shown = sorted(kinds, key=lambda kind: (kind is not KAFKA, kind.name))
-    yield ["", *(kind.name for kind in shown)]
-    for what in measurements:
-        peer = measurements.median(what, KAFKA)
-        yield [what, *(cell(measurements.median(what, kind), peer if kind is not KAFKA else None) for kind in shown)]
+HEADING: Final = Line(
+    "Row", "Work", "Peer", "Unit", "exactlog", "Peer's figure", "Ratio", "Range", "P99 and the peer's, ms", "Rounds"
+)
 
 
-def cell(number: float | None, peer: float | None) -> str:
-    """Format a number with its ratio to the peer's number."""
-    if number is None:
-        return ""
-    shown = f"{number:,.0f}" if number >= 100 else f"{number:.1f}"
-    return f"{shown} ({number / peer:.2f}x)" if peer else shown
+def number(value: float) -> str:
+    return f"{value:,.{0 if value >= 100 else 1 if value >= 10 else 2}f}"
 
 
-def text_table(measurements: Measurements, kinds: Sequence[SystemKind]) -> str:
-    """Format the table for a terminal."""
-    return aligned(list(rows(measurements, kinds)))
+def ratios(result: Result) -> list[float]:
+    """Return the ratio of each round, or nothing if the peer was not measured."""
+    if result.ours is None or result.peer is None:
+        return []
+    return [ours / peer for ours, peer in zip(result.ours.values, result.peer.values, strict=True)]
 
 
-def aligned(table: Sequence[Sequence[str]]) -> str:
-    """Format rows of cells as text, with the first column aligned left and the others right."""
-    widths = [max(len(row[column]) for row in table) for column in range(len(table[0]))]
-    lines = ("  ".join([row[0].ljust(widths[0]), *_right(row[1:], widths[1:])]).rstrip() for row in table)
-    return "\n".join(lines)
+def line(row: Row, result: Result) -> Line:
+    if result.ours is None:
+        return Line(row.name, row.work, row.peer_name, row.unit, "failed", "", "", "", "", "")
+    ranged = ratios(result) or result.ours.values
+    return Line(
+        row.name,
+        row.work,
+        row.peer_name,
+        row.unit,
+        ours=number(median(result.ours.values)),
+        peer=number(median(result.peer.values)) if result.peer else "",
+        ratio=f"{number(median(ranged))}x" if result.peer else "",
+        spread=f"{number(min(ranged))} to {number(max(ranged))}" if len(ranged) > 1 else "",
+        p99=" and ".join(number(median(side.p99_ms)) for side in (result.ours, result.peer) if side and side.p99_ms),
+        rounds=str(len(ranged)),
+    )
 
 
-def _right(cells: Sequence[str], widths: Sequence[int]) -> list[str]:
-    return [cell.rjust(width) for cell, width in zip(cells, widths, strict=True)]
+def text_table(rows: Sequence[Row], results: Results) -> str:
+    """Format the rows that have a result for a terminal, and list the failures."""
+    known = [(row, results.rows[row.name]) for row in rows if row.name in results.rows]
+    table = [(cells.name, *cells[3:]) for cells in [HEADING, *(line(row, result) for row, result in known)]]
+    widths = [max(map(len, column)) for column in zip(*table, strict=True)]
+    lines = ["  ".join([name.ljust(widths[0]), *map(str.rjust, cells, widths[1:])]).rstrip() for name, *cells in table]
+    failures = [f"{row.name} failed: {result.error}" for row, result in known if result.error]
+    return "\n".join([*lines, *_remarks(rows, results), *failures])
 
 
-def markdown_table(measurements: Measurements, kinds: Sequence[SystemKind]) -> str:
-    """Format the table as Markdown."""
-    heading, *table = rows(measurements, kinds)
-    rule = ["---", *("---:" for _ in heading[1:])]
-    return "\n".join(f"| {' | '.join(row)} |" for row in [heading, rule, *table])
-
-
-def update_page(
-    page: Path,
-    measurements: Measurements,
-    kinds: Sequence[SystemKind],
-    *,
-    table: Table,
-    machine: dict[str, str],
-    repetitions: int,
-) -> None:
-    """Write the measurements to their table on a page. Raises the same error as `put_table`."""
-    put_table(page, markdown_table(measurements, kinds), table=table, machine=machine, repetitions=repetitions)
-
-
-def put_table(page: Path, shown: str, *, table: Table, machine: dict[str, str], repetitions: int) -> None:
-    """Replace the text between a table's markers with a Markdown table and a line about how it was measured.
+def publish(project: Path, sections: Sequence[Section], headlines: Sequence[str], results: Results) -> None:
+    """Write the default rows' results into a checkout. A row without figures is named as such.
 
     Raises:
-        ValueError: the page lacks the markers.
+        ValueError: the README lacks its markers.
     """
-    before, begin, rest = page.read_text(encoding="utf-8").partition(table.begin)
+    before, begin, rest = (project / "README.md").read_text(encoding="utf-8").partition(BEGIN)
     _, end, after = rest.partition(END)
     if not begin or not end:
-        raise ValueError(f"{page.name} has no {table.begin} ... {END}")
-    facts = "; ".join(f"{name} {fact}" for name, fact in machine.items())
-    about = f"Measured on {datetime.now(UTC):%Y-%m-%d}, medians of {repetitions}. {facts}."
-    page.write_text(f"{before}{begin}\n\n{about}\n\n{shown}\n\n{end}{after}", encoding="utf-8")
+        raise ValueError(f"README.md has no {BEGIN} ... {END}")
+    rows = [row for section in sections for row in section.rows if row.is_default]
+    measured = {row.name: row for row in rows if results.has_figures(row.name)}
+    warning = [SMOKE_RUN] if results.is_quick else []
+
+    lines = [line(measured[name], results.rows[name]) for name in headlines if name in measured]
+    table = _markdown([(each.work, each.peer_name, *each[3:7]) for each in [HEADING, *lines]], text_columns=3)
+    (project / "README.md").write_text("\n\n".join([before + begin, *warning, table, end + after]), encoding="utf-8")
+
+    blocks = ["# Benchmark results", *warning, _circumstances(rows, results), LEGEND]
+    for title, joined in groupby(sections, lambda section: section.title):
+        shown = [row for section in joined for row in section.rows if row.name in measured]
+        lines = [line(row, results.rows[row.name])._replace(name=f"`{row.name}`") for row in shown]
+        if lines:
+            blocks += [f"## {title}", _markdown([HEADING, *lines], text_columns=4), *_remarks(shown, results)]
+    (project / PAGE).write_text("\n\n".join(blocks) + "\n", encoding="utf-8")
+
+    rates = [(row, ratios(results.rows[row.name])) for row in measured.values() if row.unit.endswith("/s")]
+    bars = [Bar(row.work, row.peer_name, median(each), min(each), max(each)) for row, each in rates if each]
+    (project / CHART).write_text(bar_chart(bars, warning=" ".join(warning).strip("*")), encoding="utf-8")
 
 
-def describe_machine(python: Path | None = None) -> dict[str, str]:
-    """Return the hardware, software versions and load average, for comparing results.
-
-    Args:
-        python: the interpreter that ran exactlog, if it was not this one.
-    """
-    memory = os.sysconf("SC_PHYS_PAGES") * os.sysconf("SC_PAGE_SIZE") / 1e9
-    return {
-        "processor": f"{_cpu_model()}, {os.cpu_count()} cores",
-        "memory": f"{memory:.0f} GB",
-        "system": f"{platform.system()} {platform.release()}",
-        "Python": platform.python_version() if python is None else _python_version(python),
-        "Java": _first_match(["java", "-version"], r'version "([^"]+)"'),
-        "exactlog": __version__,
-        "uvloop": version("uvloop"),
-        "librdkafka": _librdkafka(),
-        "load average": f"{os.getloadavg()[0]:.1f}",
+def _circumstances(rows: Sequence[Row], results: Results) -> str:
+    known = {row.name: results.rows[row.name] for row in rows if row.name in results.rows}
+    lengths = sorted({result.round_s for result in known.values() if not result.error})
+    facts = {
+        "Measured": f"on {results.date}, by `make bench ARGS=--markdown`, which writes this page",
+        "Source": results.source,
+        "Machine": results.machine,
+        "Rounds": f"the sides alternate, and timed work lasts {' or '.join(f'{each:g}' for each in lengths)} s",
+        "Failed": ", ".join(f"`{name}`" for name, result in known.items() if result.error),
+        "Not run": ", ".join(f"`{row.name}`" for row in rows if row.name not in known),
     }
+    return "\n".join(f"- **{name}:** {fact}." for name, fact in facts.items() if fact)
 
 
-def _python_version(python: Path) -> str:
-    """Return the full version string, including the compiler."""
-    command = [str(python), "-c", "import sys; print(sys.version)"]
-    return subprocess.run(command, capture_output=True, check=True, text=True).stdout.strip()
+def _remarks(rows: Sequence[Row], results: Results) -> list[str]:
+    return list(dict.fromkeys(remark for row in rows for remark in results.rows.get(row.name, Result()).remarks))
 
 
-def _cpu_model() -> str:
-    match = re.search(r"^model name\s*: (.+)$", Path("/proc/cpuinfo").read_text(), re.MULTILINE)
-    return match[1] if match else platform.machine()
-
-
-def _librdkafka() -> str:
-    from confluent_kafka import libversion  # noqa: PLC0415  needed only here
-
-    return str(libversion()[0])
-
-
-def _first_match(command: Sequence[str], pattern: str) -> str:
-    try:
-        result = subprocess.run(command, capture_output=True, check=False, text=True)
-    except FileNotFoundError:
-        return "none"
-    match = re.search(pattern, result.stdout + result.stderr)
-    return match[1] if match else "unknown"
+def _markdown(table: Sequence[Sequence[str]], *, text_columns: int) -> str:
+    rule = ["---" if column < text_columns else "--:" for column in range(len(table[0]))]
+    return "\n".join(f"| {' | '.join(cells)} |" for cells in [table[0], rule, *table[1:]])

@@ -1,12 +1,10 @@
-"""Measure how long the most expensive requests delay another client: `python -m bench.stalls`.
+"""How long the most expensive request of every API delays another client.
 
 While a broker handles one such request, a second client repeats ApiVersions. The delay is the processor time that the
 broker uses during one of these round trips, so the load on the machine does not matter. The broker's address space is
-capped. The exit code is 1 if a delay exceeds the aim. It needs Linux.
+capped.
 """
 
-import argparse
-import os
 import resource
 import socket
 import sys
@@ -14,10 +12,11 @@ from collections.abc import Callable, Iterator
 from concurrent.futures import ThreadPoolExecutor, wait
 from contextlib import suppress
 from functools import partial
-from pathlib import Path
+from typing import Final
 from uuid import UUID
 
-from bench.systems import ExactlogServer
+from bench.rows import VALUE, Figures, MeasurementError, Row, Session
+from bench.systems import processor_ms, shared_broker
 from bench.worst_requests import NAME, build, shapes
 from exactlog.core.codec.compression import Compression
 from exactlog.core.codec.message_codec import decode, encode_bytes
@@ -33,32 +32,31 @@ from exactlog.core.protocol.messages.metadata import MetadataRequest
 from exactlog.core.protocol.messages.produce import PartitionProduceData, ProduceRequest, TopicProduceData
 from exactlog.core.record.batch_builder import NewRecord, build_batch
 
-AIM_MS = 250
+DELAY_MS_MAX = 250
 MEMORY_BYTES_MAX = 3 * 1024**3
 PARTITIONS = 20
 MIB = 1024 * 1024
 TIMEOUT_S = 600
 
 
-def main() -> int:
-    parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
-    parser.add_argument("--only", default=[""], nargs="+", metavar="TEXT", help="run only cases whose name has a TEXT")
-    parser.add_argument("--show", default=100, type=int, metavar="MS", help="print cases above this delay")
-    arguments = parser.parse_args()
-    with ExactlogServer(("--flush-mode", "interval")) as server:
-        resource.prlimit(server.pid, resource.RLIMIT_AS, (MEMORY_BYTES_MAX, MEMORY_BYTES_MAX))
-        port = int(server.address.rpartition(":")[2])
-        delays = {}
-        for name, content in cases(create_topic(port)):
-            if any(text in name for text in arguments.only):
-                delays[name] = longest_delay_ms(server.pid, port, content())
-                if delays[name] >= arguments.show:
-                    print(f"{delays[name]:6.0f} ms  {name}", flush=True)
-        peak = next(line for line in Path(f"/proc/{server.pid}/status").read_text().splitlines() if "VmHWM" in line)
+def _longest_stall(session: Session, _seconds: float) -> Figures:
+    """Raises `MeasurementError` if a delay exceeds the limit."""
+    broker, options, delays = shared_broker(session, "--flush-mode", "interval"), session.options, {}
+    resource.prlimit(broker.ready["pid"], resource.RLIMIT_AS, (MEMORY_BYTES_MAX, MEMORY_BYTES_MAX))
+    for name, content in cases(create_topic(broker.port)):
+        if any(text in name for text in options.cases):
+            delays[name] = longest_delay_ms(broker.ready["pid"], broker.port, content())
+            if delays[name] >= options.shown_ms:
+                print(f"{delays[name]:6.0f} ms  {name}", file=sys.stderr)
+    if not delays:
+        raise MeasurementError("--cases matches no case")
     worst = max(delays, key=delays.__getitem__)
-    print(f"{len(delays)} cases; longest delay {delays[worst]:.0f} ms ({worst}); aim {AIM_MS} ms")
-    print(f"peak memory of the broker: {int(peak.split()[1]) // 1024} MiB")
-    return int(delays[worst] > AIM_MS)
+    if delays[worst] > DELAY_MS_MAX:
+        raise MeasurementError(
+            f"{worst} delayed another client for {delays[worst]:.0f} ms; the limit is {DELAY_MS_MAX}"
+        )
+    session.remarks.append(f"The longest of {len(delays)} stalls was that of {worst}.")
+    return {VALUE: delays[worst]}
 
 
 def cases(topic_id: UUID) -> Iterator[tuple[str, Callable[[], list[bytes]]]]:
@@ -107,12 +105,6 @@ def create_topic(port: int) -> UUID:
     with connect(port) as link:
         link.sendall(frame(request, 7))
         return decode(CreateTopicsResponse, 7, receive(link), 5).topics[0].topic_id
-
-
-def processor_ms(pid: int) -> float:
-    """Return the processor time of all threads of a process."""
-    fields = Path(f"/proc/{pid}/stat").read_text().rpartition(")")[2].split()
-    return (int(fields[11]) + int(fields[12])) * 1000 / os.sysconf("SC_CLK_TCK")
 
 
 def longest_delay_ms(
@@ -166,5 +158,14 @@ def read(link: socket.socket, size: int) -> bytes:
     return b"".join(parts)
 
 
-if __name__ == "__main__":
-    sys.exit(main())
+ROWS: Final = (
+    Row(
+        "stalls",
+        "Longest delay by the most expensive request of any API",
+        "ms",
+        lambda session: partial(_longest_stall, session),
+        is_default=False,
+        rounds_max=1,
+        timeout_s=0,
+    ),
+)

@@ -1,64 +1,88 @@
-"""Formatting of benchmark results as tables."""
+"""The statistics of a row, the saved results, and the published pages."""
 
-import re
-from pathlib import Path
+from xml.etree import ElementTree as ET
 
 import pytest
 
-from bench.report import END, Measurements, Table, cell, markdown_table, text_table, update_page
-from bench.systems import ALL_SYSTEMS, EXACTLOG_COMMIT, EXACTLOG_NONE, KAFKA
+from bench.report import BEGIN, CHART, END, PAGE, SMOKE_RUN, line, publish
+from bench.results import Result, Results, Series, results_path
+from bench.rows import Options, Row, Section
+from tests.peers import PROJECT
+
+MEASURED = Result(Series([100, 9_000, 600], [3, 1, 2]), Series([200, 300, 50], [40, 50, 60]), round_s=2)
 
 
-def some_measurements() -> Measurements:
-    measurements = Measurements()
-    for number in (100, 300, 200):
-        measurements.add("records/s", KAFKA, number)
-    measurements.add("records/s", EXACTLOG_NONE, 500)
-    measurements.add("start embedded, ms", EXACTLOG_COMMIT, 80)
-    return measurements
+def row(name, **more):
+    return Row(name, f"<{name}>", "txn/s", print, print, "Kafka", **more)
 
 
-def test_table_shows_medians_and_the_ratio_to_the_peer() -> None:
-    assert markdown_table(some_measurements(), [KAFKA, EXACTLOG_NONE, EXACTLOG_COMMIT]).splitlines() == [
-        "|  | Apache Kafka 4.4.0 | exactlog, commit | exactlog, none |",
-        "| --- | ---: | ---: | ---: |",
-        "| records/s | 200 |  | 500 (2.50x) |",
-        "| start embedded, ms |  | 80.0 |  |",
+@pytest.fixture
+def project(tmp_path):
+    (tmp_path / PAGE).parent.mkdir()
+    (tmp_path / CHART).parent.mkdir(parents=True)
+    (tmp_path / "README.md").write_text(f"before\n\n{BEGIN}\nold\n{END}\n\nafter\n")
+    return tmp_path
+
+
+def test_ratio_is_the_median_of_the_ratios_of_the_rounds():
+    assert line(row("a"), MEASURED)[4:] == ("600", "200", "12.0x", "0.50 to 30.0", "2.00 and 50.0", "3")
+
+
+def test_row_without_a_peer_shows_the_range_of_its_own_figure():
+    assert line(row("a"), Result(Series([2, 1, 4])))[4:] == ("2.00", "", "", "1.00 to 4.00", "", "3")
+
+
+def test_pages_have_the_default_rows_and_name_those_without_figures(project):
+    sections = [Section("Broker", [row("a"), row("fails")]), Section("Broker", [row("b"), row("skipped")])]
+    sections.append(Section("Other", [row("optional", is_default=False)]))
+    known = {"a": MEASURED, "b": MEASURED, "optional": MEASURED, "fails": Result(error="broken")}
+
+    publish(project, sections, ["b", "fails"], Results("commit 1234", "2 cores", "2026-01-02", False, known))
+
+    page, readme = (project / PAGE).read_text(), (project / "README.md").read_text()
+    assert [each.split(" | ")[0] for each in page.splitlines() if each.startswith(("##", "| `"))] == [
+        "## Broker",
+        "| `a`",
+        "| `b`",
     ]
+    for fact in ("commit 1234", "2 cores", "lasts 2 s", "**Failed:** `fails`.", "**Not run:** `skipped`."):
+        assert fact in page
+    assert readme.startswith(f"before\n\n{BEGIN}\n\n| Work |")
+    assert readme.endswith(f"--: |\n| <b> | Kafka | txn/s | 600 | 200 | 12.0x |\n\n{END}\n\nafter\n")
+    assert {"<a>", "<b>", "12.00x"} <= set(ET.fromstring((project / CHART).read_text()).itertext())
 
 
-def test_value_below_one_is_shown_with_a_decimal() -> None:
-    assert cell(0.4, 0.8) == "0.4 (0.50x)"
+def test_smoke_run_is_marked_on_every_page(project):
+    publish(project, [Section("Broker", [row("a")])], ["a"], Results("", "", "", True, {"a": MEASURED}))
+
+    assert all(SMOKE_RUN.strip("*") in (project / name).read_text() for name in (PAGE, CHART, "README.md"))
 
 
-def test_table_without_the_peer_has_no_ratios() -> None:
-    measurements = Measurements()
-    measurements.add("records/s", EXACTLOG_NONE, 1500)
+def test_readme_without_markers_is_rejected_and_left_unchanged(project):
+    (project / "README.md").write_text("# Nothing\n")
 
-    assert text_table(measurements, [EXACTLOG_NONE]).splitlines() == [
-        "           exactlog, none",
-        "records/s           1,500",
-    ]
+    with pytest.raises(ValueError, match=r"README\.md"):
+        publish(project, [], [], Results("", "", "", False))
 
-
-def test_update_page_replaces_only_the_text_between_its_markers(tmp_path: Path) -> None:
-    page = tmp_path / "page.md"
-    page.write_text(f"# Before\n\n{Table.LOG.begin}\nold\n{END}\n\nafter\n")
-
-    update_page(page, some_measurements(), ALL_SYSTEMS, table=Table.LOG, machine={"memory": "24 GB"}, repetitions=3)
-
-    text = page.read_text()
-    assert text.startswith(f"# Before\n\n{Table.LOG.begin}\n")
-    assert text.endswith(f"{END}\n\nafter\n")
-    assert re.search(r"\b3\b.*memory 24 GB", text)
-    assert "old" not in text
+    assert (project / "README.md").read_text() == "# Nothing\n"
 
 
-def test_page_without_markers_is_rejected_and_left_unchanged(tmp_path: Path) -> None:
-    page = tmp_path / "page.md"
-    page.write_text("# Nothing\n")
+def test_project_readme_has_the_markers():
+    assert END in (PROJECT / "README.md").read_text().partition(BEGIN)[2]
 
-    with pytest.raises(ValueError, match=r"page\.md"):
-        update_page(page, some_measurements(), ALL_SYSTEMS, table=Table.LOG, machine={}, repetitions=1)
 
-    assert page.read_text() == "# Nothing\n"
+def test_saved_results_load_unchanged(tmp_path):
+    results = Results("commit", "machine", "date", False, {"a": MEASURED, "b": Result(error="broken")})
+
+    results.save(tmp_path / "results" / "saved.json")
+
+    assert Results.load(tmp_path / "results" / "saved.json", Options()) == results
+
+
+def test_results_of_other_sizes_or_source_are_kept_apart(monkeypatch):
+    usual = results_path(Options())
+
+    assert results_path(Options(rounds=5)) == usual
+    assert usual not in {results_path(Options(is_quick=True)), results_path(Options(records=10))}
+    monkeypatch.setattr("bench.results._source_changes", lambda: "+ a line")
+    assert results_path(Options()) != usual

@@ -1,4 +1,4 @@
-"""The rows of `make bench` that compare replication into a database with its driver's own inserts of the same rows.
+"""Replication of the event journal into a database, compared with its driver's own inserts of the same rows.
 
 The appends cycle through the journals, so a poll has one append per journal, and each append takes an event row and a
 head row. Every run starts a new replicator on a new topic that is already filled.
@@ -6,15 +6,17 @@ head row. Every run starts a new replicator on a new topic that is already fille
 
 import asyncio
 import itertools
+import subprocess
 import time
-from collections.abc import Iterator
-from contextlib import contextmanager
+from collections.abc import Callable
+from functools import cache, partial
 from typing import Any, Final
+from urllib.parse import urlsplit
 from uuid import uuid4
 
-from bench.rows import Durations, Row, Sides
-from bench.systems import EXACTLOG_NONE
-from bench.workloads import MeasurementError
+from bench.rows import VALUE, Figures, MeasurementError, Row, Run, Session, Side, seconds_of
+from bench.systems import UNSYNCED, new_folder, shared_broker
+from demo.served_broker import EXACTLOG
 from exactlog.client.adapters import connect
 from exactlog.client.tasks import stop_task
 from exactlog.core.journal.event_journal_format import encode_action
@@ -31,8 +33,6 @@ from tests.peers.apache_cassandra import ApacheCassandra
 from tests.peers.postgresql import PostgreSQL
 
 JOURNALS: Final = 1_000
-APPENDS_PER_RUN_SECOND: Final = 3_000
-POSTGRES_APPENDS_PER_RUN_SECOND: Final = 8_000
 CONCURRENT_INSERTS: Final = 100
 """The driver's default."""
 EVENT: Final = NewEvent(BinaryPayload(bytes(100)))
@@ -69,20 +69,20 @@ async def _replicated_per_second(log_url: str, store_url: str, turns: int) -> fl
 class _Inserts:
     """Inserts copies of a row that the replicator has written, without its null columns."""
 
-    def __init__(self, session: Any, table: str) -> None:
-        found = session.execute(f"SELECT * FROM {KEYSPACE}.{table} LIMIT 1").one()._asdict()
+    def __init__(self, cql: Any, table: str) -> None:
+        found = cql.execute(f"SELECT * FROM {KEYSPACE}.{table} LIMIT 1").one()._asdict()
         self._row = {name: value for name, value in found.items() if value is not None}
         names, marks = ", ".join(self._row), ", ".join("?" * len(self._row))
-        self._statement = session.prepare(f"INSERT INTO {KEYSPACE}.{table} ({names}) VALUES ({marks})")
+        self._statement = cql.prepare(f"INSERT INTO {KEYSPACE}.{table} ({names}) VALUES ({marks})")
 
     def with_columns(self, **columns: object) -> tuple[object, tuple[object, ...]]:
         return self._statement, tuple((self._row | columns).values())
 
 
-def _inserted_per_second(session: Any, turns: int) -> float:
+def _inserted_per_second(cql: Any, turns: int) -> float:
     from cassandra.concurrent import execute_concurrent  # noqa: PLC0415
 
-    topic, events, heads = f"bench-{uuid4().hex}", _Inserts(session, "journal"), _Inserts(session, "metajournal")
+    topic, events, heads = f"bench-{uuid4().hex}", _Inserts(cql, "journal"), _Inserts(cql, "metajournal")
     inserts = []
     for seq_nr, number in itertools.product(range(1, turns + 1), range(JOURNALS)):
         key_id = f"journal-{number}"
@@ -90,27 +90,8 @@ def _inserted_per_second(session: Any, turns: int) -> float:
         inserts.append(events.with_columns(topic=topic, id=key_id, seq_nr=seq_nr))
         inserts.append(heads.with_columns(topic=topic, id=key_id, seq_nr=seq_nr, segment=bucket))
     began = time.monotonic()
-    execute_concurrent(session, inserts, concurrency=CONCURRENT_INSERTS)
+    execute_concurrent(cql, inserts, concurrency=CONCURRENT_INSERTS)
     return turns * JOURNALS / (time.monotonic() - began)
-
-
-@contextmanager
-def _cassandra(durations: Durations) -> Iterator[Sides]:
-    from cassandra.cluster import Cluster  # noqa: PLC0415
-
-    turns = max(1, round(durations.run_s * APPENDS_PER_RUN_SECOND / JOURNALS))
-    with (
-        ApacheCassandra(heap="512m") as cassandra,
-        EXACTLOG_NONE.start() as broker,
-        Cluster(["127.0.0.1"], port=cassandra.port) as cluster,
-    ):
-        log_url, store_url = f"kafka://{broker.address}", f"cassandra://127.0.0.1:{cassandra.port}/{KEYSPACE}"
-        asyncio.run(_replicated_per_second(log_url, store_url, min(turns, 3)))  # creates the tables and warms up
-        session = cluster.connect()
-        yield Sides(
-            lambda: asyncio.run(_replicated_per_second(log_url, store_url, turns)),
-            lambda: _inserted_per_second(session, turns),
-        )
 
 
 def _batched_per_second(url: str, turns: int) -> float:
@@ -139,33 +120,82 @@ def _batched_per_second(url: str, turns: int) -> float:
         return turns * JOURNALS / (time.monotonic() - began)
 
 
-@contextmanager
-def _postgres(durations: Durations) -> Iterator[Sides]:
-    turns = max(1, round(durations.run_s * POSTGRES_APPENDS_PER_RUN_SECOND / JOURNALS))
-    with PostgreSQL(is_durable=True) as server, EXACTLOG_NONE.start() as broker:
-        log_url, store_url = f"kafka://{broker.address}", server.url()
-        asyncio.run(_replicated_per_second(log_url, store_url, 1))  # creates the tables
-        yield Sides(
-            lambda: asyncio.run(_replicated_per_second(log_url, store_url, turns)),
-            lambda: _batched_per_second(store_url, turns),
-        )
+def _turns(session: Session) -> int:
+    """Return the number of appends to each journal."""
+    return max(1, session.records(10_000, quick=JOURNALS) // JOURNALS)
+
+
+def _log_url(session: Session) -> str:
+    return f"kafka://{shared_broker(session, *UNSYNCED).address}"
+
+
+def _with_tables(session: Session, store_url: str) -> str:
+    """Replicate one turn, which creates the tables and the rows that the peer copies."""
+    asyncio.run(_replicated_per_second(_log_url(session), store_url, 1))
+    return store_url
+
+
+@cache
+def _postgres(session: Session) -> str:
+    return _with_tables(session, session.enter_context(PostgreSQL(is_durable=True)).url())
+
+
+@cache
+def _cassandra(session: Session) -> str:
+    port = session.enter_context(ApacheCassandra(heap="512m")).port
+    return _with_tables(session, f"cassandra://127.0.0.1:{port}/{KEYSPACE}")
+
+
+def _sqlite(session: Session) -> str:
+    return _with_tables(session, f"sqlite:///{new_folder()}/store.db")
+
+
+def _replicator(store: Callable[[Session], str], session: Session) -> Run:
+    log_url, store_url = _log_url(session), store(session)
+    return lambda _: {VALUE: asyncio.run(_replicated_per_second(log_url, store_url, _turns(session)))}
+
+
+def _psycopg(session: Session) -> Run:
+    url = _postgres(session)
+    return lambda _: {VALUE: _batched_per_second(url, _turns(session))}
+
+
+def _cassandra_driver(session: Session) -> Run:
+    from cassandra.cluster import Cluster  # noqa: PLC0415
+
+    connection = session.enter_context(Cluster(["127.0.0.1"], port=urlsplit(_cassandra(session)).port)).connect()
+    return lambda _: {VALUE: _inserted_per_second(connection, _turns(session))}
+
+
+def _spark_job(session: Session) -> Run:
+    """The time includes the start of Spark, so `--records` should be large."""
+    address, turns = shared_broker(session, *UNSYNCED).address, _turns(session)
+
+    async def last_offset(store_url: str, topic: str) -> int | None:
+        async with journal_store(store_url) as store:
+            pointer = await store.pointer(TopicPartition(topic, 0))
+        return None if pointer is None else pointer.offset
+
+    def run(_seconds: float) -> Figures:
+        topic, store_url = f"bench-{uuid4().hex}", _sqlite(session)
+        asyncio.run(_fill(_log_url(session), topic, turns))
+        job = [str(EXACTLOG), "-b", address, "pipeline", "replicate-journal", "--store", store_url, "--topic", topic]
+        job += ["--checkpoint", str(new_folder() / "checkpoint")]
+        seconds = seconds_of(lambda: subprocess.run(job, stdout=subprocess.DEVNULL, check=True))
+        if (last := asyncio.run(last_offset(store_url, topic))) != turns * JOURNALS - 1:
+            raise MeasurementError(f"the job stopped at offset {last}")
+        return {VALUE: turns * JOURNALS / seconds}
+
+    return run
+
+
+def _row(name: str, how: str, ours: Side, peer: Side, peer_name: str) -> Row:
+    work = f"Replication of 1,000 journals {how}"
+    return Row(f"replicate-{name}", work, "appends/s", ours, peer, peer_name, is_default=name == "postgres")
 
 
 ROWS: Final = (
-    Row(
-        "postgres",
-        "Replication into PostgreSQL, 1,000 journals, one process",
-        "psycopg's executemany",
-        "appends/s",
-        0.5,
-        _postgres,
-    ),
-    Row(
-        "cassandra",
-        "Replication into Cassandra, 1,000 journals, one process",
-        "the driver's concurrent inserts",
-        "appends/s",
-        0.5,
-        _cassandra,
-    ),
+    _row("postgres", "into PostgreSQL", partial(_replicator, _postgres), _psycopg, "psycopg's `executemany`"),
+    _row("cassandra", "into Cassandra", partial(_replicator, _cassandra), _cassandra_driver, "The driver's inserts"),
+    _row("spark", "into SQLite, on Spark", _spark_job, partial(_replicator, _sqlite), "One process"),
 )

@@ -1,0 +1,122 @@
+"""Transactions, produce and consume, compared with Apache Kafka at its defaults and at equal durability.
+
+All rows share one Kafka, so that its warm-up adds up. A dynamic setting switches its syncs on and off, which also
+applies to its transaction log.
+"""
+
+import sys
+import time
+from collections.abc import Iterator, Sequence
+from functools import cache
+from statistics import median
+from typing import Final
+
+from bench.http import single_produce
+from bench.loads import PACED_RATE, Load, Transactions, alter_config, consume, on, produce, produce_paced
+from bench.rows import VALUE, Figures, Row, Run, Session, Side
+from bench.systems import KAFKA, UNSYNCED, exactlog, new_kafka
+
+MANY_PRODUCERS: Final = {protocol: Transactions(200, 50, protocol) for protocol in (2, 1)}
+LEVEL_RUNS: Final = 3
+LEVEL_GAIN: Final = 1.05
+NEVER: Final = 2**63 - 1
+"""Kafka's default for the number of records between syncs."""
+
+
+def is_level(rates: Sequence[float]) -> bool:
+    """Return whether the median of the latest runs has stopped rising above that of the runs before them."""
+    earlier, latest = rates[-2 * LEVEL_RUNS : -LEVEL_RUNS], rates[-LEVEL_RUNS:]
+    return len(earlier) == LEVEL_RUNS and median(latest) <= LEVEL_GAIN * median(earlier)
+
+
+@cache
+def _kafka(session: Session) -> str:
+    """Start Kafka and load it for a fixed time, because a cold JVM speeds up too unevenly for `is_level`."""
+    kafka = session.enter_context(new_kafka({"log.segment.delete.delay.ms": "0"}))
+    session.callback(kafka.kill)  # a clean shutdown would only take time
+    for load in reversed(MANY_PRODUCERS.values()):
+        load(kafka.bootstrap_servers, session.options.warm_up_s / len(MANY_PRODUCERS))
+    return kafka.bootstrap_servers
+
+
+def _set_syncs(address: str, *, is_synced: bool) -> None:
+    alter_config(address, "broker", "1", {"log.flush.interval.messages": str(1 if is_synced else NEVER)})
+
+
+@cache
+def _warm_kafka(session: Session, load: Load, name: str) -> str:
+    """Run a load on Kafka until its rate is level, and return Kafka's address."""
+    address, rates = _kafka(session), list[float]()
+    _set_syncs(address, is_synced=False)
+    deadline = time.monotonic() + session.options.warm_up_s
+    while not is_level(rates) and time.monotonic() < deadline:
+        rates.append(load(address, 1.5 * session.options.seconds)[VALUE])
+    print(f"Kafka's warm-up for {name}: {', '.join(f'{rate:,.0f}' for rate in rates)}", file=sys.stderr)
+    if not is_level(rates):
+        session.remarks.append(f"Kafka's rate was not level at the end of its warm-up for `{name}`.")
+    return address
+
+
+def _on_kafka(name: str, load: Load, *, is_synced: bool, warm_up: Load | None = None) -> Side:
+    def prepare(session: Session) -> Run:
+        address = _warm_kafka(session, warm_up or load, name)
+
+        def run(seconds: float) -> Figures:
+            _set_syncs(address, is_synced=is_synced)
+            return load(address, seconds)
+
+        if is_synced or warm_up:
+            run(session.brief_s)
+        return run
+
+    return prepare
+
+
+def _rows(name: str, work: str, unit: str, load: Load, *, warmed_by: tuple[str, Load] | None = None) -> Iterator[Row]:
+    """Compare exactlog's default, which syncs, with Kafka's default and with a Kafka that syncs."""
+    ours, (warm_up_name, warm_up) = on(exactlog(), load), warmed_by or (name, None)
+    for suffix, peer_name in (("default", f"{KAFKA}, no sync"), ("synced", f"{KAFKA} with syncs")):
+        peer = _on_kafka(warm_up_name, load, is_synced=suffix == "synced", warm_up=warm_up)
+        yield Row(f"{name}-{suffix}", work, unit, ours, peer, peer_name)
+
+
+_PRODUCE: Final = tuple(_rows("produce", "Produce 1 KiB records", "records/s", produce))
+
+ROWS: Final = (
+    *_rows("txn-many-2", "Transactions, 200 producers, protocol 2", "txn/s", MANY_PRODUCERS[2]),
+    *_rows("txn-many-1", "Transactions, 200 producers, protocol 1", "txn/s", MANY_PRODUCERS[1]),
+    *_rows("txn-one", "Transactions, one producer, protocol 1", "txn/s", Transactions(1, 1, protocol=1)),
+    *_PRODUCE,
+    Row(
+        "produce-unsynced",
+        "Produce 1 KiB records, `flush.mode=none`",
+        "records/s",
+        on(exactlog(*UNSYNCED), produce),
+        _PRODUCE[0].peer,
+        _PRODUCE[0].peer_name,
+    ),
+    *_rows(
+        "produce-latency",
+        f"Produce P99 at {PACED_RATE:,} records/s",
+        "ms",
+        produce_paced,
+        warmed_by=("produce", produce),
+    ),
+    Row(
+        "consume",
+        "Consume 1 KiB records",
+        "records/s",
+        on(exactlog(), consume),
+        _on_kafka("consume", consume, is_synced=False),
+        KAFKA,
+    ),
+    Row(
+        "requests",
+        "One-record Produce requests, 50 connections",
+        "requests/s",
+        on(exactlog(), single_produce),
+        _on_kafka("requests", single_produce, is_synced=False),
+        f"{KAFKA}, no sync",
+        is_default=False,
+    ),
+)

@@ -1,0 +1,49 @@
+"""The list of all rows, in the order in which they run and are reported."""
+
+from typing import Final
+
+from bench import (
+    backup,
+    baseline,
+    broker,
+    cluster,
+    compaction,
+    console,
+    footprint,
+    http,
+    large_broker,
+    projections,
+    replication,
+    saves,
+    schema_ids,
+    security,
+    soak,
+    spark,
+    stalls,
+    wal,
+)
+from bench.rows import Section
+
+SECTIONS: Final = (
+    Section("Broker", broker.ROWS),
+    Section("Broker", footprint.ROWS),
+    Section("Broker", baseline.ROWS),
+    Section("Libraries", saves.ROWS),
+    Section("Libraries", projections.ROWS),
+    Section("Libraries", replication.ROWS),
+    Section("Libraries", wal.ROWS),
+    Section("Cost of features", schema_ids.ROWS),
+    Section("Cost of features", security.ROWS),
+    Section("Cost of features", backup.ROWS),
+    Section("Cost of features", compaction.ROWS),
+    Section("HTTP", http.ROWS),
+    Section("HTTP", console.ROWS),
+    Section("Pauses", large_broker.ROWS),
+    Section("Pauses", stalls.ROWS),
+    Section("Pauses", soak.ROWS),
+    Section("Cluster", cluster.ROWS),
+    Section("Spark", spark.ROWS),  # last, because its JVM lives until this process ends
+)
+ROWS: Final = tuple(row for section in SECTIONS for row in section.rows)
+HEADLINES: Final = ("startup", "memory-idle", "txn-many-2-default", "produce-default", "produce-synced")
+"""The rows that the README repeats."""

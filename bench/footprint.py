@@ -1,0 +1,98 @@
+"""Startup time and memory, compared with Apache Kafka. Each round starts new servers."""
+
+import time
+from collections.abc import Callable, Iterator
+from contextlib import AbstractContextManager, contextmanager
+from functools import partial
+from typing import Final, NamedTuple
+
+from bench.loads import KIB, loadgen
+from bench.rows import VALUE, Figures, MeasurementError, Row, Session, Side
+from bench.systems import KAFKA, WITH_HTTP, new_broker, new_kafka
+from tests.peers.probe import resident_mb, wait_for_metadata
+
+SETTLE_S: Final = 1
+
+
+class Process(NamedTuple):
+    """A server that has just started. Its times run from the start of the process to the first Metadata response."""
+
+    address: str
+    pid: int
+    start_ms: int
+    kill_and_restart_ms: Callable[[], int]
+
+
+Start = Callable[[Session], AbstractContextManager[Process]]
+
+
+@contextmanager
+def _exactlog(session: Session, options: tuple[str, ...] = ()) -> Iterator[Process]:
+    def start_ms() -> int:
+        return wait_for_metadata(broker.port, pid=broker.ready["pid"]).metadata_ms
+
+    def kill_and_restart_ms() -> int:
+        broker.kill()
+        broker.start()
+        return start_ms()
+
+    with new_broker(session, *options) as broker:
+        yield Process(broker.address, broker.ready["pid"], start_ms(), kill_and_restart_ms)
+
+
+@contextmanager
+def _kafka(_: Session) -> Iterator[Process]:
+    def kill_and_restart_ms() -> int:
+        kafka.kill_and_restart()
+        return kafka.start_times.metadata_ms
+
+    with new_kafka() as kafka:
+        yield Process(kafka.bootstrap_servers, kafka.pid, kafka.start_times.metadata_ms, kill_and_restart_ms)
+        kafka.kill()  # a clean shutdown would only take time
+
+
+def _side(start: Start, measure: Callable[[Session, Process], Figures]) -> Side:
+    def run(session: Session, _seconds: float) -> Figures:
+        with start(session) as process:
+            return measure(session, process)
+
+    return lambda session: partial(run, session)
+
+
+def _idle(_: Session, process: Process) -> Figures:
+    time.sleep(SETTLE_S)
+    return {VALUE: resident_mb(process.pid), "start_ms": process.start_ms}
+
+
+def _open_transactions(address: str, count: int) -> None:
+    shape = {"topic": "open", "partitions": 10, "size": 100, "raw": True, "tv2": True, "conc": 32}
+    opened = loadgen("opentxns", address, **shape, n=count, hold="0s", end="none", max="300s")["ops"]
+    if opened != count:
+        raise MeasurementError(f"{opened} of {count} transactions could be opened")
+
+
+def _with_open_transactions(session: Session, process: Process) -> Figures:
+    _open_transactions(process.address, session.size(10_000, quick=100))
+    return {VALUE: resident_mb(process.pid)}
+
+
+def _recovery(session: Session, process: Process) -> Figures:
+    loadgen("produce", process.address, topic="large", size=KIB, n=session.size(KIB * KIB, quick=KIB))
+    _open_transactions(process.address, session.size(1_000, quick=10))
+    return {VALUE: process.kill_and_restart_ms()}
+
+
+def _optional_row(name: str, work: str, unit: str, measure: Callable[[Session, Process], Figures]) -> Row:
+    return Row(name, work, unit, _side(_exactlog, measure), _side(_kafka, measure), KAFKA, is_default=False)
+
+
+_OURS, _PEER = _side(_exactlog, _idle), _side(_kafka, _idle)
+_WITH_HTTP = _side(partial(_exactlog, options=WITH_HTTP), _idle)
+
+ROWS: Final = (
+    Row("startup", "Start to the first Metadata response", "ms", _OURS, _PEER, KAFKA, ("start_ms", "start_ms")),
+    Row("memory-idle", "Idle memory", "MB", _OURS, _PEER, KAFKA),
+    Row("memory-http", "Idle memory with HTTP", "MB", _WITH_HTTP, _OURS, "Without HTTP"),
+    _optional_row("memory-open", "Memory with 10,000 open transactions", "MB", _with_open_transactions),
+    _optional_row("recovery", "Restart after `kill -9`, with 1 GiB and 1,000 open transactions", "ms", _recovery),
+)

@@ -1,0 +1,86 @@
+"""The selection of rows, their alternating rounds, and failures."""
+
+import signal
+
+import pytest
+
+from bench.results import Series
+from bench.rows import P99, VALUE, Options, Row, Section
+from bench.runner import measure, select
+
+
+@pytest.fixture(autouse=True)
+def without_syncs(monkeypatch):
+    monkeypatch.setattr("os.sync", lambda: None)
+
+
+def side(*values, calls=None, name=""):
+    """Return a side that reports these values in turn, and fails when it has no more."""
+
+    def prepare(_session):
+        left = list(values)
+
+        def run(_seconds):
+            if calls is not None:
+                calls.append(name)
+            return {VALUE: left.pop(0), P99: 7}
+
+        return run
+
+    return prepare
+
+
+def results_of(*rows, **options):
+    return {row.name: result for row, result in measure([Section("All", rows)], rows, Options(**options))}
+
+
+def test_rows_with_a_common_side_share_rounds_whose_order_reverses():
+    calls = []
+    ours, first, second = (side(1, 2, 3, calls=calls, name=name) for name in "oab")
+
+    results = results_of(Row("a", "", "", ours, first), Row("b", "", "", ours, second))
+
+    assert "".join(calls) == "oabbaooab"
+    assert results["a"].ours == results["b"].ours == Series([1, 2, 3], [7, 7, 7])
+
+
+def test_failing_side_fails_only_its_own_rows():
+    ours = side(1, 2, 3)
+    rows = Row("fails", "", "", ours, side(1)), Row("shares", "", "", ours, side(4, 4, 4))
+
+    results = results_of(*rows, Row("later", "", "", side(5, 6, 7)), Row("idle", "", "", side(1, 1, 1), side(1, 0, 1)))
+
+    assert results["fails"].error.startswith("IndexError")
+    assert results["shares"].peer.values == [4, 4, 4]
+    assert results["later"].ours.values == [5, 6, 7]
+    assert "zero" in results["idle"].error
+
+
+def test_side_that_times_out_fails_and_its_servers_are_stopped_before_the_next_row():
+    events = []
+
+    def hanging(session):
+        session.callback(events.append, "stopped")
+        signal.raise_signal(signal.SIGALRM)
+
+    results = results_of(
+        Row("hangs", "", "", hanging), Row("next", "", "", side(1, calls=events, name="run")), rounds=1
+    )
+
+    assert "no result after" in results["hangs"].error
+    assert events == ["stopped", "run"]
+
+
+def test_peer_is_not_started_without_peers():
+    (result,) = results_of(Row("a", "", "", side(1), pytest.fail), rounds=1, has_peers=False).values()
+
+    assert (result.ours.values, result.peer) == ([1], None)
+
+
+def test_text_selects_optional_rows_only_if_it_matches_no_default_row():
+    kill, freeze = Row("cluster-kill", "", "", side()), Row("cluster-freeze", "", "", side(), is_default=False)
+
+    assert select([kill, freeze], ["cluster"]) == [kill]
+    assert select([kill, freeze], ["freeze", "kill"]) == [kill, freeze]
+    with pytest.raises(ValueError, match=r"'frezee'.*cluster-freeze"):
+        select([kill, freeze], ["kill", "frezee"])
