@@ -1,4 +1,4 @@
-"""How long a large broker's work delays another client.
+"""Measures the delay that a large broker's work causes for another client.
 
 The broker has 5,000 partitions, and 2,000 groups with 100 offsets each. It handles what clients and tools send to such
 a broker, while a second client repeats ApiVersions. The delay is the processor time that the event loop uses during one

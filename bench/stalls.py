@@ -1,4 +1,4 @@
-"""How long the most expensive request of every API delays another client.
+"""Measures the delay that the most expensive request of every API causes for another client.
 
 While a broker handles one such request, a second client repeats ApiVersions. The delay is the processor time that the
 broker uses during one of these round trips, so the load on the machine does not matter. The broker's address space is

@@ -108,6 +108,7 @@ class Record(NamedTuple):
     value: bytes | None
     time_ms: int = 0
     time_type: str = "CreateTime"
+    header: tuple[str, bytes] = ("h", b"v")
 
 
 class Exporter:
@@ -137,8 +138,8 @@ class Exporter:
     def write(self, records: Sequence[Record], partition: int = 0) -> list[WrittenFile]:
         rows = [
             {"key": key, "value": value, "topic": "t", "partition": partition, "offset": offset}
-            | {"timestamp": time_ms * 1000, "timestamp_type": time_type, "headers": [{"name": "h", "value": b"v"}]}
-            for offset, (key, value, time_ms, time_type) in enumerate(records, self.offset(partition))
+            | {"timestamp": time_ms * 1000, "timestamp_type": time_type, "headers": [header]}
+            for offset, (key, value, time_ms, time_type, header) in enumerate(records, self.offset(partition))
         ]
         batch = pa.RecordBatch.from_pylist(rows, schema=self.columns.read_schema)
         results = write_rows([batch], layout=self.target.layout(), columns=self.columns)

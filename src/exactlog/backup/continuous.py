@@ -50,9 +50,9 @@ _logger = logging.getLogger(__name__)
 T = TypeVar("T")
 
 STARTUP_CHECK_S: Final = 3.0
-"""How long startup waits for the location. If it takes longer, the broker starts and the first cut checks it."""
+"""The timeout for checking the location at startup. After it, the broker starts and the first cut checks it."""
 LAST_CUT_S: Final = 10.0
-"""How long shutdown waits for its cut."""
+"""The timeout for the last cut at shutdown."""
 
 _STATUS_WAIT_S: Final = 0.5
 _CUTS_PER_ATTEMPT_MAX: Final = 20

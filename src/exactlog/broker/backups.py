@@ -1,4 +1,4 @@
-"""What the request handlers know about a broker's backup. `exactlog.backup` implements it."""
+"""The request handlers' interface to a broker's backup. `exactlog.backup` implements it."""
 
 from typing import Protocol
 

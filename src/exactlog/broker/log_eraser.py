@@ -33,7 +33,7 @@ _logger = logging.getLogger(__name__)
 ERASURES_MAX: Final = 10_000
 """The limit for erasures that are running or whose outcome has not been requested yet."""
 WAIT_S_MAX: Final = 30.0
-"""How long an erasure waits for each thing that it cannot hurry, such as an open transaction."""
+"""The timeout for each wait of an erasure, such as that for an open transaction."""
 _POLL_S: Final = 0.01
 
 

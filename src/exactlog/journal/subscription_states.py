@@ -203,7 +203,7 @@ class SubscriptionStates:
     def _accept_doubt(self, record: ActionRecord) -> None:
         """Report an append that may have lost a race against a trimmed one with the same sequence numbers."""
         doubt = (
-            f"cannot tell whether the append to journal {record.key} at offset {record.offset} of "
+            f"cannot determine whether the append to journal {record.key} at offset {record.offset} of "
             f"{self._topic_partition} took effect, because its events were deleted from the store, and the records "
             f"before offset {self._intact_from} from the log"
         )

@@ -76,7 +76,7 @@ _SWEEP_MS = 500  # how often to check for files that are due for deletion; nearl
 _CLEANER_BACKOFF_MS_LEAST = 10  # Kafka allows 0, which would keep the event loop busy
 _PRODUCER_EXPIRY_CHECK_MS = 600_000  # as in Apache Kafka; producers expire after a day by default
 DRAIN_MS = 5_000
-"""How long shutdown waits for requests in flight."""
+"""The timeout for requests in flight at shutdown."""
 
 
 class NodeStoppedError(UnsafeDiskError):

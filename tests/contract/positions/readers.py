@@ -1,4 +1,4 @@
-"""Everything that remembers a position, behind one interface. Each call starts anew from the stored position.
+"""Everything that remembers a position, behind one interface. Each call starts again from the stored position.
 
 A value is a letter and a number, such as `v3`. The number is its sequence number where the reader needs one.
 """

@@ -26,7 +26,7 @@ ORIGIN_PATTERN: Final = r"(?:@([0-9a-f]{32})?(?:\.([0-9]{1,10})?(?:\.([0-9]{1,19
 
 
 class ReadPosition(Struct, frozen=True, omit_defaults=True):
-    """How far a reader has read one partition. Older releases stored only some fields, and only those are checked.
+    """A reader's position in one partition. Older releases stored only some fields, and only those are checked.
 
     Attributes:
         offset: the next offset to read.
@@ -35,7 +35,7 @@ class ReadPosition(Struct, frozen=True, omit_defaults=True):
         compacted_end: the reader never saw a value that a tombstone below this offset deletes, because the log was
             compacted that far before the reader started. It is 0 once `offset` has passed it.
         stable_end: the last stable offset, if the reader stopped before it, and otherwise 0. The commit markers of
-            records that were read can lie anywhere below it.
+            records that were read can be anywhere below it.
     """
 
     offset: int

@@ -28,7 +28,7 @@ _log = logging.getLogger(__name__)
 
 NEVER_EXPIRE: Final = {"cleanup.policy": "delete", "retention.ms": "-1", "retention.bytes": "-1"}
 _RECHECK_S: Final = 60.0
-"""How long a check is trusted while the leader stays the same. A read of the store alone has no other check."""
+"""The time for which a check is valid while the leader stays the same. A read of the store alone has no other check."""
 
 
 class _Topic:

@@ -45,8 +45,8 @@ async def check_store(
     pointer = await store.pointer(topic_partition)
     if pointer is None or pointer.offset + 1 < history.intact_from:
         raise HeadLost(
-            f"projection {name} cannot tell which later appends of {topic_partition} took effect, because the records "
-            f"before offset {history.intact_from} are in neither the log nor the journals' store",
+            f"projection {name} cannot determine which later appends of {topic_partition} took effect, because the "
+            f"records before offset {history.intact_from} are in neither the log nor the journals' store",
             hint="pass Journals.open a store that has replicated them, as reads of these journals need too; or call "
             f'journals.accept_log("{topic_partition.topic}") first, which gives up the journals that had such records, '
             "including their later events",
@@ -56,8 +56,8 @@ async def check_store(
 def replay_impossible(name: str, topic: str, oldest: int) -> HeadLost:
     """Build the error for an append whose journal can be read neither from the store nor from the log."""
     return HeadLost(
-        f"projection {name} cannot tell whether an append to topic {topic} took effect, because the records before "
-        f"offset {oldest} were deleted, and its journal cannot be read from the store",
+        f"projection {name} cannot determine whether an append to topic {topic} took effect, because the records "
+        f"before offset {oldest} were deleted, and its journal cannot be read from the store",
         hint="fix the cause that the preceding warning names, and run the projection again",
     )
 

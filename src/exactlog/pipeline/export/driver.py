@@ -75,7 +75,7 @@ Progress = Callable[[str], None]
 
 
 class ExportSettings(Struct, frozen=True, kw_only=True):
-    """What to export, and in which form. Creating it raises `InvalidOptionError` if the attributes conflict.
+    """The source and form of an export. Creating it raises `InvalidOptionError` if the attributes conflict.
 
     Attributes:
         options: the read options.
@@ -123,7 +123,7 @@ class ExportSettings(Struct, frozen=True, kw_only=True):
 
 
 class ExportedPartition(Struct, frozen=True):
-    """What a run exported from one partition.
+    """The result of a run for one partition.
 
     Attributes:
         from_offset: the first offset covered.
@@ -142,7 +142,7 @@ class ExportedPartition(Struct, frozen=True):
 
 
 class ExportReport(Struct, frozen=True):
-    """What a run exported.
+    """The result of a run.
 
     Attributes:
         batches: the number of commits.

@@ -1,35 +1,47 @@
-"""Detects that the keys of an upsert were written with several versions of their schema.
+"""Detects that the keys of an upsert were written with several versions of their schema, or with both framings.
 
-An upsert compares the bytes of keys, and those begin with the schema id. So a record with a new id would neither
-replace nor delete the row of its key.
+An upsert compares the bytes of keys. A prefix with a new id always changes those bytes, and a new schema in a header
+can change them. Such a record would neither replace nor delete the row of its key.
 """
 
 import logging
 from collections import defaultdict
 from collections.abc import Callable, Collection, Iterator, Sequence
 from contextlib import suppress
-from typing import Final
+from typing import Final, NamedTuple
 
 import pyarrow as pa
 import pyarrow.compute as pc
 
 from exactlog.core.model.errors import DecodeError
-from exactlog.core.schemas.framing import ID_BYTES
+from exactlog.core.schemas.framing import GUID_BYTES, ID_BYTES, SchemaKey, read_schema_key
 from exactlog.pipeline.export.column_names import DECODED_KEY
+from exactlog.pipeline.export.columns import ExportColumns
 from exactlog.pipeline.export.delta_files import Rewrite
 from exactlog.pipeline.export.delta_log import StoredFile
-from exactlog.pipeline.export.files import LogNames
 from exactlog.pipeline.export.key_search import open_parquet
 from exactlog.pipeline.export.target import SchemaDiffersError
+from exactlog.pipeline.typed.registry.decoder import id_headers
 from exactlog.schemas.values.lookup import SchemaLookup
 from exactlog.schemas.values.resolver import Resolver, WriterName
 
 _log = logging.getLogger("exactlog.pipeline")
 
+_COLUMNS: Final = ("topic", "key", "headers")
 _HINT: Final = (
     "Export without --upsert and with --key-schema registry into a new table, and select the latest row of each "
-    f"{DECODED_KEY}. If no key occurs with both ids, continue with --allow-loss or fail_on_data_loss=False."
+    f"{DECODED_KEY}. If no key occurs in two encodings, continue with --allow-loss or fail_on_data_loss=False."
 )
+
+
+class _Version(NamedTuple):
+    """The schema that a key names, and where it does so."""
+
+    key: SchemaKey
+    is_in_header: bool
+
+    def __str__(self) -> str:
+        return f"{self.key} (in a header)" if self.is_in_header else str(self.key)
 
 
 class KeyVersions:
@@ -38,56 +50,62 @@ class KeyVersions:
     def __init__(self, open_lookup: Callable[[], SchemaLookup], *, accepts_loss: bool) -> None:
         self._open_lookup = open_lookup
         self._accepts_loss = accepts_loss
-        self._checked: dict[str, set[int]] = {}  # The ids in the keys of each topic, including the table's keys.
+        self._checked: dict[str, set[_Version]] = {}  # By topic, including the versions of the table's keys.
 
     def check(self, new: pa.Table, files: Sequence[StoredFile], rewrite: Rewrite) -> None:
         """Raise `SchemaDiffersError` if the new records and the table's files have two versions of a topic's keys.
 
-        It reads the table's keys once for each topic whose keys have a schema.
+        It reads the table's keys and headers once for each topic whose keys have a schema.
         """
-        for topic, ids in _ids_by_topic(new, rewrite.layout.names).items():
-            if ids <= self._checked.get(topic, set()):
+        for topic, versions in _versions_by_topic(new, rewrite.columns).items():
+            if versions <= self._checked.get(topic, set()):
                 continue
             lookup = self._open_lookup()
             has_subject = bool(lookup.ids_of(f"{topic}-key"))
-            if not has_subject and DECODED_KEY not in new.column_names:
+            if not (has_subject or DECODED_KEY in new.column_names or any(each.is_in_header for each in versions)):
                 continue  # A binary number also starts with a zero byte.
-            ids.update(self._checked.get(topic) or _stored_ids(topic, files, rewrite))
-            if versions := _versions(lookup, ids, has_subject=has_subject):
+            versions.update(self._checked.get(topic) or _stored_versions(topic, files, rewrite))
+            if conflict := _conflict(lookup, versions, has_subject=has_subject):
                 problem = (
-                    f"the keys of topic {topic} have the schema ids {versions[0]} and {versions[1]}, and an upsert "
-                    "compares their bytes, so a record with one id would not replace or delete a row with the other"
+                    f"the keys of topic {topic} have the schema ids {conflict[0]} and {conflict[1]}, and an upsert "
+                    "compares their bytes, so a record with one id may not replace or delete a row with the other"
                 )
                 if not self._accepts_loss:
                     raise SchemaDiffersError(problem, hint=_HINT)
                 _log.warning("%s", problem)
-            self._checked[topic] = ids
+            self._checked[topic] = versions
 
 
-def _versions(lookup: SchemaLookup, ids: Collection[int], *, has_subject: bool) -> list[int] | None:
-    """Return ids that are versions of one schema. Without a subject, records with different names are other keys."""
-    resolver, families = Resolver(lookup.find), defaultdict(list)
-    for each in sorted(ids):
+def _conflict(lookup: SchemaLookup, versions: Collection[_Version], *, has_subject: bool) -> list[_Version] | None:
+    """Return versions that can encode one key differently. Without a subject, other record names mean other keys."""
+    resolver = Resolver(lookup.find)
+    families: dict[object, dict[object, _Version]] = defaultdict(dict)
+    for each in sorted(versions, key=str):
         with suppress(DecodeError):  # The key is corrupt, because the registry has no such schema.
-            written = resolver.writer(WriterName(each)).type
-            families[None if has_subject else getattr(written, "names", None)].append(each)
-    return next((family for family in families.values() if len(family) > 1), None)
+            written = resolver.writer(WriterName(each.key)).type
+            # A header is not part of the key, so an id and a GUID of one schema give the same bytes.
+            encoding = lookup.find(each.key) if each.is_in_header else each.key
+            families[None if has_subject else getattr(written, "names", None)][encoding] = each
+    return next((list(family.values()) for family in families.values() if len(family) > 1), None)
 
 
-def _stored_ids(topic: str, files: Sequence[StoredFile], rewrite: Rewrite) -> Iterator[int]:
-    names = rewrite.layout.names
+def _stored_versions(topic: str, files: Sequence[StoredFile], rewrite: Rewrite) -> Iterator[_Version]:
     for file in files:
         with open_parquet(rewrite.layout.root.child(file.path)) as parquet:
-            columns = [name for name in (names.topic, names.key) if name in parquet.schema_arrow.names]
+            columns = [name for name in map(rewrite.columns.name_of, _COLUMNS) if name in parquet.schema_arrow.names]
             for batch in parquet.iter_batches(columns=columns):
-                yield from _ids_by_topic(rewrite.with_partition_values(pa.table(batch), file), names).get(topic, ())
+                rows = rewrite.with_partition_values(pa.table(batch), file)
+                yield from _versions_by_topic(rows, rewrite.columns).get(topic, ())
 
 
-def _ids_by_topic(rows: pa.Table, names: LogNames) -> dict[str, set[int]]:
-    keys = rows[names.key].cast(pa.binary())
-    prefixes = pa.table({"topic": rows[names.topic].cast(pa.string()), "prefix": pc.binary_slice(keys, 0, ID_BYTES)})
-    prefixes = prefixes.filter(pc.and_(pc.starts_with(keys, b"\0"), pc.greater_equal(pc.binary_length(keys), ID_BYTES)))
-    found: dict[str, set[int]] = {}
-    for row in prefixes.group_by(["topic", "prefix"]).aggregate([]).to_pylist():
-        found.setdefault(row["topic"], set()).add(int.from_bytes(row["prefix"]))
+def _versions_by_topic(rows: pa.Table, columns: ExportColumns) -> dict[str, set[_Version]]:
+    topics, keys, headers = (rows[columns.name_of(name)] for name in _COLUMNS)
+    keys, headers = keys.cast(pa.binary()), id_headers(headers, is_key=True).cast(pa.binary())
+    frames = pc.coalesce(pc.binary_slice(headers, 0, GUID_BYTES), pc.binary_slice(keys, 0, ID_BYTES))
+    named = pa.table({"topic": topics.cast(pa.string()), "frame": frames, "is_in_header": headers.is_valid()})
+    named = named.filter(pc.and_(keys.is_valid(), pc.or_(headers.is_valid(), pc.starts_with(keys, b"\0"))))
+    found: dict[str, set[_Version]] = {}
+    for row in named.group_by(named.column_names).aggregate([]).to_pylist():
+        if schema := read_schema_key(row["frame"]):
+            found.setdefault(row["topic"], set()).add(_Version(schema[0], row["is_in_header"]))
     return found

@@ -55,7 +55,7 @@ class KeyOrderUnknownError(ExactlogError):
 
 @runtime_checkable
 class UpsertTarget(Protocol):
-    """What an `ExportTarget` needs in addition if it keeps the latest row of each key."""
+    """The additional methods of an `ExportTarget` that keeps the latest row of each key."""
 
     def order_by_commit(self, spans: SpanLookup) -> None:
         """Order the records of a key in several partitions as the broker did, not by timestamp. Call it before `open`.

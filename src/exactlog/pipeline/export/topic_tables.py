@@ -45,7 +45,7 @@ _RETRY_S_MAX: Final = 300.0
 
 
 class TopicTable(Struct, frozen=True):
-    """What a run did for one topic.
+    """The result of a run for one topic.
 
     Attributes:
         rows, corrupt, lag, lost: as in `ExportReport`.
@@ -64,7 +64,7 @@ class TopicTable(Struct, frozen=True):
 
 
 class TopicTablesReport(Struct, frozen=True):
-    """What a run did for all topics. `failed` counts the tables that have an error."""
+    """The result of a run for all topics. `failed` counts the tables that have an error."""
 
     rows: int
     corrupt: int
@@ -137,7 +137,7 @@ def export_topics(
 
 
 class _Lake(Struct, frozen=True):
-    """Where the tables are, and of which kind. Only the job's arguments decide it, never a setting of a topic."""
+    """The location and kind of the tables. Only the job's arguments decide them, never a setting of a topic."""
 
     root: str | Path
     kind: TableKind

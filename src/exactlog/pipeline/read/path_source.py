@@ -47,7 +47,7 @@ from exactlog.storage.member_advice import correcting_advice
 _IN_RECORDS: Final = frozenset(column.name for column in COLUMNS if column.is_in_records)
 
 PUBLICATION_WAIT_S: Final = 0.5
-"""How long to wait for a running broker to publish written records, so that they have a `delta_version`."""
+"""The timeout for a running broker to publish written records, so that they have a `delta_version`."""
 _POLL_INTERVAL_S: Final = 0.01
 
 

@@ -33,7 +33,7 @@ if TYPE_CHECKING:
     from pyspark.sql import SparkSession
 
 SAMPLED_OFFSETS: Final = 1_000
-"""How many offsets a read takes from each end of a partition, if a subject cannot say what the records hold."""
+"""The number of offsets that a read samples at each end of a partition, if no subject describes the records."""
 
 _RECORDS: Final = pa.schema([("key", pa.binary()), ("value", pa.binary()), ("headers", HEADERS)])
 

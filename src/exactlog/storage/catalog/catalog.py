@@ -164,7 +164,7 @@ class Catalog:
         """Raise the owner epoch durably and return it. It distinguishes our writes from an earlier owner's.
 
         It jumps if the directory may have been restored from a copy (see `owner_epoch`). A catalog without a file
-        cannot tell, so the caller must use `fork_owner_epoch` after it has rolled a cluster back.
+        cannot detect that, so the caller must use `fork_owner_epoch` after it has rolled a cluster back.
         """
         with self._locked(), self._transaction():
             stored = self._number("owner_epoch", default=-1)

@@ -4,7 +4,7 @@
 - v2: the client's current leader epoch (KIP-320).
 - v3: replica id.
 
-exactlog adds tagged fields (KIP-482) to the response, which other clients skip. They tell a reader what trimming,
+exactlog adds tagged fields (KIP-482) to the response, which other clients skip. They report what trimming,
 compaction and a restore have removed. `core.log.positions.PartitionHistory` describes them.
 Another pair of tagged fields requests and returns the commit spans of offsets (docs/formats/commit_spans.md).
 """
