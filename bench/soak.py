@@ -58,7 +58,8 @@ class Iteration(NamedTuple):
 def _soak(session: Session, _seconds: float) -> Figures:
     """Raises `MeasurementError` if anything grew."""
     broker, seconds, rounds = shared_broker(session), session.size(ROUND_SECONDS, quick=1), []
-    count = max(3, round((session.options.minutes or session.size(30, quick=0)) * 60 / seconds))
+    count_min = session.size(3, quick=12)  # the broker opens some files only after a few seconds
+    count = max(count_min, round((session.options.minutes or session.size(30, quick=0)) * 60 / seconds))
     for number in range(1, count + 1):
         rounds.append(_iterate(broker.address, broker.ready["pid"], seconds))
         print(f"iteration {number:>3} of {count}: {rounds[-1]}", file=sys.stderr)

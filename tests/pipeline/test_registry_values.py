@@ -10,6 +10,7 @@ from uuid import uuid4
 import pytest
 from confluent_kafka import Producer
 from confluent_kafka.schema_registry import SchemaRegistryClient, header_schema_id_serializer
+from confluent_kafka.schema_registry.avro import AvroSerializer
 from confluent_kafka.schema_registry.json_schema import JSONSerializer
 from confluent_kafka.schema_registry.protobuf import ProtobufSerializer
 from confluent_kafka.serialization import SerializationContext
@@ -211,6 +212,27 @@ def test_following_upsert_mirrors_avro_change_events_with_decoded_keys(spark, br
     where = {"bootstrap": broker.bootstrap_servers, "topics": [topic], "registry": broker.registry_url}
     with pytest.raises(errors.SchemaDiffersError, match="have the schema ids"):
         pipeline.export_delta(spark, **where, target=tmp_path, key_schema="registry", unwrap="debezium", upsert=True)
+
+
+def test_upsert_rejects_a_new_key_schema_that_confluent_names_in_a_header(spark, broker, topic, tmp_path):
+    producer = Producer({"bootstrap.servers": broker.bootstrap_servers})
+
+    def send_and_export(key_schema, price):
+        conf, headers = {"schema.id.serializer": header_schema_id_serializer}, []
+        with SchemaRegistryClient({"url": broker.registry_url}) as registry:
+            serialize = AvroSerializer(registry, json.dumps(key_schema), conf=conf)
+            key = serialize({"id": 7}, SerializationContext(topic, "key", headers))
+        producer.produce(topic, encoded(broker, f"{topic}-value", V1, {"id": 7, "price": price}), key, headers=headers)
+        assert producer.flush(30) == 0
+        where = {"bootstrap": broker.bootstrap_servers, "topics": [topic], "registry": broker.registry_url}
+        pipeline.export_delta(spark, **where, target=tmp_path, schema="registry", upsert=True)
+
+    send_and_export(record("Key", id="int"), Decimal(1))
+    send_and_export(record("Key", id="int"), Decimal(2))
+    with pytest.raises(errors.SchemaDiffersError, match=r"\(in a header\) and .* \(in a header\)"):
+        send_and_export(record("Key", id="int", region=("string", {"default": ""})), Decimal(3))
+
+    assert [row["value"]["price"] for row in Delta(tmp_path).rows().to_pylist()] == [2]
 
 
 def test_stream_stops_at_a_new_field_resumes_with_it_and_hides_the_password(spark, broker, topic, tmp_path, capsys):
