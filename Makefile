@@ -95,7 +95,7 @@ static: $(VENV)/.dev compile ## formatting, lint, types and import contracts
 
 ##@ Measure
 .PHONY: bench
-bench: $(VENV)/.dev compile ## every part against its peer; under 15 minutes; see ARGS=--help (needs JDK 17+, Maven, Go)
+bench: $(VENV)/.dev compile ## every part against its peer; about 17 minutes; see ARGS=--help (needs JDK 17+, Maven, Go)
 	@$(BIN)/python -m bench $(if $(AMONG),--among $(AMONG)) $(ARGS)
 
 .PHONY: soak

@@ -46,7 +46,8 @@ CONFIG: Final = {
     "spark.databricks.delta.snapshotPartitions": "2",  # The default of 50 tasks would slow Delta on two cores.
 }
 EXPORTED_COPIES: Final = 10
-READ_COPIES: Final = 30
+READ_COPIES: Final = 100
+"""With fewer rows, the fixed cost of a Spark job would hide the differences between the decoders."""
 
 Read = Callable[[Session, str], DataFrame]
 Export = Callable[[Session, str, Path], None]
@@ -64,7 +65,7 @@ def _broker(session: Session) -> ServedBroker:
 
 @cache
 def _flights(session: Session) -> list[Flight]:
-    count = max(1, session.records(600_000, quick=15_000) // READ_COPIES)
+    count = max(1, session.records(2_000_000, quick=50_000) // READ_COPIES)
     return read_flights(fetch_archive(PROJECT / ".cache" / "nycflights13"), count=count)
 
 
