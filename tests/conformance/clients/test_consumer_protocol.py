@@ -52,18 +52,18 @@ class Worker(threading.Thread):
         self.interruptions = queue.Queue()
         self._start_copier = lambda: SupervisedCopier(command, how)
         self._copier = None
-        self._is_stopped = False
+        self._is_stopping = False
 
     def run(self):
-        while not self._is_stopped:
+        while not self._is_stopping:
             with contextlib.suppress(AssertionError, BrokenPipeError), self._start_copier() as self._copier:
                 self._copier.interruptions = self.interruptions
-                while not self._is_stopped:
+                while not self._is_stopping:
                     self._copier.copy_some()
                     self.commits += 1
 
     def stop(self):
-        self._is_stopped = True
+        self._is_stopping = True
         while self.is_alive():
             if self._copier is not None:
                 self._copier.kill()
