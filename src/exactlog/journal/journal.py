@@ -251,6 +251,7 @@ class Journal:
 
         Raises:
             NotYetReplicated: the store has not reached `at_least`.
+            StoreMismatch: the store was filled from another log. With `at_least`, each call checks that.
             JournalInputError: the range is invalid.
         """
         wanted = check_range(from_seq, SEQ_NR_MAX if to_seq is None else to_seq)
@@ -273,6 +274,8 @@ class Journal:
                 f"yet {at_least.offset}",
                 hint="use read(), which includes unreplicated events, or wait for the replicator",
             )
+        if at_least is not None:
+            await parts.views.topics.verify(self.key.topic)  # the write may be in a recreated or restored log
         if stored.head is None:
             return
         async for row in parts.store.rows(self.key, stored.head, wanted):

@@ -100,6 +100,24 @@ def test_first_read_rejects_a_recreated_topic_of_the_same_length(log, monkeypatc
             READS[read](journals)
 
 
+def test_replicated_read_rejects_a_write_in_a_recreated_topic(log):
+    async def replicate(_client):
+        async with replicating(log.url, store, TOPIC):
+            await pointer_at(store, TOPIC, 2)
+
+    store = MemoryJournalStore()
+    append(log, "ann", 3)
+    log.run(replicate)
+    with Journals.open_sync(log.url, store=store) as journals:
+        assert len(list(journals[TOPIC, "ann"].read_replicated())) == 3
+        log.recreate([TOPIC])
+        with Journals.open_sync(log.url) as other:
+            written = other[TOPIC, "ann"].append(["new"])
+
+        with pytest.raises(StoreMismatch):
+            list(journals[TOPIC, "ann"].read_replicated(at_least=written))
+
+
 def back_up_within_a_transaction(log):
     """Commit event 1 of a journal across a backup, around another journal's append. Return the restoring function."""
     record = JournalReader(log, TOPIC).record("v1")

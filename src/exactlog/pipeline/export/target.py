@@ -150,7 +150,7 @@ def require_only_new_fields(target: object, stored: "StructType", wanted: "Struc
     if differing := differing_columns(stored, wanted, can_widen=can_widen):
         changes = "add fields and widen numbers" if can_widen else "add fields"
         raise SchemaDiffersError(
-            f"the target {target} differs from what is exported in {', '.join(differing)}",
+            f"the target {target} differs from the exported columns in {', '.join(differing)}",
             hint=f"The schema may only {changes}. Keep the fields, flattening and partitioning of the earlier runs, "
             "or export into another directory.",
         )
