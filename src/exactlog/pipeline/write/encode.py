@@ -145,7 +145,7 @@ def build_batch_of_rows(
         attributes=compression | TRANSACTIONAL_BIT,
         last_offset_delta=len(rows) - 1,
         base_timestamp=TimestampMs(base_timestamp_ms),
-        max_timestamp=TimestampMs(int(rows.timestamps_ms.max())),
+        max_timestamp=TimestampMs(int(rows.timestamps_ms.max(axis=0))),
         producer_id=producer_id,
         producer_epoch=producer_epoch,
         base_sequence=base_sequence,
@@ -199,9 +199,9 @@ def _milliseconds(column: "pa.Array | None", row_count: int, *, now_ms: int) -> 
         return np.full(row_count, now_ms, dtype=np.int64)
     micros = column.cast(pa.timestamp("us", column.type.tz)).cast(pa.int64())
     filled: Int64s = micros.fill_null(now_ms * _MICROS_PER_MS).to_numpy(zero_copy_only=False) // _MICROS_PER_MS
-    if row_count and int(filled.min()) < 0:
+    if row_count and int(filled.min(axis=0)) < 0:
         raise InvalidRowError(
-            f"a row has a timestamp {-int(filled.min())} ms before 1970, which a record cannot have",
+            f"a row has a timestamp {-int(filled.min(axis=0))} ms before 1970, which a record cannot have",
             hint="write it into the value, or leave the column NULL",
         )
     return filled
@@ -229,7 +229,7 @@ def _varints(values: "Int64s") -> "pa.Array":
         rest = rest >> np.uint64(7)
     offsets = np.concatenate(([0], np.cumsum(sizes)))
     content = np.empty(int(offsets[-1]), dtype=np.uint8)
-    for byte_index in range(int(sizes.max(initial=0))):
+    for byte_index in range(int(sizes.max(axis=0, initial=0))):
         has = np.flatnonzero(sizes > byte_index)
         group = (raw[has] >> np.uint64(7 * byte_index)) & np.uint64(0x7F)
         follows = (sizes[has] > byte_index + 1).astype(np.uint64) << np.uint64(7)
