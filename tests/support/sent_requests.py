@@ -7,7 +7,8 @@ from exactlog.core.codec.message_schema import Message
 
 
 def recorded_requests(monkeypatch: pytest.MonkeyPatch) -> list[Message]:
-    """Return a list that receives every request from now on."""
+    """Return a list that receives every request from now on. The periodic check of log starts is suspended."""
+    monkeypatch.setattr("exactlog.journal.log.trim_watch.LEASE_S", 3_600.0)
     requests: list[Message] = []
     write = WireConnection._write
 

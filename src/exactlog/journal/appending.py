@@ -146,6 +146,7 @@ class Appender:
         self._codec = codec
         self._event_ids = EventIds(reader, codec)
         self.states = StateCache(settings.journals_remembered_max)
+        views.topics.trims.listeners += [self.states.forget, lambda _: self._event_ids.clear()]
 
     async def append(self, key: JournalKey, draft: Draft) -> Appended:
         """Append events atomically. See `Journal.append` for the errors."""
@@ -195,6 +196,7 @@ class Appender:
         A stale state is safe, because the append's expectation then fails. The store alone is used only if it has a
         head row: without one, the store may be in the middle of a purge, which only a full load detects.
         """
+        await self._views.topics.trims.renew(self._log.known_partition_of(key) or await self._log.partition_of(key))
         known = self.states.get(key, seen_within_s=self._settings.remembered_ms / 1000)
         if known is not None and (known.state is not None or not draft.expect.exists):
             return known
@@ -248,11 +250,36 @@ class Appender:
         self, key: JournalKey, known: StateAtOffset, record: ActionRecord
     ) -> tuple[JournalState | None, StateAtOffset]:
         """Return the journal's state just before the written record, and its state after the record."""
+        topics, end = self._views.topics, record.offset
+        if end <= known.offset:
+            raise topics.rewound(known.topic_partition, known.offset, end + 1)
+        await topics.confirm(known.topic_partition, end + 1)
+        if topics.trims.is_suspect(known.topic_partition, known.offset):
+            return await self._state_after_trim(key, known, record), await self.load(key)
+        before, known = await self._advance(key, known, record)
+        self.states.put(key, known)
+        return before, known
+
+    async def _state_after_trim(
+        self, key: JournalKey, known: StateAtOffset, record: ActionRecord
+    ) -> JournalState | None:
+        """Return the journal's state just before the record, although `known` may include events that were given up."""
+        assert isinstance(record.action, Append)
+        stored = await self._views.stored(key)
+        if stored.offset < record.offset:
+            summary = await self._views.summary_to(key, stored, end=record.offset)
+            return summary.state_after(None if stored.head is None else stored.head.state)
+        before, after = await self._advance(key, known, record)
+        rows = await self._rows(key, record.action.range.last, count=1)
+        if any(row.place == record.place for row in rows) != (after.state != before):
+            raise Retriable(f"records of {known.topic_partition} were deleted, and the journal has changed since")
+        return before
+
+    async def _advance(
+        self, key: JournalKey, known: StateAtOffset, record: ActionRecord
+    ) -> tuple[JournalState | None, StateAtOffset]:
         append, end, after = record.action, record.offset, None
         assert isinstance(append, Append)
-        if end <= known.offset:
-            raise self._views.topics.rewound(known.topic_partition, known.offset, end + 1)
-        await self._views.topics.confirm(known.topic_partition, end + 1)
         if await self._views.is_untouched(key, known, end=end):
             before = known.state
         else:
@@ -264,9 +291,7 @@ class Appender:
                 before = await self._views.scan_to(key, known, end=end)
         if after is None:
             after = apply_action(before, record)
-        known = StateAtOffset(known.topic_partition, record.offset, after)
-        self.states.put(key, known)
-        return before, known
+        return before, StateAtOffset(known.topic_partition, record.offset, after)
 
     async def _result(
         self, key: JournalKey, draft: Draft, record: ActionRecord, before: JournalState | None

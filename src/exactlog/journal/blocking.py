@@ -100,6 +100,7 @@ class BlockingJournals(BlockingWrapper[OpenJournals]):
 
     purge_expired = blocking_method(OpenJournals.purge_expired)
     accept_log = blocking_method(OpenJournals.accept_log)
+    copy_snapshots = blocking_method(OpenJournals.copy_snapshots)
 
     def __init__(self, journals: OpenJournals, loop: BlockingLoop) -> None:
         super().__init__(journals, loop)

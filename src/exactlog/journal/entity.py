@@ -188,9 +188,9 @@ async def _states(key: JournalKey, parts: Parts, fold: Fold, view: JournalView) 
         raise SnapshotMissing(
             f"cannot load journal {key}: events {seq_nr + 1} to {found.delete_to} are deleted, and the store has no "
             f"{type(state).__name__} snapshot of the current revision and shape that includes them",
-            hint="open the store that has the snapshot and list the state's class in events=[...]; after a change to "
-            "the class or revision, convert latest_snapshot(include_outdated=True) and save it again; or pass "
-            "allow_deleted=True if the state does not depend on the deleted events",
+            hint="open the store that has the snapshot, or call copy_snapshots with it, and list the state's class in "
+            "events=[...]; after a change to the class or revision, convert latest_snapshot(include_outdated=True) "
+            "and save it again; or pass allow_deleted=True if the state does not depend on the deleted events",
         )
     yield seq_nr, state
     if seq_nr < found.seq_nr:

@@ -52,6 +52,10 @@ class EventIds:
         self._indexes: OrderedDict[JournalKey, _Index] = OrderedDict()
         self._size = 0  # ids, plus one per journal
 
+    def clear(self) -> None:
+        """Drop all indexes."""
+        self._indexes, self._size = OrderedDict(), 0
+
     def are_new(self, key: JournalKey, events: Sequence[NewEvent], state: JournalState | None) -> bool:
         """Return True if a journal in this state certainly has none of these ids."""
         if state is None:
@@ -72,12 +76,13 @@ class EventIds:
         state = view.state
         if state is None:
             return None
-        index = self._take(key, state.record_id)
+        indexes, index = self._indexes, self._take(key, state.record_id)
         if index.seq_nr < state.seq_nr:
             async for row in self._reader.read_view(key, view, SeqRange(SeqNr(index.seq_nr + 1), SEQ_NR_MAX)):
                 index.add(row, self._codec)
             index.seq_nr = state.seq_nr
-        self._put(key, index)
+        if indexes is self._indexes:  # otherwise they were cleared during the read
+            self._put(key, index)
         found = [(event, index.ids[event.event_id]) for event in events if event.event_id in index.ids]
         if not found or (len(found) < len(events) and not expect.holds(state)):  # the second case ends in a Conflict
             return None

@@ -10,10 +10,10 @@ from uuid import UUID
 
 from msgspec.structs import replace
 
-from exactlog.core.journal.actions import Purge
+from exactlog.core.journal.actions import Append, Purge
 from exactlog.core.journal.append_outcome import Appended
 from exactlog.core.journal.conflict import Conflict
-from exactlog.core.journal.errors import JournalInputError, NotYetReplicated
+from exactlog.core.journal.errors import CursorMismatch, JournalInputError, NotYetReplicated
 from exactlog.core.journal.events import NO_HEADERS, RecordMetadata
 from exactlog.core.journal.expectation import ANY, Expectation, expectation_of
 from exactlog.core.journal.expiry import ExpireAfter
@@ -61,6 +61,7 @@ from exactlog.journal.read.view import JournalView, StateAtOffset
 from exactlog.journal.round_trip import event_payload, metadata_text, state_payload
 from exactlog.journal.snapshots import check_not_erased, current_snapshots, decode_snapshot, remove_if_overtaken
 from exactlog.journal.state_shape import shape_of
+from exactlog.journal.subscription_states import committed_actions
 from exactlog.journal.typed_events import TypedEvents
 from exactlog.journal.value_difference import shared_part
 
@@ -251,7 +252,8 @@ class Journal:
 
         Raises:
             NotYetReplicated: the store has not reached `at_least`.
-            StoreMismatch: the store was filled from another log. With `at_least`, each call checks that.
+            StoreMismatch: the store was filled from another log.
+            CursorMismatch: the log has another record at the offset of the append in `at_least`.
             JournalInputError: the range is invalid.
         """
         wanted = check_range(from_seq, SEQ_NR_MAX if to_seq is None else to_seq)
@@ -261,7 +263,7 @@ class Journal:
                 f"at_least must be the result of a write, not {type(at_least).__name__}",
                 hint="pass what append returned, or the attribute `appended` of an entity or a transaction's append",
             )
-        stored = await parts.views.stored(self.key)
+        stored = await (parts.views.confirmed_stored if at_least is None else parts.views.stored)(self.key)
         is_elsewhere = at_least is not None and at_least.partition != stored.topic_partition.partition
         if at_least is not None and is_elsewhere and await parts.views.topics.exists(self.key.topic):
             raise JournalInputError(
@@ -276,6 +278,8 @@ class Journal:
             )
         if at_least is not None:
             await parts.views.topics.verify(self.key.topic)  # the write may be in a recreated or restored log
+        if isinstance(at_least, Appended):
+            await self._check_in_log(at_least)
         if stored.head is None:
             return
         async for row in parts.store.rows(self.key, stored.head, wanted):
@@ -385,6 +389,10 @@ class Journal:
                 event is erased, or the number cannot be inferred or is not the state's.
         """
         parts = self._parts
+        if isinstance(state, Snapshot | Entity):
+            raise JournalInputError(
+                f"the state of a snapshot cannot be of type {type(state).__name__}", hint="pass its attribute `state`"
+            )
         if revision is None and (fold := parts.folds.get(self.key)) is not None:
             revision = fold.revision
         payload = state_payload(parts.codec, state)
@@ -471,6 +479,20 @@ class Journal:
         await self._parts.store.delete_snapshots(
             self.key, from_seq_nr=numbers.first, to_seq_nr=numbers.last, to_timestamp_ms=to_timestamp
         )
+
+    async def _check_in_log(self, appended: Appended) -> None:
+        """Reject the result of an append that a restored or recreated topic has lost."""
+        log, topic_partition = self._parts.log, TopicPartition(self.key.topic, appended.partition)
+        if appended.offset < await log.start(topic_partition):
+            return
+        found = committed_actions(self._parts.client, topic_partition, appended.offset, appended.offset + 1)
+        ranges = [record.action.range async for record in found if isinstance(record.action, Append)]
+        if not any(numbers.first <= appended.seq_nr <= numbers.last for numbers in ranges):
+            raise CursorMismatch(
+                f"journal {self.key}: offset {appended.offset} of {topic_partition} does not hold the append of event "
+                f"{appended.seq_nr} that at_least names",
+                hint="the topic was restored or recreated without that append; omit at_least to read what remains",
+            )
 
     async def _partition_for_write(self) -> TopicPartition:
         check_text(self.key.id, what="a journal id", bytes_max=NAME_BYTES_MAX)

@@ -26,7 +26,7 @@ from exactlog.journal.read.view import ViewLoader
 from exactlog.journal.replication.replicator import Replicator
 from exactlog.journal.settings import THIS_WRITER, JournalSettings
 from exactlog.journal.store_ports import JournalStore
-from exactlog.journal.stores.store_url import journal_store
+from exactlog.journal.stores.store_url import opened_store
 from exactlog.journal.typed_events import EventCodec, codec_of
 from exactlog.node.clock import SystemClock
 
@@ -82,7 +82,7 @@ class Journals(OpenJournals):
         async with (
             open_brokers(log, client_settings) as brokers,
             (ids := TopicIds(brokers)).connect() as client,
-            _store(store) as opened,
+            opened_store(store) as opened,
             _head_cache(ids.connect, opened, settings, metrics) as cache,
             _replicator(brokers, opened, clock, replicate),
         ):
@@ -186,12 +186,3 @@ async def _replicator(
         yield
     finally:
         await stop_task(running)
-
-
-@asynccontextmanager
-async def _store(store: str | JournalStore) -> AsyncIterator[JournalStore]:
-    if not isinstance(store, str):
-        yield store
-        return
-    async with journal_store(store) as opened:
-        yield opened

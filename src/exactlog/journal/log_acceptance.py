@@ -1,7 +1,6 @@
 """Lets a store continue with a log that has deleted unreplicated records, or that is a copy of its own log."""
 
 import logging
-from collections.abc import AsyncIterator
 
 from msgspec.structs import replace
 
@@ -14,6 +13,7 @@ from exactlog.core.journal.keys import JournalKey
 from exactlog.core.journal.rows import HeadRow
 from exactlog.core.journal.state import JournalState
 from exactlog.core.model.ids import TopicPartition
+from exactlog.journal.log.trim_watch import wait_for_leases
 from exactlog.journal.store_binding import IgnoredEvents, LostOffsets, describe, histories_of
 from exactlog.journal.store_ports import JournalStore
 from exactlog.journal.store_positions import StorePositions
@@ -36,19 +36,28 @@ async def accept_log(
     histories = await histories_of(client, found)
     is_copy = positions.topic_id not in {None, histories[0].topic_id}  # a copy has its own id and epochs
     (replace(positions, topic_id=None, epochs={}) if is_copy else positions).check(histories)
-    heads = await _heads(store, topic) if is_copy else {}
-    lost = []
+    has_loss = any(positions.pointer_ends.get(number, 0) < each.intact_from for number, each in histories.items())
+    if has_loss and not is_dry_run:
+        await wait_for_leases()
+    heads = await _heads(store, topic) if is_copy or has_loss else {}
+    lost: list[LostOffsets] = []
+    remaining: dict[JournalKey, JournalState | None] = {}
     for partition, history in sorted(histories.items()):
         topic_partition, first = TopicPartition(topic, partition), positions.pointer_ends.get(partition, 0)
         start = max(history.start_offset, history.compacted_end)
+        own = {key: head for key, head in heads.items() if head.place.partition == partition}
         if is_copy:
-            own = {key: head for key, head in heads.items() if head.place.partition == partition}
             await _check_copy(client, store, topic_partition, own, start=start, pointer_end=first)
         if first < start:
-            lost.append(LostOffsets(partition, first, start - 1, await _ignored(client, store, topic_partition, start)))
+            ignored, states = await _continue_at(client, store, topic_partition, start)
+            lost.append(LostOffsets(partition, first, start - 1, ignored))
+            if first < history.intact_from:  # otherwise the journals still work, and may get newer snapshots
+                remaining |= {key: states.get(key, head.state) for key, head in own.items()}
     if is_dry_run:
         return lost
     await positions.record(store, histories, is_copy=is_copy)
+    for key, state in remaining.items():  # before the pointers, so that a repeated call completes it
+        await _delete_later_snapshots(store, key, state)
     for one in lost:
         stored = store.topic(topic).partition(one.partition)
         has_pointer = await stored.pointer() is not None
@@ -111,21 +120,21 @@ def _not_a_copy(topic_partition: TopicPartition, key: JournalKey) -> StoreMismat
     )
 
 
-async def _ignored(
-    client: Client, store: JournalStore, topic_partition: TopicPartition, start: int
-) -> tuple[IgnoredEvents, ...]:
-    """Return the events from `start` on that have no effect if the store continues there."""
-    found: dict[str, IgnoredEvents] = {}
-    async for key, append in _failing_appends(client, store, topic_partition, start):
-        first, last = append.range.first, append.range.last
-        before = found.get(key.id, IgnoredEvents(key.id, first, last))
-        found[key.id] = IgnoredEvents(key.id, min(before.first, first), max(before.last, last))
-    return tuple(found.values())
+async def _delete_later_snapshots(store: JournalStore, key: JournalKey, state: JournalState | None) -> None:
+    """Delete the snapshots of lost events, because other events will get their numbers."""
+    if state is None:
+        return
+    row = await store.latest_snapshot(key, record_id=state.record_id)
+    if row is not None and row.seq_nr > state.seq_nr:
+        _log.warning("journal %s: deleting the snapshots after event %d, which include lost events", key, state.seq_nr)
+        await store.delete_snapshots(key, from_seq_nr=state.seq_nr + 1, to_seq_nr=row.seq_nr)
 
 
-async def _failing_appends(
+async def _continue_at(
     client: Client, store: JournalStore, topic_partition: TopicPartition, start: int
-) -> AsyncIterator[tuple[JournalKey, Append]]:
+) -> tuple[tuple[IgnoredEvents, ...], dict[JournalKey, JournalState | None]]:
+    """Fold the actions from `start` on into the store's states. Return the events without effect, and the states."""
+    ignored: dict[str, IgnoredEvents] = {}
     listed = await client.list_offsets({topic_partition: LATEST}, isolation=IsolationLevel.READ_COMMITTED)
     states: dict[JournalKey, tuple[int, JournalState | None]] = {}  # each after the actions up to an offset
     async for record in committed_actions(client, topic_partition, start, listed[topic_partition].offset or 0):
@@ -138,7 +147,10 @@ async def _failing_appends(
             continue
         states[key] = record.offset, apply_action(state, record)
         if isinstance(action, Append) and not action.expect.holds(state) and not _had_lost_a_race(action, state):
-            yield key, action
+            first, last = action.range.first, action.range.last
+            before = ignored.get(key.id, IgnoredEvents(key.id, first, last))
+            ignored[key.id] = IgnoredEvents(key.id, min(before.first, first), max(before.last, last))
+    return tuple(ignored.values()), {key: state for key, (_, state) in states.items()}
 
 
 def _had_lost_a_race(append: Append, state: JournalState | None) -> bool:

@@ -17,7 +17,10 @@ from exactlog.journal.projections.projection import Projection, ProjectionOption
 from exactlog.journal.projections.target import Handler
 from exactlog.journal.purge_expired import expiry_cutoff_ms, purge_expired, purge_unreplicated
 from exactlog.journal.queries import TaggedEvent, journal_ids, tagged_events
+from exactlog.journal.snapshot_copy import copy_snapshots
 from exactlog.journal.store_binding import LostOffsets
+from exactlog.journal.store_ports import JournalStore
+from exactlog.journal.stores.store_url import opened_store
 from exactlog.journal.subscription import SubscribedEvent, Subscription
 from exactlog.journal.transaction import Transaction, Transactor
 
@@ -38,7 +41,7 @@ class OpenJournals:
         self._transactor = Transactor(parts)
 
     async def _close(self) -> None:
-        self.parts.views.topics.close()
+        await self.parts.views.topics.close()
         await self._transactor.close()
 
     def __getitem__(self, key: tuple[str, str]) -> Journal:
@@ -161,8 +164,8 @@ class OpenJournals:
 
         This clears `HeadLost` by moving the pointers past the records that the log has deleted. The events in those
         records are lost for good, and so are later appends that expected them, which the result lists in `ignored`.
-        It also clears a `StoreMismatch` that is caused only by another topic id, after comparing the topic's records
-        with the store. With `dry_run` it only returns the result.
+        Snapshots of these events are deleted. It also clears a `StoreMismatch` that is caused only by another topic
+        id, after comparing the topic's records with the store. With `dry_run` it only returns the result.
 
         Raises:
             NotFoundError: the topic does not exist.
@@ -171,6 +174,22 @@ class OpenJournals:
         parts = self.parts
         async with parts.brokers() as client:  # the shared client rejects a topic with another id
             return await accept_log(client, parts.store, topic, now_ms=parts.clock.now_ms(), is_dry_run=dry_run)
+
+    async def copy_snapshots(self, topic: str, source: str | JournalStore) -> int:
+        """Copy a topic's snapshots from a store that these journals' store replaces, and return their number.
+
+        Use it after a restore of the log. Snapshots of lost, purged or erased events are skipped, and so are those that
+        this store already has.
+
+        Raises:
+            NotFoundError: the topic does not exist.
+            StoreMismatch: the source was filled from another topic.
+            HeadLost: the topic has deleted its first records.
+        """
+        if not (isinstance(source, str) or hasattr(source, "head")):
+            raise JournalInputError(f'source must be a URL such as "sqlite:///FILE", not {type(source).__name__}')
+        async with opened_store(source) as opened:
+            return await copy_snapshots(self.parts, check_topic(topic), opened)
 
 
 def _check_transactional_id(transactional_id: object) -> None:

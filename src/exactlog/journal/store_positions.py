@@ -74,13 +74,17 @@ class StorePositions(Struct, frozen=True):
         topic_id = await store.setting(TOPIC_ID_SETTING.format(topic=topic))
         return cls(topic, pointer_ends, snapshot_ends, topic_id, epochs, dict(zip(partitions, ends, strict=True)))
 
+    def of(self, partition: int) -> ReadPosition:
+        """Return the position up to which the store's content depends on a partition."""
+        offset = max(ends.get(partition, 0) for ends in (self.pointer_ends, self.snapshot_ends, self.applied_ends))
+        recorded = replace(_MISSING_PARTITION, epochs=self.epochs.get(partition, ()))
+        return ReadPosition(offset, self.topic_id, recorded.epoch_before(offset))
+
     def check(self, histories: Histories) -> None:
         """Raise `StoreMismatch` if the store holds records that this log does not have."""
         for partition in sorted({*histories, *self.pointer_ends, *self.snapshot_ends}):
-            offset = max(ends.get(partition, 0) for ends in (self.pointer_ends, self.snapshot_ends, self.applied_ends))
-            recorded = replace(_MISSING_PARTITION, epochs=self.epochs.get(partition, ()))
-            position = ReadPosition(offset, self.topic_id, recorded.epoch_before(offset))
-            if (change := check_continuity(position, histories.get(partition, _MISSING_PARTITION))) is not None:
+            history = histories.get(partition, _MISSING_PARTITION)
+            if (change := check_continuity(self.of(partition), history)) is not None:
                 raise mismatch(TopicPartition(self.topic, partition), change)
 
     async def record(self, store: JournalStore, histories: Histories, *, is_copy: bool = False) -> None:
@@ -140,6 +144,8 @@ def mismatch(topic_partition: TopicPartition, change: LogChange) -> StoreMismatc
             "; if the topic is a copy with identical offsets, run "
             f"`exactlog journal accept-log {topic_partition.topic} --store URL --yes`"
         )
+    else:
+        hint += f"; keep the snapshots with `exactlog journal copy-snapshots {topic_partition.topic} --from OLD -s NEW`"
     return StoreMismatch(f"{topic_partition} is not the log that was read: {change.reason}", hint=hint)
 
 

@@ -218,6 +218,7 @@ class SubscriptionStates:
     async def _read_ahead(self, start: int) -> None:
         """Note the deletes and purges from `start` up to the current end of the log."""
         end = max(self._end, await self._parts.log.stable_end(self._topic_partition))
+        await self._parts.views.topics.confirm(self._topic_partition, end)  # the store may be ahead of a restored log
         async for record in self._actions(max(start, self._read_ahead_to), end):
             key_id, action = record.key.id, record.action
             if isinstance(action, Delete):

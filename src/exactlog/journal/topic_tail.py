@@ -83,11 +83,8 @@ async def changed_journals(parts: Parts, topic: str, *, tag: str | None = None) 
 async def _unreplicated(parts: Parts, topic_partition: TopicPartition) -> OffsetRange:
     """Return the offsets after the store's pointer, once the transactions that have written there have ended."""
     topics, wait_ms = parts.views.topics, parts.settings.no_progress_ms
-    seen_end, pointer = topics.seen_end(topic_partition), await parts.store.pointer(topic_partition)
-    start, end = 0 if pointer is None else pointer.offset + 1, await parts.log.end(topic_partition)
-    if end < seen_end:
-        await topics.verify(topic_partition.topic)
-    await topics.confirm(topic_partition, end)
+    pointer = await parts.store.pointer(topic_partition)
+    start, end = 0 if pointer is None else pointer.offset + 1, await topics.confirmed_end(topic_partition)
     topics.check_intact(topic_partition, start)
     if start > end:
         raise topics.rewound(topic_partition, start - 1, end)

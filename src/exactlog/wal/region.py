@@ -130,6 +130,8 @@ class Region(Generic[Payload]):
         """Return a table's last sequence, or 0 if it has no entries. An unknown write outcome is resolved first."""
         self._check_open()
         table = _check_table(table)
+        if self._log_check.failure is not None:
+            raise self._log_check.failure.with_traceback(None)
         if self._writer is not None:
             await self._writer.settle()
         known = self._meta.tables.get(table)

@@ -74,6 +74,7 @@ class RegionReader(Generic[Payload]):
         meta = self._meta.table(table)
         start = meta.seq_offset_mapping.offset_from(max(sequences.first, meta.latest_mark_deleted))
         if start is None:
+            await self._log_check.verify()
             return
         end, last = meta.current_high_watermark, min(sequences.last, meta.last_sequence)
         live = EntryScan(self._meta, {int(table): int(last)}, offset=int(start), first=int(sequences.first))
@@ -151,6 +152,8 @@ class RegionReader(Generic[Payload]):
     async def _verified_records(self, start: int, end: int) -> AsyncGenerator[Sequence[StoredRecord | Record], None]:
         """Yield the records of a range, provided that they come from the log that the metadata describes."""
         reject, stall_s = reject_unless_skipped(self._topics.region, self._meta.skipped_offsets), _STALL_S
+        if start >= end:
+            await self._log_check.verify()  # a restore can bring marked entries back
         while start < end:
             await self._log_check.verify()
             found = readable_records(self._backend, self._topics.data, start, end, on_damage=reject)

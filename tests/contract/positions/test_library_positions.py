@@ -68,6 +68,7 @@ def test_open_journals_keep_rejecting_a_recreated_topic(log, first_call, new_cou
 READS = {
     "pointer": lambda journals: journals[TOPIC, "ann"].pointer(),
     "read": CALLS["read"],
+    "read_replicated": lambda journals: list(journals[TOPIC, "ann"].read_replicated()),
     "ids": lambda journals: list(journals.ids(TOPIC)),
 }
 
@@ -273,6 +274,19 @@ def test_open_region_does_not_scan_another_log(log, read_only, change, new_count
         for entries in (region.scan(), region.read(3)):
             with pytest.raises(LogChangedError):
                 next(entries)
+
+
+def test_region_without_unmarked_entries_notices_a_restore(log):
+    with Wal.open_sync(log.url) as wal:
+        region = wal.open_region(1, create=True)
+        region.write(3, [b"kept"])
+        restore = log.copy()
+        region.mark_deleted(3, region.write(3, [b"lost"]), durable=True)
+        restore()
+
+        for call in (lambda: list(region.scan()), lambda: list(region.read(3)), lambda: region.sequence_num(3)):
+            with pytest.raises(LogChangedError):
+                call()
 
 
 def test_running_scan_fails_when_a_restore_makes_the_log_end_at_its_position(log, monkeypatch):

@@ -13,6 +13,7 @@ import pytest
 from exactlog.cli.main import main
 from exactlog.client.adapters import connect
 from exactlog.core.model.ids import TopicPartition
+from exactlog.journal import Journals
 from tests.support.waiting import wait_until
 
 
@@ -172,3 +173,14 @@ def test_accept_log_clears_head_lost_only_with_yes(run, topic, log_url):
     assert run("read", topic, "b")[0] == 7
     assert value(run("accept-log", topic, "--yes")) == [{"partition": 0, "first": 0, "last": lost}]
     assert [row["event"] for row in rows(run("read", topic, "b"))] == [2]
+
+
+def test_copy_snapshots_fills_the_store_from_another_one(run, topic, log_url, tmp_path):
+    old = f"sqlite:///{tmp_path}/old.db"
+    with Journals.open_sync(log_url, store=old) as journals:
+        journals[topic, "a"].append([5])
+        journals[topic, "a"].snapshot({"total": 5})
+
+    assert value(run("copy-snapshots", topic, "--from", old)) == {"copied_snapshots": 1}
+    assert value(run("snapshot", topic, "a"))["state"] == {"total": 5}
+    assert run("copy-snapshots", topic, "--from", f"{old}-misspelled")[0] == 4

@@ -15,6 +15,7 @@ from exactlog.journal import (
     Journals,
     JournalSettings,
     LogPosition,
+    Snapshot,
     TypedEvents,
 )
 from exactlog.journal.open_journals import JournalTransaction
@@ -128,6 +129,8 @@ MISTAKES = {
     "an async evolve": lambda journals, journal: journal.for_writing(list, collect_later).__aenter__(),
     "a text for a revision": lambda journals, journal: journal.for_writing(list, collect, revision="2").__aenter__(),
     "seconds for a timestamp": lambda journals, journal: journal.latest_snapshot(to_timestamp=1.7e9),
+    "a Snapshot for its state": lambda journals, journal: journal.snapshot(Snapshot(seq_nr=1, state=[1], timestamp=0)),
+    "a list for a store": lambda journals, journal: journals.copy_snapshots(journal.key.topic, ["memory:"]),
     "a number for at_least": lambda journals, journal: anext(journal.read_replicated(at_least=1)),
     "at_least of another partition": lambda journals, journal: anext(
         journal.read_replicated(at_least=LogPosition(1, 0))

@@ -80,12 +80,12 @@ class DirectAppends:
         self._transactions = transactions
         self._id_expiration_ms = id_expiration_ms
         self._keys = KeyWindows()
-        self._windows: WeakKeyDictionary[PartitionLog, tuple[Window, int]] = WeakKeyDictionary()
-        """Each partition's window, and the partition count of its topic when the window was created."""
+        self._windows: WeakKeyDictionary[PartitionLog, tuple[Window, int, int]] = WeakKeyDictionary()
+        """Each partition's window, with its topic's partition count and its log start when the window was created."""
 
     def append(self, topic: Topic, partition: PartitionLog, batch: DirectBatch, then: OnResult, *, now_ms: int) -> None:
         """Append a batch if its conditions hold. Call `then` when all writes that decided the result are committed."""
-        window = self._window(topic, partition)
+        window = self._window(topic, partition, has_keys=bool(batch.conditions.keys))
         base_offset, conditions = window.end, batch.conditions
         shifts = self._evaluate(window, partition, batch, now_ms)
         if isinstance(shifts, AppendRejected):
@@ -125,12 +125,13 @@ class DirectAppends:
 
         partition.when_committed(on_committed)
 
-    def _window(self, topic: Topic, partition: PartitionLog) -> Window:
-        window, partition_count = self._windows.get(partition, (None, 0))
-        # A new token makes writers reload the topic's metadata, so that they notice added partitions.
-        if window is None or partition_count != topic.partition_count:
+    def _window(self, topic: Topic, partition: PartitionLog, *, has_keys: bool = False) -> Window:
+        window, partition_count, log_start = self._windows.get(partition, (None, 0, 0))
+        # A new token makes writers check the topic again, so that they notice added partitions and deleted events.
+        is_trimmed = has_keys and log_start != partition.log_start_offset
+        if window is None or partition_count != topic.partition_count or is_trimmed:
             window = Window(secrets.randbits(62) + 1, partition.next_offset)
-            self._windows[partition] = window, topic.partition_count
+            self._windows[partition] = window, topic.partition_count, partition.log_start_offset
         window.reach(partition.next_offset)
         return window
 

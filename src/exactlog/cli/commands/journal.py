@@ -403,6 +403,17 @@ async def _purge_periodically(
                     _log.warning("cannot purge the expired journals of topic %s: %s", topic, error)
 
 
+@journal.command("copy-snapshots")
+@_topic
+@click.option("--from", "source", required=True, metavar="URL", help="URL of the store that has the snapshots.")
+@store_option
+@click.pass_obj
+def copy_snapshots(settings: Settings, /, *, topic: str, source: str, store: str) -> None:
+    """Copy snapshots into a new store, except those of events that a restored log has lost."""
+    count = _run(settings, store, lambda journals: journals.copy_snapshots(topic, source))
+    write_object({"copied_snapshots": count}, output=settings.output_of_list())
+
+
 @journal.command("accept-log")
 @_topic
 @store_option
@@ -418,7 +429,8 @@ def accept_log(settings: Settings, /, *, topic: str, store: str, yes: bool) -> N
     lost = _run(settings, store, lambda journals: journals.accept_log(topic, dry_run=not yes))
     ignored = "; ".join(str(events) for one in lost for events in one.ignored)
     what = f"this gives up all records of topic {topic} that are in neither the log nor the store"
-    _check_yes(yes=yes, what=what + (f", and the later events that follow them ({ignored})" if ignored else ""))
+    later = f", and the later events that follow them ({ignored})" if ignored else ""
+    _check_yes(yes=yes, what=f"{what}{later}, with the snapshots that include them")
     rows: list[Row] = [{"partition": one.partition, "first": one.first, "last": one.last} for one in lost]
     write_rows(rows, columns=("partition", "first", "last"), output=settings.output_of_list())
 

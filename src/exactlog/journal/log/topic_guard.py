@@ -12,14 +12,16 @@ from msgspec.structs import replace
 
 from exactlog.client.ports import Client
 from exactlog.client.replication import check_replicas, check_replication_factor
+from exactlog.client.tasks import stop_task
 from exactlog.core.journal.errors import JournalError, JournalInputError, StoreMismatch
 from exactlog.core.journal.read_plan import head_lost
 from exactlog.core.log.positions import FORK_STEP_MIN, check_continuity
 from exactlog.core.model.error_code import ErrorCode
-from exactlog.core.model.errors import KafkaError, NotFoundError
+from exactlog.core.model.errors import ExactlogError, KafkaError, NotFoundError
 from exactlog.core.model.ids import TopicPartition
 from exactlog.journal.log.action_log import ActionLog
 from exactlog.journal.log.topic_ids import TopicIds, recreated
+from exactlog.journal.log.trim_watch import TrimWatch
 from exactlog.journal.store_binding import TopicInfo, checked_topic, store_ahead
 from exactlog.journal.store_ports import JournalStore
 from exactlog.journal.store_positions import mismatch, record_snapshot_end
@@ -28,7 +30,9 @@ _log = logging.getLogger(__name__)
 
 NEVER_EXPIRE: Final = {"cleanup.policy": "delete", "retention.ms": "-1", "retention.bytes": "-1"}
 _RECHECK_S: Final = 60.0
-"""The time for which a check is valid while the leader stays the same. A read of the store alone has no other check."""
+"""The time for which a check is valid while the leader stays the same."""
+_PROBE_S: Final = 2.0
+"""The time after which a read of the store alone takes the broker for unreachable."""
 
 
 class _Topic:
@@ -60,6 +64,7 @@ class TopicGuard:
         self, client: Client, log: ActionLog, store: JournalStore, ids: TopicIds, *, replication_factor: int | None
     ) -> None:
         self.ids = ids
+        self.trims = TrimWatch(client)
         self._client = client
         self._log = log
         self._store = store
@@ -68,15 +73,18 @@ class TopicGuard:
         self._locks: defaultdict[str, asyncio.Lock] = defaultdict(asyncio.Lock)
         self._replaced = ids.replaced
         self._is_closed = False
+        self._overdue_probes: dict[asyncio.Task[None], TopicPartition] = {}
 
     @property
     def names(self) -> frozenset[str]:
         """The topics that this process has used."""
         return frozenset(self._topics)
 
-    def close(self) -> None:
+    async def close(self) -> None:
         """Reject all further reads and writes, which would otherwise retry on a closed client until their deadline."""
         self._is_closed = True
+        for probe in list(self._overdue_probes):
+            await stop_task(probe)
 
     async def exists(self, name: str) -> bool:
         """Check a topic for reading, and return whether it exists. Raises `StoreMismatch`."""
@@ -110,17 +118,50 @@ class TopicGuard:
             topic.is_recorded = topic.info is info
         await record_snapshot_end(self._store, topic_partition, end)
 
-    async def confirm(self, topic_partition: TopicPartition, end: int) -> None:
+    async def confirm(self, topic_partition: TopicPartition, end: int, *, seen_end: int = 0) -> None:
         """Verify that an offset that the broker has just returned belongs to the checked log.
 
-        This sends no request unless the leader may have changed. Raises `StoreMismatch`.
+        This sends no request unless the leader may have changed, or the lease of `trims` has expired. For an end
+        offset, pass the result of `seen_end` from before its request. Raises `StoreMismatch`.
         """
         self._reject_replaced(topic_partition.topic)
+        if end < seen_end:  # the caches could answer without any request that names the topic's id
+            await self.verify(topic_partition.topic)
         if not self.seen(topic_partition, end):
             async with self._locks[topic_partition.topic]:
                 if not self.seen(topic_partition, end):  # otherwise a concurrent call has checked the new leader
                     await self._check(topic_partition.topic, is_write=False)
                     self.seen(topic_partition, end)
+        await self.trims.renew(topic_partition)
+
+    async def confirmed_end(self, topic_partition: TopicPartition) -> int:
+        """Return a partition's high watermark, after `confirm` has accepted it."""
+        seen_end = self.seen_end(topic_partition)
+        end = await self._log.end(topic_partition)
+        await self.confirm(topic_partition, end, seen_end=seen_end)
+        return end
+
+    async def confirm_if_reachable(self, topic_partition: TopicPartition) -> bool:
+        """Raise `StoreMismatch` if the log has changed. In an outage, return False and check in the background."""
+        if topic_partition in self._overdue_probes.values():
+            return False
+        probe = asyncio.create_task(self._probe(topic_partition))
+        try:
+            await asyncio.wait([probe], timeout=_PROBE_S)
+        finally:
+            if not probe.done():  # cancelling its request would close the connection that writers share
+                self._overdue_probes[probe] = topic_partition
+                probe.add_done_callback(self._overdue_probes.pop)
+        await self.exists(topic_partition.topic)
+        return probe.done()
+
+    async def _probe(self, topic_partition: TopicPartition) -> None:
+        try:
+            await self.confirmed_end(topic_partition)
+        except ExactlogError as error:
+            _log.warning("cannot confirm that the store belongs to %s: %s", topic_partition, error)
+            if not error.retryable:
+                self._topics[topic_partition.topic].checked_at = -math.inf  # the next check raises the cause
 
     def seen(self, topic_partition: TopicPartition, end: int) -> bool:
         """Note that a partition has reached an offset. Return False if its leader may not be the checked one."""
@@ -179,6 +220,7 @@ class TopicGuard:
         self._reject_replaced(name)
         topic = self._topics.get(name)
         seen = {} if topic is None else dict(topic.seen)  # copied first, so that it cannot be ahead of the histories
+        requested_at = time.monotonic()
         try:
             info = await checked_topic(self._client, self._store, name)
         except StoreMismatch:
@@ -194,6 +236,7 @@ class TopicGuard:
                 raise error
             self._check_seen(topic.info, seen, info)
             topic.info, topic.checked_at, topic.is_recorded = info, time.monotonic(), False
+            self._note_starts(info, requested_at)
             return
         if info is not None:
             topic = _Topic(info, is_journal=await self._log.holds_actions(name, info.partition_count))
@@ -206,9 +249,14 @@ class TopicGuard:
         else:
             return
         self._topics[name] = topic
+        self._note_starts(topic.info, requested_at)
         self.ids.pin(name, topic.info.topic_id)
         if topic.is_journal:
             self._warn_of_retention(topic)
+
+    def _note_starts(self, info: TopicInfo, requested_at: float) -> None:
+        for partition, history in info.histories.items():
+            self.trims.note(TopicPartition(info.name, partition), history, requested_at=requested_at)
 
     def _check_seen(self, before: TopicInfo, seen: Mapping[int, int], now: TopicInfo) -> None:
         """Reject a log that lacks records which this process has seen, because its caches still reflect them."""

@@ -88,6 +88,11 @@ class HeadCache:
         if follower is not None and follower.cache is not None:
             follower.cache.put_settled(key_id, summary)
 
+    def forget(self, topic_partition: TopicPartition) -> None:
+        """See `HeadSummaries.forget`."""
+        if (follower := self._followers.get(topic_partition)) is not None:
+            follower.cancel()
+
     def written(self, topic_partition: TopicPartition, record: ActionRecord) -> None:
         """See `OffsetCache.written`."""
         follower = self._followers.get(topic_partition)
@@ -185,8 +190,13 @@ class _Follower:
         if self._wanted > self.cache.end or len(self._own) >= _OWN_RECORDS_AT_A_TIME:
             self._take_own(self.cache)
 
+    def cancel(self) -> None:
+        self.cache = None
+        if not self._task.cancelling():  # a second cancellation would interrupt the closing of its client
+            self._task.cancel()
+
     async def stop(self) -> None:
-        self._task.cancel()
+        self.cancel()
         await asyncio.wait([self._task])
 
     # --- the task -----------------------------------------------------------------------------------------------------

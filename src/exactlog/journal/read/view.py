@@ -103,6 +103,9 @@ class HeadSummaries(Protocol):
     def settled(self, topic_partition: TopicPartition, key_id: str, summary: HeadSummary) -> None:
         """Replace a summary from this cache by its settled form."""
 
+    def forget(self, topic_partition: TopicPartition) -> None:
+        """Drop a partition's cache. The next reader starts a new one at the store's pointer."""
+
 
 class ViewLoader:
     """Loads journal views and states.
@@ -129,6 +132,8 @@ class ViewLoader:
         self._metrics = metrics
         self._writer = writer
         self._cache = cache
+        if cache is not None:
+            topics.trims.listeners.append(cache.forget)
 
     @property
     def has_cache(self) -> bool:
@@ -145,6 +150,14 @@ class ViewLoader:
         if not await self.topics.exists(key.topic):
             return _empty_view(key).stored
         return await self._stored(key, await self._log.partition_of(key))
+
+    async def confirmed_stored(self, key: JournalKey) -> StoredState:
+        """Return the result of `stored`. Raise `StoreMismatch` if the broker responds and its log has changed."""
+        if await self.topics.exists(key.topic):
+            topic_partition = self._log.known_partition_of(key) or await self._log.partition_of(key)
+            if not await self.topics.confirm_if_reachable(topic_partition):
+                return await self._stored(key, topic_partition)
+        return await self.stored(key)
 
     async def load(self, key: JournalKey) -> JournalView:
         """Return the journal's current view. It is empty if the topic does not exist.
@@ -287,9 +300,7 @@ class ViewLoader:
         marking, reading_store = asyncio.create_task(mark()), asyncio.create_task(read_store())
         await all_of((marking, reading_store))
         end, stored = marking.result(), reading_store.result()
-        if end < seen_end:  # the caches could answer without any request that names the topic's id
-            await self.topics.verify(key.topic)
-        await self.topics.confirm(topic_partition, end)
+        await self.topics.confirm(topic_partition, end, seen_end=seen_end)
         self.topics.check_intact(topic_partition, stored.offset + 1)
         # The store can be past the barrier because the replicator was fast, but never past the end of the log.
         if stored.offset >= end and stored.offset >= (log_end := await self._log.end(topic_partition)):

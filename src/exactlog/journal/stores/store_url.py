@@ -12,6 +12,8 @@ The PostgreSQL options are in `postgres_location.py`. The Cassandra options are 
 """
 
 import re
+from collections.abc import AsyncIterator
+from contextlib import asynccontextmanager
 from typing import Final
 from urllib.parse import parse_qsl, unquote
 
@@ -63,6 +65,16 @@ def journal_store(url: str, *, segment_size: int = SEGMENT_SIZE_DEFAULT) -> Jour
             raise StoreUrlError(f"unknown store URL scheme {scheme + colon!r}", hint=_HINT)
         case _:  # such as a connection string with a password
             raise StoreUrlError("the store URL does not start with a scheme", hint=_HINT)
+
+
+@asynccontextmanager
+async def opened_store(store: str | JournalStore) -> AsyncIterator[JournalStore]:
+    """Open the store of a URL for the block. A store object is used as it is, and stays open."""
+    if not isinstance(store, str):
+        yield store
+        return
+    async with journal_store(store) as opened:
+        yield opened
 
 
 def redacted_url(url: str) -> str:

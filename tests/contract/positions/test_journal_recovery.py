@@ -1,0 +1,227 @@
+"""After the log has lost events, neither a cache, a store nor a snapshot brings them back."""
+
+from contextlib import closing
+
+import pytest
+
+from exactlog.client import TopicPartition
+from exactlog.client.transactions import OutcomeUnknownError
+from exactlog.errors import CursorMismatch, HeadLost, StoreMismatch
+from exactlog.journal import Journals, subscription_states
+from exactlog.journal.log import topic_guard, trim_watch
+from exactlog.journal.stores.memory_store import MemoryJournalStore
+from tests.contract.positions.logs import ChangingLog
+from tests.unit.journal.replicating import pointer_at, replicating
+
+TOPIC = "accounts"
+ANN, BEN = (TOPIC, "ann"), (TOPIC, "ben")
+
+
+@pytest.fixture
+def log(tmp_path, monkeypatch):
+    monkeypatch.setattr(trim_watch, "LEASE_S", 0.05)
+    with closing(ChangingLog(tmp_path)) as log:
+        yield log
+
+
+@pytest.fixture
+def store():
+    return MemoryJournalStore()
+
+
+@pytest.fixture
+def journals(log, store):
+    """Open journals whose store has the one event of ANN."""
+    with Journals.open_sync(log.url, store=store) as journals:
+        replicate(log, store, journals[ANN].append(["kept"]))
+        yield journals
+
+
+def replicate(log, store, appended):
+    async def work(_client):
+        async with replicating(log.url, store, TOPIC):
+            await pointer_at(store, TOPIC, appended.offset)
+
+    log.run(work)
+
+
+def give_up(log, store, appended):
+    """Trim the log through an append, and accept the loss as another process would."""
+    log.run(lambda client: client.delete_records({TopicPartition(TOPIC, 0): appended.offset + 1}))
+    with Journals.open_sync(log.url, store=store) as operator:
+        operator.accept_log(TOPIC)
+
+
+def events(journal):
+    return [record.event for record in journal.read()]
+
+
+def loaded(journal):
+    with journal.for_writing(list, lambda state, event: [*state, event]) as entity:
+        return entity.state
+
+
+def append_in_transaction(journals, event):
+    with journals.transaction() as transaction:
+        pending = transaction.append(journals[ANN], [event])
+    return pending.appended
+
+
+WRITES = {
+    "plain": lambda journals, event: journals[ANN].append([event]),
+    "with ids": lambda journals, event: journals[ANN].append([event], event_ids=[event]),
+    "direct": append_in_transaction,
+}
+
+
+@pytest.mark.parametrize("write", WRITES)
+def test_running_writer_continues_after_the_events_that_remain(log, store, journals, write):
+    lost = WRITES[write](journals, "paid")
+    WRITES[write](journals, "ignored")
+    assert journals[ANN].pointer() == 3
+    give_up(log, store, lost)
+
+    assert WRITES[write](journals, "paid").seq_nr == 2
+    with Journals.open_sync(log.url, store=store) as other:
+        assert events(other[ANN]) == events(journals[ANN]) == ["kept", "paid"]
+
+
+def test_running_reader_forgets_the_events_that_were_given_up(log, store, journals):
+    lost = journals[ANN].append(["lost"])
+    journals[ANN].append(["ignored"])
+    assert journals[ANN].pointer() == 3
+    give_up(log, store, lost)
+
+    assert (journals[ANN].pointer(), events(journals[ANN])) == (1, ["kept"])
+
+
+@pytest.mark.parametrize("write", WRITES)
+def test_running_writer_stops_when_unreplicated_events_are_trimmed(log, journals, write):
+    WRITES[write](journals, "lost")
+    log.trim([TOPIC])
+    log.run(lambda _: trim_watch.wait_for_leases())
+
+    with pytest.raises(HeadLost):
+        WRITES[write](journals, "next")
+
+
+@pytest.mark.parametrize("is_replicated", [False, True], ids=["store behind", "store ahead"])
+@pytest.mark.parametrize("is_lost", [False, True], ids=["replicated events", "lost events"])
+def test_append_that_stalls_across_a_trim_reports_its_true_outcome(
+    log, store, journals, monkeypatch, *, is_lost, is_replicated
+):
+    views, second = journals.original.parts.views, journals[ANN].append(["second"])
+    write = views.write
+    if not is_lost:
+        replicate(log, store, second)
+
+    async def stalled_write(*arguments):
+        monkeypatch.setattr(views, "write", write)
+        give_up(log, store, second)
+        await trim_watch.wait_for_leases()
+        record = await write(*arguments)
+        if is_replicated:
+            replicate(log, store, record)
+        return record
+
+    monkeypatch.setattr(views, "write", stalled_write)
+    if is_lost and is_replicated:
+        with pytest.raises(OutcomeUnknownError):
+            journals[ANN].append(["next"])
+    expected = ["kept", "next"] if is_lost else ["kept", "second", "next"]
+
+    assert journals[ANN].append(["next"]).seq_nr == len(expected)
+    assert events(journals[ANN]) == expected
+
+
+def test_accepted_loss_deletes_only_the_snapshots_of_lost_events(log, store, journals):
+    replicate(log, store, journals[BEN].append(["first"]))
+    journals[ANN].snapshot(["kept"], seq_nr=1)
+    lost = journals[ANN].append(["lost"])
+    journals[ANN].snapshot(["kept", "lost"], seq_nr=2)
+    journals[BEN].append(["second"])
+    journals[BEN].snapshot(["first", "second"], seq_nr=2)
+    journals[BEN].delete(2)
+    give_up(log, store, lost)
+
+    with Journals.open_sync(log.url, store=store) as other:
+        other[ANN].append(["new", "newer"])
+        assert loaded(other[ANN]) == ["kept", "new", "newer"]
+        assert other[ANN].latest_snapshot().seq_nr == 1
+        assert loaded(other[BEN]) == ["first", "second"]
+
+
+STORE_READS = {
+    "subscribe": lambda journals: journals.subscribe(TOPIC, from_position=1, follow=False),
+    "read_replicated": lambda journals: journals[ANN].read_replicated(),
+}
+
+
+@pytest.mark.parametrize("read", STORE_READS)
+def test_open_journals_reject_a_store_that_is_ahead_of_a_restored_log(log, store, journals, monkeypatch, read):
+    monkeypatch.setattr(subscription_states, "LOOKUP_COST", 0)
+    monkeypatch.setattr(topic_guard, "_PROBE_S", 60)
+    restore = log.copy()
+    journals[BEN].append(["lost"])
+    replicate(log, store, journals[ANN].append(["lost"]))
+    restore()
+    with Journals.open_sync(log.url) as other:
+        for number in range(3):
+            other[ANN].append([number])
+
+    with pytest.raises(StoreMismatch):
+        next(STORE_READS[read](journals))
+
+
+def test_replicated_read_continues_during_an_outage(log, journals, monkeypatch):
+    monkeypatch.setattr(topic_guard, "_PROBE_S", 0.05)
+    log.broker.stop()
+
+    for _ in range(3):
+        assert [record.event for record in journals[ANN].read_replicated()] == ["kept"]
+
+
+def test_replicated_read_rejects_a_lost_append_in_a_new_store(log, journals):
+    restore, new_store = log.copy(), MemoryJournalStore()
+    lost = journals[ANN].append(["lost"])
+    restore()
+    with Journals.open_sync(log.url, store=new_store) as other:
+        replicate(log, new_store, other[BEN].append(["new"]))
+
+        with pytest.raises(CursorMismatch):
+            next(other[ANN].read_replicated(at_least=lost))
+
+
+def test_new_store_gets_the_snapshots_whose_events_the_restored_log_has(log, store, journals):
+    purged, erased = (TOPIC, "purged"), (TOPIC, "erased")
+    for key in (BEN, purged, erased):
+        journals[key].append(["kept"])
+    journals[ANN].delete(1)
+    restore = log.back_up()
+    for key in (ANN, BEN, purged, erased):
+        last = journals[key].append(["lost"])
+        journals[key].snapshot(["kept"], seq_nr=1)
+        journals[key].snapshot(["kept", "lost"], seq_nr=2)
+    replicate(log, store, last)
+    restore()
+
+    with Journals.open_sync(log.url) as other:
+        other[purged].purge()
+        for key in (ANN, BEN, purged, erased):
+            other[key].append(["new"])
+        other[erased].erase(to=2)
+
+        assert [other.copy_snapshots(TOPIC, store) for _ in range(2)] == [2, 0]
+        assert loaded(other[ANN]) == loaded(other[BEN]) == ["kept", "new"]
+        assert other[purged].latest_snapshot() is other[erased].latest_snapshot() is None
+
+
+def test_snapshots_of_a_recreated_topic_are_not_copied(log, store, journals):
+    journals[ANN].snapshot(["kept"])
+    log.recreate([TOPIC])
+    with Journals.open_sync(log.url) as other:
+        other[ANN].append(["new"])
+
+        with pytest.raises(StoreMismatch):
+            other.copy_snapshots(TOPIC, store)
+        assert loaded(other[ANN]) == ["new"]
