@@ -84,6 +84,8 @@ class CsvReader:
                 found = _find_table(self._text[:end], self._separator, self._skip_lines)
                 if found is not None and (is_last or _is_settled(found[1])):
                     self.layout = _layout_of(*found, is_header_stated=self._skip_lines is not None)
+                    if self._skip_lines is None:
+                        _reject_ambiguous_title(lines, self.layout, found[1])
                     self._line = self.layout.header_line
                     self._note_layout(lines, found[1])
                     del lines[: self._line - 1]
@@ -202,6 +204,23 @@ def _is_title(rows: list[_Row], usual_extent: int) -> bool:
         return row.extent == 1 or is_set_apart or is_prose or 2 * row.extent <= usual_extent
     # A title as wide as the table shows only in the row after it, which has names above the columns of numbers.
     return is_set_apart and _labels_numbers(following, data) and data[0].line == following.line + 1
+
+
+def _reject_ambiguous_title(lines: list[str], layout: CsvLayout, rows: list[_Row]) -> None:
+    """Raise `InputError` if a skipped title may be the header of one column of text such as `Smith, Ann`."""
+    header, *data = rows
+    if header.line == 1 or not layout.has_spaces or _labels_numbers(header, data):
+        return
+    above = lines[header.line - 2]
+    cells = next(csv.reader([above], delimiter=layout.separator))
+    if len(cells) != 1 or _is_blank(cells) or above.startswith("#") or _DECLARATION.fullmatch(above):
+        return
+    other = "|" if layout.separator == ";" else ";"
+    raise InputError(
+        f"line {header.line} may be the header below a title, or one value that contains {layout.separator!r}",
+        hint=f"If it is the header, pass --skip-lines {header.line - 1}. If the file has one column, quote its values "
+        f"or pass --separator '{other}'.",
+    )
 
 
 def _labels_numbers(row: _Row, data: Sequence[_Row]) -> bool:

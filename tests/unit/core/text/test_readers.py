@@ -164,3 +164,20 @@ def test_ambiguous_csv_is_rejected_with_its_line(text, cause):
 
 def test_stated_csv_layout_overrides_detection():
     assert feed(CsvReader(separator=":", skip_lines=1), "a:b\nx:10\n1,2:3\n") == [(3, {"x": "1,2", "10": "3"})]
+
+
+@pytest.mark.parametrize("size", [1, None])
+def test_one_column_with_unquoted_commas_is_rejected_until_an_option_decides(size):
+    text = "name\nSmith, Ann\nJones, Bob"
+
+    with pytest.raises(InputError):
+        feed(CsvReader(), text, size)
+    assert feed(CsvReader(separator=";"), text, size) == [(2, {"name": "Smith, Ann"}), (3, {"name": "Jones, Bob"})]
+    assert feed(CsvReader(skip_lines=1), text, size) == [(3, {"Smith": "Jones", "Ann": "Bob"})]
+
+
+@pytest.mark.parametrize(
+    "text", ["Staff\nname,city\nAnn,Oslo", "Staff\n\nname, city\nAnn, Oslo", "Staff\nname, age\nAnn, 3"]
+)
+def test_unambiguous_title_is_skipped(text):
+    assert [row["name"] for _, row in feed(CsvReader(), text)] == ["Ann"]
