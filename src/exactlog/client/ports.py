@@ -527,6 +527,7 @@ class Consumer(Protocol):
         before_commit: Callable[[], None] = lambda: None,
         find_start: Callable[[TopicPartition], Awaitable[Offset]] | None = None,
         after_fetch: Callable[[], Awaitable[None]] | None = None,
+        before_skip: Callable[[TopicPartition, Offset], Awaitable[None]] | None = None,
     ) -> "GroupConsumer":
         """Return a group member that uses the `range` assignor. Other members may use any Kafka client.
 
@@ -543,6 +544,8 @@ class Consumer(Protocol):
                 callers that store their progress elsewhere. A result below the log start selects the log start.
             after_fetch: awaited when the caller has received the last record of a fetch, or the last one before a
                 rebalance. The next commit and the next fetch wait for it, so a caller can process records in bulk.
+            before_skip: awaited with a committed offset that is below the log start, instead of logging a warning.
+                An exception prevents the skip, and leaves the group's offsets unchanged.
         """
 
     def group_assignment(self, group_id: str, topic: str, settings: MemberSettings) -> "GroupAssignment":

@@ -1,4 +1,5 @@
 import asyncio
+import shlex
 import threading
 import uuid
 
@@ -258,3 +259,27 @@ def test_group_with_explicit_partitions_is_a_usage_error(run, left_group, topic)
 
     assert ran.code == 2
     assert "-p" in ran.error["hint"]
+
+
+def test_consume_fails_after_a_trim_of_unread_records_until_the_hint_is_followed(run, topic, exactlog_group):
+    consume = ("consume", topic, "-g", exactlog_group)
+    run(*consume, "-n", 1)
+    run("topic", "trim", topic, "--to", 2, "--yes")
+
+    for _ in range(2):
+        ran = run(*consume)
+        assert (ran.code, ran.out) == (3, "")
+        assert ran.error["code"] == "records-lost"
+    assert run(*shlex.split(ran.error["hint"].split("`")[1])[1:]).code == 0
+    assert run(*consume, "-o", "raw").out == "c\n"
+    assert run("consume", topic, "-g", f"new-{exactlog_group}", "-o", "raw").out == "c\n"
+
+
+def test_consume_continues_after_a_trim_of_only_a_marker(run, exactlog_topic, exactlog_group):
+    consume = ("consume", exactlog_topic, "-g", exactlog_group, "-o", "raw")
+    for value in (b"a", b"b"):
+        run("produce", exactlog_topic, "--txn", exactlog_group, stdin=value)
+    assert run("group", "reset-offsets", exactlog_group, exactlog_topic, "--to", 1).code == 0
+    assert run("topic", "trim", exactlog_topic, "--to", 2, "--yes").code == 0
+
+    assert run(*consume).out == "b\n"

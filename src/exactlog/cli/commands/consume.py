@@ -1,5 +1,6 @@
 """`exactlog consume`: read records from topics."""
 
+import shlex
 import time
 from collections.abc import AsyncIterator, Callable, Mapping, Sequence
 
@@ -19,6 +20,7 @@ from exactlog.cli.progress import Progress, is_output_stored
 from exactlog.cli.record_output import record_output, template_option
 from exactlog.cli.settings import RecordCommand, Settings
 from exactlog.client.ports import Client, ConsumedRecord, IsolationLevel
+from exactlog.core.model.errors import DataLossError
 from exactlog.core.model.ids import Offset, TimestampMs, TopicPartition
 from exactlog.core.record.record_format import Record
 
@@ -102,7 +104,8 @@ def consume(
     TIME is relative (@-1h30m), RFC 3339 (@2026-11-27T10:00:00Z) or epoch milliseconds.
 
     With --group, the members share the partitions and commit the offsets of the records they print, so the next run
-    resumes after them. --from then applies only to partitions without a committed offset.
+    resumes after them. --from then applies only to partitions without a committed offset. If records were deleted
+    before the group read them, the command exits with 3 until `group reset-offsets` moves the group past them.
     """
     if group is not None and partitions:
         raise InvalidUsageError(
@@ -190,6 +193,16 @@ async def consume_in_group(client: Client, group_id: str, read_range: ReadRange,
             raise OutputClosed
         flush_output()
 
+    async def reject_loss(where: TopicPartition, committed: Offset) -> None:
+        history = (await client.describe_histories([where]))[where]
+        if committed < history.complete_from:
+            raise DataLossError(
+                f"{where}: offsets {committed} to {history.start_offset - 1} were deleted before group {group_id} "
+                "read them",
+                hint="To accept the loss, stop the group's members and run `exactlog group reset-offsets "
+                f"{shlex.quote(group_id)} {where.topic}:{where.partition} --to start`.",
+            )
+
     async with client.join_group(
         group_id,
         read_range.topics,
@@ -198,6 +211,7 @@ async def consume_in_group(client: Client, group_id: str, read_range: ReadRange,
         isolation=read_range.isolation,
         include_control=read_range.has_control,
         before_commit=flush_all,
+        before_skip=reject_loss,
     ) as member:
         try:
             await printer.print_all(member.records())

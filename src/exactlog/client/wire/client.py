@@ -169,6 +169,7 @@ class WireClient:
         before_commit: Callable[[], None] = lambda: None,
         find_start: Callable[[TopicPartition], Awaitable[Offset]] | None = None,
         after_fetch: Callable[[], Awaitable[None]] | None = None,
+        before_skip: Callable[[TopicPartition, Offset], Awaitable[None]] | None = None,
     ) -> WireGroupConsumer:
         """See `Client`."""
         member = settings or MemberSettings()
@@ -186,4 +187,5 @@ class WireClient:
             before_commit=before_commit,
             find_start=find_start,
             after_fetch=after_fetch,
+            before_skip=before_skip,
         )

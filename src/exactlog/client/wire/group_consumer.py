@@ -36,6 +36,7 @@ class WireGroupConsumer:
         before_commit: Callable[[], None],
         find_start: Callable[[TopicPartition], Awaitable[Offset]] | None,
         after_fetch: Callable[[], Awaitable[None]] | None,
+        before_skip: Callable[[TopicPartition, Offset], Awaitable[None]] | None,
     ) -> None:
         self._cluster = cluster
         self._admin = admin
@@ -49,6 +50,7 @@ class WireGroupConsumer:
         self._before_commit = before_commit
         self._find_start = find_start
         self._after_fetch = after_fetch
+        self._before_skip = before_skip
         self._reading: FetchLoop | None = None
         self._committed: dict[TopicPartition, Offset] = {}
         self._last: ConsumedRecord | None = None
@@ -85,6 +87,7 @@ class WireGroupConsumer:
 
     async def _take_assignment(self) -> None:
         assigned = await self._membership.join()
+        self._reading = None  # a failure below must not commit the positions of the previous assignment
         topic_partitions = [
             topic_partition for topic_partition in assigned if self._ends is None or topic_partition in self._ends
         ]
@@ -116,7 +119,11 @@ class WireGroupConsumer:
             starts[topic_partition] = max(
                 self._starts.get(topic_partition, oldest) if committed is None else committed, oldest
             )
-            if committed is not None and committed < oldest:
+            if committed is None or committed >= oldest:
+                continue
+            if self._before_skip is not None:
+                await self._before_skip(topic_partition, committed)
+            else:
                 _log.warning(
                     "%s: the group was at offset %d; the log now starts at %d, so %d offsets are skipped",
                     topic_partition,
