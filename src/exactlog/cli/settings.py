@@ -64,10 +64,10 @@ class Settings:
         return self.output_of_list() == "table" or (self.output is None and is_terminal(sys.stderr))
 
     def start_logging(self) -> None:
-        """Log to standard error at level WARNING, or INFO with -v, or DEBUG with -vv."""
+        """Log to standard error at level WARNING, or ERROR with -q, INFO with -v, or DEBUG with -vv."""
         from exactlog.cli.formats.log_lines import log_to_stderr  # noqa: PLC0415  keeps startup fast
 
-        log_to_stderr(self.verbose)
+        log_to_stderr(self.verbose, is_quiet=self.quiet)
 
     def say(self, line: str) -> None:
         """Print a message on standard error, unless `--quiet` was given."""

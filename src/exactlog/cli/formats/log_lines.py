@@ -18,8 +18,9 @@ class EscapingFormatter(logging.Formatter):
         return escape_controls(super().format(record), keeps_lines=True)
 
 
-def log_to_stderr(verbosity: int) -> None:
+def log_to_stderr(verbosity: int, *, is_quiet: bool = False) -> None:
     """Configure the root logger, unless it already has a handler."""
     handler = logging.StreamHandler(sys.stderr)
     handler.setFormatter(EscapingFormatter("%(asctime)s %(levelname)s %(name)s: %(message)s"))
-    logging.basicConfig(level=(logging.WARNING, logging.INFO, logging.DEBUG)[min(verbosity, 2)], handlers=[handler])
+    levels = (logging.ERROR if is_quiet else logging.WARNING, logging.INFO, logging.DEBUG)
+    logging.basicConfig(level=levels[min(verbosity, 2)], handlers=[handler])
