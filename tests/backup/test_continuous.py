@@ -25,7 +25,7 @@ from exactlog.backup.directory_store import DirectoryStore
 from exactlog.cli.main import main
 from exactlog.core.backup.planning import EXTENT_BYTES_MAX
 from exactlog.core.model.ids import ZERO_UUID
-from exactlog.errors import ConfigError, UnavailableError
+from exactlog.errors import ConfigError, DamageError, UnavailableError
 from exactlog.storage.deltalog.table_reader import open_table
 from exactlog.testing import Broker
 from tests.backup.support import (
@@ -475,3 +475,24 @@ def test_memory_of_a_backup_and_a_restore_does_not_grow_with_the_data(tmp_path):
     )
     assert allocated_bytes(lambda: restore_backup(tmp_path / "b0", tmp_path / f"r{next(names)}")) < 6 * EXTENT_BYTES_MAX
     assert values(tmp_path / "r2", "orders") == [block] * 160
+
+
+def test_lost_objects_are_replaced_and_pruning_resumes_after_one_warning(tmp_path, url, restored, caplog):
+    with backed_up_broker(tmp_path / "data", url, backup_retention_ms=HOUR_MS) as broker:
+
+        def back_up_after(delay_ms):
+            broker.clock.advance_ms(delay_ms)
+            return back_up_now(broker.bootstrap_servers)
+
+        write(broker, b"a")
+        back_up_now(broker.bootstrap_servers)
+        for path in (url / "data").iterdir():
+            path.unlink()
+        for _ in range(2):
+            assert verify_backup(url, cut=back_up_after(HOUR_MS // 4)).records == 1
+        with pytest.raises(DamageError):
+            verify_backup(url)
+        back_up_after(2 * HOUR_MS)
+        assert verify_backup(url).records == 1
+    assert [each.levelname for each in caplog.records if "prun" in each.msg] == ["WARNING"]
+    assert restored() == [b"a"]

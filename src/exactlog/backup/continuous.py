@@ -132,6 +132,7 @@ class ContinuousBackup:
         The newest manifest cannot supply it, because that may be unreachable or belong to another writer.
         """
         self._prune_due_ms = 0
+        self._is_pruning_paused = False
         self._cuts = metrics.counter("exactlog_backup_cuts_total", "Cuts that were stored in the backup.")
         self._failures = metrics.counter("exactlog_backup_failures_total", "Cuts and prunings that failed.")
         self._uploaded = metrics.counter("exactlog_backup_uploaded_bytes_total", "Bytes uploaded to the backup.")
@@ -271,6 +272,16 @@ class ContinuousBackup:
         self._prune_due_ms = now_ms + interval_ms
         try:
             await _in_thread(partial(self._writer.prune, before_ms=before_ms))
+            self._is_pruning_paused = False
+        except DamageError as error:
+            if not self._is_pruning_paused:
+                self._is_pruning_paused = True
+                self._failures.inc()
+                _logger.warning(
+                    "pruning pauses until the damaged cuts are older than backup.retention.ms: %s; "
+                    "run `exactlog backup verify` to see which cuts are intact",
+                    error,
+                )
         except Exception as error:
             self._failures.inc()
             is_expected = isinstance(error, ExactlogError | OSError)

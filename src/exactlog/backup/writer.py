@@ -161,10 +161,11 @@ class BackupWriter:
         """Delete the cuts that were superseded before a time, if one is given, and look for lost objects."""
         if self._is_open and self.newest is not None and self._is_newest_current():
             self._check_cancelled()
-            if before_ms is not None:
-                prune(self._reader, before_ms=before_ms)
+            # Look first, because a lost object can make pruning fail until a newer cut replaces it.
             self._uploader.flush()
             self._forget_unusable(self._store.sizes(DATA))
+            if before_ms is not None:
+                prune(self._reader, before_ms=before_ms)
 
     def save_complete_ms(self, time_ms: int) -> None:
         """Record in the catalog that the backup has everything that was acknowledged before this time."""
@@ -233,12 +234,13 @@ class BackupWriter:
         if self.newest is None:
             return copies
         present = {partition.topic_partition[:]: partition for partition in cut.partitions}
+        errors = []
         for entry in self.newest.partitions:
             partition = present.get((entry.topic, entry.partition))
             try:
                 stored = None if partition is None else self._reader.partition(entry)
             except DamageError as error:
-                _logger.error("%s; %s is uploaded again", error, entry.directory)
+                errors.append(error)
                 continue
             if partition is None or stored is None or stored.topic_id != partition.topic_id:
                 continue
@@ -255,6 +257,8 @@ class BackupWriter:
                     "directory lacks, so the directory is an old copy",
                     hint=_TAKE_OVER,
                 )
+        if errors:
+            _logger.error("%s; the data of %d partition(s) is uploaded again", errors[0], len(errors))
         try:
             self._stored_catalog = self._reader.catalog(self.newest), self.newest.catalog
         except DamageError as error:
