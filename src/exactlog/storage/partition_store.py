@@ -28,6 +28,7 @@ from exactlog.core.model.clock import Clock
 from exactlog.core.model.errors import DamageError
 from exactlog.core.model.ids import LeaderEpoch, TimestampMs, TopicPartition
 from exactlog.core.model.metrics import Registry
+from exactlog.core.model.restore_advice import RESTORE_WHOLE_BACKUP
 from exactlog.storage.deltalog.checkpointer import Checkpointer
 from exactlog.storage.deltalog.packing import PackingProgress, finish_packing
 from exactlog.storage.deltalog.table_owner import find_owner
@@ -200,7 +201,7 @@ class PartitionStore:
         settings = self._log_settings(config)
         tail = self._journaled.get(name, JournaledTail())
         if tail.damage is not None:
-            raise DamageError(f"{topic_partition}: {tail.damage}", hint="restore the file from a backup")
+            raise DamageError(f"{topic_partition}: {tail.damage}", hint=RESTORE_WHOLE_BACKUP)
         files = self._segment_files(config)
         boot_epoch = self._settings.boot_epoch
         log = recover(
@@ -299,14 +300,14 @@ def _check_belongs(log: RecoveredLog, what: str, *, topic_id: UUID, leader_epoch
         found_id = None if metadata is None else metadata.topic_id
         raise DamageError(
             f"{what} belongs to topic id {found_id}, not to {topic_id}",
-            hint="move this directory away and restore the one that belongs to this topic",
+            hint=f"put this topic's own directory back if it was moved; otherwise {RESTORE_WHOLE_BACKUP}",
         )
     written_epoch = max(log.table.leader_epoch, log.adopted_leader_epoch)
     if written_epoch > leader_epoch:
         raise DamageError(
             f"{what} was written at leader epoch {written_epoch}, but the broker is at epoch {leader_epoch}: "
             "the catalog is older than the partition",
-            hint="restore the catalog that belongs to this data directory",
+            hint=f"put this data directory's own catalog back if it was moved; otherwise {RESTORE_WHOLE_BACKUP}",
         )
     return metadata
 

@@ -237,11 +237,12 @@ class TopicRegistry:
             for prepare in self._before_use:
                 await prepare(partition)
         except (DamageError, OSError) as error:
+            hint = self.damage_hint or getattr(error, "hint", "")
             _logger.critical(
-                "cannot open %s, which stays offline until the broker restarts: %s %s",
+                "cannot open %s, which stays offline until the broker restarts: %s%s",
                 key,
                 error,
-                self.damage_hint or getattr(error, "hint", ""),
+                f"; {hint}" if hint else "",
             )
             self._stopped[key] = Stopped(str(error))
             if isinstance(error, SyncFailedError) and self.on_sync_failed is not None:

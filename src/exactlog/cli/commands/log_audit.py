@@ -17,11 +17,12 @@ from exactlog.core.model.errors import NotFoundError
 from exactlog.storage.catalog.catalog import CATALOG_NAME
 from exactlog.storage.engines.commit_journal_replay import replay_commit_journal
 from exactlog.storage.fs.directory_lock import DirectoryLock
-from exactlog.storage.fs.filesystem import OsFilesystem
+from exactlog.storage.fs.filesystem import Filesystem, OsFilesystem
 from exactlog.storage.verify.data_directory import verify_data_directory, verify_partition
 from exactlog.storage.verify.findings import Finding, TableReport, VerificationReport
 from exactlog.storage.verify.repair import RepairReport, TableRepair
 from exactlog.storage.verify.repair import repair as repair_findings
+from exactlog.storage.verify.repair_from_copy import repair_from_copy
 
 _TABLE_COLUMNS = (
     "topic",
@@ -59,19 +60,37 @@ def verify(settings: Settings, /, *, path: Path, is_deep: bool) -> int:
 @click.command(cls=Command)
 @click.argument("path", type=click.Path(path_type=Path))
 @click.option("--dry-run", is_flag=True, help="Show the repair steps without applying them. Takes no lock.")
+@click.option(
+    "--from",
+    "copy",
+    type=click.Path(path_type=Path),
+    metavar="DIR",
+    help="Restored backup or other copy of the data directory from which to take corrupt or missing bytes.",
+)
 @click.pass_obj
-def repair(settings: Settings, /, *, path: Path, dry_run: bool) -> int:
+def repair(settings: Settings, /, *, path: Path, dry_run: bool, copy: Path | None) -> int:
     """Repair corruption where no record would be lost. Exits with 7 if corruption remains.
 
     The broker must be stopped. A leftover commit journal is replayed first. Each problem that cannot be repaired is
     listed with a suggested next step.
+
+    --from uses only bytes that match the partition's own checksums, and keeps the records that the copy lacks.
     """
     require_log_path(path)
+    if copy is not None:
+        require_log_path(copy, backup_hint="Run `exactlog backup restore` into a spare directory, and pass that.")
     data_dir = os.fspath(path.resolve().parent if is_partition(path) else path)
     with nullcontext() if dry_run else DirectoryLock(data_dir):
         if not dry_run:
             replay_commit_journal(OsFilesystem(), data_dir)
-        report = repair_findings(OsFilesystem(), audit(path, is_deep=False), dry_run=dry_run)
+        if copy is None:
+            report = repair_findings(OsFilesystem(), audit(path, is_deep=False), dry_run=dry_run)
+        else:
+            report = repair_from_copy(
+                lambda filesystem: audit(path, is_deep=False, filesystem=filesystem),
+                copy.resolve().parent if is_partition(copy) else copy,
+                dry_run=dry_run,
+            )
     if settings.output_of_list() == "table":
         write_repair(report, path)
     else:
@@ -79,18 +98,19 @@ def repair(settings: Settings, /, *, path: Path, dry_run: bool) -> int:
     return ExitCode.DAMAGE if report.damage else ExitCode.OK
 
 
-def audit(path: Path, *, is_deep: bool) -> VerificationReport:
+def audit(path: Path, *, is_deep: bool, filesystem: Filesystem | None = None) -> VerificationReport:
     """Verify a partition directory or a data directory.
 
     Raises:
         NotFoundError: the path is neither.
     """
     require_log_path(path)
+    filesystem = filesystem or OsFilesystem()
     if is_partition(path):
         location = path.resolve()
-        report = verify_partition(OsFilesystem(), os.fspath(location.parent), location.name, is_deep=is_deep)
+        report = verify_partition(filesystem, os.fspath(location.parent), location.name, is_deep=is_deep)
         return replace(report, tables=tuple(replace(table, path=os.fspath(path)) for table in report.tables))
-    return verify_data_directory(OsFilesystem(), os.fspath(path), is_deep=is_deep)
+    return verify_data_directory(filesystem, os.fspath(path), is_deep=is_deep)
 
 
 def is_partition(path: Path) -> bool:
@@ -98,10 +118,10 @@ def is_partition(path: Path) -> bool:
     return (path / DELTA_LOG_DIRECTORY).is_dir() or parse_partition_directory_name(path.resolve().name) is not None
 
 
-def require_log_path(path: Path) -> None:
+def require_log_path(path: Path, *, backup_hint: str = "Use `exactlog backup verify`.") -> None:
     """Raise NotFoundError unless `path` is a partition, or contains partitions or a topic catalog."""
     if (path / BACKUP_LABEL_NAME).exists():
-        raise NotFoundError(f"{path} holds a backup, not a data directory", hint="Use `exactlog backup verify`.")
+        raise NotFoundError(f"{path} holds a backup, not a data directory", hint=backup_hint)
     if path.is_dir():
         names = [entry.name for entry in path.iterdir()]
         has_partitions = any(parse_partition_directory_name(name) is not None for name in names)

@@ -32,6 +32,7 @@ import msgspec
 
 from exactlog.core.codec.wire_types import Buffer
 from exactlog.core.model.errors import DamageError, DecodeError
+from exactlog.core.model.restore_advice import RESTORE_WHOLE_BACKUP
 
 JOURNAL_DIRECTORY: Final = "journal"
 HEADER_BYTES: Final = 32
@@ -217,7 +218,7 @@ def scan_rounds(read: ReadBytes, size_bytes: int, header: FileHeader) -> Iterato
         if is_possible and _find_round(read, size_bytes, candidate, later, header.salt) is not None:
             raise DamageError(
                 f"record {sequence} at byte {position} is corrupt, but record {later} at byte {candidate} is intact",
-                hint="restore the file from a backup, because acknowledged writes are missing",
+                hint=f"acknowledged writes are missing; {RESTORE_WHOLE_BACKUP}",
             )
 
 

@@ -21,6 +21,7 @@ from exactlog.core.deltalog.compressed_format import ReadAt, plain_reader
 from exactlog.core.deltalog.log_path import CompactedName
 from exactlog.core.model.errors import DamageError
 from exactlog.core.model.ids import DeltaVersion
+from exactlog.core.model.restore_advice import REPAIR_FROM_BACKUP
 
 _CHUNK_BYTES: Final = 1024 * 1024
 
@@ -61,7 +62,7 @@ class Pack:
         """
         damage = DamageError(
             f"{self._path_hint}: delta version {version} is corrupt or missing",
-            hint="restore the file from a backup",
+            hint=REPAIR_FROM_BACKUP,
         )
         if self.is_complete:
             try:

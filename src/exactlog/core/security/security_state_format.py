@@ -14,6 +14,7 @@ from msgspec.structs import replace
 
 from exactlog.core.model.error_code import ErrorCode
 from exactlog.core.model.errors import DamageError, KafkaError
+from exactlog.core.model.restore_advice import RESTORE_WHOLE_BACKUP
 from exactlog.core.security.acls import Acl
 from exactlog.core.security.credentials import ITERATIONS_MIN, SALT_BYTES, Credential, ScramMechanism
 
@@ -98,7 +99,7 @@ def decode_security_state(text: str) -> SecurityState:
     try:
         state = msgspec.json.decode(text, type=SecurityState)
     except (msgspec.DecodeError, UnicodeDecodeError, RecursionError) as error:
-        hint = "restore catalog.db from a backup"
+        hint = RESTORE_WHOLE_BACKUP
         raise DamageError(f"catalog: the users and ACLs are malformed: {error}", hint=hint) from error
     if state.format != _FORMAT_VERSION:
         raise DamageError(f"catalog: the users and ACLs have format {state.format}", hint="upgrade exactlog")

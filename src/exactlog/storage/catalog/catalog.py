@@ -26,6 +26,7 @@ from msgspec.structs import astuple
 from exactlog.core.model.errors import DamageError
 from exactlog.core.model.ids import ProducerId
 from exactlog.core.model.limits import PRODUCER_ID_BLOCK_SIZE
+from exactlog.core.model.restore_advice import RESTORE_WHOLE_BACKUP
 from exactlog.core.security.security_state_format import SecurityState, decode_security_state, encode_security_state
 from exactlog.storage.catalog.owner_epoch import Startup, current_startup, forked_epoch, forked_schema_id
 from exactlog.storage.fs.permissions import deny_others
@@ -118,7 +119,7 @@ class Catalog:
                 raise
         except sqlite3.DatabaseError as error:
             code = getattr(error, "sqlite_errorcode", sqlite3.SQLITE_ERROR) & 0xFF  # the primary result code
-            hint = _HINTS.get(code, "restore the file from a backup")
+            hint = _HINTS.get(code, RESTORE_WHOLE_BACKUP)
             raise DamageError(f"{self._path}: cannot open the catalog: {error}", hint=hint) from error
 
     @contextmanager

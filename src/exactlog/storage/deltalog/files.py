@@ -30,6 +30,7 @@ from exactlog.core.deltalog.version_ranges import VersionRanges
 from exactlog.core.model.errors import DamageError
 from exactlog.core.model.ids import DeltaVersion
 from exactlog.core.model.limits import PACKS_OPEN_MAX
+from exactlog.core.model.restore_advice import REPAIR_FROM_BACKUP, RESTORE_WHOLE_BACKUP
 from exactlog.storage.deltalog.pack_files import print_pack_name, publish_pack
 from exactlog.storage.fs.filesystem import Filesystem
 
@@ -66,7 +67,7 @@ class DeltaLogFiles:
         if not self.versions and not self.checkpoint_versions:
             raise DamageError(
                 f"{self.directory} holds neither a delta commit nor a checkpoint",
-                hint="restore the directory from a backup, or remove the partition's directory if it never held data",
+                hint=f"remove the partition's directory if it never held data; otherwise {RESTORE_WHOLE_BACKUP}",
             )
 
     def list_names(self) -> None:
@@ -78,7 +79,7 @@ class DeltaLogFiles:
         try:
             names = self._filesystem.list_names(self.directory)
         except FileNotFoundError:
-            raise DamageError(f"{self.directory} is missing", hint="restore the directory from a backup") from None
+            raise DamageError(f"{self.directory} is missing", hint=RESTORE_WHOLE_BACKUP) from None
         parsed = [parse_delta_log_name(name) for name in names]
         self.loose_versions = {name.version for name in parsed if isinstance(name, CommitName)}
         self.packs = sorted((name for name in parsed if isinstance(name, CompactedName)), key=_first_version)
@@ -167,7 +168,7 @@ class DeltaLogFiles:
                 if self.packs == packs_before:
                     raise DamageError(
                         f"{error.filename}: delta version {version} is missing, though later ones exist",
-                        hint="restore the file from a backup; later versions cannot be trusted without it",
+                        hint=f"{REPAIR_FROM_BACKUP}; later versions cannot be trusted until then",
                     ) from None
             packs_before = self.packs
             self.list_names()

@@ -26,6 +26,7 @@ from exactlog.core.deltalog.version_cleanup import (
 )
 from exactlog.core.model.errors import DamageError
 from exactlog.core.model.ids import DeltaVersion
+from exactlog.core.model.restore_advice import REPAIR_FROM_BACKUP
 from exactlog.storage.deltalog.files import DeltaLogFiles
 from exactlog.storage.deltalog.pack_files import print_pack_name, publish_pack
 from exactlog.storage.deltalog.usage import DeltaLogUsage
@@ -181,7 +182,7 @@ def _write_pack(filesystem: Filesystem, delta_log: DeltaLogFiles, plan: PackPlan
             pass
         if not delta_log.open_pack(name).is_complete:
             path = f"{delta_log.directory}/{print_pack_name(name)}"
-            raise DamageError(f"{path} has more lines than versions", hint="restore the file from a backup")
+            raise DamageError(f"{path} has more lines than versions", hint=REPAIR_FROM_BACKUP)
         sync_names(filesystem, delta_log.directory)  # the process may have been killed before it synced the name
 
 
@@ -195,7 +196,7 @@ def _checked_commits(delta_log: DeltaLogFiles, plan: PackPlan) -> Iterator[Decod
                 return
             raise DamageError(
                 f"{delta_log.directory}: delta version {version} is missing, though later ones exist",
-                hint="restore the file from a backup; packing stops until then",
+                hint=f"{REPAIR_FROM_BACKUP}; packing stops until then",
             )
         (path, found), *others = copies.items()
         for other_path, other in others:
@@ -208,7 +209,7 @@ def _checked_commits(delta_log: DeltaLogFiles, plan: PackPlan) -> Iterator[Decod
             raise DamageError(
                 f"{path}: delta version {version} does not follow from version {version - 1}: its prev_crc is "
                 f"{found.commit.prev_crc}, not {before.chain_crc}",
-                hint="restore the file from a backup; packing stops until then",
+                hint=f"{REPAIR_FROM_BACKUP}; packing stops until then",
             )
         if version <= plan.last_version:
             yield found

@@ -23,6 +23,7 @@ from exactlog.core.log.commit_spans import CommitSpan
 from exactlog.core.model.errors import DamageError, OffsetOutOfRangeError, VersionExpiredError
 from exactlog.core.model.ids import DeltaVersion, Offset, TimestampMs
 from exactlog.core.model.isolation_level import IsolationLevel
+from exactlog.core.model.restore_advice import REPAIR_FROM_BACKUP
 from exactlog.core.record.batch_format import BatchHeader
 from exactlog.core.record.record_format import Record, decode_records
 from exactlog.storage.deltalog.files import DeltaLogFiles
@@ -398,7 +399,7 @@ class TableReader:
         now._check_not_deleted(offset)
         if error.filename.rpartition("/")[2] not in {segment.name for segment in now.snapshot().segments}:
             raise VersionExpiredError(self.name, oldest=now.snapshot().version)  # compacted since
-        return DamageError(f"{error.filename} is missing", hint="restore the file from a backup")
+        return DamageError(f"{error.filename} is missing", hint=REPAIR_FROM_BACKUP)
 
 
 class _Extent(Struct, frozen=True):

@@ -30,6 +30,7 @@ from exactlog.core.deltalog.commit_journal_format import (
 from exactlog.core.deltalog.log_path import DELTA_LOG_DIRECTORY, parse_segment_file_name, print_commit_name
 from exactlog.core.model.errors import DamageError, DecodeError
 from exactlog.core.model.ids import DeltaVersion
+from exactlog.core.model.restore_advice import RESTORE_WHOLE_BACKUP
 from exactlog.storage.deltalog.files import DeltaLogFiles
 from exactlog.storage.deltalog.table_owner import find_owner
 from exactlog.storage.engines.commit_journal_reader import count_torn_bytes, read_rounds
@@ -172,13 +173,13 @@ class _Replay:
             header = decode_file_header(file.read_at(HEADER_BYTES, 0), number=number)
         except DecodeError as error:
             if size > HEADER_BYTES:
-                raise DamageError(str(error), hint="restore the file from a backup") from error
+                raise DamageError(str(error), hint=RESTORE_WHOLE_BACKUP) from error
             return  # The header is synced before the first round is written, so the file has no rounds.
         if header.first_sequence != self._expected_sequence and self._expected_sequence is not None:
             raise DamageError(
                 f"it starts at group commit {header.first_sequence}, so group commit {self._expected_sequence} is "
                 "missing",
-                hint="acknowledged writes are missing; restore the commit journal files from a backup",
+                hint=f"acknowledged writes are missing; {RESTORE_WHOLE_BACKUP}",
             )
         self._expected_sequence = header.first_sequence
         start, end, last = 0, HEADER_BYTES, None

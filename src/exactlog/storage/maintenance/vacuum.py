@@ -21,6 +21,7 @@ from exactlog.core.deltalog.version_cleanup import (
 )
 from exactlog.core.model.errors import DamageError
 from exactlog.core.model.ids import DeltaVersion
+from exactlog.core.model.restore_advice import REPAIR_FROM_BACKUP
 from exactlog.storage.deltalog.files import DeltaLogFiles
 from exactlog.storage.deltalog.pack_files import print_pack_name
 from exactlog.storage.deltalog.table_versions import TableVersions
@@ -171,7 +172,7 @@ def _check_no_gap(delta_log: DeltaLogFiles, plan: VacuumPlan) -> None:
     if oldest > plan.oldest_version:
         raise DamageError(
             f"{delta_log.directory}: delta version {oldest - 1} is missing, though later ones exist",
-            hint="restore the file from a backup; no version expires until then",
+            hint=f"{REPAIR_FROM_BACKUP}; no version expires until then",
         )
 
 

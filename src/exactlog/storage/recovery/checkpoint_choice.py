@@ -6,6 +6,7 @@ from typing import Final
 from exactlog.core.deltalog.checkpoint_format import Checkpoint
 from exactlog.core.model.errors import DamageError
 from exactlog.core.model.ids import DeltaVersion, LeaderEpoch
+from exactlog.core.model.restore_advice import REPAIR_FROM_BACKUP
 from exactlog.storage.deltalog.files import DamagedCheckpoint
 from exactlog.storage.recovery.partition_history import RESTORE_BYTES, PartitionHistory
 from exactlog.storage.segments.batch_scan import find_torn_batch
@@ -47,7 +48,7 @@ def choose_checkpoint(
             _CREATION,
             f"{history.path_of(_CREATION)} is missing, and there is no usable checkpoint "
             f"({newest_fault or 'there is none'})",
-            hint=f"restore a checkpoint of {history.delta_log.directory} from a backup",
+            hint=f"to restore a checkpoint of {history.delta_log.directory}, {REPAIR_FROM_BACKUP}",
         )
     return None
 

@@ -6,16 +6,15 @@ from exactlog.core.deltalog.commit_format import DecodedCommit, TableMetadata
 from exactlog.core.deltalog.log_path import parse_partition_directory_name, print_commit_name
 from exactlog.core.model.errors import DamageError
 from exactlog.core.model.ids import DeltaVersion
+from exactlog.core.model.restore_advice import REPAIR_FROM_BACKUP
 from exactlog.storage.deltalog.files import DeltaLogFiles
 from exactlog.storage.deltalog.pack_files import print_pack_name
 from exactlog.storage.deltalog.scan import is_half_written
 from exactlog.storage.fs.filesystem import Filesystem
 from exactlog.storage.settings import FLUSH_MODE_KEY, FlushMode
 
-RESTORE_BYTES: Final = (
-    "restore the file from a backup; the partition stays offline because acknowledged records are missing"
-)
-RESTORE_COMMIT: Final = "restore the file from a backup; later versions cannot be trusted without it"
+RESTORE_BYTES: Final = f"{REPAIR_FROM_BACKUP}; the partition stays offline because acknowledged records are missing"
+RESTORE_COMMIT: Final = f"{REPAIR_FROM_BACKUP}; later versions cannot be trusted until then"
 
 
 class PartitionHistory:
@@ -102,7 +101,8 @@ class PartitionHistory:
             version,
             f"{reason}, because version {removed_by} removed its records",
             hint=(
-                f"restore a checkpoint of {self.delta_log.directory} from a backup; the producer state cannot "
+                f"to restore a checkpoint of {self.delta_log.directory}, {REPAIR_FROM_BACKUP}; "
+                "the producer state cannot "
                 "be rebuilt without the removed records"
             ),
         )

@@ -11,6 +11,7 @@ from typing import Final
 import msgspec
 
 from exactlog.core.model.limits import FINDINGS_PER_TABLE_MAX
+from exactlog.core.model.restore_advice import REPAIR_FROM_BACKUP, RESTORE_WHOLE_BACKUP
 
 
 class Severity(StrEnum):
@@ -88,21 +89,17 @@ class Meaning(msgspec.Struct, frozen=True):
     next_step: str
 
 
-_RESTORE: Final = "restore the file from a backup"
-_RESTORE_BYTES: Final = (
-    "restore the segment from a backup; when copying a running broker's data, copy _delta_log before the segments"
-)
 _AT_START: Final = "nothing: the next startup cleans it up, and so does `exactlog log repair`"
 
 MEANINGS: Final[dict[Kind, Meaning]] = {
     # the delta log
     Kind.DELTA_LOG_MISSING: Meaning(
-        Severity.DAMAGE, "the partition's records cannot be read without it", "restore the directory from a backup"
+        Severity.DAMAGE, "the partition's records cannot be read without it", RESTORE_WHOLE_BACKUP
     ),
     Kind.COMMIT_DAMAGED: Meaning(
         Severity.DAMAGE,
         "the table's state is unknown from this version until the next checkpoint",
-        _RESTORE,
+        REPAIR_FROM_BACKUP,
     ),
     Kind.COMMITS_DIFFER: Meaning(
         Severity.DAMAGE,
@@ -112,19 +109,17 @@ MEANINGS: Final[dict[Kind, Meaning]] = {
     Kind.VERSIONS_MISSING: Meaning(
         Severity.DAMAGE,
         "the table's state is unknown from these versions until the next checkpoint",
-        "restore the files from a backup; if you copied a running broker's data, copy _delta_log again",
+        REPAIR_FROM_BACKUP,
     ),
     Kind.CHAIN_BROKEN: Meaning(
         Severity.DAMAGE,
         "one of two adjacent versions is from another history, so later ones are untrusted until the next checkpoint",
-        "restore both versions from a backup",
+        RESTORE_WHOLE_BACKUP,
     ),
     Kind.TABLE_UNKNOWN: Meaning(
-        Severity.DAMAGE, "neither a broker nor a reader can open the partition", "restore a checkpoint from a backup"
+        Severity.DAMAGE, "neither a broker nor a reader can open the partition", REPAIR_FROM_BACKUP
     ),
-    Kind.START_REFUSED: Meaning(
-        Severity.DAMAGE, "the partition will stay offline", "restore a checkpoint from a backup"
-    ),
+    Kind.START_REFUSED: Meaning(Severity.DAMAGE, "the partition will stay offline", REPAIR_FROM_BACKUP),
     Kind.CHECKPOINT_DIFFERS: Meaning(
         Severity.DAMAGE,
         "recovery would load this wrong state",
@@ -157,30 +152,28 @@ MEANINGS: Final[dict[Kind, Meaning]] = {
         "nothing: a broker finishes it when it opens the partition, and so does `exactlog log repair`",
     ),
     # the segments
-    Kind.SEGMENT_MISSING: Meaning(Severity.DAMAGE, "acknowledged records are missing", _RESTORE_BYTES),
-    Kind.BYTES_MISSING: Meaning(Severity.DAMAGE, "acknowledged records are missing", _RESTORE_BYTES),
-    Kind.BATCH_DAMAGED: Meaning(Severity.DAMAGE, "reading these records fails", "restore the segment from a backup"),
+    Kind.SEGMENT_MISSING: Meaning(Severity.DAMAGE, "acknowledged records are missing", REPAIR_FROM_BACKUP),
+    Kind.BYTES_MISSING: Meaning(Severity.DAMAGE, "acknowledged records are missing", REPAIR_FROM_BACKUP),
+    Kind.BATCH_DAMAGED: Meaning(Severity.DAMAGE, "reading these records fails", REPAIR_FROM_BACKUP),
     Kind.OFFSETS_BROKEN: Meaning(
         Severity.DAMAGE,
         "reading these records returns wrong offsets or fails",
-        "restore the segment from a backup",
+        REPAIR_FROM_BACKUP,
     ),
     Kind.BYTES_CHANGED: Meaning(
-        Severity.DAMAGE, "the bytes have changed since they were committed", "restore the segment from a backup"
+        Severity.DAMAGE, "the bytes have changed since they were committed", REPAIR_FROM_BACKUP
     ),
     Kind.LEADER_EPOCH_WRONG: Meaning(
         Severity.DAMAGE,
         "consumers and replicas rely on leader epochs to detect diverging logs",
-        "restore the segment from a backup",
+        REPAIR_FROM_BACKUP,
     ),
     Kind.RECORDS_DAMAGED: Meaning(
         Severity.DAMAGE,
         "consumers fail at this batch; its checksum is valid, so it was produced this way",
         "skip this batch when consuming",
     ),
-    Kind.MARKER_DAMAGED: Meaning(
-        Severity.DAMAGE, "the outcome of a transaction is unknown", "restore the segment from a backup"
-    ),
+    Kind.MARKER_DAMAGED: Meaning(Severity.DAMAGE, "the outcome of a transaction is unknown", REPAIR_FROM_BACKUP),
     Kind.STABLE_OFFSET_WRONG: Meaning(
         Severity.DAMAGE,
         "read_committed readers see records of open transactions, or miss committed ones",
@@ -214,12 +207,12 @@ MEANINGS: Final[dict[Kind, Meaning]] = {
     Kind.JOURNAL_DAMAGED: Meaning(
         Severity.DAMAGE,
         "no broker can start, because acknowledged records may exist only in the commit journal",
-        "restore the file from a backup",
+        RESTORE_WHOLE_BACKUP,
     ),
     Kind.JOURNAL_DIFFERS: Meaning(
         Severity.DAMAGE,
         "the partition will stay offline, because it disagrees with the commit journal",
-        "restore the file from a backup",
+        RESTORE_WHOLE_BACKUP,
     ),
     # the directories
     Kind.FILE_UNREADABLE: Meaning(
@@ -230,9 +223,9 @@ MEANINGS: Final[dict[Kind, Meaning]] = {
     Kind.CATALOG_MISSING: Meaning(
         Severity.NOTE,
         "a broker started here would have no topics; this is normal if no broker has ever run here",
-        "if a broker has served this directory, restore the file from a backup",
+        f"if a broker has served this directory, {RESTORE_WHOLE_BACKUP}",
     ),
-    Kind.CATALOG_DAMAGED: Meaning(Severity.DAMAGE, "no broker can start on this directory", _RESTORE),
+    Kind.CATALOG_DAMAGED: Meaning(Severity.DAMAGE, "no broker can start on this directory", RESTORE_WHOLE_BACKUP),
     Kind.CATALOG_UNFINISHED: Meaning(
         Severity.NOTE,
         "the next startup completes it or rolls it back",
@@ -241,15 +234,17 @@ MEANINGS: Final[dict[Kind, Meaning]] = {
     Kind.PARTITION_MISSING: Meaning(
         Severity.DAMAGE,
         "all its records are missing",
-        "restore the directory from a backup; if you copied a running broker's data, copy it again",
+        RESTORE_WHOLE_BACKUP,
     ),
     Kind.PARTITION_FOREIGN: Meaning(
-        Severity.DAMAGE, "a broker will not open it", "replace it with the directory that belongs to this topic"
+        Severity.DAMAGE,
+        "a broker will not open it",
+        f"put this topic's own directory back if it was moved; otherwise {RESTORE_WHOLE_BACKUP}",
     ),
     Kind.PARTITION_UNNAMED: Meaning(
         Severity.NOTE,
         "a broker will not serve it",
-        "nothing if exactlog.log created it; remove it if its topic was deleted; otherwise restore the catalog",
+        f"nothing if exactlog.log created it; remove it if its topic was deleted; otherwise {RESTORE_WHOLE_BACKUP}",
     ),
     Kind.PARTITION_UNFINISHED: Meaning(
         Severity.NOTE, "the next startup completes it or rolls it back", "nothing: verify again after the next startup"

@@ -1,7 +1,7 @@
 """Repairs what verification found, provided that no acknowledged record is lost.
 
 Repair rebuilds or removes corrupt indexes and checkpoints, the corrupt copy of a commit that has two, and files left by
-a crash. Anything else must be restored from a backup. A partition with such unrepairable corruption is not touched at
+a crash. Anything else needs `repair_from_copy`. A partition with such unrepairable corruption is not touched at
 all, because an apparent leftover may be the only copy of a record.
 
 In flush modes `interval` and `none`, crash leftovers are kept too, because the next startup adopts them.
@@ -53,6 +53,7 @@ _INDEX_INTERVAL_KEY: Final = "index.interval.bytes"
 class StepKind(StrEnum):
     """The kind of a repair step, in execution order. docs/reference/verify-and-repair.md explains each one."""
 
+    RESTORE_BYTES = "restore-bytes"
     REMOVE_CHECKPOINT = "remove-checkpoint"
     REMOVE_COPY = "remove-copy"
     FINISH_PACKING = "finish-packing"

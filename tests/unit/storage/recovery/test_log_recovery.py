@@ -546,7 +546,7 @@ def test_packed_versions_are_never_dropped(flush_mode, pack, content):
         DamageError, match=f"orders-0: delta version {5 * pack}: {DELTA_LOG}/{5 * pack:020d}.*json"
     ) as told:
         disk.open()
-    assert "restore the file" in told.value.hint
+    assert "log repair DATA_DIR --from" in told.value.hint
 
 
 @pytest.mark.parametrize("flush_mode", LOOSE_MODES)

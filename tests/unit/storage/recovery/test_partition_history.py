@@ -100,7 +100,7 @@ def test_later_commit_of_another_history_is_named_in_the_error():
 
     with pytest.raises(DamageError, match=rf"delta version 21 .*prev_crc.*{commit_path(21)}") as told:
         chosen(disk.filesystem)
-    assert "restore the file" in told.value.hint
+    assert "log repair DATA_DIR --from" in told.value.hint
 
 
 def test_unknown_flush_mode_raises_damage_error(caplog):

@@ -1,0 +1,220 @@
+"""Replaces the corrupt or missing bytes of partitions with those of a copy, such as a restored backup.
+
+The copy is usually older, and its history may have forked, so no file is simply taken from it. Bytes are used only if
+the partition's own checksums vouch for them, in one of two ways:
+
+- Commits form a checksum chain. If the partition has recorded the checksum of one of the copy's commits, both have the
+  same history up to that *shared version*, and so the same commits and segment bytes.
+- Later bytes must match the `data_crc` of the partition's commit that added them.
+
+A partition is written only if it passes verification with all planned changes.
+"""
+
+from collections.abc import Callable, Iterator, Sequence
+from contextlib import suppress
+from pathlib import Path
+from typing import Final
+
+import crc32c
+from msgspec.structs import replace
+
+from exactlog.core.deltalog.canonical_json import print_crc
+from exactlog.core.deltalog.commit_format import DecodedCommit, DeltaCommit, decode_commit
+from exactlog.core.deltalog.log_path import print_checkpoint_name, print_commit_name
+from exactlog.core.model.errors import DamageError
+from exactlog.core.model.ids import DeltaVersion
+from exactlog.storage.deltalog.scan import DeltaLogListing, Document
+from exactlog.storage.deltalog.table_reader import TableReader
+from exactlog.storage.fs.filesystem import Filesystem, OsFilesystem
+from exactlog.storage.verify.findings import Finding, Kind, Severity, TableReport, VerificationReport
+from exactlog.storage.verify.partition import verify_table
+from exactlog.storage.verify.patched_filesystem import Patch, PatchedFilesystem, chunks_of
+from exactlog.storage.verify.repair import RepairReport, Step, StepKind, plan_repair, repair
+
+_TRAILER_BYTES: Final = len(b'"crc":"00000000"}\n')
+_AFTER_REJECTION: Final = (
+    "so this partition is unchanged; try another cut, or save the readable records with `exactlog log read --from "
+    "OFFSET`; do not copy files by hand, because that loses newer records"
+)
+
+
+class _UnusableCopyError(Exception):
+    """The copy cannot repair a partition."""
+
+
+def repair_from_copy(
+    verify: Callable[[Filesystem], VerificationReport], copy_dir: Path, *, dry_run: bool
+) -> RepairReport:
+    """Take the original bytes from the data directory `copy_dir`, then continue as `repair` does.
+
+    Args:
+        verify: verifies the partitions to repair on a file system.
+    """
+    disk, planned = OsFilesystem(), PatchedFilesystem()
+    steps: dict[str, list[Step]] = {}
+    rejections: dict[str, str] = {}
+    for table in verify(disk).tables:
+        if not _unrepairable(disk, table):
+            continue
+        copy = str(copy_dir / Path(table.path).resolve().name)
+        try:
+            patched = _plan(table, copy)
+        except _UnusableCopyError as error:
+            rejections[table.path] = f"{copy} {error}, {_AFTER_REJECTION}"
+            continue
+        planned.documents |= patched.documents
+        planned.patches |= patched.patches
+        steps[table.path] = [
+            Step(StepKind.RESTORE_BYTES, path.removeprefix(f"{table.path}/"), None, f"{copy} has the original bytes")
+            for path in (*patched.patches, *patched.documents)
+        ]
+    if not dry_run:
+        planned.apply(disk)
+    filesystem = planned if dry_run else disk
+    report = repair(filesystem, verify(filesystem), dry_run=dry_run)
+    tables = tuple(
+        replace(
+            table,
+            steps=(*steps.get(table.path, ()), *table.steps),
+            remaining=tuple(
+                replace(each, next_step=rejections.get(table.path, each.next_step)) for each in table.remaining
+            ),
+        )
+        for table in report.tables
+    )
+    return replace(report, tables=tables, steps=sum(len(table.steps) for table in tables))
+
+
+def _unrepairable(filesystem: Filesystem, table: TableReport) -> list[Finding]:
+    return [each for each in plan_repair(filesystem, table).remaining if each.severity is Severity.DAMAGE]
+
+
+def _plan(table: TableReport, copy: str) -> PatchedFilesystem:
+    patched = PatchedFilesystem()
+    if any(finding.kind is Kind.DELTA_LOG_MISSING for finding in table.findings):
+        raise _UnusableCopyError("cannot be checked without the partition's own delta log")
+    copied = verify_table(patched, copy)
+    if any(finding.severity is Severity.DAMAGE for finding in copied.findings):
+        raise _UnusableCopyError("is missing or corrupt")
+    if table.topic_id is not None and (table.topic_id, table.partition) != (copied.topic_id, copied.partition):
+        raise _UnusableCopyError("belongs to another topic or partition")
+    ours, theirs = DeltaLogListing(OsFilesystem(), table.path), DeltaLogListing(OsFilesystem(), copy)
+    shared = _find_shared_version(ours, theirs)
+    sizes: dict[str, int] = {}
+    if shared is not None:
+        patched.documents.update(_original_documents(table, ours, theirs, shared))
+        sizes = _shared_sizes(copy, theirs, shared)
+    # Findings are limited in number, so one pass may not name every corrupt segment.
+    while remaining := _unrepairable(patched, verify_table(patched, table.path)):
+        patches = {
+            path: Patch(f"{copy}/{name}", [range(sizes.get(name, 0))])
+            for name in sorted({finding.file for finding in remaining})
+            if name.endswith(".log")
+            and (path := f"{table.path}/{name}") not in patched.patches
+            and patched.exists(f"{copy}/{name}")
+        }
+        if not patches:
+            raise _UnusableCopyError(f"lacks bytes for {remaining[0].file} that match the recorded checksums")
+        patched.patches |= patches
+        for _, decoded in _valid_commits(DeltaLogListing(patched, table.path)):
+            _patch_version(patched, table.path, decoded.commit)
+    return patched
+
+
+def _decode(version: int, documents: Sequence[Document]) -> tuple[Document, DecodedCommit] | None:
+    """Return the first valid copy of a commit."""
+    for document in documents:
+        with suppress(DamageError):
+            decoded = decode_commit(document.content, path_hint=document.file)
+            if decoded.commit.version == version:
+                return document, decoded
+    return None
+
+
+def _valid_commits(listing: DeltaLogListing) -> Iterator[tuple[Document, DecodedCommit]]:
+    for version, documents in listing.versions():
+        if found := _decode(version, documents):
+            yield found
+
+
+def _find_shared_version(ours: DeltaLogListing, theirs: DeltaLogListing) -> DeltaVersion | None:
+    """Return the newest version of the copy whose checksum is in our commit of that version or of the next one."""
+    shared, own_versions = None, ours.versions()
+    own = next(own_versions, None)
+    for document, decoded in _valid_commits(theirs):
+        version, trailer = decoded.commit.version, document.content[-_TRAILER_BYTES:]
+        while own is not None and own[0] <= version:
+            if own[0] == version and any(each.content.endswith(trailer) for each in own[1]):
+                shared = version
+            own = next(own_versions, None)
+        following = None if own is None else _decode(version + 1, own[1])
+        if following is not None and following[1].commit.prev_crc == decoded.chain_crc:
+            shared = version
+    return shared
+
+
+def _shared_sizes(copy: str, theirs: DeltaLogListing, shared: int) -> dict[str, int]:
+    """Return the size that each of the copy's segments had at the shared version, or nothing if that is unknown."""
+    snapshot = TableReader(OsFilesystem(), copy).snapshot()
+    sizes = {each.name: each.size for each in snapshot.segments}
+    later_count = 0
+    for _, decoded in _valid_commits(theirs):
+        if decoded.commit.version > shared:
+            later_count += 1
+            for each in decoded.commit.operations:
+                if each.type == "add" and each.segment in sizes:
+                    sizes[each.segment] = min(sizes[each.segment], each.position)
+    return sizes if shared + later_count == snapshot.version else {}
+
+
+def _original_documents(
+    table: TableReport, ours: DeltaLogListing, theirs: DeltaLogListing, shared: int
+) -> Iterator[tuple[str, bytes]]:
+    """Yield the path and content of each commit file and checkpoint to write. A valid commit is never replaced."""
+    corrupt = {each.file for each in table.findings if each.kind in {Kind.COMMIT_DAMAGED, Kind.COPY_DAMAGED}}
+    valid = set()
+    for document, decoded in _valid_commits(ours):
+        valid.add(decoded.commit.version)
+        if document.file in corrupt:  # unpack a corrupt pack, so that `repair` can remove it
+            yield f"{ours.directory}/{print_commit_name(decoded.commit.version)}", document.content
+    lacks_start = any(finding.kind in {Kind.TABLE_UNKNOWN, Kind.START_REFUSED} for finding in table.findings)
+    oldest = 0 if lacks_start else min([*ours.loose[:1], *(pack.first_version for pack in ours.packs)], default=0)
+    for document, decoded in _valid_commits(theirs):
+        if oldest <= decoded.commit.version <= shared and decoded.commit.version not in valid:
+            yield f"{ours.directory}/{print_commit_name(decoded.commit.version)}", document.content
+    for version in theirs.checkpoints:
+        if lacks_start and version <= shared:
+            yield f"{ours.directory}/{print_checkpoint_name(version)}", theirs.read_checkpoint(version)
+
+
+def _patch_version(patched: PatchedFilesystem, directory: str, commit: DeltaCommit) -> None:
+    """Take the bytes that a version added from the copy, if ours fail its checksum and the result passes it."""
+    added = [
+        (f"{directory}/{each.segment}", range(each.position, each.position + each.size))
+        for each in commit.operations
+        if each.type == "add"
+    ]
+    offered = [
+        (patch, available)
+        for path, span in added
+        if (patch := patched.patches.get(path))
+        and (available := range(span.start, min(span.stop, patched.file_size(patch.source))))
+    ]
+    if not offered or _crc_of(patched, added) == commit.data_crc:
+        return
+    for patch, span in offered:
+        patch.spans.append(span)
+    if _crc_of(patched, added) != commit.data_crc:
+        for patch, _ in offered:
+            patch.spans.pop()
+
+
+def _crc_of(filesystem: Filesystem, spans: Sequence[tuple[str, range]]) -> str | None:
+    crc = 0
+    for path, span in spans:
+        if not filesystem.exists(path):
+            return None
+        file = filesystem.open(path, read_only=True)
+        for position, size in chunks_of(span):
+            crc = crc32c.crc32c(file.read_at(size, position), crc)
+    return print_crc(crc)
