@@ -12,6 +12,7 @@ import asyncio
 import time
 from collections import OrderedDict
 from collections.abc import Mapping, Sequence
+from contextlib import suppress
 from datetime import timedelta
 from typing import TypedDict
 from uuid import UUID
@@ -24,7 +25,7 @@ from exactlog.core.journal.action_fold import apply_action
 from exactlog.core.journal.actions import ActionRecord, Append
 from exactlog.core.journal.append_outcome import Appended, ExpectationFailed, Overtaken, append_outcome, original_result
 from exactlog.core.journal.conflict import Conflict
-from exactlog.core.journal.errors import ForkedJournalError, JournalInputError, Retriable
+from exactlog.core.journal.errors import ForkedJournalError, HeadLost, JournalInputError, Retriable
 from exactlog.core.journal.event_rows import rows_of
 from exactlog.core.journal.events import EventRow, RecordMetadata
 from exactlog.core.journal.expectation import ANY, Expectation
@@ -254,11 +255,12 @@ class Appender:
         if end <= known.offset:
             raise topics.rewound(known.topic_partition, known.offset, end + 1)
         await topics.confirm(known.topic_partition, end + 1)
-        if topics.trims.is_suspect(known.topic_partition, known.offset):
-            return await self._state_after_trim(key, known, record), await self.load(key)
-        before, known = await self._advance(key, known, record)
-        self.states.put(key, known)
-        return before, known
+        if not topics.trims.is_suspect(known.topic_partition, known.offset):
+            with suppress(HeadLost):  # the store may have the deleted records, and otherwise the error recurs below
+                before, known = await self._advance(key, known, record)
+                self.states.put(key, known)
+                return before, known
+        return await self._state_after_trim(key, known, record), await self.load(key)
 
     async def _state_after_trim(
         self, key: JournalKey, known: StateAtOffset, record: ActionRecord
@@ -269,9 +271,11 @@ class Appender:
         if stored.offset < record.offset:
             summary = await self._views.summary_to(key, stored, end=record.offset)
             return summary.state_after(None if stored.head is None else stored.head.state)
+        is_stored = any(row.place == record.place for row in await self._rows(key, record.action.range.last, count=1))
+        if is_stored and _is_exact(record.action.expect):
+            return _expected(record.action.expect)
         before, after = await self._advance(key, known, record)
-        rows = await self._rows(key, record.action.range.last, count=1)
-        if any(row.place == record.place for row in rows) != (after.state != before):
+        if is_stored != (after.state != before):
             raise Retriable(f"records of {known.topic_partition} were deleted, and the journal has changed since")
         return before
 

@@ -29,7 +29,7 @@ _log = logging.getLogger(__name__)
 REPLICATOR_IDLE_S: Final = 2.0
 """If the store's pointer stays behind the erasure and does not move for this long, the caller replicates."""
 _POLL_S: Final = 0.02
-_NOTIFICATIONS_ID: Final = "$notifications"
+NOTIFICATIONS_ID: Final = "$notifications"
 
 
 async def erase(key: JournalKey, parts: Parts, to_seq_nr: int | None, *, allow_remnants: bool) -> int:
@@ -41,9 +41,9 @@ async def erase(key: JournalKey, parts: Parts, to_seq_nr: int | None, *, allow_r
         raise _has_remnants(key, "this store's database keeps deleted rows in its files until it reuses the space")
     if not await topics.exists(key.topic):
         raise NotFoundError(f"cannot erase journal {key}: its topic does not exist", hint="check the topic's name")
-    if (await parts.views.load(JournalKey(key.topic, _NOTIFICATIONS_ID))).state is not None:
+    if (await parts.views.load(JournalKey(key.topic, NOTIFICATIONS_ID))).state is not None:
         raise UnsupportedError(
-            f"cannot erase journal {key}: the eventsourcing library keeps a copy of its events in {_NOTIFICATIONS_ID}",
+            f"cannot erase journal {key}: the eventsourcing library keeps a copy of its events in {NOTIFICATIONS_ID}",
             hint="keep personal data out of the events of an eventsourcing application",
         )
     if isinstance(store, IdentifiedStore):

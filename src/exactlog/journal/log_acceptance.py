@@ -5,6 +5,7 @@ import logging
 from msgspec.structs import replace
 
 from exactlog.client.ports import LATEST, Client, IsolationLevel
+from exactlog.client.wire.partitioner import partition_of_key
 from exactlog.core.journal.action_fold import apply_action
 from exactlog.core.journal.actions import ActionRecord, Append
 from exactlog.core.journal.errors import StoreMismatch
@@ -12,24 +13,27 @@ from exactlog.core.journal.event_rows import rows_of
 from exactlog.core.journal.keys import JournalKey
 from exactlog.core.journal.rows import HeadRow
 from exactlog.core.journal.state import JournalState
+from exactlog.core.model.errors import UnsupportedError
 from exactlog.core.model.ids import TopicPartition
+from exactlog.journal.erasure import NOTIFICATIONS_ID
 from exactlog.journal.log.trim_watch import wait_for_leases
 from exactlog.journal.store_binding import IgnoredEvents, LostOffsets, describe, histories_of
 from exactlog.journal.store_ports import JournalStore
-from exactlog.journal.store_positions import StorePositions
+from exactlog.journal.store_positions import Histories, StorePositions
 from exactlog.journal.subscription_states import committed_actions
 
 _log = logging.getLogger(__name__)
 
 
 async def accept_log(
-    client: Client, store: JournalStore, topic: str, *, now_ms: int, is_dry_run: bool = False
+    client: Client, store: JournalStore, topic: str, *, now_ms: int, is_dry_run: bool = False, allow_gaps: bool = False
 ) -> list[LostOffsets]:
     """Bind the store to the topic as it is now, and move its pointers past records that the log has deleted.
 
     Raises:
         NotFoundError: the topic does not exist.
         StoreMismatch: the store holds records that the log has lost, or the topic is not a copy. Nothing is changed.
+        UnsupportedError: an `eventsourcing` application has lost records, and `allow_gaps` is not set.
     """
     found = await describe(client, topic)
     positions = await StorePositions.read(store, topic, partition_count=found.partition_count)
@@ -38,6 +42,7 @@ async def accept_log(
     (replace(positions, topic_id=None, epochs={}) if is_copy else positions).check(histories)
     has_loss = any(positions.pointer_ends.get(number, 0) < each.intact_from for number, each in histories.items())
     if has_loss and not is_dry_run:
+        await _check_loss(client, store, positions, histories, allow_gaps=allow_gaps)
         await wait_for_leases()
     heads = await _heads(store, topic) if is_copy or has_loss else {}
     lost: list[LostOffsets] = []
@@ -65,6 +70,36 @@ async def accept_log(
         for events in one.ignored:
             _log.warning("topic %s: %s are ignored, because they follow lost events", topic, events)
     return lost
+
+
+async def _check_loss(
+    client: Client, store: JournalStore, positions: StorePositions, histories: Histories, *, allow_gaps: bool
+) -> None:
+    key = JournalKey(positions.topic, NOTIFICATIONS_ID)
+    if not allow_gaps and (await store.head(key) is not None or await _is_in_tail(client, key, positions, histories)):
+        raise UnsupportedError(
+            f"cannot give up records of topic {key.topic}, which belongs to an eventsourcing application: its "
+            "aggregates could lack versions or keep snapshots of lost ones, and followers would skip the notification "
+            "ids that are assigned again; nothing was changed",
+            hint="use a store that has the records, or restore a backup into a new directory; to salvage the remaining "
+            "events, stop the application and its followers, and pass allow_gaps=True (--allow-gaps)",
+        )
+    if not positions.pointer_ends:
+        _log.warning("this store has no records of topic %s; check its URL if it should have some", key.topic)
+
+
+async def _is_in_tail(client: Client, key: JournalKey, positions: StorePositions, histories: Histories) -> bool:
+    """Return whether the remaining unreplicated records have an action of a journal."""
+    partition = partition_of_key(key.id.encode(), partition_count=len(histories))
+    topic_partition = TopicPartition(key.topic, partition)
+    start = max(histories[partition].start_offset, positions.pointer_ends.get(partition, 0))
+    end = await _stable_end(client, topic_partition)
+    return key in {record.key async for record in committed_actions(client, topic_partition, start, end)}
+
+
+async def _stable_end(client: Client, topic_partition: TopicPartition) -> int:
+    listed = await client.list_offsets({topic_partition: LATEST}, isolation=IsolationLevel.READ_COMMITTED)
+    return listed[topic_partition].offset or 0
 
 
 async def _heads(store: JournalStore, topic: str) -> dict[JournalKey, HeadRow]:
@@ -135,9 +170,8 @@ async def _continue_at(
 ) -> tuple[tuple[IgnoredEvents, ...], dict[JournalKey, JournalState | None]]:
     """Fold the actions from `start` on into the store's states. Return the events without effect, and the states."""
     ignored: dict[str, IgnoredEvents] = {}
-    listed = await client.list_offsets({topic_partition: LATEST}, isolation=IsolationLevel.READ_COMMITTED)
     states: dict[JournalKey, tuple[int, JournalState | None]] = {}  # each after the actions up to an offset
-    async for record in committed_actions(client, topic_partition, start, listed[topic_partition].offset or 0):
+    async for record in committed_actions(client, topic_partition, start, await _stable_end(client, topic_partition)):
         key, action = record.key, record.action
         if key not in states:
             head = await store.head(key)

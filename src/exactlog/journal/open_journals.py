@@ -159,7 +159,7 @@ class OpenJournals:
         purged = await purge_unreplicated(self.parts, names, cutoff_ms=cutoff_ms)
         return len(purged) + await purge_expired(self.parts, topics=names, cutoff_ms=cutoff_ms, purged=purged)
 
-    async def accept_log(self, topic: str, *, dry_run: bool = False) -> list[LostOffsets]:
+    async def accept_log(self, topic: str, *, dry_run: bool = False, allow_gaps: bool = False) -> list[LostOffsets]:
         """Declare that the store continues with this topic as it is now, and return the offsets that are given up.
 
         This clears `HeadLost` by moving the pointers past the records that the log has deleted. The events in those
@@ -170,10 +170,13 @@ class OpenJournals:
         Raises:
             NotFoundError: the topic does not exist.
             StoreMismatch: the store holds records that the log lacks. Only a new store resolves that.
+            UnsupportedError: the topic belongs to an `eventsourcing` application, and `allow_gaps` is not set.
         """
         parts = self.parts
         async with parts.brokers() as client:  # the shared client rejects a topic with another id
-            return await accept_log(client, parts.store, topic, now_ms=parts.clock.now_ms(), is_dry_run=dry_run)
+            return await accept_log(
+                client, parts.store, topic, now_ms=parts.clock.now_ms(), is_dry_run=dry_run, allow_gaps=allow_gaps
+            )
 
     async def copy_snapshots(self, topic: str, source: str | JournalStore) -> int:
         """Copy a topic's snapshots from a store that these journals' store replaces, and return their number.

@@ -83,7 +83,7 @@ class SubscriptionStates:
         self._client = client
         self._topic_partition = topic_partition
         self._end = end
-        self._intact_from = intact_from
+        self._intact_from = self._first_intact_from = intact_from
         self._states: dict[str, JournalState] = {}
         self._is_replayed = False  # after a replay, a journal without a state does not exist
         self._purged_at: dict[str, int] = {}  # each journal's last purge before `end` that is known to take effect
@@ -114,7 +114,28 @@ class SubscriptionStates:
                 return outcome.first_seq_nr
             await self._replay(record.offset)
         before = _apply(self._states, record)
-        return None if self._is_purged(record) else _first_seq_nr(record, before)
+        if self._is_purged(record):
+            return None
+        first_seq_nr = _first_seq_nr(record, before)
+        if isinstance(action, Append) and (first_seq_nr is None or first_seq_nr > action.range.first):
+            return await self._after_accepted_loss(record, action) or first_seq_nr
+        return first_seq_nr
+
+    async def _after_accepted_loss(self, record: ActionRecord, append: Append) -> int | None:
+        """Return the first number of an append that seems to fail only because of events that `accept_log` gave up."""
+        intact_from = await self._parts.views.topics.trims.renew(self._topic_partition)
+        if not self._first_intact_from < intact_from <= record.offset:
+            return None
+        pointer = await self._parts.store.pointer(self._topic_partition)
+        if pointer is None or pointer.offset + 1 < intact_from:
+            return None
+        self._intact_from = intact_from
+        outcome = await self._look_up(record, append)
+        if outcome is None:
+            raise OffsetOutOfRangeError(str(self._topic_partition), oldest=intact_from)
+        if outcome.after is not None:
+            self._states[record.key.id] = outcome.after
+        return outcome.first_seq_nr
 
     async def _takes_effect(self, record: ActionRecord) -> bool:
         """Return whether the next action, a delete or a purge, meets its expectation."""

@@ -4,6 +4,7 @@ from collections.abc import AsyncGenerator, Callable, Collection, Sequence
 from contextlib import aclosing
 from functools import partial
 
+from exactlog.core.model.restore_advice import REPAIR_FROM_BACKUP
 from exactlog.core.record.record_format import Record
 from exactlog.core.wal.errors import UnreadableRecordError
 from exactlog.wal.ports import DamagedRecordsError, ListReader, StoredRecord, WalBackend
@@ -50,7 +51,7 @@ def reject_unless_skipped(region: int, skipped: Collection[int]) -> OnDamage:
                 f"{damage}",
                 region=region,
                 offset=damage.offset,
-                hint="restore the topic from a backup, or skip these records: open the region with "
+                hint=f"{REPAIR_FROM_BACKUP}; or skip these records: open the region with "
                 f"skip_offsets=[{damage.offset}]",
             ) from damage
 

@@ -6,8 +6,8 @@ import pytest
 
 from exactlog.client import TopicPartition
 from exactlog.client.transactions import OutcomeUnknownError
-from exactlog.errors import CursorMismatch, HeadLost, StoreMismatch
-from exactlog.journal import Journals, subscription_states
+from exactlog.errors import CursorMismatch, HeadLost, StoreMismatch, UnsupportedError
+from exactlog.journal import Conflict, Journals, JournalSettings, subscription_states
 from exactlog.journal.log import topic_guard, trim_watch
 from exactlog.journal.stores.memory_store import MemoryJournalStore
 from tests.contract.positions.logs import ChangingLog
@@ -132,6 +132,52 @@ def test_append_that_stalls_across_a_trim_reports_its_true_outcome(
 
     assert journals[ANN].append(["next"]).seq_nr == len(expected)
     assert events(journals[ANN]) == expected
+
+
+@pytest.mark.parametrize("is_replicated", [False, True])
+def test_running_subscription_delivers_the_events_after_an_accepted_loss(log, store, journals, is_replicated):
+    lost = journals[ANN].append(["lost", "lost"])
+    with closing(journals.subscribe(TOPIC)) as subscription:
+        assert [next(subscription).record.event for _ in range(3)] == ["kept", "lost", "lost"]
+        give_up(log, store, lost)
+        journals[ANN].append(["new"])
+        with pytest.raises(Conflict):
+            journals[ANN].append(["overtaken"], 1)
+        journals[ANN].append(["newer"])
+        last = journals[BEN].append(["other", "other"])
+        if is_replicated:
+            replicate(log, store, last)
+
+        assert [next(subscription).record.event for _ in range(2)] == ["new", "newer"]
+
+
+@pytest.mark.parametrize("is_replicated", [False, True])
+def test_loss_in_an_eventsourcing_topic_needs_allow_gaps(log, store, journals, is_replicated):
+    notifications = journals[TOPIC, "$notifications"]
+    if is_replicated:
+        replicate(log, store, notifications.append([b"earlier"]))
+    lost = journals[ANN].append(["lost"])
+    if not is_replicated:
+        notifications.append([b"later"])
+
+    with pytest.raises(UnsupportedError):
+        give_up(log, store, lost)
+    assert [(each.first, each.last) for each in journals.accept_log(TOPIC, allow_gaps=True)] == [(lost.offset,) * 2]
+
+
+def test_read_survives_a_trim_of_records_that_were_replicated_during_it(log, store, journals, monkeypatch):
+    second = journals[ANN].append(["second"])
+    with Journals.open_sync(log.url, store=store, settings=JournalSettings(head_cache=False)) as reader:
+        actions = reader.original.parts.log.actions
+
+        def trim_first(*arguments):
+            replicate(log, store, second)
+            log.trim([TOPIC])
+            return actions(*arguments)
+
+        monkeypatch.setattr(reader.original.parts.log, "actions", trim_first)
+
+        assert events(reader[ANN]) == ["kept", "second"]
 
 
 def test_accepted_loss_deletes_only_the_snapshots_of_lost_events(log, store, journals):

@@ -417,16 +417,17 @@ def copy_snapshots(settings: Settings, /, *, topic: str, source: str, store: str
 @journal.command("accept-log")
 @_topic
 @store_option
+@click.option("--allow-gaps", is_flag=True, help="Accept a loss even in the topic of an eventsourcing application.")
 @_yes
 @click.pass_obj
-def accept_log(settings: Settings, /, *, topic: str, store: str, yes: bool) -> None:
+def accept_log(settings: Settings, /, *, topic: str, store: str, allow_gaps: bool, yes: bool) -> None:
     """Make the store continue with the topic as it is now.
 
     Use it after a head-lost error to give up the records that were deleted before they were replicated, or after a
     store-mismatch error if the topic is a copy with identical offsets. Prints the offsets that were given up. Without
     --yes it changes nothing, and lists the later events that would be ignored because they follow lost ones.
     """
-    lost = _run(settings, store, lambda journals: journals.accept_log(topic, dry_run=not yes))
+    lost = _run(settings, store, lambda journals: journals.accept_log(topic, dry_run=not yes, allow_gaps=allow_gaps))
     ignored = "; ".join(str(events) for one in lost for events in one.ignored)
     what = f"this gives up all records of topic {topic} that are in neither the log nor the store"
     later = f", and the later events that follow them ({ignored})" if ignored else ""

@@ -131,8 +131,8 @@ def head_lost(topic_partition: TopicPartition, first_missing: int, log_start: in
     return HeadLost(
         f"{topic_partition}: offsets {first_missing} to {log_start - 1} were deleted from the log, and the store does "
         "not have them",
-        hint="use a store that has them, or restore the log from a backup; to continue without these records, run "
-        f"`exactlog journal accept-log {topic_partition.topic} --store URL --yes`",
+        hint="use a store that has them, or restore a backup into a new directory; to continue without these "
+        f"records, run `exactlog journal accept-log {topic_partition.topic} --store URL --yes`",
     )
 
 

@@ -5,6 +5,7 @@ from typing import Protocol
 from msgspec import Struct
 
 from exactlog.core.model.errors import DecodeError
+from exactlog.core.model.restore_advice import REPAIR_FROM_BACKUP
 from exactlog.core.wal.errors import UnreadableRecordError
 from exactlog.core.wal.log_entry_format import decode_log_key, decode_log_value
 
@@ -57,6 +58,5 @@ def missing_entry_error(region: int, *, table: int, sequence: int, offset: int) 
         table=table,
         sequence=sequence,
         offset=offset,
-        hint="restore the topic from a backup, or continue without the entry: open the region with "
-        f"skip_offsets=[{offset}]",
+        hint=f"{REPAIR_FROM_BACKUP}; or continue without the entry: open the region with skip_offsets=[{offset}]",
     )

@@ -35,14 +35,15 @@ class TrimWatch:
         self._checked_at: dict[TopicPartition, float] = {}
         self._locks: defaultdict[TopicPartition, asyncio.Lock] = defaultdict(asyncio.Lock)
 
-    async def renew(self, topic_partition: TopicPartition) -> None:
-        """Check a partition's log start if the lease has expired."""
+    async def renew(self, topic_partition: TopicPartition) -> int:
+        """Return the first offset from which a partition has all records. Request it if the lease has expired."""
         oldest = time.monotonic() - LEASE_S
         async with self._locks[topic_partition]:
             if self._checked_at.get(topic_partition, oldest) <= oldest:
                 requested_at = time.monotonic()
                 histories = await self._client.describe_histories([topic_partition])
                 self.note(topic_partition, histories[topic_partition], requested_at=requested_at)
+        return self._starts[topic_partition]
 
     def note(self, topic_partition: TopicPartition, history: PartitionHistory, *, requested_at: float) -> None:
         """Record a history, and call the listeners if records were deleted since the previous one."""

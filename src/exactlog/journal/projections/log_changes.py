@@ -67,5 +67,5 @@ def positions_lost(name: str, positions_topic: str) -> CursorMismatch:
     return CursorMismatch(
         f"projection {name} has run before, but its positions in topic {positions_topic} were deleted, so it would "
         "write all its output again",
-        hint="restore the log from a backup, or call rebuild() to write everything again",
+        hint="restore a backup into a new directory, or call rebuild() to write everything again",
     )

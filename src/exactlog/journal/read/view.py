@@ -15,7 +15,7 @@ from msgspec.structs import replace
 from exactlog.client.tasks import all_of
 from exactlog.client.transactions import OutcomeUnknownError
 from exactlog.core.journal.actions import Action, ActionRecord, Append, Mark
-from exactlog.core.journal.errors import Retriable
+from exactlog.core.journal.errors import HeadLost, Retriable
 from exactlog.core.journal.head_summary import HeadSummary, add_action, empty_summary, settle
 from exactlog.core.journal.keys import JournalKey
 from exactlog.core.journal.new_actions import Writer
@@ -173,7 +173,10 @@ class ViewLoader:
             return _empty_view(key)
         deadline = asyncio.get_running_loop().time() + self._settings.no_progress_ms / 1000
         while True:
-            view = await self._load_once(key)
+            try:
+                view = await self._load_once(key)
+            except HeadLost:  # the records may have been replicated and trimmed after the store was read
+                view = await self._load_once(key)
             doubt_at = view.summary.doubt_at(view.before)
             if doubt_at is None:
                 return view

@@ -29,7 +29,8 @@ def translate_error(error: sqlite3.Error, path: str) -> Retriable | DamageError 
         return Retriable(f"{path}: {error}", hint=_TRANSIENT[code])
     if code in _CORRUPTION:
         return DamageError(
-            f"{path}: {error}", hint="restore the file from a backup, or replicate the log into a new file"
+            f"{path}: {error}",
+            hint="keep this file for its snapshots, and restore a backup or replicate the log into a new file",
         )
     if code == sqlite3.SQLITE_TOOBIG:
         return StoreRejectedError(f"{path}: {error}", hint="store a smaller value")

@@ -106,7 +106,7 @@ def schema_version(connection: sqlite3.Connection, *, location: str) -> int:
     except ValueError:
         raise StoreSchemaError(
             f"{location} has the schema version {row[0]!r}, which is not a number",
-            hint="restore the file from a backup",
+            hint="keep this file for its snapshots, and restore a backup into a new file",
         ) from None
     if version > SCHEMA_VERSION:
         raise NewerSchemaError(location, version=version, known=SCHEMA_VERSION)

@@ -30,6 +30,7 @@ from exactlog.core.deltalog.table_state import TableSnapshot
 from exactlog.core.model.errors import DamageError, DecodeError
 from exactlog.core.model.ids import DeltaVersion, LeaderEpoch, Offset
 from exactlog.core.model.isolation_level import IsolationLevel
+from exactlog.core.model.restore_advice import RESTORE_WHOLE_BACKUP
 from exactlog.core.record.batch_format import BATCH_OVERHEAD, decode_header
 from exactlog.storage.deltalog.table_reader import TableReader
 from exactlog.storage.engines.commit_journal_reader import read_rounds
@@ -132,7 +133,7 @@ def _group_commits(path: Path) -> Iterator[FoundRound]:
     try:
         header = decode_file_header(file.read_at(HEADER_BYTES, 0), number=number)
     except DecodeError as error:
-        raise DamageError(f"{path}: {error}", hint="Restore the file from a backup.") from error
+        raise DamageError(f"{path}: {error}", hint=RESTORE_WHOLE_BACKUP) from error
     # A running broker appends into preallocated space during the scan, so a record can look torn while a later one
     # looks whole. Real corruption stops a second scan at the same record.
     failed_at = None
