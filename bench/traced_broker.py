@@ -6,6 +6,7 @@ so that it can trace another checkout.
 """
 
 import dis
+import inspect
 import json
 import math
 import signal
@@ -39,6 +40,9 @@ class BytecodeCounts:
         self.by_code: Counter[CodeType] = Counter()
         self._is_counting = False
         self._is_periodic = False
+        # Python 3.12 reports opcodes only if some frame has requested them before `sys.settrace` is called.
+        if (frame := inspect.currentframe()) is not None:
+            frame.f_trace_opcodes = True
 
     def begin(self) -> None:
         """Reset the counts and trace all calls that start from now on."""
@@ -53,6 +57,7 @@ class BytecodeCounts:
         if frame.f_code.co_filename.endswith(_PERIODIC_FILES) and _is_callback(frame):
             self._is_periodic = True
             return self._await_return
+        frame.f_trace = self._trace_frame  # Python 3.13 enables opcode events only for a frame that has its tracer.
         frame.f_trace_opcodes = True
         return self._trace_frame
 

@@ -3,6 +3,7 @@
 `python -m tests.compatibility.public_api > tests/compatibility/released_api.txt` records a release.
 """
 
+import enum
 import importlib
 import inspect
 
@@ -22,6 +23,8 @@ MODULES = """
 
 def signature_of(value):
     """Return the signature without annotations and with `...` for each default, or None if Python cannot find one."""
+    if isinstance(value, enum.EnumType):
+        value = type(value).__call__.__get__(value)  # Since Python 3.12, the class itself reports only `(*values)`.
     try:
         parameters = inspect.signature(value).parameters.values()
     except (TypeError, ValueError):

@@ -59,6 +59,7 @@ async def crash_at(step):
         return life.filesystem, catalog
     finally:
         life.end()
+    catalog.close()
     return None
 
 
@@ -82,5 +83,6 @@ async def test_crash_while_adding_partitions_adds_all_or_none(leave):
         found = [values_of(partition) async for partition in life.open_all()]
         assert found == [[b"v"], [], []]
         life.end()
+        catalog.close()
         step += 1
     assert step > 10

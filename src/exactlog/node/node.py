@@ -12,6 +12,7 @@ import socket
 import uuid
 from collections.abc import Callable, Mapping
 from concurrent.futures import ThreadPoolExecutor
+from contextlib import ExitStack, closing
 from pathlib import Path
 from typing import TYPE_CHECKING, NamedTuple
 
@@ -184,7 +185,9 @@ class Node:
             if self.membership is None and self.config.data_dir is not None:  # the lock checks only the real disk
                 check_no_sync_failure(self.filesystem, str(self.config.data_dir))
                 await _check_for_lost_directory(backup_store, self.config.data_dir)
-            self._parts = _Parts(self, self._inherited, backup_store)
+            with ExitStack() as on_failure:
+                self._parts = _Parts(self, self._inherited, backup_store, on_failure)
+                on_failure.pop_all()
             services = self._parts.services
             self.cluster_id = services.cluster_id
             watch_certificate_expiry(self.config, services.metrics, now_ms=services.clock.now_ms())
@@ -325,7 +328,9 @@ class Node:
 class _Parts:
     """The components of a started node, from the disk up to the socket."""
 
-    def __init__(self, node: Node, inherited: _Clients | None, backup_store: "ObjectStore | None") -> None:
+    def __init__(
+        self, node: Node, inherited: _Clients | None, backup_store: "ObjectStore | None", on_failure: ExitStack
+    ) -> None:
         config = node.config
         self._node = node
         self._loop = asyncio.get_running_loop()
@@ -339,7 +344,7 @@ class _Parts:
         connections_max = max(1, connections_max - self._http_connections_max)
         node.filesystem.make_directories(self._root)
         audit = inherited.access.audit if inherited else AuditLog(config.audit_log_file, node.metrics_registry)
-        self.catalog = node.open_catalog()
+        self.catalog = on_failure.enter_context(closing(node.open_catalog()))
         leader_epoch = self.catalog.advance_owner_epoch()
         self.running = RunningConfig(config, self.catalog, self._executor)
         if inherited is None:

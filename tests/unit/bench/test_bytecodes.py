@@ -8,7 +8,7 @@ def inner(number):
 
 
 def outer(count):
-    return [inner(number) for number in range(count)]
+    return list(map(inner, range(count)))  # Since Python 3.12, a comprehension would loop in this frame.
 
 
 def counted(count):

@@ -146,8 +146,9 @@ def test_python_m_exactlog_runs_the_command_line():
 
 
 def test_serve_on_windows_points_to_wsl_without_a_traceback():
+    # These standard modules are imported first, because they would load Windows libraries on the simulated platform.
     program = (
-        "import asyncio, sys; from exactlog.cli.main import main; "
+        "import asyncio, shutil, sys; from exactlog.cli.main import main; "
         "sys.platform = 'win32'; sys.modules['fcntl'] = sys.modules['resource'] = None; "
         "sys.exit(main(['serve', '--in-memory', '--port', '0']))"
     )

@@ -32,6 +32,9 @@ class CatalogCopy(Catalog):
         except sqlite3.DatabaseError as error:
             self._connection.close()
             raise DamageError(f"{self._path}: cannot open the catalog: {error}") from error
+        except BaseException:
+            self._connection.close()
+            raise
 
 
 class ReplicatedCatalog(CatalogCopy):

@@ -111,13 +111,23 @@ def _open_sqlite(uri: str) -> "Catalog":
     from pyiceberg.catalog.sql import SqlCatalog, SqlCatalogBaseTable  # noqa: PLC0415
     from sqlalchemy.exc import OperationalError  # noqa: PLC0415
 
+    def connect() -> SqlCatalog:
+        # A failed constructor leaves its connection open, so the instance is created first, to be able to close it.
+        catalog = SqlCatalog.__new__(SqlCatalog)
+        try:
+            SqlCatalog.__init__(catalog, _CATALOG_NAME, uri=uri, **_PROPERTIES)
+        except BaseException:
+            catalog.close()
+            raise
+        return catalog
+
     for _ in SqlCatalogBaseTable.metadata.tables:
         try:
-            return SqlCatalog(_CATALOG_NAME, uri=uri, **_PROPERTIES)
+            return connect()
         except OperationalError as error:
             if "already exists" not in str(error):
                 raise
-    return SqlCatalog(_CATALOG_NAME, uri=uri, **_PROPERTIES)
+    return connect()
 
 
 @contextmanager

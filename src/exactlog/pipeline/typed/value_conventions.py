@@ -59,6 +59,7 @@ _DIRECTIVES: Final = {
 _PATTERN_HINT: Final = (
     "Write it as dd.MM.yyyy or MM/dd/yyyy HH:mm:ss. MM is the month, mm the minute, and hh needs a for AM or PM."
 )
+_YEAR_DIRECTIVES: Final = frozenset("YyGcxDF")
 _PROBE: Final = datetime(2031, 12, 23, 17, tzinfo=UTC)
 
 
@@ -194,8 +195,10 @@ def strptime_format(pattern: str) -> str:
         raise InvalidOptionError(f"the pattern {pattern!r} has the unknown part {token[0]}", hint=_PATTERN_HINT)
 
     found = pattern if "%" in pattern else _TOKEN.sub(translate, pattern)
+    # A pattern without a year is not tried, because `strptime` warns about it since Python 3.13.
+    has_year = not _YEAR_DIRECTIVES.isdisjoint(re.findall(r"%[EO]?(.)", found))
     try:
-        parsed = datetime.strptime(_PROBE.strftime(found), found)  # noqa: DTZ007  only the day and hour are compared
+        parsed = datetime.strptime(_PROBE.strftime(found), found) if has_year else None  # noqa: DTZ007  no zone is used
     except (ValueError, re.error):
         parsed = None
     if parsed is None or parsed.date() != _PROBE.date() or parsed.hour not in {0, _PROBE.hour} or "%Z" in found:

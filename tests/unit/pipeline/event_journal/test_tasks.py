@@ -2,6 +2,7 @@
 
 import asyncio
 import sqlite3
+from contextlib import closing
 from datetime import UTC, datetime
 
 import pyarrow as pa
@@ -323,4 +324,5 @@ def test_worker_reuses_its_store_until_the_run_changes_or_a_task_fails(tmp_path)
         pass
     with pytest.raises(Retriable, match="not open"):
         asyncio.run(third.topics())
-    assert sqlite3.connect(tmp_path / "j.db").execute("SELECT count(*) FROM pointer2").fetchone() == (0,)
+    with closing(sqlite3.connect(tmp_path / "j.db")) as connection:
+        assert connection.execute("SELECT count(*) FROM pointer2").fetchone() == (0,)

@@ -8,6 +8,7 @@ import subprocess
 import sys
 import tarfile
 from concurrent.futures import ThreadPoolExecutor
+from contextlib import ExitStack, closing
 from functools import partial
 from pathlib import Path
 
@@ -83,9 +84,13 @@ class Targets:
 
     def __init__(self, kind):
         self._kind = kind
+        self._opened = ExitStack()
 
     def target(self, path, columns=COLUMNS):
-        return export_targets.Exporter(self._kind(path).target(), columns).target
+        return self._opened.enter_context(closing(export_targets.Exporter(self._kind(path).target(), columns).target))
+
+    def close(self):
+        self._opened.close()
 
     def offsets(self, path):
         rows = self._kind(path).rows()
@@ -101,7 +106,8 @@ tables = pytest.mark.parametrize("kind", export_targets.TABLES, indirect=True)
 
 @pytest.fixture
 def targets(kind):
-    return Targets(type(kind))
+    with closing(Targets(type(kind))) as found:
+        yield found
 
 
 @pytest.fixture

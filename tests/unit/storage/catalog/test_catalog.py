@@ -168,7 +168,8 @@ def test_in_memory_catalog_creates_no_files(tmp_path):
     assert catalog.advance_owner_epoch() == 0
     catalog.close()
 
-    assert Catalog(None).topics() == []
+    with closing(Catalog(None)) as another:
+        assert another.topics() == []
     assert list(tmp_path.iterdir()) == []
 
 
