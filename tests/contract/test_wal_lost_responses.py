@@ -15,6 +15,12 @@ pytestmark = [pytest.mark.xdist_group("kafka"), pytest.mark.usefixtures("transac
 
 SETTINGS = ClientSettings(backoff_ms=20)
 WAYS = ("unsent", "unanswered")
+# A `quick` marker on the whole test would make the quick tier download and start Apache Kafka.
+quick_on_exactlog = pytest.mark.parametrize(
+    "url",
+    [pytest.param(each, marks=pytest.mark.quick) if each == "wire" else each for each in WIRE_BACKENDS],
+    indirect=True,
+)
 
 
 @pytest.fixture(params=WIRE_BACKENDS)
@@ -92,8 +98,8 @@ async def test_commit_lost_once_is_retried_and_stored_once(lose, region, way):
 
 
 @pytest.mark.sample(1)
-@pytest.mark.quick
 @pytest.mark.slow
+@quick_on_exactlog
 @pytest.mark.parametrize("way", WAYS)
 async def test_unknown_commit_is_resolved_later_and_stored_once(lose, region, way):
     lose(way, 1_000_000)
@@ -109,8 +115,8 @@ async def test_unknown_commit_is_resolved_later_and_stored_once(lose, region, wa
 
 
 @pytest.mark.sample(1)
-@pytest.mark.quick
 @pytest.mark.slow
+@quick_on_exactlog
 @pytest.mark.parametrize("way", WAYS)
 async def test_takeover_resolves_an_unknown_commit_of_the_previous_owner(lose, other, wal, region, way):
     last = {"unsent": 1, "unanswered": 2}[way]

@@ -399,6 +399,7 @@ def test_transaction_without_data_survives_a_restart(tmp_path, outcome):
         with RawClient(broker.port) as raw:
             producer.raw = raw
             if outcome is None:
+                until(raw, "Ongoing")  # A transaction that is loaded later would wait for the next timeout check.
                 broker.clock.advance_ms(100_000)
         with RawClient(broker.port) as raw:
             producer.raw = raw

@@ -1,7 +1,7 @@
 """Invalid arguments, unknown commit outcomes, and transactional ids that expire or time out."""
 
 import asyncio
-from contextlib import ExitStack
+import itertools
 
 import pytest
 
@@ -121,18 +121,22 @@ async def test_write_succeeds_after_its_own_transaction_timed_out(broker, client
 
 
 async def test_write_succeeds_after_a_second_outage_lost_the_response_to_its_recovery(broker, client, region):
-    def shorten_deadline(_):
-        limits.enter_context(impatient(SETTINGS, deadline_ms=30))
+    loop, attempts = asyncio.get_running_loop(), itertools.count(1)
+    real_time = loop.time
+
+    def pass_deadline_at_third_attempt(_):
+        # The deadline is already scheduled, so a shorter setting would not move it. The loop ends with this test.
+        if next(attempts) == 3:
+            loop.time = lambda: real_time() + SETTINGS.deadline_ms / 1_000
         return True
 
     await leave_commit_unknown(broker, region, is_applied=False)
     await time_out_transaction(broker, client)
-    with ExitStack() as limits:
-        limits.enter_context(
-            broker.faults.fail_after("InitProducerId", ErrorCode.NOT_COORDINATOR, when=shorten_deadline)
-        )
-        with pytest.raises(UnavailableError):
-            await region.write(3, [b"lost"])
+    with (
+        broker.faults.fail_after("InitProducerId", ErrorCode.NOT_COORDINATOR, when=pass_deadline_at_third_attempt),
+        pytest.raises(UnavailableError),
+    ):
+        await region.write(3, [b"lost"])
 
     assert await region.write(3, [b"second"]) == 2
     assert await stored(client) == [(1, b"first"), (2, b"second")]
