@@ -59,7 +59,8 @@ spark-jars: $(VENV)/.spark ## download Spark's Kafka and Delta connectors into .
 
 ##@ Test
 .PHONY: test
-test: $(VENV)/.dev compile ## static checks and the quick tier; under 15 minutes on two cores (Spark cases need JDK 17+)
+test: ## static checks and the quick tier; under 15 minutes on two cores (Spark cases need JDK 17+)
+	@$(MAKE) --silent -j3 $(VENV)/.dev
 	@$(MAKE) -j2 static $(VENV)/.collected
 	$(PYTEST) -q -n $(JOBS) $(ARGS)
 
@@ -162,14 +163,24 @@ UV_FLAGS := --quiet --upgrade --universal --python-version 3.11 --generate-hashe
 # --- the virtual environment ---------------------------------------------------------------------------------------
 # Each stamp file is written after its installation succeeds, so an interrupted installation runs again.
 
+WHEELS := $(VENV)/wheels
+WHEEL_STAMPS := $(VENV)/.wheels-pyspark $(VENV)/.wheels-others
+# A sed address for PySpark's entry in a lock file, which ends at the first line without a trailing backslash.
+PYSPARK_ENTRY := /^pyspark==/,/[^\\]$$/
+SELECT_pyspark := $(PYSPARK_ENTRY)!d
+SELECT_others := $(PYSPARK_ENTRY)d
+
 $(VENV)/bin/python:
 	@python="$$(tools/find-python $(PYTHON))" && \
 		echo "Creating $(VENV) with $$("$$python" --version) ($$python)" && \
 		"$$python" -m venv $(VENV)
 
-$(VENV)/.run: requirements/run.txt pyproject.toml | $(VENV)/bin/python
+$(VENV)/.dependencies: requirements/run.txt | $(VENV)/bin/python
 	@echo "Installing exactlog and what it needs into $(VENV)"
 	@$(INSTALL_LOCKED) requirements/run.txt
+	@touch $@
+
+$(VENV)/.run: pyproject.toml $(VENV)/.dependencies
 	@$(PIP) install --no-deps --no-build-isolation -e .
 	@$(BIN)/python -m compileall -q src  # an editable package is not compiled otherwise
 	@touch $@
@@ -179,9 +190,21 @@ $(VENV)/.spark: requirements/spark.txt $(VENV)/.run
 	@$(INSTALL_LOCKED) requirements/spark.txt
 	@touch $@
 
-$(VENV)/.dev: requirements/dev.txt $(VENV)/.run
+# Building PySpark's wheel and downloading the other wheels install nothing, so `make -j3` does both while it creates
+# .run. pip checks the hashes here. A built wheel is not compressed, because PySpark's jars already are.
+.INTERMEDIATE: $(WHEEL_STAMPS)
+$(WHEEL_STAMPS): $(VENV)/.wheels-%: requirements/dev.txt | $(VENV)/.dependencies
+	@rm -rf $(WHEELS)/$* && mkdir -p $(WHEELS)/$*
+	@sed '$(SELECT_$*)' $< > $(WHEELS)/$*/lock.txt
+	@printf '[bdist_wheel]\ncompression = stored\n' > $(WHEELS)/$*/setup.cfg
+	@DIST_EXTRA_CONFIG="$(abspath $(WHEELS))/$*/setup.cfg" \
+		$(PIP) wheel --use-pep517 --require-hashes --no-deps -r $(WHEELS)/$*/lock.txt --wheel-dir $(WHEELS)/$*
+	@touch $@
+
+$(VENV)/.dev: $(WHEEL_STAMPS) | $(VENV)/.run
 	@echo "Installing the development tools into $(VENV)"
-	@$(INSTALL_LOCKED) requirements/dev.txt --no-compile  # most of these modules are never imported
+	@$(PIP) install --no-deps --no-index --no-compile $(WHEELS)/*/*.whl  # most of these modules are never imported
+	@rm -rf $(WHEEL_STAMPS) $(WHEELS)
 	@touch $@
 
 # The first collection compiles the tests and their imports. Otherwise every worker would do that at the same time.
