@@ -34,6 +34,12 @@ def commit(version):
     return f"{PARTITION}/_delta_log/{version:020d}.json"
 
 
+def lose_commits(root, first_version):
+    for path in (root / PARTITION / "_delta_log").glob("0*"):
+        if int(path.name[:20]) >= first_version:
+            path.unlink()
+
+
 def corrupt(path, text):
     assert text in path.read_bytes()
     path.write_bytes(path.read_bytes().replace(text, text.upper(), 1))
@@ -73,6 +79,36 @@ def test_repair_restores_the_original_bytes_and_keeps_newer_records(run, data, c
 def test_repair_changes_nothing_if_the_copy_lacks_the_original_bytes(run, data, copy, file, text):
     corrupt(data / SEGMENT, b"value-1")
     corrupt(data / file, text) if text else (data / file).unlink()
+    damaged = files(data)
+
+    assert run("log", "repair", data, "--from", copy).code == 7
+    assert files(data) == damaged
+
+
+@pytest.mark.parametrize("is_empty", [False, True])
+def test_repair_restores_a_newest_commit_whose_bytes_the_partition_has(run, data, tmp_path, is_empty):
+    append(data, VALUES)
+    whole = shutil.copytree(data, tmp_path / "whole")
+    append(whole, [b"only in the copy"])
+    lose_commits(data, 8)
+    if is_empty:
+        (data / commit(8)).touch()
+
+    assert run("log", "repair", data, "--from", whole).code == 0
+    assert append(data, []) == VALUES
+
+
+def test_repair_truncates_nothing_if_the_copy_has_only_some_lost_commits(run, data, copy):
+    lose_commits(data, 4)
+    damaged = files(data)
+
+    assert run("log", "repair", data, "--from", copy).code == 7
+    assert files(data) == damaged
+
+
+def test_repair_does_not_bring_back_a_segment_that_was_rewritten(run, data, copy):
+    lose_commits(data, 5)
+    (data / SEGMENT).rename((data / SEGMENT).with_suffix(".g1.log"))
     damaged = files(data)
 
     assert run("log", "repair", data, "--from", copy).code == 7

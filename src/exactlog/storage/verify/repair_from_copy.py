@@ -7,10 +7,12 @@ the partition's own checksums vouch for them, in one of two ways:
   same history up to that *shared version*, and so the same commits and segment bytes.
 - Later bytes must match the `data_crc` of the partition's commit that added them.
 
+If the partition has lost its newest commits, the reverse applies: its own bytes must match those of the copy's commits.
+
 A partition is written only if it passes verification with all planned changes.
 """
 
-from collections.abc import Callable, Iterator, Sequence
+from collections.abc import Callable, Iterable, Iterator, Sequence
 from contextlib import suppress
 from pathlib import Path
 from typing import Final
@@ -20,9 +22,15 @@ from msgspec.structs import replace
 
 from exactlog.core.deltalog.canonical_json import print_crc
 from exactlog.core.deltalog.commit_format import DecodedCommit, DeltaCommit, decode_commit
-from exactlog.core.deltalog.log_path import print_checkpoint_name, print_commit_name
+from exactlog.core.deltalog.log_path import (
+    DELTA_LOG_DIRECTORY,
+    parse_segment_file_name,
+    print_checkpoint_name,
+    print_commit_name,
+)
 from exactlog.core.model.errors import DamageError
 from exactlog.core.model.ids import DeltaVersion
+from exactlog.core.model.restore_advice import RESTORE_WHOLE_BACKUP
 from exactlog.storage.deltalog.scan import DeltaLogListing, Document
 from exactlog.storage.deltalog.table_reader import TableReader
 from exactlog.storage.fs.filesystem import Filesystem, OsFilesystem
@@ -33,8 +41,7 @@ from exactlog.storage.verify.repair import RepairReport, Step, StepKind, plan_re
 
 _TRAILER_BYTES: Final = len(b'"crc":"00000000"}\n')
 _AFTER_REJECTION: Final = (
-    "so this partition is unchanged; try another cut, or save the readable records with `exactlog log read --from "
-    "OFFSET`; do not copy files by hand, because that loses newer records"
+    "so this partition is unchanged; delete none of its files, and try another cut; otherwise " + RESTORE_WHOLE_BACKUP
 )
 
 
@@ -54,9 +61,9 @@ def repair_from_copy(
     steps: dict[str, list[Step]] = {}
     rejections: dict[str, str] = {}
     for table in verify(disk).tables:
-        if not _unrepairable(disk, table):
-            continue
         copy = str(copy_dir / Path(table.path).resolve().name)
+        if not _unrepairable(disk, table) and not (_discards_bytes(disk, table) and _lost_commits(table.path, copy)):
+            continue
         try:
             patched = _plan(table, copy)
         except _UnusableCopyError as error:
@@ -71,7 +78,9 @@ def repair_from_copy(
     if not dry_run:
         planned.apply(disk)
     filesystem = planned if dry_run else disk
-    report = repair(filesystem, verify(filesystem), dry_run=dry_run)
+    found = verify(filesystem)
+    tables_found = tuple(_protected(filesystem, each) if each.path in rejections else each for each in found.tables)
+    report = repair(filesystem, replace(found, tables=tables_found), dry_run=dry_run)
     tables = tuple(
         replace(
             table,
@@ -89,6 +98,54 @@ def _unrepairable(filesystem: Filesystem, table: TableReport) -> list[Finding]:
     return [each for each in plan_repair(filesystem, table).remaining if each.severity is Severity.DAMAGE]
 
 
+def _discards_bytes(filesystem: Filesystem, table: TableReport) -> bool:
+    steps = plan_repair(filesystem, table).steps
+    return any(step.kind in {StepKind.CUT_SEGMENT, StepKind.REMOVE_SEGMENT} for step in steps)
+
+
+def _protected(filesystem: Filesystem, table: TableReport) -> TableReport:
+    """Report lost commits as damage, because `repair` would take their bytes for the remains of a crash."""
+    if _unrepairable(filesystem, table):
+        return table
+    finding = Finding(
+        severity=Severity.DAMAGE,
+        kind=Kind.VERSIONS_MISSING,
+        version=table.version,
+        file=DELTA_LOG_DIRECTORY,
+        position=None,
+        message="the commit files after this version are missing, so a broker that starts here deletes their records",
+        next_step=RESTORE_WHOLE_BACKUP,
+    )
+    return replace(table, findings=(*table.findings, finding))
+
+
+def _lost_commits(directory: str, copy: str) -> dict[str, bytes]:
+    """Return the copy's commits after our newest one by path, up to the last whose bytes are in our segments."""
+    disk = OsFilesystem()
+    if not disk.exists(f"{copy}/{DELTA_LOG_DIRECTORY}"):
+        return {}
+    ours, theirs = DeltaLogListing(disk, directory), DeltaLogListing(disk, copy)
+    shared = _find_shared_version(ours, theirs)
+    if shared is None or any(decoded.commit.version > shared for _, decoded in _valid_commits(ours)):
+        return {}
+    later, confirmed_count = [], 0
+    for document, decoded in _valid_commits(theirs):
+        if (commit := decoded.commit).version > shared:
+            later.append((f"{ours.directory}/{print_commit_name(commit.version)}", document.content))
+            if (added := _added_spans(directory, commit)) and _crc_of(disk, added) == commit.data_crc:
+                confirmed_count = len(later)
+    return dict(later[:confirmed_count])
+
+
+def _reject_rewritten(directory: str, paths: Iterable[str]) -> None:
+    """Reject a missing segment that has a later generation, because the copy may hold data that was erased since."""
+    present = [parsed for path in Path(directory).glob("*.log") if (parsed := parse_segment_file_name(path.name))]
+    for path in map(Path, paths):
+        old = None if path.exists() else parse_segment_file_name(path.name)
+        if old and any(each.base == old.base and each.generation > old.generation for each in present):
+            raise _UnusableCopyError(f"has {path.name} from before it was compacted or erased")
+
+
 def _plan(table: TableReport, copy: str) -> PatchedFilesystem:
     patched = PatchedFilesystem()
     if any(finding.kind is Kind.DELTA_LOG_MISSING for finding in table.findings):
@@ -104,6 +161,8 @@ def _plan(table: TableReport, copy: str) -> PatchedFilesystem:
     if shared is not None:
         patched.documents.update(_original_documents(table, ours, theirs, shared))
         sizes = _shared_sizes(copy, theirs, shared)
+    lost = _lost_commits(table.path, copy)
+    patched.documents |= lost
     # Findings are limited in number, so one pass may not name every corrupt segment.
     while remaining := _unrepairable(patched, verify_table(patched, table.path)):
         patches = {
@@ -115,9 +174,12 @@ def _plan(table: TableReport, copy: str) -> PatchedFilesystem:
         }
         if not patches:
             raise _UnusableCopyError(f"lacks bytes for {remaining[0].file} that match the recorded checksums")
+        _reject_rewritten(table.path, patches)
         patched.patches |= patches
         for _, decoded in _valid_commits(DeltaLogListing(patched, table.path)):
             _patch_version(patched, table.path, decoded.commit)
+    if lost and _discards_bytes(patched, verify_table(patched, table.path)):
+        raise _UnusableCopyError("has only some of the commit files that the partition has lost")
     return patched
 
 
@@ -189,11 +251,7 @@ def _original_documents(
 
 def _patch_version(patched: PatchedFilesystem, directory: str, commit: DeltaCommit) -> None:
     """Take the bytes that a version added from the copy, if ours fail its checksum and the result passes it."""
-    added = [
-        (f"{directory}/{each.segment}", range(each.position, each.position + each.size))
-        for each in commit.operations
-        if each.type == "add"
-    ]
+    added = _added_spans(directory, commit)
     offered = [
         (patch, available)
         for path, span in added
@@ -207,6 +265,14 @@ def _patch_version(patched: PatchedFilesystem, directory: str, commit: DeltaComm
     if _crc_of(patched, added) != commit.data_crc:
         for patch, _ in offered:
             patch.spans.pop()
+
+
+def _added_spans(directory: str, commit: DeltaCommit) -> list[tuple[str, range]]:
+    return [
+        (f"{directory}/{each.segment}", range(each.position, each.position + each.size))
+        for each in commit.operations
+        if each.type == "add"
+    ]
 
 
 def _crc_of(filesystem: Filesystem, spans: Sequence[tuple[str, range]]) -> str | None:
