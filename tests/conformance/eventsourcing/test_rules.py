@@ -258,12 +258,13 @@ BOUNDS = st.none() | st.integers(-2, 45)
 
 @pytest.fixture(scope="class")
 def alike():
-    """Return our recorder and the library's in-memory recorder, filled with the same events."""
+    """Yield our recorder and the library's in-memory recorder, filled with the same events."""
     ours, theirs = factory_of(env_of("memory:")).application_recorder(), POPOApplicationRecorder()
     for recorder in (ours, theirs):
         for one in RECORDED:
             recorder.insert_events([one])
-    return ours, theirs
+    yield ours, theirs
+    close_open_logs()
 
 
 class TestAlike:
