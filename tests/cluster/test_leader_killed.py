@@ -19,8 +19,8 @@ pytestmark = [pytest.mark.peer, pytest.mark.slow]
 
 POINTS = [point.name for point in points() if point.name.startswith(("cluster.entry.", "txn."))]
 PASSES = 120  # more than a new cluster needs to create its topics
-UNPUBLISHED = (Kind.BYTES_BEHIND, Kind.SEGMENT_UNNAMED)
-"""Notes about committed records whose delta version the next leader publishes."""
+UNFINISHED = (Kind.BYTES_BEHIND, Kind.SEGMENT_UNNAMED, Kind.PACKING_UNFINISHED)
+"""Notes about the work that the next leader finishes: publishing committed records, and deleting packed commits."""
 
 
 @pytest.fixture
@@ -60,7 +60,7 @@ def test_followers_hold_only_committed_data_when_the_leader_dies(tmp_path, etcd,
             for node_id in (2, 3):
                 report = verify_data_directory(OsFilesystem(), str(cluster.directories[node_id]), is_deep=True)
                 findings = [*report.findings, *(each for table in report.tables for each in table.findings)]
-                assert all(finding.kind in UNPUBLISHED for finding in findings), findings
+                assert all(finding.kind in UNFINISHED for finding in findings), findings
             etcd.start()
             transfers.wait_for(5)
             cluster.members[1].kill()
