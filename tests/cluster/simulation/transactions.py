@@ -78,6 +78,7 @@ class Transactions:
         self._view.leading = leader
         self._loop = Loop(scheduler)
         self._node = self._requests = None
+        scheduler.on_close.append(self._close_catalog)
 
     def run(self, is_wanted):
         """Serve while `is_wanted()`, then finish all work. Return whether this member was the leader to the end."""
@@ -94,6 +95,11 @@ class Transactions:
         finally:
             self._scheduler.spawn(self._scheduler.process, self._end_loop)
         return not self._leader.is_closed
+
+    def _close_catalog(self):
+        """Close the connection of a killed member, which may still hold the catalog's lock."""
+        if self._node is not None and self._node._parts is not None:
+            self._node._parts.catalog._connection.close()
 
     def _end_loop(self):
         self._scheduler.sleep(1)
