@@ -8,6 +8,7 @@ from contextlib import ExitStack, contextmanager, nullcontext
 from functools import partial
 from itertools import permutations
 from random import Random
+from threading import Thread, get_ident
 from types import SimpleNamespace
 from unittest.mock import patch
 
@@ -64,9 +65,15 @@ def simulated(seed, *, has_broker=False):
         first_catalog()  # before the patches, because only its first call draws random numbers
     scheduler = Scheduler(Random(seed))
     threading = scheduler.threading_module()
+    own_thread = get_ident()
+
+    def new_thread(**options):
+        """Give other brokers a real thread. One that tests share can start its I/O thread during a simulation."""
+        return (threading.Thread if get_ident() == own_thread else Thread)(**options)
+
     stand_ins = {
         "threading": threading,
-        "Thread": threading.Thread,
+        "Thread": new_thread,
         "ThreadPoolExecutor": partial(Pool, scheduler),
         "SimpleQueue": partial(Queue, scheduler),
         "open_listeners": _listen_nowhere,
