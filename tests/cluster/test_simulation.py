@@ -1,13 +1,16 @@
 """The seeded simulation of three members. Replay a failing seed with `-k`, or with `simulate(seed)`."""
 
+import asyncio
 from collections import Counter
 from concurrent.futures import ThreadPoolExecutor
 from threading import Event
 
 import pytest
 
+from exactlog.client import connect
 from exactlog.core.cluster.member import MemberState
 from exactlog.storage.group_commit.io_thread import IoThread
+from exactlog.testing import Broker
 from tests.cluster.simulation.world import simulate, simulated
 
 pytestmark = pytest.mark.same_on_either
@@ -52,3 +55,16 @@ def test_broker_outside_the_simulation_gets_a_real_io_thread():
 
     assert has_run.wait(10)
     io_thread.stop()
+
+
+def test_broker_in_another_thread_works_without_changing_the_simulation():
+    async def create_topic():
+        with Broker() as broker:
+            async with connect(f"kafka://{broker.bootstrap_servers}") as client:
+                await client.create_topic("orders")
+                return [topic.name for topic in await client.list_topics()]
+
+    with simulated(1) as world, ThreadPoolExecutor(1) as other_thread:
+        random_state = world.chance.getstate()
+        assert other_thread.submit(asyncio.run, create_topic()).result() == ["orders"]
+        assert world.chance.getstate() == random_state

@@ -8,7 +8,6 @@ from contextlib import ExitStack, contextmanager, nullcontext
 from functools import partial
 from itertools import permutations
 from random import Random
-from threading import Thread, get_ident
 from types import SimpleNamespace
 from unittest.mock import patch
 
@@ -41,6 +40,7 @@ from tests.cluster.simulation.damage import instantly
 from tests.cluster.simulation.event_loop import Pool, Queue
 from tests.cluster.simulation.network import ETCD, Etcd, Listener, Network, Selector
 from tests.cluster.simulation.scheduler import Process, Scheduler
+from tests.cluster.simulation.stand_ins import patch_in_this_thread
 from tests.cluster.simulation.transactions import Count, Transactions, first_catalog
 from tests.cluster.simulation.workload import ROOT, Workload
 from tests.cluster.support import contents
@@ -56,6 +56,8 @@ PATCHED = (applier, checked_filesystem, replica, replication_log, etcd_access, f
 PATCHED += (peer_blocks, repairer, leader_node, membership, replicated_filesystem)
 PATCHED += (node, topic_registry, log_cleaner, catalog, open_files, io_thread)
 PATCHED += (dispatch, transaction_export, writer)
+INTERVALS = {"_SCRUB_PAUSE_S": 8.0, "HEARTBEAT_INTERVAL_S": 0.25, "_TICK_S": 0.125}
+"""Only cluster members read these. At the real intervals, idle heartbeats and ticks would take most of a run."""
 
 
 @contextmanager
@@ -65,15 +67,9 @@ def simulated(seed, *, has_broker=False):
         first_catalog()  # before the patches, because only its first call draws random numbers
     scheduler = Scheduler(Random(seed))
     threading = scheduler.threading_module()
-    own_thread = get_ident()
-
-    def new_thread(**options):
-        """Give other brokers a real thread. One that tests share can start its I/O thread during a simulation."""
-        return (threading.Thread if get_ident() == own_thread else Thread)(**options)
-
     stand_ins = {
         "threading": threading,
-        "Thread": new_thread,
+        "Thread": threading.Thread,
         "ThreadPoolExecutor": partial(Pool, scheduler),
         "SimpleQueue": partial(Queue, scheduler),
         "open_listeners": _listen_nowhere,
@@ -82,15 +78,14 @@ def simulated(seed, *, has_broker=False):
         "random": scheduler.chance,
         "secrets": SimpleNamespace(token_bytes=scheduler.chance.randbytes),
         "selectors": SimpleNamespace(DefaultSelector=Selector, EVENT_READ=None),
-        "_SCRUB_PAUSE_S": 8.0,
-        "HEARTBEAT_INTERVAL_S": 0.25,  # idle heartbeats and ticks would take most of the run
-        "_TICK_S": 0.125,
     }
     with ExitStack() as stack:
         for module in PATCHED:
             for name in stand_ins.keys() & vars(module).keys():
-                stack.enter_context(patch.object(module, name, stand_ins[name]))
-        stack.enter_context(patch.object(os, "urandom", scheduler.chance.randbytes))
+                stack.enter_context(patch_in_this_thread(module, name, stand_ins[name]))
+            for name in INTERVALS.keys() & vars(module).keys():
+                stack.enter_context(patch.object(module, name, INTERVALS[name]))
+        stack.enter_context(patch_in_this_thread(os, "urandom", scheduler.chance.randbytes))
         stack.callback(scheduler.close)
         world = World(scheduler, has_broker=has_broker)
         stack.enter_context(world.watching(applier.Applier, "apply", world.on_apply))
