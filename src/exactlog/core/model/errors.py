@@ -102,7 +102,7 @@ class DirectoryLockedError(ExactlogError):
         who = f"process {owner_pid} on {owner_host}" if owner_pid else "another process"
         super().__init__(
             f"data directory {directory} is in use by {who}",
-            hint="stop that process, or use another --data-dir",
+            hint="stop that process first; each broker needs its own data directory",
         )
         self.owner_pid = owner_pid
         self.owner_host = owner_host
