@@ -25,6 +25,7 @@ from exactlog.core.backup.backup_format import StoredTopic
 from exactlog.core.deltalog.log_path import print_partition_directory_name
 from exactlog.core.log.producer_state import KnownProducers
 from exactlog.core.model.errors import DamageError, NotFoundError
+from exactlog.core.model.flags import check_flags
 from exactlog.core.model.ids import TopicPartition
 from exactlog.core.model.topic_name import TRANSACTION_STATE
 from exactlog.core.transaction.entry import TransactionEntry
@@ -61,6 +62,7 @@ def create_backup(
         DamageError: a partition cannot be opened.
         BackupUrlError, BackupConflictError, BackupUnavailableError: the location cannot be used.
     """
+    check_flags(take_over=take_over)
     root = Path(data_dir).absolute()
     store = open_store(location, data_dir=root)
     if not (root / CATALOG_NAME).is_file():

@@ -35,6 +35,7 @@ from exactlog.core.journal.validation import (
     check_text,
 )
 from exactlog.core.model.errors import ExactlogError
+from exactlog.core.model.flags import check_flags
 from exactlog.core.model.ids import Offset, TopicPartition
 from exactlog.journal.appending import Draft, outcome_unknown
 from exactlog.journal.entity import (
@@ -204,6 +205,7 @@ class Journal:
             SnapshotMissing: early events are deleted, and no usable snapshot includes them.
             Conflict: at the end of the block, if another writer has appended to or purged the journal.
         """
+        check_flags(allow_deleted=allow_deleted)
         check_function(initial, what="initial", hint="pass the state's class, or lambda: value")
         check_function(evolve, what="evolve", hint="pass a plain function of a state and an event")
         fold = Fold(initial, evolve, allow_deleted, _check_revision(revision))
@@ -233,6 +235,7 @@ class Journal:
             ForkedJournalError: the store has two events with the same number.
             UnreadableEventError: the next event does not match its class.
         """
+        check_flags(backwards=backwards)
         wanted = check_range(from_seq, SEQ_NR_MAX if to_seq is None else to_seq)
         parts, highest = self._parts, 0
         read = partial(read_backwards, parts.views, parts.reader) if backwards else parts.reader.read
@@ -446,6 +449,7 @@ class Journal:
             include_outdated: also return a snapshot of another revision, or one whose class has changed since. If it
                 cannot be decoded, `DecodeError` is raised.
         """
+        check_flags(include_outdated=include_outdated)
         parts = self._parts
         to_seq_nr = SEQ_NR_MAX if to_seq is None else check_seq_nr(to_seq)
         to_ms, revision = _check_timestamp(to_timestamp), _check_revision(revision)

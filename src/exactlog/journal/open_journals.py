@@ -8,6 +8,7 @@ from typing import Unpack
 
 from exactlog.core.journal.errors import JournalInputError
 from exactlog.core.journal.validation import check_key, check_text, check_topic, names_of
+from exactlog.core.model.flags import check_flags
 from exactlog.journal.journal import Journal
 from exactlog.journal.journal_transaction import JournalTransaction as JournalTransaction  # noqa: PLC0414  part of this API
 from exactlog.journal.log_acceptance import accept_log
@@ -132,6 +133,7 @@ class OpenJournals:
             HeadLost: records that the subscription needs were deleted.
             UnreadableEventError: a selected event does not match its class. The error's `cursor` resumes after it.
         """
+        check_flags(follow=follow, erasures=erasures)
         subscription = Subscription(
             self.parts, topic, from_position=from_position, after=after, types=types, tags=tags, erasures=erasures
         )
@@ -172,6 +174,7 @@ class OpenJournals:
             StoreMismatch: the store holds records that the log lacks. Only a new store resolves that.
             UnsupportedError: the topic belongs to an `eventsourcing` application, and `allow_gaps` is not set.
         """
+        check_flags(dry_run=dry_run, allow_gaps=allow_gaps)
         parts = self.parts
         async with parts.brokers() as client:  # the shared client rejects a topic with another id
             return await accept_log(

@@ -19,6 +19,7 @@ from exactlog.core.deltalog.log_path import DELTA_LOG_DIRECTORY, parse_partition
 from exactlog.core.deltalog.table_state import TableSnapshot
 from exactlog.core.model.clock import Clock
 from exactlog.core.model.errors import ConfigError, ExactlogError, NotFoundError, UnavailableError
+from exactlog.core.model.flags import check_flags
 from exactlog.core.model.ids import LeaderEpoch, TopicPartition
 from exactlog.core.model.limits import COMPACTION_KEYS_MAX, OPEN_FILES_MAX
 from exactlog.core.model.metrics import Registry
@@ -245,6 +246,7 @@ def compact_topics(
         DamageError, UnavailableError, PartitionStoppedError: the error of the first partition that failed. The other
             partitions were still compacted.
     """
+    check_flags(dry_run=dry_run)
     _check_topics(topics)
     root, names = partitions_at(to_path(path))
     done, failure = list[CompactedPartition](), None

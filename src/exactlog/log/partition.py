@@ -12,6 +12,7 @@ from exactlog.core.codec.compression import Compression
 from exactlog.core.deltalog.append_conditions import AppendConditions, Committed, Unavailable
 from exactlog.core.deltalog.table_state import TableSnapshot
 from exactlog.core.model.errors import DamageError, NotFoundError
+from exactlog.core.model.flags import check_flags
 from exactlog.core.model.isolation_level import IsolationLevel
 from exactlog.core.record.batch_builder import NewRecord
 from exactlog.core.record.payload_crc import payload_crc
@@ -68,6 +69,7 @@ def open_partition(
         DamageError: the partition is corrupt. The error names the file and the version.
         OSError: a file could not be read or written.
     """
+    check_flags(read_only=read_only)
     location = to_path(path)
     parse_directory_name(location.name)
     if type(filesystem) is OsFilesystem:
@@ -151,6 +153,7 @@ class Partition:
                 given.
             DamageError: the stored data is corrupt.
         """
+        check_flags(include_control=include_control)
         self._check_open()
         level = _check_isolation(isolation)
         _check_number("from_offset", from_offset)

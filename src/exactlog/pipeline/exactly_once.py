@@ -20,6 +20,7 @@ from msgspec.structs import replace
 
 from exactlog.client.ports import Client
 from exactlog.core.model.errors import ExactlogError
+from exactlog.core.model.flags import check_flags
 from exactlog.pipeline.capabilities import is_connect, parallelism
 from exactlog.pipeline.connection import Connection, connection_to
 from exactlog.pipeline.errors import InvalidOptionError, explain
@@ -106,6 +107,7 @@ def write_exactly_once(
         TargetChangedError: the target of a streaming query, or of consecutive versions, has lost earlier batches.
         ExactlogError: any other failure, as `explain` reports it.
     """
+    check_flags(trust_replay=trust_replay, consecutive=consecutive)
     writer = _Writer(
         bootstrap,
         topic,
@@ -144,6 +146,7 @@ def exactly_once_sink(
     Raises:
         InvalidOptionError: an argument is invalid. The columns are checked with the first micro-batch.
     """
+    check_flags(trust_replay=trust_replay, consecutive=consecutive)
     _check_arguments(txn_app_id, order_by, tasks_max)
     writer = _Writer(
         bootstrap,

@@ -7,6 +7,7 @@ from typing import Generic, TypeVar
 
 from exactlog.client.arguments import check_integer
 from exactlog.core.model.errors import ExactlogError
+from exactlog.core.model.flags import check_flags
 from exactlog.core.wal.bounds import Bound, Max, Min, resolve_bounds
 from exactlog.core.wal.cleaning import Cleaning, decide_cleaning, snapshot_is_due
 from exactlog.core.wal.errors import RegionClosedError, RegionReadOnlyError
@@ -205,6 +206,7 @@ class Region(Generic[Payload]):
             MarkOutOfRangeError: `up_to` is past the last entry or below the current mark.
             RegionFenced: another owner has the region. Without `durable`, this is raised only if it is already known.
         """
+        check_flags(durable=durable)
         writer = self._owner()
         table = _check_table(table)
         up_to = check_integer("up_to", up_to, lowest=-SEQUENCE_MAX, highest=SEQUENCE_MAX)

@@ -6,7 +6,7 @@ import logging
 from collections import defaultdict
 from collections.abc import Collection, Mapping
 from numbers import Real
-from typing import Any, Generic, Self, TypeVar, cast, overload
+from typing import Any, Generic, Self, TypeVar, overload
 
 from msgspec.structs import replace
 
@@ -14,6 +14,7 @@ from exactlog.client.arguments import check_integer
 from exactlog.client.ports import ClientSettings
 from exactlog.client.replication import check_replication_factor
 from exactlog.core.model.errors import ConfigError, ExactlogError
+from exactlog.core.model.flags import check_flags
 from exactlog.core.wal.errors import RegionClosedError, RegionFenced
 from exactlog.core.wal.limits import CLEAN_INTERVAL_S
 from exactlog.core.wal.region_topics import REGION_MAX, RegionTopics, check_namespace, region_of_topic
@@ -184,9 +185,7 @@ class Wal(Generic[Payload]):
             RegionTopicsError: a topic has several partitions.
         """
         region = check_integer("region", region, lowest=0, highest=REGION_MAX)
-        for name, flag in (("create", create), ("read_only", read_only), ("accept_loss", accept_loss)):
-            if isinstance(cast("object", flag), str):  # "false" is true
-                raise TypeError(f"{name} must be True or False, not the str {flag!r}")
+        check_flags(create=create, read_only=read_only, accept_loss=accept_loss)
         topics = RegionTopics(self.namespace, region)
         options = OpenOptions(create, read_only, skip_set(skip_offsets), accept_loss, flushed_sequences(flushed))
         async with self._locks[region]:

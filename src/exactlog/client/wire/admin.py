@@ -31,6 +31,7 @@ from exactlog.client.wire.retries import retry
 from exactlog.core.model.authorization import Operation
 from exactlog.core.model.error_code import ErrorCode
 from exactlog.core.model.errors import ConfigError, ExactlogError, KafkaError, NotFoundError, UnavailableError
+from exactlog.core.model.flags import check_flags
 from exactlog.core.model.ids import ZERO_UUID, BrokerId, LeaderEpoch, Offset, TimestampMs, TopicPartition
 from exactlog.core.protocol.api_keys import ApiKey
 from exactlog.core.protocol.messages.create_partitions import (
@@ -130,6 +131,7 @@ class WireAdmin:
 
     async def list_topics(self, *, include_internal: bool = False) -> tuple[TopicListing, ...]:
         """See `Admin`."""
+        check_flags(include_internal=include_internal)
         response = await self._retry("list topics", lambda: self._cluster.metadata(None))
         listings = (
             TopicListing(topic.name or "", _id_or_none(topic.topic_id), len(topic.partitions), topic.is_internal)

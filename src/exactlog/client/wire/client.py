@@ -28,6 +28,7 @@ from exactlog.client.wire.transaction_admin import WireTransactionAdmin
 from exactlog.client.wire.transaction_part import WireTransactionPart
 from exactlog.client.wire.transactional_producer import WireTransactionalProducer
 from exactlog.core.model.errors import NotFoundError
+from exactlog.core.model.flags import check_flags
 from exactlog.core.model.ids import Offset, TopicPartition
 
 _CREATION_PAUSES_MS: Final = (50, 100, 200, 400, 800)  # Kafka reports a topic as unknown while creating it
@@ -172,6 +173,7 @@ class WireClient:
         before_skip: Callable[[TopicPartition, Offset], Awaitable[None]] | None = None,
     ) -> WireGroupConsumer:
         """See `Client`."""
+        check_flags(include_control=include_control)
         member = settings or MemberSettings()
         membership = self.group_assignment(group_id, topic, member)
         return WireGroupConsumer(

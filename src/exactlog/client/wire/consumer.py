@@ -31,6 +31,7 @@ from exactlog.core.model.errors import (
     OffsetOutOfRangeError,
     UnavailableError,
 )
+from exactlog.core.model.flags import check_flags
 from exactlog.core.model.ids import BrokerId, Offset, TopicPartition
 from exactlog.core.protocol.api_keys import ApiKey
 from exactlog.core.protocol.messages.fetch import (
@@ -76,6 +77,7 @@ class WireConsumer:
         include_control: bool = False,
     ) -> AsyncIterator[ConsumedRecord]:
         """See `Consumer`."""
+        check_flags(include_control=include_control)
         reading = FetchLoop(
             self._cluster,
             self._admin,

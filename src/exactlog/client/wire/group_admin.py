@@ -17,6 +17,7 @@ from exactlog.client.wire.retries import retry
 from exactlog.core.model.authorization import Operation
 from exactlog.core.model.error_code import ErrorCode
 from exactlog.core.model.errors import DecodeError, KafkaError, NotFoundError
+from exactlog.core.model.flags import check_flags
 from exactlog.core.model.ids import Offset, TopicPartition
 from exactlog.core.model.topic_name import CONSUMER_OFFSETS
 from exactlog.core.protocol.api_keys import ApiKey
@@ -144,6 +145,7 @@ class WireGroupAdmin:
         self, group_id: str, *, is_stable: bool = False
     ) -> dict[TopicPartition, CommittedOffset]:
         """See `GroupAdmin`."""
+        check_flags(is_stable=is_stable)
         what = f"list the offsets of group {group_id}"
         return await self._retry(
             what, lambda: committed_offsets(self._coordinators, group_id, what=what, is_stable=is_stable)

@@ -11,6 +11,7 @@ from exactlog.client.tasks import stop_task
 from exactlog.core.journal.errors import HeadLost, JournalInputError
 from exactlog.core.journal.projection_format import HEADER_KEY
 from exactlog.core.journal.validation import check_integer, check_text, check_topic
+from exactlog.core.model.flags import check_flags
 from exactlog.core.model.metrics import Registry
 from exactlog.journal.parts import Parts
 from exactlog.journal.projections.definition import Definition
@@ -125,6 +126,7 @@ class Projection:
             HeadLost: records were deleted before they were applied.
             Retriable: the database is unreachable at the start. With `follow`, later outages are waited out.
         """
+        check_flags(follow=follow, accept_loss=accept_loss)
         working = asyncio.create_task(self._work(is_followed=follow, accepts_loss=accept_loss))
         try:
             # A flag is polled because it is the one thing that a signal handler or another thread can safely set.

@@ -17,6 +17,7 @@ from typing import TYPE_CHECKING, Final
 from msgspec import Struct
 
 from exactlog.core.model.errors import UnsupportedError
+from exactlog.core.model.flags import check_flags
 from exactlog.journal.stores.postgres_location import POSTGRES_SCHEMES
 from exactlog.journal.stores.sqlite_store import SqliteJournalStore
 from exactlog.pipeline.event_journal.sql_scan import SqliteKeyRange
@@ -124,6 +125,7 @@ def compact_store(
         Retriable: the store is temporarily unwritable. Earlier deletions remain, and the job can be run again.
         ExactlogError: any other failure, as `explain` reports it.
     """
+    check_flags(dry_run=dry_run)
     url = reachable_url(store, master=spark.sparkContext.master)
     scheme, _, path = url.partition(":")
     if scheme in POSTGRES_SCHEMES:

@@ -20,6 +20,7 @@ from exactlog.core.journal.event_journal_format import encode_row_metadata
 from exactlog.core.journal.events import EventRow
 from exactlog.core.journal.keys import JournalKey
 from exactlog.core.model.errors import DecodeError, InvariantError
+from exactlog.core.model.flags import check_flags
 from exactlog.journal.store_ports import JournalStore
 from exactlog.journal.stores.event_journal_store_format import payload_columns
 from exactlog.pipeline.errors import InvalidOptionError
@@ -151,6 +152,7 @@ def export_journals(
         ExportConflictError: another run committed first, so this run's last topic was discarded.
         ExactlogError: any other failure, as `explain` reports it.
     """
+    check_flags(partition_by_date=partition_by_date)
     if kind not in {"delta", "parquet"}:
         raise InvalidOptionError(f"kind must be delta or parquet, not {kind!r}")
     url = reachable_url(store, master=spark.sparkContext.master)

@@ -19,6 +19,7 @@ from exactlog.core.journal.errors import Repartitioned
 from exactlog.core.journal.expiry import day_of
 from exactlog.core.journal.keys import JournalKey
 from exactlog.core.journal.rows import DueJournal, HeadRow
+from exactlog.core.model.flags import check_flags
 from exactlog.core.model.ids import TopicPartition
 from exactlog.journal import Journals, JournalSettings
 from exactlog.journal.purge_expired import expired_journals, expiry_cutoff_ms
@@ -137,6 +138,7 @@ def purge_expired(
             purged.
         ExactlogError: any other failure, as `explain` reports it.
     """
+    check_flags(dry_run=dry_run)
     url = reachable_url(store, master=spark.sparkContext.master)
     cutoff_ms = expiry_cutoff_ms(through, now_ms=SystemClock().now_ms())
     counts = wait_for(_partition_counts(url, bootstrap, topics))

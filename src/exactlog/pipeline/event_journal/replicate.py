@@ -16,6 +16,7 @@ from typing import TYPE_CHECKING, Final
 from msgspec import Struct
 
 from exactlog.core.model.errors import ExactlogError
+from exactlog.core.model.flags import check_flags
 from exactlog.core.model.ids import TopicPartition
 from exactlog.journal.replication.quarantine import QuarantinedRecord, SkippedRecord
 from exactlog.journal.replication.replication_metrics import ReplicationMetrics
@@ -118,6 +119,7 @@ def replicate_journals(
         Retriable: the store is temporarily unwritable. The next run resumes.
         ExactlogError: any other failure, as `explain` reports it.
     """
+    check_flags(follow=follow)
     settings = settings or ReplicationSettings()
     options = parse_read_options(options_of_log(path, bootstrap, topics))
     url = _checked(spark, options, connector, store)

@@ -4,6 +4,7 @@ from collections.abc import Sequence
 from pathlib import Path
 from typing import Final, Unpack
 
+from exactlog.core.model.flags import check_flags
 from exactlog.pipeline.connection import Connection
 from exactlog.pipeline.export.column_names import DATE, flat_name
 from exactlog.pipeline.export.driver import INTERVAL_S_DEFAULT, ExportSettings
@@ -58,6 +59,14 @@ def export_settings(
     **value_format: Unpack[ValueFormatArguments],
 ) -> ExportSettings:
     """Validate the arguments as far as possible without Spark. Raises `InvalidOptionError`."""
+    check_flags(
+        flatten=flatten,
+        partition_by_date=partition_by_date,
+        fail_on_data_loss=fail_on_data_loss,
+        follow=follow,
+        upsert=upsert,
+        order_by_timestamp=order_by_timestamp,
+    )
     log = options_of_log(None if path is None else str(path).removeprefix("file://"), bootstrap, topics)
     named = {"versionAsOf": version_as_of, "timestampAsOf": timestamp_as_of, "maxBytesPerPartition": bytes_per_task}
     given = {name: str(value) for name, value in named.items() if value is not None}

@@ -16,6 +16,7 @@ from msgspec import Struct
 from msgspec.structs import replace
 
 from exactlog.core.model.errors import ExactlogError, NotFoundError, UnavailableError
+from exactlog.core.model.flags import check_flags
 from exactlog.pipeline.errors import InvalidOptionError, SparkGoneError, explain
 from exactlog.pipeline.export.arguments import ExportArguments, export_settings
 from exactlog.pipeline.export.delta import delta_target
@@ -102,6 +103,7 @@ def export_topics(
         NotFoundError: no topic matches, and the run does not follow the log.
         ExactlogError: the topics cannot be listed, or Spark has exited.
     """
+    check_flags(upsert=upsert, order_by_timestamp=order_by_timestamp)
     if kind == "iceberg":
         arguments.setdefault("interval_s", ICEBERG_INTERVAL_S_DEFAULT)
     settings = export_settings(upsert=upsert, order_by_timestamp=order_by_timestamp, **arguments)

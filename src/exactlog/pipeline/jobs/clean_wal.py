@@ -13,6 +13,7 @@ from msgspec import Struct
 
 from exactlog.client.ports import ClientSettings
 from exactlog.core.model.errors import ExactlogError, NotFoundError
+from exactlog.core.model.flags import check_flags
 from exactlog.pipeline.connection import Connection, connection_to
 from exactlog.pipeline.jobs.runner import Progress, chunks_of, run_in_waves, wait_for
 from exactlog.wal import Wal
@@ -94,6 +95,7 @@ def clean_regions(
         ExactlogError: any other failure, as `explain` reports it. An error in one region appears in its outcome
             instead.
     """
+    check_flags(dry_run=dry_run)
     ids = wait_for(_regions(bootstrap, namespace, regions))
     pieces = list(chunks_of(ids, at_a_time=REGIONS_PER_TASK))
     work = partial(_clean_some, bootstrap=bootstrap, namespace=namespace, is_dry_run=dry_run)

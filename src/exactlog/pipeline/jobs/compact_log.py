@@ -13,6 +13,7 @@ from typing import TYPE_CHECKING
 from msgspec import Struct
 
 from exactlog.core.model.errors import ExactlogError
+from exactlog.core.model.flags import check_flags
 from exactlog.log.compaction import CompactionRun, PartitionToCompact, compact_partition, partitions_at
 from exactlog.pipeline.jobs.runner import Progress, run_in_waves
 from exactlog.pipeline.write.task_writer import check_attempt
@@ -92,6 +93,7 @@ def compact_log(
         ExactlogError: any other failure, as `explain` reports it. An error in one partition appears in its outcome
             instead.
     """
+    check_flags(dry_run=dry_run)
     speculation = str(spark.conf.get("spark.speculation", "false"))
     check_attempt(attempt_number=0, is_speculative=speculation.lower() == "true")
     root, names = partitions_at(Path(str(path).removeprefix("file://")))

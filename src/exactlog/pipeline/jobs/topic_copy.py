@@ -9,6 +9,7 @@ from typing import TYPE_CHECKING, Any, Final
 from msgspec import Struct
 
 from exactlog.core.model.errors import ExactlogError
+from exactlog.core.model.flags import check_flags
 from exactlog.pipeline.capabilities import is_connect
 from exactlog.pipeline.connection import Connection, connection_to
 from exactlog.pipeline.errors import explain, preserve_hints
@@ -106,6 +107,7 @@ def copy_topics(
         CopyLoopError: a topic would be copied into itself.
         ExactlogError: any other failure, as `explain` reports it.
     """
+    check_flags(keep_partitions=keep_partitions, follow=follow)
     read = options_of_log(path, bootstrap, topics) | {"failOnDataLoss": str(fail_on_data_loss)}
     require_broker(parse_read_options(read), connector)
     found = _reject_loop(read, to, target_topic)

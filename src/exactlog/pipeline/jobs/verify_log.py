@@ -19,6 +19,7 @@ from exactlog.core.deltalog.log_path import (
     print_partition_directory_name,
 )
 from exactlog.core.model.errors import NotFoundError
+from exactlog.core.model.flags import check_flags
 from exactlog.core.model.topic_name import reason_name_is_invalid
 from exactlog.pipeline.jobs.runner import Progress, run_in_waves
 from exactlog.storage.catalog.catalog import CATALOG_NAME
@@ -87,6 +88,7 @@ def verify_log(
         UnavailableError: a running broker keeps deleting the files that are being verified.
         ExactlogError: any other failure, as `explain` reports it.
     """
+    check_flags(deep=deep)
     where = Path(str(path).removeprefix("file://")).resolve()
     run = _Run(spark, where, topics=frozenset(topics), is_deep=deep, progress=progress, is_stopping=is_stopping)
     if _is_partition(where):
