@@ -21,6 +21,7 @@ from tests.peers.postgresql import PostgreSQL, postgresql_programs
 from tests.support.commit_engine import ENGINES, use_engine
 from tests.support.parts import PARTS_BY_NAME, is_outside, select_part
 from tests.support.scheduling import GroupScheduling, offer_groups_file, write_groups
+from tests.support.shared_brokers import SharedBrokers
 from tests.support.standstill import brokers_of, tell_standstill
 from tests.support.tiers import select_tier, tier_of_run
 from tests.support.waiting import WaitTimeoutError
@@ -48,6 +49,7 @@ def pytest_addoption(parser: pytest.Parser) -> None:
 def pytest_configure(config: pytest.Config) -> None:
     if config.getoption("--engine"):
         use_engine(config.getoption("--engine"))
+    config.pluginmanager.register(SharedBrokers())
     start_spark_quickly()
     ApacheKafka.java_options = QUICK_START
     # Test records have old timestamps, so Kafka's retention must not run.
