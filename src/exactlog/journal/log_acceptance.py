@@ -44,7 +44,7 @@ async def accept_log(
     if has_loss and not is_dry_run:
         await _check_loss(client, store, positions, histories, allow_gaps=allow_gaps)
         await wait_for_leases()
-    heads = await _heads(store, topic) if is_copy or has_loss else {}
+    heads = await stored_heads(store, topic) if is_copy or has_loss else {}
     lost: list[LostOffsets] = []
     remaining: dict[JournalKey, JournalState | None] = {}
     for partition, history in sorted(histories.items()):
@@ -102,7 +102,8 @@ async def _stable_end(client: Client, topic_partition: TopicPartition) -> int:
     return listed[topic_partition].offset or 0
 
 
-async def _heads(store: JournalStore, topic: str) -> dict[JournalKey, HeadRow]:
+async def stored_heads(store: JournalStore, topic: str) -> dict[JournalKey, HeadRow]:
+    """Return the head rows of all journals of a topic."""
     keys = [JournalKey(topic, key_id) async for key_id in store.ids(topic)]
     return {key: head for key in keys if (head := await store.head(key)) is not None}
 

@@ -189,8 +189,8 @@ class OpenJournals:
 
         Raises:
             NotFoundError: the topic does not exist.
-            StoreMismatch: the source was filled from another topic.
-            HeadLost: the topic has deleted its first records.
+            StoreMismatch: the source was filled from another topic, or it is unknown which events the log has lost.
+            HeadLost: the topic has deleted records that this store lacks.
         """
         if not (isinstance(source, str) or hasattr(source, "head")):
             raise JournalInputError(f'source must be a URL such as "sqlite:///FILE", not {type(source).__name__}')

@@ -107,9 +107,7 @@ class StorePositions(Struct, frozen=True):
         epochs = {} if is_copy else dict(self.epochs)
         for partition, history in histories.items():
             if history.epochs and (partition not in epochs or epochs[partition][-1].epoch != history.epochs[-1].epoch):
-                # The epochs before the pointer's are never needed again.
-                oldest = history.epoch_before(self.pointer_ends.get(partition, 0)) or 0
-                epochs[partition] = tuple(each for each in history.epochs if each.epoch >= oldest)
+                epochs[partition] = history.epochs  # the earlier ones show how much a restored log shares
         if epochs != self.epochs:
             await _write_setting(store, EPOCHS_SETTING.format(topic=self.topic), epochs)
 

@@ -100,12 +100,12 @@ class ChangingLog:
         self.start()
         return lambda: self._replace(lambda: shutil.copytree(self.root / "copy", self.data_dir))
 
-    def back_up(self):
+    def back_up(self, name="backup"):
         """Back up the stopped broker, and return a function that restores the backup in its place."""
         self.broker.stop()
-        create_backup(self.root / "backup", self.data_dir)
+        create_backup(self.root / name, self.data_dir)
         self.start()
-        return lambda: self._replace(lambda: restore_backup(self.root / "backup", self.data_dir))
+        return lambda: self._replace(lambda: restore_backup(self.root / name, self.data_dir))
 
     def close(self):
         self.broker.stop()

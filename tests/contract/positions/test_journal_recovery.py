@@ -271,3 +271,73 @@ def test_snapshots_of_a_recreated_topic_are_not_copied(log, store, journals):
         with pytest.raises(StoreMismatch):
             other.copy_snapshots(TOPIC, store)
         assert loaded(other[ANN]) == ["new"]
+
+
+@pytest.mark.parametrize("restarts", [0, 2])
+def test_snapshots_from_between_two_restores_are_not_copied(log, store, journals, restarts):
+    restore_earlier = log.back_up("earlier")
+    with Journals.open_sync(log.url) as writer:
+        for number in range(5):
+            writer[ANN].append([number])
+    restore_later = log.back_up("later")
+    restore_earlier()
+    for _ in range(restarts + 1):
+        with Journals.open_sync(log.url, store=store) as between:
+            replicate(log, store, between[ANN].append(["lost"]))
+            between[ANN].snapshot(["kept"], seq_nr=1)
+            between[ANN].snapshot(["kept", "lost"], seq_nr=2)
+        log.broker.restart()
+    restore_later()
+
+    with Journals.open_sync(log.url) as other:
+        assert other.copy_snapshots(TOPIC, store) == 1
+        assert loaded(other[ANN]) == ["kept", 0, 1, 2, 3, 4]
+
+
+@pytest.fixture
+def store_backup(log, store, journals):
+    """Restore a trimmed topic whose snapshots only `store` has. Return an earlier store with the trimmed events."""
+    earlier, trimmed = MemoryJournalStore(), journals[BEN].append(["kept"])
+    for each in (store, earlier):
+        replicate(log, each, trimmed)
+    log.trim([TOPIC])
+    journals[ANN].append(["second"])
+    journals[ANN].snapshot(["kept", "second"])
+    journals[ANN].delete(2)
+    journals[BEN].snapshot(["kept"])
+    restore = log.back_up()
+    for key in (ANN, BEN):
+        journals[key].append(["lost"])
+        journals[key].snapshot(["lost"])
+    restore()
+    return earlier
+
+
+def test_backup_of_the_store_gets_the_snapshots_of_a_trimmed_topic(log, store, store_backup):
+    with Journals.open_sync(log.url) as empty, pytest.raises(HeadLost, match="target store"):
+        empty.copy_snapshots(TOPIC, store)
+    with Journals.open_sync(log.url, store=store_backup) as other:
+        other[BEN].append(["new"])
+
+        assert other.copy_snapshots(TOPIC, store) == 2
+        assert (loaded(other[ANN]), loaded(other[BEN])) == (["kept", "second"], ["kept", "new"])
+
+
+def test_copy_is_rejected_if_the_store_of_a_trimmed_topic_has_passed_the_cut(log, store, store_backup):
+    with Journals.open_sync(log.url, store=store_backup) as other:
+        replicate(log, store_backup, other[BEN].append(["new"]))
+
+        with pytest.raises(StoreMismatch, match="has changed since the restore"):
+            other.copy_snapshots(TOPIC, store)
+        assert loaded(other[BEN]) == ["kept", "new"]
+
+
+def test_copy_warns_of_deleted_events_that_no_snapshot_covers(log, store, journals, caplog):
+    journals[BEN].append(["kept"])
+    journals[BEN].snapshot(["kept"])
+    for key in (ANN, BEN):
+        journals[key].delete(1)
+
+    with Journals.open_sync(log.url) as other:
+        assert other.copy_snapshots(TOPIC, store) == 1
+    assert "1 journal(s), such as accounts/ann," in caplog.text

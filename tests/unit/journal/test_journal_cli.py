@@ -184,3 +184,4 @@ def test_copy_snapshots_fills_the_store_from_another_one(run, topic, log_url, tm
     assert value(run("copy-snapshots", topic, "--from", old)) == {"copied_snapshots": 1}
     assert value(run("snapshot", topic, "a"))["state"] == {"total": 5}
     assert run("copy-snapshots", topic, "--from", f"{old}-misspelled")[0] == 4
+    assert run("copy-snapshots", topic, "--from", old, "--store", "memory:")[0] == 2

@@ -410,6 +410,8 @@ async def _purge_periodically(
 @click.pass_obj
 def copy_snapshots(settings: Settings, /, *, topic: str, source: str, store: str) -> None:
     """Copy snapshots into a new store, except those of events that a restored log has lost."""
+    if store == "memory:":
+        raise InvalidUsageError("a memory: store would lose the snapshots at exit", hint="Pass the new store's URL.")
     count = _run(settings, store, lambda journals: journals.copy_snapshots(topic, source))
     write_object({"copied_snapshots": count}, output=settings.output_of_list())
 

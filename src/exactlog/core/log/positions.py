@@ -10,6 +10,7 @@ See docs/positions.md.
 
 import re
 from bisect import bisect_left
+from collections.abc import Sequence
 from enum import Enum
 from typing import Final, NamedTuple
 from uuid import UUID
@@ -208,6 +209,18 @@ def _fork_offset(position: ReadPosition, history: PartitionHistory) -> int:
     """Return the first offset that may differ from what the reader has read: the start of the first later epoch."""
     later = [each.start_offset for each in history.epochs if position.epoch is not None and each.epoch > position.epoch]
     return min(position.end, history.end_offset, *later)
+
+
+def shared_end(epochs: Sequence[EpochStart], history: PartitionHistory) -> int | None:
+    """Return the offset below which a log with these epochs had the same records, or None if that is unknown.
+
+    One epoch cannot show this after a second restore, because the logs may have diverged before that epoch began.
+    """
+    common = {each.epoch for each in epochs} & {each.epoch for each in history.epochs}
+    if not common:
+        return 0 if epochs and epochs[0].start_offset == history.start_offset == 0 else None
+    last = max(common)
+    return min([history.end_offset, *(each.start_offset for each in (*epochs, *history.epochs) if each.epoch > last)])
 
 
 def _start_of(entry: EpochStart) -> int:
