@@ -339,7 +339,8 @@ class ContinuousBackup:
         reason = found.reason if isinstance(found, Stopped) else getattr(found, "failure", "")
         raise DamageError(
             f"no complete cut is possible while {key} is offline: {reason}",
-            hint="Repair the partition or delete its topic. The stored cuts are kept.",
+            hint="Run `exactlog log verify` for the next step, or delete the topic if it is your own. "
+            "The stored cuts are kept.",
         )
 
 

@@ -254,7 +254,7 @@ class BackupWriter:
             elif is_continued is False and stored.is_synced and not self._takes_over:
                 raise BackupConflictError(
                     f"the backup at {self._store.url} has data of {partition.topic_partition} that this data "
-                    "directory lacks, so the directory is an old copy",
+                    "directory lacks, so the directory is an old copy or has lost records",
                     hint=_TAKE_OVER,
                 )
         if errors:

@@ -19,11 +19,12 @@ from exactlog.cli.record_output import record_output, template_option
 from exactlog.cli.settings import Group, RecordCommand, Settings
 from exactlog.core.deltalog.commit_format import DeltaCommit
 from exactlog.core.deltalog.log_path import DELTA_LOG_DIRECTORY, parse_partition_directory_name
-from exactlog.core.model.errors import ExactlogError, NotFoundError
+from exactlog.core.model.errors import DamageError, ExactlogError, NotFoundError
 from exactlog.core.model.ids import TopicPartition
 from exactlog.core.model.isolation_level import IsolationLevel
 from exactlog.storage.deltalog.table_reader import TableReader, find_tables, open_table
 from exactlog.storage.engines.commit_journal_replay import replay_commit_journal
+from exactlog.storage.engines.unpublished_tail import journaled_ends, last_stable_offset, with_tail
 from exactlog.storage.fs.directory_lock import DirectoryLock
 from exactlog.storage.fs.filesystem import OsFilesystem
 from exactlog.storage.maintenance.vacuum import vacuum as vacuum_table
@@ -67,6 +68,32 @@ class ReadRange(Struct, frozen=True):
     to_offset: int | None
     isolation: IsolationLevel
     has_control: bool
+
+
+class Tails:
+    """The acknowledged records of a data directory that have no version yet. Create it before opening the tables.
+
+    Attributes:
+        damage: why some of them may be missing. Every valid batch is then read, so that a user can save it.
+    """
+
+    def __init__(self, data_dir: Path) -> None:
+        self.damage: DamageError | None = None
+        self._ends = None
+        try:
+            self._ends = journaled_ends(data_dir)
+        except DamageError as error:
+            self.damage = error
+
+    def extend(self, directory: Path, table: TableReader) -> TableReader:
+        """Return a reader that includes a table's tail."""
+        if self._ends is not None:
+            ends = self._ends.get((directory.resolve().name, str(table.metadata.topic_id)), {})
+            try:
+                return with_tail(directory, table, ends)
+            except DamageError as error:
+                self.damage = error
+        return with_tail(directory, table, None)
 
 
 @click.group(cls=Group)
@@ -132,7 +159,8 @@ def read(
     """Print the records of a partition, or of every partition in a data directory.
 
     With read_committed, aborted records are skipped and reading stops at the first open transaction. With --as-of, a
-    transaction that was open at that version stays hidden, even if it committed later.
+    transaction that was open at that version stays hidden, even if it committed later. Without it, acknowledged records
+    that have no version yet are included.
     """
     read_range = ReadRange(
         moment=None if as_of is None else parse_as_of(as_of),
@@ -141,14 +169,19 @@ def read(
         isolation=ISOLATION_LEVELS[isolation],
         has_control=control,
     )
-    tables = tables_at(path)
+    paths = table_paths(path)
+    tails = Tails(data_dir_of(path)) if as_of is None else None
+    tables = {each: open_table(each) for each in paths}
+    rows = (row for each, table in tables.items() for row in read_table(each, table, read_range, tails))
     with (
-        record_output(settings, template, topics={table.metadata.topic for table in tables}) as write,
+        record_output(settings, template, topics={table.metadata.topic for table in tables.values()}) as write,
         Progress.of(settings, "records", is_wanted=is_output_stored()) as progress,
     ):
-        for count, row in enumerate((row for table in tables for row in read_table(table, read_range)), 1):
+        for count, row in enumerate(rows, 1):
             write(row)
             progress.update(count)
+    if tails is not None and tails.damage is not None:
+        raise DamageError(f"the newest records may be missing: {tails.damage}", hint=tails.damage.hint)
 
 
 @log.command()
@@ -284,17 +317,25 @@ def vacuum_row(path: Path, *, versions_keep: int, dry_run: bool) -> dict[str, ob
     }
 
 
-def read_table(table: TableReader, read_range: ReadRange) -> Iterator[dict[str, object]]:
+def read_table(
+    directory: Path, table: TableReader, read_range: ReadRange, tails: Tails | None
+) -> Iterator[dict[str, object]]:
     """Yield an output row for each selected record of a table."""
     topic_partition = TopicPartition(table.metadata.topic, table.metadata.partition)
-    moment = read_range.moment
-    stored = table.read_stored(
+    moment, to_offset = read_range.moment, read_range.to_offset
+    extended = table if tails is None else tails.extend(directory, table)
+    published = table.snapshot()
+    if extended is not table and read_range.isolation is IsolationLevel.READ_COMMITTED:
+        stable = last_stable_offset(extended, published)
+        to_offset = stable if to_offset is None else min(to_offset, stable)
+    stored = extended.read_stored(
         read_range.from_offset,
-        read_range.to_offset,
+        to_offset,
         as_of_version=moment.version if isinstance(moment, AsOfVersion) else None,
         as_of_timestamp=moment.timestamp_ms if isinstance(moment, AsOfTime) else None,
         isolation=read_range.isolation,
         include_control=read_range.has_control,
     )
     for found in stored:
-        yield record_row(topic_partition, found.record, batch=found.batch, delta_version=found.delta_version)
+        version = found.delta_version if found.record.offset < published.next_offset else None
+        yield record_row(topic_partition, found.record, batch=found.batch, delta_version=version)

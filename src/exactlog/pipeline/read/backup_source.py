@@ -21,9 +21,9 @@ from exactlog.core.record.control_record_format import TransactionMarker, build_
 from exactlog.pipeline.read.path_source import PathSource
 from exactlog.pipeline.read.read_options import ReadOptions
 from exactlog.pipeline.read.source import Extent
-from exactlog.pipeline.read.unpublished_tail import open_transactions, with_tail
 from exactlog.pipeline.schema import COLUMN_NAMES
 from exactlog.storage.deltalog.table_reader import TableReader
+from exactlog.storage.engines.unpublished_tail import open_transactions, with_tail
 from exactlog.storage.fs.overlay_filesystem import OverlayFilesystem
 
 

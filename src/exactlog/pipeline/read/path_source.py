@@ -37,11 +37,11 @@ from exactlog.core.record.batch_format import BATCH_OVERHEAD, BatchHeader
 from exactlog.pipeline.read.corruption import damage_at
 from exactlog.pipeline.read.read_options import ReadOptions
 from exactlog.pipeline.read.source import Extent, Slice, VisibleBatch
-from exactlog.pipeline.read.unpublished_tail import journaled_ends, last_stable_offset, with_tail, written_end
 from exactlog.pipeline.schema import COLUMN_NAMES, COLUMNS, VERSION_COLUMNS
 from exactlog.storage.catalog.catalog import CATALOG_NAME
 from exactlog.storage.deltalog.table_reader import TableReader, find_tables, open_table
 from exactlog.storage.deltalog.table_versions import VersionBounds
+from exactlog.storage.engines.unpublished_tail import journaled_ends, last_stable_offset, with_tail, written_end
 from exactlog.storage.member_advice import correcting_advice
 
 _IN_RECORDS: Final = frozenset(column.name for column in COLUMNS if column.is_in_records)

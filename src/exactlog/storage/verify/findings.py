@@ -90,6 +90,10 @@ class Meaning(msgspec.Struct, frozen=True):
 
 
 _AT_START: Final = "nothing: the next startup cleans it up, and so does `exactlog log repair`"
+_UNLESS_CLEAN: Final = (
+    f"{_AT_START}; but if the broker had stopped cleanly, commit files may be missing, so first run "
+    "`exactlog log repair DATA_DIR --from SPARE` with a restored backup"
+)
 
 MEANINGS: Final[dict[Kind, Meaning]] = {
     # the delta log
@@ -184,8 +188,8 @@ MEANINGS: Final[dict[Kind, Meaning]] = {
         "a power cut lost writes that this flush mode does not sync",
         "nothing: the next startup drops those versions",
     ),
-    Kind.BYTES_BEHIND: Meaning(Severity.NOTE, "a crash left them unpublished, or a broker is writing", _AT_START),
-    Kind.SEGMENT_UNNAMED: Meaning(Severity.NOTE, "a crash left it unpublished, or a broker is writing", _AT_START),
+    Kind.BYTES_BEHIND: Meaning(Severity.NOTE, "a crash left them unpublished, or a broker is writing", _UNLESS_CLEAN),
+    Kind.SEGMENT_UNNAMED: Meaning(Severity.NOTE, "a crash left it unpublished, or a broker is writing", _UNLESS_CLEAN),
     Kind.SEGMENT_REMOVED: Meaning(
         Severity.NOTE, "it is kept until no checkpoint can need it", "nothing: the broker will remove it"
     ),

@@ -31,6 +31,7 @@ from exactlog.core.deltalog.log_path import (
 from exactlog.core.model.errors import DamageError
 from exactlog.core.model.ids import DeltaVersion
 from exactlog.core.model.restore_advice import RESTORE_WHOLE_BACKUP
+from exactlog.core.model.topic_name import TRANSACTION_STATE
 from exactlog.storage.deltalog.scan import DeltaLogListing, Document
 from exactlog.storage.deltalog.table_reader import TableReader
 from exactlog.storage.fs.filesystem import Filesystem, OsFilesystem
@@ -63,6 +64,9 @@ def repair_from_copy(
     for table in verify(disk).tables:
         copy = str(copy_dir / Path(table.path).resolve().name)
         if not _unrepairable(disk, table) and not (_discards_bytes(disk, table) and _lost_commits(table.path, copy)):
+            continue
+        if table.topic == TRANSACTION_STATE and not disk.exists(copy):
+            rejections[table.path] = f"a backup holds this topic's state but not its files, so {RESTORE_WHOLE_BACKUP}"
             continue
         try:
             patched = _plan(table, copy)

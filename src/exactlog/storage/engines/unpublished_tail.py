@@ -199,7 +199,8 @@ def _require_in_segments(
         if not was_deleted and sizes.get(name, 0) < end:
             raise DamageError(
                 f"{directory}/{name} has {sizes.get(name, 0)} valid bytes, but {end} were acknowledged",
-                hint="Start a broker on the data directory. It restores the records from the commit journal.",
+                hint="Start a broker on the data directory, or run `exactlog log repair`. Both restore the records "
+                "from the commit journal.",
             )
 
 
