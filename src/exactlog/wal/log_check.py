@@ -2,7 +2,7 @@
 
 from msgspec.structs import replace
 
-from exactlog.core.log.positions import FORK_STEP_MIN, ReadPosition, check_continuity
+from exactlog.core.log.positions import FORK_STEP_MIN, PartitionHistory, ReadPosition, check_continuity
 from exactlog.core.wal.errors import RegionTopicsError
 from exactlog.core.wal.region_meta import RegionMeta
 from exactlog.core.wal.region_topics import RegionTopics
@@ -40,9 +40,7 @@ class LogCheck:
         if self.failure is None:
             position = ReadPosition(self._meta.high_watermark, self._meta.topic_id, self._epoch)
             history = await history_of(self._backend, self._topics.data)
-            # A writer's epoch can be off by an election that it has not heard of. A restore makes a far larger step.
-            found = history.epoch_before(position.offset)
-            if found is None or position.epoch is None or found - position.epoch < FORK_STEP_MIN:
+            if not _is_other_history(position, history):
                 position = replace(position, epoch=None)
             if (change := check_continuity(position, history)) is None:
                 self._verified_epoch = history.epochs[-1].epoch if history.epochs else self._known_epoch()
@@ -68,3 +66,12 @@ class LogCheck:
 
     def _known_epoch(self) -> int | None:
         return None if self._epochs is None else self._epochs.known_epoch(self._topics.data)
+
+
+def _is_other_history(position: ReadPosition, history: PartitionHistory) -> bool:
+    """Return whether the epochs show a restore, although a writer's epoch can be off by an election."""
+    found = history.epoch_before(position.offset)
+    if found is None or position.epoch is None:
+        return False
+    is_later_cut = found < position.epoch and found < history.restored_epoch  # it replaced an earlier restore
+    return is_later_cut or found - position.epoch >= FORK_STEP_MIN

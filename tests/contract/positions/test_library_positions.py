@@ -315,3 +315,22 @@ def test_running_subscription_fails_when_its_log_changes(log, change):
 
         with pytest.raises(LogChangedError):
             next(events)
+
+
+@pytest.mark.parametrize("read_only", [False, True])
+def test_open_region_notices_that_a_later_cut_replaced_its_restored_log(log, read_only):
+    with Wal.open_sync(log.url) as wal:
+        wal.open_region(1, create=True).write(3, [b"kept"])
+    restore_earlier = log.back_up("earlier")
+    with Wal.open_sync(log.url) as wal:
+        wal.open_region(1).write(3, [b"of the later cut"] * 10)
+    restore_later = log.back_up("later")
+    restore_earlier()
+    with Wal.open_sync(log.url) as wal, Wal.open_sync(log.url) as other:
+        owner = wal.open_region(1, flushed={})
+        owner.write(3, [b"lost"])
+        region = other.open_region(1, read_only=True) if read_only else owner
+        restore_later()
+
+        with pytest.raises(LogChangedError, match="restored more than once"):
+            list(region.scan())

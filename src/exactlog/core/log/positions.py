@@ -185,6 +185,8 @@ def check_continuity(position: ReadPosition, history: PartitionHistory) -> LogCh
         found = "has since had other records below that offset, which are deleted"
     else:
         return None
+    if is_checkable and all(each.epoch != position.epoch for each in history.epochs):
+        found += "; if it was restored more than once, earlier records may differ too"
     reason = f"the log was restored from an older copy or has lost records: it had reached offset {offset}, and {found}"
     resume_offset = max(history.start_offset, min(position.offset, _fork_offset(position, history)))
     return LogChange(ChangeKind.RESTORED, reason, history.begin(resume_offset))
