@@ -37,6 +37,7 @@ from exactlog.storage.fs.filesystem import Filesystem, OsFilesystem
 from exactlog.storage.fs.inline_background import InlineBackground
 from exactlog.storage.fs.open_files import OpenFiles
 from exactlog.storage.fs.overlay_filesystem import OverlayFilesystem
+from exactlog.storage.fs.partition_links import resolve_log_path
 from exactlog.storage.maintenance.compaction import Compaction, CompactionRules
 from exactlog.storage.partition.partition_log import PartitionLog
 from exactlog.storage.partition_store import NodeSettings, PartitionStore
@@ -267,7 +268,7 @@ def partitions_at(path: Path) -> tuple[str, list[str]]:
     Raises:
         NotFoundError: the path holds no partition.
     """
-    target = path.resolve()
+    target = resolve_log_path(path)
     is_partition = (target / DELTA_LOG_DIRECTORY).is_dir() or parse_partition_directory_name(target.name) is not None
     names = [target.name] if is_partition else [table.name for table in find_tables(target)] if target.is_dir() else []
     if not names or not target.is_dir():

@@ -24,6 +24,7 @@ from exactlog.log.table_location import parse_directory_name, parse_new_partitio
 from exactlog.log.table_writer import Outcome, TableWriter
 from exactlog.storage.deltalog.table_reader import TableReader
 from exactlog.storage.fs.filesystem import Filesystem, OsFilesystem
+from exactlog.storage.fs.partition_links import is_outside_link
 from exactlog.storage.member_advice import correct_advice, correcting_advice
 
 Isolation = Literal["read_committed", "read_uncommitted"]
@@ -74,6 +75,8 @@ def open_partition(
     parse_directory_name(location.name)
     if type(filesystem) is OsFilesystem:
         filesystem = None  # an explicit OsFilesystem must take the lock too
+    if filesystem is None and is_outside_link(location):
+        location = location.resolve()
     root = os.path.realpath(location.parent) if filesystem is None else str(location.parent)
     directory, disk = f"{root}/{location.name}", OsFilesystem() if filesystem is None else filesystem
     if read_only:

@@ -7,6 +7,9 @@ import pytest
 
 from exactlog.client import NewRecord, connect
 from exactlog.core.deltalog.commit_journal_format import JOURNAL_DIRECTORY
+from exactlog.errors import DirectoryLockedError
+from exactlog.log import open_partition
+from exactlog.storage.fs.directory_lock import DirectoryLock
 from exactlog.testing import Broker
 from tests.contract.positions.logs import settled
 from tests.unit.cli.test_log_repair_from import PARTITION, lose_commits
@@ -84,3 +87,32 @@ def test_repair_from_a_backup_says_that_transaction_state_needs_a_whole_restore(
     result = run("log", "repair", data, "--from", tmp_path / "spare")
     assert result.code == 7
     assert "state but not its files, so restore a whole backup" in result.out
+
+
+@pytest.fixture(params=["into the data directory", "out of the data directory"])
+def link(request, data, tmp_path):
+    outside = tmp_path / "outside" / PARTITION
+    outside.parent.mkdir()
+    if request.param.startswith("into"):
+        outside.symlink_to(data / PARTITION)
+        return outside
+    (data / PARTITION).symlink_to((data / PARTITION).rename(outside))
+    return data / PARTITION
+
+
+def test_link_to_a_partition_finds_its_commit_journal(run, link):
+    for path in (link, link.parent):
+        rows = run("log", "read", path, "--json").value
+        assert [row["value"] for row in rows if row["topic"] == "orders"] == ["first", "second"]
+    assert run("log", "repair", link).code == 0
+    with open_partition(link) as partition:
+        assert [record.value for record in partition.read()] == [b"first", b"second"]
+
+
+def test_link_to_a_partition_does_not_bypass_the_lock(run, data, link):
+    with DirectoryLock(str(data)):
+        for command in (["repair"], ["compact"], ["vacuum", "--keep-versions", "1"]):
+            assert run("log", *command, link).code == 9
+            assert run("log", *command, link.parent).code == (9 if link.parent == data else 2)
+        with pytest.raises(DirectoryLockedError):
+            open_partition(link)

@@ -18,7 +18,7 @@ from exactlog.cli.progress import Progress, is_output_stored
 from exactlog.cli.record_output import record_output, template_option
 from exactlog.cli.settings import Group, RecordCommand, Settings
 from exactlog.core.deltalog.commit_format import DeltaCommit
-from exactlog.core.deltalog.log_path import DELTA_LOG_DIRECTORY, parse_partition_directory_name
+from exactlog.core.deltalog.log_path import DELTA_LOG_DIRECTORY
 from exactlog.core.model.errors import DamageError, ExactlogError, NotFoundError
 from exactlog.core.model.ids import TopicPartition
 from exactlog.core.model.isolation_level import IsolationLevel
@@ -27,6 +27,7 @@ from exactlog.storage.engines.commit_journal_replay import replay_commit_journal
 from exactlog.storage.engines.unpublished_tail import journaled_ends, last_stable_offset, with_tail
 from exactlog.storage.fs.directory_lock import DirectoryLock
 from exactlog.storage.fs.filesystem import OsFilesystem
+from exactlog.storage.fs.partition_links import resolve_log_path
 from exactlog.storage.maintenance.vacuum import vacuum as vacuum_table
 
 _TABLE_COLUMNS = (
@@ -88,7 +89,7 @@ class Tails:
     def extend(self, directory: Path, table: TableReader) -> TableReader:
         """Return a reader that includes a table's tail."""
         if self._ends is not None:
-            ends = self._ends.get((directory.resolve().name, str(table.metadata.topic_id)), {})
+            ends = self._ends.get((resolve_log_path(directory).name, str(table.metadata.topic_id)), {})
             try:
                 return with_tail(directory, table, ends)
             except DamageError as error:
@@ -159,8 +160,8 @@ def read(
     """Print the records of a partition, or of every partition in a data directory.
 
     With read_committed, aborted records are skipped and reading stops at the first open transaction. With --as-of, a
-    transaction that was open at that version stays hidden, even if it committed later. Without it, acknowledged records
-    that have no version yet are included.
+    transaction that was open at that version stays hidden, even if it committed later. A time selects each partition's
+    version then, which can lack the last 10 s of writes. Without --as-of, all acknowledged records are read.
     """
     read_range = ReadRange(
         moment=None if as_of is None else parse_as_of(as_of),
@@ -222,10 +223,7 @@ def is_table(path: Path) -> bool:
 
 def data_dir_of(path: Path) -> Path:
     """Return `path` if it is a data directory, or else the data directory that contains the partition."""
-    if not is_table(path):
-        return path
-    is_named = parse_partition_directory_name(path.name) is not None  # false for a path such as `.`
-    return path.parent if is_named else path.resolve().parent
+    return resolve_log_path(path).parent if is_table(path) else path
 
 
 def tables_at(path: Path) -> list[TableReader]:

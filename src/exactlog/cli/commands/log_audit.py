@@ -18,6 +18,7 @@ from exactlog.storage.catalog.catalog import CATALOG_NAME
 from exactlog.storage.engines.commit_journal_replay import replay_commit_journal
 from exactlog.storage.fs.directory_lock import DirectoryLock
 from exactlog.storage.fs.filesystem import Filesystem, OsFilesystem
+from exactlog.storage.fs.partition_links import resolve_log_path
 from exactlog.storage.verify.data_directory import verify_data_directory, verify_partition
 from exactlog.storage.verify.findings import Finding, TableReport, VerificationReport
 from exactlog.storage.verify.repair import RepairReport, TableRepair
@@ -79,7 +80,7 @@ def repair(settings: Settings, /, *, path: Path, dry_run: bool, copy: Path | Non
     require_log_path(path)
     if copy is not None:
         require_log_path(copy, backup_hint="Run `exactlog backup restore` into a spare directory, and pass that.")
-    data_dir = os.fspath(path.resolve().parent if is_partition(path) else path)
+    data_dir = os.fspath(resolve_log_path(path).parent if is_partition(path) else path)
     with nullcontext() if dry_run else DirectoryLock(data_dir):
         if not dry_run:
             replay_commit_journal(OsFilesystem(), data_dir)
@@ -88,7 +89,7 @@ def repair(settings: Settings, /, *, path: Path, dry_run: bool, copy: Path | Non
         else:
             report = repair_from_copy(
                 lambda filesystem: audit(path, is_deep=False, filesystem=filesystem),
-                copy.resolve().parent if is_partition(copy) else copy,
+                resolve_log_path(copy).parent if is_partition(copy) else copy,
                 dry_run=dry_run,
             )
     if settings.output_of_list() == "table":
@@ -107,7 +108,7 @@ def audit(path: Path, *, is_deep: bool, filesystem: Filesystem | None = None) ->
     require_log_path(path)
     filesystem = filesystem or OsFilesystem()
     if is_partition(path):
-        location = path.resolve()
+        location = resolve_log_path(path)
         report = verify_partition(filesystem, os.fspath(location.parent), location.name, is_deep=is_deep)
         return replace(report, tables=tuple(replace(table, path=os.fspath(path)) for table in report.tables))
     return verify_data_directory(filesystem, os.fspath(path), is_deep=is_deep)
@@ -115,7 +116,8 @@ def audit(path: Path, *, is_deep: bool, filesystem: Filesystem | None = None) ->
 
 def is_partition(path: Path) -> bool:
     """Return True if the directory has a delta log or is named like a partition."""
-    return (path / DELTA_LOG_DIRECTORY).is_dir() or parse_partition_directory_name(path.resolve().name) is not None
+    name = resolve_log_path(path).name
+    return (path / DELTA_LOG_DIRECTORY).is_dir() or parse_partition_directory_name(name) is not None
 
 
 def require_log_path(path: Path, *, backup_hint: str = "Use `exactlog backup verify`.") -> None:

@@ -24,6 +24,7 @@ from exactlog.core.model.ids import DeltaVersion, Offset
 DELTA_LOG_DIRECTORY: Final = "_delta_log"
 CREATING_DIRECTORY: Final = ".creating"  # holds partitions that are being created, until they are renamed
 DELETED_DIRECTORY: Final = ".deleted"  # holds partitions that are being deleted
+CATALOG_NAME: Final = "catalog.db"
 BACKUP_LABEL_NAME: Final = "exactlog-backup.json"  # marks a backup, which is not a data directory
 
 TOPIC_LENGTH_IN_PATH_MAX: Final = 200  # leaves room for the prefix and suffix in a 255-byte file name

@@ -25,6 +25,7 @@ from exactlog.pipeline.jobs.runner import Progress, run_in_waves
 from exactlog.storage.catalog.catalog import CATALOG_NAME
 from exactlog.storage.deltalog.table_reader import find_tables
 from exactlog.storage.fs.filesystem import OsFilesystem
+from exactlog.storage.fs.partition_links import resolve_log_path
 from exactlog.storage.verify.data_directory import verify_data_directory, verify_partitions
 from exactlog.storage.verify.findings import TableReport, VerificationReport, summarise
 
@@ -89,7 +90,7 @@ def verify_log(
         ExactlogError: any other failure, as `explain` reports it.
     """
     check_flags(deep=deep)
-    where = Path(str(path).removeprefix("file://")).resolve()
+    where = resolve_log_path(Path(str(path).removeprefix("file://")))
     run = _Run(spark, where, topics=frozenset(topics), is_deep=deep, progress=progress, is_stopping=is_stopping)
     if _is_partition(where):
         run = _Run(spark, where.parent, topics=frozenset(), is_deep=deep, progress=progress, is_stopping=is_stopping)

@@ -42,6 +42,7 @@ from exactlog.storage.catalog.catalog import CATALOG_NAME
 from exactlog.storage.deltalog.table_reader import TableReader, find_tables, open_table
 from exactlog.storage.deltalog.table_versions import VersionBounds
 from exactlog.storage.engines.unpublished_tail import journaled_ends, last_stable_offset, with_tail, written_end
+from exactlog.storage.fs.partition_links import resolve_log_path
 from exactlog.storage.member_advice import correcting_advice
 
 _IN_RECORDS: Final = frozenset(column.name for column in COLUMNS if column.is_in_records)
@@ -201,12 +202,12 @@ class PathSource:
         # The first call always reads the commit journal: after a power failure the segments may show no tail.
         if is_published and self._has_read_journal:
             return
-        data_directory = self._path.resolve().parent if _is_partition(self._path) else self._path
+        data_directory = resolve_log_path(self._path).parent if _is_partition(self._path) else self._path
         journaled = journaled_ends(data_directory)
         for directory, topic_partition in self._partitions.items():
             table = self._tables[topic_partition]
             table.refresh()
-            ends = journaled.get((directory.resolve().name, str(table.metadata.topic_id)), {})
+            ends = journaled.get((resolve_log_path(directory).name, str(table.metadata.topic_id)), {})
             extended = with_tail(directory, table, ends)
             if extended is not table and not is_published:
                 self._with_tails[topic_partition] = extended

@@ -28,6 +28,7 @@ from exactlog.schemas.values.json_schema import json_schema_type
 from exactlog.schemas.values.lookup import HttpLookup, SchemaLookup, StoredLookup
 from exactlog.schemas.values.resolver import Resolver, WriterName
 from exactlog.schemas.values.value_types import Record
+from exactlog.storage.fs.partition_links import resolve_log_path
 
 if TYPE_CHECKING:
     from pyspark.sql import SparkSession
@@ -134,7 +135,7 @@ def _stored_records(options: ReadOptions) -> Iterator[tuple[bytes | None, bytes 
     """Read the newest `_schemas` of the log, or that of the backup's cut, whichever version the read itself is of."""
     path = options.path
     if path is not None and not options.reads_backup and Path(path, DELTA_LOG_DIRECTORY).is_dir():
-        path = str(Path(path).resolve().parent)
+        path = str(resolve_log_path(Path(path)).parent)
     own = ReadOptions(
         path=path,
         bootstrap=options.bootstrap,

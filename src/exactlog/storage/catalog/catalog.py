@@ -23,6 +23,7 @@ from uuid import UUID
 from msgspec import Struct
 from msgspec.structs import astuple
 
+from exactlog.core.deltalog.log_path import CATALOG_NAME as CATALOG_NAME  # noqa: PLC0414  exported
 from exactlog.core.model.errors import DamageError
 from exactlog.core.model.ids import ProducerId
 from exactlog.core.model.limits import PRODUCER_ID_BLOCK_SIZE
@@ -30,8 +31,6 @@ from exactlog.core.model.restore_advice import RESTORE_WHOLE_BACKUP
 from exactlog.core.security.security_state_format import SecurityState, decode_security_state, encode_security_state
 from exactlog.storage.catalog.owner_epoch import Startup, current_startup, forked_epoch, forked_schema_id
 from exactlog.storage.fs.permissions import deny_others
-
-CATALOG_NAME = "catalog.db"
 
 _FORMAT_VERSION = 1
 _FORMAT_VERSIONS = {(False, False): 1, (True, False): 2, (False, True): 3, (True, True): 4}

@@ -36,6 +36,7 @@ from exactlog.storage.deltalog.table_reader import TableReader
 from exactlog.storage.engines.commit_journal_reader import read_rounds
 from exactlog.storage.fs.filesystem import Filesystem, OsFilesystem
 from exactlog.storage.fs.overlay_filesystem import OverlayFilesystem
+from exactlog.storage.fs.partition_links import outside_links
 from exactlog.storage.segments.batch_scan import find_valid_tail
 from exactlog.storage.settings import FlushMode, recorded_flush_mode
 
@@ -51,7 +52,8 @@ def journaled_ends(data_directory: Path) -> dict[tuple[str, str], dict[str, int]
     Refresh the tables afterwards: a broker deletes a commit journal file only after it has published its contents.
     """
     ends: dict[tuple[str, str], dict[str, int]] = {}
-    for path in sorted((data_directory / JOURNAL_DIRECTORY).glob("*")):
+    roots = {data_directory, *(link.resolve().parent for link in outside_links(data_directory))}
+    for path in sorted(path for root in roots for path in (root / JOURNAL_DIRECTORY).glob("*")):
         for group_commit in _group_commits(path):
             for partition in group_commit.round.partitions:
                 segments = ends.setdefault((partition.directory, partition.topic_id), {})

@@ -4,6 +4,7 @@ import fcntl
 import json
 import os
 import socket
+from pathlib import Path
 from types import TracebackType
 from typing import Self
 from weakref import WeakSet
@@ -11,6 +12,7 @@ from weakref import WeakSet
 from exactlog.core.deltalog.log_path import BACKUP_LABEL_NAME
 from exactlog.core.model.errors import ConfigError, DirectoryLockedError
 from exactlog.storage.fs.filesystem import OsFilesystem
+from exactlog.storage.fs.partition_links import outside_links
 from exactlog.storage.fs.sync_failure import LOCK_NAME as LOCK_NAME  # noqa: PLC0414  exported
 from exactlog.storage.fs.sync_failure import check_no_sync_failure
 
@@ -31,7 +33,8 @@ class DirectoryLock:
 
     Raises:
         DirectoryLockedError: another process holds the lock. The error names that process.
-        ConfigError: the directory belongs to a cluster member, or holds a backup or an unfinished restore.
+        ConfigError: the directory belongs to a cluster member, or holds a backup, an unfinished restore, or a link to
+            the partition of another data directory.
         UnsafeDiskError: a sync has failed there since the machine booted.
     """
 
@@ -41,6 +44,11 @@ class DirectoryLock:
             raise ConfigError(
                 f"{directory} holds a backup, which is not a data directory",
                 hint=f"Run `exactlog backup restore {directory} --data-dir NEW_DIRECTORY`.",
+            )
+        if links := outside_links(Path(directory)):
+            raise ConfigError(
+                f"{links[0]} is a link into another data directory, which a lock on {directory} would not protect",
+                hint=f"Use {links[0].resolve().parent}, or remove the link.",
             )
         os.makedirs(directory, exist_ok=True)
         path = f"{directory}/{LOCK_NAME}"

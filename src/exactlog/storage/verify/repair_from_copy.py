@@ -35,6 +35,7 @@ from exactlog.core.model.topic_name import TRANSACTION_STATE
 from exactlog.storage.deltalog.scan import DeltaLogListing, Document
 from exactlog.storage.deltalog.table_reader import TableReader
 from exactlog.storage.fs.filesystem import Filesystem, OsFilesystem
+from exactlog.storage.fs.partition_links import resolve_log_path
 from exactlog.storage.verify.findings import Finding, Kind, Severity, TableReport, VerificationReport
 from exactlog.storage.verify.partition import verify_table
 from exactlog.storage.verify.patched_filesystem import Patch, PatchedFilesystem, chunks_of
@@ -62,7 +63,7 @@ def repair_from_copy(
     steps: dict[str, list[Step]] = {}
     rejections: dict[str, str] = {}
     for table in verify(disk).tables:
-        copy = str(copy_dir / Path(table.path).resolve().name)
+        copy = str(copy_dir / resolve_log_path(Path(table.path)).name)
         if not _unrepairable(disk, table) and not (_discards_bytes(disk, table) and _lost_commits(table.path, copy)):
             continue
         if table.topic == TRANSACTION_STATE and not disk.exists(copy):
