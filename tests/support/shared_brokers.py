@@ -5,6 +5,7 @@ crash that another test has armed, and then hang for all its own tests.
 """
 
 import threading
+from functools import wraps
 
 import pytest
 
@@ -29,6 +30,7 @@ class SharedBrokers:
             setattr(thread, _OWNER, _current_owner())
             start(thread)
 
+        @wraps(count)
         def count_if_used(action):
             if self._is_used(_current_owner()):
                 count(action)

@@ -151,8 +151,7 @@ def test_error_in_table_mode_prints_as_text(run_probe):
     message, hint = err.splitlines()
     assert message.startswith("exactlog: ")
     assert {"d", "4", "h"} <= set(message.split())
-    assert hint.startswith("  ")
-    assert "--data-dir" in hint
+    assert hint == "  stop that process first; each broker needs its own data directory"
 
 
 def test_usage_error_exits_with_2(run_probe):
