@@ -179,7 +179,7 @@ def test_internal_topics_keep_a_bounded_number_of_files(tmp_path, monkeypatch):
         for topic in ("__consumer_offsets", "__transaction_state"):
             directory = tmp_path / f"topic={topic}-part=0"
             wait_until(lambda directory=directory: len(list(directory.rglob("*"))) < 50)
-            assert open_table(directory).oldest_version >= 60
+            wait_until(lambda directory=directory: open_table(directory).oldest_version >= 60)
         broker.restart()
         assert consumer.committed([TopicPartition("t", 0)], timeout=60)[0].offset == 60
         consumer.close()
