@@ -182,6 +182,23 @@ def test_reads_by_version_and_time_return_the_past(broker, http, topic):
     assert http.read(topic, "as_of=5").problem == (410, "version-expired")
 
 
+def test_read_as_of_a_time_includes_records_that_had_no_version_yet(monkeypatch):
+    monkeypatch.setattr("exactlog.storage.group_commit.publisher.PUBLICATION_DELAY_MS", 60_000)
+    with Broker(http=True) as broker:
+        broker.create_topic("late", config={"message.timestamp.type": "LogAppendTime"})
+        producer, times = Producer({"bootstrap.servers": broker.bootstrap_servers}), []
+        for value in "ab":
+            producer.produce("late", value, partition=0)
+            producer.flush(TIMEOUT_S)
+            times.append(broker.clock.now_ms())
+            broker.clock.advance_ms(1_000)
+
+        found = [Http(broker.http_url).values("late", f"as_of={each}") for each in times]
+        broker.kill()  # A clean stop would wait for the delayed publication.
+
+    assert found == [["a"], ["a", "b"]]
+
+
 def test_offsets_outside_the_log_are_errors(broker, http, topic):
     http.append(topic, "a", "b", "c")
     with_client(broker.bootstrap_servers, lambda kafka: kafka.delete_records({client.TopicPartition(topic, 0): 2}))

@@ -116,14 +116,12 @@ def test_version_range_returns_the_rows_that_it_added(spark, log):
     assert rows_of(read(spark, log, topics="orders", startingVersion=20)) == naive_rows(log, ["orders"], starting=20)
 
 
-def test_timestamp_selects_each_partitions_version(spark, log):
+def test_timestamp_selects_each_partitions_records(spark, log):
     tables = [NaiveTable(directory_of(log, place)) for place in PLACES]
     moment = tables[0].time_of(tables[0].newest - 5)
     text = datetime.fromtimestamp(moment / 1_000, UTC).isoformat(timespec="milliseconds")
 
-    expected = [
-        row for table in tables if table.time_of(0) <= moment for row in table.rows(version=table.version_at(moment))
-    ]
+    expected = [row for table in tables if table.time_of(0) <= moment for row in table.rows_at(moment)]
 
     assert rows_of(read(spark, log, timestampAsOf=text)) == expected
     assert rows_of(read(spark, log, timestampAsOf=moment)) == expected

@@ -113,14 +113,14 @@ def test_export_as_of_a_version_advances_to_that_version(spark, kind, log, targe
     assert exported(kind) == expected(table.rows())
 
 
-def test_export_as_of_a_time_uses_the_version_of_that_time(spark, kind, log, target):
+def test_export_as_of_a_time_has_the_records_of_that_time(spark, kind, log, target):
     table = NaiveTable(log / "topic=orders-part=1")  # partition 0 is older
     moment = table.time_of(table.newest // 2)
 
     kind.run(spark, target=target, path=log, timestamp_as_of=moment)
 
     tables = [NaiveTable(log / f"topic=orders-part={number}") for number in (0, 1)]
-    rows = [row for each in tables for row in each.rows(version=each.version_at(moment))]
+    rows = [row for each in tables for row in each.rows_at(moment)]
     assert exported(kind) == expected(rows)
 
 

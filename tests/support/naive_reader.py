@@ -49,6 +49,7 @@ class NaiveTable:
                     "base_offset": fields[0],
                     "attributes": fields[5],
                     "last_offset": fields[0] + fields[6],
+                    "max_timestamp": fields[8],
                     "producer_id": fields[9],
                     "producer_epoch": fields[10],
                     "base_sequence": fields[11],
@@ -61,6 +62,27 @@ class NaiveTable:
     def version_at(self, timestamp_ms):
         """Return the highest version committed at or before this time."""
         return max(version for version in self.commits if self.time_of(version) <= timestamp_ms)
+
+    def rows_at(self, timestamp_ms):
+        """Return the committed rows written by this time, in a table whose versions are less than 10 s apart."""
+        version = self.version_at(timestamp_ms)
+        commit, since = self.commits[version], self.time_of(version)
+        end = commit["end_offset"]
+        later = sorted({self.time_of(each) for each in self.commits if each > version})
+        for batch in self.batches:
+            publications = later[:2] if batch["attributes"] & 0x28 else later[:1] if timestamp_ms > since else []
+            if (
+                self.time_of(batch["version"]) in publications
+                and since - 10_000 <= batch["max_timestamp"] <= timestamp_ms
+            ):
+                version, end = batch["version"], batch["last_offset"] + 1
+        still_open = {}
+        for batch in (each for each in self.batches if each["base_offset"] < end):
+            if batch["attributes"] & 0x20:
+                still_open.pop(batch["producer_id"], None)
+            elif batch["attributes"] & 0x10:
+                still_open.setdefault(batch["producer_id"], batch["base_offset"])
+        return [row for row in self.rows(version=version) if row["offset"] < min(still_open.values(), default=end)]
 
     def time_of(self, version):
         """Return the commit time of a version, in milliseconds since 1970."""

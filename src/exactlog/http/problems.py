@@ -12,6 +12,7 @@ MEDIA_TYPE: Final = "application/problem+json"
 RETRY_AFTER_S: Final = 1
 
 _STATUS_BY_CODE: Final = {
+    "usage": 400,
     "not-encodable": 400,
     "not-found": 404,
     "version-unknown": 404,

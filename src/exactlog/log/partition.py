@@ -4,6 +4,7 @@ import os
 import threading
 from collections.abc import Iterable, Iterator, Mapping
 from contextlib import AbstractContextManager
+from pathlib import Path
 from types import TracebackType
 from typing import Final, Literal, Self, TypedDict, Unpack
 from weakref import WeakSet
@@ -23,6 +24,8 @@ from exactlog.log.new_records import RecordLike, build_stamped_batch, copy_recor
 from exactlog.log.table_location import parse_directory_name, parse_new_partition_name, to_path
 from exactlog.log.table_writer import Outcome, TableWriter
 from exactlog.storage.deltalog.table_reader import TableReader
+from exactlog.storage.engines.read_end import find_read_end, needs_tail
+from exactlog.storage.engines.unpublished_tail import journaled_ends, last_write_ms, with_tail, written_end
 from exactlog.storage.fs.filesystem import Filesystem, OsFilesystem
 from exactlog.storage.fs.partition_links import is_outside_link
 from exactlog.storage.member_advice import correct_advice, correcting_advice
@@ -102,6 +105,7 @@ class Partition:
         self._is_closed = False
         self._reading = threading.Lock()
         self._table: TableReader | None = None
+        self._has_read_journal = False
         if claim is None:
             if not filesystem.exists(directory):
                 raise NotFoundError(f"{directory} does not exist")
@@ -138,7 +142,7 @@ class Partition:
         isolation: Isolation = "read_committed",
         include_control: bool = False,
     ) -> Iterator[Record]:
-        """Iterate over the records of the newest version, or of an earlier one.
+        """Iterate over all acknowledged records, even those without a version yet, or read as of a version or a time.
 
         Args:
             from_offset: the first offset. If it has been deleted, reading starts at the log start offset.
@@ -154,6 +158,7 @@ class Partition:
             OffsetOutOfRangeError: records of that version have since been deleted. The error names the oldest offset.
             InvalidArgumentError: a number is negative, the isolation is unknown, or both a version and a time are
                 given.
+            ExactlogError: it is unknown which records had been written at that time. The hint names usable times.
             DamageError: the stored data is corrupt.
         """
         check_flags(include_control=include_control)
@@ -172,11 +177,16 @@ class Partition:
         if self._claim is not None:
             self._claim.writer.check()
         with self._reading, correcting_advice(self.directory):
-            records = self._newest_table().read(
+            table = extended = self._newest_table()
+            if as_of_version is None:
+                extended = self._with_tail(table) if needs_tail(table, as_of_timestamp) else table
+                written_ms = last_write_ms(self.directory, extended, filesystem=self._filesystem)
+                end = find_read_end(table, extended, level, as_of_timestamp, tail_written_ms=written_ms)
+                as_of_version, to_offset = None if as_of_timestamp is None else end.version, end.limit(to_offset)
+            records = extended.read(
                 from_offset,
                 to_offset,
                 as_of_version=as_of_version,
-                as_of_timestamp=as_of_timestamp,
                 isolation=level,
                 include_control=include_control,
             )
@@ -189,6 +199,21 @@ class Partition:
         else:
             self._table.refresh()
         return self._table
+
+    def _with_tail(self, table: TableReader) -> TableReader:
+        """Include the records that a broker has acknowledged but not published. The caller holds the read lock."""
+        if self._claim is not None:
+            return table  # Opening for writing has published them.
+        directory, filesystem, snapshot = Path(self.directory), self._filesystem, table.snapshot()
+        # The first call always reads the commit journal: after a power failure the segments may show no tail.
+        if self._has_read_journal and written_end(directory, snapshot, filesystem=filesystem) == snapshot.next_offset:
+            return table
+        journaled = journaled_ends(directory.parent, filesystem=filesystem)
+        table.refresh()
+        ends = journaled.get((directory.name, str(table.metadata.topic_id)), {})
+        extended = with_tail(self.directory, table, ends, filesystem=filesystem)
+        self._has_read_journal = True
+        return extended
 
     def _iterate_locked(self, records: Iterator[Record], lock: AbstractContextManager[bool]) -> Iterator[Record]:
         """Yield the records, holding the read lock while each one is read. A fork replaces the lock."""

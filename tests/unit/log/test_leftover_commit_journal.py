@@ -93,7 +93,7 @@ def test_read_only_handle_changes_nothing(filesystem):
     filesystem = left_behind()
     before = files_below(filesystem)
     with open_partition(DIRECTORY, read_only=True, filesystem=filesystem) as partition:
-        assert values(partition) == ALL[:2], "as of the newest version"
+        assert values(partition) == ALL
 
     assert files_below(filesystem) == before
 

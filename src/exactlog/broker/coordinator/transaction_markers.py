@@ -144,8 +144,8 @@ class MarkerWriter:
         then: Callable[[ErrorCode], None],
     ) -> None:
         """Append one marker to an open partition. Call `then` with NONE when it is committed, or with the error."""
-        target = self._find(topic_partition)
-        log = self._append_to(target, marker, identity, transaction_version=transaction_version, rejected=then)
+        target, now_ms = self._find(topic_partition), self._clock.now_ms()
+        log = self._append_to(target, marker, identity, now_ms, transaction_version=transaction_version, rejected=then)
         if log is not None:
             log.when_committed(then)
 
@@ -170,6 +170,7 @@ class MarkerWriter:
         target: _Target,
         marker: TransactionMarker,
         identity: ProducerIdentity,
+        now_ms: int,
         *,
         transaction_version: int,
         rejected: Callable[[ErrorCode], None],
@@ -186,7 +187,7 @@ class MarkerWriter:
             producer_id=identity.producer_id,
             producer_epoch=identity.producer_epoch,
             transaction_version=transaction_version,
-            now_ms=self._clock.now_ms(),
+            now_ms=now_ms,
         )
         if self._opening and (opening := self._opening.get(target.topic_partition)) is not None:
             opening.changed.set()
@@ -229,9 +230,11 @@ class MarkerWriter:
             return False
         marker = TransactionMarker(effect.is_commit, effect.coordinator_epoch)
         identity, version = ProducerIdentity(effect.producer_id, effect.producer_epoch), effect.transaction_version
+        now_ms = self._clock.now_ms()  # One time for all markers, so that a read as of a time sees all or none.
         try:
             for target in _with_fault_points(targets):
-                if self._append_to(target, marker, identity, transaction_version=version, rejected=_ignore) is None:
+                log = self._append_to(target, marker, identity, now_ms, transaction_version=version, rejected=_ignore)
+                if log is None:
                     return False
             END_BEFORE_COMPLETE.reach()
         except Exception:  # The round also carries other transactions.
@@ -307,14 +310,14 @@ class MarkerWriter:
         return True
 
     def _append_all(self, job: _Job, targets: Sequence[_Target]) -> None:
-        effect, attempt = job.effect, job.attempt
+        effect, attempt, now_ms = job.effect, job.attempt, self._clock.now_ms()
         marker = TransactionMarker(is_commit=effect.is_commit, coordinator_epoch=effect.coordinator_epoch)
         identity, version = job.identity, effect.transaction_version
         appended: list[tuple[PartitionLog | GroupRunner, Callable[[ErrorCode], None]]] = []
         try:
             for partition, target in zip(job.partitions, _with_fault_points(targets), strict=True):
                 on_done = partial(self._on_marker_done, job, attempt, partition)
-                log = self._append_to(target, marker, identity, transaction_version=version, rejected=on_done)
+                log = self._append_to(target, marker, identity, now_ms, transaction_version=version, rejected=on_done)
                 if log is not None:
                     appended.append((log, on_done))
         except Exception:  # Markers appended so far are not tracked. A duplicate marker is harmless.

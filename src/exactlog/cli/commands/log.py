@@ -24,7 +24,8 @@ from exactlog.core.model.ids import TopicPartition
 from exactlog.core.model.isolation_level import IsolationLevel
 from exactlog.storage.deltalog.table_reader import TableReader, find_tables, open_table
 from exactlog.storage.engines.commit_journal_replay import replay_commit_journal
-from exactlog.storage.engines.unpublished_tail import journaled_ends, last_stable_offset, with_tail
+from exactlog.storage.engines.read_end import find_read_end, needs_tail
+from exactlog.storage.engines.unpublished_tail import journaled_ends, last_write_ms, with_tail
 from exactlog.storage.fs.directory_lock import DirectoryLock
 from exactlog.storage.fs.filesystem import OsFilesystem
 from exactlog.storage.fs.partition_links import resolve_log_path
@@ -160,8 +161,8 @@ def read(
     """Print the records of a partition, or of every partition in a data directory.
 
     With read_committed, aborted records are skipped and reading stops at the first open transaction. With --as-of, a
-    transaction that was open at that version stays hidden, even if it committed later. A time selects each partition's
-    version then, which can lack the last 10 s of writes. Without --as-of, all acknowledged records are read.
+    transaction that was open at that version stays hidden, even if it committed later. A time selects the records
+    written by then, whether they had a version or not. Without --as-of, all acknowledged records are read.
     """
     read_range = ReadRange(
         moment=None if as_of is None else parse_as_of(as_of),
@@ -171,8 +172,11 @@ def read(
         has_control=control,
     )
     paths = table_paths(path)
-    tails = Tails(data_dir_of(path)) if as_of is None else None
+    tails = None if isinstance(read_range.moment, AsOfVersion) else Tails(data_dir_of(path))
     tables = {each: open_table(each) for each in paths}
+    moment = read_range.moment
+    if isinstance(moment, AsOfTime) and not any(needs_tail(table, moment.timestamp_ms) for table in tables.values()):
+        tails = None
     rows = (row for each, table in tables.items() for row in read_table(each, table, read_range, tails))
     with (
         record_output(settings, template, topics={table.metadata.topic for table in tables.values()}) as write,
@@ -323,14 +327,16 @@ def read_table(
     moment, to_offset = read_range.moment, read_range.to_offset
     extended = table if tails is None else tails.extend(directory, table)
     published = table.snapshot()
-    if extended is not table and read_range.isolation is IsolationLevel.READ_COMMITTED:
-        stable = last_stable_offset(extended, published)
-        to_offset = stable if to_offset is None else min(to_offset, stable)
+    if isinstance(moment, AsOfVersion):
+        as_of_version: int | None = moment.version
+    else:
+        time_ms, written_ms = None if moment is None else moment.timestamp_ms, last_write_ms(directory, extended)
+        end = find_read_end(table, extended, read_range.isolation, time_ms, tail_written_ms=written_ms)
+        as_of_version, to_offset = None if moment is None else end.version, end.limit(to_offset)
     stored = extended.read_stored(
         read_range.from_offset,
         to_offset,
-        as_of_version=moment.version if isinstance(moment, AsOfVersion) else None,
-        as_of_timestamp=moment.timestamp_ms if isinstance(moment, AsOfTime) else None,
+        as_of_version=as_of_version,
         isolation=read_range.isolation,
         include_control=read_range.has_control,
     )

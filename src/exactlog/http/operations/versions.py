@@ -22,6 +22,7 @@ from exactlog.http.problems import ProblemError
 from exactlog.storage.deltalog.files import DeltaLogFiles
 from exactlog.storage.deltalog.table_reader import TableReader
 from exactlog.storage.deltalog.table_versions import TableVersions
+from exactlog.storage.engines.read_end import find_read_end
 from exactlog.storage.member_advice import correcting_advice
 from exactlog.storage.partition.partition_log import PartitionLog
 
@@ -72,23 +73,29 @@ async def read_as_of(
 
     def work() -> Page:
         table = TableReader(caller.filesystem, log.directory)
+        level, number, at_time = IsolationLevel[isolation.upper()], version, None
         try:
-            number = min(newest, table.version_at(timestamp_ms or 0)) if version is None else version
+            if number is None:
+                at_time = find_read_end(table, table, level, timestamp_ms or 0)
+                number = min(newest, at_time.version)
         except VersionExpiredError as error:
             detail = f"as_of is before version {error.oldest}, the oldest readable version of {log.topic_partition}"
             hint = "Use a later time. A number is in milliseconds since 1970, not in seconds."
             raise ProblemError(410, error.code, detail, hint=hint, oldest_version=error.oldest) from error
         bounds = table.bounds(number)
-        end = bounds.last_stable_offset if isolation == "read_committed" else bounds.end_offset
+        end: int = bounds.last_stable_offset if isolation == "read_committed" else bounds.end_offset
+        whole = number  # A conditional append must not succeed with a version that the caller saw only in part.
+        if at_time is not None and at_time.offset < end:
+            end, whole = at_time.offset, number - 1
         first = bounds.log_start_offset if start == "start" else end if start == "end" else int(start)
         found: list[Found] = []
         size = 0
-        for stored in table.read_stored(first, as_of_version=number, isolation=IsolationLevel[isolation.upper()]):
+        for stored in table.read_stored(first, end, as_of_version=number, isolation=level):
             if len(found) == limit or size >= RECORD_BYTES_PER_READ_MAX:
-                return Page(found, stored.record.offset, number, end)
+                return Page(found, stored.record.offset, whole, end)
             found.append(Found(stored.record, stored.batch, "committed", stored.delta_version))
             size += size_of(stored.record)
-        return Page(found, max(first, end), number, end)
+        return Page(found, max(first, end), whole, end)
 
     with correcting_advice(log.directory):
         return await asyncio.to_thread(work)

@@ -114,6 +114,9 @@ class BackupSource(PathSource):
         overlay.open(f"{directory}/{print_segment_file_name(end_offset)}", create=True).write_at(markers, 0)
         return with_tail(directory, table, None, filesystem=overlay)
 
+    def _last_write_ms(self, topic_partition: TopicPartition, table: TableReader) -> int:  # noqa: ARG002
+        return self._cut().manifest.time_ms
+
     def _extent(self, topic_partition: TopicPartition, table: TableReader) -> Extent | None:
         """Leave out the markers that `_extend` has added."""
         extent = super()._extent(topic_partition, table)

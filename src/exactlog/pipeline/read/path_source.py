@@ -41,7 +41,8 @@ from exactlog.pipeline.schema import COLUMN_NAMES, COLUMNS, VERSION_COLUMNS
 from exactlog.storage.catalog.catalog import CATALOG_NAME
 from exactlog.storage.deltalog.table_reader import TableReader, find_tables, open_table
 from exactlog.storage.deltalog.table_versions import VersionBounds
-from exactlog.storage.engines.unpublished_tail import journaled_ends, last_stable_offset, with_tail, written_end
+from exactlog.storage.engines.read_end import find_read_end, needs_tail
+from exactlog.storage.engines.unpublished_tail import journaled_ends, last_write_ms, with_tail, written_end
 from exactlog.storage.fs.partition_links import resolve_log_path
 from exactlog.storage.member_advice import correcting_advice
 
@@ -74,7 +75,7 @@ class PathSource:
         self._tables: dict[TopicPartition, TableReader] = {}
         self._partitions: dict[Path, TopicPartition] = {}  # The directory of each entry in `_tables`.
         self.topic_ids: dict[str, str] = {}
-        self._reads_newest = (options.version_as_of, options.timestamp_as_of_ms, options.ending_version) == (None,) * 3
+        self._reads_tails = options.version_as_of is None and options.ending_version is None
         self._with_tails: dict[TopicPartition, TableReader] = {}
         self._has_read_journal = False
 
@@ -89,7 +90,8 @@ class PathSource:
         with correcting_advice(self._path):
             self._find_tables()
             self._options.require_assigned(self._tables)
-            if self._reads_newest:
+            time_ms = self._options.timestamp_as_of_ms
+            if self._reads_tails and any(needs_tail(table, time_ms) for table in self._tables.values()):
                 self._find_tails()
             found = {
                 topic_partition: self._extent(topic_partition, self._tables[topic_partition])
@@ -268,7 +270,7 @@ class PathSource:
         """Return the table and version that hold a slice. The version is None if the slice extends past its own."""
         topic_partition = TopicPartition(piece.topic, piece.partition)
         table = self._open(topic_partition)
-        if not self._reads_newest or piece.version is None:
+        if not self._reads_tails or piece.version is None:
             return table, piece.version
         if piece.end_offset <= self._visible_end(table.bounds(piece.version)):
             return table, piece.version
@@ -286,6 +288,10 @@ class PathSource:
     def _extend(self, topic_partition: TopicPartition, table: TableReader) -> TableReader:
         """Return a reader that includes every valid batch after the table's version."""
         return with_tail(self._directory_of(topic_partition), table, None)
+
+    def _last_write_ms(self, topic_partition: TopicPartition, table: TableReader) -> int:
+        """Return a time by which the unpublished tail had been written."""
+        return last_write_ms(self._directory_of(topic_partition), table)
 
     def _visible_end(self, bounds: VersionBounds) -> int:
         is_committed_only = self._options.isolation is IsolationLevel.READ_COMMITTED
@@ -332,10 +338,11 @@ class PathSource:
             with _naming_version(topic_partition, options.starting_version, is_one_of_many=len(self._tables) > 1):
                 start = table.first_added(options.starting_version)
         end = self._visible_end(bounds)
-        if topic_partition in self._with_tails:
-            published, table = table.snapshot(), self._with_tails[topic_partition]
-            is_committed_only = options.isolation is IsolationLevel.READ_COMMITTED
-            end = last_stable_offset(table, published) if is_committed_only else table.snapshot().next_offset
+        if self._reads_tails:
+            published, table = table, self._with_tails.get(topic_partition, table)
+            time_ms, written_ms = options.timestamp_as_of_ms, self._last_write_ms(topic_partition, table)
+            version, end = find_read_end(published, table, options.isolation, time_ms, tail_written_ms=written_ms)
+            version = min(version, published.snapshot().version)
         start = min(max(start, bounds.log_start_offset), end)
         size = table.size_between(max(start, table.snapshot().log_start_offset), end)  # Deleted offsets have no size.
         return Extent(start, end, version, size)

@@ -26,6 +26,7 @@ from exactlog.core.model.isolation_level import IsolationLevel
 from exactlog.core.model.restore_advice import REPAIR_FROM_BACKUP
 from exactlog.core.record.batch_format import BatchHeader
 from exactlog.core.record.record_format import Record, decode_records
+from exactlog.storage.deltalog.close_marker import find_close_marker, require_newest_commits
 from exactlog.storage.deltalog.files import DeltaLogFiles
 from exactlog.storage.deltalog.past_segments import PastSegments
 from exactlog.storage.deltalog.table_versions import AddingVersions, TableVersions, VersionBounds
@@ -82,7 +83,9 @@ class TableReader:
     def __init__(self, filesystem: Filesystem, directory: str) -> None:
         self._directory = directory.rstrip("/")
         self.name = self._directory.rpartition("/")[2]
+        marker = find_close_marker(filesystem, self._directory)
         self._delta_log = DeltaLogFiles(filesystem, self._directory)
+        require_newest_commits(marker, self._delta_log.newest_version, name=self.name)
         open_files = OpenFiles(filesystem, files_max=_OPEN_FILES_MAX, read_only=True)
         self._files = SegmentFiles(filesystem, open_files, is_read_only=True)
         self._past = PastSegments(self._files, self._directory, self._delta_log, table=self.name)
@@ -136,6 +139,10 @@ class TableReader:
             VersionExpiredError: the time is before the oldest readable version.
         """
         return self._versions.at(timestamp_ms)
+
+    def commit(self, version: int) -> DeltaCommit:
+        """Return the delta commit of a version. Raises `VersionExpiredError`."""
+        return self._versions.commit(DeltaVersion(version))
 
     def version_of(self, offset: int) -> DeltaCommit | None:
         """Return the delta commit that added an offset, or None if it has expired. Reads O(log n) commits."""
@@ -204,6 +211,13 @@ class TableReader:
         bounds = self.bounds(as_of_version)
         extent = self._extent(bounds, from_offset, to_offset, isolation, include_control=include_control)
         return self._read(extent)
+
+    def headers(self, from_offset: int, to_offset: int | None, *, as_of_version: int) -> Iterator[BatchHeader]:
+        """Yield the header of every batch in a range, including markers. Deleted offsets are skipped."""
+        bounds, start = self.bounds(as_of_version), max(from_offset, self._snapshot.log_start_offset)
+        extent = self._extent(bounds, start, to_offset, IsolationLevel.READ_UNCOMMITTED, include_control=True)
+        with self._explaining_missing(start):
+            yield from (batch.header for batch in _visible(extent))
 
     def count_records(
         self,

@@ -7,7 +7,9 @@ version: the partition's unpublished tail.
 A reader sees the tail through a provisional version that exists only in its own memory. Nothing on disk changes.
 """
 
-from collections.abc import Iterator, Mapping
+import time
+from collections.abc import Iterable, Iterator, Mapping
+from contextlib import suppress
 from pathlib import Path
 from typing import Final
 
@@ -31,7 +33,7 @@ from exactlog.core.model.errors import DamageError, DecodeError
 from exactlog.core.model.ids import DeltaVersion, LeaderEpoch, Offset
 from exactlog.core.model.isolation_level import IsolationLevel
 from exactlog.core.model.restore_advice import RESTORE_WHOLE_BACKUP
-from exactlog.core.record.batch_format import BATCH_OVERHEAD, decode_header
+from exactlog.core.record.batch_format import BATCH_OVERHEAD, BatchHeader, decode_header
 from exactlog.storage.deltalog.table_reader import TableReader
 from exactlog.storage.engines.commit_journal_reader import read_rounds
 from exactlog.storage.fs.filesystem import Filesystem, OsFilesystem
@@ -46,15 +48,17 @@ SegmentEnds = Mapping[str, int]
 """The byte position where the acknowledged data ends, by segment file name."""
 
 
-def journaled_ends(data_directory: Path) -> dict[tuple[str, str], dict[str, int]]:
+def journaled_ends(data_directory: Path, *, filesystem: Filesystem = _DISK) -> dict[tuple[str, str], dict[str, int]]:
     """Read the commit journal and return the `SegmentEnds` of each (partition directory name, topic id).
 
     Refresh the tables afterwards: a broker deletes a commit journal file only after it has published its contents.
     """
     ends: dict[tuple[str, str], dict[str, int]] = {}
-    roots = {data_directory, *(link.resolve().parent for link in outside_links(data_directory))}
-    for path in sorted(path for root in roots for path in (root / JOURNAL_DIRECTORY).glob("*")):
-        for group_commit in _group_commits(path):
+    links = outside_links(data_directory) if isinstance(filesystem, OsFilesystem) else []
+    roots = {data_directory, *(link.resolve().parent for link in links)}
+    journals = [root / JOURNAL_DIRECTORY for root in roots if filesystem.exists(str(root / JOURNAL_DIRECTORY))]
+    for path in sorted(journal / name for journal in journals for name in filesystem.list_names(str(journal))):
+        for group_commit in _group_commits(filesystem, path):
             for partition in group_commit.round.partitions:
                 segments = ends.setdefault((partition.directory, partition.topic_id), {})
                 for added in partition.bytes:
@@ -62,10 +66,19 @@ def journaled_ends(data_directory: Path) -> dict[tuple[str, str], dict[str, int]
     return ends
 
 
-def written_end(directory: Path, snapshot: TableSnapshot) -> int:
+def written_end(directory: Path, snapshot: TableSnapshot, *, filesystem: Filesystem = _DISK) -> int:
     """Return the offset after the last valid batch in the segment files, whether acknowledged or not."""
-    adds = _tail_adds(_DISK, directory, snapshot, None)
+    adds = _tail_adds(filesystem, directory, snapshot, None)
     return adds[-1].offset_end + 1 if adds else snapshot.next_offset
+
+
+def last_write_ms(directory: Path | str, table: TableReader, *, filesystem: Filesystem = _DISK) -> int:
+    """Return a time by which all batches of a table had been written: its last segment's modification time, or now."""
+    now_ns, segments = time.time_ns(), table.snapshot().segments
+    if segments and isinstance(filesystem, OsFilesystem):
+        with suppress(FileNotFoundError):
+            return min(now_ns, Path(directory, segments[-1].name).stat().st_mtime_ns) // 10**6
+    return now_ns // 10**6
 
 
 def with_tail(
@@ -110,10 +123,15 @@ def last_stable_offset(extended: TableReader, published: TableSnapshot) -> int:
 
 def open_transactions(extended: TableReader, published: TableSnapshot) -> dict[int, int]:
     """Return the first offset of each transaction that is open at the end of the tail, by producer id."""
-    first_offsets: dict[int, int] = {}
     start = published.last_stable_offset
-    for batch in extended.read_batches(start, isolation=IsolationLevel.READ_UNCOMMITTED, include_control=True):
-        header = batch.header
+    batches = extended.read_batches(start, isolation=IsolationLevel.READ_UNCOMMITTED, include_control=True)
+    return open_among(batch.header for batch in batches)
+
+
+def open_among(headers: Iterable[BatchHeader]) -> dict[int, int]:
+    """Return the first offset of each transaction that has no marker among these batches, by producer id."""
+    first_offsets: dict[int, int] = {}
+    for header in headers:
         if header.is_control:
             first_offsets.pop(header.producer_id, None)
         elif header.is_transactional:
@@ -121,12 +139,12 @@ def open_transactions(extended: TableReader, published: TableSnapshot) -> dict[i
     return first_offsets
 
 
-def _group_commits(path: Path) -> Iterator[FoundRound]:
+def _group_commits(filesystem: Filesystem, path: Path) -> Iterator[FoundRound]:
     number = parse_journal_name(path.name)
     if number is None:
         return
     try:
-        file = _DISK.open(str(path), read_only=True)
+        file = filesystem.open(str(path), read_only=True)
     except FileNotFoundError:
         return
     size = file.size()

@@ -151,7 +151,7 @@ def test_rows_are_independent_of_task_size_and_column_selection(logs, seed):
 
 @pytest.mark.sample(1)
 @pytest.mark.parametrize("seed", [1, 3])
-def test_timestamp_selects_each_partitions_version(logs, seed):
+def test_timestamp_selects_each_partitions_records(logs, seed):
     tables = [NaiveTable(logs[seed] / f"topic={place.topic}-part={place.partition}") for place in PLACES]
     moments = {table.time_of(version) + more for table in tables for version in table.commits for more in (0, 1)}
     for moment in sorted(moments)[::7]:
@@ -159,7 +159,7 @@ def test_timestamp_selects_each_partitions_version(logs, seed):
 
         found = read(logs[seed], timestamp_as_of_ms=moment)
 
-        assert found == [row for table in there for row in table.rows(version=table.version_at(moment))]
+        assert found == [row for table in there for row in table.rows_at(moment)]
 
 
 @pytest.mark.parametrize("seed", SEEDS)

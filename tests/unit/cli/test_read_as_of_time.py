@@ -1,0 +1,140 @@
+"""Reads of the present and of a time include the records that were acknowledged before they had a version."""
+
+import json
+import shutil
+import time
+
+import pytest
+
+from exactlog.client import NewRecord, connect
+from exactlog.core.deltalog.timestamps import format_timestamp
+from exactlog.core.model.errors import DamageError
+from exactlog.log import open_partition
+from exactlog.storage.deltalog.table_reader import open_table
+from exactlog.storage.engines import read_end
+from exactlog.storage.group_commit import publisher
+from exactlog.storage.group_commit.publication_queue import WAIT_S_MAX
+from exactlog.testing import Broker
+from tests.contract.positions.logs import settled
+from tests.unit.cli.test_log_repair_from import PARTITION
+from tests.unit.pipeline.read.test_path_source import read as read_as_spark
+
+pytestmark = pytest.mark.same_on_either
+
+
+def moment():
+    """Return a time that is clear of the neighbouring writes, even on the file system's coarse clock."""
+    time.sleep(0.02)
+    now_ms = time.time_ns() // 10**6
+    time.sleep(0.02)
+    return now_ms
+
+
+@pytest.fixture
+async def crashed(tmp_path, monkeypatch):
+    """A killed broker's files, in which no record has a version, and the time after each step."""
+    delay_ms = publisher.PUBLICATION_DELAY_MS
+    monkeypatch.setattr(publisher, "PUBLICATION_DELAY_MS", 60_000)
+    times = {}
+    with Broker(data_dir=tmp_path / "live", config={"flush.mode": "commit", "commit.engine": "journal"}) as broker:
+        broker.create_topic("orders")
+        async with (
+            connect(f"kafka://{broker.bootstrap_servers}") as client,
+            client.transactional_producer("t") as producer,
+        ):
+            for value, end in (("first", producer.commit), ("aborted", producer.abort), ("second", producer.commit)):
+                await producer.begin()
+                await producer.produce("orders", [NewRecord(value.encode())], partition=0)
+                times[f"{value} open"] = moment()
+                await end()
+                await settled(client, ["orders"])
+                times[value] = moment()
+            await client.produce("orders", [NewRecord(b"plain")], partition=0)
+            times["plain"] = moment()
+            await producer.begin()
+            await producer.produce("orders", [NewRecord(b"open")], partition=0)
+            broker.kill()
+            times["down"] = moment()
+            shutil.copytree(tmp_path / "live", tmp_path / "data")
+            monkeypatch.setattr(publisher, "PUBLICATION_DELAY_MS", delay_ms)
+            broker.start()
+    assert open_table(tmp_path / "data" / PARTITION).snapshot().version == 0
+    return tmp_path / "data" / PARTITION, times
+
+
+def offsets(path, **options):
+    with open_partition(path, read_only=True) as partition:
+        return [record.offset for record in partition.read(**options)]
+
+
+def restart(path):
+    with Broker(data_dir=path.parent):
+        pass
+
+
+def test_read_only_partition_includes_the_tail(crashed):
+    path, _ = crashed
+    assert offsets(path) == [0, 4, 6]
+    assert offsets(path, isolation="read_uncommitted") == [0, 2, 4, 6, 7]
+    assert offsets(path, from_offset=1, to_offset=5) == [4]
+    assert offsets(path, as_of_version=0) == []
+
+
+def test_read_only_partition_fails_if_only_the_commit_journal_has_the_records(crashed):
+    path, _ = crashed
+    (path / f"{0:020d}.log").write_bytes(b"")
+    with pytest.raises(DamageError, match="were acknowledged"):
+        offsets(path)
+
+
+def test_read_only_partition_without_a_tail_scans_the_commit_journal_once(crashed, monkeypatch):
+    path, _ = crashed
+    restart(path)
+    with open_partition(path, read_only=True) as partition:
+        partition.read()
+        monkeypatch.delattr("exactlog.log.partition.journaled_ends")
+        assert [record.offset for record in partition.read()] == [0, 4, 6]
+
+
+@pytest.mark.parametrize("is_restarted", [False, True])
+def test_time_selects_the_records_written_by_then(run, crashed, is_restarted):
+    path, times = crashed
+    if is_restarted:
+        restart(path)
+    steps = {
+        "first open": [],
+        "first": [0],
+        "second open": [0],
+        "second": [0, 4],
+        "plain": [0, 4, 6],
+        "down": [0, 4, 6],
+    }
+    for step, expected in steps.items():
+        assert offsets(path, as_of_timestamp=times[step]) == expected
+        printed = run("log", "read", path, "--json", "--as-of", format_timestamp(times[step]))
+        assert [row["offset"] for row in json.loads(printed.out)] == expected
+        assert [row["offset"] for row in read_as_spark(path, timestamp_as_of_ms=times[step])] == expected
+    assert offsets(path, as_of_timestamp=times["second open"], isolation="read_uncommitted") == [0, 2, 4]
+
+
+def test_long_outage_keeps_transactions_exact_and_rejects_an_ambiguous_time(run, crashed, monkeypatch):
+    path, times = crashed
+    assert read_end.PUBLICATION_LAG_MS_MAX == WAIT_S_MAX * 1000
+    monkeypatch.setattr(read_end, "PUBLICATION_LAG_MS_MAX", 1)
+    assert offsets(path, as_of_timestamp=times["down"]) == [0, 4, 6]
+    restart(path)
+    assert offsets(path, as_of_timestamp=times["second open"]) == [0]
+    assert offsets(path, as_of_timestamp=times["second"]) == [0, 4]
+
+    created, recovered = (open_table(path).bounds(version).timestamp for version in (0, 1))
+    failed = run("log", "read", path, "--json", "--as-of", format_timestamp(times["down"]))
+    assert failed.code == 2
+    assert failed.error["hint"] == f"Request {recovered} or later to include them, or {created} to exclude them."
+    assert [row["offset"] for row in run("log", "read", path, "--json", "--as-of", recovered).value] == [0, 4, 6]
+
+
+def test_backfilled_record_is_not_visible_before_its_version(tmp_path):
+    with open_partition(tmp_path / PARTITION) as partition:
+        before = moment()
+        partition.append([NewRecord(b"old", timestamp_ms=before - 3_600_000)])
+    assert offsets(tmp_path / PARTITION, as_of_timestamp=before) == []
