@@ -13,6 +13,7 @@ from exactlog.core.journal.actions import ActionRecord, Delete, Purge
 from exactlog.core.journal.errors import JournalInputError, NotYetReplicated, Retriable
 from exactlog.core.journal.expectation import NO_STREAM, Expectation
 from exactlog.core.journal.keys import SEQ_NR_MAX, JournalKey
+from exactlog.core.journal.state import JournalState
 from exactlog.core.model.errors import ExactlogError, NotFoundError, UnsupportedError
 from exactlog.core.model.ids import TopicPartition
 from exactlog.journal.parts import Parts
@@ -87,8 +88,8 @@ async def _write_action(
             action = Purge(origin=origin, version=version, expect=NO_STREAM, erase=True)
         else:
             expect = Expectation(exists=True, record_id=known.state.record_id)
-            to = min(to_seq_nr, known.state.seq_nr)
-            action = Delete(to=to, origin=origin, version=version, expect=expect, erase=True)
+            await _check_state_survives(key, parts, known.state, to_seq_nr)
+            action = Delete(to=to_seq_nr, origin=origin, version=version, expect=expect, erase=True)
         record = await parts.views.write(key, topic_partition, action)
         if not action.expect.holds(await parts.views.state_at(key, known, end=record.offset)):
             raise Retriable(
@@ -96,6 +97,25 @@ async def _write_action(
                 hint="nothing was erased; check that the numbers are still the right ones, and call erase again",
             )
         return record
+
+
+async def _check_state_survives(key: JournalKey, parts: Parts, journal: JournalState, to_seq_nr: int) -> None:
+    """Reject a number that does not fit the journal or its snapshots, which can happen after a restore."""
+    rejected = f"cannot erase the events of journal {key} up to {to_seq_nr}"
+    if to_seq_nr > journal.seq_nr:
+        raise JournalInputError(
+            f"{rejected}, because its last event is {journal.seq_nr}; nothing was changed",
+            hint=f"save a snapshot if an entity needs these events, and erase up to {journal.seq_nr} at most",
+        )
+    if to_seq_nr <= journal.delete_to:
+        return
+    newest = await parts.store.latest_snapshot(key, record_id=journal.record_id, to_seq_nr=journal.seq_nr)
+    if newest is not None and newest.seq_nr < to_seq_nr:
+        raise JournalInputError(
+            f"{rejected}, because its newest snapshot is at event {newest.seq_nr}, so the entity could no longer be "
+            "loaded; nothing was changed",
+            hint=f"save a snapshot at event {to_seq_nr} or later; or, to discard the state, delete these events first",
+        )
 
 
 async def _erase_from_store(parts: Parts, topic_partition: TopicPartition, record: ActionRecord) -> None:

@@ -356,6 +356,7 @@ class Journal:
 
         Raises:
             UnsupportedError: the broker cannot erase, or remnants would stay. Nothing was changed.
+            JournalInputError: `to` is after the last event, or after the newest snapshot. Nothing was changed.
             NotFoundError: the topic does not exist.
         """
         check_text(self.key.id, what="a journal id", bytes_max=NAME_BYTES_MAX)

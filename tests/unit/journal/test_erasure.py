@@ -198,6 +198,22 @@ def test_snapshot_that_is_saved_after_a_concurrent_erasure_is_removed(monkeypatc
         assert (ann.latest_snapshot(), files_with(SECRET, tmp_path)) == (None, [])
 
 
+@pytest.mark.parametrize(("to", "reason"), [(4, "its last event is 3"), (2, "its newest snapshot is at event 1")])
+def test_erasure_after_the_last_event_or_the_newest_snapshot_is_rejected(opened, to, reason):
+    with opened() as journals:
+        ann = journals["people", "ann"]
+        ann.append([1, 2, 3])
+        ann.snapshot("state", seq_nr=1)
+
+        with pytest.raises(JournalInputError, match=reason):
+            ann.erase(to=to)
+
+        assert ([each.event for each in ann.read()], ann.latest_snapshot().state) == ([1, 2, 3], "state")
+        ann.delete(2)
+        assert ann.erase(to=2) == 1
+        assert ([each.event for each in ann.read()], ann.latest_snapshot()) == ([3], None)
+
+
 def test_snapshot_at_the_last_erased_event_is_replaced_only_if_it_is_outdated():
     with Journals.open_sync("memory:") as journals:
         ann = journals["people", "ann"]
