@@ -30,7 +30,7 @@ _log = logging.getLogger(__name__)
 
 
 class _Plan(NamedTuple):
-    """How to find the shared events of one partition.
+    """The rule that identifies the shared events of one partition.
 
     Attributes:
         shared_end: the offset below which the log has the records that the source was filled from.

@@ -41,7 +41,7 @@ _MISSING_PARTITION: Final = PartitionHistory(topic_id=None, start_offset=0, end_
 
 
 class StorePositions(Struct, frozen=True):
-    """What a store holds of one topic. Read it before the histories, so that it cannot appear to be ahead of them.
+    """A store's progress in one topic. Read it before the histories, so that it cannot appear to be ahead of them.
 
     Attributes:
         pointer_ends: the offset after each partition's pointer.

@@ -223,6 +223,8 @@ class TableWriter:
     def close(self) -> None:
         """Close the writer after the current call, if any, has finished."""
         with self._lock:
+            if self._ownership.failure is None:
+                self._log.mark_closed()
             self._is_closed = True
             self._open_files.forget_directory(self._log.directory)
 

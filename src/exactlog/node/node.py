@@ -605,6 +605,9 @@ class _Parts:
             await self.export.close()
         await self.background.wait()
         await self.durability.finish()
+        if self._node.membership is None and self._node.stop_reason is None:  # a member's manifest lists its files
+            for partition in self.topics.open_partitions():
+                partition.mark_closed()
         if self.backup is not None and self._node.membership is None:  # in a cluster, the next leader continues
             await self.backup.finish()
         self._close()

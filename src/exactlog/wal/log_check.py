@@ -55,7 +55,7 @@ class LogCheck:
             await self.verify()
 
     def fail(self, what: str, *, offset: int | None = None) -> RegionTopicsError:
-        """Record what has happened to the data topic, and return the error to raise."""
+        """Record the change of the data topic, and return the error to raise."""
         self.failure = RegionTopicsError(
             f"region {self._topics.region}: topic {self._topics.data} {what}",
             region=self._topics.region,

@@ -87,6 +87,7 @@ def test_repair_from_a_backup_says_that_transaction_state_needs_a_whole_restore(
     result = run("log", "repair", data, "--from", tmp_path / "spare")
     assert result.code == 7
     assert "state but not its files, so restore a whole backup" in result.out
+    assert "--from SPARE" not in run("log", "verify", data).out
 
 
 @pytest.fixture(params=["into the data directory", "out of the data directory"])

@@ -286,7 +286,7 @@ def test_reader_changes_nothing_and_follows_the_writer(path):
                 writer.append([b"%d" % number])
                 assert reader.current_version() == writer.current_version() == number + 4
             assert reader.load_state() == writer.load_state()
-        written = files_below(path.parent)
+    written = files_below(path.parent)
     with open_partition(path, read_only=True) as reader:
         assert len(values(reader)) == 31
     assert files_below(path.parent) == written

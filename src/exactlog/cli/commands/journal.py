@@ -112,7 +112,7 @@ journal.add_command(projections)
     "--format",
     "input_format",
     type=click.Choice(["jsonl", "json", "csv", "lines"]),
-    help="What one event is: a JSON value (default), an element of a JSON array, a CSV row, or a line of text.",
+    help="The input for one event: a JSON value (default), an element of a JSON array, a CSV row, or a line of text.",
 )
 @click.option("--text", "is_text", is_flag=True, help="Same as --format lines.")
 @input_options

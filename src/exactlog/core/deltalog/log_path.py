@@ -3,6 +3,7 @@
     topic=orders-part=0/                          a partition
       00000000000000000400.log                    a segment, by base offset (also .index, .timeindex, .txnindex)
       00000000000000000400.g2.log                 the same segment, rewritten twice
+      closed-at-11-5f3a9c01                       a writer closed the partition at version 11
       _delta_log/00000000000000000011.json        the delta commit of version 11
       _delta_log/00000000000000000010.checkpoint.json
       _delta_log/00000000000000000000.00000000000000000099.compacted.json
@@ -42,6 +43,14 @@ _DELTA_LOG_FILE: Final = re.compile(
 _SEGMENT_FILE: Final = re.compile(
     r"(?P<base>[0-9]{20})(?:\.g(?P<generation>[1-9][0-9]{0,9}))?\.(?P<kind>log|index|timeindex|txnindex)"
 )
+_CLOSE_MARKER: Final = re.compile(r"closed-at-(?P<version>0|[1-9][0-9]{0,18})-(?P<crc>[0-9a-f]{8})")
+
+
+class CloseMarker(msgspec.Struct, frozen=True, order=True):
+    """`closed-at-{version}-{chain_crc}`: the partition's newest version when a writer last closed it cleanly."""
+
+    version: DeltaVersion
+    chain_crc: str
 
 
 class CommitName(msgspec.Struct, frozen=True):
@@ -63,7 +72,7 @@ class CompactedName(msgspec.Struct, frozen=True):
     last_version: DeltaVersion
 
     def contains(self, other: "CompactedName") -> bool:
-        """Return whether another pack lies within this one."""
+        """Return whether this pack contains another one."""
         return other != self and self.first_version <= other.first_version and other.last_version <= self.last_version
 
 
@@ -169,3 +178,14 @@ def print_temporary_name(name: str) -> str:
 def is_temporary_name(name: str) -> bool:
     """Return whether the file was never published. Such a file is not part of the table."""
     return name.startswith(".")
+
+
+def print_close_marker(marker: CloseMarker) -> str:
+    """Return the file name of a close marker."""
+    return f"closed-at-{marker.version}-{marker.chain_crc}"
+
+
+def parse_close_marker(name: str) -> CloseMarker | None:
+    """Parse the file name of a close marker."""
+    found = _CLOSE_MARKER.fullmatch(name)
+    return None if found is None else CloseMarker(DeltaVersion(int(found["version"])), found["crc"])

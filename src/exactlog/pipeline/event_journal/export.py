@@ -73,7 +73,7 @@ _EPOCH: Final = datetime(1970, 1, 1, tzinfo=UTC)
 
 
 class ExportedJournals(Struct, frozen=True):
-    """What a run exported from one partition. `to_offset` is exclusive, and `rows` counts events."""
+    """The result of a run for one partition. `to_offset` is exclusive, and `rows` counts events."""
 
     topic: str
     partition: int
@@ -83,7 +83,7 @@ class ExportedJournals(Struct, frozen=True):
 
 
 class JournalExportReport(Struct, frozen=True, kw_only=True):
-    """What a run exported.
+    """The result of an export run.
 
     Attributes:
         rows: the number of events.

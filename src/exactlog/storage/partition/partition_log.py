@@ -35,6 +35,7 @@ from exactlog.core.deltalog.append_conditions import (
     Superseded,
 )
 from exactlog.core.deltalog.commit_format import FORMAT_VERSION
+from exactlog.core.deltalog.log_path import CloseMarker
 from exactlog.core.deltalog.table_state import TableState
 from exactlog.core.log.producer_state import Duplicate, Fresh, ProducerEntry, Rejected
 from exactlog.core.model.error_code import NO_ERROR, ErrorCode
@@ -44,6 +45,7 @@ from exactlog.core.model.metrics import Counter
 from exactlog.core.record.batch_format import BatchHeader
 from exactlog.core.record.control_record_format import TransactionMarker
 from exactlog.storage.deltalog.checkpointer import Checkpointer
+from exactlog.storage.deltalog.close_marker import write_close_marker
 from exactlog.storage.engines.port import (
     ForeignVersion,
     GroupWrite,
@@ -567,6 +569,12 @@ class PartitionLog:
         _logger.critical("%s", reason)
         self.failure = reason
         self._reset_head()
+
+    def mark_closed(self) -> None:
+        """Write the close marker. The other flush modes get none, because a power cut may lose their versions."""
+        if self._is_durable and self.failure is None and self.table.version > 0:
+            marker = CloseMarker(self.table.version, self.table.chain_crc)
+            write_close_marker(self.files.filesystem, self.directory, marker)
 
     async def retire(self) -> None:
         """Stop the partition because its topic is deleted. When this returns, nothing writes to its files any more."""

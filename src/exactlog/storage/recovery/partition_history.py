@@ -7,6 +7,7 @@ from exactlog.core.deltalog.log_path import parse_partition_directory_name, prin
 from exactlog.core.model.errors import DamageError
 from exactlog.core.model.ids import DeltaVersion
 from exactlog.core.model.restore_advice import REPAIR_FROM_BACKUP
+from exactlog.storage.deltalog.close_marker import find_close_marker, require_newest_commits
 from exactlog.storage.deltalog.files import DeltaLogFiles
 from exactlog.storage.deltalog.pack_files import print_pack_name
 from exactlog.storage.deltalog.scan import is_half_written
@@ -26,13 +27,15 @@ class PartitionHistory:
         delta_log: the listing of its `_delta_log`.
 
     Raises:
-        DamageError: the partition has no delta log.
+        DamageError: the partition has no delta log, or has lost its newest commit files.
     """
 
     def __init__(self, filesystem: Filesystem, directory: str, *, name: str) -> None:
         self.name = name
         self.directory = directory
+        marker = find_close_marker(filesystem, directory)
         self.delta_log = DeltaLogFiles(filesystem, directory)
+        require_newest_commits(marker, self.delta_log.newest_version, name=name)
         self._filesystem = filesystem
         self._owner = parse_partition_directory_name(directory.rpartition("/")[2])
 

@@ -12,6 +12,7 @@ import msgspec
 
 from exactlog.core.model.limits import FINDINGS_PER_TABLE_MAX
 from exactlog.core.model.restore_advice import REPAIR_FROM_BACKUP, RESTORE_WHOLE_BACKUP
+from exactlog.storage.deltalog.close_marker import RESTORE_NEWEST_COMMITS
 
 
 class Severity(StrEnum):
@@ -30,6 +31,7 @@ class Kind(StrEnum):
     COMMIT_DAMAGED = "commit-damaged"
     COMMITS_DIFFER = "commits-differ"
     VERSIONS_MISSING = "versions-missing"
+    NEWEST_VERSIONS_MISSING = "newest-versions-missing"
     CHAIN_BROKEN = "chain-broken"
     TABLE_UNKNOWN = "table-unknown"
     START_REFUSED = "start-refused"
@@ -90,8 +92,8 @@ class Meaning(msgspec.Struct, frozen=True):
 
 
 _AT_START: Final = "nothing: the next startup cleans it up, and so does `exactlog log repair`"
-_UNLESS_CLEAN: Final = (
-    f"{_AT_START}; but if the broker had stopped cleanly, commit files may be missing, so first run "
+_UNLESS_DELETED: Final = (
+    f"{_AT_START}; but if another program may have deleted commit files, first run "
     "`exactlog log repair DATA_DIR --from SPARE` with a restored backup"
 )
 
@@ -114,6 +116,9 @@ MEANINGS: Final[dict[Kind, Meaning]] = {
         Severity.DAMAGE,
         "the table's state is unknown from these versions until the next checkpoint",
         REPAIR_FROM_BACKUP,
+    ),
+    Kind.NEWEST_VERSIONS_MISSING: Meaning(
+        Severity.DAMAGE, "the partition stays offline, so that their records are not truncated", RESTORE_NEWEST_COMMITS
     ),
     Kind.CHAIN_BROKEN: Meaning(
         Severity.DAMAGE,
@@ -188,8 +193,10 @@ MEANINGS: Final[dict[Kind, Meaning]] = {
         "a power cut lost writes that this flush mode does not sync",
         "nothing: the next startup drops those versions",
     ),
-    Kind.BYTES_BEHIND: Meaning(Severity.NOTE, "a crash left them unpublished, or a broker is writing", _UNLESS_CLEAN),
-    Kind.SEGMENT_UNNAMED: Meaning(Severity.NOTE, "a crash left it unpublished, or a broker is writing", _UNLESS_CLEAN),
+    Kind.BYTES_BEHIND: Meaning(Severity.NOTE, "a crash left them unpublished, or a broker is writing", _UNLESS_DELETED),
+    Kind.SEGMENT_UNNAMED: Meaning(
+        Severity.NOTE, "a crash left it unpublished, or a broker is writing", _UNLESS_DELETED
+    ),
     Kind.SEGMENT_REMOVED: Meaning(
         Severity.NOTE, "it is kept until no checkpoint can need it", "nothing: the broker will remove it"
     ),

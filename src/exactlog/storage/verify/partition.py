@@ -19,9 +19,11 @@ from exactlog.core.deltalog.checkpoint_format import Checkpoint, decode_checkpoi
 from exactlog.core.deltalog.commit_format import DecodedCommit, DeltaCommit, TableMetadata, decode_commit
 from exactlog.core.deltalog.log_path import (
     DELTA_LOG_DIRECTORY,
+    CloseMarker,
     SegmentFileKind,
     SegmentFileName,
     is_temporary_name,
+    parse_close_marker,
     parse_partition_directory_name,
     parse_segment_file_name,
     print_checkpoint_name,
@@ -30,11 +32,12 @@ from exactlog.core.deltalog.log_path import (
 from exactlog.core.deltalog.table_state import TableState
 from exactlog.core.model.errors import DamageError, UnavailableError
 from exactlog.core.model.ids import DeltaVersion, Offset
+from exactlog.storage.deltalog.close_marker import describe_missing_commits, find_close_marker
 from exactlog.storage.deltalog.scan import DeltaLogListing, Document, in_delta_log, is_half_written
 from exactlog.storage.fs.filesystem import Filesystem
 from exactlog.storage.settings import FlushMode, recorded_flush_mode
 from exactlog.storage.verify.batches import BatchVerifier, Reference
-from exactlog.storage.verify.findings import Findings, Kind, TableReport, make_finding
+from exactlog.storage.verify.findings import Finding, Findings, Kind, TableReport, make_finding
 from exactlog.storage.verify.indexes import CountedRows, aborted_rows_of
 
 _logger = logging.getLogger(__name__)
@@ -99,6 +102,7 @@ class TableVerifier:
             FileNotFoundError: a file has disappeared since the listing.
         """
         _logger.info("verifying %s", self._directory)
+        marker = find_close_marker(self._filesystem, self._directory)
         try:
             listing = self._listing = DeltaLogListing(self._filesystem, self._directory)
         except (FileNotFoundError, NotADirectoryError):
@@ -117,6 +121,7 @@ class TableVerifier:
             self._add_finding(Kind.TABLE_UNKNOWN, DELTA_LOG_DIRECTORY, message)
         elif (failure := self._recovery.failure) is not None:
             self._add_finding(Kind.START_REFUSED, DELTA_LOG_DIRECTORY, failure)
+        self._check_close_marker(marker)
         for finding in self._bytes.finish():
             self._findings.add(finding)
         self._check_names(listing)
@@ -193,6 +198,14 @@ class TableVerifier:
             self._lose(first_needed)
         is_resumed = self._table is not None and self._table.version == version - 1
         self._oldest_version = DeltaVersion(version - 1) if is_resumed else None
+
+    def _check_close_marker(self, marker: CloseMarker | None) -> None:
+        known = self._cursors.version if self._cursors else 0
+        newest = known if self._newest_document is None else self._newest_document
+        if marker is not None and (missing := describe_missing_commits(marker, newest)) is not None:
+            # With a checkpoint of the marked version, the partition opens and only its history has a gap.
+            kind = Kind.VERSIONS_MISSING if known >= marker.version else Kind.NEWEST_VERSIONS_MISSING
+            self._add_finding(kind, DELTA_LOG_DIRECTORY, missing, version=newest + 1)
 
     def _decode(self, version: DeltaVersion, documents: Sequence[Document]) -> tuple[Document, DecodedCommit] | None:
         """Check all copies of a version's commit. Return the first valid one, or None if there is none."""
@@ -333,6 +346,8 @@ class TableVerifier:
             self._add_finding(Kind.FOREIGN_FILE, in_delta_log(name), "exactlog did not create this file")
         names = set(self._filesystem.list_names(self._directory))
         for name in sorted(names - {DELTA_LOG_DIRECTORY}):
+            if parse_close_marker(name) is not None:
+                continue
             parsed = parse_segment_file_name(name)
             if is_temporary_name(name):
                 self._add_finding(Kind.TEMPORARY_FILE, name, "an unpublished temporary file")
@@ -382,7 +397,7 @@ class TableVerifier:
             batches=sum(walk.batches for walk in walks),
             records=sum(walk.records for walk in walks),
             open_transactions=self._bytes.open_transactions(),
-            findings=self._findings.all(),
+            findings=_without_false_leftovers(self._findings.all()),
         )
 
 
@@ -423,6 +438,13 @@ class _Cursors(Struct, frozen=True):
     version: DeltaVersion
     log_start_offset: Offset
     end_offset: Offset
+
+
+def _without_false_leftovers(findings: tuple[Finding, ...]) -> tuple[Finding, ...]:
+    """Drop the notes that would call the records of missing commit files the remains of a crash."""
+    if not any(each.kind is Kind.NEWEST_VERSIONS_MISSING for each in findings):
+        return findings
+    return tuple(each for each in findings if each.kind not in {Kind.BYTES_BEHIND, Kind.SEGMENT_UNNAMED})
 
 
 def _read_checkpoint(listing: DeltaLogListing, version: DeltaVersion) -> Checkpoint:

@@ -7,7 +7,8 @@ the partition's own checksums vouch for them, in one of two ways:
   same history up to that *shared version*, and so the same commits and segment bytes.
 - Later bytes must match the `data_crc` of the partition's commit that added them.
 
-If the partition has lost its newest commits, the reverse applies: its own bytes must match those of the copy's commits.
+If the partition has lost its newest commits, the reverse applies: its own bytes or its close marker must match the
+copy's commits.
 
 A partition is written only if it passes verification with all planned changes.
 """
@@ -24,6 +25,7 @@ from exactlog.core.deltalog.canonical_json import print_crc
 from exactlog.core.deltalog.commit_format import DecodedCommit, DeltaCommit, decode_commit
 from exactlog.core.deltalog.log_path import (
     DELTA_LOG_DIRECTORY,
+    CloseMarker,
     parse_segment_file_name,
     print_checkpoint_name,
     print_commit_name,
@@ -32,6 +34,7 @@ from exactlog.core.model.errors import DamageError
 from exactlog.core.model.ids import DeltaVersion
 from exactlog.core.model.restore_advice import RESTORE_WHOLE_BACKUP
 from exactlog.core.model.topic_name import TRANSACTION_STATE
+from exactlog.storage.deltalog.close_marker import WITHOUT_NEWEST_COMMITS, find_close_marker
 from exactlog.storage.deltalog.scan import DeltaLogListing, Document
 from exactlog.storage.deltalog.table_reader import TableReader
 from exactlog.storage.fs.filesystem import Filesystem, OsFilesystem
@@ -42,9 +45,7 @@ from exactlog.storage.verify.patched_filesystem import Patch, PatchedFilesystem,
 from exactlog.storage.verify.repair import RepairReport, Step, StepKind, plan_repair, repair
 
 _TRAILER_BYTES: Final = len(b'"crc":"00000000"}\n')
-_AFTER_REJECTION: Final = (
-    "so this partition is unchanged; delete none of its files, and try another cut; otherwise " + RESTORE_WHOLE_BACKUP
-)
+_LACKS_COMMITS: Final = "does not have all of the commit files that the partition has lost"
 
 
 class _UnusableCopyError(Exception):
@@ -67,12 +68,15 @@ def repair_from_copy(
         if not _unrepairable(disk, table) and not (_discards_bytes(disk, table) and _lost_commits(table.path, copy)):
             continue
         if table.topic == TRANSACTION_STATE and not disk.exists(copy):
-            rejections[table.path] = f"a backup holds this topic's state but not its files, so {RESTORE_WHOLE_BACKUP}"
+            rejections[table.path] = f"a backup holds this topic's state but not its files, so {_fallback(table)}"
             continue
         try:
             patched = _plan(table, copy)
         except _UnusableCopyError as error:
-            rejections[table.path] = f"{copy} {error}, {_AFTER_REJECTION}"
+            rejections[table.path] = (
+                f"{copy} {error}, so this partition is unchanged; delete none of its segments or commit files, and "
+                f"try another cut; otherwise {_fallback(table)}"
+            )
             continue
         planned.documents |= patched.documents
         planned.patches |= patched.patches
@@ -97,6 +101,11 @@ def repair_from_copy(
         for table in report.tables
     )
     return replace(report, tables=tables, steps=sum(len(table.steps) for table in tables))
+
+
+def _fallback(table: TableReport) -> str:
+    lacks_newest = any(each.kind is Kind.NEWEST_VERSIONS_MISSING for each in table.findings)
+    return WITHOUT_NEWEST_COMMITS if lacks_newest else RESTORE_WHOLE_BACKUP
 
 
 def _unrepairable(filesystem: Filesystem, table: TableReport) -> list[Finding]:
@@ -125,7 +134,7 @@ def _protected(filesystem: Filesystem, table: TableReport) -> TableReport:
 
 
 def _lost_commits(directory: str, copy: str) -> dict[str, bytes]:
-    """Return the copy's commits after our newest one by path, up to the last whose bytes are in our segments."""
+    """Return the copy's commits after our newest one by path, up to the last that our bytes or marker confirm."""
     disk = OsFilesystem()
     if not disk.exists(f"{copy}/{DELTA_LOG_DIRECTORY}"):
         return {}
@@ -133,11 +142,13 @@ def _lost_commits(directory: str, copy: str) -> dict[str, bytes]:
     shared = _find_shared_version(ours, theirs)
     if shared is None or any(decoded.commit.version > shared for _, decoded in _valid_commits(ours)):
         return {}
-    later, confirmed_count = [], 0
+    later, confirmed_count, marker = [], 0, find_close_marker(disk, directory)
     for document, decoded in _valid_commits(theirs):
         if (commit := decoded.commit).version > shared:
             later.append((f"{ours.directory}/{print_commit_name(commit.version)}", document.content))
-            if (added := _added_spans(directory, commit)) and _crc_of(disk, added) == commit.data_crc:
+            added = _added_spans(directory, commit)
+            is_marked = marker == CloseMarker(commit.version, decoded.chain_crc)
+            if is_marked or (added and _crc_of(disk, added) == commit.data_crc):
                 confirmed_count = len(later)
     return dict(later[:confirmed_count])
 
@@ -177,6 +188,8 @@ def _plan(table: TableReport, copy: str) -> PatchedFilesystem:
             and (path := f"{table.path}/{name}") not in patched.patches
             and patched.exists(f"{copy}/{name}")
         }
+        if any(finding.kind is Kind.NEWEST_VERSIONS_MISSING for finding in remaining):
+            raise _UnusableCopyError(_LACKS_COMMITS)
         if not patches:
             raise _UnusableCopyError(f"lacks bytes for {remaining[0].file} that match the recorded checksums")
         _reject_rewritten(table.path, patches)
@@ -184,7 +197,7 @@ def _plan(table: TableReport, copy: str) -> PatchedFilesystem:
         for _, decoded in _valid_commits(DeltaLogListing(patched, table.path)):
             _patch_version(patched, table.path, decoded.commit)
     if lost and _discards_bytes(patched, verify_table(patched, table.path)):
-        raise _UnusableCopyError("has only some of the commit files that the partition has lost")
+        raise _UnusableCopyError(_LACKS_COMMITS)
     return patched
 
 

@@ -213,7 +213,7 @@ def test_full_read_cost_is_linear_in_the_version_count(tables, is_packed, work):
     assert len(operations_of_more) <= 2.5 * many
     twice = 2 if is_packed else 1  # a pack is scanned once to find its lines
     assert bytes_read_of_more <= 1.1 * twice * bytes_read * many / few
-    assert operations_of_more.count("list_names") == 1
+    assert operations_of_more.count("list_names") == 2  # the partition's directory and its delta log
 
 
 def test_packing_reads_every_commit_once_and_lists_the_directory_once(tables):
