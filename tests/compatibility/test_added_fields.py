@@ -31,6 +31,15 @@ def test_commit_with_optional_keys_keeps_the_checksum_that_older_releases_comput
     assert (decoded.chain_crc, encode_commit(decoded.commit).document) == ("810f1c9f", stored)
 
 
+def test_commit_with_a_publication_keeps_the_checksum_that_older_releases_compute():
+    stored = (HERE / "commit_publication.json").read_bytes()
+
+    decoded = decode_commit(stored, path_hint="fixture")
+
+    assert (decoded.commit.publication, decoded.chain_crc) == ("recovered", "aba9a79e")
+    assert encode_commit(decoded.commit).document == stored
+
+
 def test_checkpoint_with_optional_keys_is_read():
     stored = (HERE / "checkpoint_optional_keys.json").read_bytes()
 

@@ -70,7 +70,8 @@ class NaiveTable:
         end = commit["end_offset"]
         later = sorted({self.time_of(each) for each in self.commits if each > version})
         for batch in self.batches:
-            publications = later[:2] if batch["attributes"] & 0x28 else later[:1] if timestamp_ms > since else []
+            is_deferred = timestamp_ms > since and "publication" in self.commits[batch["version"]]
+            publications = later[:2] if batch["attributes"] & 0x28 else later[:1] if is_deferred else []
             if (
                 self.time_of(batch["version"]) in publications
                 and since - 10_000 <= batch["max_timestamp"] <= timestamp_ms

@@ -333,7 +333,7 @@ def _publish_recovered(
         sync_names(filesystem, directory)
         # Use the leader epoch of the adopted batches, because an earlier incarnation wrote them.
         as_written = replace(settings, leader_epoch=max(log.adopted_leader_epoch, log.table.leader_epoch))
-        chain = VersionChain(log.table, as_written)
+        chain = VersionChain(log.table, as_written, is_recovery=True)
         _publish(filesystem, directory, log, chain, log.adopted, data_crc=log.adopted_crc, now_ms=now_ms)
     if not settings.are_recorded_in(metadata):
         chain, change = VersionChain(log.table, settings), TableChange(metadata=settings.record_in(metadata))

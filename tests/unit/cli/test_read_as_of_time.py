@@ -138,3 +138,51 @@ def test_backfilled_record_is_not_visible_before_its_version(tmp_path):
         before = moment()
         partition.append([NewRecord(b"old", timestamp_ms=before - 3_600_000)])
     assert offsets(tmp_path / PARTITION, as_of_timestamp=before) == []
+
+
+@pytest.mark.parametrize("lag_ms", [1, 10_000])
+def test_table_api_append_counts_from_its_version_whatever_its_timestamp(tmp_path, monkeypatch, lag_ms):
+    monkeypatch.setattr(read_end, "PUBLICATION_LAG_MS_MAX", lag_ms)
+    with open_partition(tmp_path / PARTITION) as partition:
+        before = moment()
+        partition.append([NewRecord(b"late", timestamp_ms=before - 1)])
+    assert offsets(tmp_path / PARTITION, as_of_timestamp=before) == []
+
+
+async def test_late_record_is_not_ambiguous_without_a_crash(tmp_path, monkeypatch):
+    monkeypatch.setattr(read_end, "PUBLICATION_LAG_MS_MAX", 1)
+    with Broker(data_dir=tmp_path) as broker:
+        broker.create_topic("orders")
+        before = moment()
+        async with connect(f"kafka://{broker.bootstrap_servers}") as client:
+            await client.produce("orders", [NewRecord(b"late", timestamp_ms=before - 1)], partition=0)
+    assert offsets(tmp_path / PARTITION, as_of_timestamp=before) == []
+
+
+async def test_backfilled_record_is_ambiguous_after_a_crash(tmp_path, monkeypatch):
+    monkeypatch.setattr(publisher, "PUBLICATION_DELAY_MS", 60_000)
+    with Broker(data_dir=tmp_path, config={"flush.mode": "commit", "commit.engine": "journal"}) as broker:
+        broker.create_topic("orders")
+        async with connect(f"kafka://{broker.bootstrap_servers}") as client:
+            await client.produce("orders", [NewRecord(b"old", timestamp_ms=moment() - 3_600_000)], partition=0)
+        broker.kill()
+        down = moment()
+        broker.start()
+    with pytest.raises(read_end.AmbiguousTimeError, match="records from offset 0"):
+        offsets(tmp_path / PARTITION, as_of_timestamp=down)
+
+
+async def test_markers_of_a_transaction_have_one_timestamp(tmp_path):
+    with Broker(data_dir=tmp_path) as broker:
+        broker.create_topic("orders", partitions=50)
+        async with (
+            connect(f"kafka://{broker.bootstrap_servers}") as client,
+            client.transactional_producer("t") as producer,
+        ):
+            await producer.begin()
+            for partition in range(50):
+                await producer.produce("orders", [NewRecord(b"a")], partition=partition)
+            await producer.commit()
+            await settled(client, ["orders"])
+    markers = [next(open_table(path).read(1, include_control=True)) for path in tmp_path.glob("topic=orders-*")]
+    assert [marker.timestamp_ms for marker in markers] == [markers[0].timestamp_ms] * 50

@@ -29,6 +29,10 @@ from exactlog.core.deltalog.timestamps import parse_timestamp
 from exactlog.core.model.errors import DamageError, DecodeError
 from exactlog.core.model.ids import BrokerId, DeltaVersion, LeaderEpoch, Offset, TimestampMs
 
+DEFERRED: Final = "deferred"
+"""The `publication` of a version that a running broker wrote shortly after its records."""
+RECOVERED: Final = "recovered"
+"""The `publication` of a version that recovery wrote, at any time after its records."""
 FORMAT_VERSION: Final = 2
 """Format 2 adds compressed packs and checkpoints, and lets compaction rewrite the last segment."""
 
@@ -106,6 +110,7 @@ class DeltaCommit(JsonObject, frozen=True, kw_only=True, gc=False):
         deleted_records_end: set if this version moves the log start, and the offsets from here to the new log start
             held only transaction markers and aborted records.
         removed_tombstones_end: the offset after the last tombstone that this version's compaction removes, if any.
+        publication: `DEFERRED` or `RECOVERED`, if the added records may have been acknowledged before `timestamp`.
     """
 
     nested: ClassVar[Mapping[str, type[JsonObject]]] = {"operations": Operation, "metadata": TableMetadata}
@@ -125,6 +130,7 @@ class DeltaCommit(JsonObject, frozen=True, kw_only=True, gc=False):
     # Later additions come last, where a release that does not know them puts them when it computes the checksums.
     deleted_records_end: OffsetField | UnsetType = UNSET
     removed_tombstones_end: OffsetField | UnsetType = UNSET
+    publication: str | UnsetType = UNSET
 
     @property
     def is_rewriting(self) -> bool:
@@ -217,6 +223,7 @@ def compute_chain_crc(commit: DeltaCommit) -> str:
         commit.prev_crc,
         commit.deleted_records_end,
         commit.removed_tombstones_end,
+        commit.publication,
         unknown=commit.unknown,
     )
     return print_crc(compute_crc(logical))
@@ -273,6 +280,7 @@ class _LogicalCommit(JsonObject, frozen=True, gc=False):
     prev_crc: str
     deleted_records_end: int | UnsetType
     removed_tombstones_end: int | UnsetType
+    publication: str | UnsetType
 
 
 _decoder: Final = msgspec.json.Decoder(DeltaCommit)

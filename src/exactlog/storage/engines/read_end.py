@@ -7,12 +7,16 @@ store a time, so those writes are found by the timestamps of the batches that fo
 - The broker stamps transaction markers, LogAppendTime batches and its internal topics. Such a time is exact.
 - A producer can put any time on a batch. It is used only if the next publication is at most 10 s away, which bounds the
   error. If the publication is later, the batch had not been written yet, unless a crash delayed the publication. A read
-  fails if that is possible and the producer's timestamp suggests it.
+  fails if that is possible and the producer's timestamp suggests it. A version without `publication` was published
+  together with its records, so its own time applies.
 """
 
 from contextlib import suppress
 from typing import Final, NamedTuple
 
+from msgspec import UNSET
+
+from exactlog.core.deltalog.commit_format import DEFERRED, RECOVERED
 from exactlog.core.deltalog.timestamps import format_timestamp, parse_timestamp
 from exactlog.core.model.errors import ExactlogError, VersionExpiredError
 from exactlog.core.model.ids import TimestampMs
@@ -104,26 +108,30 @@ def _written_by(
     start = base.end_offset
     for version in range(base.version + 1, extended.snapshot().version + 1):
         bounds = extended.bounds(version)
-        published_ms = tail_written_ms if version > table.snapshot().version else parse_timestamp(bounds.timestamp)
+        is_tail = version > table.snapshot().version
+        published_ms = tail_written_ms if is_tail else parse_timestamp(bounds.timestamp)
         publications.add(published_ms)
         # A write that was in flight during the first publication is in the second. A table change ends the search,
         # because later versions may lack records that `base` has.
         is_change = bounds.end_offset == start or bounds.log_start_offset != base.log_start_offset
         if len(publications) > 2 or is_change:
             break
-        uses_producer_time = len(publications) == 1 and timestamp_ms > base_ms
+        publication = DEFERRED if is_tail else table.commit(version).publication
+        uses_producer_time = publication is not UNSET and len(publications) == 1 and timestamp_ms > base_ms
         is_near = published_ms - timestamp_ms <= PUBLICATION_LAG_MS_MAX
         for header in extended.headers(start, None, as_of_version=version):
             batch_ms = header.base_timestamp if header.lacks_max_timestamp else header.max_timestamp
-            if not base_ms - PUBLICATION_LAG_MS_MAX <= batch_ms <= timestamp_ms:
+            if batch_ms > timestamp_ms:
                 continue
-            if _has_broker_time(table, header) or (uses_producer_time and is_near):
+            is_plausible = batch_ms >= base_ms - PUBLICATION_LAG_MS_MAX  # unlike the timestamp of a backfilled record
+            may_follow_crash = publication == RECOVERED or (is_tail and is_plausible)
+            if is_plausible and (_has_broker_time(table, header) or (uses_producer_time and is_near)):
                 end, doubt = ReadEnd(version, header.next_offset), None
-            elif uses_producer_time and not (is_committed_only and header.is_transactional):
-                doubt = version, published_ms
+            elif uses_producer_time and may_follow_crash and not (is_committed_only and header.is_transactional):
+                doubt = published_ms
         start = bounds.end_offset
-    if doubt is not None and _may_follow_crash(table, doubt[0]):
-        later = format_timestamp(TimestampMs(doubt[1]))
+    if doubt is not None:
+        later = format_timestamp(TimestampMs(doubt))
         raise AmbiguousTimeError(
             f"cannot read {table.name} as of {format_timestamp(TimestampMs(timestamp_ms))}: records from offset "
             f"{end.offset} have earlier timestamps but had no version then, as after a crash, and the time of their "
@@ -135,10 +143,3 @@ def _written_by(
 
 def _has_broker_time(table: TableReader, header: BatchHeader) -> bool:
     return header.is_control or header.is_log_append_time or table.metadata.topic in _BROKER_TOPICS
-
-
-def _may_follow_crash(table: TableReader, version: int) -> bool:
-    """Return whether a version is the last of its leader epoch, as every version that recovery publishes is."""
-    if version >= table.snapshot().version:
-        return True
-    return table.commit(version).leader_epoch != table.commit(version + 1).leader_epoch

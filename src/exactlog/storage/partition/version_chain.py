@@ -9,6 +9,8 @@ from exactlog.core.deltalog.append_conditions import AppendConditions
 from exactlog.core.deltalog.canonical_json import print_crc
 from exactlog.core.deltalog.checkpoint_policy import is_checkpoint_due
 from exactlog.core.deltalog.commit_format import (
+    DEFERRED,
+    RECOVERED,
     DecodedCommit,
     DeltaCommit,
     Operation,
@@ -31,8 +33,9 @@ NO_CONDITIONS: Final = AppendConditions()
 class VersionChain:
     """Builds the versions that follow a table state. It is replaced when versions that it built are discarded."""
 
-    def __init__(self, table: TableState, settings: LogSettings) -> None:
+    def __init__(self, table: TableState, settings: LogSettings, *, is_recovery: bool = False) -> None:
         self._settings = settings
+        self._publication = RECOVERED if is_recovery else UNSET if settings.publishes_in_round else DEFERRED
         self._version = table.version
         self._chain_crc = table.chain_crc
         self._timestamp_ms = parse_timestamp(table.timestamp) if table.timestamp else TimestampMs(0)
@@ -80,6 +83,7 @@ class VersionChain:
             prev_crc=self._chain_crc,
             deleted_records_end=UNSET if change.deleted_records_end is None else Offset(change.deleted_records_end),
             removed_tombstones_end=Offset(change.removed_tombstones_end or 0) or UNSET,
+            publication=self._publication if groups else UNSET,
         )
         encoded = encode_commit(commit)
         self._version = version
