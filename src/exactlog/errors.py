@@ -45,6 +45,7 @@ if TYPE_CHECKING:
         UnreplicatedRecordsLost,
     )
     from exactlog.core.model.errors import (
+        AmbiguousTimeError,
         ConfigError,
         DamageError,
         DataLossError,
@@ -125,6 +126,7 @@ if TYPE_CHECKING:
 
 __all__ = [
     "AbortableError",
+    "AmbiguousTimeError",
     "AuthenticationError",
     "BackupConflictError",
     "BackupUnavailableError",
@@ -266,6 +268,7 @@ __getattr__ = lazy_exports(
             "UnreplicatedRecordsLost",
         ],
         "exactlog.core.model.errors": [
+            "AmbiguousTimeError",
             "ConfigError",
             "DamageError",
             "DataLossError",

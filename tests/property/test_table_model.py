@@ -1,5 +1,6 @@
 """A table compared with a naive model, under conditional appends, transactions, deletions, crashes and full disks."""
 
+from contextlib import suppress
 from random import Random
 from unittest import mock
 
@@ -52,7 +53,8 @@ class TableMachine(RuleBasedStateMachine):
 
     def teardown(self):
         if hasattr(self, "table"):
-            self.table.close()
+            with suppress(Crashed):  # an armed crash can strike while the close marker is written
+                self.table.close()
         if hasattr(self, "patch"):
             self.patch.stop()
 
@@ -271,8 +273,12 @@ class TableMachine(RuleBasedStateMachine):
 
     @rule()
     def reopen(self):
-        self.table.close()
-        self.open()
+        try:
+            self.table.close()
+        except Crashed:
+            self.come_back([], {})
+        else:
+            self.open()
 
     def come_back(self, values, conditions, *, start=None):
         """Recover, and check that acknowledged writes survived and that the interrupted write was atomic."""

@@ -13,6 +13,7 @@ from exactlog.core.codec.compression import Compression
 from exactlog.core.deltalog.append_conditions import Committed, Conflicted, PayloadDiffers, Superseded, Unavailable
 from exactlog.core.deltalog.table_state import TableSnapshot
 from exactlog.core.model.errors import (
+    AmbiguousTimeError,
     DamageError,
     DirectoryLockedError,
     NotFoundError,
@@ -35,6 +36,7 @@ from exactlog.log.errors import (
 from exactlog.log.partition import Partition, Transaction, open_partition
 
 __all__ = [
+    "AmbiguousTimeError",
     "Committed",
     "CompactedPartition",
     "Compression",

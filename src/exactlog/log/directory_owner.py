@@ -114,14 +114,16 @@ class DirectoryOwner:
     def drop(self, name: str, claim: Claim) -> None:
         """Remove a claim, and close whatever is no longer claimed."""
         self._writers[name][1].discard(claim)
-        self._close_dropped()
-        self._close_if_unused()
+        try:
+            self._close_dropped()
+        finally:
+            self._close_if_unused()
 
     def _close_dropped(self) -> None:
         for name, (writer, claims) in list(self._writers.items()):
             if not claims:
-                writer.close()
                 del self._writers[name]
+                writer.close()
 
     def _close_if_unused(self) -> None:
         if not self._writers:

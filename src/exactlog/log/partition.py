@@ -158,7 +158,7 @@ class Partition:
             OffsetOutOfRangeError: records of that version have since been deleted. The error names the oldest offset.
             InvalidArgumentError: a number is negative, the isolation is unknown, or both a version and a time are
                 given.
-            ExactlogError: it is unknown which records had been written at that time. The hint names usable times.
+            AmbiguousTimeError: it is unknown which records had been written at that time. The hint names usable times.
             DamageError: the stored data is corrupt.
         """
         check_flags(include_control=include_control)

@@ -223,10 +223,10 @@ class TableWriter:
     def close(self) -> None:
         """Close the writer after the current call, if any, has finished."""
         with self._lock:
-            if self._ownership.failure is None:
-                self._log.mark_closed()
             self._is_closed = True
             self._open_files.forget_directory(self._log.directory)
+            if self._ownership.failure is None:
+                self._log.mark_closed()
 
     @contextmanager
     def _locked(self) -> Iterator[None]:

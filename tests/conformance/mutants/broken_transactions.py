@@ -30,11 +30,9 @@ def on_markers(patch, change):
     """
 
     def make(real):
-        def append_to(self, target, marker, identity, *, transaction_version, rejected):
+        def append_to(self, target, marker, identity, now_ms, *, rejected, **options):
             def go_on(changed_marker=marker):
-                return real(
-                    self, target, changed_marker, identity, transaction_version=transaction_version, rejected=rejected
-                )
+                return real(self, target, changed_marker, identity, now_ms, rejected=rejected, **options)
 
             topic_partition = target.topic_partition if isinstance(target, PartitionLog) else NOT_OURS
             return change(go_on, topic_partition, marker, identity, rejected)

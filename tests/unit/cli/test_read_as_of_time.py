@@ -8,7 +8,7 @@ import pytest
 
 from exactlog.client import NewRecord, connect
 from exactlog.core.deltalog.timestamps import format_timestamp
-from exactlog.core.model.errors import DamageError
+from exactlog.errors import AmbiguousTimeError, DamageError, VersionExpiredError
 from exactlog.log import open_partition
 from exactlog.storage.deltalog.table_reader import open_table
 from exactlog.storage.engines import read_end
@@ -168,7 +168,7 @@ async def test_backfilled_record_is_ambiguous_after_a_crash(tmp_path, monkeypatc
         broker.kill()
         down = moment()
         broker.start()
-    with pytest.raises(read_end.AmbiguousTimeError, match="records from offset 0"):
+    with pytest.raises(AmbiguousTimeError, match="records from offset 0"):
         offsets(tmp_path / PARTITION, as_of_timestamp=down)
 
 
@@ -186,3 +186,22 @@ async def test_markers_of_a_transaction_have_one_timestamp(tmp_path):
             await settled(client, ["orders"])
     markers = [next(open_table(path).read(1, include_control=True)) for path in tmp_path.glob("topic=orders-*")]
     assert [marker.timestamp_ms for marker in markers] == [markers[0].timestamp_ms] * 50
+
+
+async def test_time_whose_records_were_compacted_away_has_expired(run, tmp_path, monkeypatch):
+    monkeypatch.setattr(publisher, "PUBLICATION_DELAY_MS", 60_000)
+    config = {"flush.mode": "commit", "commit.engine": "journal", "log.cleaner.enable": False}
+    with Broker(data_dir=tmp_path, config=config) as broker:
+        broker.create_topic("orders", config={"cleanup.policy": "compact", "segment.ms": 1})
+        async with connect(f"kafka://{broker.bootstrap_servers}") as client:
+            for _ in range(3):
+                await client.produce("orders", [NewRecord(b"value", b"key")], partition=0)
+                written = moment()
+        broker.kill()
+        broker.start()
+    assert run("log", "compact", tmp_path).code == 0
+    assert offsets(tmp_path / PARTITION, as_of_timestamp=written) == [0, 1, 2]
+
+    (tmp_path / PARTITION / f"{0:020d}.log").unlink()  # as a broker does with a replaced segment
+    with pytest.raises(VersionExpiredError):
+        offsets(tmp_path / PARTITION, as_of_timestamp=written)

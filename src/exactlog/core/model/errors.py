@@ -143,6 +143,12 @@ class VersionUnknownError(ExactlogError):
         self.newest = newest
 
 
+class AmbiguousTimeError(ExactlogError):
+    """The stored data does not show whether some records were written before the requested time."""
+
+    code = "usage"
+
+
 class OffsetOutOfRangeError(ExactlogError):
     """The requested offsets were deleted from the table.
 
@@ -159,7 +165,7 @@ class OffsetOutOfRangeError(ExactlogError):
         super().__init__(
             f"{table}: the requested offsets were deleted; the first remaining offset is {oldest}"
             + ("" if oldest_version is None else f", and the oldest readable version is {oldest_version}"),
-            hint="" if oldest_version is None else f"read version {oldest_version} or later",
+            hint="" if oldest_version is None else f"read version {oldest_version} or later, or from offset {oldest}",
         )
         self.oldest = oldest
         self.oldest_version = oldest_version

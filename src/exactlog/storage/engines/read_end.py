@@ -11,14 +11,13 @@ store a time, so those writes are found by the timestamps of the batches that fo
   together with its records, so its own time applies.
 """
 
-from contextlib import suppress
 from typing import Final, NamedTuple
 
 from msgspec import UNSET
 
 from exactlog.core.deltalog.commit_format import DEFERRED, RECOVERED
 from exactlog.core.deltalog.timestamps import format_timestamp, parse_timestamp
-from exactlog.core.model.errors import ExactlogError, VersionExpiredError
+from exactlog.core.model.errors import AmbiguousTimeError, VersionExpiredError
 from exactlog.core.model.ids import TimestampMs
 from exactlog.core.model.isolation_level import IsolationLevel
 from exactlog.core.record.batch_format import BatchHeader
@@ -29,12 +28,6 @@ from exactlog.storage.engines.unpublished_tail import last_stable_offset, open_a
 PUBLICATION_LAG_MS_MAX: Final = 10_000
 """How long a running broker may delay a version. See `publication_queue.WAIT_S_MAX`."""
 _BROKER_TOPICS: Final = frozenset({"__consumer_offsets", "__transaction_state"})
-
-
-class AmbiguousTimeError(ExactlogError):
-    """The stored data does not show whether some records were written before the requested time."""
-
-    code = "usage"
 
 
 class ReadEnd(NamedTuple):
@@ -82,8 +75,7 @@ def find_read_end(
         return ReadEnd(newest.version, offset)
     end = ReadEnd(base.version, base.end_offset)
     if timestamp_ms is not None:
-        with suppress(VersionExpiredError):  # Compaction has replaced the batches, so only the version's time remains.
-            end = _written_by(table, extended, base, timestamp_ms, tail_written_ms, is_committed_only=is_committed_only)
+        end = _written_by(table, extended, base, timestamp_ms, tail_written_ms, is_committed_only=is_committed_only)
     if not is_committed_only:
         return end
     if end.version == base.version:
@@ -119,7 +111,13 @@ def _written_by(
         publication = DEFERRED if is_tail else table.commit(version).publication
         uses_producer_time = publication is not UNSET and len(publications) == 1 and timestamp_ms > base_ms
         is_near = published_ms - timestamp_ms <= PUBLICATION_LAG_MS_MAX
-        for header in extended.headers(start, None, as_of_version=version):
+        try:
+            headers = list(extended.headers(start, None, as_of_version=version))
+        except VersionExpiredError:  # Compaction has replaced the batches. That matters if they can precede the time.
+            if uses_producer_time and (is_near or publication == RECOVERED):
+                raise
+            break
+        for header in headers:
             batch_ms = header.base_timestamp if header.lacks_max_timestamp else header.max_timestamp
             if batch_ms > timestamp_ms:
                 continue
