@@ -14,8 +14,10 @@ import json
 import re
 
 import pytest
+from msgspec.structs import replace
 
 from exactlog.core.config.topic_configs import TopicConfig
+from exactlog.core.deltalog.commit_format import RECOVERED, compute_chain_crc, decode_commit
 from exactlog.core.model.errors import DamageError
 from exactlog.core.model.ids import TopicPartition
 from exactlog.storage.settings import FlushMode
@@ -265,10 +267,15 @@ def check(written, target, damage, caplog):
             assert values == written.values[: len(values)], "the log is a prefix of the written records"
     if found == written.state:
         return
+    if not is_synced and (target, damage) == ("last commit", "missing"):
+        lost = decode_commit(written.files.read_file(changed[0]), path_hint=changed[0]).commit
+        chain_crc = compute_chain_crc(replace(lost, publication=RECOVERED))
+        assert found == (replace(written.state[0], chain_crc=chain_crc), *written.state[1:])
+        return
     assert "dropping" in caplog.text or "truncating" in caplog.text
     assert found[3] <= written.state[3]
     if is_synced:
-        # Bytes without a commit file count as unacknowledged, so the loss of the last commit file is undetectable.
+        # Without a close marker, bytes that have no commit file count as unacknowledged.
         assert (target, damage) == ("last commit", "missing")
 
 
