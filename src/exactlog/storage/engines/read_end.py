@@ -26,7 +26,7 @@ from exactlog.storage.deltalog.table_versions import VersionBounds
 from exactlog.storage.engines.unpublished_tail import last_stable_offset, open_among
 
 PUBLICATION_LAG_MS_MAX: Final = 10_000
-"""How long a running broker may delay a version. See `publication_queue.WAIT_S_MAX`."""
+"""The maximum delay of a version on a running broker. See `publication_queue.WAIT_S_MAX`."""
 _BROKER_TOPICS: Final = frozenset({"__consumer_offsets", "__transaction_state"})
 
 
@@ -60,7 +60,7 @@ def find_read_end(
         table: the published table.
         extended: the result of `with_tail`, or `table` itself.
         timestamp_ms: the time to read at. None reads everything.
-        tail_written_ms: a time by which the whole tail had been written. It stands in for the publication time.
+        tail_written_ms: a time by which the whole tail had been written. It is used as the publication time.
 
     Raises:
         VersionExpiredError: the time is before the oldest readable version.

@@ -435,7 +435,7 @@ class PartitionLog:
         return change in self._changes
 
     def _segments_below(self, offset: int) -> Sequence[Segment]:
-        """Return the segments that lie entirely below an offset. The active one counts only if no write is pending."""
+        """Return the segments that are entirely below an offset. The active one counts only if no write is pending."""
         segments = self._changes.segments_after(self.segments)
         if segments and offset == self.committed.end_offset == self._head.offset:
             self._head.begin_segment(offset)
@@ -571,7 +571,7 @@ class PartitionLog:
         self._reset_head()
 
     def mark_closed(self) -> None:
-        """Write the close marker. The other flush modes get none, because a power cut may lose their versions."""
+        """Write the close marker. Only flush mode `commit` gets one, because its versions survive a power cut."""
         if self._is_durable and self.failure is None and self.table.version > 0:
             marker = CloseMarker(self.table.version, self.table.chain_crc)
             write_close_marker(self.files.filesystem, self.directory, marker)

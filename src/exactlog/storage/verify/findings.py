@@ -1,6 +1,6 @@
 """The findings of verification, with the severity, consequence and remedy of each kind.
 
-`DAMAGE` and `HARMLESS` both mean corruption: a file differs from what was written. Harmless corruption loses no record,
+`DAMAGE` and `HARMLESS` both mean corruption: a file has lost its original bytes. Harmless corruption loses no record,
 because recovery skips or rebuilds the file. A `NOTE` is not corruption. It is a normal result of a crash, a running
 broker, or copying a running broker's directory.
 """

@@ -194,7 +194,7 @@ class TableVerifier:
         kind = Kind.VERSIONS_LOST if self._is_lenient else Kind.VERSIONS_MISSING
         message = f"versions {before + 1} to {version - 1} are missing, though version {version} exists"
         self._add_finding(kind, DELTA_LOG_DIRECTORY, message, version=before + 1)
-        if (first_needed := max(before, self._recovery.start) + 1) < version:  # a checkpoint may lie within the gap
+        if (first_needed := max(before, self._recovery.start) + 1) < version:  # a checkpoint may be within the gap
             self._lose(first_needed)
         is_resumed = self._table is not None and self._table.version == version - 1
         self._oldest_version = DeltaVersion(version - 1) if is_resumed else None
