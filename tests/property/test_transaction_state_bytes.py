@@ -9,10 +9,12 @@ from exactlog.core.record.batch_builder import NewRecord, build_batch
 from exactlog.core.record.control_record_format import TransactionMarker, build_marker_batch
 from exactlog.core.transaction.entry import TransactionEntry
 from exactlog.core.transaction.states import TransactionState
-from exactlog.core.transaction.transaction_state_format import (
+from exactlog.core.transaction.transaction_log_schemas import (
     TransactionLogKey,
     TransactionLogPartitions,
     TransactionLogValue,
+)
+from exactlog.core.transaction.transaction_state_format import (
     decode_transaction_value,
     encode_transaction_key,
     encode_transaction_value,

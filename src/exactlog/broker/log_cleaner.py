@@ -24,6 +24,7 @@ from exactlog.storage.maintenance.compaction import Compaction, CompactionRules,
 from exactlog.storage.maintenance.pacing import AbandonedError, Pacer
 from exactlog.storage.maintenance.rewrite_pass import RewritePass
 from exactlog.storage.member_advice import correcting_advice
+from exactlog.storage.partition.lifetime import Lifetime
 from exactlog.storage.partition.partition_log import PartitionLog
 from exactlog.storage.partition.pending_versions import TableChange
 from exactlog.storage.partition.waiters import await_callback
@@ -85,7 +86,7 @@ class LogCleaner:
         self._keys_max = max(1, services.config.log_cleaner_dedupe_buffer_size // _BYTES_PER_KEY)
         self._on_compacted = on_compacted
         self._on_sync_failed = on_sync_failed
-        self._progress: WeakKeyDictionary[PartitionLog, _Progress] = WeakKeyDictionary()
+        self._progress: WeakKeyDictionary[Lifetime, _Progress] = WeakKeyDictionary()
         self._thread = ThreadPoolExecutor(1, thread_name_prefix="exactlog-cleaner")
         self._running: asyncio.Task[None] | None = None
         self._is_stopped = False
@@ -129,7 +130,7 @@ class LogCleaner:
         for partition in self._topics.open_partitions():
             config = self._config_of(partition)
             if config is not None and not is_internal(partition.topic_partition.topic):
-                progress = self._progress.get(partition) or _Progress(partition, config, now_ms=0)
+                progress = self._progress.get(partition.lifetime) or _Progress(partition, config, now_ms=0)
                 sealed = partition.segments[: partition.committed.sealed_count]
                 size_bytes += sum(segment.size for segment in sealed if segment.next_offset > progress.dirty_offset)
         return size_bytes
@@ -147,9 +148,9 @@ class LogCleaner:
 
     async def _clean(self, partition: PartitionLog, config: TopicConfig) -> None:
         now_ms = self._clock.now_ms()
-        progress = self._progress.get(partition)
+        progress = self._progress.get(partition.lifetime)
         if progress is None:
-            progress = self._progress[partition] = _Progress(partition, config, now_ms=now_ms)
+            progress = self._progress[partition.lifetime] = _Progress(partition, config, now_ms=now_ms)
         if progress.is_corrupt or partition.storage_error is not None or self._is_disk_short():
             return
         rules = CompactionRules.of(config, now_ms=now_ms, keys_max=self._keys_max)

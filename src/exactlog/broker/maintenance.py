@@ -13,6 +13,7 @@ from exactlog.core.model.errors import DamageError
 from exactlog.core.model.limits import MAINTENANCE_PARTITIONS_PER_COMMIT_MAX
 from exactlog.storage.maintenance.vacuum import VacuumReport, expire_obsolete
 from exactlog.storage.member_advice import correct_advice
+from exactlog.storage.partition.lifetime import Lifetime
 from exactlog.storage.partition.partition_log import PartitionLog
 from exactlog.storage.partition.retention import Retention
 from exactlog.storage.partition.waiters import await_callback
@@ -33,7 +34,7 @@ class TopicMaintenance:
         self._versions_retention_ms = services.config.delta_versions_retention_ms
         self._retaining: asyncio.Task[None] | None = None
         self._sweeping: asyncio.Task[None] | None = None
-        self._expiry_limits: WeakKeyDictionary[PartitionLog, tuple[int, int]] = WeakKeyDictionary()
+        self._expiry_limits: WeakKeyDictionary[Lifetime, tuple[int, int]] = WeakKeyDictionary()
         """The limits of each partition's last expiry, which need not be repeated until they change."""
         self._expired = services.metrics.counter("exactlog_delta_versions_expired_total", "Expired delta versions.")
         self.cleaner = LogCleaner(services, on_compacted=self._retain, on_sync_failed=on_sync_failed)
@@ -102,7 +103,7 @@ class TopicMaintenance:
         limits = first_unpacked, gone_offset = partition.committed.expiry_limits
         if self._versions_retention_ms < 0 or partition.failure is not None or not first_unpacked or not gone_offset:
             return
-        if self._versions_retention_ms == 0 and self._expiry_limits.get(partition) == limits:
+        if self._versions_retention_ms == 0 and self._expiry_limits.get(partition.lifetime) == limits:
             return
         before_ms = self._clock.now_ms() - self._versions_retention_ms
 
@@ -122,7 +123,7 @@ class TopicMaintenance:
 
         def then(report: VacuumReport | None) -> None:
             if report is not None:
-                self._expiry_limits[partition] = limits
+                self._expiry_limits[partition.lifetime] = limits
                 self._expired.inc(report.versions_expired)
                 partition.committed.delta_log_usage.add(files=-report.files_removed, size_bytes=-report.bytes_freed)
 

@@ -21,7 +21,7 @@ class ResponseQueue(Protocol):
     """The part of a connection that a `Reply` uses."""
 
     @property
-    def peer(self) -> tuple[str, int]: ...
+    def peer(self) -> object: ...
 
     def response_ready(self, size: int) -> None:
         """Record that a frame has its response. `size` includes the size prefix."""

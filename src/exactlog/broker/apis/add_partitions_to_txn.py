@@ -113,7 +113,8 @@ class _ClientWaiter(Struct, eq=False):
         results = _topic_results(self._topics, errors)
         self._context.respond_after_wait(AddPartitionsToTxnResponse(results_by_topic_v3_and_below=results))
 
-    fail = send
+    def fail(self, error_code: ErrorCode) -> None:
+        self.send(error_code)
 
 
 async def _handle_slowly(

@@ -135,8 +135,9 @@ class AtomicEnd(OrderedEnd):
         super().__init__(coordinator, scheduler)
         self._append_markers = coordinator.append_markers
 
-    begin = OrderedEnd.prepare
-    """There is no wait: each write of the transaction is committed, is in the same round, or has got an error."""
+    def begin(self, runner: TransactionRunner, end: End) -> None:
+        """Do not wait: each write of the transaction is committed, is in the same round, or has got an error."""
+        self.prepare(runner, end)
 
 
 STRATEGIES: Final[Mapping[RoundGuarantee, type[EndTxnStrategy]]] = {

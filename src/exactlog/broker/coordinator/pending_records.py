@@ -3,15 +3,21 @@
 from collections.abc import Iterable, Sequence
 from typing import Protocol
 
+from msgspec import Struct
+
 from exactlog.core.model.decisions import CoordinatorRecord
 from exactlog.core.model.ids import TimestampMs
-from exactlog.core.record.batch_builder import NewRecord
+from exactlog.core.record.record_encoding import Headers
 
 
-class DecidedRecord(NewRecord, frozen=True, kw_only=True):
+class DecidedRecord(Struct, frozen=True, gc=False):
     """An encoded record together with the coordinator record that it came from."""
 
+    value: bytes | None
+    key: bytes
+    timestamp_ms: TimestampMs
     decided: CoordinatorRecord
+    headers: Headers = ()
 
 
 class RecordBuffer(Protocol):
@@ -79,10 +85,7 @@ class KeepLatestBuffer:
         """Return the latest records, in the order in which their keys were first added, and empty the buffer."""
         newest, now_ms = self._newest, self._now_ms
         self.clear()
-        return [
-            DecidedRecord(record.encode_value(), key, timestamp_ms=now_ms, decided=record)
-            for key, record in newest.items()
-        ]
+        return [DecidedRecord(record.encode_value(), key, now_ms, record) for key, record in newest.items()]
 
     def clear(self) -> None:
         self._newest, self.count = {}, 0
@@ -94,7 +97,4 @@ def encode_records(records: Iterable[CoordinatorRecord], *, now_ms: TimestampMs)
     Raises:
         EncodeError: a record cannot be encoded.
     """
-    return [
-        DecidedRecord(record.encode_value(), record.encode_key(), timestamp_ms=now_ms, decided=record)
-        for record in records
-    ]
+    return [DecidedRecord(record.encode_value(), record.encode_key(), now_ms, record) for record in records]

@@ -26,6 +26,7 @@ from exactlog.core.protocol.messages.produce import NO_OFFSET, DirectConditions,
 from exactlog.core.record.batch_builder import build_batch
 from exactlog.core.record.batch_format import BatchHeader, decode_header
 from exactlog.core.record.record_format import decode_records
+from exactlog.storage.partition.lifetime import Lifetime
 from exactlog.storage.partition.partition_log import AppendRejected, PartitionLog
 
 _CONFLICT: Final = ErrorCode.INVALID_UPDATE_VERSION
@@ -80,7 +81,7 @@ class DirectAppends:
         self._transactions = transactions
         self._id_expiration_ms = id_expiration_ms
         self._keys = KeyWindows()
-        self._windows: WeakKeyDictionary[PartitionLog, tuple[Window, int, int]] = WeakKeyDictionary()
+        self._windows: WeakKeyDictionary[Lifetime, tuple[Window, int, int]] = WeakKeyDictionary()
         """Each partition's window, with its topic's partition count and its log start when the window was created."""
 
     def append(self, topic: Topic, partition: PartitionLog, batch: DirectBatch, then: OnResult, *, now_ms: int) -> None:
@@ -104,7 +105,7 @@ class DirectAppends:
             if conditions.is_retry and conditions.log_token == window.token:
                 # The first attempt may still be on its way. With a new token it can never be appended, so the writer
                 # finds the final outcome in the log.
-                del self._windows[partition]
+                del self._windows[partition.lifetime]
                 window = self._window(topic, partition)
             outcome = DirectOutcome(
                 log_token=window.token,
@@ -118,7 +119,7 @@ class DirectAppends:
             if error is NO_ERROR:
                 then(DirectResult(base_offset, rejection, outcome))
                 return
-            self._windows.pop(partition, None)  # the offsets of the failed writes will be assigned again
+            self._windows.pop(partition.lifetime, None)  # the offsets of the failed writes will be assigned again
             # An offline partition may have stored the batch before it failed.
             code = ErrorCode.REQUEST_TIMED_OUT if rejection is None and partition.failure is not None else error
             then(DirectResult(NO_OFFSET, AppendRejected(code, partition.storage_error or error.name), None))
@@ -126,12 +127,12 @@ class DirectAppends:
         partition.when_committed(on_committed)
 
     def _window(self, topic: Topic, partition: PartitionLog, *, has_keys: bool = False) -> Window:
-        window, partition_count, log_start = self._windows.get(partition, (None, 0, 0))
+        window, partition_count, log_start = self._windows.get(partition.lifetime, (None, 0, 0))
         # A new token makes writers check the topic again, so that they notice added partitions and deleted events.
         is_trimmed = has_keys and log_start != partition.log_start_offset
         if window is None or partition_count != topic.partition_count or is_trimmed:
             window = Window(secrets.randbits(62) + 1, partition.next_offset)
-            self._windows[partition] = window, topic.partition_count, partition.log_start_offset
+            self._windows[partition.lifetime] = window, topic.partition_count, partition.log_start_offset
         window.reach(partition.next_offset)
         return window
 

@@ -69,7 +69,7 @@ class RememberedBatch(msgspec.Struct, frozen=True, gc=False):
 
 
 class ProducerEntry(msgspec.Struct, frozen=True, gc=False):
-    """The state of one producer. Its msgspec encoding is an element of a checkpoint's ``producers[]``.
+    """The state of one producer. A checkpoint's ``producers[]`` has the same fields.
 
     ``batches`` holds up to five batches of the current epoch, oldest first. ``coordinator_epoch`` comes from the last
     transaction marker. ``txn_start_offset`` is the first offset of the open transaction, or None.

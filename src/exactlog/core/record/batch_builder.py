@@ -30,7 +30,7 @@ from exactlog.core.record.batch_format import (
     TRANSACTIONAL_BIT,
     checksum,
 )
-from exactlog.core.record.record_encoding import Headers, encode_records
+from exactlog.core.record.record_encoding import Encodable, Headers, encode_records
 
 NO_LEADER_EPOCH: Final = LeaderEpoch(-1)
 FIRST_OFFSET: Final = Offset(0)
@@ -46,7 +46,7 @@ class NewRecord(msgspec.Struct, frozen=True, gc=False):
 
 
 def build_batch(
-    records: Sequence[NewRecord],
+    records: Sequence[Encodable],
     *,
     compression: Compression = Compression.NONE,
     base_offset: Offset = FIRST_OFFSET,

@@ -265,7 +265,10 @@ def set_log_append_time(buffer: bytearray | memoryview, position: int, *, timest
 def replace_header(batch: bytearray, header: BatchHeader, *, attributes: int, max_timestamp: int) -> BatchHeader:
     """Write `header` into a batch with two fields changed, and with the batch's length and CRC. Return the result."""
     header = replace(
-        header, batch_length=len(batch) - LENGTH_OVERHEAD, attributes=attributes, max_timestamp=max_timestamp
+        header,
+        batch_length=len(batch) - LENGTH_OVERHEAD,
+        attributes=attributes,
+        max_timestamp=TimestampMs(max_timestamp),
     )
     HEADER.pack_into(batch, 0, *astuple(header))
     CRC.pack_into(batch, CRC_POSITION, checksum(batch, 0, len(batch)))

@@ -29,55 +29,24 @@ import struct
 from functools import lru_cache
 from itertools import groupby
 from operator import itemgetter
-from typing import Annotated, Final
+from typing import Final
 
 from exactlog.core.codec.message_codec import decode
-from exactlog.core.codec.message_schema import Message, Structure
 from exactlog.core.codec.varint import encode_uvarint
-from exactlog.core.codec.wire_types import Field, Int8, Int16, Int32, Int64, String
 from exactlog.core.model.errors import DecodeError
 from exactlog.core.model.ids import NO_PRODUCER_EPOCH, NO_PRODUCER_ID, ProducerEpoch, ProducerId, TopicPartition
 from exactlog.core.transaction.entry import TransactionEntry
 from exactlog.core.transaction.states import DEAD, EMPTY, PREPARE_EPOCH_FENCE, TransactionState
+from exactlog.core.transaction.transaction_log_schemas import (
+    TransactionLogKey,
+    TransactionLogPartitions,
+    TransactionLogValue,
+)
 
 KEY_VERSION: Final = 0
 _VALUE_VERSION: Final = 1
 _VERSION: Final = struct.Struct(">h")
 _STATES: Final = frozenset(TransactionState) - {DEAD, PREPARE_EPOCH_FENCE}
-
-
-class TransactionLogKey(Message):
-    versions = "0"
-    flexible = "none"
-
-    transactional_id: String = ""
-
-
-class TransactionLogPartitions(Structure):
-    """Partitions of one topic."""
-
-    topic: String = ""
-    partition_ids: tuple[Int32, ...] = ()
-
-
-class TransactionLogValue(Message):
-    versions = "0-1"
-    flexible = "1+"
-
-    producer_id: Int64 = 0
-    previous_producer_id: Annotated[Int64, Field("1+", tag=0, ignorable=True)] = -1
-    next_producer_id: Annotated[Int64, Field("1+", tag=1, ignorable=True)] = -1
-    producer_epoch: Int16 = 0
-    transaction_timeout_ms: Int32 = 0
-    transaction_status: Int8 = 0
-    transaction_partitions: tuple[TransactionLogPartitions, ...] | None = None
-    transaction_last_update_timestamp_ms: Int64 = 0
-    transaction_start_timestamp_ms: Int64 = 0
-    client_transaction_version: Annotated[Int16, Field("1+", tag=2, ignorable=True)] = 0
-    next_producer_epoch: Annotated[Int16, Field("1+", tag=3, ignorable=True)] = -1
-    last_producer_epoch: Annotated[Int16, Field("1+", tag=10_000, ignorable=True)] = -1
-
-
 _KEY_HEAD: Final = struct.Struct(">hH")
 _VALUE_HEAD: Final = struct.Struct(">hqhib")
 _TIMES_AND_TAG_COUNT: Final = struct.Struct(">qqB")

@@ -18,7 +18,7 @@ import time
 from collections.abc import Collection, Iterator, Mapping, Sequence
 
 import crc32c
-from msgspec import Struct, field
+from msgspec import Struct
 
 from exactlog.core.deltalog.commit_journal_format import (
     HEADER_BYTES,
@@ -75,9 +75,9 @@ class TouchedFiles(Struct):
     """
 
     number: int | None = None
-    segments: dict[str, None] = field(default_factory=dict)
-    commit_files: list[str] = field(default_factory=list)
-    directories: dict[str, None] = field(default_factory=dict)
+    segments: dict[str, None] = {}
+    commit_files: list[str] = []
+    directories: dict[str, None] = {}
 
 
 class CommitJournalEngine:

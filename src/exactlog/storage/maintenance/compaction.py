@@ -16,7 +16,6 @@ from collections.abc import Iterator, Sequence
 from typing import Final, Self
 
 from msgspec import Struct
-from msgspec.structs import replace
 
 from exactlog.core.config.topic_configs import TopicConfig
 from exactlog.core.log.aborted_index_format import AbortedTransaction
@@ -199,8 +198,8 @@ class Compaction(RewritePass):
         removed = sum(piece.records_removed for piece in pieces)
         change = None
         if groups:
-            change = self._finish(source.segments, groups, has_aborted=bool(aborted))
-            change = replace(change, removed_tombstones_end=batch_filter.removed_tombstones_end)
+            end = batch_filter.removed_tombstones_end
+            change = self._finish(source.segments, groups, has_aborted=bool(aborted), removed_tombstones_end=end)
             _logger.info("%s: wrote %d new segments and removed %d records", self._directory, len(groups), removed)
         return CompactedPart(
             end_offset=keys.end_offset, change=change, records_removed=removed, horizon_ms=self._horizon_ms

@@ -61,14 +61,19 @@ class RewritePass:
         )
 
     def _finish(
-        self, segments: Sequence[Segment], groups: Sequence[Sequence[SegmentPiece]], *, has_aborted: bool
+        self,
+        segments: Sequence[Segment],
+        groups: Sequence[Sequence[SegmentPiece]],
+        *,
+        has_aborted: bool,
+        removed_tombstones_end: int | None = None,
     ) -> TableChange:
         """Make the new segments and their indexes durable, and return the change to commit."""
         crc, rewritten = 0, list[Rewriting]()
         for group in groups:
             segment, crc = self._make_segment(group, crc)
             rewritten.append(Rewriting([piece.source.in_table() for piece in group], segment))
-        change = TableChange(rewritten=rewritten, data_crc=crc)
+        change = TableChange(rewritten=rewritten, data_crc=crc, removed_tombstones_end=removed_tombstones_end)
         new = [rewriting.added for rewriting in rewritten]
         if has_aborted:
             rebuild_aborted(change.applied_to(segments), new, pause=self._pause)

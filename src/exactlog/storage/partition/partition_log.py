@@ -59,6 +59,7 @@ from exactlog.storage.engines.port import (
 )
 from exactlog.storage.fs.background import Lane
 from exactlog.storage.partition.committed_log import ClosedVersion, CommittedLog, InFlightGroups, OpenedLog
+from exactlog.storage.partition.lifetime import Lifetime
 from exactlog.storage.partition.pending_log import Appended, AppendRejected, PendingLog
 from exactlog.storage.partition.pending_versions import PendingChanges, PendingVersion, PendingVersions, TableChange
 from exactlog.storage.partition.publication import Publication
@@ -86,6 +87,7 @@ class PartitionLog:
     """A partition that is open for appends.
 
     Attributes:
+        lifetime: the key for a weak dictionary.
         failure: why the partition is offline, or None while it works.
         committed: the committed state, which readers use.
         files: reads the segment files.
@@ -107,6 +109,7 @@ class PartitionLog:
         conflicts: Counter,
     ) -> None:
         self.topic_partition = topic_partition
+        self.lifetime = Lifetime()
         self._name = str(topic_partition)
         self._topic_id = "" if opened.table.metadata is None else str(opened.table.metadata.topic_id)
         self.directory = directory
