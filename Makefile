@@ -124,6 +124,10 @@ fix: $(VENV)/.dev ## format, and apply the linter's fixes
 compile: $(VENV)/.run ## compile the hot modules again if their source has changed (needs a C compiler)
 	@$(BIN)/python tools/compile.py
 
+.PHONY: compile-broker
+compile-broker: compile ## also compile the request path, for `exactlog serve`; this takes about three minutes
+	@$(BIN)/python tools/compile.py broker
+
 .PHONY: docs
 docs: $(VENV)/.dev ## regenerate the generated parts of the manual
 	@$(BIN)/python -m tools.api_table --write

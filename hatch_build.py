@@ -1,5 +1,6 @@
 """The build hook that adds the compiled modules to a wheel. Without them, the wheel is pure Python."""
 
+import os
 import runpy
 from pathlib import Path
 from typing import Any
@@ -12,7 +13,10 @@ class CompileHook(BuildHookInterface[Any]):
 
     def initialize(self, version: str, build_data: dict[str, Any]) -> None:
         root = Path(self.root).resolve()
-        files = runpy.run_path(str(root / "tools" / "compile.py"))["compile_in_place"]()
+        tool = runpy.run_path(str(root / "tools" / "compile.py"))
+        files = tool["compile_in_place"]()
+        if os.environ.get(tool["compiled"].CHOOSE_BUILD) == "broker":  # too slow for every install from source
+            files += tool["compile_in_place"](tool["compiled"].BROKER)
         if files and version != "editable":
             build_data["force_include"] |= {str(file): str(file.relative_to(root / "src")) for file in files}
             build_data["pure_python"] = False

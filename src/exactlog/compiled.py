@@ -1,6 +1,10 @@
 """Imports the mypyc-compiled form of the hot modules, if it was built from the current source.
 
-The build (`tools/compile.py`) writes the extensions to `DIRECTORY`, where Python does not look for modules, together
+There are two builds. Every process uses `SCANNERS`, the loops over records. `BROKER` adds the whole request path, and
+only `exactlog serve` uses it: its classes cannot be patched, extended or pickled, which an application or a test that
+embeds a broker may want to do.
+
+The build (`tools/compile.py`) writes the extensions to a directory where Python does not look for modules, together
 with a manifest. The manifest has a hash of every source file that went into them. The extensions are used only while
 all hashes match, so they can never shadow an edited source file.
 """
@@ -11,7 +15,7 @@ from collections.abc import Sequence
 from importlib.machinery import EXTENSION_SUFFIXES, ModuleSpec
 from importlib.util import source_hash, spec_from_file_location
 from pathlib import Path
-from typing import Final
+from typing import Final, NamedTuple
 
 MODULES: Final = (
     "exactlog.core.codec.zigzag",
@@ -21,16 +25,108 @@ MODULES: Final = (
     "exactlog.core.record.record_scan",
     "exactlog.core.wal.entry_scan",
 )
-"""The modules to compile. Each must behave the same when it is interpreted."""
+"""The loops over records. Each compiled module must behave the same when it is interpreted."""
+REQUEST_PATH: Final = (
+    "exactlog.broker.apis.add_partitions_to_txn",
+    "exactlog.broker.apis.end_txn",
+    "exactlog.broker.apis.fetch",
+    "exactlog.broker.apis.produce",
+    "exactlog.broker.coordinator.end_txn_strategy",
+    "exactlog.broker.coordinator.groups",
+    "exactlog.broker.coordinator.pending_records",
+    "exactlog.broker.coordinator.shard_runner",
+    "exactlog.broker.coordinator.shards",
+    "exactlog.broker.coordinator.transaction_markers",
+    "exactlog.broker.coordinator.transaction_writes",
+    "exactlog.broker.coordinator.transactions",
+    "exactlog.broker.coordinator.waiters",
+    "exactlog.broker.dispatch",
+    "exactlog.broker.handling.delayed_fetch",
+    "exactlog.broker.handling.pending_produce",
+    "exactlog.broker.handling.transactional_produce",
+    "exactlog.broker.producer_ids",
+    "exactlog.broker.request_context",
+    "exactlog.broker.state.fetch_sessions",
+    "exactlog.broker.state.first_sequences",
+    "exactlog.broker.state.idle_partitions",
+    "exactlog.broker.topics.partition_lookup",
+    "exactlog.core.log.producer_state",
+    "exactlog.core.model.decisions",
+    "exactlog.core.model.sequences",
+    "exactlog.core.protocol.headers",
+    "exactlog.core.protocol.produce_success",
+    "exactlog.core.record.batch_format",
+    "exactlog.core.record.batch_validation",
+    "exactlog.core.record.control_record_format",
+    "exactlog.core.record.record_validation",
+    "exactlog.core.transaction.adding",
+    "exactlog.core.transaction.deferred_requests",
+    "exactlog.core.transaction.draft",
+    "exactlog.core.transaction.ending",
+    "exactlog.core.transaction.entry",
+    "exactlog.core.transaction.limits",
+    "exactlog.core.transaction.requests",
+    "exactlog.core.transaction.shard",
+    "exactlog.core.transaction.transaction_record",
+    "exactlog.core.transaction.transaction_state_format",
+    "exactlog.core.transaction.transaction_table",
+    "exactlog.network.connection",
+    "exactlog.network.frames",
+    "exactlog.network.outgoing",
+    "exactlog.network.reply",
+    "exactlog.node.clock",
+    "exactlog.storage.engines.commit_journal",
+    "exactlog.storage.engines.commit_journal_engine",
+    "exactlog.storage.engines.port",
+    "exactlog.storage.engines.round_files",
+    "exactlog.storage.group_commit.linger",
+    "exactlog.storage.group_commit.metrics",
+    "exactlog.storage.group_commit.publication_queue",
+    "exactlog.storage.group_commit.publisher",
+    "exactlog.storage.group_commit.scheduler",
+    "exactlog.storage.partition.active_segment",
+    "exactlog.storage.partition.committed_log",
+    "exactlog.storage.partition.partition_log",
+    "exactlog.storage.partition.pending_log",
+    "exactlog.storage.partition.pending_versions",
+    "exactlog.storage.partition.publication",
+    "exactlog.storage.partition.version_chain",
+    "exactlog.storage.partition.waiters",
+    "exactlog.storage.partition.write_group",
+    "exactlog.storage.segments.lookup",
+    "exactlog.storage.segments.segment",
+)
+"""Their structs become plain classes (`tools/native_structs.py`), so `msgspec` cannot encode or `replace` those."""
 LIBRARY: Final = "exactlog._native"
-"""The name of mypyc's compilation group. Its shared library holds the code of all modules."""
+"""The name of mypyc's compilation group. Its shared library holds the code of all modules of a build."""
+NATIVE_VALUE: Final = "exactlog._native_value"
+"""The module with the base of those plain classes. It exists only in the build."""
 FORCE_INTERPRETED: Final = "EXACTLOG_INTERPRETED"
+CHOOSE_BUILD: Final = "EXACTLOG_COMPILED"
+"""`scanners` keeps `exactlog serve` from using `BROKER`, and `broker` makes every process use it."""
 
 PACKAGE: Final = Path(__file__).parent
-DIRECTORY: Final = PACKAGE / "_extensions"
-MANIFEST: Final = DIRECTORY / f"manifest{EXTENSION_SUFFIXES[0]}.txt"
 
-_EXTENSIONS: Final = frozenset({*MODULES, f"{LIBRARY}__mypyc"})
+
+class Build(NamedTuple):
+    """Modules that are compiled together. They call each other directly, so a process uses all of them or none."""
+
+    directory: Path
+    modules: tuple[str, ...]
+
+    @property
+    def manifest(self) -> Path:
+        return self.directory / f"manifest{EXTENSION_SUFFIXES[0]}.txt"
+
+    def find_spec(self, name: str, _path: object = None, _target: object = None, /) -> ModuleSpec | None:
+        """Serve the extensions, as a finder in `sys.meta_path`."""
+        if name not in self.modules and name != f"{LIBRARY}__mypyc":
+            return None
+        return spec_from_file_location(name, self.directory / f"{name}{EXTENSION_SUFFIXES[0]}")
+
+
+SCANNERS: Final = Build(PACKAGE / "_extensions", MODULES)
+BROKER: Final = Build(PACKAGE / "_extensions" / "broker", (*MODULES, NATIVE_VALUE, *REQUEST_PATH))
 
 
 def manifest_of(sources: Sequence[str]) -> str:
@@ -38,10 +134,10 @@ def manifest_of(sources: Sequence[str]) -> str:
     return "".join(f"{source_hash((PACKAGE / source).read_bytes()).hex()} {source}\n" for source in sources)
 
 
-def why_unusable() -> str | None:
-    """Return why the extensions cannot be used, or None if they match the source."""
+def why_unusable(build: Build = SCANNERS) -> str | None:
+    """Return why a build's extensions cannot be used, or None if they match the source."""
     try:
-        manifest = MANIFEST.read_text()
+        manifest = build.manifest.read_text()
     except OSError:
         return "no extension was built for this Python"
     try:
@@ -51,22 +147,26 @@ def why_unusable() -> str | None:
     return None if is_current else "the source has changed since the extension was built"
 
 
-class _ExtensionFinder:
-    """A finder for `sys.meta_path` that serves the extensions in `DIRECTORY`."""
-
-    def find_spec(self, name: str, _path: object = None, _target: object = None, /) -> ModuleSpec | None:
-        if name not in _EXTENSIONS:
-            return None
-        return spec_from_file_location(name, DIRECTORY / f"{name}{EXTENSION_SUFFIXES[0]}")
-
-
-WHY_INTERPRETED: Final = (
-    f"{FORCE_INTERPRETED} is set" if os.environ.get(FORCE_INTERPRETED, "") not in {"", "0"} else why_unusable()
-)
+_IS_FORCED: Final = os.environ.get(FORCE_INTERPRETED, "") not in {"", "0"}
+WHY_INTERPRETED: Final = f"{FORCE_INTERPRETED} is set" if _IS_FORCED else why_unusable()
 """Why this process interprets `MODULES`, or None if it runs them compiled."""
 
 
 def install_finder() -> None:
     """Make later imports of `MODULES` load the extensions, if they are usable."""
     if WHY_INTERPRETED is None:
-        sys.meta_path.insert(0, _ExtensionFinder())
+        sys.meta_path.insert(0, SCANNERS)
+    if os.environ.get(CHOOSE_BUILD) == "broker":
+        prefer_broker_build()
+
+
+def prefer_broker_build() -> None:
+    """Make later imports load `BROKER`, if it is usable and none of its modules has been imported yet."""
+    is_wanted = not _IS_FORCED and os.environ.get(CHOOSE_BUILD) != "scanners"
+    if is_wanted and sys.modules.keys().isdisjoint(BROKER.modules) and why_unusable(BROKER) is None:
+        sys.meta_path.insert(0, BROKER)
+
+
+def is_broker_compiled() -> bool:
+    """Return whether this process runs the request path compiled."""
+    return BROKER in sys.meta_path

@@ -10,7 +10,7 @@ from typing import Any, Final, Protocol
 
 import click
 
-from exactlog import __version__
+from exactlog import __version__, compiled
 from exactlog.cli.errors import InvalidUsageError
 from exactlog.cli.exit_codes import ExitCode
 from exactlog.cli.formats.output import encode_json, flush_output, write_line
@@ -98,6 +98,7 @@ def serve(
 
     For crash tests, EXACTLOG_KILL_AT=POINT[:N] kills the broker with SIGKILL the Nth time it reaches a fault point.
     """
+    compiled.prefer_broker_build()
     from exactlog.node.node import Node  # noqa: PLC0415  slow to import, so load it after the options are parsed
 
     if data_dir is not None and in_memory:
