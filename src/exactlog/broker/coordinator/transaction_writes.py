@@ -14,7 +14,7 @@ undecided transaction (see `transaction_orphans`) is blocked in the same way.
 """
 
 import logging
-from collections.abc import Callable, Mapping, Sequence
+from collections.abc import Callable, Hashable, Sequence
 from functools import partial
 from typing import Final, Protocol, TypeAlias
 
@@ -86,7 +86,8 @@ class Coordinator(Protocol):
         """
 
 
-_Key = tuple[TopicPartition, ProducerId]
+_Key: TypeAlias = Hashable
+"""A topic partition and a producer id. Compiled code would rebuild a value that is typed as a pair at each use."""
 
 
 class TransactionWrites:
@@ -94,12 +95,12 @@ class TransactionWrites:
 
     def __init__(self, coordinator: Coordinator) -> None:
         self._coordinator = coordinator
-        self._queues: dict[_Key, list[Callable[[], None]]] = {}
+        self.queues: dict[_Key, list[Callable[[], None]]] = {}
         """The writes queued after one that is waiting for the coordinator.
 
         A key is present for that whole wait. Otherwise a second batch could overtake the first and break the sequence.
         """
-        self._joining: dict[_Key, list[Write]] = {}
+        self.joining: dict[_Key, list[Write]] = {}
         """The appended writes whose partition's registration is not committed yet.
 
         Later writes join the list. If they were acknowledged earlier and the registration then failed, acknowledged
@@ -111,34 +112,35 @@ class TransactionWrites:
     def write(self, writer: Writer, writes: Sequence[Write]) -> None:
         """Append, queue or reject each write."""
         producer_id, may_add = writer.producer_id, writer.may_add
-        requested: dict[_Key, Write] = {}
+        registration = _Registration(self, writer)
         partitions: list[TopicPartition] = []
         for write in writes:
             partition = write.partition
-            key = (partition.topic_partition, producer_id)
-            queue = self._queues.get(key)
+            key: _Key = (partition.topic_partition, producer_id)
+            queue = self.queues.get(key) if self.queues else None
             if queue is not None:
                 if not may_add and self._coordinator.is_ending(writer.transactional_id):
                     write.reject(ErrorCode.CONCURRENT_TRANSACTIONS)
                 else:
                     queue.append(partial(self.write, writer, (write,)))
-            elif key in self._blocked:
+            elif self._blocked and key in self._blocked:
                 write.reject(ErrorCode.NOT_COORDINATOR)
             elif partition.has_open_transaction(producer_id, writer.producer_epoch):
                 self._append_to_open_transaction(writer, key, write)
             else:
-                self._queues[key] = []
-                requested[key] = write
+                self.queues[key] = []
+                registration.keys.append(key)
+                registration.writes.append(write)
                 partitions.append(partition.topic_partition)
-        if requested:
-            self._coordinator.add_for_write(writer, tuple(partitions), partial(self._on_add_result, writer, requested))
+        if partitions:
+            self._coordinator.add_for_write(writer, tuple(partitions), registration.on_decided)
 
     def _append_to_open_transaction(self, writer: Writer, key: _Key, write: Write) -> None:
         if not writer.may_add and self._coordinator.is_ending(writer.transactional_id):
             write.reject(ErrorCode.CONCURRENT_TRANSACTIONS)
             return
         write.append()
-        joining = self._joining.get(key)
+        joining = self.joining.get(key)
         if joining is None:
             write.on_joined(NO_ERROR)
         else:
@@ -153,9 +155,21 @@ class TransactionWrites:
         partition, producer_id = blocked
         self._blocked.discard((partition.topic_partition, producer_id))
 
-    def _on_add_result(
-        self, writer: Writer, requested: Mapping[_Key, Write], error: ErrorCode, when_committed: WaitFunction
-    ) -> None:
+
+class _Registration(Struct, eq=False):
+    """One request to the coordinator to add or verify partitions.
+
+    Attributes:
+        writes: the first write for each of `keys`, and then the later writes that wait for the same commit.
+    """
+
+    owner: TransactionWrites
+    writer: Writer
+    keys: list[_Key] = []
+    writes: list[Write] = []
+
+    def on_decided(self, error: ErrorCode, when_committed: WaitFunction) -> None:
+        """Append or reject the first writes, and then handle the writes that were queued after them."""
         try:
             if error is NO_ERROR:
                 ADD_BEFORE_DATA.reach()
@@ -163,35 +177,37 @@ class TransactionWrites:
             _logger.error("cannot append a transactional write: %s", fault)
             error = ErrorCode.KAFKA_STORAGE_ERROR
         if error is NO_ERROR:
-            joining = list(requested.values())
-            for key, write in requested.items():
-                self._joining[key] = joining
-                try:
-                    write.append()
-                except Exception:  # This inlines `_safely` to save a call for each write.
-                    _logger.exception(_FAILED)
-            try:
-                ADD_AFTER_DATA.reach()
-            except Exception:
-                _logger.exception(_FAILED)
-            when_committed(partial(self._on_joined, writer, requested, joining))
+            self._append()
+            when_committed(self._on_committed)
         else:
-            for write in requested.values():
+            for write in self.writes:
                 _safely(partial(write.reject, error))
-        for key in requested:
-            for queued in self._queues.pop(key):
+        for key in self.keys:
+            for queued in self.owner.queues.pop(key):
                 _safely(queued)
 
-    def _on_joined(
-        self, writer: Writer, requested: Mapping[_Key, Write], joining: Sequence[Write], error: ErrorCode
-    ) -> None:
-        for key in requested:
+    def _append(self) -> None:
+        for index, key in enumerate(self.keys):
+            self.owner.joining[key] = self.writes
+            try:
+                self.writes[index].append()
+            except Exception:  # This inlines `_safely` to save a call for each write.
+                _logger.exception(_FAILED)
+        try:
+            ADD_AFTER_DATA.reach()
+        except Exception:
+            _logger.exception(_FAILED)
+
+    def _on_committed(self, error: ErrorCode) -> None:
+        joining, writes = self.owner.joining, self.writes
+        for key in self.keys:
             # The list differs if the data was not stored and a later write has registered the partition again.
-            if self._joining.get(key) is joining:
-                del self._joining[key]
+            if joining.get(key) is writes:
+                del joining[key]
         if error is not NO_ERROR:
-            self.block_producers([(write.partition, writer.producer_id) for write in requested.values()])
-        for write in joining:
+            producer_id = self.writer.producer_id
+            self.owner.block_producers([(write.partition, producer_id) for write in writes[: len(self.keys)]])
+        for write in writes:
             try:
                 write.on_joined(error)
             except Exception:

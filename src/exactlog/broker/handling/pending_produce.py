@@ -1,14 +1,14 @@
 """A Produce request that waits for its partitions' results, and each batch of it that waits for its commit."""
 
 import logging
-from collections.abc import Callable, Sequence
+from collections.abc import Callable, Hashable, Sequence
 from typing import Final, TypeAlias
 
 from msgspec import Struct
 
 from exactlog.broker.request_context import RequestContext
 from exactlog.core.model.error_code import NO_ERROR, ErrorCode
-from exactlog.core.model.ids import ProducerId, TopicPartition
+from exactlog.core.model.ids import TopicPartition
 from exactlog.core.protocol.messages.produce import (
     NO_DELTA_VERSION,
     BatchIndexAndErrorMessage,
@@ -122,7 +122,7 @@ class ProducedBatch(Struct, eq=False):
     partition: PartitionLog
     header: BatchHeader
     records: memoryview
-    sender: tuple[TopicPartition, ProducerId]
+    sender: Hashable
 
     def append_plain(self, *, now_ms: int) -> None:
         """Append a batch that is neither transactional nor conditional, and set its result after the commit."""

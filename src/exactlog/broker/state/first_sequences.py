@@ -32,9 +32,10 @@ class FirstSequences:
 
     def lowest(self, key: Hashable) -> int | None:
         """Return the highest base sequence to accept from the unknown producer, or None for no limit."""
-        found = self._outstanding.get(key)
+        found = self._outstanding.get(key) if self._outstanding else None
         return None if found is None else found[1]
 
     def end(self, key: Hashable) -> None:
         """Forget a key, because the producer now has committed state or will not retry."""
-        self._outstanding.pop(key, None)
+        if self._outstanding:
+            self._outstanding.pop(key, None)

@@ -232,7 +232,7 @@ def test_failing_write_does_not_affect_others(world, monkeypatch, broken):
 
     world.write(("a", 0), ("b", 1))
     ((_, _, then),) = world.coordinator.asked
-    asked = list(then.args[1].values())
+    asked = then.__self__.writes
     monkeypatch.setattr(asked[0], broken, fail, raising=False)
 
     world.coordinator.respond()
