@@ -7,7 +7,7 @@ counts as done if it was deleted or has seen a newer producer or coordinator epo
 
 import asyncio
 import logging
-from collections.abc import Callable, Iterator, Sequence
+from collections.abc import Callable, Sequence
 from functools import partial
 from typing import Final
 
@@ -194,8 +194,7 @@ class MarkerWriter:
             if isinstance(outcome, AppendRejected):
                 opening.rejected.add(identity.producer_id)
         if isinstance(outcome, AppendRejected):
-            rejection = outcome.error_code
-            target.when_committed(lambda error: rejected(rejection if error is NO_ERROR else error))
+            target.when_committed(partial(_report_rejection, rejected, outcome.error_code))
             return None
         return target
 
@@ -225,17 +224,23 @@ class MarkerWriter:
         Nothing waits for the commit, so the round must be atomic and hold the outcome. After a failure, use
         `write_all`. It may repeat some markers, which is harmless.
         """
-        targets = list(map(self._find, effect.partitions))
-        if ErrorCode in map(type, targets):
-            return False
+        targets = []
+        for partition in effect.partitions:
+            target = self._find(partition)
+            if type(target) is ErrorCode:
+                return False
+            targets.append(target)
         marker = TransactionMarker(effect.is_commit, effect.coordinator_epoch)
         identity, version = ProducerIdentity(effect.producer_id, effect.producer_epoch), effect.transaction_version
         now_ms = self._clock.now_ms()  # One time for all markers, so that a read as of a time sees all or none.
         try:
-            for target in _with_fault_points(targets):
+            END_AFTER_PREPARE.reach()
+            for position, target in enumerate(targets):
+                _before_marker(position)
                 log = self._append_to(target, marker, identity, now_ms, transaction_version=version, rejected=_ignore)
                 if log is None:
                     return False
+            MARKER_AFTER_ALL.reach()
             END_BEFORE_COMPLETE.reach()
         except Exception:  # The round also carries other transactions.
             _logger.exception("cannot append the markers of transaction %s, will retry", effect.transactional_id)
@@ -315,11 +320,14 @@ class MarkerWriter:
         identity, version = job.identity, effect.transaction_version
         appended: list[tuple[PartitionLog | GroupRunner, Callable[[ErrorCode], None]]] = []
         try:
-            for partition, target in zip(job.partitions, _with_fault_points(targets), strict=True):
+            END_AFTER_PREPARE.reach()
+            for position, (partition, target) in enumerate(zip(job.partitions, targets, strict=True)):
+                _before_marker(position)
                 on_done = partial(self._on_marker_done, job, attempt, partition)
                 log = self._append_to(target, marker, identity, now_ms, transaction_version=version, rejected=on_done)
                 if log is not None:
                     appended.append((log, on_done))
+            MARKER_AFTER_ALL.reach()
         except Exception:  # Markers appended so far are not tracked. A duplicate marker is harmless.
             _logger.exception("cannot append the markers for %s, will retry", job)
             self._retry_later(job, job.partitions)
@@ -377,15 +385,15 @@ class MarkerWriter:
         self._timers.set((self, job.key), RETRY_MS, retry)
 
 
-def _with_fault_points(targets: Sequence[_Target]) -> Iterator[_Target]:
-    """Yield the targets of a transaction's markers, and reach the fault points before, between and after them."""
-    END_AFTER_PREPARE.reach()
-    for position, target in enumerate(targets):
-        if position:
-            MARKER_AFTER_SOME.reach()
-        MARKER_BEFORE.reach()
-        yield target
-    MARKER_AFTER_ALL.reach()
+def _before_marker(position: int) -> None:
+    """Reach the fault points before a transaction's marker."""
+    if position:
+        MARKER_AFTER_SOME.reach()
+    MARKER_BEFORE.reach()
+
+
+def _report_rejection(rejected: Callable[[ErrorCode], None], rejection: ErrorCode, error: ErrorCode) -> None:
+    rejected(rejection if error is NO_ERROR else error)
 
 
 def _ignore(_error: ErrorCode) -> None:

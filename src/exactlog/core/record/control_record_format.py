@@ -18,30 +18,35 @@ Later versions may only append fields, so a higher version or a longer record is
 
 import struct
 from enum import IntEnum
-from functools import lru_cache
 from typing import Final
 
 import msgspec
+from crc32c import crc32c
 
 from exactlog.core.codec.wire_types import Buffer
 from exactlog.core.model.errors import DecodeError
-from exactlog.core.model.ids import LeaderEpoch, Offset, ProducerEpoch, ProducerId, TimestampMs
+from exactlog.core.model.ids import NO_SEQUENCE, LeaderEpoch, Offset, ProducerEpoch, ProducerId, TimestampMs
 from exactlog.core.record.batch_builder import FIRST_OFFSET, NO_LEADER_EPOCH, NewRecord, build_batch
 from exactlog.core.record.batch_format import (
-    BASE_TIMESTAMP_POSITION,
-    CRC,
-    CRC_POSITION,
-    HEADER,
+    ATTRIBUTES_POSITION,
+    CONTROL_BIT,
     LENGTH_OVERHEAD,
-    OFFSET_LENGTH_EPOCH,
+    MAGIC,
+    PRODUCER,
+    PRODUCER_POSITION,
+    TRANSACTIONAL_BIT,
     BatchHeader,
-    checksum,
 )
 from exactlog.core.record.record_format import Record, decode_records
 
 _VERSION: Final = 0
-_TIMES_AND_PRODUCER: Final = struct.Struct(">qqqh")
-"""The adjacent header fields base timestamp, maximum timestamp, producer id and producer epoch."""
+_ATTRIBUTES: Final = TRANSACTIONAL_BIT | CONTROL_BIT
+_TAIL_BYTES: Final = 20
+_CHECKED: Final = struct.Struct(f">h4xqqqh{_TAIL_BYTES}six")
+"""The part of a marker batch that its CRC covers."""
+_LENGTH: Final = ATTRIBUTES_POSITION + _CHECKED.size - LENGTH_OVERHEAD
+_pack_checked: Final = _CHECKED.pack
+_pack_unchecked: Final = struct.Struct(">qiibI").pack
 _KEY: Final = struct.Struct(">hh")
 _VALUE: Final = struct.Struct(">hi")
 
@@ -83,7 +88,7 @@ def build_marker_batch(
     batch, _ = build_marker(
         marker, producer_id, producer_epoch, timestamp_ms, base_offset=base_offset, leader_epoch=leader_epoch
     )
-    return batch
+    return bytearray(batch)
 
 
 def build_marker(
@@ -94,26 +99,25 @@ def build_marker(
     *,
     base_offset: Offset,
     leader_epoch: LeaderEpoch,
-) -> tuple[bytearray, BatchHeader]:
+) -> tuple[bytes, BatchHeader]:
     """Return the batch that `build_marker_batch` builds, together with its header."""
-    batch = bytearray(_template(marker.is_commit, marker.coordinator_epoch))
-    size_bytes = len(batch)
-    OFFSET_LENGTH_EPOCH.pack_into(batch, 0, base_offset, size_bytes - LENGTH_OVERHEAD, leader_epoch)
-    _TIMES_AND_PRODUCER.pack_into(
-        batch, BASE_TIMESTAMP_POSITION, timestamp_ms, timestamp_ms, producer_id, producer_epoch
-    )
-    CRC.pack_into(batch, CRC_POSITION, checksum(batch, 0, size_bytes))
-    return batch, BatchHeader(*HEADER.unpack_from(batch))
+    tail, epoch = _TAILS[marker.is_commit], marker.coordinator_epoch
+    checked = _pack_checked(_ATTRIBUTES, timestamp_ms, timestamp_ms, producer_id, producer_epoch, tail, epoch)
+    crc = crc32c(checked)
+    header = BatchHeader(
+        base_offset, _LENGTH, leader_epoch, MAGIC, crc, _ATTRIBUTES, 0,
+        timestamp_ms, timestamp_ms, producer_id, producer_epoch, NO_SEQUENCE, 1,
+    )  # fmt: skip
+    return _pack_unchecked(base_offset, _LENGTH, leader_epoch, MAGIC, crc) + checked, header
 
 
-@lru_cache(maxsize=64)
-def _template(is_commit: bool, coordinator_epoch: int) -> bytes:  # noqa: FBT001  a key of the cache
-    """Build a marker batch in which only the producer, offset, leader epoch, time and CRC remain to be set."""
-    marker = TransactionMarker(is_commit=is_commit, coordinator_epoch=coordinator_epoch)
-    key = _KEY.pack(_VERSION, marker.control_type)
-    value = _VALUE.pack(_VERSION, coordinator_epoch)
-    record = NewRecord(key=key, value=value, timestamp_ms=TimestampMs(0))
-    return bytes(build_batch([record], is_transactional=True, is_control=True))
+def _tail(control_type: ControlType) -> bytes:
+    """Return a marker's constant bytes, from its base sequence up to its coordinator epoch."""
+    record = NewRecord(key=_KEY.pack(_VERSION, control_type), value=_VALUE.pack(_VERSION, 0))
+    return bytes(build_batch([record])[PRODUCER_POSITION + PRODUCER.size :][:_TAIL_BYTES])
+
+
+_TAILS: Final = {False: _tail(ControlType.ABORT), True: _tail(ControlType.COMMIT)}
 
 
 def decode_control_type(key: bytes | None) -> ControlType | None:

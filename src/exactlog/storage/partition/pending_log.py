@@ -102,11 +102,12 @@ class PendingLog:
     ) -> tuple[Appended, int]:
         """Append an accepted transaction marker. Return its offset and its size in bytes."""
         timestamp_ms, base_offset, append_time = TimestampMs(now_ms), self.offset, NO_TIMESTAMP
+        batch: Buffer
         batch, header = build_marker(
             marker, producer_id, producer_epoch, timestamp_ms, base_offset=base_offset, leader_epoch=self._leader_epoch
         )
         if self._settings.log_append_time:
-            append_time = timestamp_ms
+            append_time, batch = timestamp_ms, bytearray(batch)
             set_log_append_time(batch, 0, timestamp_ms=append_time)
             header = decode_header(batch)
         producer, aborted = self.producers.replay_marker(header, marker)
