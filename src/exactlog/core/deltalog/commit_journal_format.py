@@ -138,6 +138,7 @@ class FoundRound(msgspec.Struct, frozen=True):
             start += size
 
 
+_JOINED_BYTES_MAX: Final = 256 * 1024  # up to here, a copy is cheaper than a checksum call for each part
 _encode_head = msgspec.msgpack.Encoder().encode
 _decode_head = msgspec.msgpack.Decoder(JournaledRound).decode
 
@@ -189,6 +190,8 @@ def encode_round(sequence: int, journaled: JournaledRound, content: Sequence[Buf
     head = _encode_head(journaled)
     head = _HEAD_SIZE.pack(len(head)) + head
     size = len(head) + sum(map(len, content))
+    if size <= _JOINED_BYTES_MAX:
+        content = [b"".join(content)]
     crc = crc32c.crc32c(head, _seed(salt, sequence))
     for part in content:
         crc = crc32c.crc32c(part, crc)

@@ -39,7 +39,8 @@ class SegmentWrite(Struct, frozen=True, gc=False):
 
     @property
     def size_bytes(self) -> int:
-        return sum(map(len, self.buffers))
+        buffers = self.buffers
+        return len(buffers[0]) if len(buffers) == 1 else sum(map(len, buffers))
 
     def follows(self, other: "SegmentWrite") -> bool:
         """Return whether these bytes start exactly where those of `other` end."""

@@ -117,8 +117,11 @@ class OsFile:
                 self.write_at(part, position)
                 position += sum(map(len, part))
             return
-        size = sum(map(len, buffers))
-        written = os.pwritev(self._descriptor, buffers, position) if hasattr(os, "pwritev") else 0  # not in macOS 10
+        if len(buffers) == 1:
+            size, written = len(buffers[0]), os.pwrite(self._descriptor, buffers[0], position)
+        else:  # macOS 10 has no pwritev
+            size = sum(map(len, buffers))
+            written = os.pwritev(self._descriptor, buffers, position) if hasattr(os, "pwritev") else 0
         if written < size:  # a short write: a signal, a full disk, or more than 2 GiB
             rest = memoryview(b"".join(buffers))
             while written < size:

@@ -58,11 +58,11 @@ class ClosedVersion(Struct, frozen=True):
 class InFlightGroups(Struct, frozen=True, gc=False):
     """Write groups that a round is committing, and the version that it publishes with them, if any."""
 
-    groups: Sequence[WriteGroup]
+    groups: list[WriteGroup]
     version: ClosedVersion | None
 
     def group_write(self) -> GroupWrite:
-        segments = list(map(WriteGroup.segment_write, self.groups))
+        segments = [group.segment_write() for group in self.groups]
         return GroupWrite(segments, None if self.version is None else self.version.write)
 
 

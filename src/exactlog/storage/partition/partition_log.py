@@ -481,7 +481,7 @@ class PartitionLog:
         return PartitionWrite(
             name=self._name,
             directory=self.directory,
-            groups=list(map(InFlightGroups.group_write, self._in_flight)),
+            groups=[carried.group_write() for carried in self._in_flight],
             size_bytes=size_bytes,
             durable=self._is_durable,
             topic_id=self._topic_id,
@@ -594,7 +594,7 @@ class PartitionLog:
         to_write = self._versions if self._publishes_in_round else self._head.is_forming
         return bool(to_write or self._in_flight or self._publication.is_running or self._unsynced.is_syncing)
 
-    def _commit(self, taken: Sequence[InFlightGroups], *, published: int | None = None, now_ms: int) -> None:
+    def _commit(self, taken: list[InFlightGroups], *, published: int | None = None, now_ms: int) -> None:
         """Commit stored groups. The versions of the first `published` of them are published too; None means all."""
         for position, carried in enumerate(taken):
             version = carried.version

@@ -133,6 +133,9 @@ class PendingVersions:
             raise InvariantError("a write group was committed that belongs to no pending version")
         group = version.groups[version.committed]
         version.crc = group.data_crc(version.crc)
+        if version.committed and version.groups[version.committed - 1].absorb(group):
+            del version.groups[version.committed]
+            return
         group.buffers, group.headers, group.producers = [], [], []
         version.committed += 1
 

@@ -5,7 +5,7 @@ Appends join a group until a round takes it. One or more groups are published as
 
 from typing import Final
 
-import crc32c
+from crc32c import crc32c
 from msgspec import Struct
 
 from exactlog.core.deltalog.append_conditions import AppendConditions
@@ -45,10 +45,10 @@ class WriteGroup:
     """
 
     __slots__ = (
-        "_conditional_adds",
         "aborted",
         "base_offset",
         "buffers",
+        "conditional_adds",
         "end_offset",
         "end_position",
         "first_undecided_offset",
@@ -73,7 +73,7 @@ class WriteGroup:
         self.aborted: list[AbortedTransaction] = []
         """The transactions whose abort markers are in this group, in marker order."""
         self.first_undecided_offset: Offset | None = None
-        self._conditional_adds: list[AddRange] = []
+        self.conditional_adds: list[AddRange] = []
         """The conditional appends, in order. The ranges between them have this node as their origin."""
 
     @property
@@ -99,16 +99,25 @@ class WriteGroup:
         """Record that the last batch is a conditional append."""
         header = self.headers[-1]
         size = header.size_bytes
-        self._conditional_adds.append(
+        self.conditional_adds.append(
             AddRange(header.base_offset, header.last_offset, self.end_position - size, size, conditions, origin_seq)
         )
+
+    def absorb(self, following: "WriteGroup") -> bool:
+        """Extend a committed group by the next committed one. Return False if that is in another segment."""
+        if following.segment is not self.segment:
+            return False
+        self.end_offset, self.end_position = following.end_offset, following.end_position
+        self.first_undecided_offset = following.first_undecided_offset
+        self.conditional_adds.extend(following.conditional_adds)
+        return True
 
     def adds(self) -> list[AddRange]:
         """Return the group's ranges in order: the conditional appends and the ranges between them."""
         ranges: list[AddRange] = []
         offset: int = self.base_offset
         position = self.position
-        for own in self._conditional_adds:
+        for own in self.conditional_adds:
             if own.offset_start > offset:
                 ranges.append(AddRange(offset, own.offset_start - 1, position, own.position - position))
             ranges.append(own)
@@ -126,5 +135,5 @@ class WriteGroup:
     def data_crc(self, crc: int = 0) -> int:
         """Return the CRC-32C of the group's data, continuing from `crc`."""
         for buffer in self.buffers:
-            crc = crc32c.crc32c(buffer, crc)
+            crc = crc32c(buffer, crc)
         return crc
