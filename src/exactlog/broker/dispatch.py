@@ -46,6 +46,7 @@ LARGE_REQUEST_BYTES = 16 * 1024
 """A larger request without records may have thousands of entries."""
 _FEW_BATCHES_BYTES = 256 * 1024
 """A smaller Produce request is cheap whatever it repeats, and too frequent to pay for that check."""
+_VERSION_COUNT = 1 << 16
 LATENCY_BOUNDS_S = (0.0005, 0.001, 0.0025, 0.005, 0.01, 0.025, 0.05, 0.1, 0.25, 0.5, 1.0, 2.5, 10.0)
 
 
@@ -124,7 +125,7 @@ class Dispatcher:
         self._tasks: set[asyncio.Task[None]] = set()
         self._is_reading = False
         self._turn_ends = 0.0
-        self._routes: dict[tuple[int, int], _Route] = {}  # filled on first use, which compiles the codecs
+        self._routes: dict[int, _Route] = {}  # filled on first use, which compiles the codecs
 
     def connection_opened(self, connection: RequestSource) -> None:
         """Do nothing, because a new connection needs no state."""
@@ -146,7 +147,7 @@ class Dispatcher:
             self._broker.scheduler.hold()
         try:
             header, body = decode_request_header(frame)
-            route = self._routes.get((header.api_key, header.api_version)) or self._find_route(header)
+            route = self._routes.get(header.api_key * _VERSION_COUNT + header.api_version) or self._find_route(header)
             if route is None:
                 head = encode_response_header(header.correlation_id, header_version=0)
                 reply.send([head, *encode(unsupported_version_response(ADVERTISED_VERSIONS), 0)])
@@ -210,7 +211,7 @@ class Dispatcher:
             mention_limit_of(api.key),
             request_latency(self._broker.metrics, api.name) if self._broker.config.has_http else None,
         )
-        self._routes[header.api_key, header.api_version] = route
+        self._routes[header.api_key * _VERSION_COUNT + header.api_version] = route
         return route
 
     async def _finish(

@@ -388,14 +388,14 @@ class Connection(asyncio.BufferedProtocol):
 
     def _handle_frames(self) -> bool:
         """Deliver complete frames and write ready responses. Return whether all complete frames were delivered."""
-        owner, replies, next_frame = self._owner, self._replies, self._receiver.next_frame
+        owner, replies, receiver = self._owner, self._replies, self._receiver
         frame_received, frames_received = (self._login or owner.handler).frame_received, owner.metrics.frames_received
         frames_max = owner.limits.requests_in_flight_max
         has_stopped = True
         self._is_parsing = True
         try:
             while not self._pauses:
-                frame = next_frame()
+                frame = receiver.next_frame()
                 if frame is None:
                     has_stopped = False
                     break

@@ -158,7 +158,7 @@ class FrameReceiver:
         start = self._position + _SIZE_BYTES
         if start > self._end:
             return self._end_frame()
-        (size,) = _unpack_size(self._source, self._position)
+        size: int = _unpack_size(self._source, self._position)[0]
         if size > self.frame_bytes_max or size < 1:
             raise FrameSizeError(size, self.frame_bytes_max, bytes(self._source[self._position : start]))
         stop = start + size

@@ -252,17 +252,19 @@ def _accept(
     records: ValidRecords,
 ) -> None:
     header, topic_partition = records.header, partition.topic_partition
-    kind = TransactionalBatch if header.attributes & TRANSACTIONAL_BIT else ProducedBatch
-    if kind is TransactionalBatch and topic_partition.topic == TRANSACTION_STATE:
+    is_transactional = header.attributes & TRANSACTIONAL_BIT
+    if is_transactional and topic_partition.topic == TRANSACTION_STATE:
         message = f"A transaction cannot write to '{TRANSACTION_STATE}'."
         _reject_invalid(produce, part, partition, InvalidRecords(ErrorCode.INVALID_TOPIC_EXCEPTION, message))
         return
     if header.base_sequence >= 0 and partition.committed.producers.get(header.producer_id) is None:
         _note_first_sequence(produce, topic_partition, header)
-    sender = topic_partition, header.producer_id
-    validation.valid.append(
-        kind(produce, produce.reserve(), part, partition, header, memoryview(records.batch), sender)
-    )
+    index, sender = produce.reserve(), (topic_partition, header.producer_id)
+    view = records.batch if isinstance(records.batch, memoryview) else memoryview(records.batch)
+    if is_transactional:
+        validation.valid.append(TransactionalBatch(produce, index, part, partition, header, view, sender))
+    else:
+        validation.valid.append(ProducedBatch(produce, index, part, partition, header, view, sender))
 
 
 def _note_first_sequence(produce: PendingProduce, topic_partition: TopicPartition, header: BatchHeader) -> None:

@@ -12,7 +12,6 @@ ControlledShutdown version 0 used request header 0.
 """
 
 import struct
-from functools import lru_cache
 from typing import Final
 
 from msgspec import Struct
@@ -32,7 +31,6 @@ _STRING_SIZE: Final = struct.Struct(">h")
 _CORRELATION_ID: Final = struct.Struct(">i")
 _FLEXIBLE_FROM: Final = {int(key): api.flexible_from for key, api in APIS.items()}
 """Keyed by plain int, because every request does this lookup and an `ApiKey` lookup is slower."""
-_HEADER_VERSIONS_CACHED_MAX: Final = 1024  # exceeds the total number of API versions
 RESPONSE_HEADERS: Final = (_CORRELATION_ID, struct.Struct(">ix"))
 """The response header layouts, indexed by header version. Tagged fields are never sent."""
 
@@ -52,7 +50,6 @@ class RequestHeader(Struct, frozen=True, gc=False):
     client_id: str | None = None
 
 
-@lru_cache(maxsize=_HEADER_VERSIONS_CACHED_MAX)
 def request_header_version(api_key: int, api_version: int) -> int:
     """Return the header version of a request.
 
@@ -81,6 +78,7 @@ def decode_request_header(buffer: Buffer, offset: int = 0) -> tuple[RequestHeade
     Raises:
         DecodeError: the header is malformed, or its API is unknown.
     """
+    size: int
     try:
         api_key, api_version, correlation_id, size = _unpack_start_with_size(buffer, offset)
         version = request_header_version(api_key, api_version)
@@ -91,7 +89,8 @@ def decode_request_header(buffer: Buffer, offset: int = 0) -> tuple[RequestHeade
             end = start + size
             if end > len(buffer):
                 raise _bad_client_id_size(size, len(buffer) - start)
-            client_id = str(buffer[start:end], "utf-8")
+            encoded = buffer[start:end]
+            client_id = encoded.decode() if isinstance(encoded, bytearray) else str(encoded, "utf-8")
         elif size == -1:
             end, client_id = start, None
         else:

@@ -23,19 +23,19 @@ _pack_numbers: Final = struct.Struct(">qqq").pack
 
 def encode_success(version: int, topic: TopicProduceData, result: PartitionProduceResponse) -> bytes:
     """Encode a response with one result, which has no error and no tagged field."""
-    before, size, after = _template(version, topic.name, topic.topic_id, result.index)
+    before, size, after = _template(version, topic.name, topic.topic_id.int, result.index)
     return before + _pack_numbers(result.base_offset, result.log_append_time_ms, result.log_start_offset)[:size] + after
 
 
 @lru_cache(maxsize=_TEMPLATES_MAX)
-def _template(version: int, name: str, topic_id: UUID, index: int) -> tuple[bytes, int, bytes]:
+def _template(version: int, name: str, topic_id: int, index: int) -> tuple[bytes, int, bytes]:
     """Return the bytes before the numbers, their size, and the bytes after them. Old versions lack the last number."""
 
     def encode(number: int) -> bytes:
         result = PartitionProduceResponse(
             index=index, base_offset=number, log_append_time_ms=number, log_start_offset=number
         )
-        topic = TopicProduceResponse(name=name, topic_id=topic_id, partition_responses=(result,))
+        topic = TopicProduceResponse(name=name, topic_id=UUID(int=topic_id), partition_responses=(result,))
         return encode_bytes(ProduceResponse(responses=(topic,)), version)
 
     zeros, ones = encode(0), encode(-1)

@@ -18,6 +18,8 @@ This module checks the header. `record_validation` then checks the records.
 
 from typing import Final
 
+from crc32c import crc32c
+
 from exactlog.core.codec.compression import COMPRESSION_MASK, Compression
 from exactlog.core.codec.wire_types import Buffer
 from exactlog.core.model.error_code import ErrorCode
@@ -25,6 +27,7 @@ from exactlog.core.model.ids import NO_PRODUCER_ID
 from exactlog.core.model.limits import RECORDS_PER_BATCH_MAX
 from exactlog.core.model.steps import run_steps
 from exactlog.core.record.batch_format import (
+    ATTRIBUTES_POSITION,
     BATCH_OVERHEAD,
     CONTROL_BIT,
     HEADER,
@@ -34,7 +37,6 @@ from exactlog.core.record.batch_format import (
     MAGIC_POSITION,
     TRANSACTIONAL_BIT,
     BatchHeader,
-    checksum,
 )
 from exactlog.core.record.record_validation import (
     InvalidRecords,
@@ -115,7 +117,7 @@ def _check_envelope(header: BatchHeader, records: Buffer, batch_bytes_max: int) 
     if size_bytes > batch_bytes_max:
         message = f"the batch has {size_bytes} bytes, which exceeds max.message.bytes ({batch_bytes_max})"
         return InvalidRecords(ErrorCode.MESSAGE_TOO_LARGE, message)
-    if checksum(records, 0, size_bytes) != header.crc:
+    if crc32c(records[ATTRIBUTES_POSITION:]) != header.crc:
         return InvalidRecords(ErrorCode.CORRUPT_MESSAGE, "the batch does not match its checksum")
     return None
 

@@ -10,7 +10,6 @@
 `validate_quickly` handles a batch in one call if that takes little time, and `validate_in_steps` handles any batch.
 """
 
-import sys
 from functools import partial
 from typing import Final, Protocol, TypeAlias
 
@@ -127,7 +126,7 @@ def validate_quickly(
     budget.quick_bytes -= max(len(content), len(batch))
     check = _start_check(cursor, header, rules, budget)
     try:
-        check.scan(sys.maxsize >> 1)
+        check.scan(len(content) + 1)
     except DecodeError as error:
         return _unreadable(error)
     return _reject_records(check, rules, budget) if check.fault_count else _with_largest_timestamp(batch, header, check)

@@ -51,6 +51,7 @@ _KEY_HEAD: Final = struct.Struct(">hH")
 _VALUE_HEAD: Final = struct.Struct(">hqhib")
 _TIMES_AND_TAG_COUNT: Final = struct.Struct(">qqB")
 _NO_PARTITIONS: Final = b"\x00"
+_EMPTY_SET: Final = b"\x01"
 _INT64_TAG: Final = struct.Struct(">BBq")
 _INT16_TAG: Final = struct.Struct(">BBh")
 _LAST_EPOCH_TAG: Final = struct.Struct(">3sh")
@@ -85,6 +86,8 @@ def encode_transaction_value(entry: TransactionEntry) -> bytes:
     partitions = entry.partitions
     if entry.state is EMPTY:
         encoded_partitions = _NO_PARTITIONS
+    elif not partitions:
+        encoded_partitions = _EMPTY_SET
     elif len(partitions) <= _PARTITIONS_CACHED_MAX:
         encoded_partitions = _encode_small_set(partitions)
     else:
@@ -97,7 +100,7 @@ def encode_transaction_value(entry: TransactionEntry) -> bytes:
     else:
         count_and_tag, last_tag = b"\x03\x00\x08", _LAST_EPOCH_TAG.pack(_LAST_EPOCH_PREFIX, entry.last_producer_epoch)
     end = _USUAL_END.pack(entry.last_update_ms, entry.start_time_ms, count_and_tag, previous, b"\x02\x02", version)
-    return head + encoded_partitions + end + last_tag
+    return b"".join([head, encoded_partitions, end, last_tag])
 
 
 def _encode_end(entry: TransactionEntry) -> bytes:
