@@ -27,6 +27,17 @@ _IDLE_CHECK_S: Final = 5.0
 _IDLE_PROCESSOR_S: Final = 0.05
 
 
+@contextmanager
+def permanent_objects() -> Iterator[None]:
+    """Keep the garbage collector away from what the block creates, such as modules, both now and later."""
+    gc.disable()
+    try:
+        yield
+    finally:
+        gc.freeze()
+        gc.enable()
+
+
 def collect_rarely() -> None:
     """Run the cyclic garbage collector less often, and exempt all existing objects from it."""
     gc.collect()

@@ -14,7 +14,7 @@ from exactlog import __version__, compiled
 from exactlog.cli.errors import InvalidUsageError
 from exactlog.cli.exit_codes import ExitCode
 from exactlog.cli.formats.output import encode_json, flush_output, write_line
-from exactlog.cli.process_memory import collect_rarely, reuse_buffers, short_collections
+from exactlog.cli.process_memory import collect_rarely, permanent_objects, reuse_buffers, short_collections
 from exactlog.cli.settings import Command, Settings, split_assignment
 from exactlog.core.config.broker_configs import BrokerConfig
 from exactlog.core.model.errors import ConfigError, ExactlogError
@@ -99,7 +99,8 @@ def serve(
     For crash tests, EXACTLOG_KILL_AT=POINT[:N] kills the broker with SIGKILL the Nth time it reaches a fault point.
     """
     compiled.prefer_broker_build()
-    from exactlog.node.node import Node  # noqa: PLC0415  slow to import, so load it after the options are parsed
+    with permanent_objects():
+        from exactlog.node.node import Node  # noqa: PLC0415  slow to import, so load it after the options are parsed
 
     if data_dir is not None and in_memory:
         raise InvalidUsageError("--data-dir and --in-memory cannot be used together", hint="Use only one of them.")
