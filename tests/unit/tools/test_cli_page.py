@@ -1,4 +1,4 @@
-"""The generated command reference in docs/cli.md."""
+"""The generated command reference in docs/reference/cli.md."""
 
 import pytest
 
