@@ -42,14 +42,16 @@ if TYPE_CHECKING:
     from exactlog.core.journal.keys import LogPosition
     from exactlog.core.journal.projection_format import FailedEvent
     from exactlog.core.model.errors import UnavailableError
+    from exactlog.journal.encoding.typed_events import EventCodec, TypedEvents
     from exactlog.journal.event_record import Envelope, EventRecord, Snapshot
     from exactlog.journal.journal import Journal
     from exactlog.journal.journals import Journals
     from exactlog.journal.projections.projection import Projection
     from exactlog.journal.projections.projection_transaction import ProjectionTransaction
     from exactlog.journal.projections.status import PartitionStatus
-    from exactlog.journal.queries import TaggedEvent
     from exactlog.journal.replication.replicator import Replicator, ReplicatorSettings
+    from exactlog.journal.scans.queries import TaggedEvent
+    from exactlog.journal.scans.subscription import SubscribedEvent
     from exactlog.journal.settings import JournalSettings, ReadBarrier
     from exactlog.journal.stores.errors import (
         DriverMissingError,
@@ -59,8 +61,6 @@ if TYPE_CHECKING:
         StoreSchemaError,
         StoreUrlError,
     )
-    from exactlog.journal.subscription import SubscribedEvent
-    from exactlog.journal.typed_events import EventCodec, TypedEvents
 
 __all__ = [
     "ANY",
@@ -148,7 +148,7 @@ __getattr__ = lazy_exports(
         "exactlog.journal.event_record": ["Envelope", "EventRecord", "Snapshot"],
         "exactlog.journal.journal": ["Journal"],
         "exactlog.journal.journals": ["Journals"],
-        "exactlog.journal.queries": ["TaggedEvent"],
+        "exactlog.journal.scans.queries": ["TaggedEvent"],
         "exactlog.journal.projections.projection": ["Projection"],
         "exactlog.journal.projections.projection_transaction": ["ProjectionTransaction"],
         "exactlog.journal.projections.status": ["PartitionStatus"],
@@ -162,7 +162,7 @@ __getattr__ = lazy_exports(
             "StoreSchemaError",
             "StoreUrlError",
         ],
-        "exactlog.journal.subscription": ["SubscribedEvent"],
-        "exactlog.journal.typed_events": ["EventCodec", "TypedEvents"],
+        "exactlog.journal.scans.subscription": ["SubscribedEvent"],
+        "exactlog.journal.encoding.typed_events": ["EventCodec", "TypedEvents"],
     },
 )

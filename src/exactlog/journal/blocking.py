@@ -9,16 +9,16 @@ from exactlog.core.journal.append_outcome import Appended
 from exactlog.core.journal.errors import JournalError
 from exactlog.core.journal.expectation import ANY, Expectation
 from exactlog.core.journal.keys import LogPosition
-from exactlog.journal.appending import AppendOptions
+from exactlog.journal.append.appender import AppendOptions
+from exactlog.journal.commit.transactor import PendingAppend
 from exactlog.journal.entity import Entity
 from exactlog.journal.event_record import EventRecord
 from exactlog.journal.journal import Journal
-from exactlog.journal.open_journals import JournalTransaction, OpenJournals
+from exactlog.journal.operations import JournalTransaction, OpenJournals
 from exactlog.journal.projections.projection import Projection, ProjectionOptions
 from exactlog.journal.projections.target import Handler
-from exactlog.journal.queries import TaggedEvent
-from exactlog.journal.subscription import SubscribedEvent
-from exactlog.journal.transaction import PendingAppend
+from exactlog.journal.scans.queries import TaggedEvent
+from exactlog.journal.scans.subscription import SubscribedEvent
 from exactlog.node.event_loop import new_event_loop
 
 State = TypeVar("State")

@@ -16,12 +16,12 @@ from exactlog.core.journal.keys import SEQ_NR_MAX, SEQ_NR_MIN, JournalKey, SeqNr
 from exactlog.core.journal.new_actions import NewEvent
 from exactlog.core.journal.read_plan import OffsetRange
 from exactlog.core.journal.state import JournalState
+from exactlog.journal.encoding.value_difference import first_difference
+from exactlog.journal.entities.snapshots import current_snapshots
 from exactlog.journal.event_record import event_record_of
 from exactlog.journal.log.closing import closing
 from exactlog.journal.parts import Fold, Parts
 from exactlog.journal.read.view import JournalView
-from exactlog.journal.snapshots import current_snapshots
-from exactlog.journal.value_difference import first_difference
 
 State = TypeVar("State")
 

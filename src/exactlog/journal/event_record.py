@@ -13,7 +13,7 @@ from exactlog.core.journal.expire_after_text import parse_expire_after
 from exactlog.core.journal.expiry import ExpireAfter
 from exactlog.core.journal.keys import JournalKey
 from exactlog.core.model.errors import DecodeError
-from exactlog.journal.typed_events import EventCodec, TypedEvents, check_no_nested_revision
+from exactlog.journal.encoding.typed_events import EventCodec, TypedEvents, check_no_nested_revision
 
 
 class Envelope(Struct, frozen=True):

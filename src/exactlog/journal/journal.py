@@ -37,7 +37,17 @@ from exactlog.core.journal.validation import (
 from exactlog.core.model.errors import ExactlogError
 from exactlog.core.model.flags import check_flags
 from exactlog.core.model.ids import Offset, TopicPartition
-from exactlog.journal.appending import Draft, outcome_unknown
+from exactlog.journal.append.appender import Draft, outcome_unknown
+from exactlog.journal.encoding.round_trip import event_payload, metadata_text, state_payload
+from exactlog.journal.encoding.state_shape import shape_of
+from exactlog.journal.encoding.typed_events import TypedEvents
+from exactlog.journal.encoding.value_difference import shared_part
+from exactlog.journal.entities.snapshots import (
+    check_not_erased,
+    current_snapshots,
+    decode_snapshot,
+    remove_if_overtaken,
+)
 from exactlog.journal.entity import (
     Entity,
     UnmatchedStateError,
@@ -46,7 +56,6 @@ from exactlog.journal.entity import (
     folded_to,
     load_entity,
 )
-from exactlog.journal.erasure import erase
 from exactlog.journal.event_record import (
     Envelope,
     EventRecord,
@@ -56,15 +65,11 @@ from exactlog.journal.event_record import (
     resembled_class,
 )
 from exactlog.journal.log.closing import closing
+from exactlog.journal.maintenance.erasure import erase
 from exactlog.journal.parts import Fold, Parts
 from exactlog.journal.read.backwards import read_backwards
 from exactlog.journal.read.view import JournalView, StateAtOffset
-from exactlog.journal.round_trip import event_payload, metadata_text, state_payload
-from exactlog.journal.snapshots import check_not_erased, current_snapshots, decode_snapshot, remove_if_overtaken
-from exactlog.journal.state_shape import shape_of
-from exactlog.journal.subscription_states import committed_actions
-from exactlog.journal.typed_events import TypedEvents
-from exactlog.journal.value_difference import shared_part
+from exactlog.journal.scans.subscription_states import committed_actions
 
 _log = logging.getLogger(__name__)
 

@@ -11,14 +11,15 @@ from exactlog.core.journal.errors import JournalInputError
 from exactlog.core.journal.new_actions import Writer
 from exactlog.core.journal.validation import check_text, check_topic_prefixes
 from exactlog.core.model.clock import Clock
-from exactlog.journal.appending import Appender
+from exactlog.journal.append.appender import Appender
 from exactlog.journal.blocking import BlockingJournals, open_blocking
+from exactlog.journal.encoding.typed_events import EventCodec, codec_of
 from exactlog.journal.log.action_log import ActionLog
 from exactlog.journal.log.brokers import Connect, open_brokers
 from exactlog.journal.log.topic_guard import TopicGuard
 from exactlog.journal.log.topic_ids import TopicIds
 from exactlog.journal.metrics import JournalMetrics
-from exactlog.journal.open_journals import OpenJournals
+from exactlog.journal.operations import OpenJournals
 from exactlog.journal.parts import Parts
 from exactlog.journal.read.head_cache import HeadCache
 from exactlog.journal.read.reading import EventReader
@@ -27,7 +28,6 @@ from exactlog.journal.replication.replicator import Replicator
 from exactlog.journal.settings import THIS_WRITER, JournalSettings
 from exactlog.journal.store_ports import JournalStore
 from exactlog.journal.stores.store_url import opened_store
-from exactlog.journal.typed_events import EventCodec, codec_of
 from exactlog.node.clock import SystemClock
 
 

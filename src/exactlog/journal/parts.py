@@ -9,14 +9,14 @@ from exactlog.client.ports import Client
 from exactlog.core.journal.keys import JournalKey
 from exactlog.core.journal.new_actions import Writer
 from exactlog.core.model.clock import Clock
-from exactlog.journal.appending import Appender
+from exactlog.journal.append.appender import Appender
+from exactlog.journal.encoding.typed_events import EventCodec
 from exactlog.journal.log.action_log import ActionLog
 from exactlog.journal.log.brokers import Connect
 from exactlog.journal.read.reading import EventReader
 from exactlog.journal.read.view import ViewLoader
 from exactlog.journal.settings import JournalSettings
 from exactlog.journal.store_ports import JournalStore
-from exactlog.journal.typed_events import EventCodec
 
 
 class Fold(NamedTuple):

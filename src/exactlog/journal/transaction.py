@@ -1,394 +1,70 @@
-"""Commits appends to several journals, and consumer offsets, in one Kafka transaction.
+"""The transaction that an application fills with appends and consumer offsets."""
 
-Expectations are validated before the commit. For each partition the writer produces its records, waits until the last
-stable offset reaches the first of them, and then evaluates them against the committed records before them. At that
-point no earlier transaction is open, so readers will reach the same result. All writers visit partitions in sorted
-order, so two transactions never wait for each other.
+from collections.abc import Iterable, Mapping
+from typing import Unpack, cast
 
-On an exactlog broker, a transaction in one partition is instead one direct append; see `direct_commits.py`.
-"""
-
-import asyncio
-import logging
-import random
-from collections import defaultdict
-from collections.abc import Iterator, Mapping, Sequence
-from typing import Final
-from uuid import uuid4
-
-from exactlog.client.produced import ProducerIdentity
-from exactlog.client.tasks import stop_task
-from exactlog.client.transactions import OutcomeUnknownError, ProducerFencedError, TransactionalProducer
-from exactlog.core.journal.actions import Action, Mark
-from exactlog.core.journal.append_outcome import Appended
-from exactlog.core.journal.errors import EventIdReused, Fenced, Retriable
-from exactlog.core.journal.event_journal_format import encode_action
-from exactlog.core.journal.keys import JournalKey
-from exactlog.core.journal.new_actions import check_event_ids
-from exactlog.core.journal.read_plan import OffsetRange
-from exactlog.core.journal.state import JournalState
-from exactlog.core.journal.validation import check_offsets, check_text
-from exactlog.core.model.errors import ExactlogError
-from exactlog.core.model.ids import Offset, TopicPartition
-from exactlog.core.record.batch_builder import NewRecord
-from exactlog.journal.appending import Draft
-from exactlog.journal.direct_commits import DirectCommitter
+from exactlog.core.journal.errors import JournalInputError
+from exactlog.core.journal.expectation import ANY, Expectation
+from exactlog.core.model.ids import TopicPartition
+from exactlog.journal.append.appender import AppendOptions
+from exactlog.journal.commit.transactor import PendingAppend, Transaction
+from exactlog.journal.journal import Journal
 from exactlog.journal.parts import Parts
-from exactlog.journal.pending_appends import (
-    ConflictFoundError,
-    Numbered,
-    OvertakenError,
-    Validated,
-    by_key,
-    number,
-    validate,
-)
-from exactlog.journal.pending_appends import PendingAppend as PendingAppend  # noqa: PLC0414  part of this API
-from exactlog.journal.read.view import StateAtOffset
-from exactlog.journal.settings import ReadBarrier
 
-_log = logging.getLogger(__name__)
-
-_QUEUED_MS_MAX: Final = 2_000
-"""How long written records wait behind an earlier transaction. They block the readers of their journals meanwhile."""
-_END_ATTEMPTS_MAX: Final = 5
-_FINISH_PAUSE_S: Final = 0.1
+__all__ = ["JournalTransaction", "PendingAppend", "Transaction"]
 
 
-class Transaction:
-    """The writes that a transaction block has collected. Nothing is sent until the block ends."""
+class JournalTransaction(Transaction):
+    """Appends and consumer offsets that commit atomically. See `Journals.transaction`."""
 
-    def __init__(self) -> None:
-        self.appends: list[PendingAppend] = []
-        self.offsets: dict[str, dict[TopicPartition, Offset]] = {}
-        self.records: dict[tuple[str, int | None], list[NewRecord]] = {}  # plain records, by topic and partition
+    def __init__(self, parts: Parts | None = None) -> None:
+        super().__init__()
+        self._parts = parts
+        self._is_closed = False
 
     @property
-    def has_only_appends(self) -> bool:
-        """Whether it has neither consumer offsets nor plain records."""
-        return not self.offsets and not self.records
+    def has_block(self) -> bool:
+        """Whether `Journals.transaction` created it, and commits it."""
+        return self._parts is not None
 
-    def add(self, key: JournalKey, draft: Draft) -> PendingAppend:
-        """Queue an append for the commit."""
-        pending = PendingAppend(key, draft)
-        self.appends.append(pending)
-        return pending
+    def close(self) -> None:
+        """Reject further writes, because they would never be sent."""
+        self._is_closed = True
 
     def commit_offsets(self, group: str, offsets: Mapping[TopicPartition, int]) -> None:
         """Commit a consumer group's offsets with the transaction. Each is the next offset to read."""
-        check_text(group, what="a consumer group")
-        checked = check_offsets(offsets)
-        self.offsets.setdefault(group, {}).update(checked)
+        self._check_open()
+        super().commit_offsets(group, offsets)
 
+    def append(
+        self,
+        journal: Journal,
+        events: Iterable[object],
+        expect: Expectation | int = ANY,
+        **options: Unpack[AppendOptions],
+    ) -> PendingAppend:
+        """Queue an append. Its result is in `appended` of the returned object after the commit.
 
-class Transactor:
-    """Executes transactions, one at a time for each transactional id."""
-
-    def __init__(self, parts: Parts) -> None:
-        self._client = parts.client
-        self._actions = parts.log
-        self._open = parts.log.transactions
-        self._views = parts.views
-        self._appender = parts.appender
-        self._clock = parts.clock
-        self._settings = parts.settings
-        # Reads that write marks would look like another writer, so that no cached state could be trusted.
-        is_unmarked = parts.settings.barrier is ReadBarrier.END_OFFSET
-        self._direct = DirectCommitter(parts) if is_unmarked else None
-        self._producers: dict[str, TransactionalProducer] = {}
-        self._locks: defaultdict[str, asyncio.Lock] = defaultdict(asyncio.Lock)
-        self._own_id = self._open.own_id
-        self._finishing: dict[str, asyncio.Task[None]] = {}
-        self._held: set[str] = set()
-
-    async def hold(self, name: str) -> None:
-        """Take a transactional id now and never again, for a caller whose writes depend on what it reads next.
-
-        If the id is lost in any way, `execute` raises `Fenced`, because another producer may have used it since.
-        """
-        await self._producer(name)
-        self._held.add(name)
-
-    async def holds(self, name: str) -> bool:
-        """Return whether no other producer has taken an id since this object did, and the id has not expired."""
-        producer = self._producers.get(name)
-        found = (await self._client.describe_transactions([name])).get(name)
-        return (
-            producer is not None
-            and found is not None
-            and producer.identity == ProducerIdentity(found.producer_id, found.producer_epoch)
-        )
-
-    async def close(self) -> None:
-        """Stop trying to end failed transactions. The broker aborts them when they time out."""
-        while self._finishing:
-            await stop_task(self._finishing.popitem()[1])
-
-    async def execute(self, transaction: Transaction, transactional_id: str | None) -> None:
-        """Commit a transaction, retrying when other writers are first.
+        Takes the arguments of `Journal.append`. An append that repeats earlier `event_ids` is left out and gets its
+        original result, while the rest of the transaction is written. If that rest has an append without ids, the
+        commit raises `EventIdReused`, because that append could be a duplicate.
 
         Raises:
-            Conflict: an expectation failed. The error describes the first one.
-            ForkedJournalError: explicit sequence numbers were already used.
-            Fenced: another producer took the transactional id.
-            Retriable: other writers were first in every attempt, or an earlier transaction is still open.
-            OutcomeUnknownError: the transaction may have been committed.
+            JournalInputError: an argument is invalid, or the transaction's block has ended.
         """
-        if not transaction.appends and transaction.has_only_appends:
-            return
-        name = check_text(transactional_id or self._own_id, what="a transactional id")
-        grouped = by_key(transaction.appends)
-        for topic in sorted({key.topic for key in grouped}):
-            await self._views.topics.prepare_write(topic)
-        held: list[asyncio.Lock] = []
-        try:
-            for lock in (self._locks[name], *map(self._appender.states.lock, sorted(grouped))):
-                await lock.acquire()
-                held.append(lock)
-            if not await self._commit_directly(transaction, grouped, name):
-                await self._commit_with_retries(transaction, name)
-        finally:
-            for lock in held:
-                lock.release()
-
-    async def _commit_with_retries(self, transaction: Transaction, name: str) -> None:
-        for attempt in range(self._settings.append_attempts_max):
-            try:
-                await self._attempt(transaction, name, is_retry=attempt > 0)
-            except OvertakenError:
-                await asyncio.sleep(random.uniform(0, 0.01 * attempt))  # noqa: S311  jitter
-            except ProducerFencedError as error:
-                if await self._recover(name):  # a fenced transaction is never committed, so a retry is safe
-                    continue
-                raise Fenced(f"transactional id {name}: {error}", hint=error.hint) from error
-            else:
-                return
-        raise Retriable(
-            "the transaction was not committed: other writers appended first in all "
-            f"{self._settings.append_attempts_max} attempts",
-            hint="retry later, or reduce the number of concurrent writers of these entities",
-        )
-
-    # --- a direct append ----------------------------------------------------------------------------------------------
-
-    async def _commit_directly(
-        self, transaction: Transaction, grouped: Mapping[JournalKey, Sequence[PendingAppend]], name: str
-    ) -> bool:
-        """Commit a transaction as one direct append. Return False, with nothing written, if it is unsuitable."""
-        has_ids = any(one.draft.has_ids for one in transaction.appends)
-        if self._direct is None or has_ids or not transaction.has_only_appends:
-            return False
-        identity = (await self._producer(name)).identity
-        assert identity is not None, "the producer is initialized"
-        committed = await self._direct.commit(grouped, name, identity)
-        if committed is not None:
-            self._on_committed(committed)
-        return committed is not None
-
-    # --- one attempt --------------------------------------------------------------------------------------------------
-
-    async def _attempt(self, transaction: Transaction, name: str, *, is_retry: bool) -> None:
-        numbered: list[Numbered] = []
-        repeated: list[tuple[PendingAppend, Appended]] = []
-        for key, pending in by_key(transaction.appends).items():
-            check_event_ids([event for one in pending if one.draft.has_ids for event in one.draft.events])
-            view, new = await self._views.load(key), []
-            for one in pending:
-                if (original := await self._appender.find_original(key, one.draft, view)) is None:
-                    new.append(one)
-                else:
-                    repeated.append((one, original))
-            if new:
-                numbered.append(number(self._appender, key, new, self._appender.remember(key, view)))
-        if repeated and (unidentified := [one for one in transaction.appends if not one.draft.has_ids]):
-            raise EventIdReused(
-                f"the transaction was not committed: its append to journal {repeated[0][0].key} repeats earlier event "
-                f"ids, so its append without ids to journal {unidentified[0].key} may already be written too",
-                hint="give every append of a transaction event_ids, so that a retry writes each of them once",
+        self._check_open()
+        if not isinstance(cast("object", journal), Journal) or (
+            self._parts is not None and not journal.belongs_to(self._parts)
+        ):
+            raise JournalInputError(
+                "the first argument of a transaction's append must be a journal of the Journals that began it",
+                hint='pass journals["topic", "id"]; a transaction cannot span two Journals',
             )
-        if numbered or not transaction.has_only_appends:
-            await self._commit(transaction, numbered, name, is_retry=is_retry)
-        for one, original in repeated:
-            one.appended = original
+        return self.add(journal.key, journal.draft(events, expect, **options))
 
-    async def _commit(
-        self, transaction: Transaction, numbered: Sequence[Numbered], name: str, *, is_retry: bool
-    ) -> None:
-        producer = await self._producer(name)
-        # Wait for earlier transactions before writing too. Records that sit behind a dead writer's transaction would
-        # block the readers of their journals until that transaction times out.
-        ends = {one.known.topic_partition: one.known.offset + 1 for one in numbered}
-        for topic_partition, end in ends.items():
-            await self._open.wait_until_stable(topic_partition, end, wait_ms=self._settings.no_progress_ms)
-        await producer.begin()
-        try:
-            validated = await self._write_and_validate(producer, numbered, is_retry=is_retry)
-            for (topic, partition), records in transaction.records.items():
-                await producer.produce(topic, records, partition=partition)
-            for group, offsets in transaction.offsets.items():
-                await producer.send_offsets(group, offsets)
-        except ConflictFoundError as found:
-            await self._abort(name)
-            raise await self._appender.conflict(found.key, found.draft, found.before) from None
-        except BaseException:
-            await self._abort(name)
-            raise
-        await self._end(name, is_committed=True)
-        self._on_committed(validated)
-
-    def _on_committed(self, validated: Sequence[Validated]) -> None:
-        for one in validated:
-            self._appender.states.put(one.key, one.known)
-            self._views.topics.seen(one.known.topic_partition, one.known.offset + 1)
-            for pending, appended in zip(one.pending, one.results, strict=True):
-                pending.appended = appended
-
-    async def _producer(self, name: str) -> TransactionalProducer:
-        producer = self._producers.get(name)
-        if producer is None:
-            if name in self._held:
-                raise Fenced(f"transactional id {name} was given up after a failure")
-            producer = self._client.transactional_producer(name, timeout_ms=self._settings.transaction_timeout_ms)
-            await producer.init()  # also ends a transaction that the previous producer left open
-            if name in self._finishing:
-                await stop_task(self._finishing.pop(name))
-            self._producers[name] = producer
-        return producer
-
-    async def _recover(self, name: str) -> bool:
-        """Handle a fenced producer. Return True if its id expired or timed out, and False if another one has the id."""
-        producer = self._producers.pop(name, None)
-        if name == self._own_id:  # no other process knows this id
-            return True
-        if producer is None or name in self._held or not await producer.recover():
-            return False
-        self._producers[name] = producer
-        return True
-
-    async def _abort(self, name: str) -> None:
-        """Abort without hiding the error that caused it. If the abort fails, the transaction stays uncommitted."""
-        try:
-            await self._end(name, is_committed=False)
-        except ProducerFencedError:
-            _log.debug("transactional id %s: the coordinator has already aborted the transaction", name)
-        except ExactlogError as error:
-            _log.warning("transactional id %s: the abort failed and will be retried: %s", name, error)
-
-    async def _end(self, name: str, *, is_committed: bool) -> None:
-        """Commit or abort, and repeat the request while its outcome is unknown.
-
-        A producer that fails is handed to `_finish`, except a fenced one, which `_recover` needs.
-        """
-        producer = self._producers[name]
-        for attempt in range(_END_ATTEMPTS_MAX):
-            try:
-                await (producer.commit() if is_committed else producer.abort())
-            except ProducerFencedError:
-                raise
-            except BaseException as error:
-                if isinstance(error, OutcomeUnknownError) and not error.is_final and attempt < _END_ATTEMPTS_MAX - 1:
-                    continue
-                del self._producers[name]
-                # A commit that is reported as failed must never succeed later. An unknown or cancelled one may.
-                may_commit = is_committed and isinstance(error, OutcomeUnknownError | asyncio.CancelledError)
-                self._finishing[name] = asyncio.create_task(self._finish(producer, is_committed=may_commit))
-                raise
-            else:
-                return
-
-    async def _finish(self, producer: TransactionalProducer, *, is_committed: bool) -> None:
-        """Keep trying to end a transaction in the background, because it blocks its journals while it is open."""
-        now = asyncio.get_running_loop().time
-        deadline = now() + self._settings.transaction_timeout_ms / 1000  # by then the broker has aborted it
-        while now() < deadline:
-            await asyncio.sleep(_FINISH_PAUSE_S)
-            try:
-                await (producer.commit() if is_committed else producer.abort())
-            except ProducerFencedError:
-                return
-            except OutcomeUnknownError as error:
-                if error.is_final:
-                    return
-            except ExactlogError as error:
-                _log.debug("cannot end a failed transaction yet: %s", error)
-                is_committed = False
-            else:
-                return
-
-    async def _write_and_validate(
-        self, producer: TransactionalProducer, numbered: Sequence[Numbered], *, is_retry: bool
-    ) -> list[Validated]:
-        """Write and validate one partition at a time, in sorted order."""
-        validated: list[Validated] = []
-        for topic_partition in sorted({one.known.topic_partition for one in numbered}):
-            in_partition = [one for one in numbered if one.known.topic_partition == topic_partition]
-            if is_retry and self._direct is not None and self._direct.is_used_in(topic_partition):
-                validated += await self._write_behind_mark(producer, topic_partition, in_partition)
-                continue
-            now_ms = self._clock.now_ms()
-            offsets = await self._write(producer, topic_partition, _actions_of(in_partition), now_ms)
-            await self._wait_for_turn(topic_partition, offsets[0])
-            for one, of_key in _with_offsets(in_partition, offsets):
-                validated.append(validate(one, await self._state_before(one, offsets[0]), of_key, now_ms))
-        return validated
-
-    async def _write_behind_mark(
-        self, producer: TransactionalProducer, topic_partition: TopicPartition, numbered: Sequence[Numbered]
-    ) -> list[Validated]:
-        """Open the transaction with a mark, and number its appends only then.
-
-        The broker rejects direct appends while a transaction is open. They are so much faster that they would otherwise
-        overtake every attempt of a transaction.
-        """
-        now_ms = self._clock.now_ms()
-        (mark,) = await self._write(producer, topic_partition, [(numbered[0].key, Mark(id=str(uuid4())))], now_ms)
-        await self._wait_for_turn(topic_partition, mark)
-        current = []
-        for one in numbered:
-            known = StateAtOffset(topic_partition, mark, await self._state_before(one, mark))
-            current.append(number(self._appender, one.key, one.pending, known))
-        offsets = await self._write(producer, topic_partition, _actions_of(current), now_ms)
-        between = OffsetRange(mark + 1, offsets[0])
-        if await self._actions.has_keys(topic_partition, between, [one.key.id for one in current]):
-            raise OvertakenError
-        return [validate(one, one.known.state, of_key, now_ms) for one, of_key in _with_offsets(current, offsets)]
-
-    async def _write(
-        self,
-        producer: TransactionalProducer,
-        topic_partition: TopicPartition,
-        actions: Sequence[tuple[JournalKey, Action]],
-        now_ms: int,
-    ) -> range:
-        """Write actions in the open transaction, and return their offsets."""
-        records = [encode_action(key, action, timestamp_ms=now_ms) for key, action in actions]
-        produced = await producer.produce(topic_partition.topic, records, partition=topic_partition.partition)
-        offsets = [one.offset for one in produced if one.offset is not None]
-        first = offsets[0] if offsets else 0
-        if offsets != list(range(first, first + len(records))):
-            # Other writers' records are interleaved with ours, and their outcome cannot be known yet.
-            raise OvertakenError
-        return range(first, first + len(records))
-
-    async def _wait_for_turn(self, topic_partition: TopicPartition, first: int) -> None:
-        """Wait until no transaction is open before this one's first record."""
-        wait_ms = min(_QUEUED_MS_MAX, self._settings.no_progress_ms)
-        if not await self._open.becomes_stable(topic_partition, first, wait_ms=wait_ms):
-            raise OvertakenError  # the next attempt waits before it writes
-
-    async def _state_before(self, one: Numbered, offset: int) -> JournalState | None:
-        before = await self._views.state_at(one.key, one.known, end=offset)
-        if before != one.known.state and any(pending.draft.has_ids for pending in one.pending):
-            raise OvertakenError  # the other writer may have used the same ids, which the next attempt checks
-        return before
-
-
-def _actions_of(numbered: Sequence[Numbered]) -> list[tuple[JournalKey, Action]]:
-    return [(one.key, append) for one in numbered for append in one.appends]
-
-
-def _with_offsets(numbered: Sequence[Numbered], offsets: range) -> Iterator[tuple[Numbered, range]]:
-    """Pair each journal with the offsets of its appends."""
-    for one in numbered:
-        yield one, offsets[: len(one.appends)]
-        offsets = offsets[len(one.appends) :]
+    def _check_open(self) -> None:
+        if self._is_closed:
+            raise JournalInputError(
+                "cannot write to a transaction after its block has ended or its commit has begun",
+                hint="move the call into the block, or begin another transaction",
+            )

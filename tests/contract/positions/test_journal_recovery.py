@@ -7,8 +7,9 @@ import pytest
 from exactlog.client import TopicPartition
 from exactlog.client.transactions import OutcomeUnknownError
 from exactlog.errors import CursorMismatch, HeadLost, StoreMismatch, UnsupportedError
-from exactlog.journal import Conflict, Journals, JournalSettings, subscription_states
+from exactlog.journal import Conflict, Journals, JournalSettings
 from exactlog.journal.log import topic_guard, trim_watch
+from exactlog.journal.scans import subscription_states
 from exactlog.journal.stores.memory_store import MemoryJournalStore
 from tests.contract.positions.logs import ChangingLog
 from tests.unit.journal.replicating import pointer_at, replicating

@@ -41,8 +41,8 @@ from exactlog.journal import (
     StoreMismatch,
 )
 from exactlog.journal.log import action_log, topic_guard
-from exactlog.journal.store_binding import IgnoredEvents, LostOffsets
-from exactlog.journal.store_positions import record_applied_end
+from exactlog.journal.log.store_binding import IgnoredEvents, LostOffsets
+from exactlog.journal.log.store_positions import record_applied_end
 from exactlog.journal.stores.errors import StoreSchemaError
 from exactlog.journal.stores.memory_store import MemoryJournalStore
 from exactlog.journal.stores.sqlite_store import SqliteJournalStore

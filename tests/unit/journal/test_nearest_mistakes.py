@@ -18,7 +18,7 @@ from exactlog.journal import (
     Snapshot,
     TypedEvents,
 )
-from exactlog.journal.open_journals import JournalTransaction
+from exactlog.journal.operations import JournalTransaction
 
 
 @dataclass

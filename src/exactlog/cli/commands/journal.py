@@ -32,10 +32,10 @@ from exactlog.journal.event_record import Envelope, EventRecord
 from exactlog.journal.journals import Journals
 from exactlog.journal.log.brokers import open_brokers
 from exactlog.journal.log.closing import closing
+from exactlog.journal.log.store_binding import checked_topic
 from exactlog.journal.replication.quarantine import SkippedRecord
 from exactlog.journal.replication.replicator import Replicator
 from exactlog.journal.settings import JournalSettings
-from exactlog.journal.store_binding import checked_topic
 from exactlog.journal.store_ports import JournalStore
 from exactlog.journal.stores.store_url import journal_store, redacted_url, sqlite_path
 from exactlog.node.clock import SystemClock

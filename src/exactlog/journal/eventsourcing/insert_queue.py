@@ -14,9 +14,9 @@ from exactlog.client.transactions import OutcomeUnknownError
 from exactlog.core.journal.errors import Fenced, ForkedJournalError
 from exactlog.core.journal.keys import JournalKey
 from exactlog.core.model.errors import ExactlogError
-from exactlog.journal.appending import Draft
-from exactlog.journal.open_journals import OpenJournals
-from exactlog.journal.transaction import Transaction
+from exactlog.journal.append.appender import Draft
+from exactlog.journal.commit.transactor import Transaction
+from exactlog.journal.operations import OpenJournals
 
 GROUP_BYTES_MAX: Final = 256 * 1024
 GROUP_EVENTS_MAX: Final = 500

@@ -32,10 +32,10 @@ from exactlog.journal.eventsourcing.persistence_errors import persistence_errors
 from exactlog.journal.journals import Journals
 from exactlog.journal.log.brokers import Connect
 from exactlog.journal.log.closing import closing
+from exactlog.journal.log.store_binding import checked_topic, describe
 from exactlog.journal.log.topic_guard import create_topic
 from exactlog.journal.replication.replicator import Replicator, ReplicatorSettings
 from exactlog.journal.settings import JournalSettings, ReadBarrier
-from exactlog.journal.store_binding import checked_topic, describe
 from exactlog.node.event_loop import new_event_loop
 from exactlog.node.log_url import InDirectory, InMemory, parse_log_url
 

@@ -16,7 +16,7 @@ from exactlog.core.journal.events import NO_HEADERS
 from exactlog.core.journal.keys import JournalKey
 from exactlog.core.journal.new_actions import NewEvent
 from exactlog.core.journal.validation import NAME_BYTES_MAX, check_row_sizes, check_text
-from exactlog.journal.appending import Draft
+from exactlog.journal.append.appender import Draft
 from exactlog.journal.blocking import BlockingJournal, BlockingTransaction
 from exactlog.journal.event_record import EventRecord
 from exactlog.journal.eventsourcing.insert_queue import InsertQueue

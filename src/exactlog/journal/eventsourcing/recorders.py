@@ -31,7 +31,7 @@ from exactlog.core.journal.new_actions import NewEvent
 from exactlog.core.journal.payload import BinaryPayload
 from exactlog.core.journal.validation import NAME_BYTES_MAX, check_text
 from exactlog.core.model.errors import DecodeError, ExactlogError
-from exactlog.journal.appending import Draft
+from exactlog.journal.append.appender import Draft
 from exactlog.journal.blocking import BlockingTransaction
 from exactlog.journal.event_record import Envelope, EventRecord
 from exactlog.journal.eventsourcing.insert_queue import Insert
@@ -39,7 +39,7 @@ from exactlog.journal.eventsourcing.notification_format import decode_notificati
 from exactlog.journal.eventsourcing.persistence_errors import persistence_errors
 from exactlog.journal.eventsourcing.recorded_topic import EVENTS, NOTIFICATIONS, RESERVED, RecordedTopic
 from exactlog.journal.eventsourcing.subscription import JournalSubscription
-from exactlog.journal.open_journals import JournalTransaction
+from exactlog.journal.operations import JournalTransaction
 
 _log = logging.getLogger(__name__)
 

@@ -22,9 +22,9 @@ from exactlog.core.record.control_record_format import decode_marker
 from exactlog.core.record.record_format import Record
 from exactlog.journal.log.closing import closing
 from exactlog.journal.log.open_transactions import OpenTransactions
+from exactlog.journal.log.store_binding import store_ahead
 from exactlog.journal.log.watchdog import Watchdog
 from exactlog.journal.metrics import JournalMetrics, Spared
-from exactlog.journal.store_binding import store_ahead
 
 _STALL_MS: Final = 1_000
 """After this long without a record, a scan checks whether an open transaction is what blocks it."""

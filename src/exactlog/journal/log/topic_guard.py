@@ -20,11 +20,11 @@ from exactlog.core.model.error_code import ErrorCode
 from exactlog.core.model.errors import ExactlogError, KafkaError, NotFoundError
 from exactlog.core.model.ids import TopicPartition
 from exactlog.journal.log.action_log import ActionLog
+from exactlog.journal.log.store_binding import TopicInfo, checked_topic, store_ahead
+from exactlog.journal.log.store_positions import mismatch, record_snapshot_end
 from exactlog.journal.log.topic_ids import TopicIds, recreated
 from exactlog.journal.log.trim_watch import TrimWatch
-from exactlog.journal.store_binding import TopicInfo, checked_topic, store_ahead
 from exactlog.journal.store_ports import JournalStore
-from exactlog.journal.store_positions import mismatch, record_snapshot_end
 
 _log = logging.getLogger(__name__)
 

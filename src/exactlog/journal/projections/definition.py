@@ -3,7 +3,7 @@
 from msgspec import Struct
 
 from exactlog.journal.projections.target import Handler
-from exactlog.journal.subscription import Subscription
+from exactlog.journal.scans.subscription import Subscription
 
 
 class Definition(Struct, frozen=True, kw_only=True):

@@ -18,8 +18,8 @@ from exactlog.core.model.ids import Offset, TopicPartition
 from exactlog.core.record.record_format import Record
 from exactlog.journal.log.closing import closing
 from exactlog.journal.parts import Parts
-from exactlog.journal.subscription import SubscribedEvent, Subscription
-from exactlog.journal.subscription_states import SubscriptionStates
+from exactlog.journal.scans.subscription import SubscribedEvent, Subscription
+from exactlog.journal.scans.subscription_states import SubscriptionStates
 
 _RECORDS_MAX: Final = 1_000
 """The most records that are decoded at a time, and so the most that one transaction covers."""

@@ -21,10 +21,10 @@ from exactlog.journal.projections.status import PartitionStatus, status_of
 from exactlog.journal.projections.target import Handler, RejectedError, Reset, Target, checked_header
 from exactlog.journal.projections.topic_target import TopicTarget
 from exactlog.journal.projections.worker import Worker
+from exactlog.journal.scans.subscription import Subscription
 from exactlog.journal.stores.errors import StoreUrlError
 from exactlog.journal.stores.postgres_location import POSTGRES_SCHEMES
 from exactlog.journal.stores.store_url import sqlite_path
-from exactlog.journal.subscription import Subscription
 
 _NAME: Final = re.compile(r"[A-Za-z0-9._-]{1,200}")
 _URL_HINT: Final = "for example sqlite:///view.db or postgresql://USER@HOST:PORT/DATABASE"

@@ -8,10 +8,10 @@ from exactlog.core.journal.events import NO_HEADERS
 from exactlog.core.journal.expectation import ANY, Expectation
 from exactlog.core.journal.validation import check_headers, check_text, check_topic
 from exactlog.core.record.batch_builder import NewRecord
-from exactlog.journal.appending import AppendOptions
+from exactlog.journal.append.appender import AppendOptions
+from exactlog.journal.commit.transactor import PendingAppend
 from exactlog.journal.journal import Journal
-from exactlog.journal.journal_transaction import JournalTransaction
-from exactlog.journal.transaction import PendingAppend
+from exactlog.journal.transaction import JournalTransaction
 
 
 class ProjectionTransaction(JournalTransaction):

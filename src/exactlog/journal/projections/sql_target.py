@@ -34,8 +34,8 @@ from exactlog.journal.projections.target import (
     checked_header,
     is_outage,
 )
+from exactlog.journal.scans.subscription import SubscribedEvent
 from exactlog.journal.stores.errors import StoreAccessError, StoreRejectedError
-from exactlog.journal.subscription import SubscribedEvent
 
 Result = TypeVar("Result")
 

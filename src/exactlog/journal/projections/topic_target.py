@@ -35,11 +35,11 @@ from exactlog.core.model.error_code import ErrorCode
 from exactlog.core.model.errors import ExactlogError, FencedError, KafkaError, NotFoundError
 from exactlog.core.model.ids import TopicPartition
 from exactlog.core.record.batch_builder import NewRecord
+from exactlog.journal.commit.transactor import Transaction, Transactor
 from exactlog.journal.parts import Parts
 from exactlog.journal.projections.log_changes import positions_lost
 from exactlog.journal.projections.projection_transaction import ProjectionTransaction
 from exactlog.journal.projections.target import Call, HandlerThread, RejectedError, checked_header, is_outage
-from exactlog.journal.transaction import Transaction, Transactor
 
 _CONFIGS: Final = {"cleanup.policy": "compact", "segment.bytes": str(1024 * 1024)}
 """Small segments are compacted soon, so that a worker reads few outdated positions when it takes a partition."""

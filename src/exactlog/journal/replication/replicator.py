@@ -31,13 +31,13 @@ from exactlog.core.record.record_format import Record
 from exactlog.journal.log.action_log import ActionLog
 from exactlog.journal.log.brokers import Connect
 from exactlog.journal.log.commit_markers import CommitMarkers
+from exactlog.journal.log.store_binding import checked_topic
+from exactlog.journal.log.store_positions import record_applied_end
 from exactlog.journal.metrics import JournalMetrics
 from exactlog.journal.replication.partition_replicator import PartitionReplicator
 from exactlog.journal.replication.quarantine import QuarantinedRecord, SkippedRecord
 from exactlog.journal.replication.replication_metrics import ReplicationMetrics
-from exactlog.journal.store_binding import checked_topic
 from exactlog.journal.store_ports import IdentifiedStore, JournalStore
-from exactlog.journal.store_positions import record_applied_end
 
 _log = logging.getLogger(__name__)
 

@@ -21,12 +21,12 @@ from exactlog.core.journal.rows import SEGMENT_SIZE_DEFAULT
 from exactlog.core.model.clock import Clock
 from exactlog.core.model.ids import TopicPartition
 from exactlog.journal.log.action_log import ActionLog
+from exactlog.journal.log.store_positions import StorePositions, record_applied_end
 from exactlog.journal.metrics import JournalMetrics
 from exactlog.journal.replication.partition_replicator import PartitionReader, PartitionReplicator
 from exactlog.journal.replication.quarantine import QuarantinedRecord, SkippedRecord
 from exactlog.journal.replication.replication_metrics import ReplicationMetrics
 from exactlog.journal.settings import JournalSettings
-from exactlog.journal.store_positions import StorePositions, record_applied_end
 from exactlog.node.clock import SystemClock
 from exactlog.pipeline.errors import explain, preserve_hints
 from exactlog.pipeline.event_journal.checkpoint import JournalCheckpoint

@@ -1,6 +1,6 @@
 """A Spark job that purges expired event journals, with one task for each key range of the store.
 
-Each task runs `exactlog.journal.purge_expired`. A purge names the state in which the journal was found, so an append
+Each task runs the journal's `purge_expired`. A purge names the state in which the journal was found, so an append
 that reaches the log first wins. The job deletes nothing itself: it writes purges to the log, and the replicator applies
 them. A stopped or killed run can be repeated, because unpurged journals are still due and a second purge has no effect.
 """
@@ -22,9 +22,9 @@ from exactlog.core.journal.rows import DueJournal, HeadRow
 from exactlog.core.model.flags import check_flags
 from exactlog.core.model.ids import TopicPartition
 from exactlog.journal import Journals, JournalSettings
-from exactlog.journal.purge_expired import expired_journals, expiry_cutoff_ms
-from exactlog.journal.purge_expired import purge_expired as purge_journals
-from exactlog.journal.store_binding import checked_topic, describe
+from exactlog.journal.log.store_binding import checked_topic, describe
+from exactlog.journal.maintenance.purge_expired import expired_journals, expiry_cutoff_ms
+from exactlog.journal.maintenance.purge_expired import purge_expired as purge_journals
 from exactlog.journal.store_ports import JournalStore
 from exactlog.node.clock import SystemClock
 from exactlog.pipeline.connection import Connection, connection_to

@@ -31,9 +31,9 @@ from exactlog.errors import (
     StoreUrlError,
 )
 from exactlog.journal import NO_STREAM, Envelope, FailedEvent, Journals
+from exactlog.journal.commit.transactor import Transactor
 from exactlog.journal.projections import sqlite_database
 from exactlog.journal.projections.sql_target import SqlTarget
-from exactlog.journal.transaction import Transactor
 from tests.contract.positions.logs import ChangingLog
 from tests.support.waiting import async_wait_until, wait_until
 from tests.unit.journal.projections.views import SqliteView, running

@@ -1,0 +1,1 @@
+"""Appends to one journal outside a transaction."""

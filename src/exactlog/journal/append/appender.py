@@ -1,0 +1,395 @@
+"""Appends to a journal: writes the action, reads the log up to it, and reports its outcome.
+
+The effect of an action depends only on the actions before it in the log. The writer therefore returns only after it
+knows those actions, and its result agrees with what every reader sees.
+
+An append without explicit sequence numbers is numbered after the last event that the writer knows, and expects exactly
+that event to be the last. If another writer got there first, readers ignore the record and the writer retries with new
+numbers.
+"""
+
+import asyncio
+import time
+from collections import OrderedDict
+from collections.abc import Mapping, Sequence
+from contextlib import suppress
+from datetime import timedelta
+from typing import TypedDict
+from uuid import UUID
+from weakref import WeakValueDictionary
+
+from msgspec import Struct
+
+from exactlog.client.transactions import OutcomeUnknownError
+from exactlog.core.journal.action_fold import apply_action
+from exactlog.core.journal.actions import ActionRecord, Append
+from exactlog.core.journal.append_outcome import Appended, ExpectationFailed, Overtaken, append_outcome, original_result
+from exactlog.core.journal.conflict import Conflict
+from exactlog.core.journal.errors import ForkedJournalError, HeadLost, JournalInputError, Retriable
+from exactlog.core.journal.event_rows import rows_of
+from exactlog.core.journal.events import EventRow, RecordMetadata
+from exactlog.core.journal.expectation import ANY, Expectation
+from exactlog.core.journal.expiry import ExpireAfter
+from exactlog.core.journal.keys import SEQ_NR_MAX, SEQ_NR_MIN, JournalKey, SeqNr, SeqRange
+from exactlog.core.journal.new_actions import NewEvent, Writer, new_append
+from exactlog.core.journal.state import JournalState
+from exactlog.core.model.errors import ExactlogError
+from exactlog.core.model.ids import TopicPartition
+from exactlog.journal.append.event_ids import EventIds, check_same_events
+from exactlog.journal.encoding.typed_events import EventCodec
+from exactlog.journal.event_record import readable_records
+from exactlog.journal.log.action_log import ActionLog
+from exactlog.journal.log.closing import closing
+from exactlog.journal.metrics import JournalMetrics
+from exactlog.journal.read.reading import EventReader
+from exactlog.journal.read.view import JournalView, StateAtOffset, ViewLoader, is_near
+from exactlog.journal.settings import JournalSettings
+
+
+class AppendOptions(TypedDict, total=False):
+    """The keyword arguments of `Journal.append`."""
+
+    event_ids: Sequence[str | UUID]
+    metadata: object
+    headers: Mapping[str, str]
+    expire_after: ExpireAfter | timedelta | str | int | None
+
+
+class Draft(Struct, frozen=True, kw_only=True):
+    """An append that is validated and encoded, but not yet numbered.
+
+    Attributes:
+        events: one or more events.
+        expect: the caller's expectation.
+        metadata: the metadata that all events share.
+        headers: the record headers.
+    """
+
+    events: tuple[NewEvent, ...]
+    expect: Expectation = ANY
+    metadata: RecordMetadata = RecordMetadata()
+    headers: Mapping[str, str]
+
+    @property
+    def is_numbered(self) -> bool:
+        """Whether the caller chose the first sequence number."""
+        return self.events[0].seq_nr is not None
+
+    @property
+    def has_ids(self) -> bool:
+        """Whether the events have ids. Either all of them do or none does."""
+        return self.events[0].event_id is not None
+
+
+class _CacheEntry(Struct, frozen=True):
+    known: StateAtOffset
+    seen_at: float
+
+
+class StateCache:
+    """The last known states of recently written journals, and a lock for each journal."""
+
+    def __init__(self, journals_max: int) -> None:
+        self._journals_max = journals_max
+        self._known: OrderedDict[JournalKey, _CacheEntry] = OrderedDict()
+        self._locks: WeakValueDictionary[JournalKey, asyncio.Lock] = WeakValueDictionary()  # only locks in use are kept
+
+    def lock(self, key: JournalKey) -> asyncio.Lock:
+        """Return the lock that serializes this process's writes to a journal. Concurrent ones would only conflict."""
+        return self._locks.setdefault(key, asyncio.Lock())
+
+    def get(self, key: JournalKey, *, seen_within_s: float) -> StateAtOffset | None:
+        """Return a journal's cached state, unless it is older than `seen_within_s`."""
+        entry = self._known.get(key)
+        if entry is None or time.monotonic() - entry.seen_at > seen_within_s:
+            return None
+        return entry.known
+
+    def forget(self, topic_partition: TopicPartition) -> None:
+        """Drop the states of a partition's journals."""
+        for key in [key for key, entry in self._known.items() if entry.known.topic_partition == topic_partition]:
+            del self._known[key]
+
+    def put(self, key: JournalKey, known: StateAtOffset) -> None:
+        """Cache a state, unless a state at a later offset is already cached."""
+        before = self._known.get(key)
+        if (
+            before is None
+            or before.known.topic_partition != known.topic_partition
+            or before.known.offset <= known.offset
+        ):
+            self._known[key] = _CacheEntry(known, time.monotonic())
+        self._known.move_to_end(key)
+        while len(self._known) > self._journals_max:
+            self._known.popitem(last=False)
+
+
+class Appender:
+    """Writes appends and determines their outcome."""
+
+    def __init__(
+        self,
+        log: ActionLog,
+        views: ViewLoader,
+        reader: EventReader,
+        settings: JournalSettings,
+        metrics: JournalMetrics,
+        *,
+        writer: Writer,
+        codec: EventCodec,
+    ) -> None:
+        self._log = log
+        self._views = views
+        self._reader = reader
+        self._settings = settings
+        self._metrics = metrics
+        self._writer = writer
+        self._codec = codec
+        self._event_ids = EventIds(reader, codec)
+        self.states = StateCache(settings.journals_remembered_max)
+        views.topics.trims.listeners += [self.states.forget, lambda _: self._event_ids.clear()]
+
+    async def append(self, key: JournalKey, draft: Draft) -> Appended:
+        """Append events atomically. See `Journal.append` for the errors."""
+        await self._views.topics.prepare_write(key.topic)
+        async with self.states.lock(key):
+            known = await self._known_before(key, draft)
+            for _ in range(self._settings.append_attempts_max):
+                # The append takes effect only if the journal is still in the state whose ids are checked here. After
+                # a concurrent write it fails its expectation, and the next attempt checks again.
+                if draft.has_ids and not self._has_new_ids(key, draft, known):
+                    view = await self._views.load(key)
+                    if (original := await self.find_original(key, draft, view)) is not None:
+                        return original
+                    known = self.remember(key, view)
+                append, known = await self._number_after(key, draft, known)
+                record = await self._views.write(key, known.topic_partition, append)
+                self._metrics.appends.inc()
+                try:
+                    before, known = await self._read_through(key, known, record)
+                except ExactlogError as error:
+                    raise outcome_unknown(record, error) from error
+                result = await self._result(key, draft, record, before)
+                if result is not None:
+                    if draft.has_ids and result.offset == record.offset and known.state is not None:
+                        self._event_ids.add_own(key, rows_of(record), before=before, after=known.state)
+                    return result
+                self._metrics.renumbered.inc()
+        raise Retriable(
+            f"journal {key}: other writers appended first in all {self._settings.append_attempts_max} attempts",
+            hint="retry later, or route the writes of this entity through one process",
+        )
+
+    # --- before the write ---------------------------------------------------------------------------------------------
+
+    async def find_original(self, key: JournalKey, draft: Draft, view: JournalView) -> Appended | None:
+        """Return the result of the earlier append that a draft repeats, if any. Raises `EventIdReused`."""
+        return await self._event_ids.find(key, draft.events, draft.expect, view) if draft.has_ids else None
+
+    def _has_new_ids(self, key: JournalKey, draft: Draft, known: StateAtOffset) -> bool:
+        """Return True if the ids are new in the one state in which the append can take effect."""
+        is_pinned = draft.expect.holds(known.state) and (_is_exact(draft.expect) or not draft.is_numbered)
+        return is_pinned and self._event_ids.are_new(key, draft.events, known.state)
+
+    async def _known_before(self, key: JournalKey, draft: Draft) -> StateAtOffset:
+        """Return a state from which the append can be numbered and validated.
+
+        A stale state is safe, because the append's expectation then fails. The store alone is used only if it has a
+        head row: without one, the store may be in the middle of a purge, which only a full load detects.
+        """
+        await self._views.topics.trims.renew(self._log.known_partition_of(key) or await self._log.partition_of(key))
+        known = self.states.get(key, seen_within_s=self._settings.remembered_ms / 1000)
+        if known is not None and (known.state is not None or not draft.expect.exists):
+            return known
+        if not self._views.has_cache and (draft.is_numbered or draft.expect.seq_nr is not None):
+            stored = await self._views.stored(key)
+            if stored.head is not None:
+                return StateAtOffset(stored.topic_partition, stored.offset, stored.head.state)
+        return await self.load(key)
+
+    async def _number_after(self, key: JournalKey, draft: Draft, known: StateAtOffset) -> tuple[Append, StateAtOffset]:
+        """Return the action and the state that numbered it. Reload once, because a cached state may predate a purge."""
+        try:
+            return self.numbered(key, draft, known.state), known
+        except JournalInputError:
+            known = await self.load(key)
+            return self.numbered(key, draft, known.state), known
+
+    async def load(self, key: JournalKey) -> StateAtOffset:
+        """Load and cache a journal's current state. Raises the errors of `ViewLoader.load`."""
+        return self.remember(key, await self._views.load(key))
+
+    def remember(self, key: JournalKey, view: JournalView) -> StateAtOffset:
+        """Cache and return the state that a view shows."""
+        known = StateAtOffset(view.topic_partition, max(view.summary.end - 1, view.stored.offset), view.state)
+        self.states.put(key, known)
+        return known
+
+    def numbered(self, key: JournalKey, draft: Draft, state: JournalState | None) -> Append:
+        """Build the action for a journal in this state.
+
+        Raises:
+            Conflict: the journal must exist and does not.
+            JournalInputError: the events cannot be numbered after its last event.
+        """
+        if draft.expect.exists and state is None:
+            self._metrics.conflicts.inc()
+            raise Conflict(key, expected=draft.expect, actual=None)
+        last_seq_nr, expect = _numbering(draft, state)
+        return new_append(
+            draft.events,
+            last_seq_nr=last_seq_nr,
+            expect=expect,
+            metadata=draft.metadata,
+            headers=draft.headers,
+            writer=self._writer,
+        )
+
+    # --- after the write ----------------------------------------------------------------------------------------------
+
+    async def _read_through(
+        self, key: JournalKey, known: StateAtOffset, record: ActionRecord
+    ) -> tuple[JournalState | None, StateAtOffset]:
+        """Return the journal's state just before the written record, and its state after the record."""
+        topics, end = self._views.topics, record.offset
+        if end <= known.offset:
+            raise topics.rewound(known.topic_partition, known.offset, end + 1)
+        await topics.confirm(known.topic_partition, end + 1)
+        if not topics.trims.is_suspect(known.topic_partition, known.offset):
+            with suppress(HeadLost):  # the store may have the deleted records, and otherwise the error recurs below
+                before, known = await self._advance(key, known, record)
+                self.states.put(key, known)
+                return before, known
+        return await self._state_after_trim(key, known, record), await self.load(key)
+
+    async def _state_after_trim(
+        self, key: JournalKey, known: StateAtOffset, record: ActionRecord
+    ) -> JournalState | None:
+        """Return the journal's state just before the record, although `known` may include events that were given up."""
+        assert isinstance(record.action, Append)
+        stored = await self._views.stored(key)
+        if stored.offset < record.offset:
+            summary = await self._views.summary_to(key, stored, end=record.offset)
+            return summary.state_after(None if stored.head is None else stored.head.state)
+        is_stored = any(row.place == record.place for row in await self._rows(key, record.action.range.last, count=1))
+        if is_stored and _is_exact(record.action.expect):
+            return _expected(record.action.expect)
+        before, after = await self._advance(key, known, record)
+        if is_stored != (after.state != before):
+            raise Retriable(f"records of {known.topic_partition} were deleted, and the journal has changed since")
+        return before
+
+    async def _advance(
+        self, key: JournalKey, known: StateAtOffset, record: ActionRecord
+    ) -> tuple[JournalState | None, StateAtOffset]:
+        append, end, after = record.action, record.offset, None
+        assert isinstance(append, Append)
+        if await self._views.is_untouched(key, known, end=end):
+            before = known.state
+        else:
+            if not is_near(known.offset, end) and _is_exact(append.expect):
+                after = await self._views.applied(key, record)
+            if after is not None:  # the store has applied it, so its expectation held
+                before = _expected(append.expect)
+            else:
+                before = await self._views.scan_to(key, known, end=end)
+        if after is None:
+            after = apply_action(before, record)
+        return before, StateAtOffset(known.topic_partition, record.offset, after)
+
+    async def _result(
+        self, key: JournalKey, draft: Draft, record: ActionRecord, before: JournalState | None
+    ) -> Appended | None:
+        """Return the caller's result, or None if another writer was first and the append must be renumbered."""
+        append = record.action
+        assert isinstance(append, Append)
+        outcome = append_outcome(record, before)
+        match outcome:
+            case Appended():
+                return outcome
+            case Overtaken(actual=actual, taken=taken):
+                self._metrics.forks.inc()
+                first = await self._original_result(key, draft, append, append.range.first)
+                if first is not None:
+                    return first
+                lost = f"up to {min(actual, append.range.last)}" if taken else f"to {append.range.last}"
+                raise ForkedJournalError(
+                    f"journal {key} was already at event {actual}, so events {append.range.first} {lost} of this "
+                    "append are ignored",
+                    hint="omit seq_nr to number the events automatically, or pass an expectation",
+                )
+            case ExpectationFailed():
+                if draft.expect.holds(before) and append.expect != draft.expect:
+                    return None
+                first = await self._original_result(key, draft, append, _first_after(draft.expect))
+                if first is not None:
+                    return first
+                raise await self.conflict(key, draft, before)
+
+    async def conflict(self, key: JournalKey, draft: Draft, before: JournalState | None) -> Conflict:
+        """Build the error for a failed expectation, including the events that the caller has not seen."""
+        self._metrics.conflicts.inc()
+        actual = None if before is None else before.seq_nr
+        newer_events = readable_records(key, await self._rows(key, _first_after(draft.expect)), self._codec)
+        return Conflict(key, expected=draft.expect, actual=actual, events=newer_events)
+
+    async def _original_result(
+        self, key: JournalKey, draft: Draft, append: Append, first_seq_nr: int
+    ) -> Appended | None:
+        if not append.event_ids:
+            return None
+        rows = await self._rows(key, first_seq_nr, count=len(append.event_ids))
+        original = original_result(append, rows)
+        if original is not None:
+            check_same_events(key, draft.events, rows, self._codec)
+        return original
+
+    async def _rows(self, key: JournalKey, first_seq_nr: int, *, count: int | None = None) -> Sequence[EventRow]:
+        count = self._settings.conflict_events_max if count is None else count
+        wanted = SeqRange(SeqNr(first_seq_nr), SEQ_NR_MAX)
+        rows: list[EventRow] = []
+        async with closing(self._reader.read(key, wanted)) as found:
+            async for row in found:
+                rows.append(row)
+                if len(rows) == count:
+                    break
+        return rows
+
+
+def _is_exact(expect: Expectation) -> bool:
+    """Return whether an expectation fixes the journal's last sequence number."""
+    return expect.exists is False or expect.seq_nr is not None
+
+
+def _expected(expect: Expectation) -> JournalState | None:
+    """Return the state that an exact expectation describes, with the fields that a writer needs."""
+    return None if expect.seq_nr is None else JournalState(expect.seq_nr, record_id=expect.record_id)
+
+
+def _first_after(expect: Expectation) -> int:
+    """Return the lowest sequence number that an append with this expectation can have."""
+    return SEQ_NR_MIN if expect.seq_nr is None else expect.seq_nr + 1
+
+
+def outcome_unknown(record: ActionRecord, error: ExactlogError) -> OutcomeUnknownError:
+    """Build the error for an action that is in the log but could not be validated against the actions before it."""
+    return OutcomeUnknownError(
+        f"journal {record.key}: the action was written at offset {record.offset}, but whether it took effect is "
+        f"unknown: {error}",
+        hint="read the journal, or retry the append with the same event_ids",
+    )
+
+
+def _numbering(draft: Draft, state: JournalState | None) -> tuple[int, Expectation]:
+    """Return the number that the events follow, and the expectation to put in the action.
+
+    If the caller fixed neither, the action expects the state that it was numbered from.
+    """
+    expect = draft.expect
+    if expect.seq_nr is not None:
+        return expect.seq_nr, expect
+    if expect.exists is False or draft.is_numbered:
+        return 0, expect
+    if state is None:
+        return 0, Expectation(exists=False)
+    return state.seq_nr, Expectation(seq_nr=SeqNr(state.seq_nr), record_id=state.record_id)

@@ -1,0 +1,140 @@
+"""Finds the earlier append that a retry with `event_ids` repeats.
+
+The first append with ids to a journal reads that journal once to index its ids. Later appends read only the events
+that other writers have added since. The ids of events that were deleted before they were indexed are not found.
+"""
+
+from collections import OrderedDict
+from collections.abc import Sequence
+from typing import Final, NamedTuple
+from uuid import UUID
+
+from exactlog.core.journal.append_outcome import Appended
+from exactlog.core.journal.errors import EventIdReused
+from exactlog.core.journal.events import Event, EventRow
+from exactlog.core.journal.expectation import Expectation
+from exactlog.core.journal.keys import SEQ_NR_MAX, JournalKey, LogPosition, SeqNr, SeqRange
+from exactlog.core.journal.new_actions import NewEvent
+from exactlog.core.journal.state import JournalState
+from exactlog.journal.encoding.typed_events import EventCodec, TypedEvents
+from exactlog.journal.read.reading import EventReader
+from exactlog.journal.read.view import JournalView
+
+_IDS_MAX: Final = 200_000
+"""Ids kept across all journals, about 60 MB. An evicted journal is read again when it is next needed."""
+
+
+class _Indexed(NamedTuple):
+    seq_nr: int
+    position: LogPosition
+    fingerprint: int
+
+
+class _Index:
+    """The ids of one incarnation of a journal, complete up to event `seq_nr`."""
+
+    def __init__(self, record_id: UUID | None) -> None:
+        self.record_id = record_id
+        self.seq_nr = 0
+        self.ids: dict[str, _Indexed] = {}
+
+    def add(self, row: EventRow, codec: EventCodec) -> None:
+        if row.event_id is not None:
+            self.ids.setdefault(row.event_id, _Indexed(row.seq_nr, row.place, _fingerprint(row.event, codec)))
+
+
+class EventIds:
+    """Indexes of the journals that were last appended to with ids. The caller holds the journal's append lock."""
+
+    def __init__(self, reader: EventReader, codec: EventCodec) -> None:
+        self._reader = reader
+        self._codec = codec
+        self._indexes: OrderedDict[JournalKey, _Index] = OrderedDict()
+        self._size = 0  # ids, plus one per journal
+
+    def clear(self) -> None:
+        """Drop all indexes."""
+        self._indexes, self._size = OrderedDict(), 0
+
+    def are_new(self, key: JournalKey, events: Sequence[NewEvent], state: JournalState | None) -> bool:
+        """Return True if a journal in this state certainly has none of these ids."""
+        if state is None:
+            return True
+        index = self._indexes.get(key)
+        if index is None or index.record_id != state.record_id or index.seq_nr < state.seq_nr:
+            return False
+        return not any(event.event_id in index.ids for event in events)
+
+    async def find(
+        self, key: JournalKey, events: Sequence[NewEvent], expect: Expectation, view: JournalView
+    ) -> Appended | None:
+        """Return the result of the append that wrote these events, or None if there was none.
+
+        Raises:
+            EventIdReused: the journal has some of the ids, but not for exactly these events.
+        """
+        state = view.state
+        if state is None:
+            return None
+        indexes, index = self._indexes, self._take(key, state.record_id)
+        if index.seq_nr < state.seq_nr:
+            async for row in self._reader.read_view(key, view, SeqRange(SeqNr(index.seq_nr + 1), SEQ_NR_MAX)):
+                index.add(row, self._codec)
+            index.seq_nr = state.seq_nr
+        if indexes is self._indexes:  # otherwise they were cleared during the read
+            self._put(key, index)
+        found = [(event, index.ids[event.event_id]) for event in events if event.event_id in index.ids]
+        if not found or (len(found) < len(events) and not expect.holds(state)):  # the second case ends in a Conflict
+            return None
+        for event, indexed in found:
+            if indexed.fingerprint != _fingerprint(event, self._codec):
+                raise event_id_reused(key, event, indexed.seq_nr, "with another payload or other tags")
+        first_event, first = found[0]
+        numbers = [indexed.seq_nr for _, indexed in found]
+        is_one_append = all(indexed.position == first.position for _, indexed in found) and numbers == sorted(numbers)
+        if len(found) < len(events) or not is_one_append:
+            raise event_id_reused(key, first_event, first.seq_nr, "in an append of other events")
+        return Appended(numbers[-1], *first.position)
+
+    def add_own(
+        self, key: JournalKey, rows: Sequence[EventRow], *, before: JournalState | None, after: JournalState
+    ) -> None:
+        """Index an append of this process, so that the next append need not read it back."""
+        index = self._take(key, after.record_id)
+        if index.seq_nr == (0 if before is None else before.seq_nr):
+            for row in rows:
+                index.add(row, self._codec)
+            index.seq_nr = after.seq_nr
+        self._put(key, index)
+
+    def _take(self, key: JournalKey, record_id: UUID | None) -> _Index:
+        index = self._indexes.pop(key, None)
+        self._size -= 0 if index is None else len(index.ids) + 1
+        return index if index is not None and index.record_id == record_id else _Index(record_id)
+
+    def _put(self, key: JournalKey, index: _Index) -> None:
+        self._indexes[key] = index
+        self._size += len(index.ids) + 1
+        while self._size > _IDS_MAX and len(self._indexes) > 1:
+            self._size -= len(self._indexes.popitem(last=False)[1].ids) + 1
+
+
+def check_same_events(key: JournalKey, events: Sequence[NewEvent], rows: Sequence[EventRow], codec: EventCodec) -> None:
+    """Raise `EventIdReused` unless the rows, which have the ids of the events, also have their content."""
+    for event, row in zip(events, rows, strict=True):
+        if _fingerprint(event, codec) != _fingerprint(row.event, codec):
+            raise event_id_reused(key, event, row.seq_nr, "with another payload or other tags")
+
+
+def event_id_reused(key: JournalKey, event: NewEvent, seq_nr: int, how: str) -> EventIdReused:
+    """Build the error for an id that event `seq_nr` already has."""
+    return EventIdReused(
+        f"journal {key}: event id {event.event_id!r} was already used for event {seq_nr}, {how}",
+        hint="retry with exactly the same events, or give new events new ids",
+    )
+
+
+def _fingerprint(event: Event | NewEvent, codec: EventCodec) -> int:
+    """Hash an event in its current revision, so that a retry is recognized after its class has changed."""
+    payload = codec.upcast(event.payload) if isinstance(codec, TypedEvents) else event.payload
+    return hash((type(payload), None if payload is None else payload.content, event.tags))

@@ -1,0 +1,1 @@
+"""Commits transactions over several journals."""

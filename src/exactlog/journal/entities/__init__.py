@@ -1,0 +1,1 @@
+"""Computes an entity's state from its snapshots and events."""

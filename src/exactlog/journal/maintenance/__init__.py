@@ -1,0 +1,1 @@
+"""Erasure, expiry, and recovery from a changed log."""

@@ -1,0 +1,167 @@
+"""`Journal.erase`: writes a purge or delete, and has the broker and the store remove the bytes of its events.
+
+Everything that would make the erasure impossible is checked before the action is written. Every later step may be
+repeated, so calling `erase` again completes an interrupted one.
+"""
+
+import asyncio
+import logging
+import time
+from typing import Final
+
+from exactlog.core.journal.actions import ActionRecord, Delete, Purge
+from exactlog.core.journal.errors import JournalInputError, NotYetReplicated, Retriable
+from exactlog.core.journal.expectation import NO_STREAM, Expectation
+from exactlog.core.journal.keys import SEQ_NR_MAX, JournalKey
+from exactlog.core.journal.state import JournalState
+from exactlog.core.model.errors import ExactlogError, NotFoundError, UnsupportedError
+from exactlog.core.model.ids import TopicPartition
+from exactlog.journal.log.store_binding import checked_topic
+from exactlog.journal.log.store_positions import record_applied_end
+from exactlog.journal.parts import Parts
+from exactlog.journal.read.view import StateAtOffset
+from exactlog.journal.replication.partition_replicator import PartitionReplicator
+from exactlog.journal.replication.replication_metrics import ReplicationMetrics
+from exactlog.journal.store_ports import IdentifiedStore, ScrubbableStore
+from exactlog.journal.stores.memory_store import MemoryJournalStore
+
+_log = logging.getLogger(__name__)
+
+REPLICATOR_IDLE_S: Final = 2.0
+"""If the store's pointer stays behind the erasure and does not move for this long, the caller replicates."""
+_POLL_S: Final = 0.02
+NOTIFICATIONS_ID: Final = "$notifications"
+
+
+async def erase(key: JournalKey, parts: Parts, to_seq_nr: int | None, *, allow_remnants: bool) -> int:
+    """Erase a journal, or its events up to a number. See `Journal.erase`."""
+    if type(allow_remnants) is not bool:
+        raise JournalInputError(f"allow_remnants must be True or False, not {allow_remnants!r:.80}")
+    store, topics = parts.store, parts.views.topics
+    if not (allow_remnants or isinstance(store, ScrubbableStore | MemoryJournalStore)):
+        raise _has_remnants(key, "this store's database keeps deleted rows in its files until it reuses the space")
+    if not await topics.exists(key.topic):
+        raise NotFoundError(f"cannot erase journal {key}: its topic does not exist", hint="check the topic's name")
+    if (await parts.views.load(JournalKey(key.topic, NOTIFICATIONS_ID))).state is not None:
+        raise UnsupportedError(
+            f"cannot erase journal {key}: the eventsourcing library keeps a copy of its events in {NOTIFICATIONS_ID}",
+            hint="keep personal data out of the events of an eventsourcing application",
+        )
+    if isinstance(store, IdentifiedStore):
+        await store.store_id()  # a harmless write, so that a caller who may only read the store fails here
+    await topics.prepare_write(key.topic)
+    topic_partition = await parts.log.partition_of(key)
+    async with topics.ids.connect() as client:  # its own, because the broker delays the responses
+        if not (await client.check_erasure(topic_partition) or allow_remnants):
+            raise _has_remnants(key, "the members of a cluster keep recent writes in their replication logs")
+        record = await _write_action(key, parts, topic_partition, to_seq_nr)
+        try:
+            count = await client.erase(topic_partition, record.offset)
+            await _erase_from_store(parts, topic_partition, record)
+        except ExactlogError as error:
+            unfinished = "the events are deleted, but not erased until you call erase again"
+            error.hint = f"{error.hint}; {unfinished}" if error.hint else unfinished
+            raise
+    return count
+
+
+def _has_remnants(key: JournalKey, reason: str) -> UnsupportedError:
+    return UnsupportedError(
+        f"cannot erase journal {key} completely, because {reason}; nothing was changed",
+        hint="pass allow_remnants=True (--allow-remnants), and remove the remnants as docs/erasure.md describes",
+    )
+
+
+async def _write_action(
+    key: JournalKey, parts: Parts, topic_partition: TopicPartition, to_seq_nr: int | None
+) -> ActionRecord:
+    """Write an erasure that takes effect. The broker relies on that, because it does not evaluate expectations."""
+    origin, version = parts.writer.origin, parts.writer.version
+    async with parts.appender.states.lock(key):
+        if to_seq_nr is None:
+            record = await parts.views.write(key, topic_partition, Purge(origin=origin, version=version, erase=True))
+            parts.appender.states.put(key, StateAtOffset(topic_partition, record.offset, None))
+            return record
+        known = await parts.appender.load(key)
+        action: Purge | Delete
+        if known.state is None:  # only earlier incarnations can have records
+            action = Purge(origin=origin, version=version, expect=NO_STREAM, erase=True)
+        else:
+            expect = Expectation(exists=True, record_id=known.state.record_id)
+            await _check_state_survives(key, parts, known.state, to_seq_nr)
+            action = Delete(to=to_seq_nr, origin=origin, version=version, expect=expect, erase=True)
+        record = await parts.views.write(key, topic_partition, action)
+        if not action.expect.holds(await parts.views.state_at(key, known, end=record.offset)):
+            raise Retriable(
+                f"cannot erase events of journal {key}, because another writer has just created or purged it",
+                hint="nothing was erased; check that the numbers are still the right ones, and call erase again",
+            )
+        return record
+
+
+async def _check_state_survives(key: JournalKey, parts: Parts, journal: JournalState, to_seq_nr: int) -> None:
+    """Reject a number that does not fit the journal or its snapshots, which can happen after a restore."""
+    rejected = f"cannot erase the events of journal {key} up to {to_seq_nr}"
+    if to_seq_nr > journal.seq_nr:
+        raise JournalInputError(
+            f"{rejected}, because its last event is {journal.seq_nr}; nothing was changed",
+            hint=f"save a snapshot if an entity needs these events, and erase up to {journal.seq_nr} at most",
+        )
+    if to_seq_nr <= journal.delete_to:
+        return
+    newest = await parts.store.latest_snapshot(key, record_id=journal.record_id, to_seq_nr=journal.seq_nr)
+    if newest is not None and newest.seq_nr < to_seq_nr:
+        raise JournalInputError(
+            f"{rejected}, because its newest snapshot is at event {newest.seq_nr}, so the entity could no longer be "
+            "loaded; nothing was changed",
+            hint=f"save a snapshot at event {to_seq_nr} or later; or, to discard the state, delete these events first",
+        )
+
+
+async def _erase_from_store(parts: Parts, topic_partition: TopicPartition, record: ActionRecord) -> None:
+    store, key = parts.store, record.key
+    if not isinstance(store, MemoryJournalStore):  # which leaves no files, and often has no replicator
+        await _replicate_to(parts, topic_partition, record.offset)
+    # A replicator misses the snapshots of a journal that it never stored, and those that were saved after the purge.
+    # The limit in time protects the snapshots of a new incarnation.
+    if isinstance(record.action, Purge):
+        now_ms = parts.clock.now_ms()
+        until_ms = now_ms if (await parts.views.load(key)).state is None else record.timestamp_ms - 1
+        await store.delete_snapshots(key, to_seq_nr=SEQ_NR_MAX, to_timestamp_ms=until_ms)
+    elif isinstance(record.action, Delete) and record.action.to > 1:  # no load can start from an earlier snapshot
+        await store.delete_snapshots(key, to_seq_nr=record.action.to - 1, to_timestamp_ms=record.timestamp_ms)
+    if isinstance(store, ScrubbableStore):
+        await store.scrub()
+
+
+async def _replicate_to(parts: Parts, topic_partition: TopicPartition, offset: int) -> None:
+    """Wait until the store has applied an offset. Before that, a replicator could still write the old content."""
+    last, moved_at = None, time.monotonic()
+    while time.monotonic() - moved_at < REPLICATOR_IDLE_S:
+        pointer = await parts.store.pointer(topic_partition)
+        if pointer is not None and pointer.offset >= offset:
+            return
+        if pointer != last:
+            last, moved_at = pointer, time.monotonic()
+        await asyncio.sleep(_POLL_S)
+    topic, partition = topic_partition
+    if last is None:
+        _log.warning(
+            "nothing of %s was ever replicated into this store; if the application uses another one, erase there too",
+            topic_partition,
+        )
+    end = await parts.log.stable_end(topic_partition)
+    if (info := await checked_topic(parts.client, parts.store, topic, record=True)) is not None:
+        # The commit markers of the records before `end` can be anywhere in the log.
+        await record_applied_end(parts.store, topic_partition, info.histories[partition].end_offset)
+    journal = parts.store.topic(topic).partition(partition)
+    replicator = PartitionReplicator(
+        topic_partition, journal, parts.log, parts.clock, ReplicationMetrics(), snapshots=parts.store
+    )
+    await replicator.catch_up(end)
+    if replicator.pointer is None or replicator.pointer < offset:
+        raise NotYetReplicated(
+            f"the store cannot reach offset {offset} of {topic_partition}, because the record at offset "
+            f"{replicator.quarantine.first_offset} is quarantined",
+            hint="skip that record with `exactlog journal replicate --skip`",
+        )
