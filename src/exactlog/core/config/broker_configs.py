@@ -3,12 +3,12 @@
 import re
 from collections.abc import Iterable, Mapping
 from pathlib import Path
-from typing import Final, Literal
+from typing import Final
 
 from msgspec import Struct
 from msgspec.structs import replace
 
-from exactlog.core.config.broker_keys import BROKER_CONFIG_KEYS, PORT_MAX, TRANSACTION_TIMEOUT_MS_MAX
+from exactlog.core.config.broker_keys import BROKER_CONFIG_KEYS, PORT_MAX, SASL_MECHANISMS, BrokerSettings
 from exactlog.core.config.definition import (
     LONG_MAX,
     ConfigEntry,
@@ -27,20 +27,8 @@ from exactlog.core.config.http_addresses import find_invalid_address
 from exactlog.core.config.inert_keys import INERT_BROKER_KEYS
 from exactlog.core.config.kafka_settings import FLUSH_KEYS, TRANSLATED, find_kafka_key, security_hint, translate
 from exactlog.core.config.listeners import Listener, SecurityProtocol, format_address, parse_listeners
-from exactlog.core.config.security_keys import SASL_MECHANISMS
-from exactlog.core.config.topic_configs import (
-    DAY_MS,
-    KAFKA_TOPIC_DEFAULTS,
-    TOPIC_CONFIG_KEYS,
-    TimestampTypeName,
-    TopicConfig,
-)
-from exactlog.core.model import limits
+from exactlog.core.config.topic_configs import KAFKA_TOPIC_DEFAULTS, TOPIC_CONFIG_KEYS, TopicConfig
 from exactlog.core.model.errors import ConfigError
-
-FlushMode = Literal["commit", "interval", "none"]
-CommitEngine = Literal["files", "journal"]
-TimeoutPolicy = Literal["kafka", "clamp"]
 
 _KEYS_BY_NAME: Final = index_config_keys(BROKER_CONFIG_KEYS)
 _TOPIC_DEFAULTS: Final = {
@@ -54,7 +42,7 @@ _REPLICA_COUNTS: Final = (
 )
 
 
-class BrokerConfig(Struct, frozen=True, kw_only=True):
+class BrokerConfig(BrokerSettings, frozen=True, kw_only=True):
     """The broker's configuration, with one attribute per key. See `docs/reference/configuration.md`.
 
     Attributes:
@@ -62,129 +50,7 @@ class BrokerConfig(Struct, frozen=True, kw_only=True):
         inert_settings: the names and values of Kafka's settings that were given at startup and have no effect.
     """
 
-    node_id: int = 1
-    broker_rack: str = ""
-    host: str = "127.0.0.1"
-    port: int = 9092
-    advertised: str = ""
-    http_port: int = -1
-    http_host: str = "127.0.0.1"
-    http_advertised: str = ""
-    http_path_prefix: str = ""
-    http_cors_origins: tuple[str, ...] = ()
-    http_token: str = ""
-    schema_registry_enable: bool = False
     data_dir: Path | None = None
-    listeners: tuple[str, ...] = ()
-    advertised_listeners: tuple[str, ...] = ()
-    listener_security_protocol_map: tuple[str, ...] = ()
-    controller_listener_names: tuple[str, ...] = ("CONTROLLER",)
-    http_security_protocol: str = "auto"
-    ssl_certificate_location: str = ""
-    ssl_key_location: str = ""
-    ssl_key_password: str = ""
-    ssl_ca_location: str = ""
-    ssl_client_auth: Literal["none", "requested", "required"] = "none"
-    sasl_enabled_mechanisms: tuple[str, ...] = SASL_MECHANISMS
-    sasl_server_max_receive_size: int = 16_384
-    connection_authentication_timeout_ms: int = 15_000
-    connection_failed_authentication_delay_ms: int = 100
-    acl_enabled: bool = False
-    super_users: str = ""
-    allow_everyone_if_no_acl_found: bool = False
-    audit_log_file: str = ""
-    flush_mode: FlushMode = "commit"
-    flush_interval_ms: int = 1_000
-    commit_engine: CommitEngine = "journal"
-    num_partitions: int = 1
-    auto_create_topics_enable: bool = True
-    delete_topic_enable: bool = True
-    message_max_bytes: int = limits.RECORD_BATCH_BYTES_MAX
-    segment_bytes: int = limits.SEGMENT_BYTES_MAX
-    retention_ms: int = 7 * DAY_MS
-    retention_bytes: int = -1
-    retention_check_interval_ms: int = 300_000
-    file_delete_delay_ms: int = 60_000
-    log_cleaner_enable: bool = True
-    log_cleaner_backoff_ms: int = 15_000
-    log_cleaner_dedupe_buffer_size: int = 128 * 1024 * 1024
-    log_cleanup_policy: tuple[str, ...] = ("delete",)
-    compression_type: str = "producer"
-    compression_gzip_level: int = -1
-    compression_lz4_level: int = 9
-    compression_zstd_level: int = 3
-    log_cleaner_delete_retention_ms: int = DAY_MS
-    log_index_interval_bytes: int = limits.INDEX_INTERVAL_BYTES
-    log_cleaner_max_compaction_lag_ms: int = LONG_MAX
-    log_message_timestamp_after_max_ms: int = 3_600_000
-    log_message_timestamp_before_max_ms: int = LONG_MAX
-    log_message_timestamp_type: TimestampTypeName = "CreateTime"
-    log_cleaner_min_cleanable_ratio: float = 0.5
-    log_cleaner_min_compaction_lag_ms: int = 0
-    min_insync_replicas: int = 1
-    log_roll_ms: int = 7 * DAY_MS
-    delta_checkpoint_interval: int = 10
-    delta_checkpoint_min_interval_ms: int = 1_000
-    delta_versions_keep: int = 10
-    delta_versions_per_second: int = 100
-    delta_versions_retention_ms: int = 0
-    transactions_enabled: bool = True
-    transaction_version: int = 2
-    transaction_max_timeout_ms: int = TRANSACTION_TIMEOUT_MS_MAX
-    min_timeout_ms: int = 1_000
-    timeout_policy: TimeoutPolicy = "kafka"
-    check_interval_ms: int = 10_000
-    write_abort_markers: bool = True
-    fence_on_timeout: bool = True
-    transaction_partitions_max: int = 10_000
-    transaction_state_log_num_partitions: int = 1
-    transactional_id_expiration_ms: int = 7 * DAY_MS
-    producer_id_expiration_ms: int = DAY_MS
-    group_initial_rebalance_delay_ms: int = 0
-    group_min_session_timeout_ms: int = 6_000
-    group_max_session_timeout_ms: int = 1_800_000
-    group_max_size: int = limits.GROUP_MEMBERS_MAX
-    group_coordinator_rebalance_protocols: tuple[str, ...] = ("classic", "consumer")
-    group_consumer_session_timeout_ms: int = 45_000
-    group_consumer_heartbeat_interval_ms: int = 5_000
-    group_consumer_max_size: int = limits.GROUP_MEMBERS_MAX
-    group_consumer_assignors: tuple[str, ...] = ("uniform", "range")
-    group_consumer_assignment_interval_ms: int = 1_000
-    offset_metadata_max_bytes: int = 4_096
-    offsets_topic_num_partitions: int = 1
-    offsets_retention_minutes: int = 10_080
-    offsets_retention_check_interval_ms: int = 600_000
-    offsets_topic_segment_bytes: int = limits.COORDINATOR_SEGMENT_BYTES
-    fetch_session_slots_max: int = limits.FETCH_SESSIONS_MAX
-    connections_max: int = limits.CONNECTIONS_MAX
-    connections_max_idle_ms: int = limits.CONNECTION_IDLE_MS_MAX
-    socket_request_max_bytes: int = limits.FRAME_BYTES_MAX
-    fetch_bytes_in_flight_max: int = limits.FETCH_BYTES_IN_FLIGHT_MAX
-    open_files_max: int = limits.OPEN_FILES_MAX
-    backup_url: str = ""
-    backup_interval_ms: int = 10_000
-    backup_retention_ms: int = 7 * DAY_MS
-    cluster_etcd: str = ""
-    cluster_etcd_user: str = ""
-    cluster_etcd_password: str = ""
-    cluster_etcd_timeout_ms: int = 5_000
-    cluster_name: str = "default"
-    cluster_listen: str = "127.0.0.1:9093"
-    cluster_advertised: str = ""
-    cluster_insecure: bool = False
-    cluster_tls_ca: str = ""
-    cluster_tls_cert: str = ""
-    cluster_tls_key: str = ""
-    cluster_disk_reserve_bytes: int = 1024**3
-    controlled_shutdown_enable: bool = True
-    cluster_min_in_sync: int = 2
-    cluster_timeout_ms: int = 1_500
-    cluster_lag_ms: int = 5_000
-    cluster_position_ms: int = 5_000
-    cluster_copy_bytes_per_second: int = 64 * 1024**2
-    cluster_scrub_bytes_per_second: int = 8 * 1024**2
-    cluster_hints_bytes: int = 1024**3
-    cluster_hints_ms: int = 3 * 3_600_000
     inert_settings: tuple[tuple[str, str], ...] = ()
 
     def __repr__(self) -> str:

@@ -5,7 +5,6 @@ Kafka's DescribeConfigs response. Errors use Kafka's wording, so that a web sear
 applies.
 """
 
-import difflib
 import re
 from collections.abc import Callable, Collection, Iterable, Mapping
 from enum import IntEnum
@@ -93,6 +92,7 @@ class ConfigKey(Struct, frozen=True, kw_only=True):
         acts: whether the key has an effect. If not, it is only validated, stored and reported.
         aliases: other accepted names.
         broker_key: for a topic key, the broker key that supplies its default, if any.
+        broker_aliases: other accepted names of that broker key.
         is_dynamic: for a broker key, whether clients may change it at runtime (KIP-226).
     """
 
@@ -101,9 +101,10 @@ class ConfigKey(Struct, frozen=True, kw_only=True):
     default: ConfigValue
     valid: ValidValues | None = None
     documentation: str
-    acts: bool
+    acts: bool = True
     aliases: tuple[str, ...] = ()
     broker_key: str | None = None
+    broker_aliases: tuple[str, ...] = ()
     is_dynamic: bool = False
 
     @property
@@ -175,9 +176,11 @@ def format_config_value(value: ConfigValue) -> str:
             return str(value)
 
 
-def nearest_name(name: str, known: Iterable[str]) -> str | None:
+def nearest_name(name: str, known: Iterable[str], *, similarity: float = 0.6) -> str | None:
     """Return the known name most similar to `name`, or None if none is close."""
-    return next(iter(difflib.get_close_matches(name, list(known), n=1, cutoff=0.6)), None)
+    import difflib  # noqa: PLC0415 - only an error needs it, so startup does not load it
+
+    return next(iter(difflib.get_close_matches(name, list(known), n=1, cutoff=similarity)), None)
 
 
 def nearest_name_hint(name: str, known: Iterable[str]) -> str:
@@ -198,9 +201,9 @@ def unknown_key_hint(name: str, known: Collection[str], *, spell: Callable[[str]
         for known_unit, unit_name in _TIME_UNITS.items():
             if (key := f"{stem}.{known_unit}") in known:
                 return f"Set {spell(key)} instead, and convert the value to {unit_name}."
-    typo_of = difflib.get_close_matches(name, known, n=1, cutoff=_TYPO_SIMILARITY)
-    if typo_of and _differs_in_one_word(name, typo_of[0]):
-        return f"Did you mean {spell(typo_of[0])}?"
+    typo_of = nearest_name(name, known, similarity=_TYPO_SIMILARITY)
+    if typo_of and _differs_in_one_word(name, typo_of):
+        return f"Did you mean {spell(typo_of)}?"
     return ""
 
 
@@ -212,7 +215,10 @@ def _differs_in_one_word(name: str, other: str) -> bool:
     if len(words) != len(other_words):
         return False
     differing = [(word, other_word) for word, other_word in zip(words, other_words, strict=True) if word != other_word]
-    return len(differing) == 1 and difflib.SequenceMatcher(None, *differing[0]).ratio() >= _WORD_SIMILARITY
+    if len(differing) != 1:
+        return False
+    typed, known = differing[0]
+    return nearest_name(known, [typed], similarity=_WORD_SIMILARITY) is not None
 
 
 def index_config_keys(keys: Iterable[ConfigKey]) -> Mapping[str, ConfigKey]:

@@ -10,6 +10,7 @@ from typing import Final, Literal
 from msgspec import Struct
 from msgspec.structs import replace
 
+from exactlog.core.config.declaration import Long, SettingsMeta, setting
 from exactlog.core.config.definition import (
     LONG_MAX,
     Between,
@@ -17,7 +18,6 @@ from exactlog.core.config.definition import (
     ConfigKey,
     ConfigSource,
     ConfigSynonym,
-    ConfigType,
     ConfigValue,
     InvalidConfig,
     OneOf,
@@ -34,348 +34,12 @@ _JAVA_ARRAY_MAX: Final = 2**31 - 9
 
 TimestampTypeName = Literal["CreateTime", "LogAppendTime"]
 
-TOPIC_CONFIG_KEYS: Final = (
-    ConfigKey(
-        name="cleanup.policy",
-        type=ConfigType.LIST,
-        default=("delete",),
-        valid=OneOf(("compact", "delete")),
-        documentation="`delete` removes old segments by retention. `compact` requires keys, and keeps the newest "
-        "record per key.",
-        acts=True,
-        broker_key="log.cleanup.policy",
-    ),
-    ConfigKey(
-        name="compression.gzip.level",
-        type=ConfigType.INT,
-        default=-1,
-        valid=Between(-1, 9),
-        documentation="The level at which the broker recompresses batches if `compression.type` is `gzip`.",
-        acts=True,
-        broker_key="compression.gzip.level",
-    ),
-    ConfigKey(
-        name="compression.lz4.level",
-        type=ConfigType.INT,
-        default=9,
-        valid=Between(1, 17),
-        documentation="The level at which the broker recompresses batches if `compression.type` is `lz4`.",
-        acts=True,
-        broker_key="compression.lz4.level",
-    ),
-    ConfigKey(
-        name="compression.type",
-        type=ConfigType.STRING,
-        default="producer",
-        valid=OneOf(("uncompressed", "zstd", "lz4", "snappy", "gzip", "producer")),
-        documentation="The codec of stored batches. `producer` keeps the producer's codec.",
-        acts=True,
-        broker_key="compression.type",
-    ),
-    ConfigKey(
-        name="compression.zstd.level",
-        type=ConfigType.INT,
-        default=3,
-        valid=Between(-131_072, 22),
-        documentation="The level at which the broker recompresses batches if `compression.type` is `zstd`.",
-        acts=True,
-        broker_key="compression.zstd.level",
-    ),
-    ConfigKey(
-        name="delete.retention.ms",
-        type=ConfigType.LONG,
-        default=DAY_MS,
-        valid=Between(0),
-        documentation="The retention time of tombstones in a compacted topic.",
-        acts=True,
-        broker_key="log.cleaner.delete.retention.ms",
-    ),
-    ConfigKey(
-        name="errors.deadletterqueue.group.enable",
-        type=ConfigType.BOOLEAN,
-        default=False,
-        documentation="Allow share groups to use the topic as a dead-letter queue.",
-        acts=False,
-    ),
-    ConfigKey(
-        name="file.delete.delay.ms",
-        type=ConfigType.LONG,
-        default=60_000,
-        valid=Between(0),
-        documentation="The delay before a removed file is deleted from disk.",
-        acts=True,
-        broker_key="file.delete.delay.ms",
-    ),
-    ConfigKey(
-        name="flush.messages",
-        type=ConfigType.LONG,
-        default=LONG_MAX,
-        valid=Between(1),
-        documentation="Records between fsyncs. Use the broker's flush.mode.",
-        acts=False,
-    ),
-    ConfigKey(
-        name="flush.ms",
-        type=ConfigType.LONG,
-        default=LONG_MAX,
-        valid=Between(0),
-        documentation="Time between fsyncs. Use the broker's flush.mode.",
-        acts=False,
-    ),
-    ConfigKey(
-        name="follower.replication.throttled.replicas",
-        type=ConfigType.LIST,
-        default=(),
-        documentation="The replicas whose replication is throttled on the follower.",
-        acts=False,
-    ),
-    ConfigKey(
-        name="index.interval.bytes",
-        type=ConfigType.INT,
-        default=limits.INDEX_INTERVAL_BYTES,
-        valid=Between(0),
-        documentation="The bytes of log per index entry.",
-        acts=True,
-        broker_key="log.index.interval.bytes",
-    ),
-    ConfigKey(
-        name="leader.replication.throttled.replicas",
-        type=ConfigType.LIST,
-        default=(),
-        documentation="The replicas whose replication is throttled on the leader.",
-        acts=False,
-    ),
-    ConfigKey(
-        name="local.retention.bytes",
-        type=ConfigType.LONG,
-        default=-2,
-        valid=Between(-2),
-        documentation="The size kept on local disk with tiered storage.",
-        acts=False,
-    ),
-    ConfigKey(
-        name="local.retention.ms",
-        type=ConfigType.LONG,
-        default=-2,
-        valid=Between(-2),
-        documentation="The time kept on local disk with tiered storage.",
-        acts=False,
-    ),
-    ConfigKey(
-        name="max.compaction.lag.ms",
-        type=ConfigType.LONG,
-        default=LONG_MAX,
-        valid=Between(1),
-        documentation="The maximum time that a record stays uncompacted.",
-        acts=True,
-        broker_key="log.cleaner.max.compaction.lag.ms",
-    ),
-    ConfigKey(
-        name="max.decompressed.message.bytes",
-        type=ConfigType.INT,
-        default=_JAVA_ARRAY_MAX,
-        valid=Between(1, _JAVA_ARRAY_MAX),
-        documentation="The maximum size of a record after decompression. The broker has its own limit per batch.",
-        acts=False,
-    ),
-    ConfigKey(
-        name="max.message.bytes",
-        type=ConfigType.INT,
-        default=limits.RECORD_BATCH_BYTES_MAX,
-        valid=Between(0),
-        documentation="The maximum size of a batch as sent. Larger batches get MESSAGE_TOO_LARGE.",
-        acts=True,
-        broker_key="message.max.bytes",
-    ),
-    ConfigKey(
-        name="message.timestamp.after.max.ms",
-        type=ConfigType.LONG,
-        default=3_600_000,
-        valid=Between(0),
-        documentation="The most that a CreateTime may be ahead of the broker's clock.",
-        acts=True,
-        broker_key="log.message.timestamp.after.max.ms",
-    ),
-    ConfigKey(
-        name="message.timestamp.before.max.ms",
-        type=ConfigType.LONG,
-        default=LONG_MAX,
-        valid=Between(0),
-        documentation="The most that a CreateTime may be behind the broker's clock.",
-        acts=True,
-        broker_key="log.message.timestamp.before.max.ms",
-    ),
-    ConfigKey(
-        name="message.timestamp.type",
-        type=ConfigType.STRING,
-        default="CreateTime",
-        valid=OneOf(("CreateTime", "LogAppendTime")),
-        documentation="Whether records carry the producer's timestamp or the append time.",
-        acts=True,
-        broker_key="log.message.timestamp.type",
-    ),
-    ConfigKey(
-        name="min.cleanable.dirty.ratio",
-        type=ConfigType.DOUBLE,
-        default=0.5,
-        valid=Between(0, 1),
-        documentation="The uncompacted fraction of a log that triggers compaction.",
-        acts=True,
-        broker_key="log.cleaner.min.cleanable.ratio",
-    ),
-    ConfigKey(
-        name="min.compaction.lag.ms",
-        type=ConfigType.LONG,
-        default=0,
-        valid=Between(0),
-        documentation="The minimum time that a record stays uncompacted.",
-        acts=True,
-        broker_key="log.cleaner.min.compaction.lag.ms",
-    ),
-    ConfigKey(
-        name="min.insync.replicas",
-        type=ConfigType.INT,
-        default=1,
-        valid=Between(1),
-        documentation="The in-sync replicas that acks=all requires. It is capped at the number of replicas.",
-        acts=True,
-        broker_key="min.insync.replicas",
-    ),
-    ConfigKey(
-        name="preallocate",
-        type=ConfigType.BOOLEAN,
-        default=False,
-        documentation="Preallocate new segment files.",
-        acts=False,
-    ),
-    ConfigKey(
-        name="remote.copy.lag.bytes",
-        type=ConfigType.LONG,
-        default=-1,
-        valid=Between(-1),
-        documentation="The size that delays a copy to tiered storage.",
-        acts=False,
-    ),
-    ConfigKey(
-        name="remote.copy.lag.ms",
-        type=ConfigType.LONG,
-        default=0,
-        valid=Between(-1),
-        documentation="The time that delays a copy to tiered storage.",
-        acts=False,
-    ),
-    ConfigKey(
-        name="remote.log.copy.disable",
-        type=ConfigType.BOOLEAN,
-        default=False,
-        documentation="Stop copying segments to tiered storage.",
-        acts=False,
-    ),
-    ConfigKey(
-        name="remote.log.delete.on.disable",
-        type=ConfigType.BOOLEAN,
-        default=False,
-        documentation="Delete the copies when tiered storage is turned off.",
-        acts=False,
-    ),
-    ConfigKey(
-        name="remote.storage.enable",
-        type=ConfigType.BOOLEAN,
-        default=False,
-        documentation="Use tiered storage. Only false is accepted.",
-        acts=False,
-    ),
-    ConfigKey(
-        name="retention.bytes",
-        type=ConfigType.LONG,
-        default=-1,
-        documentation="Delete the oldest segments when the partition exceeds this size. -1 means no limit.",
-        acts=True,
-        broker_key="retention.bytes",
-    ),
-    ConfigKey(
-        name="retention.ms",
-        type=ConfigType.LONG,
-        default=7 * DAY_MS,
-        valid=Between(-1),
-        documentation="Delete segments older than this. -1 means no limit.",
-        acts=True,
-        broker_key="retention.ms",
-    ),
-    ConfigKey(
-        name="segment.bytes",
-        type=ConfigType.INT,
-        default=limits.SEGMENT_BYTES_MAX,
-        valid=Between(SEGMENT_BYTES_LEAST),
-        documentation="Start a new segment at this size.",
-        acts=True,
-        aliases=("internal.segment.bytes",),
-        broker_key="segment.bytes",
-    ),
-    ConfigKey(
-        name="segment.index.bytes",
-        type=ConfigType.INT,
-        default=10 * 1024 * 1024,
-        valid=Between(4),
-        documentation="Start a new segment at this index size.",
-        acts=False,
-    ),
-    ConfigKey(
-        name="segment.jitter.ms",
-        type=ConfigType.LONG,
-        default=0,
-        valid=Between(0),
-        documentation="The maximum random time subtracted from segment.ms.",
-        acts=False,
-    ),
-    ConfigKey(
-        name="segment.ms",
-        type=ConfigType.LONG,
-        default=7 * DAY_MS,
-        valid=Between(1),
-        documentation="Start a new segment when a batch is this much newer than the segment's first batch.",
-        acts=True,
-        broker_key="log.roll.ms",
-    ),
-    ConfigKey(
-        name="unclean.leader.election.enable",
-        type=ConfigType.BOOLEAN,
-        default=False,
-        documentation="Allow an out-of-sync replica to become leader.",
-        acts=False,
-    ),
-)
-
 _STRATEGIES: Final = tuple(
     f"io.confluent.kafka.serializers.subject.{name}Strategy" for name in ("TopicName", "RecordName", "TopicRecordName")
 )
-SCHEMA_VALIDATION_KEYS: Final = tuple(
-    key
-    for part in ("key", "value")
-    for key in (
-        ConfigKey(
-            name=f"confluent.{part}.schema.validation",
-            type=ConfigType.BOOLEAN,
-            default=False,
-            documentation=f"Reject records whose {part} lacks the id of a schema that its subject has registered.",
-            acts=True,
-        ),
-        ConfigKey(
-            name=f"confluent.{part}.subject.name.strategy",
-            type=ConfigType.STRING,
-            default=_STRATEGIES[0],
-            valid=OneOf(_STRATEGIES),
-            documentation=f"How that validation derives the subject of a {part}.",
-            acts=True,
-        ),
-    )
-)
-"""Confluent's keys. Apache Kafka lacks them, so a topic's description has only those that are set on it."""
-
-_KEYS_BY_NAME: Final = index_config_keys((*TOPIC_CONFIG_KEYS, *SCHEMA_VALIDATION_KEYS))
 
 
-class TopicConfig(Struct, frozen=True, kw_only=True):
+class TopicConfig(Struct, metaclass=SettingsMeta, frozen=True, kw_only=True):
     """A topic's effective configuration: its overrides on top of the broker's defaults.
 
     Attributes:
@@ -383,49 +47,184 @@ class TopicConfig(Struct, frozen=True, kw_only=True):
     """
 
     overrides: Mapping[str, str] = {}
-    cleanup_policy: tuple[str, ...] = ("delete",)
-    compression_gzip_level: int = -1
-    compression_lz4_level: int = 9
-    compression_type: str = "producer"
-    compression_zstd_level: int = 3
-    confluent_key_schema_validation: bool = False
-    confluent_key_subject_name_strategy: str = _STRATEGIES[0]
-    confluent_value_schema_validation: bool = False
-    confluent_value_subject_name_strategy: str = _STRATEGIES[0]
-    delete_retention_ms: int = DAY_MS
-    errors_deadletterqueue_group_enable: bool = False
-    file_delete_delay_ms: int = 60_000
-    flush_messages: int = LONG_MAX
-    flush_ms: int = LONG_MAX
-    follower_replication_throttled_replicas: tuple[str, ...] = ()
-    index_interval_bytes: int = limits.INDEX_INTERVAL_BYTES
-    leader_replication_throttled_replicas: tuple[str, ...] = ()
-    local_retention_bytes: int = -2
-    local_retention_ms: int = -2
-    max_compaction_lag_ms: int = LONG_MAX
-    max_decompressed_message_bytes: int = _JAVA_ARRAY_MAX
-    max_message_bytes: int = limits.RECORD_BATCH_BYTES_MAX
-    message_timestamp_after_max_ms: int = 3_600_000
-    message_timestamp_before_max_ms: int = LONG_MAX
-    message_timestamp_type: TimestampTypeName = "CreateTime"
-    min_cleanable_dirty_ratio: float = 0.5
-    min_compaction_lag_ms: int = 0
-    min_insync_replicas: int = 1
-    preallocate: bool = False
-    remote_copy_lag_bytes: int = -1
-    remote_copy_lag_ms: int = 0
-    remote_log_copy_disable: bool = False
-    remote_log_delete_on_disable: bool = False
-    remote_storage_enable: bool = False
-    retention_bytes: int = -1
-    retention_ms: int = 7 * DAY_MS
-    segment_bytes: int = limits.SEGMENT_BYTES_MAX
-    segment_index_bytes: int = 10 * 1024 * 1024
-    segment_jitter_ms: int = 0
-    segment_ms: int = 7 * DAY_MS
-    unclean_leader_election_enable: bool = False
+    cleanup_policy: tuple[str, ...] = setting(
+        ("delete",),
+        "`delete` removes old segments by retention. `compact` requires keys, and keeps the newest record per key.",
+        OneOf(("compact", "delete")),
+        broker_key="log.cleanup.policy",
+    )
+    compression_gzip_level: int = setting(
+        -1,
+        "The level at which the broker recompresses batches if `compression.type` is `gzip`.",
+        Between(-1, 9),
+        broker_key="compression.gzip.level",
+    )
+    compression_lz4_level: int = setting(
+        9,
+        "The level at which the broker recompresses batches if `compression.type` is `lz4`.",
+        Between(1, 17),
+        broker_key="compression.lz4.level",
+    )
+    compression_type: str = setting(
+        "producer",
+        "The codec of stored batches. `producer` keeps the producer's codec.",
+        OneOf(("uncompressed", "zstd", "lz4", "snappy", "gzip", "producer")),
+        broker_key="compression.type",
+    )
+    compression_zstd_level: int = setting(
+        3,
+        "The level at which the broker recompresses batches if `compression.type` is `zstd`.",
+        Between(-131_072, 22),
+        broker_key="compression.zstd.level",
+    )
+    delete_retention_ms: Long = setting(
+        DAY_MS,
+        "The retention time of tombstones in a compacted topic.",
+        Between(0),
+        broker_key="log.cleaner.delete.retention.ms",
+    )
+    errors_deadletterqueue_group_enable: bool = setting(
+        False, "Allow share groups to use the topic as a dead-letter queue.", acts=False
+    )
+    file_delete_delay_ms: Long = setting(
+        60_000,
+        "The delay before a removed file is deleted from disk.",
+        Between(0),
+        broker_key="file.delete.delay.ms",
+        broker_aliases=("log.segment.delete.delay.ms",),
+    )
+    flush_messages: Long = setting(
+        LONG_MAX, "Records between fsyncs. Use the broker's flush.mode.", Between(1), acts=False
+    )
+    flush_ms: Long = setting(LONG_MAX, "Time between fsyncs. Use the broker's flush.mode.", Between(0), acts=False)
+    follower_replication_throttled_replicas: tuple[str, ...] = setting(
+        (), "The replicas whose replication is throttled on the follower.", acts=False
+    )
+    index_interval_bytes: int = setting(
+        limits.INDEX_INTERVAL_BYTES,
+        "The bytes of log per index entry.",
+        Between(0),
+        broker_key="log.index.interval.bytes",
+    )
+    leader_replication_throttled_replicas: tuple[str, ...] = setting(
+        (), "The replicas whose replication is throttled on the leader.", acts=False
+    )
+    local_retention_bytes: Long = setting(
+        -2, "The size kept on local disk with tiered storage.", Between(-2), acts=False
+    )
+    local_retention_ms: Long = setting(-2, "The time kept on local disk with tiered storage.", Between(-2), acts=False)
+    max_compaction_lag_ms: Long = setting(
+        LONG_MAX,
+        "The maximum time that a record stays uncompacted.",
+        Between(1),
+        broker_key="log.cleaner.max.compaction.lag.ms",
+    )
+    max_decompressed_message_bytes: int = setting(
+        _JAVA_ARRAY_MAX,
+        "The maximum size of a record after decompression. The broker has its own limit per batch.",
+        Between(1, _JAVA_ARRAY_MAX),
+        acts=False,
+    )
+    max_message_bytes: int = setting(
+        limits.RECORD_BATCH_BYTES_MAX,
+        "The maximum size of a batch as sent. Larger batches get MESSAGE_TOO_LARGE.",
+        Between(0),
+        broker_key="message.max.bytes",
+    )
+    message_timestamp_after_max_ms: Long = setting(
+        3_600_000,
+        "The most that a CreateTime may be ahead of the broker's clock.",
+        Between(0),
+        broker_key="log.message.timestamp.after.max.ms",
+    )
+    message_timestamp_before_max_ms: Long = setting(
+        LONG_MAX,
+        "The most that a CreateTime may be behind the broker's clock.",
+        Between(0),
+        broker_key="log.message.timestamp.before.max.ms",
+    )
+    message_timestamp_type: TimestampTypeName = setting(
+        "CreateTime",
+        "Whether records carry the producer's timestamp or the append time.",
+        broker_key="log.message.timestamp.type",
+    )
+    min_cleanable_dirty_ratio: float = setting(
+        0.5,
+        "The uncompacted fraction of a log that triggers compaction.",
+        Between(0, 1),
+        broker_key="log.cleaner.min.cleanable.ratio",
+    )
+    min_compaction_lag_ms: Long = setting(
+        0,
+        "The minimum time that a record stays uncompacted.",
+        Between(0),
+        broker_key="log.cleaner.min.compaction.lag.ms",
+    )
+    min_insync_replicas: int = setting(
+        1,
+        "The in-sync replicas that acks=all requires. It is capped at the number of replicas.",
+        Between(1),
+        broker_key="min.insync.replicas",
+    )
+    preallocate: bool = setting(False, "Preallocate new segment files.", acts=False)
+    remote_copy_lag_bytes: Long = setting(-1, "The size that delays a copy to tiered storage.", Between(-1), acts=False)
+    remote_copy_lag_ms: Long = setting(0, "The time that delays a copy to tiered storage.", Between(-1), acts=False)
+    remote_log_copy_disable: bool = setting(False, "Stop copying segments to tiered storage.", acts=False)
+    remote_log_delete_on_disable: bool = setting(
+        False, "Delete the copies when tiered storage is turned off.", acts=False
+    )
+    remote_storage_enable: bool = setting(False, "Use tiered storage. Only false is accepted.", acts=False)
+    retention_bytes: Long = setting(
+        -1,
+        "Delete the oldest segments when the partition exceeds this size. -1 means no limit.",
+        broker_key="retention.bytes",
+        broker_aliases=("log.retention.bytes",),
+    )
+    retention_ms: Long = setting(
+        7 * DAY_MS,
+        "Delete segments older than this. -1 means no limit.",
+        Between(-1),
+        broker_key="retention.ms",
+        broker_aliases=("log.retention.ms",),
+    )
+    segment_bytes: int = setting(
+        limits.SEGMENT_BYTES_MAX,
+        "Start a new segment at this size.",
+        Between(SEGMENT_BYTES_LEAST),
+        aliases=("internal.segment.bytes",),
+        broker_key="segment.bytes",
+        broker_aliases=("log.segment.bytes",),
+    )
+    segment_index_bytes: int = setting(
+        10 * 1024 * 1024, "Start a new segment at this index size.", Between(4), acts=False
+    )
+    segment_jitter_ms: Long = setting(0, "The maximum random time subtracted from segment.ms.", Between(0), acts=False)
+    segment_ms: Long = setting(
+        7 * DAY_MS,
+        "Start a new segment when a batch is this much newer than the segment's first batch.",
+        Between(1),
+        broker_key="log.roll.ms",
+    )
+    unclean_leader_election_enable: bool = setting(False, "Allow an out-of-sync replica to become leader.", acts=False)
+    confluent_key_schema_validation: bool = setting(
+        False, "Reject records whose key lacks the id of a schema that its subject has registered."
+    )
+    confluent_key_subject_name_strategy: str = setting(
+        _STRATEGIES[0], "How that validation derives the subject of a key.", OneOf(_STRATEGIES)
+    )
+    confluent_value_schema_validation: bool = setting(
+        False, "Reject records whose value lacks the id of a schema that its subject has registered."
+    )
+    confluent_value_subject_name_strategy: str = setting(
+        _STRATEGIES[0], "How that validation derives the subject of a value.", OneOf(_STRATEGIES)
+    )
 
 
+_KEYS: Final = TopicConfig.declared_keys
+_KEYS_BY_NAME: Final = index_config_keys(_KEYS)
+SCHEMA_VALIDATION_KEYS: Final = tuple(key for key in _KEYS if key.name.startswith("confluent."))
+"""Confluent's keys. Apache Kafka lacks them, so a topic's description has only those that are set on it."""
+TOPIC_CONFIG_KEYS: Final = tuple(key for key in _KEYS if key not in SCHEMA_VALIDATION_KEYS)
 KAFKA_TOPIC_DEFAULTS: Final = TopicConfig()
 
 
