@@ -287,7 +287,7 @@ def test_broker_without_http_imports_none_of_it_and_a_missing_extra_is_explained
         "print({'exactlog.http', 'uvicorn', 'starlette', 'jinja2', 'prometheus_client'} & set(sys.modules))\n"
         "sys.modules['uvicorn'] = None\n"
         "try: Broker(http=True).start()\n"
-        "except Exception as error: print(error.code, '.[http]' in error.hint)"
+        "except Exception as error: print(error.code, '[http]' in error.hint)"
     )
 
     assert result.stdout == "set()\ninvalid-config True\n", result.stderr

@@ -10,6 +10,7 @@ from exactlog.backup.directory_store import DirectoryStore
 from exactlog.backup.errors import BackupUrlError
 from exactlog.backup.object_store import ObjectStore
 from exactlog.core.backup.backup_format import LABEL_NAME
+from exactlog.extras import install_hint
 
 Location: TypeAlias = str | os.PathLike[str]
 """A directory, `file:///DIRECTORY` or `s3://BUCKET/PREFIX`."""
@@ -78,6 +79,6 @@ def _open_bucket(rest: str) -> ObjectStore:
     except ModuleNotFoundError as error:
         raise BackupUrlError(
             f"a backup in a bucket needs the package {error.name}, which is not installed",
-            hint="Run `pip install '.[backup]'` in a clone of exactlog.",
+            hint=install_hint("backup"),
         ) from error
     return S3Store(found["bucket"], found["prefix"].removeprefix("/"))

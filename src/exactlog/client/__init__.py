@@ -60,28 +60,4 @@ __all__ = [
     "connect",
 ]
 
-__getattr__ = lazy_exports(
-    __name__,
-    {
-        "exactlog.client.adapters": ["ClientUrlError", "connect"],
-        "exactlog.client.ports": [
-            "AuthenticationError",
-            "Client",
-            "ClientSettings",
-            "EARLIEST",
-            "IsolationLevel",
-            "LATEST",
-            "LogTruncatedError",
-        ],
-        "exactlog.client.transactions": [
-            "OutcomeUnknownError",
-            "ProducerFencedError",
-            "TransactionFailedError",
-            "TransactionStateError",
-        ],
-        "exactlog.core.deltalog.append_conditions": ["Committed", "Conflicted", "PayloadDiffers", "Unavailable"],
-        "exactlog.core.model.errors": ["KafkaError", "NotFoundError", "UnavailableError", "UnsupportedError"],
-        "exactlog.core.model.ids": ["TopicPartition"],
-        "exactlog.core.record.batch_builder": ["NewRecord"],
-    },
-)
+__getattr__, __dir__ = lazy_exports()

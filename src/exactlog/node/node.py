@@ -43,6 +43,7 @@ from exactlog.core.model.clock import Clock
 from exactlog.core.model.errors import ConfigError, InvariantError, UnsafeDiskError
 from exactlog.core.model.limits import HTTP_CONNECTIONS_MAX, UNCOMMITTED_BYTES_PER_BROKER_MAX
 from exactlog.core.model.metrics import Registry
+from exactlog.extras import install_hint
 from exactlog.network.connection import FrameHandler
 from exactlog.network.limits import NetworkLimits
 from exactlog.network.server import TcpServer
@@ -647,7 +648,7 @@ def _load_http_server() -> "type[HttpServer]":
     except ModuleNotFoundError as error:
         raise ConfigError(
             f"http.port is set, but the package {error.name} is not installed",
-            hint="Run `pip install '.[http]'` in a clone of exactlog.",
+            hint=install_hint("http"),
         ) from error
     return HttpServer
 
@@ -662,7 +663,7 @@ def _check_registry(config: BrokerConfig) -> None:
         if importlib.util.find_spec(package) is None:
             raise ConfigError(
                 f"schema.registry.enable is set, but the package {package} is not installed",
-                hint="Run `pip install '.[registry]'` in a clone of exactlog.",
+                hint=install_hint("registry"),
             )
 
 

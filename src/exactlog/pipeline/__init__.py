@@ -1,6 +1,6 @@
 """Reads, writes and exports topics with Apache Spark.
 
-Spark and Arrow are optional dependencies (`pip install '.[spark]'` in a clone). Each name is imported on first use, so
+Spark and Arrow are optional dependencies (the `spark` extra). Each name is imported on first use, so
 this package can be imported without them.
 """
 
@@ -100,47 +100,4 @@ __all__ = [
     "write_exactly_once",
 ]
 
-__getattr__ = lazy_exports(
-    __name__,
-    {
-        "exactlog.core.model.errors": ["ConfigError", "DecodeError", "NotFoundError", "UnavailableError"],
-        "exactlog.journal.stores.errors": ["NewerSchemaError", "StoreUrlError"],
-        "exactlog.pipeline.connection": ["Connection"],
-        "exactlog.pipeline.data_source": ["ExactlogDataSource"],
-        "exactlog.pipeline.errors": ["InvalidOptionError", "explain"],
-        "exactlog.pipeline.event_journal.checkpoint": ["OtherQueryError"],
-        "exactlog.pipeline.event_journal.compact": ["compact_store"],
-        "exactlog.pipeline.event_journal.driver": ["ReplicationSettings"],
-        "exactlog.pipeline.event_journal.export": ["export_journals"],
-        "exactlog.pipeline.event_journal.purge": ["purge_expired"],
-        "exactlog.pipeline.event_journal.replicate": ["replicate_journals"],
-        "exactlog.pipeline.event_journal.tasks": ["OtherReplicatorError"],
-        "exactlog.pipeline.event_journal.verify": ["verify_store"],
-        "exactlog.pipeline.exactly_once": ["exactly_once_sink", "write_exactly_once"],
-        "exactlog.pipeline.export.delta": ["export_delta"],
-        "exactlog.pipeline.export.delta_log": ["DeltaError"],
-        "exactlog.pipeline.export.files": ["FilesMissingError"],
-        "exactlog.pipeline.export.iceberg": ["export_iceberg"],
-        "exactlog.pipeline.export.iceberg_catalog": ["IcebergError"],
-        "exactlog.pipeline.export.parquet": ["export_parquet"],
-        "exactlog.pipeline.export.plan": ["LogReplacedError", "RecordsLostError"],
-        "exactlog.pipeline.export.table_events": ["ChangeNotAppliedError"],
-        "exactlog.pipeline.export.target": [
-            "ExportConflictError",
-            "KeyOrderUnknownError",
-            "SchemaDiffersError",
-            "TargetError",
-            "TargetRestoredError",
-        ],
-        "exactlog.pipeline.export.topic_tables": ["export_topics"],
-        "exactlog.pipeline.jobs.clean_wal": ["clean_regions"],
-        "exactlog.pipeline.jobs.compact_log": ["compact_log"],
-        "exactlog.pipeline.jobs.tables": ["profile", "register_tables"],
-        "exactlog.pipeline.jobs.topic_copy": ["copy_topics"],
-        "exactlog.pipeline.jobs.verify_log": ["verify_log"],
-        "exactlog.pipeline.locations": ["StorageError"],
-        "exactlog.pipeline.read.stream_offsets": ["OtherLogError"],
-        "exactlog.pipeline.write.batch_record": ["InputChangedError", "TargetChangedError", "TwoQueriesError"],
-        "exactlog.pipeline.spark.spark_session": ["register", "session"],
-    },
-)
+__getattr__, __dir__ = lazy_exports()

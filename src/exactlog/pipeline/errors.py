@@ -12,10 +12,9 @@ from importlib import import_module
 from typing import Final
 
 from exactlog.core.model.error_code import ErrorCode
-from exactlog.core.model.errors import ExactlogError, KafkaError
+from exactlog.core.model.errors import HINT_NOTE, ExactlogError, KafkaError
 
 JARS_HINT: Final = "In a clone of exactlog, make spark-jars fetches the connectors. Load them with session(jars=...)."
-_HINT_NOTE: Final = "hint: "
 _MESSAGE_LENGTH_MAX: Final = 500
 _NOISE_PREFIXES: Final = (
     "WARNING",
@@ -30,7 +29,7 @@ _NOISE_PREFIXES: Final = (
 _KAFKA_NOTE: Final = "kafka error: "
 _RAISED: Final = re.compile(
     r"^(?P<module>exactlog(?:\.\w+)+)\.(?P<name>\w+): (?P<message>.*)$"
-    rf"(?:\n{_HINT_NOTE}(?P<hint>.*)$)?(?:\n{_KAFKA_NOTE}(?P<kafka_error>\w+)$)?",
+    rf"(?:\n{HINT_NOTE}(?P<hint>.*)$)?(?:\n{_KAFKA_NOTE}(?P<kafka_error>\w+)$)?",
     re.MULTILINE,
 )
 _PYTHON_ERROR: Final = re.compile(
@@ -98,7 +97,7 @@ class PackageMissingError(ExactlogError):
 
 @contextmanager
 def preserve_hints() -> Iterator[None]:
-    """Attach an error's hint and Kafka error code as notes, so that they survive in Spark's traceback text.
+    """Attach an error's Kafka error code as a note, so that it survives with the hint in Spark's traceback text.
 
     Use it around code that runs in a worker or in a `foreachBatch` function.
     """
@@ -110,10 +109,8 @@ def preserve_hints() -> Iterator[None]:
 
 
 def _note(error: ExactlogError) -> None:
-    notes = [f"{_HINT_NOTE}{error.hint}"] if error.hint else []
     if error.kafka_error is not None and error.kafka_error is not type(error).kafka_error:
-        notes.append(f"{_KAFKA_NOTE}{error.kafka_error.name}")
-    for note in notes:
+        note = f"{_KAFKA_NOTE}{error.kafka_error.name}"
         if note not in getattr(error, "__notes__", ()):
             error.add_note(note)
 
@@ -121,8 +118,8 @@ def _note(error: ExactlogError) -> None:
 def explain(error: BaseException) -> ExactlogError:
     """Return the exactlog error behind an exception from Spark. An exactlog error is returned unchanged.
 
-    An error raised in a worker gets back its class and message. It also gets back its hint and Kafka error code if
-    `preserve_hints` attached them. Its other attributes are lost. An unrecognized exception becomes a
+    An error raised in a worker gets back its class, message and hint. It also gets back its Kafka error code if
+    `preserve_hints` attached it. Its other attributes are lost. An unrecognized exception becomes a
     `SparkFailedError` with the class name and the first line of the message.
     """
     for each in _chain(error):

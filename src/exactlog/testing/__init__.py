@@ -36,19 +36,4 @@ __all__ = [
     "StandsStillError",
 ]
 
-__getattr__ = lazy_exports(
-    __name__,
-    {
-        "exactlog.broker.faults.response_faults": ["Fault"],
-        "exactlog.core.model.error_code": ["ErrorCode"],
-        "exactlog.testing.async_broker": ["AsyncBroker"],
-        "exactlog.testing.broker": ["Broker", "BrokerNotRunningError"],
-        "exactlog.testing.clock": ["MovableClock"],
-        "exactlog.testing.cluster": ["Cluster"],
-        "exactlog.testing.fs.failing_filesystem": ["FailingFilesystem"],
-        "exactlog.testing.fs.operation_log": ["Operation"],
-        "exactlog.testing.fs.ordered_failures": ["Crashed"],
-        "exactlog.testing.loop_thread": ["StalledError", "StandsStillError"],
-        "exactlog.testing.security": ["Security"],
-    },
-)
+__getattr__, __dir__ = lazy_exports()

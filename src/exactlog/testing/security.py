@@ -13,6 +13,7 @@ from exactlog.core.config.listeners import SecurityProtocol
 from exactlog.core.model.errors import ConfigError
 from exactlog.core.security.credentials import SALT_BYTES, ScramMechanism, derive_credential
 from exactlog.core.security.security_state_format import SecurityState
+from exactlog.extras import install_hint
 
 
 class Security:
@@ -37,7 +38,7 @@ class Security:
         try:
             import trustme  # noqa: PLC0415  optional
         except ModuleNotFoundError as error:
-            hint = "Run `pip install '.[testing]'` in a clone of exactlog."
+            hint = install_hint("testing")
             raise ConfigError(f"Security needs the package {error.name}", hint=hint) from error
         self.users = dict(users or {"admin": os.urandom(16).hex()})
         self.protocol = SecurityProtocol(protocol)

@@ -139,7 +139,7 @@ async def test_fenced_error_takes_precedence_over_the_error_of_the_block(shop):
     with pytest.raises(FencedError) as caught:
         await fail()
 
-    assert "ZeroDivisionError" in caught.value.__notes__[0]
+    assert "ZeroDivisionError" in caught.value.__notes__[-1]
 
 
 @pytest.mark.sample(1)

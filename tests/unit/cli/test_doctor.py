@@ -123,7 +123,7 @@ def test_missing_packages_give_a_warning_with_the_install_command(monkeypatch):
     found = list(check_packages())
 
     assert [finding.verdict for finding in found] == [Verdict.WARN] * 2
-    assert "pip install '.[kafka]'" in found[0].hint
+    assert "exactlog[kafka]" in found[0].hint
 
 
 def test_missing_data_directory_is_checked_at_its_nearest_existing_parent(tmp_path):

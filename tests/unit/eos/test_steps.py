@@ -174,7 +174,7 @@ def test_failed_abort_is_fatal(client, meaning):
     with pytest.raises(FatalError, match="aborted") as caught:
         run_block(client)
 
-    assert "AbortableError" in caught.value.__notes__[0]
+    assert "AbortableError" in caught.value.__notes__[-1]
     assert client.asked[-1] == "rewind"
 
 
@@ -197,7 +197,7 @@ def test_interrupt_propagates_with_a_note(client):
     with pytest.raises(KeyboardInterrupt) as caught:
         run_block(client, interrupt)
 
-    assert "abort" in caught.value.__notes__[0]
+    assert "abort" in caught.value.__notes__[-1]
 
 
 @pytest.mark.parametrize(

@@ -58,5 +58,5 @@ def test_job_without_spark_names_the_extra(command, tmp_path):
 
     fault = json.loads(done.stderr)["error"]
     assert (done.returncode, done.stdout, fault["code"]) == (1, "", "spark-missing")
-    assert "pip install '.[spark]'" in fault["hint"]
+    assert "exactlog[spark]" in fault["hint"]
     assert list(tmp_path.iterdir()) == []

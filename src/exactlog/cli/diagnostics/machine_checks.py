@@ -15,6 +15,7 @@ from typing import Final
 from exactlog import compiled
 from exactlog.cli.diagnostics.findings import Finding, fail, ok, warn
 from exactlog.core.model.limits import OPEN_FILES_MAX
+from exactlog.extras import install_hint
 from exactlog.storage.fs.descriptor_limit import descriptor_limits
 from exactlog.storage.fs.sync import sync_descriptor
 
@@ -73,7 +74,7 @@ def check_packages() -> Iterator[Finding]:
         try:
             yield ok(package, f"{package} {metadata.version(package)} is installed")
         except metadata.PackageNotFoundError:
-            hint = f"Run pip install '.[{extra}]' in a clone of exactlog."
+            hint = install_hint(extra)
             yield warn(package, f"{package} is not installed", why=use, hint=hint)
 
 

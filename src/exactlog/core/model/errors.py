@@ -4,9 +4,11 @@ Expected outcomes, such as a conflict or a rejected batch, are returned as value
 caller, an external failure or a broken invariant.
 """
 
-from typing import ClassVar
+from typing import ClassVar, Final
 
 from exactlog.core.model.error_code import ErrorCode
+
+HINT_NOTE: Final = "hint: "
 
 
 class ExactlogError(Exception):
@@ -16,16 +18,31 @@ class ExactlogError(Exception):
         code: a stable, machine-readable name in kebab case. The command line prints it in JSON errors.
         retryable: whether a retry may succeed.
         kafka_error: the underlying Kafka error code, if any.
-        hint: advice on what to do next, or an empty string.
     """
 
     code: ClassVar[str] = "failed"
     retryable: bool = False
     kafka_error: ErrorCode | None = None
+    _hint = ""
 
     def __init__(self, message: str, *, hint: str = "") -> None:
         super().__init__(message)
         self.hint = hint
+
+    @property
+    def hint(self) -> str:
+        """Advice on what to do next, or an empty string. It is also the first note, so tracebacks show it."""
+        return self._hint
+
+    @hint.setter
+    def hint(self, hint: str) -> None:
+        if hint == self._hint:
+            return
+        notes = [note for note in getattr(self, "__notes__", ()) if note != HINT_NOTE + self._hint]
+        if hint:
+            notes.insert(0, HINT_NOTE + hint)
+        self.__notes__ = notes
+        self._hint = hint
 
 
 class OutcomeUnknownError(ExactlogError):

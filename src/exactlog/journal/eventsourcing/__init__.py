@@ -4,19 +4,22 @@
     EXACTLOG_URL=kafka://127.0.0.1:9092
     EXACTLOG_STORE_URL=sqlite:///journals.db
 
-To install its dependency, run `pip install '.[eventsourcing]'` in a clone of exactlog. The library finds the factory
-class by inspecting this module, so it must export exactly one.
+It needs the `eventsourcing` extra. The library finds the factory class by inspecting this module, so it must export
+exactly one.
 """
 
-from exactlog.journal.eventsourcing.factory import JournalFactory as Factory
-from exactlog.journal.eventsourcing.recorded_topic import RecordedTopic
-from exactlog.journal.eventsourcing.recorders import (
-    JournalAggregateRecorder,
-    JournalApplicationRecorder,
-    JournalProcessRecorder,
-    JournalTrackingRecorder,
-)
-from exactlog.journal.eventsourcing.subscription import JournalSubscription
+from exactlog.extras import naming_missing_extra
+
+with naming_missing_extra():
+    from exactlog.journal.eventsourcing.factory import JournalFactory as Factory
+    from exactlog.journal.eventsourcing.recorded_topic import RecordedTopic
+    from exactlog.journal.eventsourcing.recorders import (
+        JournalAggregateRecorder,
+        JournalApplicationRecorder,
+        JournalProcessRecorder,
+        JournalTrackingRecorder,
+    )
+    from exactlog.journal.eventsourcing.subscription import JournalSubscription
 
 __all__ = [
     "Factory",

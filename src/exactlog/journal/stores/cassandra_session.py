@@ -14,6 +14,7 @@ from exactlog.client.tasks import all_of
 from exactlog.client.wire.tls import tls_context
 from exactlog.core.journal.errors import Retriable
 from exactlog.core.model.errors import ExactlogError
+from exactlog.extras import install_hint
 from exactlog.journal.stores.cassandra_location import CassandraLocation
 from exactlog.journal.stores.errors import DriverMissingError, StoreRejectedError
 
@@ -44,7 +45,7 @@ try:
 except ImportError as error:
     raise DriverMissingError(
         "a Cassandra store needs the package cassandra-driver",
-        hint="run pip install '.[cassandra]' in a clone of exactlog",
+        hint=install_hint("cassandra"),
     ) from error
 
 Row = tuple[Any, ...]

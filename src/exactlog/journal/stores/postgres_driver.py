@@ -5,6 +5,7 @@ from typing import Final
 
 from exactlog.core.journal.errors import Retriable
 from exactlog.core.model.errors import ExactlogError
+from exactlog.extras import install_hint
 from exactlog.journal.stores.errors import (
     DriverMissingError,
     StoreAccessError,
@@ -20,7 +21,7 @@ try:
 except ImportError as error:
     raise DriverMissingError(
         "a PostgreSQL store needs psycopg 3 and its libpq",
-        hint="run `pip install '.[postgres]'` in a clone of exactlog",
+        hint=install_hint("postgres"),
     ) from error
 
 __all__ = ["check_parameters", "connection_error", "psycopg", "statement_error"]

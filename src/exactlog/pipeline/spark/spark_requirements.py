@@ -11,6 +11,7 @@ from pathlib import Path
 from typing import Final
 
 from exactlog.core.model.errors import ExactlogError, UnavailableError
+from exactlog.extras import install_hint
 
 JAVA_MIN: Final = 17
 """The oldest Java that Apache Spark 4 supports."""
@@ -22,8 +23,6 @@ SPARK_BELOW: Final = (5, 0)
 
 CLUSTER_PORT_DEFAULT: Final = 7077
 CONNECT_TIMEOUT_S: Final = 5.0
-
-INSTALL_HINT: Final = "Run pip install '.[spark]' in a clone of exactlog."
 
 
 class SparkMissingError(ExactlogError):
@@ -50,7 +49,9 @@ def require_spark() -> None:
     try:
         import pyspark  # noqa: PLC0415  optional dependency
     except ImportError as error:
-        raise SparkMissingError(f"Spark is not installed: PySpark {wanted} is needed", hint=INSTALL_HINT) from error
+        raise SparkMissingError(
+            f"Spark is not installed: PySpark {wanted} is needed", hint=install_hint("spark")
+        ) from error
     installed = str(pyspark.__version__)
     require_version(installed)
     home = os.environ.get("SPARK_HOME")
@@ -68,7 +69,9 @@ def require_arrow() -> None:
     try:
         import pyarrow as pa  # noqa: F401, PLC0415  optional dependency
     except ImportError as error:
-        raise SparkMissingError("Arrow is not installed: the pipeline needs pyarrow", hint=INSTALL_HINT) from error
+        raise SparkMissingError(
+            "Arrow is not installed: the pipeline needs pyarrow", hint=install_hint("spark")
+        ) from error
 
 
 def require_version(version: str) -> None:
@@ -76,7 +79,7 @@ def require_version(version: str) -> None:
     if not _is_supported(version):
         raise SparkMissingError(
             f"exactlog needs Spark {SPARK_MIN[0]}.{SPARK_MIN[1]} or a later {SPARK_MIN[0]}.x, not Spark {version}",
-            hint=INSTALL_HINT,
+            hint=install_hint("spark"),
         )
 
 
@@ -87,7 +90,7 @@ def require_lakehouse() -> None:
     except ImportError as error:
         raise SparkMissingError(
             "the Delta library is not installed: deltalake is needed",
-            hint="Run pip install '.[spark,lakehouse]' in a clone of exactlog.",
+            hint=install_hint("spark", "lakehouse"),
         ) from error
 
 
@@ -96,7 +99,7 @@ def require_iceberg() -> None:
     if find_spec("pyiceberg") is None or find_spec("sqlalchemy") is None:
         raise SparkMissingError(
             "the Iceberg library is not installed: pyiceberg and SQLAlchemy are needed",
-            hint="Run pip install '.[spark,iceberg]' in a clone of exactlog.",
+            hint=install_hint("spark", "iceberg"),
         )
 
 

@@ -10,6 +10,7 @@ from typing import TYPE_CHECKING, Final, NamedTuple
 from exactlog.core.model.errors import ConfigError, DecodeError
 from exactlog.core.schemas.framing import SchemaKey, read_message_indexes, read_schema_key
 from exactlog.core.schemas.state import Source
+from exactlog.extras import install_hint
 from exactlog.schemas.values.avro_schema import AvroSchema
 from exactlog.schemas.values.json_schema import json_schema_type
 from exactlog.schemas.values.value_types import UnsupportedSchemaError
@@ -106,7 +107,7 @@ def _writer(source: Source, indexes: tuple[int, ...]) -> Writer:
     except ImportError as error:
         raise ConfigError(
             f"{schema.type.capitalize()} values need the package {error.name}, which is not installed",
-            hint="Run pip install '.[registry]' in a clone of exactlog.",
+            hint=install_hint("registry"),
         ) from error
 
 

@@ -200,7 +200,7 @@ def test_newer_format_version_is_rejected():
     metadata = msgspec.structs.replace(History().build().metadata, format_version=3)
     document = encode_commit(History().build(metadata=metadata)).document
 
-    with pytest.raises(DamageError, match=r"format version 3, .* 2$") as rejected:
+    with pytest.raises(DamageError, match=r"format version 3, .* 2\n") as rejected:
         decode_commit(document, path_hint="00000000000000000000.json")
 
     assert "newer exactlog" in rejected.value.hint

@@ -193,4 +193,4 @@ def test_missing_driver_error_names_the_extra():
     told = subprocess.run([sys.executable, "-c", program], capture_output=True, text=True, check=True).stdout
 
     assert told.startswith("driver-missing |")
-    assert "pip install '.[cassandra]'" in told
+    assert "exactlog[cassandra]" in told

@@ -87,7 +87,7 @@ def test_missing_pyspark_error_names_the_extra(monkeypatch):
 
     with pytest.raises(SparkMissingError, match=r"not installed.*PySpark 4\.0") as raised:
         session()
-    assert ".[spark]" in raised.value.hint
+    assert "exactlog[spark]" in raised.value.hint
 
 
 @pytest.mark.parametrize("version", ["3.5.9", "5.0.0", "unknown"])
