@@ -139,6 +139,7 @@ def test_lost_records_fail_the_export_unless_allowed(run, broker, writer, tmp_pa
 
     code, _, lines = run("export", *given)
     assert (code, fault_of(lines)["code"]) == (3, "records-lost")
+    assert run("export", *given, "--accept-loss", "log-replaced")[0] == 3
     code, out, _ = run("export", *given, "--allow-loss")
     assert (code, json.loads(out)["rows"]) == (0, 1)
 

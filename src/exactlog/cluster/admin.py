@@ -121,7 +121,7 @@ def init_cluster(data_dir: Path, store: StateStore, *, node_id: int | None) -> C
         if store.compare_and_set(0, cluster) is None:
             raise ConfigError(
                 f"a cluster named {store.name!r} was created concurrently",
-                hint=f"Run `exactlog cluster detach --accept-data-loss` on {root}. It has lost nothing.",
+                hint=f"Run `exactlog cluster detach --accept-loss` on {root}. It has lost nothing.",
             )
         return cluster
 
@@ -497,7 +497,7 @@ def _check_in_sync(root: str, member: MemberFile, cluster: ClusterState) -> None
     if cluster.history != member.history or member.directory_id not in cluster.in_sync or not is_original:
         raise ConfigError(
             f"data directory {root} is not in the in-sync set, so it may lack acknowledged records",
-            hint="Detach a member that `exactlog cluster status` shows in sync, or add --accept-data-loss.",
+            hint="Detach a member that `exactlog cluster status` shows in sync, or add --accept-loss.",
         )
 
 
@@ -510,5 +510,5 @@ def _check_intact(root: str, member: MemberFile, cluster: ClusterState) -> None:
     if problem is not None:
         raise DamageError(
             f"data directory {root} cannot be detached: {problem}",
-            hint="Start the cluster so that this member repairs itself, detach another, or add --accept-data-loss.",
+            hint="Start the cluster so that this member repairs itself, detach another, or add --accept-loss.",
         )

@@ -261,3 +261,19 @@ async def test_apache_kafka_reports_a_history_and_a_deleted_marker_is_no_loss_fo
     assert (history.start_offset, history.end_offset, history.epochs) == (2, 2, ((0, 2),))
     async with Wal.open(url, namespace=namespace) as wal:
         assert await (await wal.open_region(1)).write(3, [b"next"]) == 2
+
+
+@pytest.mark.slow
+def test_export_accepts_only_the_named_loss(log):
+    export = start(log, "parquet-export", "v1")
+    restore = log.copy()
+    write(log, export, "v2")
+    export.resume()
+    restore()
+
+    with pytest.raises(LogChangedError) as raised:
+        export.export(SparkInProcess(), accept_loss=["records-lost"])
+    assert "--accept-loss log-replaced" in raised.value.hint
+    with pytest.raises(InvalidOptionError):
+        export.export(SparkInProcess(), accept_loss="false")
+    assert [each.kind for each in export.export(SparkInProcess(), accept_loss=["log-replaced"]).lost] == ["restored"]

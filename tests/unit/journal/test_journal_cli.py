@@ -171,7 +171,8 @@ def test_accept_log_clears_head_lost_only_with_yes(run, topic, log_url):
     asyncio.run(trim())
     assert run("accept-log", topic)[0] == 2
     assert run("read", topic, "b")[0] == 7
-    assert value(run("accept-log", topic, "--yes")) == [{"partition": 0, "first": 0, "last": lost}]
+    assert value(run("accept-log", topic, "--accept-loss")) == [{"partition": 0, "first": 0, "last": lost}]
+    assert run("accept-log", topic, "--yes", "--allow-gaps")[0] == 0
     assert [row["event"] for row in rows(run("read", topic, "b"))] == [2]
 
 

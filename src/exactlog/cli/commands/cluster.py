@@ -235,16 +235,16 @@ def upgrade(settings: Settings, /, *, etcd: _Etcd, name: str) -> None:
 @cluster.command()
 @_data_dir
 @_etcd(required=False, explanation="Client URLs of etcd, to check that the directory is in sync.")
-@click.option("--accept-data-loss", is_flag=True, help="Skip that check. The directory may lack acknowledged records.")
+@click.option("--accept-loss", "--accept-data-loss", is_flag=True, help="Give up records that this directory lacks.")
 @click.pass_obj
-def detach(settings: Settings, /, *, data_dir: Path, etcd: _Etcd | None, accept_data_loss: bool) -> None:
+def detach(settings: Settings, /, *, data_dir: Path, etcd: _Etcd | None, accept_loss: bool) -> None:
     """Turn a stopped member's directory into a single node's. This cannot be undone."""
-    if etcd is None and not accept_data_loss:
+    if etcd is None and not accept_loss:
         raise InvalidUsageError(
             "detach needs --etcd to check that the directory has all acknowledged records",
-            hint="If etcd's data is lost, add --accept-data-loss instead.",
+            hint="If etcd's data is lost, add --accept-loss instead.",
         )
-    node_id = detach_directory(data_dir, None if accept_data_loss or etcd is None else etcd.store)
+    node_id = detach_directory(data_dir, None if accept_loss or etcd is None else etcd.store)
     write_object({"data_dir": str(data_dir), "node_id": node_id}, output=settings.output_of_list())
     settings.say(f"start it with: exactlog serve --data-dir {data_dir} --node-id {node_id}")
 
@@ -252,14 +252,14 @@ def detach(settings: Settings, /, *, data_dir: Path, etcd: _Etcd | None, accept_
 @cluster.command("force-leader")
 @_data_dir
 @_etcd()
-@click.option("--accept-data-loss", is_flag=True, help="Confirm that the directory may lack acknowledged records.")
+@click.option("--accept-loss", "--accept-data-loss", is_flag=True, help="Give up records that this directory lacks.")
 @click.pass_obj
-def force(settings: Settings, /, *, data_dir: Path, etcd: _Etcd, accept_data_loss: bool) -> None:
+def force(settings: Settings, /, *, data_dir: Path, etcd: _Etcd, accept_loss: bool) -> None:
     """Continue from one stopped member, after etcd's data or the whole in-sync set is lost."""
-    if not accept_data_loss:
+    if not accept_loss:
         raise InvalidUsageError(
             "force-leader discards every record that this directory lacks",
-            hint="Add --accept-data-loss if no in-sync member can be started.",
+            hint="Add --accept-loss if no in-sync member can be started.",
         )
     _show(force_leader(data_dir, etcd.store), settings)
     settings.say("start this member, then run `exactlog cluster join --discard` on the directories of the others")

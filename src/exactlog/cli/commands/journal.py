@@ -419,21 +419,33 @@ def copy_snapshots(settings: Settings, /, *, topic: str, source: str, store: str
 @journal.command("accept-log")
 @_topic
 @store_option
-@click.option("--allow-gaps", is_flag=True, help="Accept a loss even in the topic of an eventsourcing application.")
-@_yes
+@click.option(
+    "--accept-loss",
+    type=click.Choice(["records", "gaps"]),
+    metavar="[gaps]",
+    is_flag=False,
+    flag_value="records",
+    help="Give up the deleted records. With gaps, even in the topic of an eventsourcing application.",
+)
+@click.option("--allow-gaps", is_flag=True, hidden=True)
+@click.option("--yes", is_flag=True, hidden=True)
 @click.pass_obj
-def accept_log(settings: Settings, /, *, topic: str, store: str, allow_gaps: bool, yes: bool) -> None:
+def accept_log(
+    settings: Settings, /, *, topic: str, store: str, accept_loss: str | None, allow_gaps: bool, yes: bool
+) -> None:
     """Make the store continue with the topic as it is now.
 
     Use it after a head-lost error to give up the records that were deleted before they were replicated, or after a
     store-mismatch error if the topic is a copy with identical offsets. Prints the offsets that were given up. Without
-    --yes it changes nothing, and lists the later events that would be ignored because they follow lost ones.
+    --accept-loss it changes nothing, and lists the later events that would be ignored because they follow lost ones.
     """
+    yes = yes or accept_loss is not None
+    allow_gaps = allow_gaps or accept_loss == "gaps"
     lost = _run(settings, store, lambda journals: journals.accept_log(topic, dry_run=not yes, allow_gaps=allow_gaps))
     ignored = "; ".join(str(events) for one in lost for events in one.ignored)
     what = f"this gives up all records of topic {topic} that are in neither the log nor the store"
     later = f", and the later events that follow them ({ignored})" if ignored else ""
-    _check_yes(yes=yes, what=f"{what}{later}, with the snapshots that include them")
+    _check_yes(yes=yes, what=f"{what}{later}, with the snapshots that include them", flag="--accept-loss")
     rows: list[Row] = [{"partition": one.partition, "first": one.first, "last": one.last} for one in lost]
     write_rows(rows, columns=("partition", "first", "last"), output=settings.output_of_list())
 
@@ -539,9 +551,9 @@ def _json(text: bytes, what: str) -> object:
         raise InvalidUsageError(f"{what} is not valid JSON: {error}") from None
 
 
-def _check_yes(*, yes: bool, what: str) -> None:
+def _check_yes(*, yes: bool, what: str, flag: str = "--yes") -> None:
     if not yes:
-        raise InvalidUsageError(f"{what}, which cannot be undone", hint="add --yes to confirm")
+        raise InvalidUsageError(f"{what}, which cannot be undone", hint=f"add {flag} to confirm")
 
 
 # --- rows -------------------------------------------------------------------------------------------------------------

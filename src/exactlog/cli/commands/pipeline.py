@@ -178,7 +178,7 @@ def tables(settings: Settings, /, *, job: Job, as_of: str | None) -> None:
 @click.option("--target-topic", metavar="TOPIC", help="Write all records to this topic. Default: keep the topic names.")
 @click.option("--by-key", is_flag=True, help="Partition by key instead of keeping the partition numbers.")
 @click.option("-f", "--follow", is_flag=True, help="Keep copying new records until SIGTERM or Ctrl-C.")
-@click.option("--allow-loss", is_flag=True, help="Continue if records were deleted before they were copied.")
+@click.option("--accept-loss", "--allow-loss", is_flag=True, help="Continue after deleted records or a replaced topic.")
 @click.pass_obj
 @job_options
 def copy(
@@ -194,7 +194,7 @@ def copy(
     checkpoint: str,
     target_topic: str | None,
     by_key: bool,
-    allow_loss: bool,
+    accept_loss: bool,
     follow: bool,
 ) -> None:
     """Copy committed records into a broker exactly once, keeping the order of each partition.
@@ -222,7 +222,7 @@ def copy(
             connector=connector,
             target_topic=target_topic,
             keep_partitions=not by_key,
-            fail_on_data_loss=not allow_loss,
+            fail_on_data_loss=not accept_loss,
             follow=follow,
             progress=settings.say,
             is_stopping=stop.is_requested,

@@ -18,6 +18,7 @@ from exactlog.cli.commands.pipeline import (
 )
 from exactlog.cli.exit_codes import ExitCode
 from exactlog.cli.settings import Command, Settings
+from exactlog.pipeline.export.losses import LOSSES, accepted_losses
 
 if TYPE_CHECKING:
     from exactlog.pipeline.export.arguments import ExportArguments
@@ -74,7 +75,17 @@ _TABLE_COLUMNS: Final = ("topic", "target", "rows", "corrupt", "lag", "error")
     is_flag=True,
     help="With --upsert, let the records' timestamps order a key that is in several partitions.",
 )
-@click.option("--allow-loss", is_flag=True, help="Continue if records were deleted before they were exported.")
+@click.option(
+    "--accept-loss",
+    "--allow-loss",
+    metavar="[CODE]",
+    is_flag=False,
+    flag_value=",".join(LOSSES),
+    multiple=True,
+    help="Continue after this error; repeatable. records-lost: records were deleted before their export. log-replaced: "
+    "the topic was recreated or restored. target-restored: the Delta table was restored. change-not-applied: a "
+    "Debezium event names no row. schema-differs: an upsert's keys have two encodings. Without CODE, all five.",
+)
 @click.pass_obj
 @job_options
 def export(
@@ -97,7 +108,7 @@ def export(
     interval: float | None,
     upsert: bool,
     order_by_timestamp: bool,
-    allow_loss: bool,
+    accept_loss: tuple[str, ...],
 ) -> int:
     """Export new committed records to a Delta table, an Iceberg table or a directory of Parquet files.
 
@@ -126,7 +137,7 @@ def export(
         "partition_by_date": not no_date,
         "version_as_of": version,
         "timestamp_as_of": timestamp_ms,
-        "fail_on_data_loss": not allow_loss,
+        "accept_loss": accepted_losses(accept_loss=",".join(accept_loss) or False),
         "follow": follow,
     }
     if interval is not None:

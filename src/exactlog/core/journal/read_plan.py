@@ -132,7 +132,7 @@ def head_lost(topic_partition: TopicPartition, first_missing: int, log_start: in
         f"{topic_partition}: offsets {first_missing} to {log_start - 1} were deleted from the log, and the store does "
         "not have them",
         hint="use a store that has them, or restore a backup into a new directory; to continue without these "
-        f"records, run `exactlog journal accept-log {topic_partition.topic} --store URL --yes`",
+        f"records, run `exactlog journal accept-log {topic_partition.topic} --store URL --accept-loss`",
     )
 
 

@@ -140,7 +140,7 @@ def mismatch(topic_partition: TopicPartition, change: LogChange) -> StoreMismatc
     if change.kind is ChangeKind.RECREATED:
         hint += (
             "; if the topic is a copy with identical offsets, run "
-            f"`exactlog journal accept-log {topic_partition.topic} --store URL --yes`"
+            f"`exactlog journal accept-log {topic_partition.topic} --store URL --accept-loss`"
         )
     else:
         hint += f"; keep the snapshots with `exactlog journal copy-snapshots {topic_partition.topic} --from OLD -s NEW`"

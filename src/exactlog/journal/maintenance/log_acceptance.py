@@ -82,7 +82,7 @@ async def _check_loss(
             "aggregates could lack versions or keep snapshots of lost ones, and followers would skip the notification "
             "ids that are assigned again; nothing was changed",
             hint="use a store that has the records, or restore a backup into a new directory; to salvage the remaining "
-            "events, stop the application and its followers, and pass allow_gaps=True (--allow-gaps)",
+            "events, stop the application and its followers, and pass allow_gaps=True (--accept-loss gaps)",
         )
     if not positions.pointer_ends:
         _log.warning("this store has no records of topic %s; check its URL if it should have some", key.topic)

@@ -1,6 +1,6 @@
 """Turns the keyword arguments that all exports share into their settings. `export_delta` documents them."""
 
-from collections.abc import Sequence
+from collections.abc import Collection, Sequence
 from pathlib import Path
 from typing import Final, Unpack
 
@@ -8,6 +8,7 @@ from exactlog.core.model.flags import check_flags
 from exactlog.pipeline.connection import Connection
 from exactlog.pipeline.export.column_names import DATE, flat_name
 from exactlog.pipeline.export.driver import INTERVAL_S_DEFAULT, ExportSettings
+from exactlog.pipeline.export.losses import accepted_losses
 from exactlog.pipeline.export.partitioning import column_list
 from exactlog.pipeline.export.plan import BYTES_PER_WAVE_DEFAULT
 from exactlog.pipeline.read.kafka_connector import Connector
@@ -31,6 +32,7 @@ class ExportArguments(ValueFormatArguments, total=False):
     version_as_of: int | None
     timestamp_as_of: str | int | None
     fail_on_data_loss: bool
+    accept_loss: bool | Collection[str]
     bytes_per_task: int | None
     bytes_per_commit: int
     follow: bool
@@ -50,6 +52,7 @@ def export_settings(
     version_as_of: int | None = None,
     timestamp_as_of: str | int | None = None,
     fail_on_data_loss: bool = True,
+    accept_loss: bool | Collection[str] = False,
     bytes_per_task: int | None = None,
     bytes_per_commit: int = BYTES_PER_WAVE_DEFAULT,
     follow: bool = False,
@@ -80,7 +83,7 @@ def export_settings(
         is_ordered_by_timestamp=order_by_timestamp,
         is_by_date=(flat_name(DATE) if flatten else DATE) in columns if columns else partition_by_date,
         bytes_per_wave_max=min(bytes_per_commit, UPSERT_BYTES_MAX) if upsert else bytes_per_commit,
-        fail_on_data_loss=fail_on_data_loss,
+        accepted_losses=accepted_losses(accept_loss=accept_loss, fail_on_data_loss=fail_on_data_loss),
         follow=follow,
         interval_s=interval_s,
     )

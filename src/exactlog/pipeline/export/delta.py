@@ -1,7 +1,7 @@
 """Exports a log to a Delta Lake table exactly once."""
 
 import re
-from collections.abc import Callable, Sequence
+from collections.abc import Callable, Collection, Sequence
 from pathlib import Path
 from typing import TYPE_CHECKING, Final, Unpack
 
@@ -37,6 +37,7 @@ def export_delta(
     version_as_of: int | None = None,
     timestamp_as_of: str | int | None = None,
     fail_on_data_loss: bool = True,
+    accept_loss: bool | Collection[str] = False,
     bytes_per_task: int | None = None,
     bytes_per_commit: int = BYTES_PER_WAVE_DEFAULT,
     follow: bool = False,
@@ -66,8 +67,8 @@ def export_delta(
         partition_by_date: whether to partition the table by `date`, the UTC day of the timestamp.
         version_as_of: export up to this version of each partition. Requires `path`.
         timestamp_as_of: export up to this time, in ISO 8601 or epoch milliseconds. Requires `path`.
-        fail_on_data_loss: whether to fail if records were deleted before they were exported. Otherwise they are
-            skipped, and listed in the report.
+        fail_on_data_loss: False is the same as `accept_loss=True`.
+        accept_loss: the codes of the errors to continue after, such as `["records-lost"]`, or True for every loss.
         bytes_per_task: the amount of the log that one task reads. The default is 64 MiB.
         bytes_per_commit: the amount of the log in one commit. The default is 4 GiB.
         follow: whether to keep exporting new records until `is_stopping` returns True, and to maintain the table.
@@ -107,6 +108,7 @@ def export_delta(
         version_as_of=version_as_of,
         timestamp_as_of=timestamp_as_of,
         fail_on_data_loss=fail_on_data_loss,
+        accept_loss=accept_loss,
         bytes_per_task=bytes_per_task,
         follow=follow,
         interval_s=interval_s,
@@ -115,12 +117,12 @@ def export_delta(
         order_by_timestamp=order_by_timestamp,
         **value_format,
     )
-    table = delta_target(target, upsert=upsert, partition_by=partition_by, accepts_loss=not fail_on_data_loss)
+    table = delta_target(target, upsert=upsert, partition_by=partition_by, accepted_losses=settings.accepted_losses)
     return run_export(spark, table, settings, progress=progress, is_stopping=is_stopping)
 
 
 def delta_target(
-    target: str | Path, *, upsert: bool = False, partition_by: Sequence[str] = (), accepts_loss: bool = False
+    target: str | Path, *, upsert: bool = False, partition_by: Sequence[str] = (), accepted_losses: Collection[str] = ()
 ) -> ExportTarget:
     """Return a Delta table as an export target, without opening it.
 
@@ -137,4 +139,4 @@ def delta_target(
             f"the Delta library misreads the target {location}, because it has a backslash or an escape such as %20",
             hint="Use a path without them.",
         )
-    return DeltaTarget(location, is_upsert=upsert, partition_by=partition_by, accepts_loss=accepts_loss)
+    return DeltaTarget(location, is_upsert=upsert, partition_by=partition_by, accepted_losses=accepted_losses)

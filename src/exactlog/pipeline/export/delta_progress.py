@@ -21,6 +21,7 @@ from itertools import takewhile
 from typing import TYPE_CHECKING, Final
 
 from exactlog.pipeline.export.delta_log import LOG, commit_info, open_table
+from exactlog.pipeline.export.losses import how_to_accept
 from exactlog.pipeline.export.plan import ExportedUpTo
 from exactlog.pipeline.export.target import TargetRestoredError
 from exactlog.pipeline.locations import Location
@@ -149,7 +150,7 @@ class DeltaProgress:
                 f"cannot determine which rows {self._location} lacks: another program has changed its rows in a commit "
                 "that is no longer in the table's log, and that may have been a RESTORE",
                 hint="Export into a new directory. If it was no RESTORE, or to continue without the rows that it "
-                "removed, pass --allow-loss or fail_on_data_loss=False.",
+                f"removed, {how_to_accept(TargetRestoredError.code)}.",
             )
         )
 
@@ -241,5 +242,5 @@ class DeltaProgress:
         return TargetRestoredError(
             f"cannot determine which rows {self._location} lacks: it was restored in version {restore}, and {reason}",
             hint="Restore the table again while no export runs, or export into a new directory. To continue without "
-            "the missing rows, pass --allow-loss or fail_on_data_loss=False.",
+            f"the missing rows, {how_to_accept(TargetRestoredError.code)}.",
         )

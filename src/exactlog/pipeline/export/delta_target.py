@@ -8,7 +8,7 @@ progress is still the one from which the files were planned.
 import json
 import logging
 import time
-from collections.abc import Callable, Mapping, Sequence
+from collections.abc import Callable, Collection, Mapping, Sequence
 from functools import partial
 from pathlib import Path
 from typing import TYPE_CHECKING, Final
@@ -75,17 +75,17 @@ class DeltaTarget:
         *,
         is_upsert: bool = False,
         partition_by: Sequence[str] = (),
-        accepts_loss: bool = False,
+        accepted_losses: Collection[str] = (),
     ) -> None:
         self._location = location
         self._is_upsert = is_upsert
         self._partition_by = partition_by
         self._log = DeltaLog(location)
-        self._progress = DeltaProgress(location, accepts_loss=accepts_loss)
+        self._progress = DeltaProgress(location, accepts_loss="target-restored" in accepted_losses)
         self._planned: set[tuple[str, int]] = set()
         self._layout = FileLayout(location)
         self._upserts = Upserts(self._layout)
-        self._accepts_loss = accepts_loss
+        self._accepts_mixed_keys = "schema-differs" in accepted_losses
         self._key_versions: KeyVersions | None = None
         self._spans: SpanLookup | None = None
         self._columns: ExportColumns | None = None
@@ -300,7 +300,7 @@ class DeltaTarget:
             return
         from exactlog.pipeline.export.key_versions import KeyVersions  # noqa: PLC0415  only a registry needs it
 
-        self._key_versions = self._key_versions or KeyVersions(open_lookup, accepts_loss=self._accepts_loss)
+        self._key_versions = self._key_versions or KeyVersions(open_lookup, accepts_loss=self._accepts_mixed_keys)
         self._key_versions.check(new, self._log.files(), rewrite)
 
     def _read_staged(self, file: WrittenFile) -> pa.Table:

@@ -86,7 +86,7 @@ class ExportSettings(Struct, frozen=True, kw_only=True):
         is_ordered_by_timestamp: whether timestamps order the records of a key that is in several partitions.
         is_by_date: whether files are partitioned by the day of the timestamp.
         bytes_per_wave_max: the amount of the log in one commit.
-        fail_on_data_loss: whether to fail if records were deleted before they were exported.
+        accepted_losses: the codes of the errors after which the export continues.
         follow: whether to keep exporting new records until a stop request.
         interval_s: the pause between the passes of a following export.
     """
@@ -99,7 +99,7 @@ class ExportSettings(Struct, frozen=True, kw_only=True):
     is_ordered_by_timestamp: bool = False
     is_by_date: bool = True
     bytes_per_wave_max: int = BYTES_PER_WAVE_DEFAULT
-    fail_on_data_loss: bool = True
+    accepted_losses: frozenset[str] = frozenset()
     follow: bool = False
     interval_s: float = INTERVAL_S_DEFAULT
 
@@ -273,7 +273,7 @@ class Export:
         self._positions = ExportPositions(
             lambda topic_id, partition: target.exported(topic_id, partition) if self._is_open else None,
             is_newest=settings.is_newest,
-            fail_on_data_loss=settings.fail_on_data_loss,
+            accepted_losses=settings.accepted_losses,
             option_bits=None if settings.schema is None else bits,
         )
         self._scanned: dict[tuple[str, int], int] = {}  # The values before these offsets have no field to infer.
@@ -348,7 +348,7 @@ class Export:
                 replans += 1
                 if isinstance(cause, UnavailableError) and cause is not error:
                     raise cause from error
-                may_skip = isinstance(cause, OffsetOutOfRangeError) and not self._settings.fail_on_data_loss
+                may_skip = isinstance(cause, OffsetOutOfRangeError) and "records-lost" in self._settings.accepted_losses
                 is_vacuumed = isinstance(cause, FilesMissingError) and cause.retryable
                 if not (may_skip or is_vacuumed) or replans > _REPLANS_MAX:
                     raise
@@ -463,7 +463,7 @@ class Export:
         extents = dict(self._source.extents())
         histories = self._source.histories(extents)
         self._partition_counts = Counter(name.topic for name in extents)
-        if not self._settings.fail_on_data_loss:  # The extent of a past version can start at deleted records.
+        if "records-lost" in self._settings.accepted_losses:  # A past version can start at deleted records.
             for name, extent in extents.items():
                 oldest = max(extent.start_offset, histories[name].start_offset)
                 extents[name] = replace(extent, start_offset=min(oldest, extent.end_offset))
@@ -514,7 +514,7 @@ class Export:
         for event, error in errors.items():
             if error is None:
                 continue
-            if self._settings.fail_on_data_loss:
+            if error.code not in self._settings.accepted_losses:
                 discard_files(self._target.layout().root, files)
                 raise error
             lost = LostRange(event.topic, event.partition, event.offset, event.offset + 1, error.code)

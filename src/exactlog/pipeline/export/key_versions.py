@@ -20,6 +20,7 @@ from exactlog.pipeline.export.columns import ExportColumns
 from exactlog.pipeline.export.delta_files import Rewrite
 from exactlog.pipeline.export.delta_log import StoredFile
 from exactlog.pipeline.export.key_search import open_parquet
+from exactlog.pipeline.export.losses import how_to_accept
 from exactlog.pipeline.export.target import SchemaDiffersError
 from exactlog.pipeline.typed.registry.decoder import id_headers
 from exactlog.schemas.values.lookup import SchemaLookup
@@ -30,7 +31,7 @@ _log = logging.getLogger("exactlog.pipeline")
 _COLUMNS: Final = ("topic", "key", "headers")
 _HINT: Final = (
     "Export without --upsert and with --key-schema registry into a new table, and select the latest row of each "
-    f"{DECODED_KEY}. If no key occurs in two encodings, continue with --allow-loss or fail_on_data_loss=False."
+    f"{DECODED_KEY}. If no key occurs in two encodings, {how_to_accept(SchemaDiffersError.code)}."
 )
 
 

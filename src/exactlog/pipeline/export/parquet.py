@@ -24,7 +24,7 @@ import logging
 import re
 import shutil
 import uuid
-from collections.abc import Callable, Mapping, Sequence
+from collections.abc import Callable, Collection, Mapping, Sequence
 from pathlib import Path
 from typing import TYPE_CHECKING, Final, Unpack
 
@@ -111,6 +111,7 @@ def export_parquet(
     version_as_of: int | None = None,
     timestamp_as_of: str | int | None = None,
     fail_on_data_loss: bool = True,
+    accept_loss: bool | Collection[str] = False,
     bytes_per_task: int | None = None,
     bytes_per_batch: int = BYTES_PER_WAVE_DEFAULT,
     follow: bool = False,
@@ -141,6 +142,7 @@ def export_parquet(
         version_as_of=version_as_of,
         timestamp_as_of=timestamp_as_of,
         fail_on_data_loss=fail_on_data_loss,
+        accept_loss=accept_loss,
         bytes_per_task=bytes_per_task,
         follow=follow,
         interval_s=interval_s,

@@ -7,7 +7,7 @@ exports from the end of the previous run, or from the log start, up to the last 
 A commit records that offset as a `ReadPosition`, which the next run checks before it resumes there.
 """
 
-from collections.abc import Iterator, Mapping, Sequence
+from collections.abc import Collection, Iterator, Mapping, Sequence
 from itertools import groupby
 
 from msgspec import Struct
@@ -16,6 +16,7 @@ from msgspec.structs import replace
 from exactlog.core.log.positions import ChangeKind, LogChange, PartitionHistory, ReadPosition, check_position
 from exactlog.core.model.errors import DataLossError, ExactlogError, LogChangedError
 from exactlog.core.model.ids import TopicPartition
+from exactlog.pipeline.export.losses import how_to_accept
 from exactlog.pipeline.read.source import Extent, Slice
 
 BYTES_PER_WAVE_DEFAULT = 4 * 1024 * 1024 * 1024
@@ -119,12 +120,13 @@ def find_change(
 
 def rejection(where: str, change: LogChange) -> ExactlogError:
     """Build the error for a change that the user has not accepted."""
-    accept = "pass --allow-loss or fail_on_data_loss=False"
     if change.kind.is_other_log:
+        accept = how_to_accept(LogReplacedError.code)
         return LogReplacedError(
             f"{where}, but {change.reason}",
             hint=f"Export into a new target. To keep the rows of the lost records and add the new ones, {accept}.",
         )
+    accept = how_to_accept(RecordsLostError.code)
     return RecordsLostError(
         f"{where}, but {change.reason}",
         hint=f"Export more often than retention and compaction delete. To continue without these records, {accept}.",
@@ -138,7 +140,7 @@ def remaining_part(
     done: ExportedUpTo | None,
     *,
     is_newest: bool,
-    fail_on_data_loss: bool = True,
+    accepted_losses: Collection[str] = (),
     history: PartitionHistory | None = None,
 ) -> LogPart | None:
     """Return the range that remains to be exported from a partition, or None if there is none.
@@ -147,7 +149,7 @@ def remaining_part(
         extent: the partition's readable range.
         done: its export progress, or None if it was never exported.
         is_newest: whether the current log is read, rather than a past version.
-        fail_on_data_loss: whether to fail if the export cannot resume at `done`.
+        accepted_losses: the codes of the errors after which the export continues.
         history: the partition's history. Without it, only the extent is checked.
 
     Raises:
@@ -156,9 +158,10 @@ def remaining_part(
     """
     start = extent.start_offset if done is None else max(done.offset, extent.start_offset)
     if done is not None and (change := find_change(extent, done, history, is_newest=is_newest)) is not None:
-        if fail_on_data_loss:
-            where = f"topic {topic_partition.topic}, partition {topic_partition.partition}"
-            raise rejection(f"{where}: it was exported {_up_to(done)}", change)
+        where = f"topic {topic_partition.topic}, partition {topic_partition.partition}"
+        error = rejection(f"{where}: it was exported {_up_to(done)}", change)
+        if error.code not in accepted_losses:
+            raise error
         start = change.resume.offset
     if start >= extent.end_offset:
         return None

@@ -33,7 +33,7 @@ class ExportPositions:
     Args:
         exported: returns the target's progress for a topic id and partition.
         is_newest: whether the current log is read, rather than a past version.
-        fail_on_data_loss: whether to fail if a position cannot be resumed.
+        accepted_losses: the codes of the errors after which the export continues.
         option_bits: the value options of the run (see `value_options`), or None if it keeps values as bytes.
 
     Attributes:
@@ -47,7 +47,7 @@ class ExportPositions:
         exported: Callable[[str, int], ExportedUpTo | None],
         *,
         is_newest: bool,
-        fail_on_data_loss: bool,
+        accepted_losses: Collection[str],
         option_bits: int | None = None,
     ) -> None:
         self.stored: dict[Key, int | None] = {}
@@ -55,7 +55,7 @@ class ExportPositions:
         self.lost: dict[tuple[str, int, int, str], LostRange] = {}
         self._exported = exported
         self._is_newest = is_newest
-        self._fail_on_data_loss = fail_on_data_loss
+        self._accepted_losses = accepted_losses
         self._option_bits = option_bits
         self._began: dict[Key, ExportedUpTo] = {}  # Where this run began the partitions that have no progress.
         self._names: dict[str, tuple[Key, ExportedUpTo]] = {}
@@ -102,7 +102,7 @@ class ExportPositions:
         histories: Callable[[Collection[TopicPartition]], Mapping[TopicPartition, PartitionHistory]],
     ) -> None:
         """Raise `RecordsLostError` if compaction removed tombstones while a wave was reading them."""
-        if not self._fail_on_data_loss:
+        if "records-lost" in self._accepted_losses:
             return
         for topic_partition, history in histories(topic_partitions).items():
             key, position, _, _ = self._planned[topic_partition]
@@ -134,7 +134,7 @@ class ExportPositions:
             return True
         if recorded is not None:
             reason = "it has been deleted and recreated, or belongs to another log"
-            if self._fail_on_data_loss:
+            if "log-replaced" not in self._accepted_losses:
                 raise rejection(
                     f"topic {topic} was exported before", LogChange(ChangeKind.RECREATED, reason, ReadPosition(0))
                 )
@@ -157,7 +157,7 @@ class ExportPositions:
             extent,
             done,
             is_newest=self._is_newest,
-            fail_on_data_loss=self._fail_on_data_loss,
+            accepted_losses=self._accepted_losses,
             history=history,
         )
         position = done.position

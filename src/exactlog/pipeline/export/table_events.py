@@ -7,12 +7,13 @@ from msgspec import Struct
 
 from exactlog.core.model.errors import ExactlogError
 from exactlog.pipeline.export.columns import ExportColumns
+from exactlog.pipeline.export.losses import how_to_accept
 from exactlog.pipeline.typed.value_schema import CORRUPT, DELETED
 
 if TYPE_CHECKING:
     import pyarrow as pa
 
-_ACCEPT: Final = "To continue with a table that differs from its source, pass --allow-loss or fail_on_data_loss=False."
+_ACCEPT: Final = f"To continue with a table that differs from its source, {how_to_accept('change-not-applied')}."
 
 
 class ChangeNotAppliedError(ExactlogError):

@@ -107,7 +107,7 @@ def export_topics(
     if kind == "iceberg":
         arguments.setdefault("interval_s", ICEBERG_INTERVAL_S_DEFAULT)
     settings = export_settings(upsert=upsert, order_by_timestamp=order_by_timestamp, **arguments)
-    lake = _Lake(target, kind, catalog, upsert, arguments.get("partition_by", ()), not settings.fail_on_data_loss)
+    lake = _Lake(target, kind, catalog, upsert, arguments.get("partition_by", ()), settings.accepted_losses)
     lake.target_of("topic")  # This checks the arguments, and opens nothing.
     matcher = _compiled(pattern)
     names = topic_names(settings.options)
@@ -146,7 +146,7 @@ class _Lake(Struct, frozen=True):
     catalog: str | None
     is_upsert: bool
     partition_by: Sequence[str]
-    accepts_loss: bool
+    accepted_losses: frozenset[str]
 
     def address_of(self, topic: str) -> str:
         if self.catalog is not None and isinstance(self.root, str) and "/" not in self.root:
@@ -164,7 +164,7 @@ class _Lake(Struct, frozen=True):
                     self.address_of(topic),
                     upsert=self.is_upsert,
                     partition_by=self.partition_by,
-                    accepts_loss=self.accepts_loss,
+                    accepted_losses=self.accepted_losses,
                 )
             case "iceberg":
                 return iceberg_target(self.address_of(topic), catalog=self.catalog, partition_by=self.partition_by)

@@ -16,7 +16,7 @@ from exactlog.core.model.ids import TopicPartition
 from exactlog.pipeline.read.source import Extent, Slice, Source, VisibleBatch
 from exactlog.pipeline.worker_warnings import warn_from_worker
 
-ACCEPT_LOSS: Final = "To continue without the missing records, set failOnDataLoss=false, or pass --allow-loss."
+ACCEPT_LOSS: Final = "To continue without the missing records, set failOnDataLoss=false, or pass --accept-loss."
 
 
 class LostRange(Struct, frozen=True):

@@ -50,7 +50,7 @@ def test_key_with_a_new_schema_id_is_rejected_in_the_same_run_and_in_a_later_one
 
 @pytest.mark.parametrize(("subject", "accepts_loss"), [("t-key", True), ("t-value", False)])
 def test_two_ids_pass_with_an_accepted_loss_or_without_a_key_subject(tmp_path, caplog, subject, accepts_loss):
-    export = exporter(tmp_path, with_registry(NESTED, subject), accepts_loss=accepts_loss)
+    export = exporter(tmp_path, with_registry(NESTED, subject), accepted_losses=["schema-differs"] * accepts_loss)
 
     export.commit(good(OLD_KEY, 1), good(NEW_KEY, 2))
 

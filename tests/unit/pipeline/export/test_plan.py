@@ -19,8 +19,8 @@ from exactlog.pipeline.read.source import Extent, Slice
 PLACE = TopicPartition("orders", 1)
 
 
-def remaining(extent, done, *, is_newest=True, fail_on_data_loss=True):
-    return remaining_part(PLACE, "id", extent, done, is_newest=is_newest, fail_on_data_loss=fail_on_data_loss)
+def remaining(extent, done, *, is_newest=True, accepted_losses=()):
+    return remaining_part(PLACE, "id", extent, done, is_newest=is_newest, accepted_losses=accepted_losses)
 
 
 def part(start, end, *, partition=0, version=3):
@@ -79,7 +79,7 @@ def test_deleted_unexported_records_are_named():
 
 
 def test_export_skips_deleted_records_on_request():
-    assert remaining(Extent(15, 20), ExportedUpTo(10), fail_on_data_loss=False).start_offset == 15
+    assert remaining(Extent(15, 20), ExportedUpTo(10), accepted_losses=["records-lost"]).start_offset == 15
 
 
 def test_fully_exported_log_emptied_by_retention_is_no_loss():
@@ -191,4 +191,4 @@ def test_export_fails_when_retention_deleted_every_unexported_record():
 
     with pytest.raises(RecordsLostError, match="3 to 8"):
         remaining_part(*arguments, is_newest=True)
-    assert remaining_part(*arguments, is_newest=True, fail_on_data_loss=False) is None
+    assert remaining_part(*arguments, is_newest=True, accepted_losses=["records-lost"]) is None

@@ -536,7 +536,7 @@ def test_restore_that_has_left_the_log_fails_until_the_loss_is_accepted(path):
 
     with pytest.raises(TargetRestoredError):
         export_up_to(path, 9)
-    export_targets.Exporter(export_targets.Delta(path).target(accepts_loss=True), COLUMNS)
+    export_targets.Exporter(export_targets.Delta(path).target(accepted_losses=["target-restored"]), COLUMNS)
     export_up_to(path, 9)
 
     assert Delta().offsets(path) == [0, 1, 2, 6, 7, 8]
