@@ -33,7 +33,7 @@ from exactlog import pipeline
 from exactlog.client.registry import RegistryClient
 from exactlog.core.schemas.framing import id_prefix
 from exactlog.pipeline.connection import Connection
-from exactlog.pipeline.jobs.load import load_records
+from exactlog.pipeline.load.loaded_files import load_records
 from exactlog.schemas.values.registration import register
 from tests.peers import PROJECT
 from tests.peers.spark_jars import spark_jars

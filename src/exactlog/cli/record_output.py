@@ -9,11 +9,11 @@ from typing import Final
 
 import click
 
-from exactlog.cli.arguments.input_options import unescape
 from exactlog.cli.errors import InvalidUsageError
 from exactlog.cli.formats.output import Row, cell, is_terminal, write_bytes, write_text
 from exactlog.cli.formats.records import record_printer
 from exactlog.cli.settings import Settings
+from exactlog.inputs.options import unescape
 
 Field = Callable[[Row], bytes]
 

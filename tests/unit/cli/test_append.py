@@ -7,11 +7,12 @@ import re
 import pytest
 
 from exactlog.cli.commands import produce as produce_command
-from exactlog.cli.commands.produce import ConditionOptions, RecordOptions, RecordSource, append_lines
-from exactlog.cli.formats.input import InputOptions, InputReader
+from exactlog.cli.commands.produce import ConditionOptions, RecordSource, append_lines
 from exactlog.core.codec.compression import Compression
 from exactlog.core.deltalog.append_conditions import Unavailable
 from exactlog.core.model.errors import UnavailableError
+from exactlog.inputs.reader import InputOptions, InputReader
+from exactlog.inputs.records import RecordOptions
 
 
 def values(run, topic):

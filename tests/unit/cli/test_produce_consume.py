@@ -8,14 +8,15 @@ import uuid
 import pytest
 
 from exactlog.cli import client as client_module
-from exactlog.cli.commands.produce import RecordOptions, RecordSource, acknowledged_rows, produce_lines
+from exactlog.cli.commands.produce import RecordSource, acknowledged_rows, produce_lines
 from exactlog.cli.errors import PartlyDoneError
-from exactlog.cli.formats import input as input_module
-from exactlog.cli.formats.input import InputOptions, InputReader
 from exactlog.cli.formats.output import RowPrinter
 from exactlog.client.ports import ProducedRecord
 from exactlog.core.codec.compression import Compression
 from exactlog.core.model.errors import UnavailableError
+from exactlog.inputs import reader as input_module
+from exactlog.inputs.reader import InputOptions, InputReader
+from exactlog.inputs.records import RecordOptions
 
 
 @pytest.fixture

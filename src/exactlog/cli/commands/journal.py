@@ -11,11 +11,10 @@ from typing import BinaryIO, Final, TypeVar
 import click
 import msgspec
 
-from exactlog.cli.arguments.input_options import argument_bytes, checked_input, input_options, standard_input
+from exactlog.cli.arguments.input_options import input_options, standard_input
 from exactlog.cli.client import broker_url, client_settings, run_with_client
 from exactlog.cli.commands.journal_projections import projections
 from exactlog.cli.errors import InvalidUsageError
-from exactlog.cli.formats.input import InputFormat, InputOptions, InputReader
 from exactlog.cli.formats.output import Row, RowPrinter, cell, write_object, write_rows
 from exactlog.cli.formats.records import encode_bytes
 from exactlog.cli.settings import Group, Settings, split_assignment
@@ -28,6 +27,8 @@ from exactlog.core.model.errors import ExactlogError
 from exactlog.core.model.ids import TopicPartition
 from exactlog.core.text.decoding import decode_text
 from exactlog.core.text.json_values import Arrays
+from exactlog.inputs.options import argument_bytes, checked_input
+from exactlog.inputs.reader import InputFormat, InputOptions, InputReader
 from exactlog.journal.event_record import Envelope, EventRecord
 from exactlog.journal.journals import Journals
 from exactlog.journal.log.brokers import open_brokers

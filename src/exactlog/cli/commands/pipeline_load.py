@@ -7,7 +7,6 @@ from typing import TYPE_CHECKING
 import click
 import msgspec
 
-from exactlog.cli.arguments.input_options import checked_input
 from exactlog.cli.arguments.registry_option import registry_option, schema_file_option
 from exactlog.cli.arguments.value_options import value_format_options
 from exactlog.cli.client import run_with_client
@@ -18,9 +17,10 @@ from exactlog.cli.progress import Progress
 from exactlog.cli.settings import Command, Settings
 from exactlog.core.codec.compression import Compression
 from exactlog.core.text.decoding import InputError
+from exactlog.inputs.options import checked_input
 
 if TYPE_CHECKING:
-    from exactlog.cli.formats.input import InputOptions
+    from exactlog.inputs.reader import InputOptions
     from exactlog.pipeline.typed.value_conventions import ValueFormat, ValueFormatArguments
 
 _SUFFIXES = {
@@ -98,9 +98,9 @@ def load(
     from exactlog.pipeline.spark.spark_requirements import require_arrow  # noqa: PLC0415  keeps startup fast
 
     require_arrow()
-    from exactlog.cli.commands.pipeline_load_file import FileOptions, avro_target, open_file  # noqa: PLC0415  needs Arrow
-    from exactlog.cli.commands.pipeline_load_sources import find_files  # noqa: PLC0415
-    from exactlog.pipeline.jobs.load import LoadReport, load_records  # noqa: PLC0415
+    from exactlog.pipeline.load.file_reader import FileOptions, avro_target, open_file  # noqa: PLC0415  needs Arrow
+    from exactlog.pipeline.load.loaded_files import LoadReport, load_records  # noqa: PLC0415
+    from exactlog.pipeline.load.sources import find_files  # noqa: PLC0415
     from exactlog.pipeline.typed.value_conventions import ValueFormat  # noqa: PLC0415
 
     stated = ValueFormat(**value_format)

@@ -10,13 +10,11 @@ import click
 from msgspec import Struct
 from msgspec.structs import replace
 
-from exactlog.cli.arguments.input_options import argument_bytes, checked_input, input_options, standard_input, unescape
+from exactlog.cli.arguments.input_options import input_options, standard_input
 from exactlog.cli.arguments.registry_option import registry_option, schema_file_option
 from exactlog.cli.client import run_with_client
 from exactlog.cli.errors import InvalidUsageError, PartlyDoneError, PayloadDiffersError, VersionConflictError
-from exactlog.cli.formats.input import InputFormat, InputReader
 from exactlog.cli.formats.output import OutputClosed, Row, RowPrinter, discard_output, flush_output
-from exactlog.cli.formats.records import ProducibleRecord, is_printed_record, key_in_field, parse_record
 from exactlog.cli.progress import Progress
 from exactlog.cli.settings import Command, Settings, split_assignment
 from exactlog.client.ports import Client
@@ -29,68 +27,17 @@ from exactlog.core.model.error_code import ErrorCode
 from exactlog.core.model.errors import ExactlogError, NotFoundError, UnavailableError
 from exactlog.core.model.limits import FRAME_BYTES_MAX
 from exactlog.core.record.batch_builder import NewRecord
-from exactlog.core.record.record_encoding import Headers
+from exactlog.inputs.options import argument_bytes, checked_input, unescape
+from exactlog.inputs.reader import InputFormat, InputReader
+from exactlog.inputs.records import ProducibleRecord, RecordOptions
 
 if TYPE_CHECKING:
-    from exactlog.cli.formats.schema_values import RecordEncoding
+    from exactlog.inputs.avro import RecordEncoding
 
 _HEADING: Final = f"{'PARTITION':>9}  {'FIRST OFFSET':>12}  {'LAST OFFSET':>12}  {'RECORDS':>9}"
 _APPEND_HEADING: Final = f"{_HEADING}  {'DELTA VERSION':>13}"
 _TRANSACTION_HEADING: Final = f"{_HEADING}  {'OUTCOME':<9}"
 _CODECS: Final = tuple(codec.name.lower() for codec in Compression)
-
-
-class RecordOptions(Struct, frozen=True):
-    """The options that turn input lines into records and route them.
-
-    Attributes:
-        partition: overrides the partition of every line. None lets the line or its key decide.
-        key: the key of every record.
-        headers: the headers of every record.
-        is_json: whether every item is a JSON record instead of a value.
-        has_json_values: whether the values are JSON. One that `consume` printed is then read as a record.
-        key_field: the field of a JSON value that is its key.
-        key_delimiter: separates a line's key from its value.
-        is_empty_null: whether an empty value is written as null.
-        ignores_partitions: whether to ignore the partitions that JSON records name.
-        encoding: encodes the records as Avro.
-    """
-
-    topic: str
-    partition: int | None
-    key: bytes | None
-    headers: Headers
-    compression: Compression
-    is_json: bool
-    has_json_values: bool = False
-    key_field: str | None = None
-    key_delimiter: bytes | None = None
-    is_empty_null: bool = False
-    ignores_partitions: bool = False
-    encoding: "RecordEncoding | None" = None
-
-    def record_of(self, item: bytes, *, number: int) -> ProducibleRecord | None:
-        """Convert one input item to a record. Return None for a transaction marker."""
-        found = self._plain_record_of(item, number=number)
-        if found is None or self.encoding is None:
-            return found
-        is_json = self.has_json_values and found.record.value is item
-        return replace(found, record=self.encoding.encoded(found.record, line=number, is_json=is_json))
-
-    def _plain_record_of(self, item: bytes, *, number: int) -> ProducibleRecord | None:
-        key, value = self.key, item
-        if self.key_field is not None:
-            key = key_in_field(item, self.key_field, number=number)
-        elif self.is_json or (self.has_json_values and key is None and not self.headers and is_printed_record(item)):
-            found = parse_record(item, number=number)
-            if found is not None and (self.partition is not None or self.ignores_partitions):
-                return ProducibleRecord(found.record, self.partition, number)
-            return found
-        elif self.key_delimiter is not None and self.key_delimiter in item:
-            key, _, value = item.partition(self.key_delimiter)
-        is_null = self.is_empty_null and not value
-        record = NewRecord(None if is_null else value, key=key, headers=self.headers)
-        return ProducibleRecord(record, self.partition, number)
 
 
 class RecordSource:
@@ -295,8 +242,8 @@ def _encoding(
         if value is not None or key is not None:
             raise InvalidUsageError("--value-schema and --key-schema require --registry")
         return None
-    from exactlog.cli.formats.schema_values import RecordEncoding, encoder_for  # noqa: PLC0415  keeps startup fast
     from exactlog.client.registry import RegistryClient  # noqa: PLC0415
+    from exactlog.inputs.avro import RecordEncoding, encoder_for  # noqa: PLC0415  keeps startup fast
 
     client = RegistryClient(registry, timeout_ms=settings.timeout_ms)
     values = encoder_for(client, topic, "value", value)

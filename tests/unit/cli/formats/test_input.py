@@ -4,9 +4,9 @@ import os
 
 import pytest
 
-from exactlog.cli.formats import input as input_module
-from exactlog.cli.formats.input import InputOptions, InputReader
 from exactlog.core.text import decoding
+from exactlog.inputs import reader as input_module
+from exactlog.inputs.reader import InputOptions, InputReader
 
 
 async def read_line_chunks(stream):

@@ -4,20 +4,13 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from exactlog.cli.errors import InvalidUsageError
-from exactlog.cli.formats.records import (
-    RECORD_FIELDS,
-    RECORD_HEADING,
-    encode_bytes,
-    parse_record,
-    record_line,
-    record_printer,
-    record_row,
-)
+from exactlog.cli.formats.records import RECORD_HEADING, encode_bytes, record_line, record_printer, record_row
 from exactlog.core.model.ids import NO_TIMESTAMP, TopicPartition
 from exactlog.core.record.batch_builder import NewRecord, build_batch
 from exactlog.core.record.batch_format import decode_header
 from exactlog.core.record.record_format import Record, decode_records
+from exactlog.core.text.decoding import InputError
+from exactlog.inputs.records import RECORD_FIELDS, parse_record
 
 ORDERS = TopicPartition("orders", 3)
 
@@ -134,7 +127,7 @@ def test_input_record_fields_are_all_optional():
     ],
 )
 def test_invalid_record_is_rejected_with_its_line_and_field(line, fault):
-    with pytest.raises(InvalidUsageError) as caught:
+    with pytest.raises(InputError) as caught:
         parse_record(line, number=4)
 
     assert str(caught.value).startswith("line 4 ")

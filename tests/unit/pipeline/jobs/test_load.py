@@ -13,9 +13,9 @@ import pyarrow as pa
 import pyarrow.parquet as pq
 import pytest
 
-from exactlog.cli.commands.pipeline_load_file import FileOptions
-from exactlog.cli.formats.input import InputOptions
 from exactlog.cli.main import main
+from exactlog.inputs.reader import InputOptions
+from exactlog.pipeline.load.file_reader import FileOptions
 from exactlog.pipeline.locations import parse_location
 from exactlog.pipeline.typed.value_conventions import ValueFormat
 from exactlog.testing import Broker

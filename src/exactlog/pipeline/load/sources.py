@@ -1,4 +1,4 @@
-"""Finds the files of `exactlog pipeline load` in directories, patterns and buckets, and opens each as a local file."""
+"""Finds the files of a load in directories, patterns and buckets, and opens each as a local file."""
 
 import gzip
 import posixpath
@@ -17,8 +17,8 @@ from msgspec import Struct
 from msgspec.structs import replace
 from pyarrow.fs import FileType
 
-from exactlog.cli.errors import InvalidUsageError
-from exactlog.pipeline.jobs.load import FOLDERS_MAX
+from exactlog.core.text.decoding import InputError
+from exactlog.pipeline.load.loaded_files import FOLDERS_MAX
 from exactlog.pipeline.locations import Location, parse_location
 
 _WILDCARD: Final = re.compile(r"[*?\[]")
@@ -60,7 +60,7 @@ def find_files(addresses: Sequence[str]) -> list[SourceFile]:
     """List the files that the addresses name, each once, in the order of their paths.
 
     Raises:
-        InvalidUsageError: an address names no file, a pipe, or the directory of a table.
+        InputError: an address names no file, a pipe, or the directory of a table.
         InvalidOptionError, StorageError: an address is unsupported or cannot be read.
     """
     roots = []
@@ -71,13 +71,13 @@ def find_files(addresses: Sequence[str]) -> list[SourceFile]:
             location = replace(location, path=posixpath.normpath(location.path))
         root, found = _expand(location)
         if not found:
-            raise InvalidUsageError(
+            raise InputError(
                 f"{address} names no file", hint="Names that start with . or _ are skipped in directories and patterns."
             )
         roots.append(root)
         files |= {each.url: each for each in found}
     if len({each.is_local for each in files.values()}) > 1:
-        raise InvalidUsageError("local files and objects of a bucket cannot be loaded together", hint="Run two loads.")
+        raise InputError("local files and objects of a bucket cannot be loaded together", hint="Run two loads.")
     common = posixpath.commonpath(roots)
     return [
         SourceFile(each, _without_gz(each.path.removeprefix(common).lstrip("/"))) for _, each in sorted(files.items())
@@ -110,7 +110,7 @@ def _download(location: Location, copy: BinaryIO) -> None:
         shutil.copyfileobj(source, copy, _COPY_BYTES)
     after = location.info()
     if (after.size, after.mtime_ns) != (before.size, before.mtime_ns):
-        raise InvalidUsageError(f"{location} was replaced while it was being read", hint="Load it again.")
+        raise InputError(f"{location} was replaced while it was being read", hint="Load it again.")
 
 
 def _unpack(packed: BinaryIO, copy: BinaryIO, location: Location) -> None:
@@ -119,7 +119,7 @@ def _unpack(packed: BinaryIO, copy: BinaryIO, location: Location) -> None:
         with gzip.GzipFile(fileobj=packed, mode="rb") as unpacked:
             shutil.copyfileobj(unpacked, copy, _COPY_BYTES)
     except (EOFError, zlib.error, gzip.BadGzipFile) as error:
-        raise InvalidUsageError(
+        raise InputError(
             f"{location} is not a complete gzip file: {error}", hint="Load it again when it is complete."
         ) from error
 
@@ -130,13 +130,13 @@ def _expand(location: Location) -> tuple[str, list[Location]]:
     if kind == FileType.File:
         return posixpath.dirname(location.path), [location]
     if kind == FileType.Unknown:
-        raise InvalidUsageError(f"{location} is not a regular file", hint="Write a pipe with `exactlog produce`.")
+        raise InputError(f"{location} is not a regular file", hint="Write a pipe with `exactlog produce`.")
     if kind == FileType.Directory:
         return location.path, list(_matches(location, []))
     parts = location.path.split("/")
     fixed = next((index for index, part in enumerate(parts) if index and _WILDCARD.search(part)), None)
     if fixed is None:
-        raise InvalidUsageError(f"{location} does not exist")
+        raise InputError(f"{location} does not exist")
     root = replace(location, path="/".join(parts[:fixed]) or "/")
     return root.path, list(_matches(root, parts[fixed:]))
 
@@ -164,7 +164,7 @@ def _reject_table(folder: Location, names: set[str]) -> None:
     """Reject a Delta or Iceberg table, whose directory also holds the files of deleted and uncommitted rows."""
     metadata = folder.child("metadata").list_files(recursive=False) if {"metadata", "data"} <= names else []
     if "_delta_log" in names or any(each.path.endswith(".metadata.json") for each in metadata):
-        raise InvalidUsageError(
+        raise InputError(
             f"{folder} is a Delta or Iceberg table, whose files may include deleted rows",
             hint="Read it with Spark, and write it with write_exactly_once.",
         )

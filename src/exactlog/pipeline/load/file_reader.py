@@ -1,27 +1,25 @@
-"""Reads one file of `exactlog pipeline load` as Arrow batches of records. Text is read as `produce` reads it."""
+"""Reads one file of a load as Arrow batches of records. Text is read as `produce` reads it."""
 
 import asyncio
 import hashlib
 import os
 from collections.abc import Callable, Generator, Iterator
 from contextlib import ExitStack, closing, contextmanager
-from typing import BinaryIO, Final
+from typing import BinaryIO, Final, Protocol
 
 import msgspec
 import pyarrow as pa
 import pyarrow.parquet as pq
 
-from exactlog.cli.commands.pipeline_load_sources import SourceFile, open_local
-from exactlog.cli.commands.produce import RecordOptions
-from exactlog.cli.errors import InvalidUsageError
-from exactlog.cli.formats.input import InputOptions, InputReader, Item
-from exactlog.cli.formats.records import ProducibleRecord
-from exactlog.cli.formats.schema_values import RecordEncoding, encoder_for
-from exactlog.cli.progress import Progress
 from exactlog.client.registry import RegistryClient
 from exactlog.core.codec.compression import Compression
 from exactlog.core.model.errors import NotFoundError
 from exactlog.core.model.ids import NO_TIMESTAMP
+from exactlog.core.text.decoding import InputError
+from exactlog.inputs.avro import RecordEncoding, encoder_for
+from exactlog.inputs.reader import InputOptions, InputReader, Item
+from exactlog.inputs.records import ProducibleRecord, RecordOptions
+from exactlog.pipeline.load.sources import SourceFile, open_local
 from exactlog.pipeline.typed.csv_cells import CsvTypes
 from exactlog.pipeline.typed.encode import encode_rows
 from exactlog.pipeline.typed.registry.avro_rows import avro_schema_of, with_avro_values
@@ -43,6 +41,15 @@ _cells_of: Final = msgspec.json.Decoder(dict[str, str]).decode
 _members_of: Final = msgspec.json.Decoder(dict[str, msgspec.Raw]).decode
 
 
+class Progress(Protocol):
+    """Receives the progress of one file. `total` is in the unit of `done`, or else in records."""
+
+    total: int | None
+
+    def update(self, count: int, *, done: int | None = None) -> None:
+        """Note that `count` records have been read."""
+
+
 class AvroTarget(msgspec.Struct, frozen=True):
     """The registry of a load that writes Avro, and the schema if the user gave one."""
 
@@ -62,7 +69,7 @@ class AvroTarget(msgspec.Struct, frozen=True):
 
 def avro_target(registry: str | None, topic: str, schema: str | None, *, timeout_ms: int | None) -> AvroTarget | None:
     if registry is None and schema is not None:
-        raise InvalidUsageError("--value-schema requires --registry")
+        raise InputError("--value-schema requires --registry")
     return None if registry is None else AvroTarget(RegistryClient(registry, timeout_ms=timeout_ms), topic, schema)
 
 
@@ -134,11 +141,11 @@ class LoadedFile:
         return [] if self._options.avro else list(self._types.advice())
 
     def rows(self, progress: Progress) -> Iterator[pa.RecordBatch]:
-        """Yield the records. Raises `InputError` or `InvalidUsageError`."""
+        """Yield the records. Raises `InputError`."""
         text = self._options.text
         yield from self._parquet_rows(progress) if text is None else self._text_rows(text, progress)
         if self._current_state() != self._state:
-            raise InvalidUsageError(
+            raise InputError(
                 f"{self._name} changed while it was being loaded; nothing was committed",
                 hint="Load it again when it is complete.",
             )
@@ -156,9 +163,9 @@ class LoadedFile:
             }
             names = [*parquet.schema_arrow.names, *added]
             if len(set(names)) < len(names):
-                raise InvalidUsageError(f"{self._name} has two columns with one name", hint="Rename one.")
+                raise InputError(f"{self._name} has two columns with one name", hint="Rename one.")
             if key_field is not None and key_field not in names:
-                raise InvalidUsageError(
+                raise InputError(
                     f"{self._name} has no column {key_field!r} to use as the key",
                     hint=f"Its columns are: {', '.join(names)}.",
                 )
@@ -178,7 +185,7 @@ class LoadedFile:
                 count += batch.num_rows
                 progress.update(count)
         except (pa.ArrowException, OSError) as error:
-            raise InvalidUsageError(
+            raise InputError(
                 f"{self._name} cannot be read as Parquet: {str(error).strip()}",
                 hint="Check that the file is complete, or pass another --format.",
             ) from error

@@ -1,0 +1,39 @@
+"""Encodes the JSON of keys and values as Avro, with the schemas of a registry."""
+
+import msgspec
+from msgspec.structs import replace
+
+from exactlog.client.registry import RegistryClient
+from exactlog.core.model.errors import EncodeError
+from exactlog.core.record.batch_builder import NewRecord
+from exactlog.core.schemas.framing import KEY_ID_HEADER, VALUE_ID_HEADER
+from exactlog.core.text.decoding import InputError
+from exactlog.schemas.values.avro_encoder import AvroEncoder
+from exactlog.schemas.values.registration import latest, register
+
+
+class RecordEncoding(msgspec.Struct, frozen=True):
+    """Encodes the JSON of values, and optionally of keys, as Avro."""
+
+    value: AvroEncoder
+    key: AvroEncoder | None = None
+
+    def encoded(self, record: NewRecord, *, line: int, is_json: bool) -> NewRecord:
+        """A null stays null. `is_json` says that even a single string is quoted. Raises `InputError`."""
+        parts, stale = {}, set()
+        for part, encoder, content in (("key", self.key, record.key), ("value", self.value, record.value)):
+            if encoder is not None and content is not None:
+                stale.add(KEY_ID_HEADER if part == "key" else VALUE_ID_HEADER)  # It would hide the new prefix.
+                try:
+                    parts[part] = encoder.encode(content, is_json=is_json and part == "value")
+                except EncodeError as error:
+                    raise InputError(f"the {part} on line {line} does not fit its schema: {error}") from error
+        return replace(record, headers=tuple(each for each in record.headers if each[0] not in stale), **parts)
+
+
+def encoder_for(client: RegistryClient, topic: str, part: str, schema: str | None) -> AvroEncoder:
+    """Register a schema for a topic's keys or values. Without one, use the latest version of their subject."""
+    subject = f"{topic}-{part}"
+    if schema is None:
+        return latest(client, subject, hint=f"Give an Avro schema with --{part}-schema FILE.").encoder()
+    return register(client, subject, schema).encoder()
