@@ -1,10 +1,11 @@
 """Validation of write arguments. It runs before anything is sent, so a bad call writes nothing."""
 
-import operator
 from collections.abc import Collection, Mapping
-from typing import Final, SupportsIndex
+from functools import partial
+from typing import Final
 
 from exactlog.core.codec.compression import Compression
+from exactlog.core.model.arguments import ArgumentChecks
 from exactlog.core.model.errors import EncodeError
 from exactlog.core.model.ids import NO_TIMESTAMP
 from exactlog.core.record.batch_builder import NewRecord
@@ -16,26 +17,12 @@ _PLAIN_BYTES: Final = (bytes, bytearray, type(None))
 
 
 class OutOfRangeError(EncodeError, ValueError):
-    """An argument has the right type, but is too large or too small."""
+    """An argument has the right type, but is too large, is too small or cannot be encoded."""
 
 
-def check_integer(name: str, value: object, *, lowest: int, highest: int) -> int:
-    """Return the value as an int. Raise `TypeError` for another type and `ValueError` outside the range."""
-    # The first test spares the usual case the second, which is slow.
-    if type(value) is not int and (isinstance(value, bool) or not isinstance(value, SupportsIndex)):
-        raise TypeError(f"{name} must be an integer, not {type(value).__name__}")
-    number = operator.index(value)
-    if not lowest <= number <= highest:
-        raise OutOfRangeError(f"{name} must be from {lowest} to {highest}, not {number}")
-    return number
-
-
-def check_text(name: str, value: object) -> None:
-    """Raise `TypeError` or `ValueError` unless the value fits a string field of the Kafka protocol."""
-    if not isinstance(value, str):
-        raise TypeError(f"{name} must be a str, not {type(value).__name__}")
-    if (size := len(value.encode())) > _STRING_BYTES_MAX:
-        raise OutOfRangeError(f"{name} has {size} bytes, which is longer than {_STRING_BYTES_MAX}")
+_CHECKS: Final = ArgumentChecks(TypeError, OutOfRangeError)
+check_integer: Final = _CHECKS.integer
+check_text: Final = partial(_CHECKS.text, bytes_max=_STRING_BYTES_MAX)
 
 
 def check_write(topic: object, partition: object, records: object, compression: object) -> None:

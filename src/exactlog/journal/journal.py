@@ -151,7 +151,7 @@ class Journal:
         expire_after: ExpireAfter | timedelta | str | int | None = None,
     ) -> Draft:
         """Validate and encode an append without writing it. Takes the arguments of `append`."""
-        check_text(self.key.id, what="a journal id", bytes_max=NAME_BYTES_MAX)
+        check_text("a journal id", self.key.id, bytes_max=NAME_BYTES_MAX)
         encoded = tuple(map(self._encoded, check_ordered_items(events, what="events")))
         event_ids = check_event_id_list(event_ids)
         if not encoded:
@@ -364,7 +364,7 @@ class Journal:
             JournalInputError: `to` is after the last event, or after the newest snapshot. Nothing was changed.
             NotFoundError: the topic does not exist.
         """
-        check_text(self.key.id, what="a journal id", bytes_max=NAME_BYTES_MAX)
+        check_text("a journal id", self.key.id, bytes_max=NAME_BYTES_MAX)
         to = None if to is None else check_seq_nr(to, what="the number to erase to")
         count = await erase(self.key, self._parts, to, allow_remnants=allow_remnants)
         if to is None:
@@ -373,7 +373,7 @@ class Journal:
 
     async def mark(self, mark_id: str) -> LogPosition:
         """Write a mark with this id and return its position. A mark does not change the journal."""
-        check_text(mark_id, what="a mark id")
+        check_text("a mark id", mark_id)
         return (await self._parts.views.write_mark(self.key, await self._partition_for_write(), mark_id)).place
 
     async def snapshot(
@@ -505,7 +505,7 @@ class Journal:
             )
 
     async def _partition_for_write(self) -> TopicPartition:
-        check_text(self.key.id, what="a journal id", bytes_max=NAME_BYTES_MAX)
+        check_text("a journal id", self.key.id, bytes_max=NAME_BYTES_MAX)
         await self._parts.views.topics.prepare_write(self.key.topic)
         return await self._parts.log.partition_of(self.key)
 
@@ -587,12 +587,12 @@ class Journal:
 
 
 def _check_revision(revision: object) -> int | None:
-    return None if revision is None else check_integer(revision, what="revision")
+    return None if revision is None else check_integer("revision", revision)
 
 
 def _check_timestamp(timestamp: object) -> int | None:
     what = "to_timestamp, in epoch milliseconds,"
-    return None if timestamp is None else check_integer(timestamp, what=what, minimum=-(2**63))
+    return None if timestamp is None else check_integer(what, timestamp, lowest=-(2**63))
 
 
 def _last_seen(partition: int, end: int) -> LogPosition:

@@ -74,7 +74,7 @@ class Journals(OpenJournals):
             StoreAccessError: the store's server rejected the login, or denied a privilege.
         """
         for text in (writer.origin, writer.version):
-            check_text("" if text is None else text, what="the writer's origin and version")
+            check_text("the writer's origin and version", "" if text is None else text)
         _check_open_arguments(log, store, settings, client_settings)
         codec = codec_of(events)
         replicate = check_topic_prefixes(replicate, what="replicate") if replicate else ()

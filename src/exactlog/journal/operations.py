@@ -199,7 +199,7 @@ class OpenJournals:
 
 
 def _check_transactional_id(transactional_id: object) -> None:
-    if transactional_id is not None and not check_text(transactional_id, what="a transactional id"):
+    if transactional_id is not None and not check_text("a transactional id", transactional_id):
         raise JournalInputError(
             "the transactional id is empty, so it would fence no writer", hint="pass a name, or None"
         )

@@ -1,6 +1,7 @@
 """Parses `TOPIC[:PARTITION]` arguments."""
 
 from exactlog.cli.errors import InvalidUsageError
+from exactlog.core.text.quantities import whole_number
 
 
 def split_target(target: str) -> tuple[str, int | None]:
@@ -10,6 +11,6 @@ def split_target(target: str) -> tuple[str, int | None]:
         InvalidUsageError: the partition is not a number.
     """
     topic, colon, partition = target.partition(":")
-    if colon and not (partition.isascii() and partition.isdigit()):
+    if colon and whole_number(partition) is None:
         raise InvalidUsageError(f"{target!r} is not of the form TOPIC or TOPIC:PARTITION")
-    return topic, int(partition) if colon else None
+    return topic, whole_number(partition)

@@ -4,17 +4,10 @@ import re
 from typing import Final
 
 from exactlog.cli.errors import InvalidUsageError
+from exactlog.core.text.quantities import UNITS_MS, duration_in_ms
 
-_DURATION: Final = re.compile(r"(?:[0-9]{1,9}(?:ms|s|m|h|d))+")
-_PART: Final = re.compile(r"([0-9]+)(ms|s|m|h|d)")
 _SECONDS: Final = re.compile(r"[0-9]{1,9}(\.[0-9]+)?")
 _TIMEOUT_MS_MAX: Final = 24 * 86_400_000  # requests carry it as a 32-bit number
-_UNITS_MS: Final = {"ms": 1, "s": 1_000, "m": 60_000, "h": 3_600_000, "d": 86_400_000}
-
-
-def is_duration(text: str) -> bool:
-    """Return True if `parse_duration_ms` accepts the text."""
-    return _DURATION.fullmatch(text) is not None
 
 
 def parse_duration_ms(text: str) -> int:
@@ -23,9 +16,10 @@ def parse_duration_ms(text: str) -> int:
     Raises:
         InvalidUsageError: the text is not a duration.
     """
-    if not is_duration(text):
+    duration_ms = duration_in_ms(text)
+    if duration_ms is None:
         raise InvalidUsageError(f"{text!r} is not a valid duration", hint="Examples: 500ms, 90s, 1h30m.")
-    return sum(int(count) * _UNITS_MS[unit] for count, unit in _PART.findall(text))
+    return duration_ms
 
 
 def parse_timeout_ms(text: str) -> int:
@@ -40,12 +34,12 @@ def format_duration(duration_ms: int) -> str:
     """Format a duration with its two largest units. Milliseconds appear only below one second."""
     if duration_ms < 0:
         return f"-{format_duration(-duration_ms)}"
-    if duration_ms < _UNITS_MS["s"]:
+    if duration_ms < UNITS_MS["s"]:
         return f"{duration_ms}ms"
     units = ("d", "h", "m", "s")
     counts = []
     for unit in units:
-        count, duration_ms = divmod(duration_ms, _UNITS_MS[unit])
+        count, duration_ms = divmod(duration_ms, UNITS_MS[unit])
         counts.append((count, unit))
     first = next(index for index, (count, _) in enumerate(counts) if count)
     return "".join(f"{count}{unit}" for count, unit in counts[first : first + 2] if count)

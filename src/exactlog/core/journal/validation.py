@@ -14,6 +14,7 @@ from exactlog.core.journal.event_journal_format import ACTION_HEADER
 from exactlog.core.journal.json_text import raw_json
 from exactlog.core.journal.keys import JournalKey
 from exactlog.core.journal.payload import BinaryPayload, JsonPayload, Payload, TextPayload
+from exactlog.core.model.arguments import ArgumentChecks
 from exactlog.core.model.ids import Offset, TopicPartition
 from exactlog.core.model.topic_name import reason_name_is_invalid
 
@@ -24,19 +25,9 @@ REPEATED_BYTES_MAX: Final = 256 * 1024 * 1024
 """Limit for the metadata and headers of an append times its number of events. A store repeats them in every row."""
 
 _COLLECTIONS: Final = frozenset({list, tuple, frozenset})
-
-
-def check_text(value: object, *, what: str, bytes_max: int | None = None) -> str:
-    """Return the value if it is a string that UTF-8 can encode within the limit."""
-    if not isinstance(value, str):
-        raise JournalInputError(f"{what} must be a str, not {type(value).__name__}")
-    try:
-        size = len(value.encode())
-    except UnicodeEncodeError as error:
-        raise JournalInputError(f"{what} cannot be encoded as UTF-8: {error}") from None
-    if bytes_max is not None and size > bytes_max:
-        raise JournalInputError(f"{what} has {size} bytes, and the limit is {bytes_max}")
-    return value
+_CHECKS: Final = ArgumentChecks(JournalInputError, JournalInputError)
+check_integer: Final = _CHECKS.integer
+check_text: Final = _CHECKS.text
 
 
 def check_items(values: object, *, what: str) -> tuple[object, ...]:
@@ -68,7 +59,7 @@ def check_function(function: object, *, what: str, hint: str) -> None:
 
 def check_topic(topic: object) -> str:
     """Return a topic name. No topic can have an invalid one, so reading it would silently find nothing."""
-    name = check_text(topic, what="a topic")
+    name = check_text("a topic", topic)
     if (reason := reason_name_is_invalid(name)) is not None:
         raise JournalInputError(f"the topic name is invalid: {reason}", hint="name one topic, without wildcards")
     return name
@@ -90,17 +81,17 @@ def names_of(names: object, *, what: str) -> tuple[str, ...]:
     """Return names that select topics or tags. A single string is one name, not a sequence of letters."""
     if isinstance(names, str):
         return (names,)
-    return tuple(check_text(name, what=f"each of {what}") for name in check_items(names, what=what))
+    return tuple(check_text(f"each of {what}", name) for name in check_items(names, what=what))
 
 
 def check_tags(tags: object) -> frozenset[str]:
     """Return the tags as a set."""
-    return frozenset(check_text(tag, what="a tag", bytes_max=NAME_BYTES_MAX) for tag in check_items(tags, what="tags"))
+    return frozenset(check_text("a tag", tag, bytes_max=NAME_BYTES_MAX) for tag in check_items(tags, what="tags"))
 
 
 def check_event_id(event_id: object) -> str:
     """Return an event id as text. A UUID is converted to its canonical form."""
-    return str(event_id) if isinstance(event_id, UUID) else check_text(event_id, what="an event id")
+    return str(event_id) if isinstance(event_id, UUID) else check_text("an event id", event_id)
 
 
 def check_headers(headers: object) -> dict[str, str]:
@@ -110,7 +101,7 @@ def check_headers(headers: object) -> dict[str, str]:
     if ACTION_HEADER in headers:
         raise JournalInputError(f"the header name {ACTION_HEADER} is reserved", hint="use another name")
     return {
-        check_text(name, what="a header name", bytes_max=NAME_BYTES_MAX): check_text(value, what=f"header {name!r}")
+        check_text("a header name", name, bytes_max=NAME_BYTES_MAX): check_text(f"header {name!r}", value)
         for name, value in headers.items()
     }
 
@@ -121,7 +112,7 @@ def check_payload(payload: object) -> Payload | None:
         case None | BinaryPayload(bytes()):
             return payload
         case TextPayload(content):
-            check_text(content, what="a text payload")
+            check_text("a text payload", content)
             return payload
         case JsonPayload(str(content)):
             raw_json(content, what="a JSON payload")
@@ -142,7 +133,7 @@ def check_key(key: object) -> JournalKey:
     """Return the key for `journals[topic, id]`."""
     match key:
         case (topic, key_id):
-            return JournalKey(check_topic(topic), check_text(key_id, what="a journal id"))
+            return JournalKey(check_topic(topic), check_text("a journal id", key_id))
         case _:
             raise JournalInputError(f"{key!r} is not a journal key", hint='write journals["topic", "id"]')
 
@@ -155,20 +146,10 @@ def check_offsets(offsets: object) -> dict[TopicPartition, Offset]:
     for key, offset in offsets.items():
         match key:
             case (str(topic), int(partition)):
-                checked[TopicPartition(topic, partition)] = Offset(check_integer(offset, what="an offset"))
+                checked[TopicPartition(topic, partition)] = Offset(check_integer("an offset", offset))
             case _:
                 raise JournalInputError(f"a key of offsets must be a TopicPartition, not {key!r}")
     return checked
-
-
-def check_integer(value: object, *, what: str, minimum: int = 0) -> int:
-    """Return the value if it is an integer from `minimum` to 2^63-1."""
-    if isinstance(value, bool) or not hasattr(value, "__index__"):
-        raise JournalInputError(f"{what} must be an integer, not {type(value).__name__}")
-    number: int = value.__index__()
-    if not minimum <= number < 2**63:
-        raise JournalInputError(f"{what} must be from {minimum} to {2**63 - 1}, not {number}")
-    return number
 
 
 def check_row_sizes(

@@ -76,7 +76,7 @@ class Transaction:
 
     def commit_offsets(self, group: str, offsets: Mapping[TopicPartition, int]) -> None:
         """Commit a consumer group's offsets with the transaction. Each is the next offset to read."""
-        check_text(group, what="a consumer group")
+        check_text("a consumer group", group)
         checked = check_offsets(offsets)
         self.offsets.setdefault(group, {}).update(checked)
 
@@ -136,7 +136,7 @@ class Transactor:
         """
         if not transaction.appends and transaction.has_only_appends:
             return
-        name = check_text(transactional_id or self._own_id, what="a transactional id")
+        name = check_text("a transactional id", transactional_id or self._own_id)
         grouped = by_key(transaction.appends)
         for topic in sorted({key.topic for key in grouped}):
             await self._views.topics.prepare_write(topic)

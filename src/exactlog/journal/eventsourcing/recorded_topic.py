@@ -62,7 +62,7 @@ class RecordedTopic:
 
     def key(self, key_id: str) -> JournalKey:
         """Return the key of a journal to write. Raises `JournalInputError` for an invalid id."""
-        return JournalKey(self.name, check_text(key_id, what="a journal id", bytes_max=NAME_BYTES_MAX))
+        return JournalKey(self.name, check_text("a journal id", key_id, bytes_max=NAME_BYTES_MAX))
 
     def draft(self, events: Iterable[NewEvent]) -> Draft:
         """Return an unconditional append of valid events. Raises `JournalInputError` if the store cannot hold one.

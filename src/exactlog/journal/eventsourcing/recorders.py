@@ -309,7 +309,7 @@ def _stored_event(originator_id: UUID | str, record: EventRecord) -> StoredEvent
 
 
 def _aggregate_event(event: StoredEvent) -> NewEvent:
-    tag = check_text(event.topic, what="a tag", bytes_max=NAME_BYTES_MAX)
+    tag = check_text("a tag", event.topic, bytes_max=NAME_BYTES_MAX)
     return NewEvent(BinaryPayload(bytes(event.state)), frozenset({tag}), check_seq_nr(event.originator_version + 1))
 
 

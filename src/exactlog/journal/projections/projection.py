@@ -94,7 +94,7 @@ class Projection:
             database_at(database)
         elif reset is not None:
             raise JournalInputError("reset needs a database", hint=f"pass database=URL, {_URL_HINT}")
-        if check_text(on_error, what="on_error") not in {"stop", "set_aside"}:
+        if check_text("on_error", on_error) not in {"stop", "set_aside"}:
             raise JournalInputError(f'on_error must be "stop" or "set_aside", not {on_error!r:.80}')
         self._definition = Definition(
             name=check_name(name),
@@ -104,7 +104,7 @@ class Projection:
             ),
             handle=handle,
             forget=forget,
-            attempts=check_integer(attempts, what="attempts", minimum=1),
+            attempts=check_integer("attempts", attempts, lowest=1),
             sets_aside=on_error == "set_aside",
         )
         self._parts = parts
@@ -206,7 +206,7 @@ def target_of(parts: Parts, name: str, database: str | None, reset: Reset | None
 
 def database_at(url: str) -> Database:
     """Return the database of a URL, without connecting to it. Raises `StoreUrlError` and `DriverMissingError`."""
-    scheme, _, rest = check_text(url, what="database, which is a URL,").partition(":")
+    scheme, _, rest = check_text("database, which is a URL,", url).partition(":")
     if scheme == "sqlite" and ":memory:" not in rest:
         return SqliteDatabase(sqlite_path(url, rest))
     if scheme not in POSTGRES_SCHEMES:
@@ -218,7 +218,7 @@ def database_at(url: str) -> Database:
 
 def check_name(name: object) -> str:
     """Return a projection's name. It becomes part of topic, group and transactional ids."""
-    text = check_text(name, what="a projection's name")
+    text = check_text("a projection's name", name)
     if not _NAME.fullmatch(text):
         raise JournalInputError(
             f"the projection name {text!r:.80} is invalid", hint="use 1 to 200 ASCII letters, digits, '.', '_' and '-'"

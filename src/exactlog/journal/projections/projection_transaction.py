@@ -48,7 +48,7 @@ class ProjectionTransaction(JournalTransaction):
 
 def _bytes_of(value: object, *, what: str) -> bytes | None:
     if isinstance(value, str):
-        return check_text(value, what=f"a record's {what}").encode()
+        return check_text(f"a record's {what}", value).encode()
     if isinstance(value, bytes | None):
         return value
     raise JournalInputError(

@@ -46,7 +46,7 @@ async def journal_ids(parts: Parts, topic: str) -> AsyncIterator[str]:
 
 async def tagged_events(parts: Parts, topic: str, tag: str) -> AsyncIterator[TaggedEvent]:
     """See `Journals.read_tagged`."""
-    check_text(tag, what="the tag")
+    check_text("the tag", tag)
     if not await parts.views.topics.exists(check_topic(topic)):
         return
     changed = await changed_journals(parts, topic, tag=tag)

@@ -88,7 +88,7 @@ class Subscription:
         self._parts = parts
         self._topic = check_topic(topic)
         self._topic_partition = TopicPartition(topic, 0)
-        self._from_position = check_integer(from_position, what="from_position")
+        self._from_position = check_integer("from_position", from_position)
         self._after_seq_nr = 0  # events up to this number are skipped in the append at `_from_position`
         self._cursor: ReadPosition | None = None  # after the append that the cursor names
         if after is not None:

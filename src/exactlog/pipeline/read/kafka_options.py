@@ -6,6 +6,7 @@ from typing import Final, Literal
 from msgspec import Struct
 
 from exactlog.core.model.ids import TopicPartition
+from exactlog.core.text.quantities import whole_number
 from exactlog.pipeline.errors import InvalidOptionError
 
 EARLIEST: Final = -2
@@ -124,7 +125,7 @@ def _by_partition(text: str, *, least: int) -> dict[TopicPartition, int] | None:
         if not isinstance(partitions, dict):
             return None
         for partition, number in partitions.items():
-            is_partition = partition.isascii() and partition.isdigit() and len(partition) <= len(str(_INT32_MAX))
+            is_partition = _is_within(whole_number(partition), 0, _INT32_MAX)
             if not is_partition or not _is_within(number, least, _INT64_MAX):
                 return None
             numbers[TopicPartition(topic, int(partition))] = number

@@ -5,7 +5,6 @@ Spark passes option names in lower case. Errors use the documented spelling.
 
 import re
 from collections.abc import Callable, Collection, Iterable, Mapping
-from datetime import UTC, datetime, timedelta
 from pathlib import Path
 from typing import Final, Literal, TypeVar
 from urllib.parse import unquote, urlsplit
@@ -19,7 +18,7 @@ from exactlog.core.model.errors import NotFoundError
 from exactlog.core.model.ids import TopicPartition
 from exactlog.core.model.isolation_level import IsolationLevel
 from exactlog.core.model.topic_name import SCHEMAS_TOPIC, is_internal
-from exactlog.core.text.epoch_times import other_notation
+from exactlog.core.text.quantities import duration_in_ms, time_in_ms, whole_number
 from exactlog.pipeline.capabilities import has_admission_control
 from exactlog.pipeline.connection import Connection, connection_to, split_client_options
 from exactlog.pipeline.errors import InvalidOptionError as InvalidOptionError  # noqa: PLC0414  its released import path
@@ -54,10 +53,8 @@ BYTES_PER_PARTITION_DEFAULT: Final = 64 * 1024 * 1024
 
 _WHOLE_PARTITION: Final = str(1 << 60)
 _NUMBER_MAX: Final = 2**63 - 1
-_NUMBER: Final = re.compile(r"[0-9]{1,19}")
 _SIZE: Final = re.compile(r"([0-9]{1,19})\s*([kmgKMG]?)[bB]?")
 _SIZE_UNITS: Final = {"": 1, "k": 1 << 10, "m": 1 << 20, "g": 1 << 30}
-_EPOCH: Final = datetime(1970, 1, 1, tzinfo=UTC)
 _ISOLATION_LEVELS: Final = {level.name.lower(): level for level in IsolationLevel}
 
 _VERSION_OPTIONS: Final = ("versionAsOf", "timestampAsOf", "startingVersion", "endingVersion")
@@ -100,8 +97,6 @@ READ_OPTION_NAMES: Final = (
     "warnOnCorrupt",
 )
 _TRIGGER_DELAY_MS_DEFAULT: Final = 15 * 60_000
-_DURATION: Final = re.compile(r"([0-9]{1,15})(ms|s|m|min|h|d|)")
-_DURATION_UNITS: Final = {"": 1, "ms": 1, "s": 1_000, "m": 60_000, "min": 60_000, "h": 3_600_000, "d": 86_400_000}
 
 
 class ReadOptions(Struct, frozen=True, kw_only=True):
@@ -466,10 +461,10 @@ def _parse_strategy(name: str, text: str) -> bool:
 
 
 def _parse_duration(name: str, text: str) -> int:
-    match = _DURATION.fullmatch(text.lower())
-    if match is None:
+    duration_ms = whole_number(text) if text.isdigit() else duration_in_ms(text.lower())
+    if duration_ms is None:
         raise InvalidOptionError(f"{name} must be a duration, not {text!r}", hint="For example 500ms, 30s or 15m.")
-    return int(match[1]) * _DURATION_UNITS[match[2]]
+    return duration_ms
 
 
 def _parse_text(name: str, text: str) -> str:
@@ -501,7 +496,7 @@ def _parse_topics(name: str, text: str) -> tuple[str, ...]:
 
 
 def _parse_number(name: str, text: str) -> int:
-    if not _NUMBER.fullmatch(text) or int(text) > _NUMBER_MAX:
+    if whole_number(text) is None:
         raise InvalidOptionError(f"{name} must be a non-negative integer, not {text!r}")
     return int(text)
 
@@ -535,31 +530,13 @@ def _parse_isolation(name: str, text: str) -> IsolationLevel:
 
 
 def _parse_start(name: str, text: str) -> int | Start:
-    if _NUMBER.fullmatch(text):
-        return _parse_number(name, text)
+    if (version := whole_number(text)) is not None:
+        return version
     if text.lower() in {"earliest", "latest"}:
         return "earliest" if text.lower() == "earliest" else "latest"
     raise InvalidOptionError(f"{name} must be earliest, latest, or the number of a delta version, not {text!r}")
 
 
 def _parse_time(name: str, text: str) -> int:
-    """Parse epoch milliseconds or an ISO 8601 time. A time without a zone is in UTC."""
-    if _NUMBER.fullmatch(text):
-        number = _parse_number(name, text)
-        if (notation := other_notation(str(number))) is not None:
-            raise InvalidOptionError(
-                f"{name} is {text!r}, which looks like {notation}, but a number means milliseconds",
-                hint="for example 2026-11-27T10:00:00Z, or 1795773600000",
-            )
-        return number
-    try:
-        instant = datetime.fromisoformat(text)
-    except ValueError:
-        instant = _EPOCH - timedelta(days=1)
-    aware = instant if instant.tzinfo is not None else instant.replace(tzinfo=UTC)
-    if aware < _EPOCH:
-        raise InvalidOptionError(
-            f"{name} must be a time in 1970 or later, not {text!r}",
-            hint="for example 2026-11-27T10:00:00Z, or milliseconds since 1970",
-        )
-    return (aware - _EPOCH) // timedelta(milliseconds=1)
+    hint = "for example 2026-11-27T10:00:00Z, or milliseconds since 1970"
+    return time_in_ms(text, lambda reason: InvalidOptionError(f"{name} {text!r} {reason}", hint=hint))

@@ -23,6 +23,7 @@ from exactlog.core.config.definition import nearest_name
 from exactlog.core.group.limits import SINK_PREFIX as SINK_PREFIX  # noqa: PLC0414  its released import path
 from exactlog.core.model.errors import ExactlogError
 from exactlog.core.model.topic_name import reason_name_is_invalid
+from exactlog.core.text.quantities import whole_number
 from exactlog.pipeline.connection import Connection, split_client_options
 from exactlog.pipeline.errors import InvalidOptionError
 from exactlog.pipeline.read.kafka_options import WRITE_TUNING
@@ -325,6 +326,6 @@ def _number(given: Mapping[str, str], name: str, *, least: int) -> int | None:
     if text is None:
         return None
     most = _NUMBER_MAX[name]
-    if not (text.isascii() and text.isdigit() and len(text) <= len(str(most)) and least <= int(text) <= most):
+    if whole_number(text) is None or not least <= int(text) <= most:
         raise InvalidOptionError(f"{name} must be a whole number from {least} to {most}, not {text!r}")
     return int(text)

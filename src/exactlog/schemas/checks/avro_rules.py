@@ -5,7 +5,7 @@ from typing import Any, Final
 from exactlog.core.schemas.json_layout import minified
 from exactlog.core.schemas.state import Source
 from exactlog.schemas.checks import json_text
-from exactlog.schemas.checks.avro_types import NAMED, AvroSchema, AvroType
+from exactlog.schemas.checks.avro_types import NAMED, AvroDefinitions, AvroType
 from exactlog.schemas.checks.roles import Roles
 
 _PROMOTIONS: Final = {
@@ -20,18 +20,18 @@ _PROMOTIONS: Final = {
 
 def parse(source: Source, *, is_strict: bool) -> tuple[str, bytes]:
     """Return the text to store, and a canonical form."""
-    schema = AvroSchema(source, is_strict=is_strict)
+    schema = AvroDefinitions(source, is_strict=is_strict)
     return minified(source.schema.text), json_text.canonical(schema.root)
 
 
 def compare(reader: Source, writer: Source, roles: Roles) -> list[str]:
     """Return the reasons why `reader` cannot read the data of `writer`."""
-    resolution = _Resolution(AvroSchema(reader), AvroSchema(writer), roles)
+    resolution = _Resolution(AvroDefinitions(reader), AvroDefinitions(writer), roles)
     return resolution.check(resolution.reader.root, resolution.writer.root, "")
 
 
 class _Resolution:
-    def __init__(self, reader: AvroSchema, writer: AvroSchema, roles: Roles) -> None:
+    def __init__(self, reader: AvroDefinitions, writer: AvroDefinitions, roles: Roles) -> None:
         self.reader = reader
         self.writer = writer
         self._roles = roles

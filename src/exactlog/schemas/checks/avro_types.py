@@ -23,7 +23,7 @@ _ELEMENTS: Final = {"array": "items", "map": "values"}
 _INTEGER_BITS: Final = {"int": 31, "long": 63}
 
 
-class AvroSchema:
+class AvroDefinitions:
     """A parsed schema with its imports.
 
     Attributes:

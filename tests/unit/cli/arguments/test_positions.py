@@ -32,6 +32,7 @@ NOW_MS = 1_700_000_000_000
         ("@2024-11-27T11:00:00.5+01:00", AtTime(1_732_701_600_500)),
         ("@2024-11-27T10:00:00", AtTime(1_732_701_600_000)),
         ("@1970-01-01", AtTime(0)),
+        ("@1969-12-31", AtTime(0)),
         ("@1000", AtTime(1_000)),
         ("@2012010100000", AtTime(2_012_010_100_000)),
     ],
@@ -52,7 +53,6 @@ def test_position_parses_start_end_offset_and_time(text, position):
         "@-1",
         "@-1w",
         "@yesterday",
-        "@1969-12-31",
         "٣",
         str(2**63),
         "@" + "9" * 30,
@@ -81,10 +81,11 @@ def test_arbitrary_text_parses_or_raises_a_usage_error(text):
 
 def test_as_of_parses_a_version_or_a_time():
     assert parse_as_of("17") == AsOfVersion(17)
+    assert parse_as_of("@1732701600000") == AsOfTime(1_732_701_600_000)
     assert parse_as_of("2024-11-27T10:00:00Z") == AsOfTime(1_732_701_600_000)
 
 
-@pytest.mark.parametrize("text", ["", "-1", "v1", "1969-12-31T00:00:00Z", "2024-13-01"])
+@pytest.mark.parametrize("text", ["", "-1", "v1", "@1798332839", "2024-13-01"])
 def test_invalid_as_of_is_rejected(text):
     with pytest.raises(InvalidUsageError):
         parse_as_of(text)

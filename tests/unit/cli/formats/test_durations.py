@@ -1,19 +1,19 @@
 import pytest
 
 from exactlog.cli.errors import InvalidUsageError
-from exactlog.cli.formats.durations import format_duration, is_duration, parse_duration_ms
+from exactlog.cli.formats.durations import format_duration, parse_duration_ms
 
 
 @pytest.mark.parametrize(
-    ("text", "duration_ms"), [("250ms", 250), ("90s", 90_000), ("1h30m", 5_400_000), ("2d1ms", 172_800_001), ("0s", 0)]
+    ("text", "duration_ms"),
+    [("250ms", 250), ("90s", 90_000), ("1h30m", 5_400_000), ("2d1ms", 172_800_001), ("0s", 0), ("5min", 300_000)],
 )
 def test_duration_is_the_sum_of_its_parts(text, duration_ms):
     assert parse_duration_ms(text) == duration_ms
 
 
-@pytest.mark.parametrize("text", ["", "5", "s", "-1s", "1 s", "1w", "9999999999s", "1s "])
+@pytest.mark.parametrize("text", ["", "5", "s", "-1s", "1 s", "1w", "9" * 16 + "s", "1s "])
 def test_invalid_duration_is_rejected(text):
-    assert not is_duration(text)
     with pytest.raises(InvalidUsageError):
         parse_duration_ms(text)
 

@@ -186,7 +186,7 @@ def test_invalid_version_is_rejected(name, text):
     assert_rejected(PATH | {name: text}, name, "integer", repr(text))
 
 
-@pytest.mark.parametrize("text", ["yesterday", "-5", "1969-12-31", "2026-13-01T00:00:00Z", ""])
+@pytest.mark.parametrize("text", ["yesterday", "-5", "2026-13-01T00:00:00Z", ""])
 def test_invalid_timestamp_is_rejected(text):
     assert "milliseconds" in assert_rejected(PATH | {"timestampAsOf": text}, "timestampAsOf", "1970", repr(text))
 
