@@ -127,7 +127,7 @@ class Bank:
     def show(self, title: str) -> None:
         """Wait until the workers have caught up, and print the table."""
         with self._journals(EVENTS) as journals:
-            while any(partition.lag for partition in self._balances(journals).status()):
+            while any(partition.offset_lag for partition in self._balances(journals).status()):
                 time.sleep(0.1)
         print(title)
         with closing(sqlite3.connect(self._directory / "view.db")) as db:

@@ -95,7 +95,7 @@ def test_table_output_shows_metrics_above_partitions(run, broker, writer, tmp_pa
     code, out, _ = run("export", "--path", broker.data_dir, "--target", tmp_path / "t", "-o", "table", "-q")
 
     assert code == 0
-    assert "TOPIC   PARTITION  FROM OFFSET  TO OFFSET  VERSION  ROWS  LAG" in out
+    assert "TOPIC   PARTITION  FROM OFFSET  TO OFFSET  VERSION  ROWS  OFFSET LAG" in out
     assert out.startswith("rows            1\n")
 
 

@@ -248,6 +248,10 @@ def test_work_succeeds_with_exactly_its_rights(attempt, case):
     assert attempt(*case)[1] is None
 
 
+def test_group_with_unread_records_is_described_without_the_right_to_read_them(attempt):
+    assert attempt("group describe @", (*GROUP, "produce @"), ["describe group @", DESCRIBE])[1] is None
+
+
 @pytest.mark.sample(4)
 @pytest.mark.parametrize("case", [case for case in CASES if case[2]], ids=name_of)
 def test_error_names_each_missing_right(attempt, case):

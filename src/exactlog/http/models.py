@@ -389,13 +389,17 @@ class Member(Struct, frozen=True):
 class GroupOffset(PartitionName, frozen=True, kw_only=True):
     """A group's position in a partition.
 
-    `lag` counts the committed records that the group has not read, without markers and aborted records. If
-    `lag_is_exact` is false, the group is too far behind to count them and `lag` is an upper bound.
+    `unread` counts the committed records that the group has not read, without markers and aborted records. If
+    `unread_is_exact` is false, the group is too far behind to count them and `unread` is an upper bound. `lag` and
+    `lag_is_exact` are their older names. `offset_lag` is the distance to the last stable offset.
     """
 
     committed_offset: int | None
     last_stable_offset: int | None
     end_offset: int | None
+    unread: int | None
+    unread_is_exact: bool
+    offset_lag: int | None
     lag: int | None
     lag_is_exact: bool
     member_id: str | None
@@ -403,12 +407,14 @@ class GroupOffset(PartitionName, frozen=True, kw_only=True):
 
 
 class GroupDetail(Struct, frozen=True, kw_only=True):
-    """A consumer group. `lag` is null if it has no offsets, or if one of its partitions cannot be read yet."""
+    """A consumer group. Its totals are null if it has no offsets, or if one of its partitions cannot be read yet."""
 
     group: str
     state: str
     protocol_type: str
     protocol: str | None
+    unread: int | None
+    offset_lag: int | None
     lag: int | None
     members: list[Member]
     offsets: list[GroupOffset]

@@ -223,9 +223,9 @@ def _add_groups(scrape: _Scrape, groups: Iterable[GroupDetail]) -> None:
             if offset.committed_offset is not None:
                 name = "kafka_consumergroup_current_offset"
                 scrape.gauge(name, "The committed offset.", offset.committed_offset, **labels)
-            if offset.lag is not None:
-                sums[offset.topic] += offset.lag
-                scrape.gauge("kafka_consumergroup_lag", "Committed records not yet read.", offset.lag, **labels)
+            if offset.unread is not None:
+                sums[offset.topic] += offset.unread
+                scrape.gauge("kafka_consumergroup_lag", "Committed records not yet read.", offset.unread, **labels)
         for topic, lag in sums.items():
             scrape.gauge(
                 "kafka_consumergroup_lag_sum", "Lag in the topic.", lag, consumergroup=group.group, topic=topic

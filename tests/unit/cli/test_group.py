@@ -8,6 +8,7 @@ import pytest
 from exactlog.client.adapters import connect
 from tests.support.raw_client import RawClient
 from tests.support.raw_consumers import beat, join
+from tests.support.waiting import wait_until
 
 
 class Member:
@@ -86,10 +87,34 @@ def test_describe_shows_the_lag(run, left_group, topic):
             "last_stable_offset": 3,
             "end_offset": 3,
             "lag": 1,
+            "offset_lag": 1,
+            "unread": 1,
+            "unread_is_exact": True,
             "member_id": None,
             "metadata": "",
         }
     ]
+
+
+def lags(run, group):
+    described = run("group", "describe", group).value
+    return [described[name] for name in ("lag", "offset_lag", "unread", "unread_is_exact")]
+
+
+def test_unread_excludes_markers_and_aborted_and_deleted_records(run, left_group, topic):
+    run("produce", topic, "--txn", topic, "--batch", 2, "--abort-after", 3, stdin=b"d\ne\naborted\n")
+    wait_until(lambda: lags(run, left_group) == [6, 6, 3, True])
+
+    run("topic", "trim", topic, "--to", 4, "--yes")
+
+    assert lags(run, left_group) == [6, 6, 1, True]
+
+
+@pytest.mark.slow
+def test_unread_of_a_large_backlog_is_an_upper_bound(run, left_group, topic):
+    run("produce", topic, "--txn", topic, stdin=(b"x" * 500_000 + b"\n") * 80)
+
+    wait_until(lambda: lags(run, left_group) == [82, 82, 82, False])
 
 
 def test_describe_shows_the_members(run, member, exactlog_group, topic):
@@ -120,7 +145,7 @@ def test_group_of_the_consumer_protocol_is_listed_described_and_deleted(run, exa
 def test_group_description_prints_as_tables(run, member, exactlog_group, topic):
     head, members, offsets = run("group", "describe", exactlog_group, "-o", "table").out.split("\n\n")
 
-    assert "state          Stable" in head
+    assert "state            Stable" in head
     assert f"{topic}:0" in members
     assert offsets.splitlines()[1].split()[:2] == [topic, "0"]
 

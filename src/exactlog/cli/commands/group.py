@@ -18,6 +18,7 @@ from exactlog.cli.commands.group_copy import copy_offsets
 from exactlog.cli.errors import InvalidUsageError
 from exactlog.cli.formats.output import Row, write_line, write_object, write_rows
 from exactlog.cli.settings import Group, Settings
+from exactlog.cli.unread import Unread, count_unread
 from exactlog.client import offset_reset
 from exactlog.client.groups import CommittedOffset, GroupDescription, GroupListing
 from exactlog.client.ports import Client, IsolationLevel
@@ -31,7 +32,8 @@ _OFFSET_COLUMNS: Final = (
     "committed_offset",
     "last_stable_offset",
     "end_offset",
-    "lag",
+    "offset_lag",
+    "unread",
     "member_id",
     "metadata",
 )
@@ -68,15 +70,16 @@ def list_groups(settings: Settings, /) -> None:
 def describe(settings: Settings, /, *, group_id: str) -> None:
     """Show the members of GROUP, their assignments, and the committed offset and lag of each partition.
 
-    Lag is the distance from the committed offset to the last stable offset, which is how far a read_committed consumer
-    can read.
+    The offset lag is the distance from the committed offset to the last stable offset. Unread counts the committed
+    records in that range, by fetching them. It is an upper bound if there are too many, or you may not read them.
     """
     described = run_with_client(settings, lambda client: describe_group(client, group_id))
     output = settings.output_of_list()
     if output != "table":
         write_object({**described.group, "members": described.members, "offsets": described.offsets}, output=output)
         return
-    write_object({**described.group, "members": len(described.members)}, output=output)
+    summary = {name: value for name, value in described.group.items() if name != "lag"}
+    write_object({**summary, "members": len(described.members)}, output=output)
     for rows, columns in ((described.members, _MEMBER_COLUMNS), (described.offsets, _OFFSET_COLUMNS)):
         if rows:
             write_line("")
@@ -141,6 +144,8 @@ async def describe_group(client: Client, group_id: str) -> DescribedGroup:
     ]
     stable_ends = await ends_of(client, present, isolation=IsolationLevel.READ_COMMITTED)
     ends = await ends_of(client, present, isolation=IsolationLevel.READ_UNCOMMITTED)
+    positions = {each: committed[each].offset for each in present if each in committed}
+    unread = await count_unread(client, positions, stable_ends)
     offsets = [
         _offset_row(
             topic_partition,
@@ -148,10 +153,12 @@ async def describe_group(client: Client, group_id: str) -> DescribedGroup:
             stable_end=stable_ends.get(topic_partition),
             end=ends.get(topic_partition),
             reader=readers.get(topic_partition),
+            unread=unread.get(topic_partition),
         )
         for topic_partition in topic_partitions
     ]
-    lags = [row["lag"] for row in offsets if isinstance(row["lag"], int)]
+    totals = {name: _total(offsets, name) for name in ("lag", "offset_lag", "unread")}
+    totals["unread_is_exact"] = all(each.is_exact for each in unread.values())
     members = [
         {
             "member_id": member.member_id,
@@ -164,7 +171,7 @@ async def describe_group(client: Client, group_id: str) -> DescribedGroup:
         }
         for member in described.members
     ]
-    return DescribedGroup({**_summary(described), "lag": sum(lags) if lags else None}, members, offsets)
+    return DescribedGroup({**_summary(described), **totals}, members, offsets)
 
 
 async def reset_group(
@@ -201,6 +208,11 @@ def _reset_target(position: Position) -> offset_reset.ResetTarget:
             return offset_reset.ResetTarget(timestamp_ms=timestamp_ms)
 
 
+def _total(rows: Iterable[Row], name: str) -> int | None:
+    counts = [count for row in rows if isinstance(count := row[name], int)]
+    return sum(counts) if counts else None
+
+
 def _summary(described: GroupDescription) -> dict[str, object]:
     return {
         "group": described.group_id,
@@ -218,15 +230,19 @@ def _offset_row(
     stable_end: Offset | None,
     end: Offset | None,
     reader: str | None,
+    unread: Unread | None,
 ) -> Row:
-    lag = None if committed is None or stable_end is None else max(0, stable_end - committed.offset)
+    offset_lag = None if committed is None or stable_end is None else max(0, stable_end - committed.offset)
     return {
         "topic": topic_partition.topic,
         "partition": topic_partition.partition,
         "committed_offset": None if committed is None else committed.offset,
         "last_stable_offset": stable_end,
         "end_offset": end,
-        "lag": lag,
+        "lag": offset_lag,
+        "offset_lag": offset_lag,
+        "unread": None if unread is None else unread.count,
+        "unread_is_exact": unread is None or unread.is_exact,
         "member_id": reader,
         "metadata": None if committed is None else committed.metadata,
     }

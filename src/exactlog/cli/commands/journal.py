@@ -2,7 +2,6 @@
 
 import asyncio
 import logging
-import re
 from collections.abc import Awaitable, Callable
 from contextlib import AsyncExitStack
 from pathlib import Path
@@ -27,6 +26,7 @@ from exactlog.core.model.errors import ExactlogError
 from exactlog.core.model.ids import TopicPartition
 from exactlog.core.text.decoding import decode_text
 from exactlog.core.text.json_values import Arrays
+from exactlog.core.text.quantities import whole_number
 from exactlog.inputs.options import argument_bytes, checked_input
 from exactlog.inputs.reader import InputFormat, InputOptions, InputReader
 from exactlog.journal.event_record import Envelope, EventRecord
@@ -47,7 +47,7 @@ Result = TypeVar("Result")
 
 STORE_VARIABLE: Final = "EXACTLOG_JOURNAL_STORE"
 _EXPECTATIONS: Final = {"any": ANY, "none": NO_STREAM, "exists": EXISTS}
-_LAG_COLUMNS: Final = ("topic", "partition", "pointer", "end", "lag")
+_LAG_COLUMNS: Final = ("topic", "partition", "pointer", "end", "offset_lag")
 _HEADING: Final = "SEQ NR  OFFSET  TIMESTAMP      EVENT"
 
 _store = click.option(
@@ -461,7 +461,7 @@ def accept_log(
 )
 @click.pass_obj
 def lag(settings: Settings, /, *, store: str, prefixes: tuple[str, ...]) -> None:
-    """Print the replication lag of each partition."""
+    """Print how many offsets of each partition are not yet replicated."""
 
     async def work(client: Client) -> list[Row]:
         async with journal_store(store) as opened:
@@ -505,7 +505,7 @@ def purge_expired(settings: Settings, /, *, store: str, topics: tuple[str, ...])
 def _expectation(text: str) -> Expectation | int:
     if text in _EXPECTATIONS:
         return _EXPECTATIONS[text]
-    if not re.fullmatch("[0-9]{1,19}", text):
+    if whole_number(text) is None:
         raise InvalidUsageError(
             f"invalid --expect {text}: use any, none, exists, or the sequence number of the last event"
         )
@@ -516,7 +516,7 @@ def parse_skipped(text: str) -> SkippedRecord:
     """Parse the value of `--skip TOPIC:PARTITION:OFFSET`. Raises `InvalidUsageError`."""
     topic, _, rest = text.partition(":")
     partition, _, offset = rest.partition(":")
-    if not topic or not all(number.isascii() and number.isdigit() for number in (partition, offset)):
+    if not topic or whole_number(partition) is None or whole_number(offset) is None:
         raise InvalidUsageError(f"invalid --skip {text}: use TOPIC:PARTITION:OFFSET")
     return SkippedRecord(TopicPartition(topic, int(partition)), int(offset))
 
@@ -591,13 +591,14 @@ def _position_row(position: LogPosition | None) -> Row:
 
 
 def _lag_row(topic_partition: TopicPartition, pointer_offset: int | None, end: int) -> Row:
-    lag_records = end - 1 - (-1 if pointer_offset is None else pointer_offset)
+    offset_lag = end if pointer_offset is None else max(0, end - 1 - pointer_offset)
     return {
         "topic": topic_partition.topic,
         "partition": topic_partition.partition,
         "pointer": pointer_offset,
         "end": end,
-        "lag": max(0, lag_records),
+        "offset_lag": offset_lag,
+        "lag": offset_lag,
     }
 
 

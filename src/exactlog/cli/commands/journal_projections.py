@@ -18,7 +18,7 @@ from exactlog.journal.projections.status import PartitionStatus, status_of
 from exactlog.journal.settings import JournalSettings
 
 DATABASE_VARIABLE: Final = "EXACTLOG_PROJECTION_DATABASE"
-_COLUMNS: Final = ("projection", "topic", "partition", "offset", "end", "lag", "set_aside", "problem")
+_COLUMNS: Final = ("projection", "topic", "partition", "offset", "end", "offset_lag", "set_aside", "problem")
 _SET_ASIDE_COLUMNS: Final = ("projection", "topic", "partition", "offset", "key_id", "seq_nr", "error")
 
 
@@ -33,7 +33,7 @@ _SET_ASIDE_COLUMNS: Final = ("projection", "topic", "partition", "offset", "key_
 @click.option("--set-aside", "lists_events", is_flag=True, help="List the events that were set aside instead.")
 @click.pass_obj
 def projections(settings: Settings, /, *, name: str | None, database: str | None, lists_events: bool) -> None:
-    """Print each projection's position and lag, and why it has stopped."""
+    """Print each projection's position and offset lag, and why it has stopped."""
 
     async def work(client: Client) -> list[tuple[str, str, PartitionStatus]]:
         found = []
@@ -62,5 +62,6 @@ def projections(settings: Settings, /, *, name: str | None, database: str | None
         if lists_events:
             rows += [source | msgspec.structs.asdict(event) for event in status.set_aside]
         else:
-            rows.append(source | msgspec.structs.asdict(status) | {"set_aside": len(status.set_aside)})
+            counts = {"offset_lag": status.offset_lag, "set_aside": len(status.set_aside)}
+            rows.append(source | msgspec.structs.asdict(status) | counts)
     write_rows(rows, columns=_SET_ASIDE_COLUMNS if lists_events else _COLUMNS, output=settings.output_of_list())

@@ -227,7 +227,7 @@ def copy(
             progress=settings.say,
             is_stopping=stop.is_requested,
         )
-    write_object(msgspec.to_builtins(report), output=settings.output_of_list())
+    write_report(settings, report)
 
 
 @contextmanager
@@ -265,14 +265,18 @@ def _stop(spark: "SparkSession") -> None:
             raise
 
 
-def write_report(settings: Settings, report: object, *, rows_of: str, columns: tuple[str, ...]) -> None:
+def write_report(settings: Settings, report: object, *, rows_of: str = "", columns: tuple[str, ...] = ()) -> None:
     """Print a report. Table output shows its scalar fields, then the rows of the field `rows_of`."""
     output = settings.output_of_list()
     metrics = msgspec.to_builtins(report)
+    rows = metrics.get(rows_of, ())
+    for part in (metrics, *rows):
+        if "lag" in part:
+            part["offset_lag"] = part["lag"]
     if output != "table":
         write_object(metrics, output=output)
         return
-    rows = metrics.pop(rows_of)
+    metrics.pop("lag", None)
     write_object({name: value for name, value in metrics.items() if not isinstance(value, list | tuple)}, output=output)
     if rows:
         write_rows(rows, columns=columns, output=output)

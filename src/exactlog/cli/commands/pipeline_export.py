@@ -26,8 +26,8 @@ if TYPE_CHECKING:
     from exactlog.pipeline.read.kafka_connector import Connector
     from exactlog.pipeline.typed.value_conventions import ValueFormatArguments
 
-_PARTITION_COLUMNS: Final = ("topic", "partition", "from_offset", "to_offset", "version", "rows", "lag")
-_TABLE_COLUMNS: Final = ("topic", "target", "rows", "corrupt", "lag", "error")
+_PARTITION_COLUMNS: Final = ("topic", "partition", "from_offset", "to_offset", "version", "rows", "offset_lag")
+_TABLE_COLUMNS: Final = ("topic", "target", "rows", "corrupt", "offset_lag", "error")
 
 
 @click.command(cls=Command)

@@ -1,4 +1,4 @@
-"""Describes, resets and deletes consumer groups. Their lag is in records instead of offsets."""
+"""Describes, resets and deletes consumer groups."""
 
 import asyncio
 from collections.abc import Iterable, Sequence
@@ -134,6 +134,12 @@ async def delete_group(caller: Caller, group_id: str) -> None:
         await client.delete_group(group_id)
 
 
+def _total(counts: list[int | None]) -> int | None:
+    if not counts or None in counts:
+        return None
+    return sum(filter(None, counts))
+
+
 class _Describer:
     """Describes the groups of one request, which share budgets for opening partitions and counting lag."""
 
@@ -153,8 +159,8 @@ class _Describer:
         )
         await self._caller.open(keys, wait_s=self._opening_deadline - monotonic())
         offsets = [await self._offset(key, committed.get(key), readers.get(key)) for key in keys]
-        lags = [offset.lag for offset in offsets if offset.lag is not None]
-        is_known = len(lags) == sum(offset.committed_offset is not None for offset in offsets)
+        started = [offset for offset in offsets if offset.committed_offset is not None]
+        unread = _total([offset.unread for offset in started])
         members = [
             Member(
                 member.member_id,
@@ -172,7 +178,9 @@ class _Describer:
             state=group.state,
             protocol_type=group.protocol_type,
             protocol=group.protocol or None,
-            lag=sum(lags) if lags and is_known else None,
+            unread=unread,
+            offset_lag=_total([offset.offset_lag for offset in started]),
+            lag=unread,
             members=members,
             offsets=offsets,
         )
@@ -180,10 +188,12 @@ class _Describer:
     async def _offset(self, key: TopicPartition, committed: CommittedOffset | None, reader: str | None) -> GroupOffset:
         await asyncio.sleep(0)
         log = self._caller.open_log(key)
-        lag, is_exact = None, True
+        unread = offset_lag = None
+        is_exact = True
         if log is not None and committed is not None:
             batches_max = min(self._batches_left, _BATCHES_PER_PARTITION_MAX)
-            lag, is_exact, scanned = count_committed(log, committed.offset, batches_max=batches_max)
+            offset_lag = max(0, log.last_stable_offset - committed.offset)
+            unread, is_exact, scanned = count_committed(log, committed.offset, batches_max=batches_max)
             self._batches_left -= scanned
         return GroupOffset(
             key.topic,
@@ -191,7 +201,10 @@ class _Describer:
             committed_offset=None if committed is None else committed.offset,
             last_stable_offset=None if log is None else log.last_stable_offset,
             end_offset=None if log is None else log.high_watermark,
-            lag=lag,
+            unread=unread,
+            unread_is_exact=is_exact,
+            offset_lag=offset_lag,
+            lag=unread,
             lag_is_exact=is_exact,
             member_id=reader,
             metadata=None if committed is None else committed.metadata,

@@ -16,10 +16,11 @@ from exactlog.core.journal.projection_format import (
 from exactlog.core.log.positions import PartitionHistory, ReadPosition
 from exactlog.core.model.errors import NotFoundError
 from exactlog.core.model.ids import TopicPartition
+from exactlog.core.model.lag import HasOffsetLag
 from exactlog.journal.projections.log_changes import change_at
 
 
-class PartitionStatus(Struct, frozen=True, kw_only=True):
+class PartitionStatus(HasOffsetLag, Struct, frozen=True, kw_only=True):
     """The stored state of a projection in one partition.
 
     Attributes:

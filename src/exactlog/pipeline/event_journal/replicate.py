@@ -18,6 +18,7 @@ from msgspec import Struct
 from exactlog.core.model.errors import ExactlogError
 from exactlog.core.model.flags import check_flags
 from exactlog.core.model.ids import TopicPartition
+from exactlog.core.model.lag import HasOffsetLag
 from exactlog.journal.replication.quarantine import QuarantinedRecord, SkippedRecord
 from exactlog.journal.replication.replication_metrics import ReplicationMetrics
 from exactlog.pipeline.connection import Connection
@@ -47,7 +48,7 @@ _POLL_INTERVAL_S: Final = 0.2
 _TRIGGER: Final = "100 milliseconds"  # The interval between polls for new records.
 
 
-class ReplicationReport(Struct, frozen=True, kw_only=True):
+class ReplicationReport(HasOffsetLag, Struct, frozen=True, kw_only=True):
     """The outcome of a run.
 
     Attributes:

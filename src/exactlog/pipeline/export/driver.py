@@ -19,6 +19,7 @@ from exactlog.core.log.commit_spans import UNKNOWN_SPAN, CommitSpan
 from exactlog.core.log.positions import ChangeKind
 from exactlog.core.model.errors import ExactlogError, OffsetOutOfRangeError, UnavailableError
 from exactlog.core.model.ids import TopicPartition
+from exactlog.core.model.lag import HasOffsetLag
 from exactlog.pipeline.capabilities import parallelism
 from exactlog.pipeline.errors import InvalidOptionError, explain
 from exactlog.pipeline.export.column_names import DECODED_KEY
@@ -122,7 +123,7 @@ class ExportSettings(Struct, frozen=True, kw_only=True):
         return self.options.version_as_of is None and self.options.timestamp_as_of_ms is None
 
 
-class ExportedPartition(Struct, frozen=True):
+class ExportedPartition(HasOffsetLag, Struct, frozen=True):
     """The result of a run for one partition.
 
     Attributes:
@@ -141,7 +142,7 @@ class ExportedPartition(Struct, frozen=True):
     lag: int
 
 
-class ExportReport(Struct, frozen=True):
+class ExportReport(HasOffsetLag, Struct, frozen=True):
     """The result of a run.
 
     Attributes:

@@ -17,6 +17,7 @@ from msgspec.structs import replace
 
 from exactlog.core.model.errors import ExactlogError, NotFoundError, UnavailableError
 from exactlog.core.model.flags import check_flags
+from exactlog.core.model.lag import HasOffsetLag
 from exactlog.pipeline.errors import InvalidOptionError, SparkGoneError, explain
 from exactlog.pipeline.export.arguments import ExportArguments, export_settings
 from exactlog.pipeline.export.delta import delta_target
@@ -45,7 +46,7 @@ _RETRY_S_MIN: Final = 1.0
 _RETRY_S_MAX: Final = 300.0
 
 
-class TopicTable(Struct, frozen=True):
+class TopicTable(HasOffsetLag, Struct, frozen=True):
     """The result of a run for one topic.
 
     Attributes:

@@ -10,6 +10,7 @@ from msgspec import Struct
 
 from exactlog.core.model.errors import ExactlogError
 from exactlog.core.model.flags import check_flags
+from exactlog.core.model.lag import HasOffsetLag
 from exactlog.pipeline.capabilities import is_connect
 from exactlog.pipeline.connection import Connection, connection_to
 from exactlog.pipeline.errors import explain, preserve_hints
@@ -47,7 +48,7 @@ class _Stopped(Exception):  # noqa: N818  control flow, not an error
     """Ends the query after a stop request, before a micro-batch has written anything."""
 
 
-class CopyReport(Struct, frozen=True):
+class CopyReport(HasOffsetLag, Struct, frozen=True):
     """The outcome of a run.
 
     Attributes:

@@ -635,6 +635,7 @@ async def test_command_prints_the_lag_and_the_events_that_were_set_aside(broker,
     await fill(journals, topic, "b2")
 
     source = {"projection": view.name, "topic": topic, "partition": 0}
-    assert await run() == (0, [source | {"offset": 2, "end": 3, "lag": 1, "set_aside": 1, "problem": None}])
+    position = {"offset": 2, "end": 3, "lag": 1, "offset_lag": 1}
+    assert await run() == (0, [source | position | {"set_aside": 1, "problem": None}])
     failed = {"offset": 0, "key_id": "a", "seq_nr": 1, "error": "KeyError"}
     assert await run(view.name, "--set-aside") == (0, [source | failed])
