@@ -12,7 +12,17 @@ from statistics import median
 from typing import Final
 
 from bench.http import single_produce
-from bench.loads import PACED_RATE, Load, Transactions, alter_config, consume, on, produce, produce_paced
+from bench.loads import (
+    PACED_RATE,
+    Load,
+    Transactions,
+    alter_config,
+    consume,
+    consume_large_minimum,
+    on,
+    produce,
+    produce_paced,
+)
 from bench.rows import VALUE, Figures, Row, Run, Session, Side
 from bench.systems import KAFKA, UNSYNCED, exactlog, new_kafka
 
@@ -108,6 +118,14 @@ ROWS: Final = (
         "records/s",
         on(exactlog(), consume),
         _on_kafka("consume", consume, is_synced=False),
+        KAFKA,
+    ),
+    Row(
+        "consume-min-bytes",
+        "Consume with a large `fetch.min.bytes`",
+        "records/s",
+        on(exactlog(), consume_large_minimum),
+        _on_kafka("consume-min-bytes", consume_large_minimum, is_synced=False),
         KAFKA,
     ),
     Row(

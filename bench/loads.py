@@ -120,13 +120,19 @@ def produce_paced(address: str, seconds: float) -> Figures:
     }
 
 
-def consume(address: str, seconds: float) -> Figures:
+def consume(address: str, seconds: float, *, min_bytes: int = 1) -> Figures:
     """Read the same records from the page cache in each run. The first runs write them."""
     topic, count = "consumed", round(250_000 * seconds)
-    if (missing := count - end_offset(address, topic)) > 0:
+    spare = 2 * min_bytes // KIB  # otherwise the last fetch would wait for more records
+    if (missing := count + spare - end_offset(address, topic)) > 0:
         loadgen("produce", address, topic=topic, size=KIB, n=missing)
         os.sync()
-    return {VALUE: loadgen("consume", address, topic=topic, n=count)["records_per_s"]}
+    return {VALUE: loadgen("consume", address, topic=topic, n=count, min_bytes=min_bytes)["records_per_s"]}
+
+
+def consume_large_minimum(address: str, seconds: float) -> Figures:
+    """Consume with a `fetch.min.bytes` of 1 MiB, which is also most clients' limit for one partition."""
+    return consume(address, seconds, min_bytes=KIB * KIB)
 
 
 def client_settings(address: str) -> dict[str, str | int | float | bool]:

@@ -1,8 +1,9 @@
 """The per-request context that handlers use to read the header and send the response."""
 
+import asyncio
 import logging
 import struct
-from collections.abc import Callable, Hashable, Sequence
+from collections.abc import Callable, Coroutine, Hashable, Sequence
 from typing import Protocol
 
 from msgspec import Struct
@@ -194,6 +195,22 @@ class RequestContext(Struct, eq=False):
             work()
         except Exception as error:  # noqa: BLE001  it is logged, and the code that ended the wait must continue
             self._fail(error)
+
+    def finish_after(self, work: Coroutine[None, None, None], then: Callable[[], None]) -> None:
+        """Run `work` as a task, and then `finish(then)`. If the connection closes, the task is cancelled."""
+        task = asyncio.get_running_loop().create_task(work)
+
+        def cancel() -> None:
+            task.cancel()
+
+        def on_done(_: object) -> None:
+            self.forget_abandoned(cancel)
+            if not task.cancelled():
+                self.finish(task.result)
+                self.finish(then)
+
+        task.add_done_callback(on_done)
+        self.when_abandoned(cancel)
 
     def _fail(self, error: Exception) -> None:
         peer = self._connection.peer

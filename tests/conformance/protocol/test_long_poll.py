@@ -188,3 +188,23 @@ def test_min_bytes_is_capped_at_max_bytes(raw, topic):
     data = raw.fetch(topic, 0, max_wait_ms=LONG_MS, min_bytes=1_000_000, max_bytes=len(BATCH))
 
     assert base_offsets(data.records) == [0]
+
+
+@pytest.mark.parametrize("isolation_level", [0, 1])
+@pytest.mark.parametrize("limit", ["max_bytes", "partition_max_bytes"])
+def test_fetch_that_a_size_limit_cuts_short_does_not_wait_for_min_bytes(raw, topic, limit, isolation_level):
+    for _ in range(3):
+        raw.produce(topic, BATCH)
+    size = 2 * len(BATCH) + 1
+
+    data = raw.fetch(topic, 0, max_wait_ms=LONG_MS, min_bytes=size, isolation_level=isolation_level, **{limit: size})
+
+    assert base_offsets(data.records) == [0, 1]
+
+
+def test_fetch_at_the_end_of_an_old_segment_does_not_wait_for_min_bytes(raw):
+    topic = raw.create_topic(segment_bytes=len(BATCH))
+    for _ in range(2):
+        raw.produce(topic, BATCH)
+
+    assert base_offsets(raw.fetch(topic, 0, max_wait_ms=LONG_MS, min_bytes=10_000).records) == [0]

@@ -5,6 +5,9 @@ Returns whole batches below the high watermark, starting with the batch that con
 progress (KIP-74). In a fetch session, requests and responses carry only changes (KIP-227), and the
 broker reads only the partitions that have changed.
 
+A fetch waits only for records that do not exist yet. A response that a size limit or the end of a segment cuts short is
+sent immediately. Threads load the records that are not in the page cache, so other clients do not wait for the disk.
+
 With read_committed (KIP-98), the last stable offset replaces the high watermark. The response also lists the aborted
 transactions that overlap its batches, and the consumer skips their records.
 
@@ -66,6 +69,7 @@ from exactlog.core.protocol.messages.fetch import (
     NodeEndpoint,
     PartitionData,
 )
+from exactlog.storage.fs.cached_reads import CachedReads, CacheMissError
 from exactlog.storage.partition.committed_log import CommittedLog
 from exactlog.storage.partition.partition_log import PartitionLog
 from exactlog.storage.segments.lookup import verify_batches
@@ -78,6 +82,8 @@ READS_PER_TURN = 1_000
 TURN_PAUSE_S = 0.001
 VERIFIED_PER_TURN_MAX = 50_000
 """The batches that one turn verifies. A response ends there, even if its byte limit allows more."""
+UNCACHED_RESPONSE_BYTES_MAX = 8 * 1024 * 1024
+"""The size of a response that needs the disk. It bounds the memory that the fetch holds while it waits."""
 SELF_VERIFYING_CLIENT = "exactlog"
 READ_COMMITTED = IsolationLevel.READ_COMMITTED.value
 ISOLATION_LEVELS = frozenset(IsolationLevel)
@@ -135,6 +141,7 @@ class _Fetch:
     __slots__ = (
         "ahead",
         "batches_left",
+        "bytes_max",
         "conditions",
         "context",
         "is_committed_only",
@@ -154,6 +161,7 @@ class _Fetch:
         self.is_committed_only = request.isolation_level == READ_COMMITTED
         self.nearer = _followers_in_rack(context, request.rack_id) if request.rack_id and not self.is_follower else ()
         self.conditions: Hashable = None
+        self.bytes_max: int = request.max_bytes
         self.batches_left = VERIFIED_PER_TURN_MAX
         self.ahead: dict[PartitionLog, PartitionData] = {}
 
@@ -221,20 +229,21 @@ class _Fetch:
         return self.start(self.resolve())
 
     def start(self, requested: Sequence[_Resolved]) -> FetchResponse | None:
-        """Execute the fetch, after reading its records ahead if they are in very many partitions."""
-        if len(requested) > READS_PER_TURN and self._read_ahead(requested, then=self._execute_and_respond):
+        """Execute the fetch, now or after reading ahead."""
+        found = self._read_or_defer(requested, {}, then=self._execute_and_respond)
+        if found is None:
             return None
-        return self.execute(requested)
+        return self.execute(requested, found)
 
     def _execute_and_respond(self) -> None:
-        if (response := self.execute(self.resolve())) is not None:
+        requested = self.resolve()
+        if (response := self.execute(requested, self._read(requested))) is not None:
             self.context.respond(response)
 
-    def execute(self, requested: Sequence[_Resolved]) -> FetchResponse | None:
+    def execute(self, requested: Sequence[_Resolved], found: "_ReadResult") -> FetchResponse | None:
         """Return the response, or return None and respond once there is enough data or the wait has expired."""
         request = self.request
         bytes_wanted = min(request.min_bytes, request.max_bytes)
-        found = self._read(requested)
         if found.bytes_read >= bytes_wanted or found.is_urgent or request.max_wait_ms <= 0:
             return self._response(found)
         watched = [_watched(part.partition, part.request) for part in requested if _is_open(part.partition)]
@@ -256,53 +265,81 @@ class _Fetch:
         is_same = topics_version == self.context.broker.topics.version and self.conditions == self._current_conditions()
         if not (self.scope.idle is None and is_same and all(_is_open(part.partition) for part in requested)):
             requested, idle = self.resolve(), {}
-        if len(requested) <= READS_PER_TURN or not self._read_ahead(requested, then=self._respond_now):
-            self.context.respond(self._response(self._read(requested, idle)))
+        found = self._read_or_defer(requested, idle, then=self._respond_now)
+        if found is not None:
+            self.context.respond(self._response(found))
 
     def _respond_now(self) -> None:
         self.context.respond(self._response(self._read(self.resolve())))
 
-    def _read_ahead(self, requested: Sequence[_Resolved], *, then: Callable[[], None]) -> bool:
-        """Read records in turns for the next `_read`, and then call `then`. Return False if one turn is enough.
+    def _read_or_defer(
+        self, requested: Sequence[_Resolved], idle: _Idle, *, then: Callable[[], None]
+    ) -> "_ReadResult | None":
+        """Read now if that is quick. Otherwise return None, read ahead, and call `then`."""
+        self.bytes_max = self.request.max_bytes
+        if len(requested) <= READS_PER_TURN or len(_unread(requested)) <= READS_PER_TURN:
+            try:
+                with CachedReads():
+                    return self._read(requested, idle)
+            except CacheMissError:
+                pass
+        self.context.finish_after(self._read_ahead(_unread(requested)), then)
+        return None
 
-        That `_read` still decides the response. It uses a result only if the partition has not changed since.
+    async def _read_ahead(self, unread: list[tuple[PartitionLog, FetchPartition]]) -> None:
+        """Read records for the next `_read`, in several turns of the event loop and with threads for the disk.
+
+        That `_read` still decides the response. If a partition has changed since, it reads the page cache again.
         """
-        unread = [
-            (part.partition, part.request)
-            for part in requested
-            if _is_open(part.partition) and part.request.fetch_offset < part.partition.committed.end_offset
-        ]
-        if len(unread) <= READS_PER_TURN:
-            return False
-        loop, broker = asyncio.get_running_loop(), self.context.broker
-        topics_version = broker.topics.version
+        self.bytes_max = self.context.broker.fetch_budget.clip(self.bytes_max)
+        self.batches_left = VERIFIED_PER_TURN_MAX
+        reads = CachedReads()
+        bytes_read = 0
+        for number, (partition, part) in enumerate(unread, 1):
+            bytes_read += await self._read_one_ahead(partition, part, reads, bytes_read)
+            if bytes_read >= self.bytes_max and bytes_read:
+                self.bytes_max = min(bytes_read, self.request.max_bytes)
+                break
+            if number % READS_PER_TURN == 0 or not self.batches_left:
+                await asyncio.sleep(TURN_PAUSE_S)
+                self.batches_left = VERIFIED_PER_TURN_MAX
 
-        def read_from(start: int, bytes_left: int) -> None:
-            if start >= len(unread) or bytes_left <= 0 or broker.topics.version != topics_version:
-                then()
-                return
-            self.batches_left = VERIFIED_PER_TURN_MAX
-            for partition, request in unread[start : start + READS_PER_TURN]:
-                if _is_open(partition):
-                    data = self._read_partition(partition, request, bytes_left=bytes_left, is_first=False)
-                    if data.records:
-                        self.ahead[partition] = data
-                        bytes_left -= len(data.records)
-            loop.call_later(TURN_PAUSE_S, self.context.finish, partial(read_from, start + READS_PER_TURN, bytes_left))
+    async def _read_one_ahead(
+        self, partition: PartitionLog, part: FetchPartition, reads: CachedReads, bytes_read: int
+    ) -> int:
+        """Add a partition's records to `ahead`, and return their size."""
+        while _is_open(partition):
+            result = self._attempt(partition, part, reads, bytes_read)
+            if isinstance(result, PartitionData):
+                size = len(result.records or b"")
+                if 0 < size <= part.partition_max_bytes:  # a larger batch is allowed only if it is still the first
+                    self.ahead[partition] = result
+                return size
+            self.bytes_max = min(self.bytes_max, UNCACHED_RESPONSE_BYTES_MAX)
+            async with self.context.broker.fetch_budget.disk_slots:
+                await reads.load(result)
+        return 0
 
-        bytes_max = broker.fetch_budget.clip(self.request.max_bytes)
-        loop.call_later(TURN_PAUSE_S, self.context.finish, partial(read_from, 0, bytes_max))
-        return True
+    def _attempt(
+        self, partition: PartitionLog, part: FetchPartition, reads: CachedReads, bytes_read: int
+    ) -> PartitionData | CacheMissError:
+        bytes_left = max(0, self.bytes_max - bytes_read)
+        try:
+            with reads:
+                return self._read_partition(partition, part, bytes_left=bytes_left, is_first=bytes_read == 0)
+        except CacheMissError as miss:
+            return miss.with_traceback(None)  # the traceback would keep the records in a reference cycle
 
     def _read(self, requested: Sequence[_Resolved], idle_before: _Idle | None = None) -> "_ReadResult":
         """Read all partitions within the byte limits of the request and the broker."""
         ahead, self.ahead, self.batches_left = self.ahead, {}, VERIFIED_PER_TURN_MAX
-        bytes_left = self.context.broker.fetch_budget.clip(self.request.max_bytes)
+        bytes_left = self.context.broker.fetch_budget.clip(self.bytes_max)
         bytes_read = 0
         is_urgent = False
         read: list[Read] = []
         unknown: list[Read] = []
         idle: _Idle = {}
+        behind: list[tuple[CommittedLog, int, Buffer]] = []
         for part in requested:
             partition = part.partition
             if isinstance(partition, ErrorCode):
@@ -328,8 +365,20 @@ class _Fetch:
                 is_urgent = True
             elif part.request.fetch_offset >= end_offset:
                 idle[part] = data
+            else:
+                behind.append((partition.committed, part.request.fetch_offset, data.records or b""))
             read.append((part.key, data))
+        if not is_urgent and 0 < bytes_read < self.request.min_bytes:
+            is_urgent = any(self._has_more(committed, offset, records) for committed, offset, records in behind)
         return _ReadResult(read + unknown, idle, bytes_read, is_urgent)
+
+    def _has_more(self, committed: CommittedLog, offset: int, records: Buffer) -> bool:
+        """Return whether readable batches follow those that were just read at `offset`."""
+        end_offset = committed.last_stable_offset if self.is_committed_only else committed.end_offset
+        try:
+            return committed.end_of_batches(offset, records) < end_offset
+        except (DamageError, OSError):  # the next fetch reaches that batch, and reports the error
+            return True
 
     def _read_partition(
         self, partition: PartitionLog, part: FetchPartition, *, bytes_left: int, is_first: bool
@@ -356,6 +405,7 @@ class _Fetch:
             )
         is_committed_only = self.is_committed_only
         aborted = None
+        count = 0
         try:
             records: Buffer = committed.read(
                 offset,
@@ -368,7 +418,6 @@ class _Fetch:
                     records, count = verify_batches(committed.segments, offset, records, count_max=self.batches_left)
                 except DamageError as damage:
                     return self._corrupt(part, damage)
-                self.batches_left -= count
             if is_committed_only:
                 is_clean = not committed.has_aborted_transactions or not len(records)
                 aborted = () if is_clean else _aborted_in(committed, Offset(offset), records)
@@ -376,6 +425,7 @@ class _Fetch:
             reason = f"cannot read {partition.topic_partition} at offset {offset}: {fault}"
             log_rejection("Fetch", ErrorCode.KAFKA_STORAGE_ERROR, reason)
             return self._failed(part, ErrorCode.KAFKA_STORAGE_ERROR)
+        self.batches_left -= count
         return PartitionData(
             partition_index=part.partition,
             high_watermark=high_watermark,
@@ -453,6 +503,14 @@ class _Fetch:
 
 def _is_open(partition: PartitionLog | ErrorCode) -> TypeGuard[PartitionLog]:
     return isinstance(partition, PartitionLog) and partition.failure is None
+
+
+def _unread(requested: Sequence[_Resolved]) -> list[tuple[PartitionLog, FetchPartition]]:
+    return [
+        (part.partition, part.request)
+        for part in requested
+        if _is_open(part.partition) and part.request.fetch_offset < part.partition.committed.end_offset
+    ]
 
 
 def _watched(partition: PartitionLog, part: FetchPartition) -> Watched:

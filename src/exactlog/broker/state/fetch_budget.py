@@ -4,13 +4,22 @@ It stops slow consumers from exhausting the broker's memory. When the budget is 
 batch, so that every consumer still makes progress.
 """
 
+import asyncio
 from collections.abc import Callable
+from typing import Final
+
+_DISK_READS_MAX: Final = 3  # the event loop has at least five threads, and producers need some
 
 
 class FetchBudget:
-    """Enforces `fetch.bytes.in.flight.max`."""
+    """Enforces `fetch.bytes.in.flight.max`.
+
+    Attributes:
+        disk_slots: a fetch holds one while a thread reads from the disk for it.
+    """
 
     def __init__(self, bytes_max: int, *, bytes_in_flight: Callable[[], int]) -> None:
+        self.disk_slots = asyncio.Semaphore(_DISK_READS_MAX)
         self._bytes_max = bytes_max
         self._bytes_in_flight = bytes_in_flight
 

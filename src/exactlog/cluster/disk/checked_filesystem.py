@@ -5,6 +5,7 @@ write of the leader ever depends on damaged bytes. A damaged block is read from 
 """
 
 import errno
+import io
 import os
 import threading
 from collections.abc import Callable, Sequence
@@ -13,6 +14,7 @@ from typing import Final, NoReturn, Self
 from msgspec import Struct
 
 from exactlog.core.cluster.manifest import Checksums, ListedFile, Manifest, top_name
+from exactlog.storage.fs.cached_reads import read_if_cached
 from exactlog.storage.fs.filesystem import Buffer, File, Filesystem
 from exactlog.storage.fs.open_files import OpenFiles
 
@@ -170,6 +172,24 @@ class _CheckedFile:
         content = _read(self._file, stop - start, start)
         if not checksums.matches(content, start, stop):
             content = self._read_again(size, position)
+        return content[position - start : position - start + size]
+
+    def read_cached(self, size: int, position: int) -> bytes | None:
+        """See `OsFile.read_cached`. Damaged blocks count as uncached, and are left to `read_at`."""
+        checksums = self._listed.checksums
+        if size <= 0 or position >= checksums.size:
+            return b""
+        if self._file is None:
+            return None
+        start, stop = checksums.blocks_around(size, position)
+        try:
+            content = read_if_cached(self._file, stop - start, start)
+        except io.UnsupportedOperation:
+            raise
+        except OSError:
+            return None
+        if content is None or not checksums.matches(content, start, stop):
+            return None
         return content[position - start : position - start + size]
 
     def _read_again(self, size: int, position: int) -> bytes:

@@ -32,6 +32,7 @@ from exactlog.core.cluster.replication_log_format import (
 from exactlog.core.deltalog.log_path import CREATING_DIRECTORY, is_temporary_name
 from exactlog.core.model.errors import InvariantError
 from exactlog.storage.fs.atomic_write import remove_tree
+from exactlog.storage.fs.cached_reads import read_if_cached
 from exactlog.storage.fs.filesystem import Buffer, File, MemoryFile, MemoryFilesystem
 
 _QUEUED_CHANGES_MAX: Final = 1000
@@ -273,6 +274,9 @@ class _ReplicatedFile:
 
     def read_at(self, size: int, position: int) -> bytes:
         return self._applied().read_at(size, position)
+
+    def read_cached(self, size: int, position: int) -> bytes | None:
+        return read_if_cached(self._applied(), size, position)
 
     def size(self) -> int:
         return self._applied().size()

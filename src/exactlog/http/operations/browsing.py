@@ -40,6 +40,7 @@ from exactlog.http.operations.reads import STATES, check_online, readable_end
 from exactlog.http.operations.selection import Cursor, RecordFilter, Selection
 from exactlog.http.pacing import Pacer
 from exactlog.http.problems import ProblemError, invalid, unavailable
+from exactlog.storage.fs.cached_reads import when_cached
 from exactlog.storage.partition.partition_log import PartitionLog
 
 _CHUNK_BYTES: Final = 16 * 1024
@@ -236,20 +237,27 @@ class _PartitionReader:
         self._move(self._past(found) if self.matches else self._loaded_to)
         return found
 
-    async def load(self, limit: int) -> None:
-        """Read the next chunk, and keep up to `limit` of its matches. A chunk without any is passed immediately."""
+    def _read_chunk(self) -> list[Batch] | None:
+        """Return the next batches in the direction of the search, or None at the end."""
         log = self._log
         check_online(log)
         if not self._is_backward and self._low < max(log.log_start_offset, log.table.removed_tombstones_end):
             self._check(replace(self._origin, offset=self._low, epoch=None))
         self._low = max(self._low, log.log_start_offset)
         if not self.remaining:
-            return
+            return None
         if self._is_backward:
             batches, self._loaded_to = batches_before(log, self._high, bytes_max=_CHUNK_BYTES)
             batches.reverse()
         else:
             batches, self._loaded_to = batches_from(log, self._low, self._high, bytes_max=_CHUNK_BYTES)
+        return batches
+
+    async def load(self, limit: int) -> None:
+        """Read the next chunk, and keep up to `limit` of its matches. A chunk without any is passed immediately."""
+        batches = await when_cached(self._read_chunk)
+        if batches is None:
+            return
         size = 0
         for batch in batches:
             if batch.state in self._search.states and self._search.wanted.may_match(batch.header):

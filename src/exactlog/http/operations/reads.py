@@ -12,6 +12,7 @@ from exactlog.http.limits import RECORD_BYTES_PER_READ_MAX, STREAMS_MAX
 from exactlog.http.models import Isolation
 from exactlog.http.operations.log_scan import ALL_STATES, COMMITTED_ONLY, DATA_STATES, Found, scan, size_of
 from exactlog.http.problems import ProblemError, unavailable
+from exactlog.storage.fs.cached_reads import when_cached
 from exactlog.storage.partition.partition_log import DELETED, PartitionLog
 from exactlog.storage.partition.waiters import await_callback
 
@@ -134,11 +135,15 @@ async def read_page(
     version, end = log.table.version, readable_end(log, isolation)
     found: list[Found] = []
     position, size = start, 0
+
+    def read_chunk() -> tuple[list[Found], int]:
+        check_online(log)
+        return scan(log, position, end, states=STATES[isolation], limit=limit - len(found))
+
     while position < end and len(found) < limit and size < bytes_max:
         if position != start:
             await asyncio.sleep(0)
-            check_online(log)
-        chunk, position = scan(log, position, end, states=STATES[isolation], limit=limit - len(found))
+        chunk, position = await when_cached(read_chunk)
         found += chunk
         size += sum(size_of(each.record) for each in chunk)
     return Page(found, position, version, end)

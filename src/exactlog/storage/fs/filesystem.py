@@ -9,6 +9,7 @@ Durability follows POSIX: data is durable after `File.sync` or `File.sync_data`,
 """
 
 import errno
+import io
 import os
 import threading
 from collections.abc import Sequence
@@ -137,6 +138,26 @@ class OsFile:
             parts.append(found)
             got += len(found)
         return b"".join(parts)
+
+    def read_cached(self, size: int, position: int) -> bytes | None:
+        """Read as `read_at` does, but return None instead of waiting for the disk.
+
+        Raises:
+            io.UnsupportedOperation: the platform or the file system does not report what is cached.
+        """
+        flag = getattr(os, "RWF_NOWAIT", None)
+        if flag is None:
+            raise io.UnsupportedOperation
+        content = io.BytesIO(bytes(size))  # unlike a bytearray, it returns `bytes` without a copy
+        try:
+            count = os.preadv(self._descriptor, [content.getbuffer()], position, flag)
+        except BlockingIOError:
+            return None
+        except (OSError, NotImplementedError) as error:  # if the file is at fault, `read_at` reports it
+            raise io.UnsupportedOperation from error
+        if count < size and position + count < self.size():
+            return None
+        return content.getvalue()[:count]
 
     def truncate(self, size: int) -> None:
         os.ftruncate(self._descriptor, size)

@@ -24,6 +24,7 @@ from exactlog.core.log.aborted_index_format import (
 )
 from exactlog.core.model.errors import InvariantError
 from exactlog.core.model.ids import Offset
+from exactlog.storage.fs.cached_reads import read_range
 from exactlog.storage.fs.filesystem import Filesystem
 from exactlog.storage.fs.open_files import OpenFiles
 from exactlog.storage.segments.segment_index import NewRows, TakenRows
@@ -168,7 +169,7 @@ class AbortedIndex:
         """Return the bytes of a row and of up to a page of following rows."""
         if row < self._file_rows:
             size = min(_ROWS_PER_READ, self._file_rows - row) * ABORTED_INDEX_ROW_SIZE
-            return self._files.get(self._path).read_at(size, row * ABORTED_INDEX_ROW_SIZE)
+            return read_range(self._files.get(self._path), self._path, size, row * ABORTED_INDEX_ROW_SIZE)
         position = (row - self._file_rows) * ABORTED_INDEX_ROW_SIZE
         return bytes(self._memory[position : position + _ROWS_PER_READ * ABORTED_INDEX_ROW_SIZE])
 

@@ -12,6 +12,7 @@ from exactlog.core.model.errors import DamageError, DecodeError
 from exactlog.core.model.ids import Offset
 from exactlog.core.record.batch_format import BatchHeader
 from exactlog.core.record.control_record_format import decode_marker_batch
+from exactlog.storage.fs.cached_reads import waiting_for_disk
 from exactlog.storage.segments.lookup import segment_of
 from exactlog.storage.segments.segment import Segment
 
@@ -78,7 +79,8 @@ def _query_index(
         return segment.aborted.find(start_offset, end_offset)
     except (DamageError, OSError) as error:
         _logger.warning("%s: its index of aborted transactions cannot be used: %s", segment.path, error)
-        rebuild_aborted(segments, [segment])
+        with waiting_for_disk():
+            rebuild_aborted(segments, [segment])
         _logger.warning("%s: rebuilt the index of aborted transactions", segment.path)
         return segment.aborted.find(start_offset, end_offset)
 

@@ -30,7 +30,7 @@ def read_batches(
         DamageError: the segment is corrupt.
         OSError: the segment could not be read.
     """
-    if offset >= end_offset:
+    if offset >= end_offset or (bytes_max <= 0 and not at_least_one_batch):
         return b""
     index = segment_of(segments, offset)
     if offset >= segments[index].next_offset:  # the offset is in a gap left by compaction

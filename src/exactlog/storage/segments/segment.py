@@ -34,6 +34,7 @@ from exactlog.core.record.batch_format import (
 )
 from exactlog.core.record.record_format import decode_records
 from exactlog.storage.fs.atomic_write import sync_file
+from exactlog.storage.fs.cached_reads import read_range, waiting_for_disk
 from exactlog.storage.fs.filesystem import Buffer, File, Filesystem
 from exactlog.storage.fs.open_files import OpenFiles
 from exactlog.storage.segments.aborted_index import AbortedIndex
@@ -211,7 +212,7 @@ class Segment:
             if not at_least_one_batch or position >= end_position:
                 return b""
             size = first.size_bytes
-        content = self._file().read_at(size, position)
+        content = self._read_at(size, position)
         if position + size == end_position or size == first.size_bytes:
             return content
         return memoryview(content)[: self._last_boundary(content, position)]
@@ -227,7 +228,7 @@ class Segment:
             position, header = self.locate(offset - 1)
             end = position + header.size_bytes if header.base_offset < offset else position
         start = self._query_index(lambda: self._floor_by_position(end - bytes_max)) if end > bytes_max else 0
-        content = self._file().read_at(end - start, start) if end else b""
+        content = self._read_at(end - start, start) if end else b""
         if len(content) != end - start:
             raise self._damage(start + len(content), "the file ends too early")
         return content, self.offset_at(start) if start else self.base_offset
@@ -272,7 +273,7 @@ class Segment:
         while position < self.size:
             within = position - chunk_start
             if within + BATCH_OVERHEAD > len(chunk):
-                chunk, chunk_start, within = file.read_at(chunk_size, position), position, 0
+                chunk, chunk_start, within = read_range(file, self.path, chunk_size, position), position, 0
             try:
                 header = decode_header(chunk, within)
             except DecodeError as error:
@@ -322,7 +323,7 @@ class Segment:
         return next(self.headers_from(position))[1].base_offset
 
     def read_batch(self, position: int, header: BatchHeader) -> bytes:
-        return self._file().read_at(header.size_bytes, position)
+        return self._read_at(header.size_bytes, position)
 
     def read_file(self, position: int) -> bytes:
         """Read from `position` to the end of the file, including uncommitted bytes. Only for recovery."""
@@ -372,6 +373,9 @@ class Segment:
 
     def _file(self) -> File:
         return self._files.open(self.path)
+
+    def _read_at(self, size: int, position: int) -> bytes:
+        return read_range(self._file(), self.path, size, position)
 
     def _damage(self, position: int, found: str) -> DamageError:
         return DamageError(
@@ -435,7 +439,7 @@ class Segment:
             return 0
         if row.position >= self.size:
             return None
-        header = decode_header(self._file().read_at(BATCH_OVERHEAD, row.position))
+        header = decode_header(self._read_at(BATCH_OVERHEAD, row.position))
         return row.position if header.base_offset == self.base_offset + row.relative_offset else None
 
     def _last_indexed_position(self) -> int:
@@ -449,7 +453,8 @@ class Segment:
         # A reader next to a running broker expects missing rows, because the newest are still in the broker's memory.
         level = logging.INFO if self._files.is_read_only else logging.WARNING
         _logger.log(level, "%s: the index is being rebuilt: %s", self.path, reason)
-        headers = [header for _, header in self.headers_from(0)]
+        with waiting_for_disk():
+            headers = [header for _, header in self.headers_from(0)]
         self.index.clear()
         self.size, self._newest_batch, self._indexed_position = 0, None, None
         self.max_timestamp = self.data_max_timestamp = NO_TIMESTAMP

@@ -25,7 +25,8 @@ from exactlog.core.log.index_format import (
 )
 from exactlog.core.model.errors import DamageError, InvariantError
 from exactlog.storage.fs.atomic_write import sync_file, sync_names
-from exactlog.storage.fs.filesystem import File, Filesystem
+from exactlog.storage.fs.cached_reads import read_range
+from exactlog.storage.fs.filesystem import Filesystem
 from exactlog.storage.fs.open_files import OpenFiles
 
 _NO_TIME: Final = -(2**63) - 1
@@ -261,14 +262,13 @@ class SegmentIndex:
         return self._last
 
     def _read_row(self, row: int) -> bytes:
-        return _whole(self._file(self._path).read_at(INDEX_ROW_SIZE, row * INDEX_ROW_SIZE), INDEX_ROW_SIZE)
+        return self._read(self._path, row, INDEX_ROW_SIZE)
 
     def _read_time_row(self, row: int) -> bytes:
-        content = self._file(self._time_path).read_at(TIME_INDEX_ROW_SIZE, row * TIME_INDEX_ROW_SIZE)
-        return _whole(content, TIME_INDEX_ROW_SIZE)
+        return self._read(self._time_path, row, TIME_INDEX_ROW_SIZE)
 
-    def _file(self, path: str) -> File:
-        return self._files.get(path)
+    def _read(self, path: str, row: int, size: int) -> bytes:
+        return _whole(read_range(self._files.get(path), path, size, row * size), size)
 
 
 def _decode_row(row: bytes) -> IndexRow:

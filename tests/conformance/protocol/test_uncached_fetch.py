@@ -1,0 +1,127 @@
+"""A fetch that waits for the disk delays no other client, with and without RWF_NOWAIT."""
+
+import errno
+import os
+import threading
+
+import pytest
+
+from exactlog.core.model.error_code import ErrorCode
+from exactlog.core.protocol.messages.delete_topics import DeleteTopicsRequest
+from exactlog.core.protocol.messages.fetch import FetchPartition, FetchRequest, FetchTopic
+from exactlog.storage.fs.filesystem import OsFilesystem
+from exactlog.testing import Broker
+from tests.support.raw_client import BY_NAME, RawClient, base_offsets, batch_of, fetch_request, offsets_and_values
+
+VALUE = bytes(range(250)) * 4_000
+WAIT_S = 60
+
+
+class StalledDisk:
+    """Stops every large read until `resume` is set."""
+
+    def __init__(self):
+        self.is_reading = threading.Event()
+        self.resume = threading.Event()
+        self.is_broken = False
+        self._pread = os.pread
+
+    def pread(self, descriptor, size, position):
+        if size > len(VALUE) // 2:
+            self.is_reading.set()
+            self.resume.wait(WAIT_S)
+            if self.is_broken:
+                raise OSError(errno.EIO, "bad sector")
+        return self._pread(descriptor, size, position)
+
+
+@pytest.fixture(scope="module")
+def broker():
+    with Broker(config={"flush.mode": "none"}) as broker:
+        yield broker
+
+
+@pytest.fixture(params=[errno.EAGAIN, errno.EOPNOTSUPP, None], ids=["uncached", "flag rejected", "flag missing"])
+def disk(request, monkeypatch):
+    def preadv(*_):
+        raise OSError(request.param, os.strerror(request.param))
+
+    disk = StalledDisk()
+    monkeypatch.setattr(os, "pread", disk.pread)
+    monkeypatch.setattr(os, "preadv", preadv)
+    if request.param is None:
+        monkeypatch.delattr(os, "RWF_NOWAIT", raising=False)
+    yield disk
+    disk.resume.set()
+
+
+@pytest.fixture
+def reader(broker, raw, topic, disk):
+    """A client whose fetch is waiting for the disk."""
+    raw.produce(topic, batch_of(VALUE))
+    with RawClient(broker.port) as reader:
+        reader.send(fetch_request(topic, 0, partition_max_bytes=2**20), BY_NAME)
+        assert disk.is_reading.wait(WAIT_S)
+        yield reader
+
+
+def result_of(reader):
+    return reader.receive().responses[0].partitions[0]
+
+
+def test_other_clients_write_and_read_while_a_fetch_waits_for_the_disk(raw, topic, disk, reader):
+    assert raw.produce(topic, batch_of(b"new")).base_offset == 1
+    assert offsets_and_values(raw.fetch(topic, 1).records) == [(1, b"new")]
+    assert not reader.has_response()
+
+    disk.resume.set()
+
+    assert offsets_and_values(result_of(reader).records) == [(0, VALUE), (1, b"new")]
+
+
+def test_topic_deleted_during_a_disk_read_returns_no_records(raw, topic, disk, reader):
+    raw.ask(DeleteTopicsRequest(topic_names=(topic.name,)), 5)
+    disk.resume.set()
+
+    assert result_of(reader).error_code == ErrorCode.UNKNOWN_TOPIC_OR_PARTITION
+
+
+def test_failed_disk_read_returns_a_storage_error(disk, reader):
+    disk.is_broken = True
+    disk.resume.set()
+
+    assert result_of(reader).error_code == ErrorCode.KAFKA_STORAGE_ERROR
+
+
+def test_disconnect_during_a_disk_read_affects_no_other_reader(raw, topic, disk, reader):
+    reader.close()
+    raw.list_offset(topic, -1)
+    disk.resume.set()
+
+    assert offsets_and_values(raw.fetch(topic, 0).records) == [(0, VALUE)]
+
+
+def test_uncached_response_ends_at_8_mib_without_waiting_for_min_bytes(raw, disk):
+    disk.resume.set()
+    topic = raw.create_topic(partitions=10)
+    for partition in range(10):
+        raw.produce(topic, batch_of(VALUE), partition=partition)
+    parts = tuple(FetchPartition(partition=index, partition_max_bytes=2**20) for index in range(10))
+    topics = (FetchTopic(topic=topic.name, partitions=parts),)
+
+    response = raw.ask(FetchRequest(max_wait_ms=600_000, min_bytes=2**24, topics=topics), BY_NAME)
+
+    assert [base_offsets(data.records) for data in response.responses[0].partitions] == [[0]] * 8 + [[]] * 2
+
+
+@pytest.mark.parametrize(("cached", "expected"), [(b"", None), (b"cd", None), (b"cdef", b"cdef")])
+def test_short_cached_read_is_complete_only_at_the_end_of_the_file(tmp_path, monkeypatch, cached, expected):
+    def preadv(_, buffers, *__):
+        buffers[0][: len(cached)] = cached
+        return len(cached)
+
+    (tmp_path / "file").write_bytes(b"abcdef")
+    monkeypatch.setattr(os, "RWF_NOWAIT", 8, raising=False)
+    monkeypatch.setattr(os, "preadv", preadv)
+
+    assert OsFilesystem().open(str(tmp_path / "file")).read_cached(100, 2) == expected
