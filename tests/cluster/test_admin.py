@@ -28,7 +28,7 @@ from exactlog.cluster.errors import EtcdUnavailableError
 from exactlog.cluster.node import ClusterNode
 from exactlog.cluster.protocol.leader import Leader
 from exactlog.cluster.protocol.state_store import EtcdStateStore, MemoryStateStore
-from exactlog.cluster.protocol.timing import Timing
+from exactlog.core.cluster.timing import Timing
 from exactlog.core.config.broker_configs import BrokerConfig
 from exactlog.core.model.errors import ConfigError, DamageError, NotFoundError
 from exactlog.log import open_partition

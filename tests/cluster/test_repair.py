@@ -4,6 +4,7 @@ import errno
 import os
 import shutil
 import threading
+from functools import partial
 
 import pytest
 
@@ -11,6 +12,7 @@ from exactlog.cluster.admin import detach_directory, read_state
 from exactlog.cluster.disk.member_file import read_member_file
 from exactlog.cluster.disk.replica import Replica
 from exactlog.cluster.serving.replicated_catalog import CatalogCopy
+from exactlog.core.cluster.timing import Timing
 from exactlog.core.model.errors import DamageError, UnsafeDiskError
 from exactlog.storage.fs.filesystem import OsFile, OsFilesystem
 from exactlog.testing import Cluster
@@ -106,7 +108,7 @@ def test_leader_serves_every_record_of_its_damaged_files_and_repairs_them(damage
 
 
 def test_background_check_repairs_a_flipped_bit_that_no_client_reads(monkeypatch):
-    monkeypatch.setattr("exactlog.cluster.protocol.repairer._SCRUB_PAUSE_S", 0.1)
+    monkeypatch.setattr("exactlog.cluster.node.Timing", partial(Timing, scrub_pause_s=0.1))
     with Cluster(config=FAST) as cluster:
         write(cluster, 0, 20)
         wait_until_applied(cluster, 3)

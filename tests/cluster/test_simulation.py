@@ -3,13 +3,11 @@
 import asyncio
 from collections import Counter
 from concurrent.futures import ThreadPoolExecutor
-from threading import Event
 
 import pytest
 
 from exactlog.client import connect
 from exactlog.core.cluster.member import MemberState
-from exactlog.storage.group_commit.io_thread import IoThread
 from exactlog.testing import Broker
 from tests.cluster.simulation.world import simulate, simulated
 
@@ -47,15 +45,6 @@ def test_simulation_detects_a_leader_that_commits_without_followers(monkeypatch)
     monkeypatch.setattr(MemberState, "awaited", property(lambda state: frozenset({state.directory_id})))
     with pytest.raises(AssertionError):
         list(map(simulate, range(100)))
-
-
-def test_broker_outside_the_simulation_gets_a_real_io_thread():
-    io_thread, has_run = IoThread(), Event()
-    with simulated(1), ThreadPoolExecutor(1) as other_broker:
-        other_broker.submit(io_thread.submit, has_run.set).result()
-
-    assert has_run.wait(10)
-    io_thread.stop()
 
 
 def test_broker_in_another_thread_works_without_changing_the_simulation():

@@ -5,6 +5,7 @@ import json
 import time
 import urllib.request
 from contextlib import suppress
+from functools import partial
 
 import pytest
 from msgspec.structs import replace
@@ -17,6 +18,7 @@ from exactlog.cluster.errors import EtcdUnavailableError
 from exactlog.cluster.protocol.etcd_access import EtcdAccess
 from exactlog.cluster.protocol.state_store import EtcdLogin, EtcdStateStore, split_login
 from exactlog.core.cluster.cluster_state_format import ClusterState, Position
+from exactlog.core.cluster.timing import Timing
 from exactlog.core.model.errors import ConfigError
 from exactlog.testing import Cluster
 from tests.cluster.support import FAST, new_producer, numbered, produce
@@ -81,7 +83,7 @@ def test_copy_is_throttled_shows_its_progress_and_does_not_hold_up_writes(status
 
 @pytest.mark.slow
 def test_status_fails_and_names_a_file_that_is_damaged_on_all_members(status, monkeypatch):
-    monkeypatch.setattr("exactlog.cluster.protocol.repairer._SCRUB_PAUSE_S", 0.1)
+    monkeypatch.setattr("exactlog.cluster.node.Timing", partial(Timing, scrub_pause_s=0.1))
     with Cluster(size=2, config=FAST) as cluster:
         write(cluster, 0, 20)
         wait_until_applied(cluster, 2)

@@ -124,6 +124,7 @@ class Dispatcher:
         self._faults = faults
         self._tasks: set[asyncio.Task[None]] = set()
         self._is_reading = False
+        self._monotonic = broker.runtime.monotonic
         self._turn_ends = 0.0
         self._routes: dict[int, _Route] = {}  # filled on first use, which compiles the codecs
 
@@ -143,7 +144,7 @@ class Dispatcher:
         """Decode and execute one request."""
         if not self._is_reading:  # first frame of a socket read: delay the group commit until the last one
             self._is_reading = True
-            self._turn_ends = perf_counter() + TURN_S
+            self._turn_ends = self._monotonic() + TURN_S
             self._broker.scheduler.hold()
         try:
             header, body = decode_request_header(frame)
@@ -174,7 +175,7 @@ class Dispatcher:
                 self._start_task(response, context, connection)
                 return
             context.respond(response)
-        if perf_counter() > self._turn_ends:
+        if self._monotonic() > self._turn_ends:
             connection.hold()
             asyncio.get_running_loop().call_soon(connection.release)
 

@@ -7,7 +7,6 @@ The event loop then queues one version that swaps them in. Appends and reads con
 import asyncio
 import logging
 from collections.abc import AsyncIterator, Callable
-from concurrent.futures import ThreadPoolExecutor
 from contextlib import asynccontextmanager
 from functools import partial
 from typing import Final, TypeVar
@@ -87,7 +86,7 @@ class LogCleaner:
         self._on_compacted = on_compacted
         self._on_sync_failed = on_sync_failed
         self._progress: WeakKeyDictionary[Lifetime, _Progress] = WeakKeyDictionary()
-        self._thread = ThreadPoolExecutor(1, thread_name_prefix="exactlog-cleaner")
+        self._thread = services.runtime.thread_pool(1, thread_name_prefix="exactlog-cleaner")
         self._running: asyncio.Task[None] | None = None
         self._is_stopped = False
         self._turn = asyncio.Lock()

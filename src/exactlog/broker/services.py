@@ -1,8 +1,9 @@
 """The broker components that API handlers can use."""
 
 from collections.abc import Callable, Mapping, Sequence
+from random import Random
 from typing import TYPE_CHECKING, Protocol
-from uuid import UUID, uuid4
+from uuid import UUID
 
 from msgspec import Struct, field
 from msgspec.structs import force_setattr
@@ -29,6 +30,7 @@ from exactlog.core.model.metrics import Counter, Registry
 from exactlog.core.model.topic_name import INTERNAL_TOPICS, SCHEMAS_TOPIC
 from exactlog.core.protocol.messages.api_versions import ApiVersion
 from exactlog.storage.group_commit.scheduler import CommitScheduler
+from exactlog.storage.runtime import SYSTEM, Runtime
 
 if TYPE_CHECKING:
     from exactlog.broker.schemas.schema_registry import SchemaRegistry
@@ -36,9 +38,9 @@ if TYPE_CHECKING:
 _FIRST_SIX_BITS_OF_A_DASH = 0b111110  # in the URL-safe base64 that Kafka's tools use for ids
 
 
-def random_topic_id() -> UUID:
+def random_topic_id(random: Random = SYSTEM.random) -> UUID:
     """Return a random topic id. As in Kafka, its text never starts with a dash, which would look like an option."""
-    while (topic_id := uuid4()).bytes[0] >> 2 == _FIRST_SIX_BITS_OF_A_DASH:
+    while (topic_id := UUID(bytes=random.randbytes(16), version=4)).bytes[0] >> 2 == _FIRST_SIX_BITS_OF_A_DASH:
         pass
     return topic_id
 
@@ -185,6 +187,7 @@ class BrokerServices(Struct, frozen=True, kw_only=True):
     corrupt_fetches: Counter = field(default_factory=Counter)
     first_sequences: FirstSequences = field(default_factory=FirstSequences)
     long_work: LongWork = field(default_factory=LongWork)
+    runtime: Runtime = SYSTEM
     new_topic_id: Callable[[], UUID] = random_topic_id
     authorizer: Authorizer = AllowAll()
     allows_everything: bool = False

@@ -42,6 +42,7 @@ from exactlog.cluster.settings import (
     shared_settings,
 )
 from exactlog.core.cluster.cluster_state_format import FORMAT_VERSION, ClusterState, MemberEntry
+from exactlog.core.cluster.timing import Timing
 from exactlog.core.config.broker_configs import BrokerConfig
 from exactlog.core.model.errors import ConfigError, UnsafeDiskError
 from exactlog.network.server import ListenError, bind
@@ -174,6 +175,7 @@ class ClusterNode:
             self._store,
             stored,
             config=self.config,
+            timing=Timing(self.config.cluster_timeout_ms / 1000, self.config.cluster_lag_ms / 1000),
             listener=listener,
             dial=self._dial,
             tls=self._tls,

@@ -11,7 +11,6 @@ import logging
 import socket
 import uuid
 from collections.abc import Callable, Mapping
-from concurrent.futures import ThreadPoolExecutor
 from contextlib import ExitStack, closing
 from pathlib import Path
 from typing import TYPE_CHECKING, NamedTuple
@@ -62,6 +61,7 @@ from exactlog.storage.fs.open_files import OpenFiles
 from exactlog.storage.fs.sync_failure import check_no_sync_failure, record_sync_failure
 from exactlog.storage.group_commit.scheduler import CommitScheduler
 from exactlog.storage.partition_store import NodeSettings, PartitionStore
+from exactlog.storage.runtime import SYSTEM, Runtime
 from exactlog.storage.settings import FlushMode
 
 if TYPE_CHECKING:
@@ -103,6 +103,7 @@ class Node:
         filesystem: defaults to the operating system's, or to memory if there is no `data_dir`.
         authorizer: replaces the default, which allows everything. With `acl.enabled`, the stored ACLs decide instead.
         faults: response faults to inject.
+        runtime: the source of threads, locks and random ids.
     """
 
     def __init__(
@@ -113,8 +114,10 @@ class Node:
         filesystem: Filesystem | None = None,
         authorizer: Authorizer | None = None,
         faults: ResponseFaults | None = None,
+        runtime: Runtime = SYSTEM,
     ) -> None:
         self.config = config
+        self.runtime = runtime
         self.authorizer: Authorizer = authorizer or AllowAll()
         self.faults = faults
         self.metrics_registry = Registry()
@@ -195,7 +198,7 @@ class Node:
             if self._parts.backup is not None and self.membership is None:  # a leader must serve in any case
                 await self._parts.backup.check()
             if self._inherited is None:
-                await open_listeners(self.listeners, self._parts.server, self.config, self._parts.access)
+                await self.listen(self._parts.server, self._parts.access)
             if not self.is_follower:
                 self._parts.start_coordinating()
             if http_server is not None:
@@ -317,6 +320,10 @@ class Node:
         """Return the object that receives the clients' requests."""
         return dispatcher
 
+    async def listen(self, server: TcpServer, access: AccessControl) -> None:
+        """Open the sockets for Kafka clients."""
+        await open_listeners(self.listeners, server, self.config, access)
+
     def _release(self) -> None:
         if self._parts is not None:
             self._parts.access.audit.end_window()
@@ -338,7 +345,7 @@ class _Parts:
         self.timers = Timers(self._loop, node.clock)
         self._root = str(config.data_dir) if config.data_dir is not None else _ROOT_IN_MEMORY
         self._flush_mode = FlushMode(config.flush_mode)
-        self._executor = ThreadPoolExecutor(_BACKGROUND_THREADS, thread_name_prefix="exactlog-background")
+        self._executor = node.runtime.thread_pool(_BACKGROUND_THREADS, thread_name_prefix="exactlog-background")
         connections_max = _fit_descriptor_limit(config)  # before the file cache, which is sized by the raised limit
         self._http: HttpServer | None = None
         self._http_connections_max = min(HTTP_CONNECTIONS_MAX, (connections_max + 1) // 2) if config.has_http else 0
@@ -355,7 +362,7 @@ class _Parts:
             self.access = inherited.access
             self.access.switch_catalog(self.catalog, self._executor)
         self.background = BackgroundWork(self._loop, self._executor, on_sync_failed=node.on_sync_failed)
-        self._open_files = OpenFiles(node.filesystem, files_max=config.open_files_max)
+        self._open_files = OpenFiles(node.filesystem, files_max=config.open_files_max, runtime=node.runtime)
         self.durability = node.make_durability(self._root, self._open_files)
         self.engine = self.durability.engine
         self.scheduler = self._make_scheduler()
@@ -368,7 +375,7 @@ class _Parts:
             timers=self.timers,
             clock=node.clock,
             metrics=node.metrics_registry,
-            new_topic_id=random_topic_id,
+            new_topic_id=self._new_topic_id,
         )
         self.producer_ids = ProducerIds(self.catalog, self._executor)
         self.transactions = TransactionCoordinator(
@@ -381,7 +388,7 @@ class _Parts:
             clock=node.clock,
             metrics=node.metrics_registry,
             producer_ids=self.producer_ids,
-            new_topic_id=random_topic_id,
+            new_topic_id=self._new_topic_id,
         )
         self.export = self._make_export()
         self.backup = self._make_backup(backup_store, leader_epoch)
@@ -409,6 +416,9 @@ class _Parts:
         if not node.is_follower:
             self._schedule_maintenance()
 
+    def _new_topic_id(self) -> uuid.UUID:
+        return random_topic_id(self._node.runtime.random)
+
     def _schedule_maintenance(self) -> None:
         config = self._node.config
         if self._flush_mode is FlushMode.INTERVAL:
@@ -428,6 +438,7 @@ class _Parts:
             may_sync_on_loop=isinstance(self.engine, CommitJournalEngine) and isinstance(node.filesystem, OsFilesystem),
             versions_per_second=node.config.delta_versions_per_second,
             loop=self._loop,
+            runtime=node.runtime,
             clock=node.clock,
             metrics=node.metrics_registry,
             on_sync_failed=node.on_sync_failed,
@@ -443,6 +454,7 @@ class _Parts:
             executor=self._executor,
             timers=self.timers,
             clock=self._node.clock,
+            runtime=self._node.runtime,
             read=self.transactions.descriptions,
             mark=self.transactions.committed_offsets,
         )
@@ -474,7 +486,10 @@ class _Parts:
 
         node = self._node
         log = SchemaLog(
-            self.topics, node.clock, defaults=lambda: self.running.current.topic_defaults, new_topic_id=random_topic_id
+            self.topics,
+            node.clock,
+            defaults=lambda: self.running.current.topic_defaults,
+            new_topic_id=self._new_topic_id,
         )
         return SchemaRegistry(log, node.registry_relay, self.catalog, self._executor, node.metrics_registry)
 
@@ -533,6 +548,7 @@ class _Parts:
         topics = self._node.registry_class(
             catalog=self.catalog,
             store=store,
+            runtime=self._node.runtime,
             topic_defaults=self.running.current.topic_defaults,
             clock=self._node.clock,
             metrics=self._node.metrics_registry,
@@ -566,6 +582,8 @@ class _Parts:
             clock=node.clock,
             timers=self.timers,
             metrics=node.metrics_registry,
+            runtime=node.runtime,
+            new_topic_id=self._new_topic_id,
             listeners=node.listeners,
             access=self.access,
             api_versions=ADVERTISED_VERSIONS,

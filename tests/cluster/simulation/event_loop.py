@@ -5,10 +5,12 @@ import math
 from collections import deque
 from concurrent.futures import Executor, Future
 from contextlib import suppress
+from functools import partial
 
 from greenlet import getcurrent
 
-from tests.cluster.simulation.scheduler import WALL_CLOCK_START_S, Signal
+from exactlog.storage.runtime import Runtime
+from tests.cluster.simulation.scheduler import WALL_CLOCK_START_S, Condition, Event, Lock, Signal, Thread
 
 
 class Loop(asyncio.BaseEventLoop):
@@ -129,3 +131,20 @@ class Clock:
 
     def monotonic_ms(self):
         return int(self._scheduler.now * 1000)
+
+
+def simulated_runtime(scheduler):
+    return Runtime(
+        monotonic=lambda: scheduler.now,
+        wall_time=lambda: WALL_CLOCK_START_S + scheduler.now,
+        sleep=scheduler.sleep,
+        random=scheduler.chance,
+        thread=partial(Thread, scheduler),
+        thread_pool=partial(Pool, scheduler),
+        lock=partial(Lock, scheduler),
+        reentrant_lock=partial(Condition, scheduler),
+        condition=partial(Condition, scheduler),
+        semaphore=partial(Lock, scheduler),
+        event=partial(Event, scheduler),
+        queue=partial(Queue, scheduler),
+    )

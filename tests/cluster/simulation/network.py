@@ -59,7 +59,7 @@ class Network:
 
 
 class Listener:
-    """A listening socket, and its own selector."""
+    """A listening socket."""
 
     def __init__(self, network, node_id):
         self.backlog = deque()
@@ -67,28 +67,16 @@ class Listener:
         network.listeners[node_id] = self
 
     def settimeout(self, timeout_s):
-        pass
+        # A longer wait than requested saves most of the simulation's time, and only delays a shutdown.
+        self._timeout_s = 10 * timeout_s
 
     def accept(self):
+        if not self.changed.wait_until(lambda: self.backlog, self._timeout_s):
+            raise TimeoutError("timed out")
         return self.backlog.popleft(), None
 
     def close(self):
         pass
-
-
-class Selector:
-    def __enter__(self):
-        return self
-
-    def __exit__(self, *_):
-        pass
-
-    def register(self, listener, events):
-        self._listener = listener
-
-    def select(self, timeout_s):
-        # A longer wait than requested saves most of the simulation's time, and only delays a shutdown.
-        return self._listener.changed.wait_until(lambda: self._listener.backlog, 10 * timeout_s)
 
 
 class Socket:

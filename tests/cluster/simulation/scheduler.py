@@ -1,4 +1,4 @@
-"""Seeded, single-threaded stand-ins for `threading` and `time`.
+"""Seeded threads, locks and time that run in one real thread.
 
 Each simulated thread is a greenlet. Time moves only when all of them wait, and the seed decides which one runs next.
 """
@@ -8,7 +8,6 @@ import heapq
 import itertools
 import math
 from contextlib import suppress
-from types import SimpleNamespace
 
 from greenlet import GreenletExit, getcurrent, greenlet
 
@@ -92,19 +91,6 @@ class Scheduler:
         for close in self.on_close:
             close()
         asyncio.events._set_running_loop(None)
-
-    def time_module(self):
-        return SimpleNamespace(monotonic=lambda: self.now, time=lambda: WALL_CLOCK_START_S + self.now, sleep=self.sleep)
-
-    def threading_module(self):
-        return SimpleNamespace(
-            Lock=lambda: Lock(self),
-            Semaphore=lambda count: Lock(self, count),
-            RLock=lambda: Condition(self),
-            Condition=lambda: Condition(self),
-            Event=lambda: Event(self),
-            Thread=lambda **options: Thread(self, **options),
-        )
 
 
 class Signal:

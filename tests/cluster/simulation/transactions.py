@@ -69,6 +69,11 @@ class RetryError(Exception):
     """A request got an error code, so the client starts again with a new producer epoch."""
 
 
+class SocketlessNode(LeaderNode):
+    async def listen(self, *_):
+        """Open no socket, because the client passes its requests to the dispatcher."""
+
+
 class Transactions:
     """One leader's broker, and the client that is connected to it."""
 
@@ -106,7 +111,7 @@ class Transactions:
         self._loop.end()
 
     async def _start(self):
-        node = self._node = LeaderNode(CONFIG, self._leader, self._view)
+        node = self._node = SocketlessNode(CONFIG, self._leader, self._view)
         node.clock = Clock(self._scheduler)
         try:
             await node.start()

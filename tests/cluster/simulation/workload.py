@@ -80,7 +80,7 @@ class Workload:
         self._store = PartitionStore(
             self._filesystem,
             ROOT,
-            open_files=OpenFiles(self._filesystem, files_max=8),
+            open_files=OpenFiles(self._filesystem, files_max=8, runtime=self._leader.replica.runtime),
             clock=self,
             settings=NodeSettings(
                 node_id=1,

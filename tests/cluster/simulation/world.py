@@ -2,45 +2,33 @@
 
 import hashlib
 import math
-import os
 from collections import Counter
-from contextlib import ExitStack, contextmanager, nullcontext
+from contextlib import closing, contextmanager, nullcontext
 from functools import partial
 from itertools import permutations
 from random import Random
-from types import SimpleNamespace
-from unittest.mock import patch
 
 from msgspec.structs import replace
 
-from exactlog.broker import dispatch, log_cleaner
-from exactlog.broker.coordinator import transaction_export
-from exactlog.broker.topics import topic_registry
-from exactlog.cluster.disk import applier, checked_filesystem, replica, replication_log
+from exactlog.cluster.disk import replica, replication_log
 from exactlog.cluster.disk.member_file import MemberFile, read_member_file, write_member_file
 from exactlog.cluster.disk.names import is_directory
-from exactlog.cluster.protocol import etcd_access, feed, follower, leader, member, peer_blocks, repairer
-from exactlog.cluster.serving import leader_node, membership, replicated_filesystem
+from exactlog.cluster.protocol import member
 from exactlog.core.cluster.cluster_state_format import ClusterState, MemberEntry
-from exactlog.core.cluster.member import MemberState
+from exactlog.core.cluster.timing import Timing
 from exactlog.core.config.broker_configs import BrokerConfig
-from exactlog.node import node
-from exactlog.storage.catalog import catalog
 from exactlog.storage.deltalog.table_owner import find_owner
 from exactlog.storage.deltalog.table_reader import TableReader
-from exactlog.storage.fs import open_files
 from exactlog.storage.fs.atomic_write import remove_tree
 from exactlog.storage.fs.filesystem import MemoryFilesystem
-from exactlog.storage.group_commit import io_thread, writer
 from exactlog.storage.verify.findings import Kind
 from exactlog.storage.verify.partition import verify_table
 from exactlog.testing import FailingFilesystem
 from tests.cluster.simulation import damage
 from tests.cluster.simulation.damage import instantly
-from tests.cluster.simulation.event_loop import Pool, Queue
-from tests.cluster.simulation.network import ETCD, Etcd, Listener, Network, Selector
+from tests.cluster.simulation.event_loop import simulated_runtime
+from tests.cluster.simulation.network import ETCD, Etcd, Listener, Network
 from tests.cluster.simulation.scheduler import Process, Scheduler
-from tests.cluster.simulation.stand_ins import patch_in_this_thread
 from tests.cluster.simulation.transactions import Count, Transactions, first_catalog
 from tests.cluster.simulation.workload import ROOT, Workload
 from tests.cluster.support import contents
@@ -52,46 +40,15 @@ CONFIG = BrokerConfig(cluster_hints_bytes=20_000)
 LOG_FILE_BYTES = 2_000
 BROKER_EVERY = 10
 """One seed in this many runs the whole broker. The others drive only the storage layer, which is much cheaper."""
-PATCHED = (applier, checked_filesystem, replica, replication_log, etcd_access, feed, follower, leader, member)
-PATCHED += (peer_blocks, repairer, leader_node, membership, replicated_filesystem)
-PATCHED += (node, topic_registry, log_cleaner, catalog, open_files, io_thread)
-PATCHED += (dispatch, transaction_export, writer)
-INTERVALS = {"_SCRUB_PAUSE_S": 8.0, "HEARTBEAT_INTERVAL_S": 0.25, "_TICK_S": 0.125}
-"""Only cluster members read these. At the real intervals, idle heartbeats and ticks would take most of a run."""
+TIMING = Timing(takeover_s=1.5, lag_s=5.0, heartbeat_s=0.25, tick_s=0.125, scrub_pause_s=8.0)
+"""At the real intervals, idle heartbeats and ticks would take most of a run."""
 
 
 @contextmanager
 def simulated(seed, *, has_broker=False):
     """Yield a world whose three members are starting."""
-    if has_broker:
-        first_catalog()  # before the patches, because only its first call draws random numbers
-    scheduler = Scheduler(Random(seed))
-    threading = scheduler.threading_module()
-    stand_ins = {
-        "threading": threading,
-        "Thread": threading.Thread,
-        "ThreadPoolExecutor": partial(Pool, scheduler),
-        "SimpleQueue": partial(Queue, scheduler),
-        "open_listeners": _listen_nowhere,
-        "time": scheduler.time_module(),
-        "perf_counter": lambda: scheduler.now,  # the broker paces some work by how long it took
-        "random": scheduler.chance,
-        "secrets": SimpleNamespace(token_bytes=scheduler.chance.randbytes),
-        "selectors": SimpleNamespace(DefaultSelector=Selector, EVENT_READ=None),
-    }
-    with ExitStack() as stack:
-        for module in PATCHED:
-            for name in stand_ins.keys() & vars(module).keys():
-                stack.enter_context(patch_in_this_thread(module, name, stand_ins[name]))
-            for name in INTERVALS.keys() & vars(module).keys():
-                stack.enter_context(patch.object(module, name, INTERVALS[name]))
-        stack.enter_context(patch_in_this_thread(os, "urandom", scheduler.chance.randbytes))
-        stack.callback(scheduler.close)
+    with closing(Scheduler(Random(seed))) as scheduler:
         world = World(scheduler, has_broker=has_broker)
-        stack.enter_context(world.watching(applier.Applier, "apply", world.on_apply))
-        stack.enter_context(world.watching(replica.Replica, "begin_repair", world.on_repair))
-        for owner, name in ((replica.Replica, "install"), (replica.Replica, "drop_last"), (MemberState, "adopt")):
-            stack.enter_context(world.watching(owner, name, lambda *_, name=name: world.events.update([name])))
         for node_id in NODE_IDS:
             world.start(node_id)
         yield world
@@ -104,10 +61,6 @@ def simulate(seed):
         files, scheduler = world.finish(), world.scheduler
         digest = hashlib.sha256(repr((scheduler.switches, scheduler.now, sorted(files.items()))).encode())
         return digest.hexdigest(), world.events
-
-
-async def _listen_nowhere(*_):
-    pass
 
 
 _NOTHING = nullcontext()
@@ -130,11 +83,40 @@ class Disk(FailingFilesystem):
             self.before = before
 
 
+class WatchedReplica(replica.Replica):
+    """Reports the entries that it applies, and the rare steps that it takes, to the world."""
+
+    def __init__(self, world, *arguments, **options):
+        self._world = world
+        super().__init__(*arguments, **options, runtime=world.runtime)
+        self.begin_repair = _watched(self.begin_repair, world.on_repair)
+        self.install = _watched(self.install, lambda _: world.events.update(["install"]))
+        self.drop_last = _watched(self.drop_last, lambda: world.events.update(["drop_last"]))
+
+    def _open(self, *arguments, **options):
+        super()._open(*arguments, **options)
+        self.applier.apply = _watched(self.applier.apply, self._world.on_apply)
+        self.log.append = _watched(self.log.append, self._on_append)
+
+    def _on_append(self, entries):
+        if self.state.leading is not None and entries[0].epoch < self.state.epoch:
+            self._world.events["adopt"] += 1
+
+
+def _watched(method, observe):
+    def call(*arguments, **options):
+        observe(*arguments)
+        return method(*arguments, **options)
+
+    return call
+
+
 class World:
     """Any member can crash, be cut off or be slow. Only `victim` loses data or gets damaged."""
 
     def __init__(self, scheduler, *, has_broker):
         self.scheduler, self.chance = scheduler, scheduler.chance
+        self.runtime = simulated_runtime(scheduler)
         self.network = Network(scheduler)
         self.etcd = Etcd(self.network)
         self.disks, self.processes, self.slow_until = {}, {}, {}
@@ -199,7 +181,7 @@ class World:
 
     def format_disk(self, node_id, *, has_data=False):
         disk, directory_id = MemoryFilesystem(), self.chance.randbytes(4).hex()
-        replication_log.create_log(disk, ROOT, sequence=1, epoch=1)
+        replication_log.create_log(disk, ROOT, sequence=1, epoch=1, runtime=self.runtime)
         if has_data and self.count:
             disk.open(f"{ROOT}/catalog.db", create=True).write_at((first_catalog(),), 0)
         identity = MemberFile(cluster_name="default", history="h", node_id=node_id, directory_id=directory_id)
@@ -238,7 +220,8 @@ class World:
             nonlocal running
             self.scheduler.sleep(delay_s)
             disk.before = partial(self.take_time, node_id)
-            opened = self.replicas[node_id] = replica.Replica(
+            opened = self.replicas[node_id] = WatchedReplica(
+                self,
                 disk,
                 ROOT,
                 read_member_file(disk, ROOT),
@@ -252,6 +235,7 @@ class World:
                 self.etcd,
                 stored,
                 config=CONFIG,
+                timing=TIMING,
                 listener=Listener(self.network, node_id),
                 dial=self.network.dial,
                 tls=None,
@@ -389,16 +373,6 @@ class World:
             self.start(self.victim, delay_s=self.duration())
 
     # --- checks ---
-
-    def watching(self, owner, name, observe):
-        """Return a patch that calls `observe` with the arguments of each call of a method."""
-        method = getattr(owner, name)
-
-        def watched(instance, *arguments, **keywords):
-            observe(*arguments)
-            return method(instance, *arguments, **keywords)
-
-        return patch.object(owner, name, watched)
 
     def on_apply(self, sequence, changes):
         assert self.applied.setdefault(sequence, list(changes)) == list(changes), "members applied different entries"

@@ -1,6 +1,7 @@
 """Services shared by the broker's components."""
 
 import base64
+from types import SimpleNamespace
 from uuid import UUID
 
 import pytest
@@ -10,13 +11,12 @@ from exactlog.broker.services import BrokerServices
 from exactlog.core.model.authorization import AllowAll
 
 
-def test_base64_topic_id_never_starts_with_a_dash(monkeypatch):
+def test_base64_topic_id_never_starts_with_a_dash():
     ids = iter([UUID(bytes=bytes([0b11111000 | low]) + bytes(15)) for low in range(4)] + [UUID(int=7)])
-    monkeypatch.setattr(services, "uuid4", lambda: next(ids))
 
-    topic_id = services.random_topic_id()
+    topic_id = services.random_topic_id(SimpleNamespace(randbytes=lambda _: next(ids).bytes))
 
-    assert topic_id == UUID(int=7)
+    assert topic_id == UUID(int=7, version=4)
     assert base64.urlsafe_b64encode(bytes([0b11111000]))[:1] == b"-"
 
 

@@ -4,7 +4,6 @@ import asyncio
 import logging
 from collections.abc import Callable, Hashable, Sequence
 from concurrent.futures import Executor
-from time import perf_counter
 from typing import Final
 
 from exactlog.broker.timers import Timers
@@ -13,6 +12,7 @@ from exactlog.core.transaction.requests import TransactionDescription
 from exactlog.core.transaction.transactions_export_format import encode_export
 from exactlog.storage.fs.atomic_write import replace
 from exactlog.storage.fs.filesystem import Filesystem
+from exactlog.storage.runtime import Runtime
 
 _logger = logging.getLogger(__name__)
 
@@ -40,6 +40,7 @@ class TransactionExport:
         executor: Executor,
         timers: Timers,
         clock: Clock,
+        runtime: Runtime,
         read: Callable[[], Sequence[TransactionDescription]],
         mark: Callable[[], Hashable],
     ) -> None:
@@ -48,6 +49,7 @@ class TransactionExport:
         self._executor = executor
         self._timers = timers
         self._clock = clock
+        self._runtime = runtime
         self._read = read
         self._mark = mark
         self._written: Hashable = mark()
@@ -87,8 +89,8 @@ class TransactionExport:
             _logger.error("%s could not be written: %s", EXPORT_NAME, writing.exception())
 
     def _write(self, transactions: Sequence[TransactionDescription], now_ms: int) -> None:
-        began = perf_counter()
+        began = self._runtime.monotonic()
         self._filesystem.make_directories(self._directory)
         content = encode_export(transactions, now_ms=now_ms)
         replace(self._filesystem, self._directory, EXPORT_NAME, content, durable=False)
-        self._took_ms = int((perf_counter() - began) * 1_000)
+        self._took_ms = int((self._runtime.monotonic() - began) * 1_000)

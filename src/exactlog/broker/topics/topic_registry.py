@@ -13,7 +13,6 @@ closed ones do so when they are opened.
 import asyncio
 import logging
 from collections.abc import Awaitable, Callable, Iterable, Mapping
-from concurrent.futures import ThreadPoolExecutor
 from functools import partial
 from uuid import UUID
 
@@ -35,6 +34,7 @@ from exactlog.storage.fs.atomic_write import SyncFailedError
 from exactlog.storage.partition.partition_log import PartitionLog
 from exactlog.storage.partition.waiters import await_callback
 from exactlog.storage.partition_store import PartitionStore
+from exactlog.storage.runtime import SYSTEM, Runtime
 
 _logger = logging.getLogger(__name__)
 
@@ -91,6 +91,7 @@ class TopicRegistry:
         topic_defaults: TopicConfig,
         clock: Clock,
         metrics: Registry,
+        runtime: Runtime = SYSTEM,
     ) -> None:
         self._catalog = catalog
         self._store = store
@@ -110,8 +111,8 @@ class TopicRegistry:
         """The directories of deleted partitions, each with the time (ms since 1970) when it may be removed."""
         self.on_sync_failed: Callable[[str], None] | None = None
         """Stops the broker. Without that, a restart would recover a partition from pages that are not on disk."""
-        self._catalog_thread = ThreadPoolExecutor(1, thread_name_prefix="exactlog-catalog")
-        self._opening_threads = ThreadPoolExecutor(_OPENING_THREADS, thread_name_prefix="exactlog-open")
+        self._catalog_thread = runtime.thread_pool(1, thread_name_prefix="exactlog-catalog")
+        self._opening_threads = runtime.thread_pool(_OPENING_THREADS, thread_name_prefix="exactlog-open")
         self._changing = asyncio.Lock()
         self._on_deleted: list[Callable[[Topic], None]] = []
         self._before_use: list[Callable[[PartitionLog], Awaitable[None]]] = []

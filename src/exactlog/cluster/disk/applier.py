@@ -13,7 +13,6 @@ notified.
 """
 
 import errno
-import threading
 from collections.abc import Callable, Iterable, Sequence
 from contextlib import suppress
 from functools import partial
@@ -74,8 +73,8 @@ class Applier:
         self._is_unfinished = is_unfinished
         self.applied = self.settled = settled
         self.digest = settled, files.manifest.digest
-        self.lock = threading.RLock()
-        self._settling = threading.Lock()
+        self.lock = files.runtime.reentrant_lock()
+        self._settling = files.runtime.lock()
         """Acquired with `lock`, but held for longer."""
         self._has_sync_failed = False
         self._dirty_files: set[str] = set()

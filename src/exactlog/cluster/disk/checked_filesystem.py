@@ -7,7 +7,6 @@ write of the leader ever depends on damaged bytes. A damaged block is read from 
 import errno
 import io
 import os
-import threading
 from collections.abc import Callable, Sequence
 from typing import Final, NoReturn, Self
 
@@ -17,6 +16,7 @@ from exactlog.core.cluster.manifest import Checksums, ListedFile, Manifest, top_
 from exactlog.storage.fs.cached_reads import read_if_cached
 from exactlog.storage.fs.filesystem import Buffer, File, Filesystem
 from exactlog.storage.fs.open_files import OpenFiles
+from exactlog.storage.runtime import Runtime
 
 _OPEN_FILES_MAX: Final = 16
 WRONG_NAME_ERRORS: Final = (FileNotFoundError, NotADirectoryError, IsADirectoryError, FileExistsError)
@@ -50,16 +50,17 @@ class CheckedFilesystem:
         has_failed_read: whether a read has failed because of damage, which can take a partition offline.
     """
 
-    def __init__(self, disk: Filesystem, root: str) -> None:
+    def __init__(self, disk: Filesystem, root: str, runtime: Runtime) -> None:
         self.disk = disk
+        self.runtime = runtime
         self.root = root
         self.manifest = Manifest()
-        self.lock = threading.RLock()
-        self.writable = OpenFiles(disk, files_max=_OPEN_FILES_MAX)
+        self.lock = runtime.reentrant_lock()
+        self.writable = OpenFiles(disk, files_max=_OPEN_FILES_MAX, runtime=runtime)
         self.in_doubt: frozenset[str] = frozenset()
         self.suspects: set[str] = set()
         self.unchecked: set[str] = set()
-        self.has_work = threading.Event()
+        self.has_work = runtime.event()
         self.fetch: Callable[[Blocks], bytes | None] = lambda _: None
         self.has_failed_read = False
 

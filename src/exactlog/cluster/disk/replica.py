@@ -1,7 +1,6 @@
 """A member's copy of the data: its member file, replication log, manifest and protocol state, kept consistent."""
 
 import logging
-import threading
 from collections.abc import Callable, Iterable, Sequence
 
 from msgspec.structs import replace
@@ -18,6 +17,7 @@ from exactlog.core.cluster.member import MemberState, Tail
 from exactlog.core.cluster.replication_log_format import Change, Entry, Rename, decode_changes
 from exactlog.core.model.errors import DamageError
 from exactlog.storage.fs.filesystem import Filesystem, MemoryFilesystem
+from exactlog.storage.runtime import SYSTEM, Runtime
 
 _logger = logging.getLogger(__name__)
 
@@ -32,6 +32,7 @@ class Replica:
             replica then has no data, but its files stay until that copy arrives.
 
     Attributes:
+        runtime: the time and threads of the whole member.
         filesystem: the disk.
         files: the replicated files, as the broker reads them.
         state: the protocol state. The current role replaces it.
@@ -54,19 +55,21 @@ class Replica:
         min_in_sync: int,
         file_bytes: int = FILE_BYTES,
         may_need_copy: bool = False,
+        runtime: Runtime = SYSTEM,
     ) -> None:
+        self.runtime = runtime
         self.filesystem = filesystem
         self.root = root
         self.member = member
-        self.files = CheckedFilesystem(filesystem, root)
+        self.files = CheckedFilesystem(filesystem, root, runtime)
         self.state = MemberState(directory_id=member.directory_id, min_in_sync=min_in_sync)
         self.has_data = False
         self.free_bytes: int | None = None
-        self.maintenance = threading.Lock()
+        self.maintenance = runtime.lock()
         self.on_applied: Callable[[Sequence[Change] | None], None] = lambda _: None
         self._manifest_file = ManifestFile(filesystem, root)
         self._file_bytes = file_bytes
-        self._member_lock = threading.Lock()
+        self._member_lock = runtime.lock()
         write_member_file(filesystem, root, member)  # the previous process may have died before syncing it
         try:
             self._load() if member.settled else self._open_empty()
@@ -95,12 +98,14 @@ class Replica:
 
     def _open_empty(self) -> None:
         memory = MemoryFilesystem()
-        create_log(memory, self.root, sequence=0, epoch=0)
+        create_log(memory, self.root, sequence=0, epoch=0, runtime=self.runtime)
         self._open(memory, Manifest(), settled=0)
 
     def _open(self, log_disk: Filesystem, manifest: Manifest, *, settled: int, early_entries: int = 0) -> None:
         files = self.files
-        self.log = ReplicationLog(log_disk, self.root, settled=settled, file_bytes=self._file_bytes)
+        self.log = ReplicationLog(
+            log_disk, self.root, settled=settled, file_bytes=self._file_bytes, runtime=self.runtime
+        )
         with files.lock:
             files.manifest, files.in_doubt, self.has_data = manifest, frozenset(), settled > 0
             files.writable.forget_directory(self.root)
@@ -243,7 +248,7 @@ class Replica:
         with self.maintenance:
             self.filesystem.sync_directory(self.root)
             self._manifest_file.rewrite(sequence, manifest.snapshot())
-            create_log(self.filesystem, self.root, sequence=sequence, epoch=epoch)
+            create_log(self.filesystem, self.root, sequence=sequence, epoch=epoch, runtime=self.runtime)
             self._store(settled=sequence, unfinished=unfinished, lead_from=lead_from)
             # A leader that restarted may have applied its last entry before, so its files can include that entry early.
             self._open(self.filesystem, manifest, settled=sequence, early_entries=1)

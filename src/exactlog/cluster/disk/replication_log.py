@@ -7,9 +7,6 @@ One thread appends. Other threads may read and retire files concurrently.
 """
 
 import logging
-import secrets
-import threading
-import time
 from array import array
 from bisect import bisect_right
 from collections.abc import Sequence
@@ -34,6 +31,7 @@ from exactlog.core.cluster.replication_log_format import (
 from exactlog.core.model.errors import DamageError, InvariantError
 from exactlog.storage.fs.atomic_write import remove_tree, replace, sync_data
 from exactlog.storage.fs.filesystem import Filesystem
+from exactlog.storage.runtime import SYSTEM, Runtime
 
 _logger = logging.getLogger(__name__)
 
@@ -67,7 +65,7 @@ class _Index:
         return self.header.previous_epoch if offset < 0 else self.epochs[offset]
 
 
-def create_log(filesystem: Filesystem, root: str, *, sequence: int, epoch: int) -> None:
+def create_log(filesystem: Filesystem, root: str, *, sequence: int, epoch: int, runtime: Runtime = SYSTEM) -> None:
     """Replace any log and hints with an empty log that continues after the given entry."""
     cluster = f"{root}/{CLUSTER_DIRECTORY}"
     for directory in (f"{cluster}/log", f"{cluster}/hints"):
@@ -75,11 +73,15 @@ def create_log(filesystem: Filesystem, root: str, *, sequence: int, epoch: int) 
             remove_tree(filesystem, directory)
     filesystem.make_directories(f"{cluster}/log")
     filesystem.sync_directory(cluster)
-    _create_file(filesystem, f"{cluster}/log", sequence + 1, epoch)
+    _create_file(filesystem, f"{cluster}/log", sequence + 1, epoch, runtime)
 
 
-def _create_file(filesystem: Filesystem, directory: str, first_sequence: int, previous_epoch: int) -> _Index:
-    header = LogHeader(secrets.token_bytes(SALT_BYTES), first_sequence, previous_epoch, int(time.time() * 1000))
+def _create_file(
+    filesystem: Filesystem, directory: str, first_sequence: int, previous_epoch: int, runtime: Runtime
+) -> _Index:
+    header = LogHeader(
+        runtime.random.randbytes(SALT_BYTES), first_sequence, previous_epoch, int(runtime.wall_time() * 1000)
+    )
     content = encode_log_header(header)
     replace(filesystem, directory, print_log_name(first_sequence), content, durable=True)
     return _Index(content)
@@ -95,12 +97,13 @@ class ReplicationLog:
         DamageError: an entry after `settled` is missing or corrupt.
     """
 
-    def __init__(self, filesystem: Filesystem, root: str, *, settled: int, file_bytes: int = FILE_BYTES) -> None:
+    def __init__(self, filesystem: Filesystem, root: str, *, settled: int, file_bytes: int, runtime: Runtime) -> None:
+        self._runtime = runtime
         self._filesystem = filesystem
         self._directory = f"{root}/{CLUSTER_DIRECTORY}/log"
         self._hints = f"{root}/{CLUSTER_DIRECTORY}/hints"
         self._file_bytes = file_bytes
-        self._lock = threading.Lock()
+        self._lock = runtime.lock()
         """Guards `_paths` and the names of the files."""
         self._paths = {**self._list(self._hints), **self._list(self._directory)}
         """The path of each file, by its first sequence number."""
@@ -178,7 +181,7 @@ class ReplicationLog:
 
     def _roll(self) -> None:
         first = self.last + 1
-        index = _create_file(self._filesystem, self._directory, first, self.last_epoch)
+        index = _create_file(self._filesystem, self._directory, first, self.last_epoch, self._runtime)
         path = f"{self._directory}/{print_log_name(first)}"
         self._file, self._allocated = self._filesystem.open(path), HEADER_BYTES
         with self._lock:
@@ -263,7 +266,7 @@ class ReplicationLog:
                     self._filesystem.make_directories(self._hints)
                     self._filesystem.rename(self._paths[first], f"{self._hints}/{print_log_name(first)}")
                     self._paths[first] = f"{self._hints}/{print_log_name(first)}"
-        total, kept, oldest_ms = 0, 0, int(time.time() * 1000) - age_ms_max
+        total, kept, oldest_ms = 0, 0, int(self._runtime.wall_time() * 1000) - age_ms_max
         for first, after in reversed(ended):
             path = f"{self._hints}/{print_log_name(first)}"
             with suppress(FileNotFoundError):  # an operator may delete hints

@@ -1,13 +1,13 @@
 """A running member's reads and writes of the cluster state, and what they show about etcd."""
 
 import logging
-import time
 from collections.abc import Callable
 from typing import Final, TypeVar
 
 from exactlog.cluster.errors import LOST_STATE_HINT, EtcdUnavailableError
 from exactlog.cluster.protocol.state_store import StateStore, StoredState
 from exactlog.core.cluster.cluster_state_format import ClusterState
+from exactlog.storage.runtime import SYSTEM, Runtime
 
 T = TypeVar("T")
 
@@ -20,7 +20,8 @@ _FUTURE_REVISIONS: Final = 2**48
 class EtcdAccess:
     """Wraps a store. A failure is logged and remembered instead of raised."""
 
-    def __init__(self, store: StateStore) -> None:
+    def __init__(self, store: StateStore, runtime: Runtime = SYSTEM) -> None:
+        self._runtime = runtime
         self._store = store
         self._problems: dict[str, str] = {}
         self._warned_at: float | None = None
@@ -55,7 +56,7 @@ class EtcdAccess:
         try:
             result = call()
         except EtcdUnavailableError as error:
-            self._problems[kind], now = str(error), time.monotonic()
+            self._problems[kind], now = str(error), self._runtime.monotonic()
             if self._warned_at is None or now - self._warned_at >= _WARNING_INTERVAL_S:
                 self._warned_at = now
                 _logger.warning("no failover or change of the in-sync set is possible: %s. %s", error, error.hint)

@@ -2,7 +2,6 @@
 
 import logging
 import math
-import time
 from collections.abc import Callable
 from itertools import islice
 from typing import Final
@@ -10,7 +9,6 @@ from typing import Final
 from exactlog.cluster.errors import DeposedError
 from exactlog.cluster.protocol.leader import Leader
 from exactlog.cluster.protocol.link import TRANSFER_TIMEOUT_S, Link, LinkError
-from exactlog.cluster.protocol.timing import HEARTBEAT_INTERVAL_S, IDLE_NOTICE_S, Timing
 from exactlog.core.cluster.link_format import (
     MANIFEST_SINCE_VERSION,
     CopyEnd,
@@ -25,6 +23,7 @@ from exactlog.core.cluster.link_format import (
 )
 from exactlog.core.cluster.member import Tail, Verdict
 from exactlog.core.cluster.replication_log_format import Entry
+from exactlog.core.cluster.timing import IDLE_NOTICE_S, Timing
 from exactlog.core.model.errors import DamageError
 
 _logger = logging.getLogger(__name__)
@@ -70,6 +69,7 @@ class _Feed:
     def __init__(self, leader: Leader, link: Link, hello: Hello) -> None:
         self._leader = leader
         self._replica = leader.replica
+        self._runtime = leader.replica.runtime
         self._link = link
         self._hello = hello
         self._follower = hello.directory_id
@@ -98,7 +98,7 @@ class _Feed:
     def _send_heartbeats(self) -> None:
         leader, progress = self._leader, self._progress
         while not leader.is_closed:
-            sent_at = time.monotonic()
+            sent_at = self._runtime.monotonic()
             if not leader.is_stuck:  # a stuck leader falls silent, so that a follower takes over
                 self._link.send(Heartbeat())
                 response = self._link.expect(Heartbeat)
@@ -109,7 +109,7 @@ class _Feed:
                     progress.lease_until = sent_at + Timing(promised_s, leader.timing.lag_s).lease_s
                     progress.free_bytes, progress.health = response.free_bytes, response.health
                     leader.renew_lease()
-            time.sleep(HEARTBEAT_INTERVAL_S)
+            self._runtime.sleep(leader.timing.heartbeat_s)
 
     # --- comparing the logs ---
 
@@ -133,7 +133,7 @@ class _Feed:
                 leader.is_adopting = True
             leader.write(lambda: replica.log.append(offer.entries))
             with leader.changed:
-                leader.is_adopting, leader.appended_at = False, time.monotonic()
+                leader.is_adopting, leader.appended_at = False, self._runtime.monotonic()
                 leader.set_state(replica.state.adopt())
 
     def _reconcile(self, tail: Tail) -> Verdict:
@@ -188,7 +188,7 @@ class _Feed:
                     return
             self._link.send(Entries([], 0))
             self._link.expect(Synced)
-            time.sleep(HEARTBEAT_INTERVAL_S)
+            self._runtime.sleep(leader.timing.heartbeat_s)
 
     # --- entries ---
 
@@ -212,11 +212,11 @@ class _Feed:
             entries = self._entries_from(synced + 1, state.last, newest)
             if entries is None:
                 return
-            sent_at = time.monotonic()
+            sent_at = self._runtime.monotonic()
             self._link.send(Entries(entries, state.committed, digest))
             response = self._link.expect(Synced)
             if entries:
-                self._note_time(time.monotonic() - sent_at)
+                self._note_time(self._runtime.monotonic() - sent_at)
             if response.agrees is not None:
                 progress.agrees = response.agrees
             if response.agrees is False:
@@ -237,7 +237,7 @@ class _Feed:
             progress.write_s = write_s
             if progress.is_slow and self._follower not in self._replica.state.awaited:  # no commit compares it
                 own_s = leader.progress[self._replica.state.directory_id].write_s
-                progress.on_write(quickest_s=own_s, lag_s=leader.timing.lag_s, now=time.monotonic())
+                progress.on_write(quickest_s=own_s, lag_s=leader.timing.lag_s, now=self._runtime.monotonic())
 
     def _wait_for_entry(self, sequence: int, timeout_s: float) -> None:
         leader = self._leader

@@ -1,8 +1,6 @@
 """A follower's session with one leader: one thread returns heartbeats, and another syncs and applies entries."""
 
 import logging
-import threading
-import time
 from collections.abc import Callable
 
 from exactlog.cluster.disk.replica import Replica
@@ -54,11 +52,12 @@ class Follower:
         on_failure: Callable[[Exception], None],
     ) -> None:
         self._replica = replica
+        self._runtime = replica.runtime
         self._open_link = connect
         self._takeover_s = takeover_s
         self._health = health
         self._on_failure = on_failure
-        self._lock = threading.Lock()
+        self._lock = self._runtime.lock()
         self._links: list[Link] = []
         self._unapplied: list[Entry] = []
         self._has_agreed = False
@@ -67,7 +66,7 @@ class Follower:
         self.responded_at = 0.0
         self.link_error: LinkError | None = None
         self._threads = [
-            threading.Thread(target=self._run, args=arguments, name="exactlog-follower", daemon=True)
+            self._runtime.thread(target=self._run, args=arguments, name="exactlog-follower", daemon=True)
             for arguments in ((self._return_heartbeats, None), (self._receive_entries, replica.tail))
         ]
         for thread in self._threads:
@@ -115,7 +114,7 @@ class Follower:
     def _return_heartbeats(self, link: Link) -> None:
         while True:
             link.expect(Heartbeat)
-            self.responded_at = time.monotonic()
+            self.responded_at = self._runtime.monotonic()
             link.send(Heartbeat(self._replica.free_bytes, self._health(), self._takeover_s))
 
     def _receive_entries(self, link: Link) -> None:

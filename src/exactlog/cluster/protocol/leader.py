@@ -6,8 +6,6 @@ to etcd. Each link from a follower has a thread, which runs `feed.py`. One condi
 
 import logging
 import math
-import threading
-import time
 from collections import defaultdict
 from collections.abc import Callable, Sequence
 from typing import Final
@@ -16,11 +14,12 @@ from exactlog.cluster.disk.replica import Replica
 from exactlog.cluster.errors import DeposedError
 from exactlog.cluster.protocol.link import Link
 from exactlog.cluster.protocol.state_store import StoredState
-from exactlog.cluster.protocol.timing import IDLE_NOTICE_S, Timing
 from exactlog.core.cluster.link_format import Forward, Hello
 from exactlog.core.cluster.member import MemberState
 from exactlog.core.cluster.progress import Progress
 from exactlog.core.cluster.replication_log_format import Change, Entry, encode_changes
+from exactlog.core.cluster.set_review import SetReview
+from exactlog.core.cluster.timing import IDLE_NOTICE_S, Timing
 from exactlog.storage.fault_points import ENTRY_AFTER_APPLY, ENTRY_AFTER_SYNC, ENTRY_BEFORE_APPLY, ENTRY_BEFORE_WRITE
 
 _logger = logging.getLogger(__name__)
@@ -54,10 +53,11 @@ class Leader:
         self, replica: Replica, stored: StoredState, *, timing: Timing, on_failure: Callable[[Exception], None]
     ) -> None:
         self.replica = replica
+        self._runtime = replica.runtime
         self.stored = stored
         self.timing = timing
-        self.changed = threading.Condition()
-        self.writing = threading.Lock()
+        self.changed = self._runtime.condition()
+        self.writing = self._runtime.lock()
         self.progress: defaultdict[str, Progress] = defaultdict(Progress)
         self.links: dict[Link, Hello] = {}
         self.newest: Entry | None = None
@@ -71,7 +71,7 @@ class Leader:
         self._own = self.progress[replica.state.directory_id]
         self._shrunk_at: int | None = None
         """The last commit before a member left the set, until etcd has a later one."""
-        self._began_at = self.appended_at = time.monotonic()
+        self._began_at = self.appended_at = self._runtime.monotonic()
         self._busy_since: float | None = None
         """When the leader's own disk began its current write."""
         replica.accept_epoch(stored.cluster.epoch)
@@ -110,7 +110,7 @@ class Leader:
                 self.check_open()
                 replica.state = state = replica.state.append()
                 self.newest = entry = Entry(state.last, state.epoch, payload)
-                self.appended_at = time.monotonic()
+                self.appended_at = self._runtime.monotonic()
                 self.changed.notify_all()
             ENTRY_BEFORE_WRITE.reach()
             sync_s = self.write(lambda: replica.log.append([entry]))
@@ -146,7 +146,7 @@ class Leader:
         return shrunk_at is not None and self.replica.state.committed > shrunk_at
 
     def _compare_speeds(self) -> None:
-        awaited, now = {each: self.progress[each] for each in self.replica.state.awaited}, time.monotonic()
+        awaited, now = {each: self.progress[each] for each in self.replica.state.awaited}, self._runtime.monotonic()
         quickest_s = min(progress.write_s for progress in awaited.values())
         for directory_id, progress in awaited.items():
             was_slow = progress.is_slow
@@ -171,7 +171,7 @@ class Leader:
 
     def write(self, work: Callable[[], None]) -> float:
         """Write to the leader's own disk, and return the seconds that it took. A failure stops the member."""
-        began = self._busy_since = time.monotonic()
+        began = self._busy_since = self._runtime.monotonic()
         try:
             work()
         except Exception as error:
@@ -179,17 +179,22 @@ class Leader:
             raise DeposedError(str(error)) from error
         finally:
             self._busy_since = None
-        return time.monotonic() - began
+        return self._runtime.monotonic() - began
 
     def check_open(self) -> None:
         """Raise `DeposedError` if the leadership has ended."""
         if self.is_closed:
             raise DeposedError("this member is no longer the leader")
 
+    @property
+    def has_lease(self) -> bool:
+        """Whether no other member can have taken over yet."""
+        return self._runtime.monotonic() < self.lease_until
+
     def wait_for_lease(self) -> bool:
         """Block until the leader holds its lease. Return False if the leadership ends first."""
-        while not self.is_closed and time.monotonic() >= self.lease_until:
-            time.sleep(_LEASE_POLL_S)
+        while not self.is_closed and not self.has_lease:
+            self._runtime.sleep(_LEASE_POLL_S)
         return not self.is_closed
 
     def when_closed(self, callback: Callable[[], None]) -> None:
@@ -230,12 +235,12 @@ class Leader:
         """Wait until the living followers know that the last entry is committed, so that they apply it."""
 
         def are_informed() -> bool:
-            living = (each for each in self.progress.values() if each.is_caught_up and self._is_alive(each))
+            living = (each for each in self.progress.values() if each.is_caught_up and self._view().is_alive(each))
             return self.is_closed or all((each.knows_committed or 0) >= self.replica.state.committed for each in living)
 
-        deadline = time.monotonic() + timeout_s
+        deadline = self._runtime.monotonic() + timeout_s
         with self.changed:
-            while not are_informed() and time.monotonic() < deadline:
+            while not are_informed() and self._runtime.monotonic() < deadline:
                 self.changed.wait(IDLE_NOTICE_S)
 
     def finish_takeover(self) -> bool:
@@ -249,7 +254,7 @@ class Leader:
                 return False
             state = self.replica.state
             is_synced = all(state.leadership.synced_by(each) >= state.last for each in state.awaited)
-            is_confirmed = is_synced and time.monotonic() < self.lease_until
+            is_confirmed = is_synced and self.has_lease
             self.is_established |= is_confirmed
         self._apply_inherited()
         with self.changed:
@@ -274,24 +279,24 @@ class Leader:
         """
         state = self.replica.state
         followers = (self.progress[each] for each in state.awaited if each != state.directory_id)
-        return self.has_second_opinion or all(each.health is None for each in followers)
+        return self._view().has_second_opinion or all(each.health is None for each in followers)
 
     @property
     def has_lost_lease(self) -> bool:
         """Whether the lease ended more than `resign_s` ago."""
-        return time.monotonic() - self.lease_until > self.timing.resign_s and not self.is_closed
+        return self._runtime.monotonic() - self.lease_until > self.timing.resign_s and not self.is_closed
 
     @property
     def is_stuck(self) -> bool:
         """Whether the leader's disk or its broker's event loop has not moved for `lag_s`."""
-        now = time.monotonic()
+        now = self._runtime.monotonic()
         return now - min(self._busy_since or now, self.loop_seen_at or now) >= self.timing.lag_s
 
     @property
     def is_stalled(self) -> bool:
         """Whether writes wait for longer than `lag_s`, for this member or for another."""
         state = self.replica.state
-        is_overdue = state.committed < state.last and time.monotonic() - self.appended_at >= self.timing.lag_s
+        is_overdue = state.committed < state.last and self._runtime.monotonic() - self.appended_at >= self.timing.lag_s
         return is_overdue or self.is_stuck
 
     @property
@@ -304,7 +309,7 @@ class Leader:
         """Whether several followers, one of them in sync, have another manifest than the leader, and none the same."""
         with self.changed:
             against = {name for name, progress in self.progress.items() if progress.agrees is False}
-            is_majority = len(against) >= _OUTVOTED_BY and not self.has_second_opinion
+            is_majority = len(against) >= _OUTVOTED_BY and not self._view().has_second_opinion
             return is_majority and not against.isdisjoint(self.stored.cluster.in_sync)
 
     @property
@@ -321,7 +326,7 @@ class Leader:
                 return progress, True, 0
             is_known = not self.is_closed and progress.knows_committed is not None
             behind = max(0, state.committed - state.leadership.synced_by(directory_id)) if is_known else None
-            return progress, self._is_alive(progress) and not progress.has_hung_up, behind
+            return progress, self._view().is_alive(progress) and not progress.has_hung_up, behind
 
     def observe(self, stored: StoredState) -> None:
         """Process a cluster state that was read or written."""
@@ -354,32 +359,22 @@ class Leader:
         with self.changed:
             if self.is_closed:
                 return None
-            self._review_speeds()
-            state, cluster = self.replica.state, self.stored.cluster
-            leading = state.leadership
-            adding = leading.adding
-            if adding is not None and (cluster.member(adding) is None or self._should_leave(adding)):
-                state = state.abandon_add()
-            followers = sorted(leading.in_sync - {state.directory_id})
-            for follower in sorted(followers, key=self._can_sync):  # first those that block commits
-                if self._should_leave(follower):
-                    state = state.propose_remove(follower)
-            for member in cluster.members:
-                if self._is_fit(member.directory_id):
-                    state = state.begin_add(member.directory_id)
-            state = state.propose_add()
+            view = self._view()
+            self._review_speeds(view)
+            state = view.next_state(self.stored.cluster)
             if state is not self.replica.state:
                 self.set_state(state)
             return state.leadership.proposed
 
-    def _review_speeds(self) -> None:
+    def _review_speeds(self, view: SetReview) -> None:
         """Mark a follower that is alive but does not sync as slow, and end the backoff of members that keep up."""
-        state, now = self.replica.state, time.monotonic()
-        in_sync, is_blocked = state.leadership.in_sync, self._is_blocked()
+        state = view.state
+        now = view.now
         for directory_id, progress in list(self.progress.items()):
             if state.leadership.synced_by(directory_id) >= state.last:
-                progress.end_backoff(math.inf if is_blocked and directory_id not in in_sync else now)  # slow beats none
-            elif self._is_overdue(directory_id) and self._is_alive(progress) and progress.is_caught_up:
+                is_needed = view.is_blocked and directory_id not in state.leadership.in_sync  # slow beats none
+                progress.end_backoff(math.inf if is_needed else now)
+            elif view.is_overdue(directory_id) and view.is_alive(progress) and progress.is_caught_up:
                 was_slow = progress.is_slow
                 progress.mark_slow(lag_s=self.timing.lag_s, now=now)
                 if not was_slow:
@@ -388,7 +383,7 @@ class Leader:
     def ready_successors(self) -> list[str]:
         """Return the followers that could take over now."""
         with self.changed:
-            return [] if self.is_closed else sorted(filter(self._is_fit, self.replica.state.leadership.in_sync))
+            return [] if self.is_closed else sorted(filter(self._view().is_fit, self.replica.state.leadership.in_sync))
 
     def check_disks(self, reserve_bytes: int) -> None:
         """Update `disk_shortage`. All disks fill at the same pace, and a member stops when its disk is full."""
@@ -410,59 +405,20 @@ class Leader:
             else None
         )
 
-    # --- judging followers; the caller holds `changed` ---
-
-    def _is_alive(self, progress: Progress) -> bool:
-        return time.monotonic() - progress.responded_at < self.timing.lease_s
-
-    def _is_overdue(self, follower: str) -> bool:
-        state = self.replica.state
-        is_behind = state.leadership.synced_by(follower) < state.last
-        return is_behind and time.monotonic() - self.appended_at >= self.timing.lag_s
-
-    def _can_sync(self, follower: str) -> bool:
-        """Return whether a follower is responsive, and not overdue with the last entry."""
-        progress = self.progress[follower]
-        is_silent = time.monotonic() - max(progress.responded_at, self._began_at) >= self.timing.lease_s
-        return not (is_silent or progress.has_hung_up or self._is_overdue(follower))
-
-    def _is_blocked(self) -> bool:
-        """Return whether commits wait for a follower that cannot leave the set until another one joins."""
-        state = self.replica.state
-        in_sync = state.leadership.in_sync
-        return len(in_sync) <= state.min_in_sync and not all(map(self._can_sync, in_sync - {state.directory_id}))
-
-    def _should_leave(self, follower: str) -> bool:
-        progress = self.progress[follower]
-        if progress.agrees is False and not progress.has_hung_up:  # either of the two may be wrong
-            return self.has_second_opinion
-        is_unfit = progress.condition not in ("ok", "checking") and not self._is_excused(progress)
-        return is_unfit or progress.needs_copy or not self._can_sync(follower)
-
-    def _is_fit(self, follower: str) -> bool:
-        progress = self.progress[follower]
-        is_ready = progress.is_caught_up and (progress.is_proven or self._is_excused(progress))
-        return is_ready and self._is_alive(progress) and not self._should_leave(follower)
-
-    def _is_excused(self, progress: Progress) -> bool:
-        """Return whether a follower may be in the set although its files are incomplete.
-
-        The files that it lacks may be those that the leader's inherited entry changes, and that entry may need it.
-        Or only a member that is down has them, and all other partitions would wait for that member too.
-        """
-        health = progress.health
-        if health is None or not health.is_waiting:
-            return False
-        is_only_damaged = health.condition == "repairing" and progress.agrees is True
-        return bool(self.replica.files.in_doubt) or (is_only_damaged and self._is_blocked())
-
-    @property
-    def has_second_opinion(self) -> bool:
-        """Whether some follower has the leader's manifest."""
-        return any(each.agrees for each in self.progress.values())
+    def _view(self) -> SetReview:
+        """Return the followers as they are now. The caller holds `changed`."""
+        return SetReview(
+            state=self.replica.state,
+            progress=self.progress,
+            timing=self.timing,
+            now=self._runtime.monotonic(),
+            began_at=self._began_at,
+            appended_at=self.appended_at,
+            has_files_in_doubt=bool(self.replica.files.in_doubt),
+        )
 
     @property
     def is_disputed(self) -> bool:
         """Whether some follower has another manifest than the leader, and none has the same."""
         with self.changed:
-            return not self.has_second_opinion and any(each.agrees is False for each in self.progress.values())
+            return not self._view().has_second_opinion and any(each.agrees is False for each in self.progress.values())

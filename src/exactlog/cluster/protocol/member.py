@@ -5,11 +5,7 @@ links, the maintenance thread settles the directory and trims the hints, and the
 """
 
 import logging
-import random
-import selectors
 import socket
-import threading
-import time
 from collections.abc import Callable
 from functools import partial
 from typing import Final
@@ -27,7 +23,6 @@ from exactlog.cluster.protocol.link import TRANSFER_TIMEOUT_S, Dial, Link, LinkC
 from exactlog.cluster.protocol.peer_blocks import PeerBlocks, serve_blocks
 from exactlog.cluster.protocol.repairer import Repairer
 from exactlog.cluster.protocol.state_store import StateStore, StoredState
-from exactlog.cluster.protocol.timing import HEARTBEAT_INTERVAL_S, STATE_POLL_S, Timing
 from exactlog.cluster.protocol.tls import ClusterTls
 from exactlog.core.cluster.cluster_state_format import ClusterState, MemberEntry
 from exactlog.core.cluster.link_format import (
@@ -39,12 +34,12 @@ from exactlog.core.cluster.link_format import (
     StatusRequest,
     StatusResponse,
 )
+from exactlog.core.cluster.timing import STATE_POLL_S, Timing
 from exactlog.core.config.broker_configs import BrokerConfig, parse_host_port
 from exactlog.core.model.errors import ConfigError
 
 _logger = logging.getLogger(__name__)
 
-_TICK_S: Final = 0.05
 _TAKEOVER_WAIT_S_MAX: Final = 10.0
 _SETTLE_INTERVAL_S: Final = 30.0
 _LINKS_MAX: Final = 128  # each follower has two, and a few more while it forwards requests
@@ -100,6 +95,7 @@ class Member:
         stored: StoredState,
         *,
         config: BrokerConfig,
+        timing: Timing,
         listener: socket.socket,
         dial: Dial,
         tls: ClusterTls | None,
@@ -109,12 +105,13 @@ class Member:
         on_failure: Callable[[Exception], None],
     ) -> None:
         self._replica = replica
-        self.etcd = EtcdAccess(store)
+        self._runtime = replica.runtime
+        self.etcd = EtcdAccess(store, self._runtime)
         self.describe: Callable[[], bytes] = bytes
         """Returns the response to `cluster status`. Any thread may call it."""
         self.stored = stored
         self._config = config
-        self._timing = Timing(config.cluster_timeout_ms / 1000, config.cluster_lag_ms / 1000)
+        self._timing = timing
         self._listener = listener
         self._dial = dial
         self._tls = tls
@@ -126,22 +123,26 @@ class Member:
         """The follower that the ending leadership is handed over to."""
         self._is_leaving = False
         self._on_failure = on_failure
-        self._stopping = threading.Event()
-        self._first_failure = threading.Lock()
-        self._link_slots = threading.Semaphore(_LINKS_MAX)
+        self._stopping = self._runtime.event()
+        self._first_failure = self._runtime.lock()
+        self._link_slots = self._runtime.semaphore(_LINKS_MAX)
         self._leader: Leader | None = None
         self._follower: Follower | None = None
         self._refused_by: set[int] = set()  # the node ids whose ports were closed at the last attempt to connect
         self.frozen_leader: int | None = None
         """The leader that this member replaced although its port was not closed, until it is in sync again."""
-        self._waiting_since = time.monotonic()
+        self._waiting_since = self._runtime.monotonic()
         """The start of the wait before a takeover. A previous run may have answered a heartbeat just before this."""
         self._read_at = 0.0
         self._warned_at: dict[str, float] = {}
         self._takeover_wait_s = self._timing.takeover_s
         self._position_stored_at = self._sound_at = 0.0
         peers = PeerBlocks(
-            replica.member.directory_id, lambda: self.stored.cluster, self.open_link, timeout_s=self._timing.takeover_s
+            replica.member.directory_id,
+            lambda: self.stored.cluster,
+            self.open_link,
+            self._runtime,
+            timeout_s=self._timing.takeover_s,
         )
         replica.files.fetch = peers.read_now
         self._repairer = Repairer(
@@ -150,10 +151,11 @@ class Member:
             self._stopping,
             copy_rate=config.cluster_copy_bytes_per_second,
             scrub_rate=config.cluster_scrub_bytes_per_second,
+            scrub_pause_s=timing.scrub_pause_s,
         )
         works = {"control": self._control, "listener": self._listen, "maintenance": self._maintain}
         self._threads = [
-            threading.Thread(target=self._guard, args=(work,), name=f"exactlog-cluster-{name}", daemon=True)
+            self._runtime.thread(target=self._guard, args=(work,), name=f"exactlog-cluster-{name}", daemon=True)
             for name, work in {**works, "repairer": self._repairer.run}.items()
         ]
 
@@ -208,7 +210,11 @@ class Member:
     def heard_leader(self) -> MemberEntry | None:
         """The leader that this member follows and hears, or None."""
         follower, cluster = self._follower, self.stored.cluster
-        if follower is None or follower.is_ended or time.monotonic() - follower.responded_at > self._timing.lease_s:
+        if (
+            follower is None
+            or follower.is_ended
+            or self._runtime.monotonic() - follower.responded_at > self._timing.lease_s
+        ):
             return None
         return cluster.member(cluster.leader)
 
@@ -254,7 +260,7 @@ class Member:
 
     def _warn(self, message: str, *arguments: object) -> None:
         """Log a lasting condition now and then."""
-        now = time.monotonic()
+        now = self._runtime.monotonic()
         if message not in self._warned_at or now - self._warned_at[message] >= _WARNING_INTERVAL_S:
             self._warned_at[message] = now
             _logger.warning(message, *arguments)
@@ -264,7 +270,7 @@ class Member:
     def _read(self) -> bool:
         """Read the cluster state into `stored`, and return whether that worked."""
         stored = self.etcd.read()
-        self._read_at = time.monotonic()
+        self._read_at = self._runtime.monotonic()
         if stored is None:
             return False
         check_membership(stored.cluster, self._replica.member, self._replica.root)
@@ -288,7 +294,7 @@ class Member:
         try:
             while not self._stopping.is_set():
                 self._step()
-                self._stopping.wait(_TICK_S)
+                self._stopping.wait(self._timing.tick_s)
         finally:
             self._end_session()
 
@@ -296,16 +302,16 @@ class Member:
         if self._follower is not None and self._follower.is_ended:
             self._end_session()
         responded_at = 0.0 if self._follower is None else self._follower.responded_at
-        is_hearing = time.monotonic() - responded_at < 3 * HEARTBEAT_INTERVAL_S
+        is_hearing = self._runtime.monotonic() - responded_at < 3 * self._timing.heartbeat_s
         # The leader sends readers to a follower as soon as it is in the set, so the follower must learn that quickly.
         is_quiet = is_hearing and self._replica.member.directory_id in self.stored.cluster.in_sync
-        is_due = time.monotonic() - self._read_at >= (STATE_POLL_S if is_quiet else HEARTBEAT_INTERVAL_S)
+        is_due = self._runtime.monotonic() - self._read_at >= (STATE_POLL_S if is_quiet else self._timing.heartbeat_s)
         is_fresh = is_due and self._read()
         cluster, replica = self.stored.cluster, self._replica
         if cluster.epoch > replica.state.epoch:
             self._end_session()
             replica.accept_epoch(cluster.epoch)
-            self._waiting_since = time.monotonic()
+            self._waiting_since = self._runtime.monotonic()
         if is_fresh and self._may_take_over():
             self._end_session()
             # The session may have answered one more heartbeat while it was closing.
@@ -333,7 +339,10 @@ class Member:
             follower.close()
             self._waiting_since = max(self._waiting_since, follower.responded_at)
             self._follower = None
-            if follower.link_error is not None and time.monotonic() - self._waiting_since > self._timing.lease_s:
+            if (
+                follower.link_error is not None
+                and self._runtime.monotonic() - self._waiting_since > self._timing.lease_s
+            ):
                 self._warn("cannot follow the leader: %s", follower.link_error)
 
     def _may_take_over(self) -> bool:
@@ -344,7 +353,7 @@ class Member:
         since = max(self._waiting_since, 0.0 if self._follower is None else self._follower.responded_at)
         is_successor = cluster.leader is None and cluster.successor == replica.state.directory_id
         is_alone = cluster.in_sync == (replica.state.directory_id,)  # in both cases, no other member can be leading
-        if not is_successor and not is_alone and time.monotonic() - since < wait_s:
+        if not is_successor and not is_alone and self._runtime.monotonic() - since < wait_s:
             return False
         if (reason := self._why_unfit_to_lead()) is not None:
             self._warn("this member cannot take over, because %s. See docs/cluster-recovery.md if no other can", reason)
@@ -365,7 +374,7 @@ class Member:
         _logger.warning("node %d takes over in epoch %d", self._replica.member.node_id, self.stored.cluster.epoch)
         self._leader = leader = Leader(self._replica, self.stored, timing=self._timing, on_failure=self._fail)
         is_serving = False
-        began_at = self._sound_at = self._position_stored_at = time.monotonic()
+        began_at = self._sound_at = self._position_stored_at = self._runtime.monotonic()
         try:
             while not leader.is_closed and not self._stopping.is_set():
                 self._maintain_set(leader)
@@ -380,9 +389,9 @@ class Member:
                 if not is_serving and leader.finish_takeover():
                     is_serving = True
                     self._on_leading(leader)
-                if time.monotonic() - began_at > self._timing.resign_s:
+                if self._runtime.monotonic() - began_at > self._timing.resign_s:
                     self._warn_of_small_set(leader, is_serving=is_serving)
-                self._stopping.wait(_TICK_S)
+                self._stopping.wait(self._timing.tick_s)
         except DeposedError as error:
             _logger.debug("the takeover failed: %s", error)
         finally:
@@ -392,19 +401,19 @@ class Member:
             _logger.error("resigning and waiting for a copy, because no other member has the same files")
             self._replica.discard()
         self._announce_handover()
-        self._waiting_since = time.monotonic()
+        self._waiting_since = self._runtime.monotonic()
         # Members that cannot reach each other would otherwise depose each other forever, at the same pace.
-        doubled = min(self._takeover_wait_s * random.uniform(1.5, 2.5), _TAKEOVER_WAIT_S_MAX)  # noqa: S311  jitter
+        doubled = min(self._takeover_wait_s * self._runtime.random.uniform(1.5, 2.5), _TAKEOVER_WAIT_S_MAX)
         self._takeover_wait_s = self._timing.takeover_s if is_serving else max(doubled, self._timing.takeover_s)
 
     def _should_hand_over(self, leader: Leader) -> bool:
         """Return whether an operator has requested a handover, or another broker would serve better."""
         ready, is_damaged = leader.ready_successors(), bool(self._replica.member.unfinished)
         if not is_damaged:
-            self._sound_at = time.monotonic()
+            self._sound_at = self._runtime.monotonic()
         if self._replica.files.has_failed_read and (ready or self.health.condition == "ok"):
             reason = "a damaged file may have taken a partition offline"
-        elif ready and time.monotonic() - self._sound_at >= self._timing.lag_s:
+        elif ready and self._runtime.monotonic() - self._sound_at >= self._timing.lag_s:
             reason = "its repair takes long"
         elif ready and leader.is_slow:
             reason = "its disk is slow"
@@ -422,7 +431,7 @@ class Member:
                 self._write(self.stored.revision, cluster.with_committed(self._replica.position))
 
     def _maintain_set(self, leader: Leader) -> None:
-        proposed, seen, now = leader.review(), leader.stored, time.monotonic()
+        proposed, seen, now = leader.review(), leader.stored, self._runtime.monotonic()
         wanted = seen.cluster if proposed is None else replace(seen.cluster, in_sync=tuple(sorted(proposed)))
         is_due = leader.is_position_due or now - self._position_stored_at >= self._config.cluster_position_ms / 1000
         if proposed is not None or is_due:
@@ -449,23 +458,21 @@ class Member:
             self._warn("only %d of %d members are in sync (cluster.min.in.sync); join another", size, minimum)
 
     def _listen(self) -> None:
-        self._listener.settimeout(0)
-        with selectors.DefaultSelector() as selector:
-            selector.register(self._listener, selectors.EVENT_READ)
-            while not self._stopping.is_set():
-                if not selector.select(_TICK_S):
-                    continue
-                try:
-                    connection, _ = self._listener.accept()
-                except OSError as error:
-                    self._warn("cannot accept a link from another member: %s", error)
-                    self._stopping.wait(_TICK_S)
-                    continue
-                if not self._link_slots.acquire(blocking=False):
-                    connection.close()
-                    continue
-                link = Link(connection, timeout_s=self._timing.takeover_s)
-                threading.Thread(target=self._serve, args=(link,), name="exactlog-link", daemon=True).start()
+        self._listener.settimeout(self._timing.tick_s)
+        while not self._stopping.is_set():
+            try:
+                connection, _ = self._listener.accept()
+            except TimeoutError:
+                continue
+            except OSError as error:
+                self._warn("cannot accept a link from another member: %s", error)
+                self._stopping.wait(self._timing.tick_s)
+                continue
+            if not self._link_slots.acquire(blocking=False):
+                connection.close()
+                continue
+            link = Link(connection, timeout_s=self._timing.takeover_s)
+            self._runtime.thread(target=self._serve, args=(link,), name="exactlog-link", daemon=True).start()
 
     def _serve(self, link: Link) -> None:
         first = None
@@ -499,18 +506,18 @@ class Member:
     # --- maintenance ---
 
     def _maintain(self) -> None:
-        replica, settled_at = self._replica, time.monotonic()
+        replica, settled_at = self._replica, self._runtime.monotonic()
         probed_at = settled_at
         while not self._stopping.wait(STATE_POLL_S):
-            if time.monotonic() - probed_at >= _PROBE_INTERVAL_S:
+            if self._runtime.monotonic() - probed_at >= _PROBE_INTERVAL_S:
                 self.etcd.probe(self.stored)
-                probed_at = time.monotonic()
+                probed_at = self._runtime.monotonic()
             replica.free_bytes = self._free_bytes()
             with replica.maintenance:
                 has_ended_file = replica.log.current_first > replica.applier.settled + 1
-                if has_ended_file or time.monotonic() - settled_at >= _SETTLE_INTERVAL_S:
+                if has_ended_file or self._runtime.monotonic() - settled_at >= _SETTLE_INTERVAL_S:
                     replica.applier.settle()
-                    settled_at = time.monotonic()
+                    settled_at = self._runtime.monotonic()
                 settled, leader = replica.applier.settled, self._leader
                 replica.log.retire(
                     settled=settled,

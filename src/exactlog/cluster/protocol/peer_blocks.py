@@ -1,7 +1,6 @@
 """Reads blocks of files from other members, and serves such reads."""
 
 import logging
-import time
 from collections.abc import Callable, Sequence
 from contextlib import closing
 from typing import Final
@@ -10,6 +9,7 @@ from exactlog.cluster.disk.checked_filesystem import Blocks, CheckedFilesystem
 from exactlog.cluster.protocol.link import Link, LinkError
 from exactlog.core.cluster.cluster_state_format import ClusterState, MemberEntry
 from exactlog.core.cluster.link_format import BlockRequest, BlockResponse
+from exactlog.storage.runtime import Runtime
 
 _logger = logging.getLogger(__name__)
 
@@ -34,12 +34,14 @@ class PeerBlocks:
         directory_id: str,
         cluster: Callable[[], ClusterState],
         open_link: Callable[[MemberEntry], Link],
+        runtime: Runtime,
         *,
         timeout_s: float,
     ) -> None:
         self._directory_id = directory_id
         self._cluster = cluster
         self._open_link = open_link
+        self._runtime = runtime
         self._timeout_s = timeout_s
         self._skipped_until: dict[str, float] = {}
 
@@ -63,12 +65,12 @@ class PeerBlocks:
             (content,) = self.read([blocks], is_urgent=True)
             if content is not None or not self._peers(self._cluster()):
                 return content
-            time.sleep(_RETRY_S)
+            self._runtime.sleep(_RETRY_S)
         return None
 
     def _peers(self, cluster: ClusterState) -> list[MemberEntry]:
         """Return the members to try: the in-sync followers first, to spare the leader."""
-        now = time.monotonic()
+        now = self._runtime.monotonic()
         others = [each for each in cluster.members if each.directory_id != self._directory_id]
         others.sort(key=lambda each: (each.directory_id not in cluster.in_sync, each.directory_id == cluster.leader))
         return [each for each in others if now >= self._skipped_until.get(each.directory_id, now)]
@@ -82,7 +84,7 @@ class PeerBlocks:
                 return link.expect(BlockResponse, bytes_max=2 * _RESPONSE_BYTES_MAX).contents
         except LinkError as error:
             _logger.debug("cannot read blocks from node %d: %s", peer.node_id, error)
-            self._skipped_until[peer.directory_id] = time.monotonic() + _UNREACHABLE_S
+            self._skipped_until[peer.directory_id] = self._runtime.monotonic() + _UNREACHABLE_S
             return []
 
 

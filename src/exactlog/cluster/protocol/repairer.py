@@ -6,9 +6,7 @@ whatever its role and its own state.
 """
 
 import logging
-import random
 import threading
-import time
 from collections.abc import Iterable, Iterator
 from typing import Final
 
@@ -23,7 +21,6 @@ _logger = logging.getLogger(__name__)
 _FILE_COST_BYTES: Final = 16 * 1024  # the least that a file counts for in the rate limits
 _BATCH_BYTES: Final = 4 * 1024 * 1024
 _SCRUB_STEP_BYTES: Final = 1024 * 1024
-_SCRUB_PAUSE_S: Final = 30.0
 _RETRY_S: Final = 0.25
 _RETRY_S_MAX: Final = 8.0
 _LASTING_RETRY_S: Final = 4.0
@@ -43,15 +40,24 @@ class Repairer:
     """
 
     def __init__(
-        self, replica: Replica, peers: PeerBlocks, stopping: threading.Event, *, copy_rate: int, scrub_rate: int
+        self,
+        replica: Replica,
+        peers: PeerBlocks,
+        stopping: threading.Event,
+        *,
+        copy_rate: int,
+        scrub_rate: int,
+        scrub_pause_s: float,
     ) -> None:
         self._replica = replica
+        self._runtime = replica.runtime
         self._files = replica.files
         self._inspection = Inspection(replica.files)
         self._peers = peers
         self._stopping = stopping
         self._copy_rate = copy_rate
         self._scrub_rate = scrub_rate
+        self._scrub_pause_s = scrub_pause_s
         self._broken: dict[str, int] = {}
         """The size of each top-level name whose files must all be compared and repaired."""
         self._unrepaired: set[str] = set()
@@ -89,11 +95,11 @@ class Repairer:
                 self._check_and_repair()
                 if self._replica.member.unfinished or not self._scrub_rate:
                     files.has_work.wait(_RETRY_S)
-                elif time.monotonic() >= scrub_at:
+                elif self._runtime.monotonic() >= scrub_at:
                     pause_s = next(scrub)
-                    scrub_at = time.monotonic() + pause_s
+                    scrub_at = self._runtime.monotonic() + pause_s
                 elif not self._stopping.is_set():
-                    files.has_work.wait(scrub_at - time.monotonic())
+                    files.has_work.wait(scrub_at - self._runtime.monotonic())
         except _StoppingError:
             return
 
@@ -122,10 +128,13 @@ class Repairer:
         """Try the unrepaired files again, with a backoff, because each attempt reads them."""
         if not self._unrepaired:
             self._retry_s, self.unrepaired_file = _RETRY_S, None
-        elif time.monotonic() >= self._retry_at:
+        elif self._runtime.monotonic() >= self._retry_at:
             paths, self._unrepaired = sorted(self._unrepaired), set()
             self._repair(paths, is_counted=False)
-            self._retry_at, self._retry_s = time.monotonic() + self._retry_s, min(2 * self._retry_s, _RETRY_S_MAX)
+            self._retry_at, self._retry_s = (
+                self._runtime.monotonic() + self._retry_s,
+                min(2 * self._retry_s, _RETRY_S_MAX),
+            )
             # The first attempts can also fail because the other members have already changed the file.
             self.unrepaired_file = min(self._unrepaired, default=None) if self._retry_s >= _LASTING_RETRY_S else None
             if self.unrepaired_file is not None:
@@ -194,7 +203,7 @@ class Repairer:
             self._fetch(batch, batch_bytes)
 
     def _fetch(self, batch: list[Piece], cost_bytes: int) -> None:
-        began = time.monotonic()
+        began = self._runtime.monotonic()
         for piece, content in zip(batch, self._peers.read([piece.blocks for piece in batch]), strict=True):
             if content is None:
                 self._unrepaired.add(piece.blocks.path)
@@ -203,11 +212,11 @@ class Repairer:
         if self._bytes_total > _BATCH_BYTES:
             self._report("%d of %d bytes remain to be compared or fetched", self._bytes_left, self._bytes_total)
         if self._copy_rate:
-            self._stopping.wait(max(0.0, began + cost_bytes / self._copy_rate - time.monotonic()))
+            self._stopping.wait(max(0.0, began + cost_bytes / self._copy_rate - self._runtime.monotonic()))
 
     def _report(self, message: str, *arguments: object) -> None:
-        if time.monotonic() - self._reported_at >= _REPORT_INTERVAL_S:
-            self._reported_at = time.monotonic()
+        if self._runtime.monotonic() - self._reported_at >= _REPORT_INTERVAL_S:
+            self._reported_at = self._runtime.monotonic()
             _logger.warning("%s: %s", self._replica.root, message % arguments)
 
     def _scrub(self) -> Iterator[float]:
@@ -215,7 +224,7 @@ class Repairer:
         inspection = self._inspection
         while True:
             names, cost_bytes = sorted(self._files.manifest.directories[""]), 0
-            random.shuffle(names)  # so that frequent restarts do not keep it from ever reaching some of them
+            self._runtime.random.shuffle(names)  # so that it reaches all of them despite frequent restarts
             for name in names:
                 for path in self._walk(name):
                     cost_bytes += _FILE_COST_BYTES
@@ -228,4 +237,4 @@ class Repairer:
                         if cost_bytes >= _SCRUB_STEP_BYTES:
                             yield cost_bytes / self._scrub_rate
                             cost_bytes = 0
-            yield _SCRUB_PAUSE_S
+            yield self._scrub_pause_s

@@ -38,7 +38,7 @@ class FollowerNode(Node):
     registry_class = FollowedTopics
 
     def __init__(self, config: BrokerConfig, membership: MemberView, forwarder: Forwarder) -> None:
-        super().__init__(config, filesystem=membership.replica.files)
+        super().__init__(config, filesystem=membership.replica.files, runtime=membership.replica.runtime)
         self.membership = self._membership = membership
         self._replica = membership.replica
         self.handlers = FollowerFront(membership, forwarder).handlers()

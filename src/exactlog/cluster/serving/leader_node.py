@@ -1,7 +1,6 @@
 """The broker of a leader: an ordinary `Node` on a replicated file system. It lives for one epoch."""
 
 import asyncio
-import time
 from collections.abc import Callable
 from concurrent.futures import Executor
 from contextlib import suppress
@@ -46,7 +45,7 @@ class LeaderNode(Node):
     def __init__(self, config: BrokerConfig, leader: Leader, membership: MemberView) -> None:
         self._leader = leader
         self._replicated = ReplicatedFilesystem(leader.replica.files, leader.commit)
-        super().__init__(config, filesystem=self._replicated)
+        super().__init__(config, filesystem=self._replicated, runtime=leader.replica.runtime)
         self.membership = membership
         self._forwarded: ForwardedRequests | None = None
 
@@ -71,7 +70,7 @@ class LeaderNode(Node):
         """Take no lock, because the member holds it."""
 
     def open_catalog(self) -> Catalog:
-        return ReplicatedCatalog(self._replicated, self._leader.replica.root)
+        return ReplicatedCatalog(self._replicated, self._leader.replica.root, self.runtime)
 
     def make_durability(self, root: str, open_files: OpenFiles) -> Durability:
         return _ReplicatedDurability(self._replicated, root, open_files, self._leader)
@@ -125,7 +124,7 @@ class _ReplicatedDurability(Durability):
 
         def tick() -> None:
             timers.set(self, _TICK_MS, tick)
-            self._leader.loop_seen_at = time.monotonic()
+            self._leader.loop_seen_at = self._leader.replica.runtime.monotonic()
             if self._flushing is None or self._flushing.done():
                 self._flushing = loop.run_in_executor(executor, self._flush)
 
@@ -158,7 +157,7 @@ class _LeaseGate:
         self._dispatcher.connection_opened(connection)
 
     def frame_received(self, connection: Connection, frame: bytearray, reply: Reply) -> None:
-        if time.monotonic() < self._leader.lease_until or self._leader.wait_for_lease():
+        if self._leader.has_lease or self._leader.wait_for_lease():
             self._dispatcher.frame_received(connection, frame, reply)
         else:
             connection.close("not-leader")

@@ -1,6 +1,5 @@
 """What a member's broker knows about the cluster."""
 
-import time
 from typing import Final
 
 import msgspec
@@ -44,7 +43,7 @@ class MemberView:
     @property
     def is_current(self) -> bool:
         if self.leading is not None:
-            return time.monotonic() < self.leading.lease_until
+            return self.leading.has_lease
         is_in_sync = self.replica.member.directory_id in self.cluster.in_sync
         is_whole = self.replica.applier.applied >= self._redo_until and not self.replica.member.unfinished
         return is_in_sync and is_whole and self.has_catalog and self.member.heard_leader is not None

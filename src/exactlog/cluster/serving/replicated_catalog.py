@@ -11,6 +11,7 @@ from exactlog.core.cluster.replication_log_format import Put
 from exactlog.core.model.errors import DamageError
 from exactlog.storage.catalog.catalog import CATALOG_NAME, Catalog, open_catalog_copy
 from exactlog.storage.fs.filesystem import Filesystem
+from exactlog.storage.runtime import Runtime
 
 
 class CatalogCopy(Catalog):
@@ -43,9 +44,10 @@ class ReplicatedCatalog(CatalogCopy):
     Producer id blocks and the owner epoch are replicated like topics, so no later leader assigns one of them again.
     """
 
-    def __init__(self, filesystem: ReplicatedFilesystem, root: str) -> None:
+    def __init__(self, filesystem: ReplicatedFilesystem, root: str, runtime: Runtime) -> None:
         super().__init__(filesystem, root)
         self._filesystem = filesystem
+        self._lock = runtime.lock()  # its holder waits for the member's other threads
         self._replicated_changes = self._connection.total_changes
 
     @contextmanager

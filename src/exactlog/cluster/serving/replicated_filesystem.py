@@ -9,7 +9,6 @@ share one entry, which needs no rename.
 """
 
 import errno
-import threading
 from collections.abc import Callable, Iterator, Sequence
 from typing import Final
 
@@ -53,7 +52,7 @@ class ReplicatedFilesystem:
         self._applied = applied
         self._root = applied.root
         self._commit = commit
-        self._lock = threading.RLock()
+        self._lock = applied.runtime.reentrant_lock()
         self._queued: list[Change] = []
         self._queued_bytes = 0
         self._queued_sizes: dict[str, int | None] = {}

@@ -4,22 +4,24 @@ Eviction only drops the cache's reference. A file closes when its last user drop
 thread never uses a closed descriptor.
 """
 
-import threading
 from collections import OrderedDict
 
 from exactlog.storage.fs.descriptor_limit import fit_file_cache
 from exactlog.storage.fs.filesystem import File, Filesystem
+from exactlog.storage.runtime import SYSTEM, Runtime
 
 
 class OpenFiles:
     """A thread-safe cache of open files by path. Its size is also capped by the process's open-file limit."""
 
-    def __init__(self, filesystem: Filesystem, *, files_max: int, read_only: bool = False) -> None:
+    def __init__(
+        self, filesystem: Filesystem, *, files_max: int, read_only: bool = False, runtime: Runtime = SYSTEM
+    ) -> None:
         self._filesystem = filesystem
         self._files_max = fit_file_cache(files_max)
         self._is_read_only = read_only
         self._files: OrderedDict[str, File] = OrderedDict()
-        self._lock = threading.Lock()
+        self._lock = runtime.lock()
 
     def get(self, path: str, *, create: bool = False) -> File:
         """Return the file at `path`, opening it if necessary. Raises `OSError` if it cannot be opened."""

@@ -9,6 +9,8 @@ from collections.abc import Callable
 from queue import SimpleQueue
 from threading import Thread
 
+from exactlog.storage.runtime import SYSTEM, Runtime
+
 _logger = logging.getLogger(__name__)
 
 Work = Callable[[], None]
@@ -18,8 +20,9 @@ Work = Callable[[], None]
 class IoThread:
     """Runs tasks in submission order. The thread starts with the first task."""
 
-    def __init__(self) -> None:
-        self._queue: SimpleQueue[Work | None] = SimpleQueue()
+    def __init__(self, runtime: Runtime = SYSTEM) -> None:
+        self._runtime = runtime
+        self._queue: SimpleQueue[Work | None] = runtime.queue()
         self._thread: Thread | None = None
         self._is_stopped = False
         self._submitted = 0
@@ -40,7 +43,7 @@ class IoThread:
             raise RuntimeError("the group commit I/O thread has stopped")
         if self._thread is None:
             # A daemon thread lets the process exit even if its broker was never stopped. That exit acts like a kill.
-            self._thread = Thread(target=self._run, name="exactlog-round", daemon=True)
+            self._thread = self._runtime.thread(target=self._run, name="exactlog-round", daemon=True)
             self._thread.start()
         self._submitted += 1
         self._queue.put(work)

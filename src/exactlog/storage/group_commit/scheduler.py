@@ -35,6 +35,7 @@ from exactlog.storage.group_commit.publisher import Publisher
 from exactlog.storage.group_commit.states import ROUND_TRANSITIONS, PublisherState, SchedulerState, illegal_transition
 from exactlog.storage.group_commit.writer import RoundWriter, fail_partition
 from exactlog.storage.partition.partition_log import PartitionLog
+from exactlog.storage.runtime import SYSTEM, Runtime
 from exactlog.storage.settings import FlushMode
 
 _logger = logging.getLogger(__name__)
@@ -84,6 +85,7 @@ class CommitScheduler:
         clock: Clock,
         metrics: Registry,
         on_sync_failed: Callable[[str], None],
+        runtime: Runtime = SYSTEM,
     ) -> None:
         self._engine = engine
         self._is_inline = flush_mode is not FlushMode.COMMIT
@@ -93,7 +95,9 @@ class CommitScheduler:
         self._loop = loop
         self._clock = clock
         self._metrics = RoundMetrics(metrics)
-        self._writer = RoundWriter(engine, loop=loop, metrics=self._metrics, on_sync_failed=on_sync_failed)
+        self._writer = RoundWriter(
+            engine, loop=loop, metrics=self._metrics, on_sync_failed=on_sync_failed, runtime=runtime
+        )
         self._syncer = IntervalSyncer(self._writer)
         self._publisher = Publisher(
             self._writer,

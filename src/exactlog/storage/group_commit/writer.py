@@ -11,6 +11,7 @@ from exactlog.storage.engines.port import DurabilityEngine, PartitionWrite, Sync
 from exactlog.storage.group_commit.io_thread import IoThread
 from exactlog.storage.group_commit.metrics import RoundMetrics
 from exactlog.storage.partition.partition_log import PartitionLog
+from exactlog.storage.runtime import Runtime
 
 _logger = logging.getLogger(__name__)
 
@@ -34,12 +35,13 @@ class RoundWriter:
         loop: asyncio.AbstractEventLoop,
         metrics: RoundMetrics,
         on_sync_failed: Callable[[str], None],
+        runtime: Runtime,
     ) -> None:
         self._engine = engine
         self._loop = loop
         self._metrics = metrics
         self._on_sync_failed = on_sync_failed
-        self._thread = IoThread()
+        self._thread = IoThread(runtime)
         self._average_write_s = 0.0
         self.is_stopped = False
         """Once set, no write starts and no outcome is applied. It is never cleared.
