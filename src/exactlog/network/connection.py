@@ -15,7 +15,7 @@ from typing import Any, Final, NamedTuple, Protocol, cast
 
 from exactlog.core.model.authorization import ANONYMOUS
 from exactlog.network.frames import FrameReceiver, FrameSizeError, PartialFrames
-from exactlog.network.limits import NetworkLimits
+from exactlog.network.limits import FrameOrder, NetworkLimits
 from exactlog.network.network_metrics import NetworkMetrics
 from exactlog.network.outgoing import Part, write_parts
 from exactlog.network.reply import SIZE_BYTES, SKIPPED, Reply, pack_size
@@ -31,6 +31,7 @@ _SERVER_WIDE: Final = 16
 _DRAINING: Final = 32  # permanent: respond to the frames in flight, then close
 _CLOSING: Final = 64  # permanent
 _DEFERRED_BYTES: Final = 128  # too many request bytes are deferred in the handler
+_ORDER: Final = 256  # the next frame must wait until all earlier ones have their responses
 
 _WRITE_THRESHOLD_BYTES: Final = 1024 * 1024  # write immediately when this many response bytes are ready
 _HANDLER_FAILED: Final = "connection %d from %s closed: its handler failed"
@@ -152,6 +153,7 @@ class Connection(asyncio.BufferedProtocol):
         "_is_parsing",
         "_is_reading",
         "_is_revoked",
+        "_kinds_in_flight",
         "_login",
         "_login_deadline_ms",
         "_outgoing",
@@ -194,6 +196,7 @@ class Connection(asyncio.BufferedProtocol):
             owner.receive_buffer, owner.partial_frames, self._evict, frame_bytes_max=owner.limits.frame_bytes_max
         )
         self._replies: deque[Reply] = deque()  # one per frame whose response is not yet collected, oldest first
+        self._kinds_in_flight = 0  # of all frames since `_replies` was last empty; see `FrameOrder`
         self._outgoing: list[Part] = []  # collected responses, to be written together
         self._outgoing_bytes = 0
         self._unsent_bytes = 0  # response bytes not yet passed to the transport
@@ -391,6 +394,7 @@ class Connection(asyncio.BufferedProtocol):
         owner, replies, receiver = self._owner, self._replies, self._receiver
         frame_received, frames_received = (self._login or owner.handler).frame_received, owner.metrics.frames_received
         frames_max = owner.limits.requests_in_flight_max
+        frame_order = owner.limits.frame_order
         has_stopped = True
         self._is_parsing = True
         try:
@@ -398,6 +402,10 @@ class Connection(asyncio.BufferedProtocol):
                 frame = receiver.next_frame()
                 if frame is None:
                     has_stopped = False
+                    break
+                if frame_order and len(frame) > 1 and not self._admit(frame_order[frame[1]]):
+                    self._pauses |= _ORDER
+                    receiver.put_back(frame)
                     break
                 frames_received.value += 1
                 reply = Reply(self)
@@ -419,6 +427,18 @@ class Connection(asyncio.BufferedProtocol):
         if owner.is_reading_paused:
             self._pause_server_wide()
         return not has_stopped
+
+    def _admit(self, order: FrameOrder) -> bool:
+        """Count the next frame as in flight, or return False if it must wait for earlier responses."""
+        if self._replies and self._kinds_in_flight & ~order.overlaps:
+            self._collect()
+            if self._replies:
+                return False
+        if self._replies:
+            self._kinds_in_flight |= order.kind
+        else:
+            self._kinds_in_flight = order.kind
+        return True
 
     def _end_read(self) -> None:
         try:
@@ -493,6 +513,8 @@ class Connection(asyncio.BufferedProtocol):
             if not self._replies:
                 self._half_close()
             return
+        if not self._replies:
+            self._unpause(_ORDER)
         limits = self._owner.limits
         if pauses & _IN_FLIGHT and len(self._replies) <= limits.requests_in_flight_max // 2:
             self._unpause(_IN_FLIGHT)

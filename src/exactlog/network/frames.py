@@ -105,6 +105,7 @@ class FrameReceiver:
         "_frame_size",
         "_partial_frames",
         "_position",
+        "_returned",
         "_shared",
         "_source",
         "frame_bytes_max",
@@ -118,6 +119,7 @@ class FrameReceiver:
         self._shared = shared
         self.frame_bytes_max = frame_bytes_max
         self._frame: bytearray | None = None  # the incomplete frame, which may not have its full size yet
+        self._returned: bytearray | None = None  # see `put_back`
         self._frame_size = 0
         self._filled = 0
         self._source = _EMPTY  # source[position:end] is received but not yet split into frames
@@ -155,6 +157,11 @@ class FrameReceiver:
         Raises:
             FrameSizeError: the size is below 1 or above the limit. The rest of the stream cannot be parsed.
         """
+        returned = self._returned
+        if returned is not None:
+            self._returned = None
+            self._partial_frames.remove(self._evict)
+            return returned
         start = self._position + _SIZE_BYTES
         if start > self._end:
             return self._end_frame()
@@ -168,6 +175,11 @@ class FrameReceiver:
         self._position = stop
         return self._source[start:stop]
 
+    def put_back(self, frame: bytearray) -> None:
+        """Make `next_frame` return its last frame again. Until then, that frame's memory counts as incomplete."""
+        self._returned = frame
+        self._partial_frames.set_size(self._evict, len(frame))
+
     def detach(self) -> None:
         """Copy the unparsed bytes out of the shared buffer."""
         self._source = self._source[self._position : self._end]
@@ -177,6 +189,7 @@ class FrameReceiver:
         """Discard all received bytes."""
         self._partial_frames.remove(self._evict)
         self._frame = None
+        self._returned = None
         self._source = _EMPTY
         self._position = self._end = 0
 

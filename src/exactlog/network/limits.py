@@ -13,6 +13,18 @@ from exactlog.core.model.limits import (
 )
 
 
+class FrameOrder(msgspec.Struct, frozen=True):
+    """When a frame may be delivered while earlier frames of its connection have no response yet.
+
+    Attributes:
+        kind: the frame's own kind, as a bit.
+        overlaps: the kinds of earlier frames that it does not wait for.
+    """
+
+    kind: int
+    overlaps: int
+
+
 class NetworkLimits(msgspec.Struct, frozen=True, kw_only=True):
     """The limits that a `TcpServer` enforces.
 
@@ -28,6 +40,8 @@ class NetworkLimits(msgspec.Struct, frozen=True, kw_only=True):
         pending_bytes_max: the unsent response bytes per connection. Above the limit, reading pauses until they have
             halved. The same limit applies separately to requests that the handler has deferred.
         close_linger_ms: how long a closing connection may take to send its last responses.
+        frame_order: the order for each value of a frame's second byte, which in Kafka's protocol identifies the API. If
+            it is empty, no frame waits.
     """
 
     frame_bytes_max: int = FRAME_BYTES_MAX
@@ -37,3 +51,4 @@ class NetworkLimits(msgspec.Struct, frozen=True, kw_only=True):
     requests_in_flight_max: int = REQUESTS_IN_FLIGHT_PER_CONNECTION_MAX
     pending_bytes_max: int = PENDING_BYTES_PER_CONNECTION_MAX
     close_linger_ms: int = CLOSE_LINGER_MS
+    frame_order: tuple[FrameOrder, ...] = ()

@@ -26,6 +26,7 @@ from exactlog.broker.faults.response_faults import ResponseFaults
 from exactlog.broker.log_eraser import LogEraser
 from exactlog.broker.maintenance import TopicMaintenance
 from exactlog.broker.producer_ids import ProducerIds
+from exactlog.broker.request_order import REQUEST_ORDER
 from exactlog.broker.running_config import RunningConfig
 from exactlog.broker.schemas.relay import Relay
 from exactlog.broker.security.access import AccessControl
@@ -749,6 +750,7 @@ def _network_limits(config: BrokerConfig, connections_max: int) -> NetworkLimits
         frame_bytes_max=config.socket_request_max_bytes,
         connections_max=connections_max,
         idle_ms_max=config.connections_max_idle_ms,
+        frame_order=REQUEST_ORDER,
     )
 
 
