@@ -18,7 +18,7 @@ from exactlog.broker.dispatch import LATENCY_BOUNDS_S
 from exactlog.broker.services import BrokerServices
 from exactlog.core.model.authorization import ANONYMOUS
 from exactlog.core.model.errors import ExactlogError
-from exactlog.core.model.metrics import Counter, Histogram
+from exactlog.core.model.metrics import Counter, Histogram, report_limit
 from exactlog.core.security.needs import UNKNOWN_PRINCIPAL
 from exactlog.http import cors, monitoring, openapi, proxy
 from exactlog.http.activity import Activity
@@ -30,7 +30,7 @@ from exactlog.http.console import pages
 from exactlog.http.console.rendering import error_page
 from exactlog.http.exchange import ClientGoneError, Exchange, Handler, ServerState, problem_response
 from exactlog.http.guard import SECURITY_HEADERS, check_host, check_origin
-from exactlog.http.limits import REQUESTS_IN_FLIGHT_MAX
+from exactlog.http.limits import REQUESTS_IN_FLIGHT_MAX, STREAMS_MAX
 from exactlog.http.local_connection import LocalBroker
 from exactlog.http.pacing import Pacer
 from exactlog.http.problems import ProblemError, as_problem, unavailable
@@ -67,6 +67,7 @@ class Application:
         if services.schemas is not None:
             services.schemas.relay.serve = lambda each: registry.serve_relayed(self.caller(Peer(each.host, 0)), each)
         self._instruments: dict[tuple[str, str, int], tuple[Counter, Histogram]] = {}
+        report_limit(services.metrics, "http_streams", STREAMS_MAX, lambda: self.state.waits.count)
         services.metrics.gauge(
             "exactlog_http_streams", "Open event streams and long polls.", read=lambda: self.state.waits.count
         )

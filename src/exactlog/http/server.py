@@ -19,6 +19,7 @@ from exactlog.broker.dispatch import Dispatcher
 from exactlog.broker.security.audit import HTTP
 from exactlog.broker.services import BrokerServices
 from exactlog.core.model.errors import ConfigError
+from exactlog.core.model.metrics import report_limit
 from exactlog.http.application import Application
 from exactlog.http.authentication import accepts_certificates
 from exactlog.http.guard import is_loopback
@@ -52,6 +53,7 @@ class HttpServer:
         client_auth = "requested" if accepts_certificates(self._config) else "none"
         self._certificates = Certificates(self._config, client_auth) if self._config.http_protocol.has_tls else None
         self._listener: asyncio.AbstractServer | None = None
+        report_limit(services.metrics, "http_connections", connections_max, lambda: len(self._state.connections))
         services.metrics.gauge(
             "exactlog_http_connections", "Open HTTP connections.", read=lambda: len(self._state.connections)
         )

@@ -11,7 +11,7 @@ from typing import Final
 from exactlog.core.model.clock import Clock
 from exactlog.core.model.errors import ExactlogError, InvariantError
 from exactlog.core.model.limits import RECEIVE_BUFFER_BYTES, SHUTDOWN_LINGER_MS
-from exactlog.core.model.metrics import Registry
+from exactlog.core.model.metrics import Registry, report_limit
 from exactlog.network.connection import Connection, FrameHandler
 from exactlog.network.frames import PartialFrames
 from exactlog.network.limits import NetworkLimits
@@ -221,6 +221,7 @@ class TcpServer:
     # -----------------------------------------------------------------------------------------------------------
 
     def _register_metrics(self, registry: Registry) -> NetworkMetrics:
+        report_limit(registry, "connections", self.limits.connections_max, lambda: self.connection_count)
         return NetworkMetrics(
             registry, read_connection_count=lambda: self.connection_count, read_pending_bytes=lambda: self.pending_bytes
         )

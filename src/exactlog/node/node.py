@@ -23,6 +23,7 @@ from exactlog.broker.coordinator.transaction_export import TransactionExport
 from exactlog.broker.coordinator.transactions import TransactionCoordinator
 from exactlog.broker.dispatch import Dispatcher
 from exactlog.broker.faults.response_faults import ResponseFaults
+from exactlog.broker.limit_metrics import report_limits
 from exactlog.broker.log_eraser import LogEraser
 from exactlog.broker.maintenance import TopicMaintenance
 from exactlog.broker.producer_ids import ProducerIds
@@ -560,7 +561,7 @@ class _Parts:
 
     def _assemble_services(self, leader_epoch: int) -> BrokerServices:
         node, config = self._node, self._node.config
-        return BrokerServices(
+        services = BrokerServices(
             running=self.running,
             cluster_id=_cluster_id(self.catalog),
             restored_epoch=self.catalog.restored_epoch(),
@@ -594,6 +595,8 @@ class _Parts:
             erasures=None if node.is_follower else self.eraser,
             schemas=self._make_schemas() if config.schema_registry_enable else None,
         )
+        report_limits(services)
+        return services
 
     def _every(self, interval_ms: int, work: Callable[[], None]) -> None:
         """Call `work` periodically until the node stops."""

@@ -7,7 +7,7 @@ transaction is aborted first.
 Errors:
 - CLUSTER_AUTHORIZATION_FAILED: the client may not write to any topic (KIP-679).
 - INVALID_REQUEST: only one of producer id and epoch is set, or the transactional id is empty.
-- CONCURRENT_TRANSACTIONS: the previous transaction is still completing.
+- CONCURRENT_TRANSACTIONS: the previous transaction is still completing, or no id is idle at `transactional.ids.max`.
 - PRODUCER_FENCED, or INVALID_PRODUCER_EPOCH before version 4.
 - COORDINATOR_NOT_AVAILABLE: transactions are disabled, or a disk error prevents reserving ids.
 - TRANSACTIONAL_ID_AUTHORIZATION_FAILED, INVALID_TRANSACTION_TIMEOUT, COORDINATOR_LOAD_IN_PROGRESS and NOT_COORDINATOR.
@@ -22,7 +22,7 @@ from exactlog.core.model.authorization import Operation, ResourceType
 from exactlog.core.model.decisions import Decision, Waiter
 from exactlog.core.model.error_code import ErrorCode
 from exactlog.core.model.ids import NO_PRODUCER_EPOCH, NO_PRODUCER_ID, ProducerEpoch, ProducerId
-from exactlog.core.model.limits import TRANSACTIONAL_ID_LENGTH_MAX, TRANSACTIONAL_IDS_MAX
+from exactlog.core.model.limits import TRANSACTIONAL_ID_LENGTH_MAX
 from exactlog.core.protocol.messages.init_producer_id import InitProducerIdRequest, InitProducerIdResponse
 from exactlog.core.security.needs import on_cluster
 from exactlog.core.transaction.requests import InitOutcome, InitRequest
@@ -88,10 +88,10 @@ def _log_cause(request: InitRequest, error: ErrorCode, context: RequestContext) 
                 f"transactional id {name!r}: the timeout of {request.timeout_ms} ms is not between 1 and "
                 f"transaction.max.timeout.ms ({context.broker.config.transaction_max_timeout_ms})"
             )
-        case ErrorCode.POLICY_VIOLATION:
+        case ErrorCode.CONCURRENT_TRANSACTIONS if _is_new(name, context):
             reason = (
-                f"transactional id {name!r}: the coordinator has reached its limit of {TRANSACTIONAL_IDS_MAX} ids; "
-                "reuse ids, or lower transactional.id.expiration.ms"
+                f"transactional id {name!r}: all {context.broker.config.transactional_ids_max} ids have open "
+                "transactions; retry when one ends, or raise transactional.ids.max"
             )
         case ErrorCode.NOT_COORDINATOR | ErrorCode.COORDINATOR_NOT_AVAILABLE:
             log_transaction_rejection("InitProducerId", name, error, context)
@@ -99,6 +99,11 @@ def _log_cause(request: InitRequest, error: ErrorCode, context: RequestContext) 
         case _:
             return
     log_rejection("InitProducerId", error, reason)
+
+
+def _is_new(transactional_id: str, context: RequestContext) -> bool:
+    runner = context.broker.transactions.find(transactional_id)
+    return runner is not None and runner.machine.entry(transactional_id) is None
 
 
 def _reject(error_code: ErrorCode) -> InitProducerIdResponse:

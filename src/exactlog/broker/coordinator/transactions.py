@@ -392,6 +392,7 @@ def _limits(config: BrokerConfig) -> TransactionLimits:
         write_abort_markers=config.write_abort_markers,
         fence_on_timeout=config.fence_on_timeout,
         id_expiration_ms=config.transactional_id_expiration_ms,
+        transactional_ids_max=config.transactional_ids_max,
         partitions_per_transaction_max=config.transaction_partitions_max,
     )
 

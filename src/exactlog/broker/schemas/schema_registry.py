@@ -18,9 +18,9 @@ from msgspec.structs import replace
 from exactlog.broker.schemas.relay import Relay
 from exactlog.broker.schemas.schema_log import SchemaLog
 from exactlog.core.model.errors import ExactlogError
-from exactlog.core.model.metrics import Registry
+from exactlog.core.model.metrics import Registry, report_limit
 from exactlog.core.schemas import rules
-from exactlog.core.schemas.limits import ID_MAX
+from exactlog.core.schemas.limits import ENTRIES_MAX, ID_MAX, STORED_BYTES_MAX, VERSIONS_PER_SUBJECT_MAX
 from exactlog.core.schemas.rejections import Code, RejectedError, invalid_schema
 from exactlog.core.schemas.schemas_format import Entry, Schema, Version, encode_version
 from exactlog.core.schemas.state import RegistryState, Source
@@ -53,6 +53,7 @@ class SchemaRegistry:
         self._fingerprints: dict[Schema, bytes] = {}  # of stored schemas
         self._descriptors: OrderedDict[Source, bytes] = OrderedDict()
         self._starting: asyncio.Task[None] | None = None
+        _report_limits(metrics, log)
         metrics.gauge(
             "exactlog_schema_versions",
             "Versions in the schema registry, including soft-deleted ones.",
@@ -268,3 +269,12 @@ class SchemaRegistry:
 
     async def _in_catalog(self, work: Callable[[], T]) -> T:
         return await asyncio.get_running_loop().run_in_executor(self._executor, work)
+
+
+def _report_limits(metrics: Registry, log: SchemaLog) -> None:
+    def state() -> RegistryState:
+        return log.loaded or RegistryState()
+
+    report_limit(metrics, "schema_entries", ENTRIES_MAX, lambda: state().entry_count())
+    report_limit(metrics, "schema_bytes", STORED_BYTES_MAX, lambda: state().text_length)
+    report_limit(metrics, "subject_versions", VERSIONS_PER_SUBJECT_MAX, lambda: state().most_versions())

@@ -29,6 +29,7 @@ from exactlog.core.record.record_format import decode_records
 from exactlog.storage.partition.lifetime import Lifetime
 from exactlog.storage.partition.partition_log import AppendRejected, PartitionLog
 
+_RENEWAL_MS_MAX: Final = 3_600_000  # an id in use must not be the longest idle one at transactional.ids.max
 _CONFLICT: Final = ErrorCode.INVALID_UPDATE_VERSION
 _OTHER_LOG: Final = AppendRejected(_CONFLICT, "The log token is out of date.")
 _CHANGED: Final = AppendRejected(_CONFLICT, "Another writer has appended since the expected offset.")
@@ -79,7 +80,7 @@ class DirectAppends:
 
     def __init__(self, transactions: TransactionCoordinator, *, id_expiration_ms: int) -> None:
         self._transactions = transactions
-        self._id_expiration_ms = id_expiration_ms
+        self._renewal_ms = min(id_expiration_ms // 2, _RENEWAL_MS_MAX)
         self._keys = KeyWindows()
         self._windows: WeakKeyDictionary[Lifetime, tuple[Window, int, int]] = WeakKeyDictionary()
         """Each partition's window, with its topic's partition count and its log start when the window was created."""
@@ -170,7 +171,7 @@ class DirectAppends:
         return (
             entry is not None
             and runner.machine.is_idle_under(name, ProducerId(conditions.producer_id), conditions.producer_epoch)
-            and now_ms - entry.last_update_ms < self._id_expiration_ms // 2
+            and now_ms - entry.last_update_ms < self._renewal_ms
         )
 
 

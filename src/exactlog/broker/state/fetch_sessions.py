@@ -22,7 +22,7 @@ from exactlog.core.log.fetch_session import (
 from exactlog.core.model.clock import Clock
 from exactlog.core.model.error_code import ErrorCode
 from exactlog.core.model.limits import FETCH_SESSION_PARTITIONS_MAX
-from exactlog.core.model.metrics import Registry
+from exactlog.core.model.metrics import Registry, report_limit
 from exactlog.core.protocol.messages.fetch import (
     FetchableTopicResponse,
     FetchPartition,
@@ -53,6 +53,10 @@ class Sessions:
             on_ended=lambda session_id: self._idle.pop(session_id).close(),
         )
         self._idle: dict[int, IdlePartitions] = {}
+        report_limit(metrics, "fetch_sessions", sessions_max, lambda: len(self._cache))
+        report_limit(
+            metrics, "fetch_session_partitions", FETCH_SESSION_PARTITIONS_MAX, lambda: self._cache.partition_count
+        )
         metrics.gauge("exactlog_fetch_sessions", "Fetch sessions that are open.", read=lambda: len(self._cache))
         metrics.gauge(
             "exactlog_fetch_session_partitions",

@@ -212,6 +212,11 @@ class BrokerSettings(Struct, metaclass=SettingsMeta, frozen=True, kw_only=True):
     transactional_id_expiration_ms: int = setting(
         7 * DAY_MS, "The idle time after which a transactional id expires.", Between(1)
     )
+    transactional_ids_max: int = setting(
+        limits.TRANSACTIONAL_IDS_MAX,
+        "The transactional ids in each partition of __transaction_state. Beyond it, the longest idle one expires.",
+        Between(1),
+    )
     producer_id_expiration_ms: int = setting(
         DAY_MS, "The idle time after which a partition drops a producer's state.", Between(1), is_dynamic=True
     )

@@ -318,6 +318,19 @@ class GroupShard:
         """The number of groups in the latest state."""
         return len(self._groups) + len(self._consumer_groups)
 
+    @property
+    def classic_groups(self) -> Iterable[ClassicGroup]:
+        return self._groups.values()
+
+    @property
+    def consumer_groups(self) -> Iterable[ConsumerGroup]:
+        return self._consumer_groups.values()
+
+    @property
+    def pending_offset_bytes(self) -> int:
+        """The estimated size of the offsets in open transactions."""
+        return self._latest.pending.size_bytes
+
     def offsets(self, group_id: str) -> Mapping[TopicPartition, CommittedOffset]:
         """Return a group's offsets from the committed state. An unknown group has none."""
         return self._committed.offsets(group_id)

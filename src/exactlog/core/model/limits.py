@@ -84,7 +84,7 @@ PENDING_OFFSETS_BYTES_MAX: Final = 64 * 1024 * 1024
 MEMBER_ID_PREFIX_LENGTH_MAX: Final = 1_000
 
 # --- transactions, in one partition of __transaction_state ----------------------------------------------------
-TRANSACTIONAL_IDS_MAX: Final = 100_000  # unlimited in Kafka; about 1 KB of memory each until they expire
+TRANSACTIONAL_IDS_MAX: Final = 100_000  # unlimited in Kafka; about 1 KB each, and the longest idle expire first
 TRANSACTIONAL_ID_LENGTH_MAX: Final = 1_000  # characters. An id is kept for a week; Kafka allows 32,767 bytes
 OPEN_TRANSACTIONS_MAX: Final = 50_000  # each holds back the last stable offset of its partitions
 OPEN_TRANSACTION_PARTITIONS_MAX: Final = 500_000  # about 100 bytes each: 50 MB in total

@@ -182,5 +182,11 @@ class Registry:
         return key
 
 
+def report_limit(registry: Registry, name: str, limit: int, count: Callable[[], int]) -> None:
+    """Register a gauge for the used fraction of a limit."""
+    description = "The used fraction of a limit, in the fullest partition, coordinator, group or subject."
+    registry.gauge("exactlog_limit_usage_ratio", description, {"limit": name}, read=lambda: count() / max(limit, 1))
+
+
 def _series_name(name: str, labels: str) -> str:
     return f"{name}{{{labels}}}" if labels else name

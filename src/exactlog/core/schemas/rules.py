@@ -171,7 +171,7 @@ def _check_is_unreferenced(state: RegistryState, deleted: Sequence[Version], *, 
 
 
 def _check_entry_count(state: RegistryState) -> None:
-    if state.version_count + len(state.levels) + len(state.modes) >= limits.ENTRIES_MAX:
+    if state.entry_count() >= limits.ENTRIES_MAX:
         raise _full(f"it has {limits.ENTRIES_MAX} versions, levels and modes")
 
 

@@ -87,6 +87,14 @@ class RegistryState:
             case _:
                 assert_never(change)
 
+    def entry_count(self) -> int:
+        """Count the versions, levels and modes."""
+        return self.version_count + len(self.levels) + len(self.modes)
+
+    def most_versions(self) -> int:
+        """Count the versions of the subject that has the most, including soft-deleted ones."""
+        return max(map(len, self._subjects.values()), default=0)
+
     def subjects(self, *, deleted: bool = False) -> list[str]:
         """Return the sorted names of the subjects with a live version, or with `deleted` any version."""
         return sorted(

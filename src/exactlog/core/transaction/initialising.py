@@ -7,7 +7,7 @@ same response again.
 
 from exactlog.core.model.error_code import ErrorCode
 from exactlog.core.model.ids import NO_PRODUCER_EPOCH, NO_PRODUCER_ID, ProducerEpoch
-from exactlog.core.model.limits import TRANSACTIONAL_ID_LENGTH_MAX
+from exactlog.core.model.limits import TRANSACTIONAL_ID_LENGTH_MAX, TRANSACTIONS_PER_CHECK_MAX
 from exactlog.core.transaction.aborting import abort
 from exactlog.core.transaction.draft import NO_PRODUCER_ID_YET, Draft
 from exactlog.core.transaction.entry import (
@@ -52,11 +52,16 @@ def _timeout_ms(requested_ms: int, limits: TransactionLimits) -> int | None:
 
 
 def _begin(transactional_id: str, timeout_ms: int, draft: Draft) -> InitOutcome:
-    if len(draft.head) >= draft.limits.transactional_ids_max:
-        return InitOutcome(error_code=ErrorCode.POLICY_VIOLATION)
+    """Create a transactional id. At the limit, the longest idle one expires early."""
+    if len(draft.head.open_ids) >= draft.limits.transactional_ids_max:
+        return InitOutcome(error_code=ErrorCode.CONCURRENT_TRANSACTIONS)
     producer_id = draft.new_producer_id()
     if producer_id is None:
         return InitOutcome(error_code=NO_PRODUCER_ID_YET)
+    excess = len(draft.head) + 1 - draft.limits.transactional_ids_max  # more than one after the limit was lowered
+    if excess > 0:
+        for entry in draft.head.take_longest_idle(min(excess, TRANSACTIONS_PER_CHECK_MAX)):
+            draft.remove(entry)
     return _grant(
         create(transactional_id, producer_id=producer_id, timeout_ms=timeout_ms, now_ms=draft.now_ms),
         draft,

@@ -45,4 +45,4 @@ class TransactionLimits(Struct, frozen=True, kw_only=True):
     open_partitions_max: int = OPEN_TRANSACTION_PARTITIONS_MAX
     """The total for all open transactions. Further partitions get CONCURRENT_TRANSACTIONS."""
     transactional_ids_max: int = TRANSACTIONAL_IDS_MAX
-    """Further transactional ids are rejected with POLICY_VIOLATION."""
+    """A further id replaces the longest idle one. If all have open transactions, it gets CONCURRENT_TRANSACTIONS."""

@@ -349,6 +349,11 @@ class TransactionShard:
         """The number of ongoing or prepared transactions in the head state."""
         return len(self._head.open_ids)
 
+    @property
+    def open_partitions(self) -> int:
+        """The total number of partitions in those transactions."""
+        return self._head.open_partitions
+
     # --- the log ------------------------------------------------------------------------------------------------
 
     def restore(self, key: bytes, value: bytes | None, *, producer_id: ProducerId | None = None) -> None:

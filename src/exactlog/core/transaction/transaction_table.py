@@ -1,12 +1,15 @@
 """The latest record of each key in the transaction log. A shard has two such tables: head and committed."""
 
 from collections.abc import Callable, Iterator, KeysView, ValuesView
+from typing import Final
 
 from exactlog.core.model.decisions import CoordinatorRecord, UnknownRecord
 from exactlog.core.model.errors import InvariantError
 from exactlog.core.model.ids import ProducerId
 from exactlog.core.transaction.entry import TransactionEntry
 from exactlog.core.transaction.transaction_record import AnyTransactionRecord, TransactionRecord
+
+_IDLE_RANKED_DIVISOR: Final = 10  # one sort ranks a tenth of the ids, so its cost for each expired id is constant
 
 
 class TransactionTable:
@@ -73,6 +76,31 @@ class DecidedTransactions(TransactionTable):
         self._open: dict[str, None] = {}
         self.open_ids: KeysView[str] = self._open.keys()
         self.open_partitions = 0
+        self._ranked: list[tuple[str, int]] = []  # idle ids with their last update, the longest idle last
+
+    def take_longest_idle(self, count: int) -> list[TransactionEntry]:
+        """Return up to `count` of the longest idle entries without an open transaction, for the caller to remove.
+
+        The result is empty only if there is none. An earlier ranking stays valid, because an update only makes an entry
+        newer.
+        """
+        found = self._take_ranked(count)
+        if found or len(self._open) == len(self._entries):
+            return found
+        idle = [entry for entry in self._entries.values() if not entry.state.is_open]
+        idle.sort(key=_last_update_ms)
+        del idle[max(count, len(idle) // _IDLE_RANKED_DIVISOR) :]
+        self._ranked = [(entry.transactional_id, entry.last_update_ms) for entry in reversed(idle)]
+        return self._take_ranked(count)
+
+    def _take_ranked(self, count: int) -> list[TransactionEntry]:
+        found: list[TransactionEntry] = []
+        while self._ranked and len(found) < count:
+            transactional_id, last_update_ms = self._ranked.pop()
+            entry = self._entries.get(transactional_id)
+            if entry is not None and entry.last_update_ms == last_update_ms and not entry.state.is_open:
+                found.append(entry)
+        return found
 
     def by_producer_id(self, producer_id: ProducerId) -> TransactionEntry | None:
         """Return the entry that currently has this producer id, or None."""
@@ -112,3 +140,7 @@ class DecidedTransactions(TransactionTable):
         self.open_partitions += len(entry.partitions)
         if entry.state.is_open:
             self._open[transactional_id] = None
+
+
+def _last_update_ms(entry: TransactionEntry) -> int:
+    return entry.last_update_ms

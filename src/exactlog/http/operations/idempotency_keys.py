@@ -8,8 +8,6 @@ See docs/formats/http_receipts.md.
 """
 
 import asyncio
-import hashlib
-from collections import OrderedDict
 from typing import Final
 
 import msgspec
@@ -17,10 +15,12 @@ import msgspec
 from exactlog.core.model.authorization import Operation, ResourceType
 from exactlog.core.model.error_code import ErrorCode
 from exactlog.core.model.errors import DamageError, KafkaError
+from exactlog.core.model.metrics import report_limit
 from exactlog.core.record.batch_builder import NewRecord
 from exactlog.http.caller import Caller
 from exactlog.http.limits import IDEMPOTENCY_KEY_RETENTION_MS, IDEMPOTENCY_KEYS_MAX, MIB, RECORDS_PER_REQUEST_MAX
 from exactlog.http.operations.log_scan import DATA_STATES, Found, scan
+from exactlog.http.operations.receipt_offsets import ReceiptOffsets
 from exactlog.http.problems import unavailable
 from exactlog.storage.partition.partition_log import PartitionLog
 
@@ -53,10 +53,10 @@ class Receipt(msgspec.Struct, frozen=True):
 
 
 class KeyIndex:
-    """The offset of each key's newest receipt, oldest first. It is rebuilt from the topic on first use."""
+    """The offset of each key's newest receipt. It is rebuilt from the topic on first use."""
 
     def __init__(self) -> None:
-        self._offsets: OrderedDict[bytes, int] = OrderedDict()
+        self._offsets = ReceiptOffsets()
         self._log: PartitionLog | None = None
         self._scanned_to = 0
         self._lock = asyncio.Lock()
@@ -69,23 +69,25 @@ class KeyIndex:
                 await _create_topic(caller.as_broker())
             log = await caller.log(KEYS_TOPIC, 0, Operation.WRITE)
             if log is not self._log:  # the first use, or the topic was deleted
-                self._log, self._offsets, self._scanned_to = log, OrderedDict(), 0
+                self._log = log
+                self._offsets = ReceiptOffsets()
+                self._scanned_to = 0
+                report_limit(
+                    caller.services.metrics, "http_idempotency_keys", IDEMPOTENCY_KEYS_MAX, self._offsets.__len__
+                )
             end = log.high_watermark
             while (start := max(self._scanned_to, log.log_start_offset)) < end:
                 found, self._scanned_to = scan(log, start, end, states=DATA_STATES, limit=RECORDS_PER_REQUEST_MAX)
                 for each in found:
-                    digest = _digest(each.record.key or b"")
-                    self._offsets[digest] = each.record.offset
-                    self._offsets.move_to_end(digest)
+                    self._offsets.add(each.record.key or b"", each.record.offset)
                 if self._scanned_to < end:
                     await asyncio.sleep(0)
-            while self._offsets and next(iter(self._offsets.values())) < log.log_start_offset:
-                self._offsets.popitem(last=False)
+            self._offsets.drop_below(log.log_start_offset)
             return log
 
     def newest(self, log: PartitionLog, key: str) -> Found | None:
         """Return the key's newest receipt record with its current state, or None if there is none."""
-        offset = self._offsets.get(_digest(key.encode()))
+        offset = self._offsets.newest(key.encode())
         if offset is None or offset < log.log_start_offset:
             return None
         found, _ = scan(log, offset, log.high_watermark, states=DATA_STATES, limit=1)
@@ -127,7 +129,3 @@ async def _create_topic(caller: Caller) -> None:
     except KafkaError as error:
         if error.kafka_error is not ErrorCode.TOPIC_ALREADY_EXISTS:
             raise
-
-
-def _digest(key: bytes) -> bytes:
-    return hashlib.blake2b(key, digest_size=16).digest()

@@ -276,10 +276,46 @@ def test_latest_init_sets_the_timeout():
     assert runtime.entry().timeout_ms == 7_000
 
 
-def test_transactional_ids_are_limited():
-    runtime = TransactionRuntime(transactional_ids_max=2)
-    runtime.producer("a")
-    runtime.producer("b")
+# --- the limit on transactional ids -----------------------------------------------------------------------------
 
-    assert runtime.init("c").error_code is ErrorCode.POLICY_VIOLATION
-    assert runtime.producer("a") == (1, 1)
+
+def start_in_turn(runtime, names):
+    for name in names:
+        runtime.advance(1)
+        runtime.producer(name)
+
+
+def known_ids(runtime):
+    return {each.transactional_id for each in runtime.shard.transactions()}
+
+
+@pytest.mark.parametrize("restarts", [False, True])
+def test_new_id_at_the_limit_expires_the_longest_idle_one(restarts):
+    runtime = TransactionRuntime(transactional_ids_max=3)
+    start_in_turn(runtime, "abca")
+    if restarts:
+        runtime.crash()
+
+    start_in_turn(runtime, "d")
+    runtime.crash()
+
+    assert known_ids(runtime) == set("acd")
+
+
+def test_id_that_was_next_to_expire_is_kept_when_it_is_used_again():
+    runtime = TransactionRuntime(transactional_ids_max=40)
+    names = [str(number) for number in range(41)]
+
+    start_in_turn(runtime, [*names, "1", "new"])
+
+    assert set(names) - known_ids(runtime) == {"0", "2"}
+
+
+def test_id_with_an_open_transaction_never_expires_at_the_limit():
+    runtime = TransactionRuntime(transactional_ids_max=2)
+    runtime.add(runtime.producer("a"), ORDERS, transactional_id="a")
+    start_in_turn(runtime, "b")
+    runtime.add(runtime.producer("c"), ORDERS, transactional_id="c")
+
+    assert runtime.init("d").error_code is ErrorCode.CONCURRENT_TRANSACTIONS
+    assert known_ids(runtime) == set("ac")
