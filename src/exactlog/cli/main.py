@@ -18,13 +18,14 @@ from exactlog.cli.formats.output import (
     flush_output,
     prepare_streams,
 )
+from exactlog.cli.guidance import option_advice
 from exactlog.cli.settings import LazyGroup, Settings
 from exactlog.core.model.errors import ExactlogError
 
 COMMANDS: Final = {
     "serve": ("exactlog.cli.commands.serve", "Run a broker."),
     "topic": ("exactlog.cli.commands.topic", "Create, list, describe, alter, trim and delete topics."),
-    "produce": ("exactlog.cli.commands.produce", "Write records from standard input or a file."),
+    "produce": ("exactlog.cli.commands.produce", "Write records from arguments, standard input or a file."),
     "consume": ("exactlog.cli.commands.consume", "Read records from a topic."),
     "group": ("exactlog.cli.commands.group", "List, describe, reset and delete consumer groups."),
     "txn": ("exactlog.cli.commands.txn", "Inspect transactions, find hanging ones and abort them."),
@@ -41,21 +42,11 @@ COMMANDS: Final = {
     "completion": ("exactlog.cli.commands.completion", "Print a shell completion script."),
 }
 
-EXAMPLES: Final = """\b
-Examples:
-  exactlog serve --data-dir ./data &
-  exactlog topic create orders -p 3
-  echo hello | exactlog produce orders
-  exactlog consume orders
-  exactlog log versions ./data/topic=orders-part=0
-"""
-
 
 @click.command(
     cls=LazyGroup,
     lazy=COMMANDS,
     invoke_without_command=True,
-    epilog=EXAMPLES,
     context_settings={"help_option_names": ["-h", "--help"], "max_content_width": 100},
 )
 @click.version_option(__version__, message="exactlog %(version)s")
@@ -136,8 +127,10 @@ def _report(error: ExactlogError, settings: Settings) -> None:
 
 
 def _help_hint(error: click.UsageError) -> str:
-    command = error.ctx.command_path if error.ctx is not None else "exactlog"
-    return f"Run `{command} --help` for usage."
+    if error.ctx is None:
+        return "Run `exactlog --help` for usage."
+    advice = option_advice(error.ctx, error.option_name) if isinstance(error, click.NoSuchOption) else ""
+    return advice or f"Run `{error.ctx.command_path} --help` for usage."
 
 
 if __name__ == "__main__":

@@ -33,14 +33,16 @@ template_option = click.option(
 
 
 @contextmanager
-def record_output(settings: Settings, template: str | None, *, topics: set[str]) -> Iterator[Callable[[Row], None]]:
+def record_output(
+    settings: Settings, template: str | None, *, topics: set[str], is_live: bool = False
+) -> Iterator[Callable[[Row], None]]:
     """Yield a function that prints one record row. A table of several `topics` has a topic column.
 
     Raises:
         InvalidUsageError: the template is invalid.
     """
     if template is None and not settings.is_raw:
-        with record_printer(settings.output_of_records(), topics=topics) as printer:
+        with record_printer(settings.output_of_records(), topics=topics, is_live=is_live) as printer:
             yield printer.write
         return
     parts = parse_template(r"%v\n" if template is None else template)

@@ -1,5 +1,6 @@
 """The global options, accepted anywhere on the command line, and the click classes that add them."""
 
+import inspect
 import sys
 from collections.abc import Mapping
 from dataclasses import dataclass, field
@@ -10,6 +11,7 @@ import click
 
 from exactlog.cli.errors import InvalidUsageError
 from exactlog.cli.formats.output import OutputFormat, escape_controls, is_terminal
+from exactlog.cli.guidance import command_advice, example_lines
 
 if TYPE_CHECKING:
     from click.shell_completion import CompletionItem
@@ -75,18 +77,25 @@ class Settings:
             click.echo(escape_controls(line), err=True)
 
 
+class GlobalOption(click.Option):
+    """An option that every command accepts, and that only the root's help lists."""
+
+    def get_help_record(self, ctx: click.Context) -> tuple[str, str] | None:
+        return super().get_help_record(ctx) if ctx.parent is None else None
+
+
 def global_options(*, is_root: bool) -> list[click.Option]:
     """Create the global options for one command. Only the root reads the environment, so a flag always wins."""
     return [
-        click.Option(
-            ["-b", "--bootstrap"],
+        GlobalOption(
+            ["-b", "--bootstrap", "--bootstrap-server"],
             metavar="HOST:PORT",
             envvar=BOOTSTRAP_VARIABLE if is_root else None,
             callback=_store_bootstrap,
             expose_value=False,
             help=f"Broker address. Default: ${BOOTSTRAP_VARIABLE}, or else {BOOTSTRAP_DEFAULT}.",
         ),
-        click.Option(
+        GlobalOption(
             ["-X", "client_assignments"],
             metavar="KEY=VALUE",
             multiple=True,
@@ -94,7 +103,7 @@ def global_options(*, is_root: bool) -> list[click.Option]:
             expose_value=False,
             help="TLS or SASL property of the client, such as security.protocol=SASL_SSL. Repeatable.",
         ),
-        click.Option(
+        GlobalOption(
             ["--command-config"],
             metavar="FILE",
             envvar=COMMAND_CONFIG_VARIABLE if is_root else None,
@@ -102,14 +111,14 @@ def global_options(*, is_root: bool) -> list[click.Option]:
             expose_value=False,
             help=f"File of client properties, which -X overrides. Default: ${COMMAND_CONFIG_VARIABLE}.",
         ),
-        click.Option(
+        GlobalOption(
             ["--timeout", "timeout_ms"],
             metavar="DURATION",
             callback=_store_timeout,
             expose_value=False,
             help="Limit for each operation on a broker, and for waiting until one listens. Default: 10s.",
         ),
-        click.Option(
+        GlobalOption(
             ["-o", "--output"],
             type=click.Choice(["table", "json", "jsonl", "csv", "raw"]),
             callback=_store_output,
@@ -117,7 +126,7 @@ def global_options(*, is_root: bool) -> list[click.Option]:
             help="Output format. Default: table on a terminal, otherwise JSON. raw prints only record values, and "
             "csv is for pipeline sql.",
         ),
-        click.Option(
+        GlobalOption(
             ["--json", "output"],
             flag_value="json",
             default=None,
@@ -125,7 +134,7 @@ def global_options(*, is_root: bool) -> list[click.Option]:
             expose_value=False,
             help="Same as -o json.",
         ),
-        click.Option(
+        GlobalOption(
             ["-q", "--quiet"],
             flag_value=True,
             default=None,
@@ -133,7 +142,7 @@ def global_options(*, is_root: bool) -> list[click.Option]:
             expose_value=False,
             help="Print only errors on standard error.",
         ),
-        click.Option(
+        GlobalOption(
             ["-v", "--verbose"],
             count=True,
             callback=_store,
@@ -155,7 +164,40 @@ def split_assignment(assignment: str) -> tuple[str, str]:
     return name.strip(), value
 
 
-class Command(click.Command):
+class _BaseCommand(click.Command):
+    """The help layout of all commands and groups."""
+
+    def format_help_text(self, ctx: click.Context, formatter: click.HelpFormatter) -> None:
+        """Write the examples, and then the description."""
+        if examples := example_lines(ctx.command_path):
+            with formatter.section("Examples"):
+                formatter.write("".join(f"  {line}\n" for line in examples))
+        with formatter.section("Description"):
+            formatter.write_text(inspect.cleandoc(self.help or ""))
+
+    def format_epilog(self, ctx: click.Context, formatter: click.HelpFormatter) -> None:
+        super().format_epilog(ctx, formatter)
+        if ctx.parent is not None:
+            formatter.write_paragraph()
+            formatter.write_text("`exactlog --help` lists the global options, such as -b HOST:PORT and -o json.")
+
+
+class _BaseGroup(_BaseCommand, click.Group):
+    def resolve_command(
+        self, ctx: click.Context, args: list[str]
+    ) -> tuple[str | None, click.Command | None, list[str]]:
+        """Treat `help COMMAND` as `COMMAND --help`, and suggest a command for an unknown name."""
+        if ctx.resilient_parsing:
+            return super().resolve_command(ctx, args)
+        name, *rest = args
+        if name == "help":
+            return self.resolve_command(ctx, [*rest, "--help"])
+        if not name.startswith("-") and name not in self.list_commands(ctx):
+            ctx.fail(f"No such command {name!r}. {command_advice(ctx, name)}")
+        return super().resolve_command(ctx, args)
+
+
+class Command(_BaseCommand):
     """A command that also accepts the global options. Its own option wins if both have the same name."""
 
     def __init__(self, *args: object, **kwargs: object) -> None:
@@ -181,7 +223,7 @@ class QueryCommand(Command):
     """A command that prints the result of a query, and so supports `-o csv`."""
 
 
-class Group(click.Group):
+class Group(_BaseGroup):
     """A group whose commands accept the global options. Omitting the subcommand is a usage error."""
 
     command_class = Command
@@ -191,8 +233,18 @@ class Group(click.Group):
         self.no_args_is_help = False
         _add_global_options(self, is_root=False)
 
+    def format_commands(self, ctx: click.Context, formatter: click.HelpFormatter) -> None:
+        """List each command with the whole first sentence of its help, which click would cut at the line's end."""
+        summaries = []
+        for name in self.list_commands(ctx):
+            command = self.get_command(ctx, name)
+            if command is not None and not command.hidden:
+                summaries.append((name, command.get_short_help_str(limit=sys.maxsize)))
+        with formatter.section("Commands"):
+            formatter.write_dl(summaries)
 
-class LazyGroup(click.Group):
+
+class LazyGroup(_BaseGroup):
     """The root group. It imports only the command that is invoked, to keep startup fast."""
 
     def __init__(self, *args: object, lazy: Mapping[str, tuple[str, str]], **kwargs: object) -> None:

@@ -7,7 +7,8 @@ import re
 import pytest
 
 from exactlog.cli.commands import produce as produce_command
-from exactlog.cli.commands.produce import ConditionOptions, RecordSource, append_lines
+from exactlog.cli.commands.produce import ConditionOptions, append_lines
+from exactlog.cli.record_source import RecordSource
 from exactlog.core.codec.compression import Compression
 from exactlog.core.deltalog.append_conditions import Unavailable
 from exactlog.core.model.errors import UnavailableError

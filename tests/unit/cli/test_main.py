@@ -23,7 +23,10 @@ print(sorted(heavy & set(sys.modules)), sorted(ours))
 """
 
 ALL_THAT_HELP_NEEDS = [
-    *(f"exactlog.cli.{name}" for name in ("errors", "exit_codes", "formats", "formats.output", "main", "settings")),
+    *(
+        f"exactlog.cli.{name}"
+        for name in ("errors", "exit_codes", "formats", "formats.output", "guidance", "main", "settings")
+    ),
     *(f"exactlog.core.{name}" for name in ("model", "model.error_code", "model.errors")),
 ]
 
@@ -88,7 +91,7 @@ def test_help_without_a_command_lists_commands_without_importing_them(run_probe)
 
     assert code == 0
     assert "Says nested." in out
-    assert "exactlog serve" in out
+    assert "exactlog produce" in out
 
 
 def test_every_registered_command_loads_and_has_a_summary():

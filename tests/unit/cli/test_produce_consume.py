@@ -8,9 +8,10 @@ import uuid
 import pytest
 
 from exactlog.cli import client as client_module
-from exactlog.cli.commands.produce import RecordSource, acknowledged_rows, produce_lines
+from exactlog.cli.commands.produce import acknowledged_rows, produce_lines
 from exactlog.cli.errors import PartlyDoneError
 from exactlog.cli.formats.output import RowPrinter
+from exactlog.cli.record_source import RecordSource
 from exactlog.client.ports import ProducedRecord
 from exactlog.core.codec.compression import Compression
 from exactlog.core.model.errors import UnavailableError
@@ -149,6 +150,9 @@ class FailingClient:
 
     def __init__(self):
         self.batches = 0
+
+    async def describe_topic(self, topic, *, configs):
+        """The topic exists."""
 
     async def partition_count(self, topic):
         return 2

@@ -29,6 +29,9 @@ class NotingClient:
         self.transactional_id = transactional_id
         return self
 
+    async def describe_topic(self, topic, *, configs):
+        """The topic exists."""
+
     async def partition_count(self, topic):
         return 2
 

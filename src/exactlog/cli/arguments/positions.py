@@ -56,13 +56,15 @@ Position = Start | End | AtOffset | AtTime
 
 
 def parse_position(text: str, *, now_ms: TimestampMs) -> Position:
-    """Parse `start`, `end`, an offset, or `@TIME` (for example `@-1h`, one hour ago).
+    """Parse `start` or `earliest`, `end` or `latest`, an offset, or `@TIME` (for example `@-1h`, one hour ago).
 
     Raises:
         InvalidUsageError: the text has none of these forms.
     """
-    if text in {"start", "end"}:
-        return Start() if text == "start" else End()
+    if text in {"start", "earliest", "beginning"}:
+        return Start()
+    if text in {"end", "latest"}:
+        return End()
     if text.startswith("@"):
         return AtTime(parse_time(text, now_ms=now_ms))
     return AtOffset(Offset(_parse_number(text, text, "Use start, end, an offset or @TIME.")))

@@ -10,7 +10,7 @@ from msgspec import Struct
 from exactlog.cli.arguments.completion_names import complete_groups, complete_topics
 from exactlog.cli.arguments.isolation import ISOLATION_LEVELS, control_option, isolation_option
 from exactlog.cli.arguments.offsets import ends_of, find_partitions, resolve, starts_of_last
-from exactlog.cli.arguments.positions import Last, Position, parse_position, parse_start
+from exactlog.cli.arguments.positions import End, Last, Position, parse_position, parse_start
 from exactlog.cli.arguments.registry_option import registry_option
 from exactlog.cli.client import run_with_client
 from exactlog.cli.errors import InvalidUsageError, NotAvailableError
@@ -58,10 +58,11 @@ class ReadRange(Struct, frozen=True):
 @click.option(
     "--from",
     "start",
-    default="start",
-    help="Where to start: start (default), end, an offset, @TIME, or -N for the last N records of each partition.",
+    help="Where to start: start or earliest (default), end or latest, an offset, @TIME, or -N for the last N records "
+    "of each partition.",
     metavar="POSITION",
 )
+@click.option("--from-beginning", is_flag=True, help="Same as --from start.")
 @click.option(
     "--to",
     "end",
@@ -88,7 +89,8 @@ def consume(
     *,
     topics: tuple[str, ...],
     partitions: tuple[int, ...],
-    start: str,
+    start: str | None,
+    from_beginning: bool,
     end: str | None,
     count_max: int | None,
     follow: bool,
@@ -111,6 +113,8 @@ def consume(
         raise InvalidUsageError(
             "--partition cannot be used with --group, because the group assigns the partitions", hint="Remove -p or -g."
         )
+    if from_beginning and start is not None:
+        raise InvalidUsageError("--from-beginning cannot be used with --from")
     if as_of is not None:
         raise NotAvailableError(
             "consume does not support --as-of, because a broker serves only the latest version of a topic",
@@ -120,15 +124,18 @@ def consume(
     read_range = ReadRange(
         topics=tuple(dict.fromkeys(topics)),
         partitions=partitions,
-        start=parse_start(start, now_ms=now_ms),
+        start=parse_start("start" if start is None else start, now_ms=now_ms),
         end=None if end is None else parse_position(end, now_ms=now_ms),
         count_max=count_max,
         is_followed=follow,
         isolation=ISOLATION_LEVELS[isolation],
         has_control=control,
     )
+    if isinstance(read_range.start, End) and not follow and group is None:
+        settings.say(f"--from {start} skips all existing records; add --follow to wait for new ones")
+    is_live = follow or group is not None  # a group must print a record before it commits its offset
     with (
-        record_output(settings, template, topics=set(topics)) as write,
+        record_output(settings, template, topics=set(topics), is_live=is_live) as write,
         Progress.of(settings, "records", is_wanted=is_output_stored()) as progress,
     ):
         printer = RecordPrinter(read_range, write, progress, None if registry is None else _decoder(settings, registry))

@@ -48,7 +48,7 @@ Result = TypeVar("Result")
 STORE_VARIABLE: Final = "EXACTLOG_JOURNAL_STORE"
 _EXPECTATIONS: Final = {"any": ANY, "none": NO_STREAM, "exists": EXISTS}
 _LAG_COLUMNS: Final = ("topic", "partition", "pointer", "end", "offset_lag")
-_HEADING: Final = "SEQ NR  OFFSET  TIMESTAMP      EVENT"
+_HEADING: Final = "SEQ NR\tOFFSET\tTIMESTAMP      EVENT"
 
 _store = click.option(
     "-s",
@@ -221,10 +221,10 @@ def read_tagged(settings: Settings, /, *, topic: str, tag: str, store: str) -> N
     """Print the events with a tag from all journals of a topic, oldest first."""
 
     def line_of(row: Row) -> str:
-        return f"{cell(row['id']):<20}  {_event_line(row)}"
+        return f"{cell(row['id']):<20}\t{_event_line(row)}"
 
     async def work(journals: Journals) -> None:
-        with RowPrinter(settings.output_of_records(), heading=f"{'ID':<20}  {_HEADING}", line_of=line_of) as printer:
+        with RowPrinter(settings.output_of_records(), heading=f"{'ID':<20}\t{_HEADING}", line_of=line_of) as printer:
             async for event in journals.read_tagged(topic, tag):
                 printer.write({"id": event.key_id, **_event_row(event.record)})
 
@@ -577,7 +577,7 @@ def _event_row(record: EventRecord) -> Row:
 
 
 def _event_line(row: Row) -> str:
-    return f"{row['seq_nr']:>6}  {row['offset']:>6}  {row['timestamp']:>13}  {cell(row['event'])}"
+    return f"{row['seq_nr']:>6}\t{row['offset']:>6}\t{row['timestamp']:>13}  {cell(row['event'])}"
 
 
 def _shown(value: object) -> object:

@@ -1,8 +1,8 @@
-"""`exactlog produce`: write records from standard input or a file."""
+"""`exactlog produce`: write records from arguments, standard input or a file."""
 
 import asyncio
 from collections import defaultdict
-from collections.abc import AsyncIterator, Callable, Iterable, Iterator, Sequence
+from collections.abc import Iterable, Iterator, Sequence
 from itertools import groupby
 from typing import TYPE_CHECKING, BinaryIO, Final, assert_never, get_args
 
@@ -16,6 +16,7 @@ from exactlog.cli.client import run_with_client
 from exactlog.cli.errors import InvalidUsageError, PartlyDoneError, PayloadDiffersError, VersionConflictError
 from exactlog.cli.formats.output import OutputClosed, Row, RowPrinter, discard_output, flush_output
 from exactlog.cli.progress import Progress
+from exactlog.cli.record_source import ArgumentReader, RecordSource, check_values, note_unused_format
 from exactlog.cli.settings import Command, Settings, split_assignment
 from exactlog.client.ports import Client
 from exactlog.client.produced import ProducedRecord
@@ -23,8 +24,7 @@ from exactlog.client.tasks import all_of
 from exactlog.client.transactions import OutcomeUnknownError, TransactionalProducer
 from exactlog.core.codec.compression import Compression
 from exactlog.core.deltalog.append_conditions import Committed, Conflicted, PayloadDiffers, Unavailable
-from exactlog.core.model.error_code import ErrorCode
-from exactlog.core.model.errors import ExactlogError, NotFoundError, UnavailableError
+from exactlog.core.model.errors import ExactlogError, UnavailableError
 from exactlog.core.model.limits import FRAME_BYTES_MAX
 from exactlog.core.record.batch_builder import NewRecord
 from exactlog.inputs.options import argument_bytes, checked_input, unescape
@@ -38,58 +38,6 @@ _HEADING: Final = f"{'PARTITION':>9}  {'FIRST OFFSET':>12}  {'LAST OFFSET':>12} 
 _APPEND_HEADING: Final = f"{_HEADING}  {'DELTA VERSION':>13}"
 _TRANSACTION_HEADING: Final = f"{_HEADING}  {'OUTCOME':<9}"
 _CODECS: Final = tuple(codec.name.lower() for codec in Compression)
-
-
-class RecordSource:
-    """The records of one input, and the progress of writing them."""
-
-    def __init__(
-        self,
-        reader: InputReader,
-        options: RecordOptions,
-        *,
-        progress: Progress | None = None,
-        say: Callable[[str], None] = lambda _: None,
-    ) -> None:
-        self.options = options
-        self.progress = progress or Progress("records")
-        self._reader = reader
-        self._say = say
-        self._partition_count = 1
-
-    async def chunks(self, client: Client, *, bytes_max: int | None = None) -> AsyncIterator[list[ProducibleRecord]]:
-        """Yield the records in chunks as they arrive.
-
-        Raises:
-            InvalidUsageError: an item is not a valid record, or the input exceeds `bytes_max`.
-            NotFoundError: a record names a partition that the topic lacks.
-        """
-        count = item_bytes = marker_count = 0
-        async for items in self._reader.chunks():
-            item_bytes += sum(len(item) for _, item in items)
-            if bytes_max is not None and item_bytes > bytes_max:
-                raise InvalidUsageError(f"the input exceeds {bytes_max} bytes, the limit for one atomic append")
-            records = [found for number, item in items if (found := self.options.record_of(item, number=number))]
-            marker_count += len(items) - len(records)
-            if self.options.partition is None and bytes_max is None:  # an atomic append must not create the topic
-                await self._check_partition(client, max((record.partition or 0 for record in records), default=0))
-            yield records
-            count += len(records)
-            self.progress.update(count, done=self._reader.bytes_read)
-        self.progress.clear()
-        if marker_count:
-            self._say(f"skipped {marker_count} transaction marker(s), which only a broker can write")
-
-    async def _check_partition(self, client: Client, partition: int) -> None:
-        if partition >= self._partition_count:
-            self._partition_count = await client.partition_count(self.options.topic)
-        if partition >= self._partition_count:
-            raise NotFoundError(
-                f"the input names partition {partition}, but topic {self.options.topic} has only "
-                f"{self._partition_count} partition(s)",
-                kafka_error=ErrorCode.UNKNOWN_TOPIC_OR_PARTITION,
-                hint="Add partitions with `exactlog topic alter -p`, or partition by key with --ignore-partitions.",
-            )
 
 
 class TransactionOptions(Struct, frozen=True, kw_only=True):
@@ -119,6 +67,7 @@ class ConditionOptions(Struct, frozen=True, kw_only=True):
 
 @click.command(cls=Command)
 @click.argument("topic")
+@click.argument("values", metavar="[VALUE]...", nargs=-1)
 @click.option("-p", "--partition", type=click.IntRange(0), help="Partition to write to. Default: chosen by key.")
 @click.option("-k", "--key", help="Key for every record.")
 @click.option(
@@ -168,6 +117,7 @@ def produce(
     /,
     *,
     topic: str,
+    values: tuple[str, ...],
     partition: int | None,
     key: str | None,
     key_delimiter: str | None,
@@ -191,11 +141,17 @@ def produce(
     batch: int | None,
     abort_after: int | None,
 ) -> None:
-    """Write one record to TOPIC for each input line, JSON value or CSV row, and print the acknowledged offset ranges.
+    """Write one record to TOPIC for each VALUE, or else for each input line, JSON value or CSV row.
+
+    The command prints the acknowledged offset ranges. By default, the broker creates a topic that does not exist.
 
     With --expect-version or --txn-id, all lines are appended atomically to one partition, as one delta version. With
     --txn, they are written in a Kafka transaction, which can span partitions.
     """
+    if values and file is not None:
+        raise InvalidUsageError("a VALUE cannot be used with --file")
+    check_values(values)
+    is_format_stated = input_format is not None or is_json or key_delimiter is not None
     input_format = input_format or ("json" if is_json else "lines")
     options = RecordOptions(
         topic=topic,
@@ -215,11 +171,21 @@ def produce(
     is_conditional = expect_version is not None or txn_id is not None
     if transactions is not None and is_conditional:
         raise InvalidUsageError("--txn cannot be used with --expect-version or --txn-id")
-    stream = file or standard_input()
-    reader = InputReader(stream, checked_input(input_format, encoding, separator, skip_lines), say=settings.say)
+    reading = checked_input(input_format, encoding, separator, skip_lines)
+    if values:
+        reader: InputReader = ArgumentReader(values, reading, say=settings.say)
+        is_typed = False
+    else:
+        stream = file or standard_input()
+        reader = InputReader(stream, reading, say=settings.say)
+        is_typed = stream.isatty()
+        if is_typed:
+            settings.say("waiting for input: type one record on each line, and press Ctrl-D to finish")
+        if not is_format_stated:
+            note_unused_format(stream, settings.say)
     options = replace(options, encoding=_encoding(settings, topic, registry, value=value_schema, key=key_schema))
     output = settings.output_of_records()
-    with Progress.of(settings, "records", total=reader.size(), is_wanted=not stream.isatty()) as progress:
+    with Progress.of(settings, "records", total=reader.size(), is_wanted=not is_typed) as progress:
         source = RecordSource(reader, options, progress=progress, say=settings.say)
         if transactions is not None:
             with RowPrinter(output, heading=_TRANSACTION_HEADING, line_of=_transaction_line_of) as printer:

@@ -9,12 +9,13 @@ import click
 from msgspec import Struct
 
 from exactlog.cli.arguments.completion_names import complete_topics
+from exactlog.cli.arguments.configuration import split_setting
 from exactlog.cli.arguments.offsets import ends_of, find_partitions, resolve, starts_of
 from exactlog.cli.arguments.positions import Position, parse_position
 from exactlog.cli.client import DEADLINE_MS, run_with_client
 from exactlog.cli.errors import InvalidUsageError, PartlyDoneError
 from exactlog.cli.formats.output import Row, write_line, write_object, write_rows
-from exactlog.cli.settings import Group, Settings, split_assignment
+from exactlog.cli.settings import Group, Settings
 from exactlog.client.ports import (
     EARLIEST,
     LATEST,
@@ -89,7 +90,7 @@ def create(
     if_not_exists: bool,
 ) -> None:
     """Create the topic NAME. Clients can use it immediately."""
-    configs = dict(map(split_assignment, assignments))
+    configs = dict(map(split_setting, assignments))
     count = BROKER_DEFAULT if partitions is None else partitions
     replicas = check_replication_factor(replication_factor)
 
@@ -159,7 +160,7 @@ def describe(settings: Settings, /, *, name: str) -> None:
 @click.pass_obj
 def alter(settings: Settings, /, *, name: str, partitions: int | None, assignments: tuple[str, ...]) -> None:
     """Add partitions to the topic NAME or change its configuration. Changes take effect immediately."""
-    changes = {key: value or None for key, value in map(split_assignment, assignments)}
+    changes = {key: value or None for key, value in map(split_setting, assignments)}
     if partitions is None and not changes:
         raise InvalidUsageError("nothing to alter", hint="Pass -p PARTITIONS, -c KEY=VALUE, or both.")
     work = partial(alter_topic, name=name, partition_count=partitions, changes=changes)

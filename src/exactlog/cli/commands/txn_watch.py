@@ -56,6 +56,7 @@ def watch(settings: Settings, /, *, transactional_ids: tuple[str, ...], interval
         run_with_client(settings, lambda client: show(client, transactional_ids, interval_ms=interval_ms))
         return
     with RowPrinter(output, heading=_HEADING, line_of=_line_of) as printer:
+        printer.print_pending()
         flush_output()
         run_with_client(
             settings, lambda client: follow(client, transactional_ids, printer.write, interval_ms=interval_ms)

@@ -153,7 +153,7 @@ def scan(
                 if printed == count:
                     return
 
-    with RowPrinter(settings.output_of_records(), heading="TABLE  SEQUENCE  OFFSET  PAYLOAD", line_of=_line) as printer:
+    with RowPrinter(settings.output_of_records(), heading="TABLE\tSEQUENCE\tOFFSET\tPAYLOAD", line_of=_line) as printer:
         _run(settings, namespace, inspect)
 
 
@@ -255,7 +255,7 @@ def _entry_row(region: int, entry: WalEntry[bytes]) -> Row:
 
 
 def _line(row: Row) -> str:
-    return "  ".join(cell(row[name]) for name in ("table", "sequence", "offset", "payload"))
+    return "\t".join(cell(row[name]) for name in ("table", "sequence", "offset", "payload"))
 
 
 # --- running -----------------------------------------------------------------------------------------------------

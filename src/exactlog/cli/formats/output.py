@@ -5,6 +5,7 @@ import json
 import os
 import re
 import sys
+import unicodedata
 from collections.abc import Callable, Iterable, Mapping, Sequence
 from types import TracebackType
 from typing import Final, Literal, Self, TextIO
@@ -20,6 +21,10 @@ _UNSAFE_IN_JSON: Final = r"\x7f-\x9f\u2028-\u202e\u2066-\u2069\ud800-\udfff"
 _JSON_CONTROLS: Final = re.compile(f"[{_UNSAFE_IN_JSON}]")
 _CONTROLS: Final = re.compile(rf"[\x00-\x1f{_UNSAFE_IN_JSON}]")
 _CONTROLS_EXCEPT_LAYOUT: Final = re.compile(rf"[\x00-\x08\x0b-\x1f{_UNSAFE_IN_JSON}]")
+
+_MEASURED_LINES: Final = 200
+_LIVE_WIDTH_MIN: Final = 12
+_WIDTH_MAX: Final = 64  # a longer cell shifts only its own line
 
 
 class OutputClosed(Exception):  # noqa: N818  not an error: the reader has read enough
@@ -109,23 +114,45 @@ def write_rows(rows: Iterable[Row], *, columns: Sequence[str], output: OutputFor
 
 
 class RowPrinter:
-    """A context manager that streams rows as table lines, JSON lines or one JSON array."""
+    """A context manager that streams rows as table lines, JSON lines or one JSON array.
 
-    def __init__(self, output: OutputFormat, *, heading: str, line_of: Callable[[Row], str]) -> None:
+    In a table, a tab ends a column whose width depends on the data. The first lines determine that width, and a longer
+    cell increases it for the rest. With `is_live`, each line is printed immediately, so such a column starts wider.
+    """
+
+    def __init__(
+        self, output: OutputFormat, *, heading: str, line_of: Callable[[Row], str], is_live: bool = False
+    ) -> None:
         self._output = output
-        self._heading = heading
         self._line_of = line_of
         self._separator = "["
+        self._heading = heading.split("\t")
+        self._pending = [self._heading] if output == "table" else []
+        self._widths = [_LIVE_WIDTH_MIN if is_live else 0] * heading.count("\t")
+        self._is_measuring = bool(self._widths) and not is_live
 
     def __enter__(self) -> Self:
-        if self._output == "table":
-            write_line(self._heading)
         return self
+
+    def print_pending(self) -> None:
+        """Print the table lines that were held back. The heading otherwise waits for the first row."""
+        lines = self._pending
+        self._pending = []
+        self._is_measuring = False
+        for cells in lines:
+            for index, text in enumerate(cells[:-1]):
+                if self._widths[index] < (width := _width(text)) <= _WIDTH_MAX:
+                    self._widths[index] = width
+        for cells in lines:
+            padded = [text + _padding(text, width) for text, width in zip(cells[:-1], self._widths, strict=True)]
+            write_line("  ".join([*padded, cells[-1]]))
 
     def write(self, row: Row) -> None:
         match self._output:
             case "table":
-                write_line(self._line_of(row))
+                self._pending.append(self._line_of(row).split("\t"))
+                if not self._is_measuring or len(self._pending) > _MEASURED_LINES:
+                    self.print_pending()
             case "jsonl":
                 write_line(encode_json(row))
             case "json":
@@ -135,6 +162,8 @@ class RowPrinter:
     def __exit__(
         self, kind: type[BaseException] | None, error: BaseException | None, trace: TracebackType | None
     ) -> None:
+        if error is None or self._pending != [self._heading]:
+            self.print_pending()
         if self._output == "json" and error is None:
             write_line("[]" if self._separator == "[" else "]")
 
@@ -154,14 +183,14 @@ def table_lines(rows: Iterable[Row], *, columns: Sequence[str]) -> Iterable[str]
     values = [[row.get(column) for column in columns] for row in rows]
     cells = [[cell(value) for value in line] for line in values]
     headings = [column.replace("_", " ").upper() for column in columns]
-    widths = [max(map(len, column)) for column in zip(headings, *cells, strict=True)]
+    widths = [max(map(_width, column)) for column in zip(headings, *cells, strict=True)]
     is_right = [
         bool(values) and all(_is_number(line[index]) or line[index] is None for line in values)
         for index in range(len(columns))
     ]
     for line in [headings, *cells]:
         padded = (
-            text.rjust(width) if right else text.ljust(width)
+            text.rjust(width) if right else text + _padding(text, width)
             for text, width, right in zip(line, widths, is_right, strict=True)
         )
         yield "  ".join(padded).rstrip()
@@ -201,6 +230,18 @@ def error_line(error: ExactlogError) -> str:
 def error_text(error: ExactlogError) -> str:
     """Format the error as text, with the hint on a second line."""
     return "\n  ".join(map(escape_controls, filter(None, (f"exactlog: {error}", error.hint))))
+
+
+def _width(text: str) -> int:
+    """Return the width on a terminal, where East Asian characters and emoji take two cells, and accents none."""
+    if text.isascii():
+        return len(text)
+    spacing = [character for character in text if unicodedata.category(character) != "Mn"]
+    return len(spacing) + sum(unicodedata.east_asian_width(character) in {"W", "F"} for character in spacing)
+
+
+def _padding(text: str, width: int) -> str:
+    return " " * (width - _width(text))
 
 
 def _escaped(character: str) -> str:

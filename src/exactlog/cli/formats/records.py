@@ -11,7 +11,7 @@ from exactlog.core.model.sequences import add_to_sequence
 from exactlog.core.record.batch_format import BatchHeader
 from exactlog.core.record.record_format import Record
 
-RECORD_HEADING: Final = f"{'PARTITION':>9}  {'OFFSET':>10}  {'TIME':<24}  KEY  VALUE"
+RECORD_HEADING: Final = f"{'PARTITION':>9}  {'OFFSET':>10}  {'TIME':<24}\tKEY\tVALUE"
 _TIMESTAMP_TYPES: Final = {False: "CreateTime", True: "LogAppendTime"}
 
 
@@ -54,15 +54,16 @@ def encode_bytes(content: bytes | None) -> str | dict[str, str] | None:
         return {"base64": base64.b64encode(content).decode("ascii")}
 
 
-def record_printer(output: OutputFormat, *, topics: Collection[str] = ()) -> RowPrinter:
+def record_printer(output: OutputFormat, *, topics: Collection[str] = (), is_live: bool = False) -> RowPrinter:
     """Return a printer of record rows. Its table has a topic column if there are several `topics`."""
     if len(topics) < 2:
-        return RowPrinter(output, heading=RECORD_HEADING, line_of=record_line)
+        return RowPrinter(output, heading=RECORD_HEADING, line_of=record_line, is_live=is_live)
     width = max(map(len, ["TOPIC", *topics]))
     return RowPrinter(
         output,
         heading=f"{'TOPIC':<{width}}  {RECORD_HEADING}",
         line_of=lambda row: f"{cell(row['topic']):<{width}}  {record_line(row)}",
+        is_live=is_live,
     )
 
 
@@ -70,7 +71,7 @@ def record_line(row: Mapping[str, object]) -> str:
     """Format a record as one table line. Transaction markers are labelled."""
     mark = "  (transaction marker)" if row["control"] else ""
     key, value = (_shown(row[name]) for name in ("key", "value"))
-    return f"{row['partition']:>9}  {row['offset']:>10}  {_time(row['timestamp']):<24}  {key}  {value}{mark}"
+    return f"{row['partition']:>9}  {row['offset']:>10}  {_time(row['timestamp']):<24}\t{key}\t{value}{mark}"
 
 
 def _producer_of(record: Record, batch: BatchHeader | None) -> dict[str, int | None]:

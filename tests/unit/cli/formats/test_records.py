@@ -1,10 +1,11 @@
 import json
+from contextlib import suppress
 
 import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from exactlog.cli.formats.records import RECORD_HEADING, encode_bytes, record_line, record_printer, record_row
+from exactlog.cli.formats.records import encode_bytes, record_line, record_printer, record_row
 from exactlog.core.model.ids import NO_TIMESTAMP, TopicPartition
 from exactlog.core.record.batch_builder import NewRecord, build_batch
 from exactlog.core.record.batch_format import decode_header
@@ -134,13 +135,13 @@ def test_invalid_record_is_rejected_with_its_line_and_field(line, fault):
     assert fault in str(caught.value)
 
 
-def test_table_line_aligns_with_its_heading_and_escapes_control_characters():
+def test_table_line_aligns_with_its_heading_and_escapes_control_characters(capsys):
     [row] = rows_of([NewRecord(b"a\x1b[2J\nb", key=b"\xff", timestamp_ms=1_732_701_600_000)], base_offset=12)
 
-    line = record_line(row)
+    heading, line = printed(capsys, [row], "table").splitlines()
 
     assert line == "        3          12  2024-11-27T10:00:00.000Z  base64:/w==  a\\x1b[2J\\nb"
-    assert RECORD_HEADING.index("KEY") == line.index("base64:")
+    assert (heading.index("KEY"), heading.index("VALUE")) == (line.index("base64:"), line.index("a\\x1b"))
 
 
 def test_transaction_marker_is_labelled():
@@ -161,7 +162,32 @@ def test_records_print_as_json_lines_array_or_table(capsys):
 
     assert [json.loads(line) for line in printed(capsys, rows, "jsonl").splitlines()] == rows
     assert json.loads(printed(capsys, rows, "json")) == rows
-    assert printed(capsys, rows, "table").splitlines() == [RECORD_HEADING, *map(record_line, rows)]
+    assert [line[49:] for line in printed(capsys, rows, "table").splitlines()] == ["KEY  VALUE", "-    a", "-    b"]
+
+
+def test_values_line_up_after_keys_of_any_width(capsys):
+    keys = ["a", "日本", "Zoe\u0308", "a\tb", "carol", "k" * 100]
+    rows = rows_of([NewRecord(b"v", key=key.encode(), timestamp_ms=1) for key in keys])
+
+    lines = [line[49:] for line in printed(capsys, rows * 50, "table").splitlines()]
+
+    assert lines[0] == "KEY    VALUE"
+    assert lines[1:] == ["a      v", "日本   v", "Zoe\u0308    v", "a\\tb   v", "carol  v", "k" * 100 + "  v"] * 50
+
+
+def test_live_table_prints_each_record_immediately(capsys):
+    with record_printer("table", is_live=True) as printer:
+        for row in rows_of([NewRecord(b"v", key=key, timestamp_ms=1) for key in (b"a", b"carol")]):
+            printer.write(row)
+            assert capsys.readouterr().out.endswith(f"{row['key']:<12}  v\n")
+
+
+def test_table_prints_the_records_before_an_error(capsys):
+    with suppress(KeyboardInterrupt), record_printer("table") as printer:
+        printer.write(*rows_of([NewRecord(b"last", timestamp_ms=1)]))
+        raise KeyboardInterrupt
+
+    assert capsys.readouterr().out.endswith("last\n")
 
 
 def test_empty_record_list_prints_an_empty_array(capsys):
