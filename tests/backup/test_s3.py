@@ -7,7 +7,6 @@ import pytest
 from exactlog.backup import (
     BackupConflictError,
     BackupUnavailableError,
-    BackupUrlError,
     continuous,
     list_cuts,
     restore_backup,
@@ -105,10 +104,3 @@ def test_missing_bucket_is_reported_and_the_backup_starts_once_it_exists(s3, url
             back_up_now(broker.bootstrap_servers)
         s3.create_bucket("not-yet")
         assert back_up_now(broker.bootstrap_servers) == 1
-
-
-@on_s3
-def test_missing_keys_are_reported_before_any_request(url, monkeypatch):
-    monkeypatch.delenv("AWS_ACCESS_KEY_ID")
-    with pytest.raises(BackupUrlError, match="no S3 credentials"):
-        open_store(url)

@@ -1,64 +1,37 @@
 """Keeps a backup's objects in an S3 bucket, through obstore."""
 
-import os
 import re
-from collections.abc import Iterator, Mapping, Sequence
+from collections.abc import Iterator, Sequence
 from contextlib import contextmanager, suppress
-from datetime import timedelta
 from typing import Final
 
-import obstore.store
 from obstore.exceptions import AlreadyExistsError, BaseError
 
-from exactlog.backup.errors import BackupUnavailableError, BackupUrlError
+from exactlog.backup.errors import BackupUnavailableError
+from exactlog.core.model.errors import ConfigError
+from exactlog.s3 import S3_HINT, s3_settings
 
-_ENDPOINT_VARIABLES: Final = ("AWS_ENDPOINT_URL_S3", "AWS_ENDPOINT_URL", "AWS_ENDPOINT")
-_CREDENTIAL_VARIABLES: Final = (
-    "AWS_ACCESS_KEY_ID",
-    "AWS_WEB_IDENTITY_TOKEN_FILE",
-    "AWS_CONTAINER_CREDENTIALS_RELATIVE_URI",
-    "AWS_CONTAINER_CREDENTIALS_FULL_URI",
-)
-_REQUEST_TIMEOUT: Final = timedelta(seconds=60)
-_CONNECT_TIMEOUT: Final = timedelta(seconds=5)
-_RETRY_TIMEOUT: Final = timedelta(seconds=15)
-_RETRIES_MAX: Final = 4
 _S3_ERROR: Final = re.compile(r"<Code>(.*?)</Code>\s*<Message>(.*?)</Message>", re.DOTALL)
 _REASON_LENGTH_MAX: Final = 400
 
 
 class S3Store:
-    """An `ObjectStore` below a prefix of a bucket. The `AWS_*` environment variables say how to reach it.
+    """An `ObjectStore` at `bucket/prefix`. Creating it raises `ConfigError` if the S3 settings are unusable."""
 
-    Raises:
-        BackupUrlError: the variables name no credentials, or are invalid.
-    """
-
-    def __init__(self, bucket: str, prefix: str) -> None:
-        self.url = f"s3://{bucket}/{prefix}".removesuffix("/")
-        self._prefix = f"{prefix}/" if prefix else ""
-        _require_credentials(self.url, os.environ)
-        endpoint = next((os.environ[name] for name in _ENDPOINT_VARIABLES if os.environ.get(name)), "")
-        if endpoint and not re.fullmatch(r"https?://[^\s/]+(/\S*)?", endpoint):
-            raise BackupUrlError(
-                f"cannot use {self.url}: the endpoint {endpoint!r} is not an HTTP URL",
-                hint="Set AWS_ENDPOINT_URL to a URL such as http://127.0.0.1:9000.",
+    def __init__(self, path: str) -> None:
+        self.url = f"s3://{path}"
+        bucket, _, self._prefix = f"{path}/".partition("/")
+        settings = s3_settings()
+        if not (settings.has_keys or settings.has_role):  # The client would search for a metadata service for minutes.
+            raise ConfigError(
+                "the environment has no S3 credentials",
+                hint="Set AWS_PROFILE, or AWS_ACCESS_KEY_ID and AWS_SECRET_ACCESS_KEY. To use the role of an EC2 "
+                "instance, set AWS_EC2_METADATA_DISABLED=false.",
             )
         try:
-            self._store = obstore.store.S3Store(
-                bucket,
-                config={"endpoint": endpoint} if endpoint else None,
-                client_options={
-                    "allow_http": endpoint.startswith("http://"),
-                    "timeout": _REQUEST_TIMEOUT,
-                    "connect_timeout": _CONNECT_TIMEOUT,
-                },
-                retry_config={"max_retries": _RETRIES_MAX, "retry_timeout": _RETRY_TIMEOUT},
-            )
-        except (BaseError, ValueError) as error:
-            raise BackupUrlError(
-                f"cannot use {self.url}: {_reason(error)}", hint="Check the AWS_* environment variables."
-            ) from error
+            self._store = settings.object_store(bucket)
+        except (BaseError, OSError, ValueError) as error:
+            raise ConfigError(_reason(error), hint=S3_HINT) from error
 
     def create(self, name: str, content: bytes) -> bool:
         with self._reporting("write", name), suppress(AlreadyExistsError):
@@ -108,20 +81,8 @@ class S3Store:
             yield
         except (BaseError, OSError, ValueError) as error:
             raise BackupUnavailableError(
-                f"cannot {action} {self.url}/{name}: {_reason(error)}",
-                hint="Check that the bucket exists and is reachable, and the AWS_* environment variables.",
+                f"cannot {action} {self.url}/{name}: {_reason(error)}", hint=S3_HINT
             ) from error
-
-
-def _require_credentials(url: str, environment: Mapping[str, str]) -> None:
-    """Fail early without credentials, because the client would spend minutes looking for a metadata service."""
-    uses_instance_role = environment.get("AWS_EC2_METADATA_DISABLED", "").lower() == "false"
-    if not uses_instance_role and not any(environment.get(name) for name in _CREDENTIAL_VARIABLES):
-        raise BackupUrlError(
-            f"cannot use {url}: the environment has no S3 credentials",
-            hint="Set AWS_ACCESS_KEY_ID and AWS_SECRET_ACCESS_KEY. To use the role of an EC2 instance, set "
-            "AWS_EC2_METADATA_DISABLED=false.",
-        )
 
 
 def _reason(error: Exception) -> str:

@@ -6,7 +6,8 @@ from pathlib import Path
 import pytest
 
 from exactlog.pipeline.errors import InvalidOptionError
-from exactlog.pipeline.locations import S3Settings, StorageError, parse_location, s3_settings
+from exactlog.pipeline.locations import StorageError, parse_location
+from tests.peers.s3_server import S3Server
 
 
 @pytest.mark.parametrize("text", ["/a b/c", "/a b/c/", "file:/a b/c", "file:///a%20b/c", "FILE://localhost/a b/c"])
@@ -21,7 +22,8 @@ def test_location_of_a_relative_path_is_absolute():
 
 
 @pytest.mark.parametrize("text", ["s3://lake/a/b", "s3a://lake/a/b/", "S3://lake/a/b"])
-def test_location_in_a_bucket_has_one_spelling(text):
+def test_location_in_a_bucket_has_one_spelling(text, monkeypatch):
+    S3Server(9).export(monkeypatch)
     location = parse_location(text)
 
     assert (location.is_local, location.path, location.child("c").url) == (False, "lake/a/b", "s3://lake/a/b/c")
@@ -35,18 +37,6 @@ def test_location_in_a_bucket_has_one_spelling(text):
 def test_location_that_is_unsupported_or_malformed_is_rejected(address):
     with pytest.raises(InvalidOptionError):
         parse_location(address)
-
-
-def test_s3_settings_come_from_the_variables_and_hide_the_keys():
-    keys = {"AWS_ACCESS_KEY_ID": "user", "AWS_SECRET_ACCESS_KEY": "hidden"}
-
-    settings = s3_settings(keys | {"AWS_ENDPOINT_URL": "http://127.0.0.1:9/", "AWS_DEFAULT_REGION": "eu-west-1"})
-
-    assert settings == S3Settings("http://127.0.0.1:9", "eu-west-1", "user", "hidden")
-    assert "hidden" not in repr(settings)
-    for wrong in ({"AWS_ACCESS_KEY_ID": "user"}, keys | {"AWS_ENDPOINT_URL": "127.0.0.1:9"}):
-        with pytest.raises(InvalidOptionError):
-            s3_settings(wrong)
 
 
 def test_missing_file_differs_from_an_unreadable_one(tmp_path):

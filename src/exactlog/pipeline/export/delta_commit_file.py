@@ -14,6 +14,7 @@ from urllib.parse import quote, unquote
 
 from exactlog.pipeline.export.files import sync_path
 from exactlog.pipeline.locations import Location
+from exactlog.s3 import S3Settings
 
 
 def is_respelled(logged_path: str) -> bool:
@@ -21,17 +22,11 @@ def is_respelled(logged_path: str) -> bool:
     return quote(unquote(logged_path), safe="!$&'()+,/:;=@") != logged_path
 
 
-def create_commit_file(file: Location, actions: Iterable[Mapping[str, Any]], options: Mapping[str, str] | None) -> None:
-    """Create the file atomically. Raise `OSError` if it exists or cannot be written.
-
-    Args:
-        file: the commit file.
-        actions: its lines.
-        options: the storage options of a bucket.
-    """
+def create_commit_file(file: Location, actions: Iterable[Mapping[str, Any]]) -> None:
+    """Create the file atomically, with a line for each action. Raise `OSError` if it exists or cannot be written."""
     content = "".join(f"{json.dumps(action)}\n" for action in actions).encode()
-    if options is not None:
-        _put_if_absent(file, content, options)
+    if file.s3 is not None:
+        _put_if_absent(file, content, file.s3)
         return
     path = Path(file.path)
     temporary = path.with_name(f".{uuid.uuid4().hex}.tmp")
@@ -43,14 +38,11 @@ def create_commit_file(file: Location, actions: Iterable[Mapping[str, Any]], opt
         temporary.unlink(missing_ok=True)
 
 
-def _put_if_absent(file: Location, content: bytes, options: Mapping[str, str]) -> None:
+def _put_if_absent(file: Location, content: bytes, s3: S3Settings) -> None:
     from obstore.exceptions import BaseError  # noqa: PLC0415  Arrow has no conditional write
-    from obstore.store import S3Store  # noqa: PLC0415
 
     bucket, _, key = file.path.partition("/")
-    config: Any = {name.lower(): value for name, value in options.items() if name != "AWS_ALLOW_HTTP"}
     try:
-        store = S3Store(bucket, config=config, client_options={"allow_http": "AWS_ALLOW_HTTP" in options})
-        store.put(key, content, mode="create")
+        s3.object_store(bucket).put(key, content, mode="create")
     except BaseError as error:
         raise OSError(str(error)) from error

@@ -205,7 +205,7 @@ class DeltaLog:
         for old in change.removed:
             own = {"path": old.logged_path, "deletionTimestamp": now_ms, "extendedFileMetadata": True}
             actions.append({"remove": own | _file_fields(old, change)})
-        create_commit_file(commit_file(self.location, version), actions, storage_options(self.location))
+        create_commit_file(commit_file(self.location, version), actions)
 
     def _sync(self, version: int) -> None:
         """Make a local commit and its checkpoint durable, because delta-rs syncs nothing."""
@@ -254,18 +254,7 @@ def open_table(location: Location, version: int | None = None) -> "DeltaTable":
 
 def storage_options(location: Location) -> dict[str, str] | None:
     """Return the settings with which delta-rs reaches a location."""
-    s3 = location.s3
-    if s3 is None:
-        return None
-    named = {
-        "AWS_ENDPOINT_URL": s3.endpoint,
-        "AWS_ALLOW_HTTP": "true" if (s3.endpoint or "").startswith("http:") else None,
-        "AWS_REGION": s3.region,
-        "AWS_ACCESS_KEY_ID": s3.access_key,
-        "AWS_SECRET_ACCESS_KEY": s3.secret_key,
-        "AWS_SESSION_TOKEN": s3.session_token,
-    }
-    return {name: value for name, value in named.items() if value is not None}
+    return None if location.s3 is None else location.s3.delta_options()
 
 
 def commit_info(location: Location, version: int) -> dict[str, Any] | None:

@@ -1,16 +1,18 @@
 """The file access of pyiceberg in an export. It uses the `AWS_*` variables, and syncs local metadata files."""
 
-import os
 from collections.abc import Mapping
+from functools import cached_property
 from io import BufferedWriter, FileIO
 from pathlib import Path
 from typing import Any
 
 from msgspec.structs import replace
+from pyarrow.fs import FileSystem
 from pyiceberg.io.pyarrow import PyArrowFile, PyArrowFileIO
 
 from exactlog.pipeline.export.files import sync_path
-from exactlog.pipeline.locations import Location, S3Settings, parse_location, s3_settings
+from exactlog.pipeline.locations import Location, parse_location
+from exactlog.s3 import S3Settings, s3_settings
 
 _PROPERTIES = {
     "endpoint": ("s3.endpoint",),
@@ -26,9 +28,23 @@ class ExportFileIO(PyArrowFileIO):
     """A `py-io-impl`. A catalog must never point to a metadata file that a power failure can lose."""
 
     def __init__(self, properties: Mapping[str, Any]) -> None:
-        settings = _with_properties(s3_settings(os.environ), properties)
-        named = {names[0]: getattr(settings, attribute) for attribute, names in _PROPERTIES.items()}
-        super().__init__({**properties, **{name: value for name, value in named.items() if value is not None}})
+        super().__init__(dict(properties))
+        self.fs_by_scheme = self._filesystem
+
+    @cached_property
+    def _s3(self) -> S3Settings:
+        return _with_properties(s3_settings(), self.properties)
+
+    def _filesystem(self, scheme: str, netloc: str | None = None) -> FileSystem:
+        if not scheme.startswith("s3"):
+            return self._initialize_fs(scheme, netloc)
+        own = {name for name in self.properties if name.startswith(("s3.", "client."))}
+        if not own.difference(*_PROPERTIES.values()):
+            return self._s3.arrow_filesystem()
+        # Only pyiceberg knows the catalog's other settings, such as a proxy.
+        current = self._s3.with_current_keys()
+        named = {names[0]: getattr(current, attribute) for attribute, names in _PROPERTIES.items()}
+        return PyArrowFileIO(self.properties | named).fs_by_scheme(scheme, netloc)
 
     def new_output(self, location: str) -> PyArrowFile:
         scheme, netloc, path = self.parse_location(location, self.properties)
@@ -46,7 +62,9 @@ def location_of(url: str, properties: Mapping[str, Any]) -> Location:
 def _with_properties(settings: S3Settings, properties: Mapping[str, Any]) -> S3Settings:
     """Override the settings with a catalog's own. Keys and their token are replaced together."""
     given = {key: properties[name] for key, names in _PROPERTIES.items() for name in names[::-1] if name in properties}
-    return replace(settings, **({"session_token": None} if "access_key" in given else {}) | given)
+    if "access_key" in given:
+        settings = replace(settings, session_token=None, profile_credentials=None)
+    return replace(settings, **given)
 
 
 class _LocalFile(PyArrowFile):

@@ -196,7 +196,8 @@ def test_polars_reads_a_delta_table_without_its_replaced_and_uncommitted_files(k
     export.commit(record(0, shop="later"))
     export.write([record(99)])
 
-    table = pl.scan_delta(kind.location.url, storage_options=storage_options(kind.location)).select("n", "shop")
+    options = {name: text for name, text in (storage_options(kind.location) or {}).items() if name.startswith("AWS_")}
+    table = pl.scan_delta(kind.location.url, storage_options=options or None).select("n", "shop")
 
     expected = [(0, "later"), *list(enumerate(SHOPS))[is_upsert:]]
     assert Counter(table.collect().rows()) == Counter(expected)

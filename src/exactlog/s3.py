@@ -1,0 +1,227 @@
+"""S3 addresses, settings, credentials and retries, for backups, exports and `load`. See docs/reference/s3.md.
+
+Three libraries talk to S3: obstore, Arrow and delta-rs. Each reads other variables, so the settings are resolved here
+and passed to them. Only the role of a machine or container is left to the libraries, because it differs among workers.
+"""
+
+import re
+from collections.abc import Iterator, Mapping
+from contextlib import contextmanager
+from datetime import UTC, datetime, timedelta
+from functools import lru_cache
+from os import environ
+from pathlib import Path
+from typing import TYPE_CHECKING, Any, Final
+from urllib.parse import unquote
+
+from msgspec import Struct
+from msgspec.structs import astuple, replace
+
+from exactlog.core.model.errors import ConfigError
+from exactlog.extras import install_hint
+
+if TYPE_CHECKING:
+    from obstore.store import S3Credential, S3Store
+    from pyarrow.fs import FileSystem
+
+S3_HINT: Final = "Check that the bucket exists, AWS_ENDPOINT_URL, AWS_REGION, and the keys or AWS_PROFILE."
+_ATTEMPTS_DEFAULT: Final = 10
+_REQUEST_TIMEOUT_S: Final = 60
+_URL: Final = re.compile(r"(?P<scheme>[A-Za-z][A-Za-z0-9+.-]*):(?P<rest>/.*)", re.DOTALL)
+_FORMS: Final = "Give a path, file:///ABSOLUTE/PATH or s3://BUCKET/PREFIX. Keys belong in the AWS_* variables."
+
+
+class S3Settings(Struct, frozen=True):
+    """How to reach a bucket.
+
+    Attributes:
+        has_role: whether the variables name a role, which the libraries assume if there are no keys.
+        profile_credentials: botocore's source of a profile's keys, which renews them before they expire.
+    """
+
+    endpoint: str | None = None
+    region: str = "us-east-1"
+    access_key: str | None = None
+    secret_key: str | None = None
+    session_token: str | None = None
+    ca_bundle: str | None = None
+    attempts_max: int = _ATTEMPTS_DEFAULT
+    has_role: bool = False
+    profile_credentials: Any = None
+
+    def __repr__(self) -> str:
+        return f"S3Settings(endpoint={self.endpoint!r}, region={self.region!r})"
+
+    def __reduce__(self) -> tuple[Any, ...]:
+        """Send the current keys to a Spark task, because its machine may not have the profile."""
+        return S3Settings, astuple(self.with_current_keys())
+
+    def with_current_keys(self) -> "S3Settings":
+        if self.profile_credentials is None:
+            return self
+        with _profile_errors():
+            key, secret, token, *_ = self.profile_credentials.get_frozen_credentials()
+        return replace(self, access_key=key, secret_key=secret, session_token=token, profile_credentials=None)
+
+    def arrow_filesystem(self) -> "FileSystem":
+        return _arrow_filesystem(self.with_current_keys())
+
+    def delta_options(self) -> dict[str, str]:
+        current = self.with_current_keys()
+        options = {
+            "AWS_ENDPOINT_URL": self.endpoint,
+            "AWS_ALLOW_HTTP": str(self._is_plain_http).lower(),
+            "AWS_REGION": self.region,
+            "AWS_ACCESS_KEY_ID": current.access_key,
+            "AWS_SECRET_ACCESS_KEY": current.secret_key,
+            "AWS_SESSION_TOKEN": current.session_token,
+            "certificate_path": self.ca_bundle,
+            "max_retries": str(self.attempts_max - 1),
+        }
+        return {name: value for name, value in options.items() if value is not None}
+
+    def object_store(self, bucket: str) -> "S3Store":
+        """Return obstore's client, which has the conditional writes that Arrow lacks."""
+        from obstore.store import S3Store  # noqa: PLC0415  optional dependency
+
+        config: Any = {"region": self.region}
+        if self.endpoint:
+            config["endpoint"] = self.endpoint
+        if metadata_endpoint := environ.get("AWS_EC2_METADATA_SERVICE_ENDPOINT"):
+            config["metadata_endpoint"] = metadata_endpoint.rstrip("/")
+        if environ.get("AWS_REQUEST_CHECKSUM_CALCULATION", "").lower() != "when_required":
+            config["checksum_algorithm"] = environ.get("AWS_CHECKSUM_ALGORITHM") or "SHA256"  # Object Lock needs one.
+        client: Any = {"allow_http": self._is_plain_http, "timeout": timedelta(seconds=_REQUEST_TIMEOUT_S)}
+        if self.ca_bundle:
+            client["root_certificate"] = Path(self.ca_bundle).read_bytes()
+        return S3Store(
+            bucket,
+            config=config,
+            client_options=client,
+            retry_config={"max_retries": self.attempts_max - 1},
+            credential_provider=self._obstore_keys if self.has_keys else None,
+        )
+
+    @property
+    def has_keys(self) -> bool:
+        return bool(self.access_key or self.profile_credentials)
+
+    @property
+    def _is_plain_http(self) -> bool:
+        return (self.endpoint or "").startswith("http:")
+
+    def _obstore_keys(self) -> "S3Credential":
+        current = self.with_current_keys()
+        return {
+            "access_key_id": current.access_key or "",
+            "secret_access_key": current.secret_key or "",
+            "token": current.session_token,
+            "expires_at": datetime.now(UTC) + timedelta(minutes=10),  # botocore renews keys that have less time left.
+        }
+
+
+def parse_address(text: str) -> Path | str:
+    """Return the absolute path of a local address, or `bucket/key` for an S3 URL. Raises `ConfigError`.
+
+    An error does not repeat the address, which may contain a secret.
+    """
+    if not text.strip() or "\0" in text:
+        raise ConfigError("the address is empty or has a NUL character", hint=_FORMS)
+    url = _URL.fullmatch(text)
+    if url is None:
+        return Path(text).expanduser().absolute()
+    if url["scheme"].lower() == "file":
+        path = re.fullmatch(r"(?://(?:localhost)?(?=/)|(?!//))(.*)", url["rest"], re.DOTALL)
+        if path is None:
+            raise ConfigError("a file URL needs three slashes, and cannot name a host", hint=_FORMS)
+        return Path(unquote(path[1]))
+    if not is_s3_url(text):
+        raise ConfigError(f"the scheme {url['scheme']} is not supported", hint=_FORMS)
+    bucket, *names = url["rest"].removeprefix("//").rstrip("/").split("/")
+    if not re.fullmatch(r"[A-Za-z0-9._-]+", bucket) or {"", ".", ".."} & {bucket, *names}:
+        raise ConfigError("an S3 URL needs two slashes, a bucket's name, and no empty, . or .. segment", hint=_FORMS)
+    return "/".join((bucket, *names))
+
+
+def is_s3_url(text: str) -> bool:
+    return text.lower().startswith(("s3:/", "s3a:/"))
+
+
+def s3_settings() -> S3Settings:
+    """Read the `AWS_*` variables, and take what they lack from the profile. Raises `ConfigError`."""
+    access_key = _variable("ACCESS_KEY_ID")
+    secret_key = _variable("SECRET_ACCESS_KEY")
+    if (access_key is None) != (secret_key is None):
+        raise ConfigError("only one of AWS_ACCESS_KEY_ID and AWS_SECRET_ACCESS_KEY is set", hint="Set both.")
+    role = _variable("WEB_IDENTITY_TOKEN_FILE", "CONTAINER_CREDENTIALS_RELATIVE_URI", "CONTAINER_CREDENTIALS_FULL_URI")
+    has_role = role is not None or environ.get("AWS_EC2_METADATA_DISABLED", "").lower() == "false"
+    profile, credentials = _read_profile(has_credentials=has_role or access_key is not None)
+    endpoint = _variable("ENDPOINT_URL_S3", "ENDPOINT_URL", "ENDPOINT") or profile.get("endpoint_url", "")
+    if endpoint and not re.fullmatch(r"https?://[^\s/]+(/\S*)?", endpoint):
+        raise ConfigError(f"AWS_ENDPOINT_URL must start with http:// or https://, unlike {endpoint!r}")
+    attempts = _variable("MAX_ATTEMPTS") or profile.get("max_attempts", str(_ATTEMPTS_DEFAULT))
+    if not attempts.isdecimal() or int(attempts) < 1:
+        raise ConfigError(f"AWS_MAX_ATTEMPTS must be a positive integer, not {attempts!r}")
+    ca_bundle = _variable("CA_BUNDLE") or profile.get("ca_bundle")
+    if ca_bundle and not Path(ca_bundle).is_file():
+        raise ConfigError(f"AWS_CA_BUNDLE names {ca_bundle}, which is not a file")
+    return S3Settings(
+        endpoint=endpoint.rstrip("/") or None,
+        region=_variable("REGION", "DEFAULT_REGION") or profile.get("region", "us-east-1"),
+        access_key=access_key,
+        secret_key=secret_key,
+        session_token=access_key and _variable("SESSION_TOKEN", "TOKEN"),
+        ca_bundle=ca_bundle,
+        attempts_max=int(attempts),
+        has_role=has_role,
+        profile_credentials=credentials,
+    )
+
+
+def _variable(*names: str) -> str | None:
+    """Return the first of these `AWS_*` variables that is not empty."""
+    return next(filter(None, (environ.get(f"AWS_{name}") for name in names)), None)
+
+
+def _read_profile(*, has_credentials: bool) -> tuple[Mapping[str, str], Any]:
+    """Return the profile's settings and credentials. A forgotten `~/.aws` must not redirect a complete environment."""
+    is_named = _variable("PROFILE", "DEFAULT_PROFILE", "CONFIG_FILE", "SHARED_CREDENTIALS_FILE")
+    if not is_named and (has_credentials or not Path("~/.aws").expanduser().is_dir()):
+        return {}, None
+    with _profile_errors():
+        from botocore.session import Session  # noqa: PLC0415  optional, and slow to import
+
+        session = Session()
+        for provider in ("container-role", "iam-role"):
+            session.get_component("credential_provider").remove(provider)
+        profile = session.get_scoped_config()
+        services = session.full_config.get("services", {}).get(profile.get("services"), {})
+        return profile | services.get("s3", {}), session.get_credentials()
+
+
+@contextmanager
+def _profile_errors() -> Iterator[None]:
+    try:
+        yield
+    except ModuleNotFoundError as error:
+        raise ConfigError("an AWS profile needs the package botocore", hint=install_hint("backup")) from error
+    except Exception as error:  # botocore's errors have no common base, and a credential process adds its own.
+        raise ConfigError(f"cannot use the AWS profile: {error}", hint="Check AWS_PROFILE and ~/.aws.") from error
+
+
+@lru_cache(maxsize=8)
+def _arrow_filesystem(s3: S3Settings) -> "FileSystem":
+    from pyarrow import fs  # noqa: PLC0415  optional dependency
+
+    has_bundle = s3.ca_bundle and Path(s3.ca_bundle).is_file()  # A worker may lack the driver's file.
+    return fs.S3FileSystem(
+        access_key=s3.access_key,
+        secret_key=s3.secret_key,
+        session_token=s3.session_token,
+        region=s3.region,
+        endpoint_override=s3.endpoint,
+        allow_delayed_open=True,  # A small file then takes one request, and a failed write leaves no partial upload.
+        request_timeout=_REQUEST_TIMEOUT_S,
+        retry_strategy=fs.AwsDefaultS3RetryStrategy(s3.attempts_max),
+        **({"tls_ca_file_path": s3.ca_bundle} if has_bundle else {}),
+    )
