@@ -15,7 +15,7 @@ PACKAGES_BY_PAGE = {
     "spark*.md": ("pipeline",),
     "tables.md": ("log", "client"),
     "testing-your-app.md": ("testing",),
-    "transactions.md": ("eos",),
+    "transaction*.md": ("eos",),
     "wal.md": ("wal",),
 }
 

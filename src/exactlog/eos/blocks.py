@@ -25,7 +25,14 @@ def transaction(
             await txn.send("invoices", value, key=key)
 
     On any error, it aborts the transaction, rewinds the consumer to its committed offsets, and raises the error. The
-    blocking calls of confluent-kafka run in a thread.
+    blocking calls of confluent-kafka run in a thread. A `TransactionError` has the client's exception as its cause.
+
+    A commit without a response is retried until `timeout_ms`, and cannot commit twice. If its outcome stays unknown,
+    the consumer is not rewound. A cancellation waits for a commit or abort that has begun. An undelivered record fails
+    the commit, and makes an aiokafka producer unusable.
+
+    Prefer confluent-kafka for groups that rebalance often. aiokafka sends offsets without its member id, so only a
+    heartbeat just before the commit checks the assignment. Its adapter also depends on internal attributes.
 
     Args:
         producer: a `confluent_kafka.Producer` with a `transactional.id`, or a started `aiokafka.AIOKafkaProducer` with
