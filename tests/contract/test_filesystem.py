@@ -545,8 +545,8 @@ def test_all_implementations_behave_the_same(calls):
 
 
 def test_short_write_is_continued(tmp_path, monkeypatch):
-    real_pwrite, real_pwritev = os.pwrite, os.pwritev
-    monkeypatch.setattr(os, "pwritev", lambda fd, buffers, at: real_pwritev(fd, [bytes(buffers[0])[:3]], at))
+    real_pwrite = os.pwrite
+    monkeypatch.setattr(os, "pwritev", lambda fd, buffers, at: real_pwrite(fd, buffers[0][:3], at), raising=False)
     monkeypatch.setattr(os, "pwrite", lambda fd, content, at: real_pwrite(fd, content[:4], at))
     file = OsFilesystem().open(str(tmp_path / "a"), create=True)
 

@@ -9,6 +9,7 @@ from bench.rows import MeasurementError, Options, Session
 from bench.systems import new_broker, shared_broker
 
 
+@pytest.mark.skipif(sys.platform != "linux", reason="the benchmarks run only on Linux")
 def test_broker_runs_with_another_interpreter_and_is_shared_until_the_session_ends() -> None:
     other = Path(sys.executable).resolve()  # the virtual environment's base interpreter, without its packages
 

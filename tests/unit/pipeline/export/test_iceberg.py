@@ -28,6 +28,7 @@ from exactlog.errors import (
 )
 from exactlog.pipeline.export.columns import export_columns
 from exactlog.pipeline.export.iceberg import iceberg_target
+from exactlog.storage.fs.sync import sync_descriptor
 from tests.peers.gate import skip_without_peer
 from tests.peers.iceberg_reader import rows_read_by_java
 from tests.peers.rest_catalog import running_rest_catalog
@@ -295,17 +296,18 @@ def test_rest_catalog_takes_commits_and_wider_types_and_rejects_a_stale_export(t
 
 
 def test_metadata_is_synced_before_the_catalog_points_to_it(table, start, monkeypatch):
-    export, synced, fsync = start(), set(), os.fsync
+    export, synced = start(), set()
     known = set((table.address / "metadata").iterdir())
 
     def noted(descriptor):
         if table.table().current_snapshot() is None:
-            synced.add(Path(f"/proc/self/fd/{descriptor}").readlink())
-        fsync(descriptor)
+            synced.add(os.fstat(descriptor).st_ino)
+        sync_descriptor(descriptor)
 
-    monkeypatch.setattr(os, "fsync", noted)
+    monkeypatch.setattr("exactlog.pipeline.export.files.sync_descriptor", noted)
     export.commit(*records(0))
 
     new = set((table.address / "metadata").iterdir()) - known
     assert len(new) == 3
-    assert new | {table.address / "metadata", *map(Path, table.data_files())} <= synced
+    needed = [*new, table.address / "metadata", *map(Path, table.data_files())]
+    assert [each for each in needed if each.stat().st_ino not in synced] == []

@@ -32,6 +32,7 @@ from exactlog.pipeline.export.plan import ExportedUpTo
 from exactlog.pipeline.export.target import TargetRestoredError, target_location
 from exactlog.pipeline.locations import parse_location
 from exactlog.pipeline.read.read_options import InvalidOptionError
+from exactlog.storage.fs.sync import sync_descriptor
 from tests.support import export_targets
 
 PLAIN = (
@@ -463,21 +464,20 @@ def test_foreign_delta_log_is_rejected(path):
 def test_reported_commit_is_synced(path, monkeypatch):
     """delta-rs syncs nothing, so the export must sync each file and directory before it reports a commit."""
     synced = []
-    fsync = os.fsync
 
     def noted(descriptor):
-        synced.append(str(Path(f"/proc/self/fd/{descriptor}").readlink()))
-        fsync(descriptor)
+        synced.append(os.fstat(descriptor).st_ino)
+        sync_descriptor(descriptor)
 
-    monkeypatch.setattr(os, "fsync", noted)
+    monkeypatch.setattr("exactlog.pipeline.export.files.sync_descriptor", noted)
 
     target = Delta().target(path)
     (file,) = write(target, 0, 1)
     commit(target, [file], upto(1))
 
     folder = path / file.path
-    assert {str(folder), str(folder.parent), str(path)} <= set(synced)
-    assert {str(path / "_delta_log"), str(path / "_delta_log" / "00000000000000000001.json")} <= set(synced)
+    needed = [folder, folder.parent, path, path / "_delta_log", path / "_delta_log" / "00000000000000000001.json"]
+    assert [each for each in needed if each.stat().st_ino not in synced] == []
     target.close()
 
 
