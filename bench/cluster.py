@@ -8,7 +8,7 @@ import sys
 import threading
 import time
 from collections.abc import Callable, Iterator, Sequence
-from contextlib import AbstractContextManager, contextmanager
+from contextlib import AbstractContextManager, ExitStack, closing, contextmanager
 from functools import cache, partial
 from pathlib import Path
 from typing import Final
@@ -16,8 +16,8 @@ from typing import Final
 from bench.loads import FIFTY_PRODUCERS, ONE_CLIENT, Transactions, create_topic, loadgen_program, on
 from bench.rows import VALUE, Figures, MeasurementError, Row, Run, Session, Side, seconds_of
 from bench.systems import KAFKA_HEAP, exactlog, new_broker, new_folder
-from demo.etcd import Etcd, find_etcd
-from demo.served_cluster import ServedCluster
+from demo.etcd import Etcd, find_etcd, three_etcd_members
+from demo.served_cluster import NODE_IDS, ServedCluster
 from tests.peers import PROJECT
 from tests.peers.apache_kafka import KAFKA_VERSION, three_broker_cluster
 from tests.peers.java_programs import java_client_cases
@@ -136,6 +136,30 @@ def _failover_rows(name: str, how: signal.Signals) -> Iterator[Row]:
         )
 
 
+def _lose_machines(session: Session, _seconds: float) -> Figures:
+    """Freeze a follower together with its member of etcd, ten times. Return the longest pause of the commits."""
+    folder = new_folder()
+    pauses = []
+    with ExitStack() as running:
+        etcds = running.enter_context(three_etcd_members(find_etcd(), folder))
+        cluster = running.enter_context(ServedCluster(folder, ",".join(etcd.url for etcd in etcds)))
+        create_topic(cluster.bootstrap_servers, TOPIC)
+        command = _client_command("librdkafka", cluster.bootstrap_servers)
+        loop = running.enter_context(closing(CommitLoop(command, folder / "client.log")))
+        for _ in range(session.size(10, quick=1)):
+            follower = cluster.wait_in_sync() % len(NODE_IDS) + 1
+            process_id = cluster.members[follower].ready["pid"]
+            loop.seconds_to_recover(time.monotonic())
+            os.kill(process_id, signal.SIGSTOP)
+            etcds[follower - 1].send_signal(signal.SIGSTOP)
+            pauses.append(loop.seconds_to_recover(time.monotonic()))
+            os.kill(process_id, signal.SIGCONT)
+            etcds[follower - 1].send_signal(signal.SIGCONT)
+            cluster.wait_in_sync()
+            cluster.hand_over(follower)  # so each machine is lost in turn, and no follower waits for a backoff
+    return {VALUE: max(pauses)}
+
+
 @contextmanager
 def _new_cluster(_: Session) -> Iterator[str]:
     with _three_members() as cluster:
@@ -196,6 +220,13 @@ ROWS: Final = (
         on(_three_kafka_brokers, partial(FIFTY_PRODUCERS, replicas=3)),
         "Three Kafka brokers, no sync",
         is_default=False,
+    ),
+    Row(
+        "cluster-lost-machine",
+        "SIGSTOP of a follower and its etcd member to the next commit, worst of ten",
+        "s",
+        lambda session: partial(_lose_machines, session),
+        rounds_max=1,
     ),
     *_failover_rows("kill", signal.SIGKILL),
     *_failover_rows("freeze", signal.SIGSTOP),

@@ -1,8 +1,10 @@
-"""Runs a real one-member etcd on loopback. The program comes from the PATH, or is fetched into `.cache/etcd`."""
+"""Runs a real etcd on loopback. The program comes from the PATH, or is fetched into `.cache/etcd`."""
 
 import shutil
 import subprocess
 import time
+from collections.abc import Iterator
+from contextlib import ExitStack, contextmanager
 from pathlib import Path
 from types import TracebackType
 from typing import Self
@@ -49,7 +51,10 @@ class Etcd:
     def __init__(self, program: Path, folder: Path, *, host: str = "127.0.0.1") -> None:
         self._program = program
         self._folder = folder
-        self.port, self._peer_port = reserve_ports(2)
+        self._log = folder / "etcd.log"
+        self.port, peer_port = reserve_ports(2)
+        self.peer_url = f"http://127.0.0.1:{peer_port}"
+        self.members = [self]
         self.url = f"http://{host}:{self.port}"
         self._process: subprocess.Popen[bytes] | None = None
 
@@ -68,16 +73,21 @@ class Etcd:
 
     def start(self) -> None:
         """Start etcd, with its earlier data if it has any, and wait until it serves reads."""
-        peer, log = f"http://127.0.0.1:{self._peer_port}", self._folder / "etcd.log"
+        self.launch()
+        self.wait_ready()
+
+    def launch(self) -> None:
+        """Start the process. It serves once a majority of `members` runs."""
         options = {
+            "name": self.port,
             "data-dir": self._folder / "etcd",
             "listen-client-urls": self.url,
             "advertise-client-urls": self.url,
-            "listen-peer-urls": peer,
-            "initial-advertise-peer-urls": peer,
-            "initial-cluster": f"default={peer}",
+            "listen-peer-urls": self.peer_url,
+            "initial-advertise-peer-urls": self.peer_url,
+            "initial-cluster": ",".join(f"{each.port}={each.peer_url}" for each in self.members),
         }
-        with log.open("ab") as output:
+        with self._log.open("ab") as output:
             self._process = subprocess.Popen(
                 [self._program, *(f"--{name}={value}" for name, value in options.items())],
                 stdin=subprocess.DEVNULL,
@@ -85,6 +95,10 @@ class Etcd:
                 stderr=output,
                 start_new_session=True,
             )
+
+    def wait_ready(self) -> None:
+        """Wait until etcd serves reads."""
+        assert self._process is not None
         deadline = time.monotonic() + READY_SECONDS_MAX
         while self._process.poll() is None and time.monotonic() < deadline:
             try:
@@ -93,7 +107,11 @@ class Etcd:
                 time.sleep(0.1)
             else:
                 return
-        raise DemoFailedError(f"etcd did not start; its log:\n{log.read_text(errors='replace')[-2000:]}")
+        raise DemoFailedError(f"etcd did not start; its log:\n{self._log.read_text(errors='replace')[-2000:]}")
+
+    def send_signal(self, number: int) -> None:
+        assert self._process is not None
+        self._process.send_signal(number)
 
     def kill(self) -> None:
         """Kill etcd with SIGKILL."""
@@ -101,3 +119,20 @@ class Etcd:
             self._process.kill()
             self._process.wait()
             self._process = None
+
+
+@contextmanager
+def three_etcd_members(program: Path, folder: Path) -> Iterator[list[Etcd]]:
+    """Run an etcd of three members."""
+    members: list[Etcd] = []
+    for name in ("etcd-1", "etcd-2", "etcd-3"):
+        (folder / name).mkdir()
+        members.append(Etcd(program, folder / name))
+    with ExitStack() as running:
+        for member in members:
+            member.members = members
+            running.callback(member.kill)
+            member.launch()
+        for member in members:
+            member.wait_ready()
+        yield members

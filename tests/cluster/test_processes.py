@@ -59,7 +59,7 @@ def test_etcd_store_writes_only_at_the_expected_revision(etcd):
         assert store.read() is None
     record = ClusterState(cluster_id="c", history="h", epoch=1, leader=None, in_sync=("a",), members=())
     first = store.compare_and_set(0, record)
-    assert store.compare_and_set(0, record) is None
+    assert store.compare_and_set(0, replace(record, epoch=3)) is None
     assert store.read() == first
     second = store.compare_and_set(first.revision, replace(record, epoch=2))
     assert store.compare_and_set(first.revision, record) is None

@@ -268,6 +268,15 @@ def follower_with_a_slow_disk(world):
     assert assert_keeps_its_speed(world) == (1, 2)
 
 
+def follower_that_keeps_freezing(world):
+    returns = []
+    for _ in range(6):
+        world.processes[3].frozen_until = world.scheduler.now + 3
+        world.scheduler.run_for(7)
+        returns.append(3 in world.in_sync)
+    assert returns == [True, False, False, False, False, False]
+
+
 def leader_with_a_slow_disk(world):
     world.slow_until[1] = math.inf, 0.3
     world.run_until(lambda: world.leader != 1, seconds_max=30, step_s=0.002)
@@ -321,6 +330,7 @@ MUTANTS = [
     (leader_that_resumes_unaware_of_its_successor, Leader, "wait_for_lease", lambda leader: not leader.is_closed),
     (follower_with_a_hung_disk, Progress, "mark_slow", nothing),
     (follower_with_a_slow_disk, Progress, "on_write", nothing),
+    (follower_that_keeps_freezing, Progress, "on_stall", nothing),
     (leader_with_a_slow_disk, Leader, "is_slow", False),
     (slow_etcd_while_all_members_start, network, "ETCD_WRITE_TIMEOUT_S", 0.5),
 ]

@@ -2,9 +2,7 @@
 
 import base64
 import json
-import time
 import urllib.request
-from contextlib import suppress
 from functools import partial
 
 import pytest
@@ -14,7 +12,6 @@ from demo.etcd import Etcd
 from exactlog.cli.exit_codes import ExitCode
 from exactlog.cli.main import main
 from exactlog.cluster.admin import update_state
-from exactlog.cluster.errors import EtcdUnavailableError
 from exactlog.cluster.protocol.etcd_access import EtcdAccess
 from exactlog.cluster.protocol.state_store import EtcdLogin, EtcdStateStore, split_login
 from exactlog.core.cluster.cluster_state_format import ClusterState, Position
@@ -150,23 +147,6 @@ def test_member_without_etcd_says_so_in_its_metrics_and_probe():
         assert "etcd" in get("/readyz")
         cluster.heal()
         wait_until(lambda: "exactlog_cluster_etcd_available 1.0" in get("/metrics"))
-
-
-def test_read_timeout_grows_while_etcd_is_slow_and_shrinks_again(monkeypatch):
-    store, timeouts, delay_s = EtcdStateStore("http://127.0.0.1:1", "default", timeout_s=5, read_timeout_s=0.5), [], 0
-
-    def post(*arguments, **_):
-        timeouts.append(arguments[-1])
-        if arguments[-1] < delay_s:
-            raise TimeoutError
-        return {}
-
-    monkeypatch.setattr(store, "_post", post)
-    monkeypatch.setattr(time, "monotonic", lambda: 0.0)
-    for delay_s in (0, 1.5, 1.5, 1.5, 0):  # noqa: B007  `post` reads it
-        with suppress(EtcdUnavailableError):
-            store.read()
-    assert timeouts == [5, 0.5, 1, 2, 0.5]
 
 
 def call(etcd, method, request):

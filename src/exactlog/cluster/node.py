@@ -88,7 +88,6 @@ class ClusterNode:
             config.cluster_etcd,
             config.cluster_name,
             timeout_s=config.cluster_etcd_timeout_ms / 1000,
-            read_timeout_s=config.cluster_timeout_ms / 3000,
             tls=self._tls,
             login=etcd_login(config),
         )

@@ -363,15 +363,25 @@ class Leader:
             self._review_speeds(view)
             state = view.next_state(self.stored.cluster)
             if state is not self.replica.state:
+                for follower in view.dropped_for_silence(state):
+                    self._note_stall(follower, view.now)
                 self.set_state(state)
             return state.leadership.proposed
+
+    def _note_stall(self, follower: str, now: float) -> None:
+        progress = self.progress[follower]
+        progress.on_stall(lag_s=self.timing.lag_s, now=now)
+        if progress.is_slow:
+            self._report_slow(follower, "has fallen silent again")
 
     def _review_speeds(self, view: SetReview) -> None:
         """Mark a follower that is alive but does not sync as slow, and end the backoff of members that keep up."""
         state = view.state
         now = view.now
         for directory_id, progress in list(self.progress.items()):
-            if state.leadership.synced_by(directory_id) >= state.last:
+            if progress.is_slow and progress is not self._own and not view.is_alive(progress):
+                progress.mark_slow(lag_s=self.timing.lag_s, now=now)  # its backoff starts when it responds again
+            elif state.leadership.synced_by(directory_id) >= state.last:
                 is_needed = view.is_blocked and directory_id not in state.leadership.in_sync  # slow beats none
                 progress.end_backoff(math.inf if is_needed else now)
             elif view.is_overdue(directory_id) and view.is_alive(progress) and progress.is_caught_up:

@@ -10,6 +10,8 @@ import re
 import threading
 import time
 from contextlib import closing
+from itertools import cycle
+from queue import Empty, SimpleQueue
 from typing import Any, Final, Protocol
 from urllib.parse import unquote, urlsplit
 
@@ -24,6 +26,8 @@ _NAME: Final = re.compile(r"[A-Za-z0-9._-]{1,100}")
 _LOGIN_IN_URL: Final = re.compile(r"(https?://)(.*)@([^@]*)", re.DOTALL)
 _RESPONSE_BYTES_MAX: Final = 4 * 1024 * 1024
 _DEFAULT_PORT: Final = 2379
+_HEDGE_S: Final = 0.2
+_HEDGE_FRACTION: Final = 25  # so a long timeout does not multiply the requests to a slow etcd
 _EXPIRED_TOKEN: Final = ("invalid auth token", "revision of auth store is old", "user name is empty")
 _LOGIN_HINT: Final = (
     "Set cluster.etcd.user and cluster.etcd.password, or pass --etcd-user and set $EXACTLOG_CLUSTER_ETCD_PASSWORD. "
@@ -59,7 +63,8 @@ class StateStore(Protocol):
     def compare_and_set(self, revision: int, cluster: ClusterState) -> StoredState | None:
         """Write `cluster` if the stored state still has `revision`, which is 0 for none. Otherwise return None.
 
-        After an error the outcome is unknown, and the write can even be applied after a later read.
+        After an error the outcome is unknown, and the write can even be applied after a later read. None can also
+        mean that the write was applied and that another one has already replaced it.
         """
 
 
@@ -108,9 +113,7 @@ class EtcdStateStore:
 
     Args:
         urls: the client URLs of etcd's members, separated by commas.
-        timeout_s: how long to wait for each of them.
-        read_timeout_s: a shorter wait for reads, so that a frozen member of etcd is skipped quickly. It grows up to
-            `timeout_s` while etcd is slow.
+        timeout_s: how long to wait for a response from any of them.
         tls: the certificates for https:// URLs.
 
     Raises:
@@ -123,7 +126,6 @@ class EtcdStateStore:
         name: str,
         *,
         timeout_s: float,
-        read_timeout_s: float | None = None,
         tls: ClusterTls | None = None,
         login: EtcdLogin | None = None,
     ) -> None:
@@ -143,82 +145,96 @@ class EtcdStateStore:
         self._token: str | None = None
         self._key = _to_base64(state_key(name).encode())
         self._timeout_s = timeout_s
-        self._read_timeout_s_min = min(timeout_s, read_timeout_s or timeout_s)
-        self._read_timeout_s = timeout_s  # a startup must not fail only because etcd is slow
 
     def read(self) -> StoredState | None:
-        failures = []
-        for _ in self._endpoints:
-            began = time.monotonic()
-            try:
-                pairs = self._call("kv/range", {"key": self._key}, self._read_timeout_s).get("kvs")
-            except EtcdLoginError:
-                raise
-            except EtcdUnavailableError as error:
-                failures.append(error)
-                continue
-            self._wait_for_reads(4 * (time.monotonic() - began))
-            if not pairs:
-                return None
-            return StoredState(decode_state(base64.b64decode(pairs[0].get("value", ""))), int(pairs[0]["mod_revision"]))
-        if any(isinstance(error.__cause__, TimeoutError) for error in failures):
-            self._wait_for_reads(2 * self._read_timeout_s)
-        raise EtcdUnavailableError("; ".join(map(str, failures)), hint=failures[0].hint)
-
-    def _wait_for_reads(self, timeout_s: float) -> None:
-        self._read_timeout_s = min(max(timeout_s, self._read_timeout_s_min), self._timeout_s)
+        response, _ = self._call("kv/range", {"key": self._key})
+        return _parse_range(response)
 
     def compare_and_set(self, revision: int, cluster: ClusterState) -> StoredState | None:
-        # Only one endpoint is tried. A second attempt could fail its comparison because the first one succeeded.
         request = {
             "compare": [{"key": self._key, "target": "MOD", "result": "EQUAL", "mod_revision": str(revision)}],
             "success": [{"request_put": {"key": self._key, "value": _to_base64(encode_state(cluster))}}],
+            "failure": [{"request_range": {"key": self._key}}],
         }
-        response = self._call("kv/txn", request, self._timeout_s)
-        # The gateway omits `succeeded` when it is false.
-        return StoredState(cluster, int(response["header"]["revision"])) if response.get("succeeded") else None
+        response, attempts = self._call("kv/txn", request)
+        if response.get("succeeded"):  # the gateway omits it when it is false
+            return StoredState(cluster, int(response["header"]["revision"]))
+        # At most one attempt passes the comparison. The others then find the state that it has written.
+        found = _parse_range(response["responses"][0]["response_range"])
+        if attempts > 1 and found is not None and found.cluster == cluster:
+            return found
+        return None
 
-    def _call(self, method: str, request: object, timeout_s: float) -> dict[str, Any]:
-        """Send a request to the first endpoint. If that fails, the endpoint moves to the end of the list."""
+    def _call(self, method: str, request: object) -> tuple[dict[str, Any], int]:
+        """Send a hedged request. Return the first response, and the number of attempts that were started.
+
+        While no response arrives, the request goes to one endpoint after another, and the earlier attempts stay open.
+        So a silent member of etcd costs a moment, and a slow etcd still gets the whole timeout. An endpoint is tried
+        repeatedly, because it loses the requests that it has forwarded to a leader that then fails.
+        """
+        outcomes: SimpleQueue[tuple[EtcdEndpoint, dict[str, Any] | Exception]] = SimpleQueue()
+
+        def attempt(endpoint: EtcdEndpoint) -> None:
+            try:
+                outcomes.put((endpoint, self._post_logged_in(endpoint, method, request)))
+            except Exception as error:  # noqa: BLE001  the calling thread raises it
+                outcomes.put((endpoint, error))
+
         endpoints = self._endpoints
-        try:
-            return self._post_logged_in(endpoints[0], method, request, timeout_s)
-        except (OSError, ValueError, http.client.HTTPException) as error:
-            self._endpoints = [*endpoints[1:], endpoints[0]]
-            raise _explain(error, f"etcd at {endpoints[0].host}:{endpoints[0].port}") from error
+        failures: dict[EtcdEndpoint, EtcdUnavailableError] = {}
+        deadline = time.monotonic() + self._timeout_s
+        for attempts, target in enumerate(cycle(endpoints), start=1):
+            if failures.keys() == set(endpoints) or time.monotonic() >= deadline:
+                break
+            threading.Thread(target=attempt, args=(target,), name="exactlog-etcd", daemon=True).start()
+            try:
+                endpoint, outcome = outcomes.get(timeout=max(_HEDGE_S, self._timeout_s / _HEDGE_FRACTION))
+            except Empty:
+                continue
+            if isinstance(outcome, dict):
+                self._endpoints = [endpoint, *(each for each in endpoints if each != endpoint)]
+                return outcome, attempts
+            if not isinstance(outcome, OSError | ValueError | http.client.HTTPException):
+                raise outcome
+            failures[endpoint] = _explain(outcome, endpoint)
+            if isinstance(failures[endpoint], EtcdLoginError):
+                raise failures[endpoint] from outcome
+        silent = [_explain(TimeoutError("timed out"), each) for each in endpoints if each not in failures]
+        errors = [*failures.values(), *silent]
+        raise EtcdUnavailableError("; ".join(map(str, errors)), hint=errors[0].hint)
 
-    def _post_logged_in(self, endpoint: EtcdEndpoint, method: str, request: object, timeout_s: float) -> dict[str, Any]:
+    def _post_logged_in(self, endpoint: EtcdEndpoint, method: str, request: object) -> dict[str, Any]:
         """Log in first if that is necessary. A request whose token was rejected had no effect, so it is repeated."""
         login = self._login
         if login is None or self._token is not None:
             try:
-                return self._post(endpoint, method, request, timeout_s, token=self._token)
+                return self._post(endpoint, method, request, token=self._token)
             except _RejectedError as error:
                 if login is None or not any(text in str(error) for text in _EXPIRED_TOKEN):
                     raise
         try:
             credentials = {"name": login.user, "password": login.password}
-            self._token = str(self._post(endpoint, "auth/authenticate", credentials, self._timeout_s).get("token", ""))
+            self._token = str(self._post(endpoint, "auth/authenticate", credentials).get("token", ""))
         except _RejectedError as error:
             if "authentication is not enabled" not in str(error):
                 raise
             self._token = ""  # so the members can get their login before etcd starts to require it
-        return self._post(endpoint, method, request, timeout_s, token=self._token)
+        return self._post(endpoint, method, request, token=self._token)
 
     def _post(
-        self, endpoint: EtcdEndpoint, method: str, request: object, timeout_s: float, *, token: str | None = None
+        self, endpoint: EtcdEndpoint, method: str, request: object, *, token: str | None = None
     ) -> dict[str, Any]:
         headers = {"Content-Type": "application/json", **({"Authorization": token} if token else {})}
-        with closing(self._connect(endpoint, timeout_s)) as connection:
+        with closing(self._connect(endpoint)) as connection:
             connection.request("POST", f"/v3/{method}", json.dumps(request), headers)
             response = connection.getresponse()
             return _parse_response(response.status, response.read(_RESPONSE_BYTES_MAX))
 
-    def _connect(self, endpoint: EtcdEndpoint, timeout_s: float) -> http.client.HTTPConnection:
+    def _connect(self, endpoint: EtcdEndpoint) -> http.client.HTTPConnection:
         if self._tls is None or not endpoint.is_tls:
-            return http.client.HTTPConnection(endpoint.host, endpoint.port, timeout=timeout_s)
+            return http.client.HTTPConnection(endpoint.host, endpoint.port, timeout=self._timeout_s)
         context = self._tls.context(is_server=False)
-        return http.client.HTTPSConnection(endpoint.host, endpoint.port, timeout=timeout_s, context=context)
+        return http.client.HTTPSConnection(endpoint.host, endpoint.port, timeout=self._timeout_s, context=context)
 
 
 def _parse_response(status: int, body: bytes) -> dict[str, Any]:
@@ -234,7 +250,15 @@ def _parse_response(status: int, body: bytes) -> dict[str, Any]:
     return response
 
 
-def _explain(error: Exception, etcd: str) -> EtcdUnavailableError:
+def _parse_range(response: dict[str, Any]) -> StoredState | None:
+    pairs = response.get("kvs")
+    if not pairs:
+        return None
+    return StoredState(decode_state(base64.b64decode(pairs[0].get("value", ""))), int(pairs[0]["mod_revision"]))
+
+
+def _explain(error: Exception, endpoint: EtcdEndpoint) -> EtcdUnavailableError:
+    etcd = f"etcd at {endpoint.host}:{endpoint.port}"
     if isinstance(error, _RejectedError):
         for text, hint in _LOGIN_HINTS.items():
             if text in str(error):

@@ -9,6 +9,7 @@ from exactlog.core.cluster.link_format import Health
 
 _SLOW_FRACTION: Final = 20
 _BACKOFF_S_MAX: Final = 300.0
+_REPEAT_S: Final = 2 * _BACKOFF_S_MAX
 
 
 class Progress(Struct, kw_only=True):
@@ -35,6 +36,7 @@ class Progress(Struct, kw_only=True):
         is_slow: whether it left the set, or should leave it, because of its delays.
         backoff_s: how long a slow member must be quick before it returns. It doubles each time.
         slow_at: when it was last seen to be slow.
+        stalled_at: when commits last stopped waiting for it because it had fallen silent.
     """
 
     responded_at: float = -math.inf
@@ -54,6 +56,7 @@ class Progress(Struct, kw_only=True):
     is_slow: bool = False
     backoff_s: float = 0.0
     slow_at: float = -math.inf
+    stalled_at: float = -math.inf
 
     def on_write(self, *, quickest_s: float, lag_s: float, now: float) -> None:
         """Compare `write_s` with the quickest member's. Delays add up, and each quick write takes a little off."""
@@ -65,10 +68,17 @@ class Progress(Struct, kw_only=True):
         if self.is_slow or self.delay_s >= lag_s:
             self.mark_slow(lag_s=lag_s, now=now)
 
+    def on_stall(self, *, lag_s: float, now: float) -> None:
+        """Record that the member was dropped for its silence. It may return immediately, but only the first time."""
+        has_returned = self.responded_at > self.stalled_at  # otherwise the removal is only being retried
+        if has_returned and now - self.stalled_at < _REPEAT_S:
+            self.mark_slow(lag_s=lag_s, now=now)
+        self.stalled_at = now
+
     def mark_slow(self, *, lag_s: float, now: float) -> None:
         """Keep the member out of the set for its backoff, counted from now."""
         if not self.is_slow:
-            is_repeated = now - self.slow_at < 2 * _BACKOFF_S_MAX
+            is_repeated = now - self.slow_at < _REPEAT_S
             self.backoff_s = max(lag_s, min(2 * self.backoff_s, _BACKOFF_S_MAX)) if is_repeated else lag_s
         self.is_slow, self.slow_at, self.delay_s = True, now, 0.0
 

@@ -42,6 +42,13 @@ class SetReview(Struct, frozen=True, kw_only=True):
                 state = state.begin_add(member.directory_id)
         return state.propose_add()
 
+    def dropped_for_silence(self, next_state: MemberState) -> list[str]:
+        """Return the followers that `next_state` proposes to remove, and that have stopped returning heartbeats."""
+        proposed = next_state.leadership.proposed
+        if proposed is None or self.state.leadership.proposed is not None:
+            return []
+        return [each for each in self._followers if each not in proposed and not self.is_alive(self.progress[each])]
+
     @property
     def has_second_opinion(self) -> bool:
         """Whether some follower has the leader's manifest."""
