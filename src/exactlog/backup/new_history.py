@@ -4,7 +4,6 @@ The lost history continued too, and clients may remember it. So nothing that it 
 leader epoch, producer ids and schema ids jump ahead, no transactional id is known, and open transactions are ended.
 """
 
-import secrets
 import time
 from collections.abc import Collection, Mapping
 from contextlib import closing
@@ -20,7 +19,6 @@ from exactlog.core.model.metrics import Registry
 from exactlog.core.record.control_record_format import TransactionMarker
 from exactlog.core.transaction.entry import EPOCH_MAX
 from exactlog.storage.catalog.catalog import CATALOG_NAME, Catalog, CatalogTopic, TopicState
-from exactlog.storage.catalog.owner_epoch import forked_epoch
 from exactlog.storage.engines.commit_journal_replay import JournaledTail, ReplayedCommitJournal
 from exactlog.storage.engines.files_engine import FilesEngine
 from exactlog.storage.engines.port import Stored
@@ -34,8 +32,6 @@ from exactlog.storage.settings import FlushMode
 
 _DEFAULTS: Final = BrokerConfig()
 _OPEN_FILES_MAX: Final = 64
-_PRODUCER_ID_GAPS: Final = range(2**30, 2**42)
-"""The gap is random, so that two restores of one cut do not assign the same ids either."""
 
 
 class _Clock:
@@ -89,14 +85,10 @@ def begin_new_history(
 
 def _write_catalog(root: str, manifest: Manifest, stored: StoredCatalog) -> int:
     """Write the catalog and return the first epoch of the new history."""
-    epoch = forked_epoch(manifest.leader_epoch)
     with closing(Catalog(f"{root}/{CATALOG_NAME}")) as catalog:
         for name, text in stored.settings.items():
             catalog.put(name, text)
-        catalog.put("owner_epoch", str(epoch))
-        catalog.note_restore()
-        catalog.fork_schema_ids()
-        catalog.reserve_producer_ids(secrets.choice(_PRODUCER_ID_GAPS))
+        epoch = catalog.begin_new_history(after_epoch=manifest.leader_epoch, may_lack_data=True)
         security = catalog.security_state()
         if security is not None:
             catalog.set_security_state(security)  # which also sets the catalog's format and permissions

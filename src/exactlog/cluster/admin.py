@@ -52,8 +52,7 @@ _ATTEMPTS_MAX: Final = 20
 _POLL_S: Final = 0.05
 _PROBE_TIMEOUT_S: Final = 1.0
 _DETACH_EPOCHS: Final = 1_000
-_DETACH_PRODUCER_IDS: Final = 2**32
-"""A detached directory skips this many leader epochs and producer ids, which the cluster may have used without it."""
+"""A detached directory skips this many leader epochs, which the cluster may have used without it."""
 
 _DISK: Final = OsFilesystem()
 
@@ -467,12 +466,7 @@ def _detach(root: str, member: MemberFile, *, may_lack_data: bool) -> int:
     replica.apply_through(replica.log.last)
     replica.applier.settle()
     with closing(Catalog(f"{root}/{CATALOG_NAME}", allow_member=True)) as catalog:
-        catalog.put("owner_epoch", str(catalog.next_owner_epoch() + _DETACH_EPOCHS))
-        catalog.fork_owner_epoch()
-        if may_lack_data:
-            catalog.note_restore()
-        catalog.fork_schema_ids()
-        catalog.reserve_producer_ids(_DETACH_PRODUCER_IDS)
+        catalog.begin_new_history(after_epoch=catalog.next_owner_epoch() + _DETACH_EPOCHS, may_lack_data=may_lack_data)
         asyncio.run(_recover_partitions(root, catalog, is_member=True))
         catalog.set_member(is_member=False)
         node_id = int(catalog.get("node_id") or 1)

@@ -50,8 +50,8 @@ if TYPE_CHECKING:
     from exactlog.journal.projections.projection_transaction import ProjectionTransaction
     from exactlog.journal.projections.status import PartitionStatus
     from exactlog.journal.replication.replicator import Replicator, ReplicatorSettings
+    from exactlog.journal.scans.event_feed import SubscribedEvent
     from exactlog.journal.scans.queries import TaggedEvent
-    from exactlog.journal.scans.subscription import SubscribedEvent
     from exactlog.journal.settings import JournalSettings, ReadBarrier
     from exactlog.journal.stores.errors import (
         DriverMissingError,

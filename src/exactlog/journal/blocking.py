@@ -17,8 +17,8 @@ from exactlog.journal.journal import Journal
 from exactlog.journal.operations import JournalTransaction, OpenJournals
 from exactlog.journal.projections.projection import Projection, ProjectionOptions
 from exactlog.journal.projections.target import Handler
+from exactlog.journal.scans.event_feed import SubscribedEvent
 from exactlog.journal.scans.queries import TaggedEvent
-from exactlog.journal.scans.subscription import SubscribedEvent
 from exactlog.node.event_loop import new_event_loop
 
 State = TypeVar("State")

@@ -19,7 +19,6 @@ from exactlog.core.journal.expectation import ANY, Expectation, expectation_of
 from exactlog.core.journal.expiry import ExpireAfter
 from exactlog.core.journal.keys import SEQ_NR_MAX, SEQ_NR_MIN, JournalKey, LogPosition, check_range, check_seq_nr
 from exactlog.core.journal.new_actions import NewEvent, check_event_ids, new_delete
-from exactlog.core.journal.payload import Payload
 from exactlog.core.journal.rows import SnapshotRow
 from exactlog.core.journal.snapshot_metadata_format import SnapshotMetadata, encode_snapshot_metadata
 from exactlog.core.journal.validation import (
@@ -41,21 +40,9 @@ from exactlog.journal.append.appender import Draft, outcome_unknown
 from exactlog.journal.encoding.round_trip import event_payload, metadata_text, state_payload
 from exactlog.journal.encoding.state_shape import shape_of
 from exactlog.journal.encoding.typed_events import TypedEvents
-from exactlog.journal.encoding.value_difference import shared_part
-from exactlog.journal.entities.snapshots import (
-    check_not_erased,
-    current_snapshots,
-    decode_snapshot,
-    remove_if_overtaken,
-)
-from exactlog.journal.entity import (
-    Entity,
-    UnmatchedStateError,
-    changes_state_in_place,
-    differs_from_events,
-    folded_to,
-    load_entity,
-)
+from exactlog.journal.entities.loading import current_snapshots, decode_snapshot
+from exactlog.journal.entities.snapshot_checks import SeenStates, check_not_erased, remove_if_overtaken
+from exactlog.journal.entity import Entity, load_entity
 from exactlog.journal.event_record import (
     Envelope,
     EventRecord,
@@ -68,7 +55,7 @@ from exactlog.journal.log.closing import closing
 from exactlog.journal.maintenance.erasure import erase
 from exactlog.journal.parts import Fold, Parts
 from exactlog.journal.read.backwards import read_backwards
-from exactlog.journal.read.view import JournalView, StateAtOffset
+from exactlog.journal.read.view import StateAtOffset
 from exactlog.journal.scans.subscription_states import committed_actions
 
 _log = logging.getLogger(__name__)
@@ -91,12 +78,7 @@ class Journal:
     def __init__(self, key: JournalKey, parts: Parts) -> None:
         self.key = key
         self._parts = parts
-        # The last event up to which this object has read or appended without a gap. None before the first call.
-        self._seen_seq_nr: int | None = None
-        # The journal's state at this object's first `for_writing`, as an expectation.
-        self._first_loaded: Expectation | None = None
-        # The entity's state at this object's last `for_writing`, and the journal's.
-        self._last_loaded: tuple[object, Expectation] | None = None
+        self._seen = SeenStates(key, parts)
 
     def belongs_to(self, parts: Parts) -> bool:
         """Return whether this journal came from the `Journals` with these components."""
@@ -136,8 +118,8 @@ class Journal:
             events, expect, event_ids=event_ids, metadata=metadata, headers=headers, expire_after=expire_after
         )
         appended = await self._parts.appender.append(self.key, draft)
-        if self._seen_seq_nr in {None, appended.seq_nr - len(draft.events)} or draft.expect.seq_nr is not None:
-            self._seen_seq_nr = appended.seq_nr
+        if self._seen.seq_nr in {None, appended.seq_nr - len(draft.events)} or draft.expect.seq_nr is not None:
+            self._seen.seq_nr = appended.seq_nr
         return appended
 
     def draft(
@@ -215,9 +197,7 @@ class Journal:
         check_function(evolve, what="evolve", hint="pass a plain function of a state and an event")
         fold = Fold(initial, evolve, allow_deleted, _check_revision(revision))
         entity, expect = await load_entity(self.key, self._parts, fold, self._encoded_for_entity)
-        if self._first_loaded is None:
-            self._first_loaded = expect
-        self._seen_seq_nr, self._last_loaded = entity.seq_nr or 0, (entity.state, expect)
+        self._seen.note_load(entity.state, expect)
         try:
             yield entity
         finally:
@@ -245,7 +225,7 @@ class Journal:
         parts, highest = self._parts, 0
         read = partial(read_backwards, parts.views, parts.reader) if backwards else parts.reader.read
         async for row in read(self.key, wanted):
-            self._seen_seq_nr = highest = max(highest, row.seq_nr)
+            self._seen.seq_nr = highest = max(highest, row.seq_nr)
             yield event_record_of(self.key, row, parts.codec)
 
     async def read_replicated(
@@ -273,7 +253,7 @@ class Journal:
             )
         stored = await (parts.views.confirmed_stored if at_least is None else parts.views.stored)(self.key)
         is_elsewhere = at_least is not None and at_least.partition != stored.topic_partition.partition
-        if at_least is not None and is_elsewhere and await parts.views.topics.exists(self.key.topic):
+        if at_least is not None and is_elsewhere and await parts.topics.exists(self.key.topic):
             raise JournalInputError(
                 f"journal {self.key} is in {stored.topic_partition}, but at_least is in partition {at_least.partition}",
                 hint="pass the result of a write to this journal",
@@ -285,14 +265,14 @@ class Journal:
                 hint="use read(), which includes unreplicated events, or wait for the replicator",
             )
         if at_least is not None:
-            await parts.views.topics.verify(self.key.topic)  # the write may be in a recreated or restored log
+            await parts.topics.verify(self.key.topic)  # the write may be in a recreated or restored log
         if isinstance(at_least, Appended):
             await self._check_in_log(at_least)
         if stored.head is None:
             return
         async for row in parts.store.rows(self.key, stored.head, wanted):
             if row.seq_nr <= stored.head.seq_nr:
-                self._seen_seq_nr = row.seq_nr
+                self._seen.seq_nr = row.seq_nr
                 yield event_record_of(self.key, row, parts.codec)
 
     async def pointer(self) -> int | None:
@@ -344,7 +324,7 @@ class Journal:
                     raise outcome_unknown(record, error) from error
                 if not expected.holds(before):
                     raise Conflict(self.key, expected=expected, actual=None if before is None else before.seq_nr)
-            self._seen_seq_nr = None
+            self._seen.seq_nr = None
             return record.place
 
     async def erase(self, *, to: int | None = None, allow_remnants: bool = False) -> int:
@@ -368,7 +348,7 @@ class Journal:
         to = None if to is None else check_seq_nr(to, what="the number to erase to")
         count = await erase(self.key, self._parts, to, allow_remnants=allow_remnants)
         if to is None:
-            self._seen_seq_nr = None
+            self._seen.seq_nr = None
         return count
 
     async def mark(self, mark_id: str) -> LogPosition:
@@ -416,24 +396,24 @@ class Journal:
         found = view.state
         if found is None:
             raise JournalInputError(f"cannot take a snapshot of journal {self.key}: it does not exist")
-        number = await self._number_of(state, view, found.seq_nr) if seq_nr is None else check_seq_nr(seq_nr)
+        number = await self._seen.number_of(state, view, found.seq_nr) if seq_nr is None else check_seq_nr(seq_nr)
         if number > found.seq_nr:
             raise JournalInputError(
                 f"cannot take a snapshot of journal {self.key} at event {number}: its last event is {found.seq_nr}"
             )
         await check_not_erased(parts, self.key, view, number, revision=revision)
         if seq_nr is not None:
-            await self._check_loaded_state(state, view, number)
-        await self._check_nothing_shared(state, payload, view)
+            await self._seen.check_number(state, view, number)
+        await self._seen.check_nothing_shared(state, payload, view)
         row = SnapshotRow(
             seq_nr=number,
             record_id=found.record_id,
-            place=_last_seen(view.topic_partition.partition, view.end),
+            place=LogPosition(view.topic_partition.partition, Offset(max(0, view.end - 1))),
             timestamp_ms=now_ms,
             payload=payload,
             metadata=recorded,
         )
-        await parts.views.topics.bind_store(view.topic_partition, view.end)
+        await parts.topics.bind_store(view.topic_partition, view.end)
         await parts.store.save_snapshot(self.key, row)
         await remove_if_overtaken(parts, self.key, row, deleted_to=found.delete_to)
         return number
@@ -506,54 +486,8 @@ class Journal:
 
     async def _partition_for_write(self) -> TopicPartition:
         check_text("a journal id", self.key.id, bytes_max=NAME_BYTES_MAX)
-        await self._parts.views.topics.prepare_write(self.key.topic)
+        await self._parts.topics.prepare_write(self.key.topic)
         return await self._parts.log.partition_of(self.key)
-
-    async def _number_of(self, state: object, view: JournalView, last_seq_nr: int) -> int:
-        """Return the sequence number for a snapshot whose caller did not state one."""
-        try:
-            folded = await folded_to(self.key, self._parts, view, state)
-        except UnmatchedStateError:
-            # The caller may have adjusted the state. Its number is certain only if the journal has not changed since.
-            if self._first_loaded is None or not self._first_loaded.holds(view.state):
-                raise
-            return last_seq_nr
-        if folded is not None:
-            return folded
-        if self._seen_seq_nr not in {None, last_seq_nr}:
-            raise JournalInputError(
-                f"journal {self.key}: cannot determine which events this state includes, because this object has seen "
-                f"events up to {self._seen_seq_nr} and the last one is {last_seq_nr}",
-                hint="pass seq_nr, the number of the last event in the state",
-            )
-        return last_seq_nr
-
-    async def _check_loaded_state(self, state: object, view: JournalView, seq_nr: int) -> None:
-        """Reject the state that this object loaded last if it is saved under the number of another event."""
-        if self._last_loaded is None or view.state is None:
-            return
-        loaded, expect = self._last_loaded
-        if state is not loaded or (expect.seq_nr, expect.record_id) == (seq_nr, view.state.record_id):
-            return
-        if await differs_from_events(self.key, self._parts, view, state, seq_nr):
-            raise JournalInputError(
-                f"cannot take a snapshot of journal {self.key} at event {seq_nr}: the events give another state than "
-                f"this one, which was loaded at event {expect.seq_nr or 0}",
-                hint="entity.state does not include the events of its own block; pass seq_nr=entity.seq_nr, or load "
-                "the entity again",
-            )
-
-    async def _check_nothing_shared(self, state: object, payload: Payload | None, view: JournalView) -> None:
-        """Reject a state that holds one object twice, if a load would copy it and `evolve` could change one copy."""
-        shared = shared_part(state)
-        if shared is None or shared_part(self._parts.codec.decode(payload)) is not None:
-            return
-        if await changes_state_in_place(self.key, self._parts, view):
-            raise JournalInputError(
-                f"cannot take a snapshot of journal {self.key}: state{shared[0]} and state{shared[1]} are one object, "
-                "which a load would turn into two, and evolve changes its state in place",
-                hint="keep the object in one place and refer to it by key, or return a new state from evolve",
-            )
 
     def _encoded_for_entity(self, state: object, event: object) -> NewEvent:
         value = event.event if isinstance(event, Envelope) else event
@@ -593,7 +527,3 @@ def _check_revision(revision: object) -> int | None:
 def _check_timestamp(timestamp: object) -> int | None:
     what = "to_timestamp, in epoch milliseconds,"
     return None if timestamp is None else check_integer(what, timestamp, lowest=-(2**63))
-
-
-def _last_seen(partition: int, end: int) -> LogPosition:
-    return LogPosition(partition, Offset(max(0, end - 1)))

@@ -102,6 +102,7 @@ class Journals(OpenJournals):
                 client=client,
                 log=actions,
                 store=opened,
+                topics=topics,
                 views=views,
                 reader=reader,
                 appender=Appender(actions, views, reader, settings, metrics, writer=writer, codec=codec),

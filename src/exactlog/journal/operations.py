@@ -19,8 +19,9 @@ from exactlog.journal.metrics import JournalMetrics
 from exactlog.journal.parts import Parts
 from exactlog.journal.projections.projection import Projection, ProjectionOptions
 from exactlog.journal.projections.target import Handler
+from exactlog.journal.scans.event_feed import EventFeed, SubscribedEvent
 from exactlog.journal.scans.queries import TaggedEvent, journal_ids, tagged_events
-from exactlog.journal.scans.subscription import SubscribedEvent, Subscription
+from exactlog.journal.scans.subscription import Subscription
 from exactlog.journal.store_ports import JournalStore
 from exactlog.journal.stores.store_url import opened_store
 from exactlog.journal.transaction import JournalTransaction as JournalTransaction  # noqa: PLC0414  part of this API
@@ -42,7 +43,7 @@ class OpenJournals:
         self._transactor = Transactor(parts)
 
     async def _close(self) -> None:
-        await self.parts.views.topics.close()
+        await self.parts.topics.close()
         await self._transactor.close()
 
     def __getitem__(self, key: tuple[str, str]) -> Journal:
@@ -134,8 +135,9 @@ class OpenJournals:
             UnreadableEventError: a selected event does not match its class. The error's `cursor` resumes after it.
         """
         check_flags(follow=follow, erasures=erasures)
+        feed = EventFeed(self.parts.codec, types, tags, is_strict=False)
         subscription = Subscription(
-            self.parts, topic, from_position=from_position, after=after, types=types, tags=tags, erasures=erasures
+            self.parts, topic, feed, from_position=from_position, after=after, erasures=erasures
         )
         async for event in subscription.events(is_followed=follow):
             yield event
@@ -153,7 +155,7 @@ class OpenJournals:
         """
         cutoff_ms = expiry_cutoff_ms(today, now_ms=self.parts.clock.now_ms())
         if topics is None:
-            names = sorted(await self.parts.store.topics() | self.parts.views.topics.names)
+            names = sorted(await self.parts.store.topics() | self.parts.topics.names)
             if not names:
                 _log.warning("no journal was purged, because the store is empty; name the topics to search the log")
         else:

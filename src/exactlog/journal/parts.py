@@ -13,6 +13,7 @@ from exactlog.journal.append.appender import Appender
 from exactlog.journal.encoding.typed_events import EventCodec
 from exactlog.journal.log.action_log import ActionLog
 from exactlog.journal.log.brokers import Connect
+from exactlog.journal.log.topic_guard import TopicGuard
 from exactlog.journal.read.reading import EventReader
 from exactlog.journal.read.view import ViewLoader
 from exactlog.journal.settings import JournalSettings
@@ -35,6 +36,7 @@ class Parts(Struct, frozen=True, kw_only=True):
     client: Client
     log: ActionLog
     store: JournalStore
+    topics: TopicGuard
     views: ViewLoader
     reader: EventReader
     appender: Appender

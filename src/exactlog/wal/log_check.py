@@ -1,8 +1,6 @@
 """Checks that a region's data topic still is the log that the open region has read or written."""
 
-from msgspec.structs import replace
-
-from exactlog.core.log.positions import FORK_STEP_MIN, PartitionHistory, ReadPosition, check_continuity
+from exactlog.core.log.positions import EpochSource, ReadPosition, check_continuity
 from exactlog.core.wal.errors import RegionTopicsError
 from exactlog.core.wal.region_meta import RegionMeta
 from exactlog.core.wal.region_topics import RegionTopics
@@ -40,9 +38,7 @@ class LogCheck:
         if self.failure is None:
             position = ReadPosition(self._meta.high_watermark, self._meta.topic_id, self._epoch)
             history = await history_of(self._backend, self._topics.data)
-            if not _is_other_history(position, history):
-                position = replace(position, epoch=None)
-            if (change := check_continuity(position, history)) is None:
+            if (change := check_continuity(position, history, EpochSource.LEADER_AFTER_WRITE)) is None:
                 self._verified_epoch = history.epochs[-1].epoch if history.epochs else self._known_epoch()
                 return
             self.fail(f"has changed: {change.reason}")
@@ -66,12 +62,3 @@ class LogCheck:
 
     def _known_epoch(self) -> int | None:
         return None if self._epochs is None else self._epochs.known_epoch(self._topics.data)
-
-
-def _is_other_history(position: ReadPosition, history: PartitionHistory) -> bool:
-    """Return whether the epochs show a restore, although a writer's epoch can be off by an election."""
-    found = history.epoch_before(position.offset)
-    if found is None or position.epoch is None:
-        return False
-    is_later_cut = found < position.epoch and found < history.restored_epoch  # it replaced an earlier restore
-    return is_later_cut or found - position.epoch >= FORK_STEP_MIN

@@ -97,6 +97,11 @@ class PartitionHistory(Struct, frozen=True, kw_only=True):
         """The first offset from which neither trimming nor compaction has removed a record."""
         return max(self.complete_from, self.compacted_end)
 
+    @property
+    def intact_start(self) -> int:
+        """The first offset that can be fetched, of those from `intact_from` on."""
+        return max(self.start_offset, self.compacted_end)
+
     def begin(self, offset: int) -> ReadPosition:
         """Return the position of a reader that starts at an offset."""
         return self.advance(ReadPosition(0), offset)
@@ -131,6 +136,17 @@ class PartitionHistory(Struct, frozen=True, kw_only=True):
         return self.epochs[0].epoch if offset == self.epochs[0].start_offset == self.start_offset else None
 
 
+MISSING_PARTITION: Final = PartitionHistory(topic_id=None, start_offset=0, end_offset=0)
+
+
+class EpochSource(Enum):
+    """The origin of a position's epoch. A writer knows only the leader's, which an election can change unnoticed."""
+
+    RECORD = "record"
+    LEADER_BEFORE_WRITE = "leader-before-write"
+    LEADER_AFTER_WRITE = "leader-after-write"
+
+
 class ChangeKind(Enum):
     """The ways in which a log can change so that a reader cannot simply continue."""
 
@@ -158,12 +174,30 @@ class LogChange(Struct, frozen=True):
     resume: ReadPosition
 
 
-def check_position(position: ReadPosition, history: PartitionHistory) -> LogChange | None:
+def check_position(
+    position: ReadPosition,
+    history: PartitionHistory,
+    *,
+    needs_every_record: bool = False,
+    needs_tombstones: bool = True,
+) -> LogChange | None:
     """Return None if reading on from a position gives exactly the records that the reader lacks."""
-    return check_continuity(position, history) or _check_unread(position, history)
+    if (change := check_continuity(position, history)) is not None:
+        return change
+    if needs_every_record and position.offset < history.intact_from:
+        reason = (
+            f"offsets {position.offset} to {history.intact_start - 1} were deleted or compacted before they were read"
+        )
+        return LogChange(ChangeKind.TRIMMED, reason, history.begin(history.intact_start))
+    if position.offset < history.complete_from:
+        reason = f"offsets {position.offset} to {history.start_offset - 1} were deleted before they were read"
+        return LogChange(ChangeKind.TRIMMED, reason, history.begin(history.start_offset))
+    return check_tombstones(position, history) if needs_tombstones else None
 
 
-def check_continuity(position: ReadPosition, history: PartitionHistory) -> LogChange | None:
+def check_continuity(
+    position: ReadPosition, history: PartitionHistory, source: EpochSource = EpochSource.RECORD
+) -> LogChange | None:
     """Return None if the log still is the one that was read up to a position. It may have deleted any records."""
     offset = position.end
     if None not in {position.topic_id, history.topic_id} and position.topic_id != history.topic_id:
@@ -175,11 +209,12 @@ def check_continuity(position: ReadPosition, history: PartitionHistory) -> LogCh
     is_checkable = position.epoch is not None and bool(history.epochs) and offset > history.epochs[0].start_offset
     if offset > history.end_offset:
         found = f"now ends at offset {history.end_offset}"
-    elif is_checkable and history.epoch_before(offset) != position.epoch:
+    elif is_checkable and _is_other_epoch(history.epoch_before(offset), position, history, source):
         found = f"now has other records from offset {_fork_offset(position, history)} on"
     elif (
         position.epoch is not None
         and position.epoch < history.deleted_records_epoch
+        and _is_other_epoch(history.deleted_records_epoch, position, history, source)
         and offset >= history.complete_from
     ):
         found = "has since had other records below that offset, which are deleted"
@@ -192,18 +227,25 @@ def check_continuity(position: ReadPosition, history: PartitionHistory) -> LogCh
     return LogChange(ChangeKind.RESTORED, reason, history.begin(resume_offset))
 
 
-def _check_unread(position: ReadPosition, history: PartitionHistory) -> LogChange | None:
-    offset, start = position.offset, history.start_offset
-    if offset < history.complete_from:
-        reason = f"offsets {offset} to {start - 1} were deleted before they were read"
-        return LogChange(ChangeKind.TRIMMED, reason, history.begin(start))
+def _is_other_epoch(found: int | None, position: ReadPosition, history: PartitionHistory, source: EpochSource) -> bool:
+    if source is EpochSource.RECORD or found is None or position.epoch is None:
+        return found != position.epoch
+    if found >= position.epoch:
+        return found - position.epoch >= FORK_STEP_MIN  # a smaller step is an election
+    # The leader has changed since the write, or a later backup has replaced an earlier restore.
+    return source is EpochSource.LEADER_BEFORE_WRITE or found < history.restored_epoch
+
+
+def check_tombstones(position: ReadPosition, history: PartitionHistory) -> LogChange | None:
+    """Return None unless compaction has removed unread tombstones, which is a loss that no fetch reports."""
+    offset = position.offset
     # A reader at offset 0 holds no key that a tombstone would have deleted.
     if offset > 0 and history.removed_tombstones_end > max(offset, position.compacted_end):
         reason = (
             f"compaction removed tombstones between offsets {offset} and {history.removed_tombstones_end - 1} before "
             "they were read, so the deletion of their keys would be missed"
         )
-        return LogChange(ChangeKind.TOMBSTONES_REMOVED, reason, history.begin(max(offset, start)))
+        return LogChange(ChangeKind.TOMBSTONES_REMOVED, reason, history.begin(max(offset, history.start_offset)))
     return None
 
 

@@ -9,7 +9,6 @@ twice.
 from collections.abc import Mapping
 
 from msgspec import Struct
-from msgspec.structs import replace
 
 from exactlog.core.log.positions import LogChange, PartitionHistory, ReadPosition, check_position
 from exactlog.core.wal.errors import TableNotFoundError
@@ -101,7 +100,7 @@ class RegionMeta:
         if history.deleted_records_end is None and is_after_entry and offset == history.start_offset - 1:
             offset += 1  # This broker does not say what it deleted, but a commit marker follows every write.
         # Each entry has its own key, so the region writes no tombstones.
-        return check_position(ReadPosition(offset, self.topic_id), replace(history, removed_tombstones_end=0))
+        return check_position(ReadPosition(offset, self.topic_id), history, needs_tombstones=False)
 
     def snapshot(self, *, runs_max: int = SNAPSHOT_RUNS_MAX) -> RegionSnapshot:
         """Return a snapshot. Above `runs_max` runs, use HoraeDB's smaller form, from which recovery reads more."""

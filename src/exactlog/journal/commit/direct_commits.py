@@ -146,7 +146,7 @@ class DirectCommitter:
     async def _catch_up(self, topic_partition: TopicPartition, key: JournalKey, outdated: Outdated) -> None:
         window = self._windows[topic_partition]
         if outdated.log_token != window.log_token:
-            await self._views.topics.verify(topic_partition.topic)
+            await self._parts.topics.verify(topic_partition.topic)
             await self._parts.log.partition_of(key)  # raises if partitions were added
             self._appender.states.forget(topic_partition)
         window.log_token, window.start = outdated.log_token, outdated.window_start

@@ -6,7 +6,7 @@ written under a new one reaches the store. A store without settings is checked b
 """
 
 from collections.abc import Mapping
-from typing import Final, Self, TypeVar
+from typing import Self, TypeVar
 
 import msgspec
 from msgspec import Struct
@@ -15,6 +15,7 @@ from msgspec.structs import replace
 from exactlog.client.tasks import all_of
 from exactlog.core.journal.errors import StoreMismatch
 from exactlog.core.log.positions import (
+    MISSING_PARTITION,
     ChangeKind,
     EpochStart,
     LogChange,
@@ -36,8 +37,6 @@ Value = TypeVar("Value")
 
 Histories = Mapping[int, PartitionHistory]
 """The histories of a topic's partitions, by number."""
-
-_MISSING_PARTITION: Final = PartitionHistory(topic_id=None, start_offset=0, end_offset=0)
 
 
 class StorePositions(Struct, frozen=True):
@@ -77,13 +76,13 @@ class StorePositions(Struct, frozen=True):
     def of(self, partition: int) -> ReadPosition:
         """Return the position up to which the store's content depends on a partition."""
         offset = max(ends.get(partition, 0) for ends in (self.pointer_ends, self.snapshot_ends, self.applied_ends))
-        recorded = replace(_MISSING_PARTITION, epochs=self.epochs.get(partition, ()))
+        recorded = replace(MISSING_PARTITION, epochs=self.epochs.get(partition, ()))
         return ReadPosition(offset, self.topic_id, recorded.epoch_before(offset))
 
     def check(self, histories: Histories) -> None:
         """Raise `StoreMismatch` if the store holds records that this log does not have."""
         for partition in sorted({*histories, *self.pointer_ends, *self.snapshot_ends}):
-            history = histories.get(partition, _MISSING_PARTITION)
+            history = histories.get(partition, MISSING_PARTITION)
             if (change := check_continuity(self.of(partition), history)) is not None:
                 raise mismatch(TopicPartition(self.topic, partition), change)
 

@@ -8,14 +8,12 @@ from collections import defaultdict
 from collections.abc import Mapping
 from typing import Final
 
-from msgspec.structs import replace
-
 from exactlog.client.ports import Client
 from exactlog.client.replication import check_replicas, check_replication_factor
 from exactlog.client.tasks import stop_task
 from exactlog.core.journal.errors import JournalError, JournalInputError, StoreMismatch
 from exactlog.core.journal.read_plan import head_lost
-from exactlog.core.log.positions import FORK_STEP_MIN, check_continuity
+from exactlog.core.log.positions import MISSING_PARTITION, EpochSource, check_continuity
 from exactlog.core.model.error_code import ErrorCode
 from exactlog.core.model.errors import ExactlogError, KafkaError, NotFoundError
 from exactlog.core.model.ids import TopicPartition
@@ -118,12 +116,21 @@ class TopicGuard:
             topic.is_recorded = topic.info is info
         await record_snapshot_end(self._store, topic_partition, end)
 
-    async def confirm(self, topic_partition: TopicPartition, end: int, *, seen_end: int = 0) -> None:
-        """Verify that an offset that the broker has just returned belongs to the checked log.
+    async def confirm(
+        self, topic_partition: TopicPartition, end: int | None = None, *, start: int | None = None, seen_end: int = 0
+    ) -> int:
+        """Verify that offsets belong to the checked log, and return `end`. Raises `StoreMismatch` and `HeadLost`.
 
-        This sends no request unless the leader may have changed, or the lease of `trims` has expired. For an end
-        offset, pass the result of `seen_end` from before its request. Raises `StoreMismatch`.
+        The check sends no request unless the leader may have changed, or the lease of `trims` has expired.
+
+        Args:
+            end: an offset that the broker has just returned. The default is the high watermark.
+            start: the first offset that the store lacks, if the caller is going to read from there.
+            seen_end: if `end` is an end offset, the result of `seen_end` from before its request.
         """
+        if end is None:
+            seen_end = self.seen_end(topic_partition)
+            end = await self._log.end(topic_partition)
         self._reject_replaced(topic_partition.topic)
         if end < seen_end:  # the caches could answer without any request that names the topic's id
             await self.verify(topic_partition.topic)
@@ -133,12 +140,14 @@ class TopicGuard:
                     await self._check(topic_partition.topic, is_write=False)
                     self.seen(topic_partition, end)
         await self.trims.renew(topic_partition)
-
-    async def confirmed_end(self, topic_partition: TopicPartition) -> int:
-        """Return a partition's high watermark, after `confirm` has accepted it."""
-        seen_end = self.seen_end(topic_partition)
-        end = await self._log.end(topic_partition)
-        await self.confirm(topic_partition, end, seen_end=seen_end)
+        if start is not None:
+            topic = self._topics[topic_partition.topic]
+            history = topic.info.histories.get(topic_partition.partition, MISSING_PARTITION)
+            if topic.is_journal and start < history.compacted_end:  # a fetch reports only trimmed offsets
+                raise head_lost(topic_partition, start, history.compacted_end)
+            # A fast replicator can take the store past `end`, but never past the end of the log.
+            if start > end and start > (log_end := await self._log.end(topic_partition)):
+                raise self.rewound(topic_partition, start - 1, log_end)
         return end
 
     async def confirm_if_reachable(self, topic_partition: TopicPartition) -> bool:
@@ -157,7 +166,7 @@ class TopicGuard:
 
     async def _probe(self, topic_partition: TopicPartition) -> None:
         try:
-            await self.confirmed_end(topic_partition)
+            await self.confirm(topic_partition)
         except ExactlogError as error:
             _log.warning("cannot confirm that the store belongs to %s: %s", topic_partition, error)
             if not error.retryable:
@@ -182,13 +191,6 @@ class TopicGuard:
         """Check now that a topic continues the log that this process and the store read. Raises `StoreMismatch`."""
         async with self._locks[name]:
             await self._check(name, is_write=False)
-
-    def check_intact(self, topic_partition: TopicPartition, offset: int) -> None:
-        """Raise `HeadLost` if compaction may have removed actions from an offset on."""
-        topic = self._topics[topic_partition.topic]
-        history = topic.info.histories.get(topic_partition.partition)
-        if topic.is_journal and history is not None and offset < history.compacted_end:
-            raise head_lost(topic_partition, offset, history.compacted_end)
 
     def allows_marks(self, name: str) -> bool:
         """Return whether a read may write a mark. A mark has no value, so to other consumers it is a tombstone."""
@@ -262,11 +264,8 @@ class TopicGuard:
         """Reject a log that lacks records which this process has seen, because its caches still reflect them."""
         for partition, old in before.histories.items():
             position = old.begin(max(old.end_offset, seen.get(partition, 0)))
-            new = now.histories.get(partition, replace(old, end_offset=0))
-            # Apache Kafka can raise an epoch without telling a producer, whose offsets then seem to be of the old one.
-            if new.epochs and old.epochs and new.epochs[-1].epoch - old.epochs[-1].epoch in range(1, FORK_STEP_MIN):
-                position = replace(position, epoch=None)
-            if (change := check_continuity(position, new)) is not None:
+            new = now.histories.get(partition, MISSING_PARTITION)
+            if (change := check_continuity(position, new, EpochSource.LEADER_BEFORE_WRITE)) is not None:
                 raise self._replaced.setdefault(now.name, mismatch(TopicPartition(now.name, partition), change))
 
     def _warn_of_retention(self, topic: _Topic) -> None:

@@ -37,7 +37,7 @@ async def erase(key: JournalKey, parts: Parts, to_seq_nr: int | None, *, allow_r
     """Erase a journal, or its events up to a number. See `Journal.erase`."""
     if type(allow_remnants) is not bool:
         raise JournalInputError(f"allow_remnants must be True or False, not {allow_remnants!r:.80}")
-    store, topics = parts.store, parts.views.topics
+    store, topics = parts.store, parts.topics
     if not (allow_remnants or isinstance(store, ScrubbableStore | MemoryJournalStore)):
         raise _has_remnants(key, "this store's database keeps deleted rows in its files until it reuses the space")
     if not await topics.exists(key.topic):

@@ -49,7 +49,7 @@ async def accept_log(
     remaining: dict[JournalKey, JournalState | None] = {}
     for partition, history in sorted(histories.items()):
         topic_partition, first = TopicPartition(topic, partition), positions.pointer_ends.get(partition, 0)
-        start = max(history.start_offset, history.compacted_end)
+        start = history.intact_start
         own = {key: head for key, head in heads.items() if head.place.partition == partition}
         if is_copy:
             await _check_copy(client, store, topic_partition, own, start=start, pointer_end=first)

@@ -88,7 +88,7 @@ async def purge_unreplicated(parts: Parts, topics: Iterable[str], *, cutoff_ms: 
     """Write a purge for every expired journal whose last append the store lacks, and return their keys."""
     purged: set[JournalKey] = set()
     for topic in topics:
-        if not await parts.views.topics.exists(topic):
+        if not await parts.topics.exists(topic):
             continue
         for partition in range(await parts.client.partition_count(topic)):
             for key in await _candidates(parts, TopicPartition(topic, partition), cutoff_ms):
@@ -134,7 +134,7 @@ def _has_ended(record: ActionRecord, cutoff_ms: int) -> bool:
 
 
 async def _purge(parts: Parts, due: DueJournal) -> None:
-    await parts.views.topics.prepare_write(due.key.topic)
+    await parts.topics.prepare_write(due.key.topic)
     topic_partition = await parts.log.partition_of(due.key)
     await parts.log.write(due.key, topic_partition, new_purge_of_due(due, writer=parts.writer))
     _log.info("wrote a purge for journal %s, which had expired by %s", due.key, due.expire_on)

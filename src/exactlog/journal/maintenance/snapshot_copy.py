@@ -18,7 +18,7 @@ from exactlog.core.journal.rows import HeadRow
 from exactlog.core.journal.state import JournalState
 from exactlog.core.log.positions import PartitionHistory, check_continuity, shared_end
 from exactlog.core.model.ids import Offset, TopicPartition
-from exactlog.journal.entities.snapshots import remove_if_overtaken
+from exactlog.journal.entities.snapshot_checks import remove_if_overtaken
 from exactlog.journal.log.store_binding import describe, histories_of
 from exactlog.journal.log.store_positions import StorePositions
 from exactlog.journal.maintenance.log_acceptance import stored_heads
@@ -56,7 +56,7 @@ class _Shared(NamedTuple):
 async def copy_snapshots(parts: Parts, topic: str, source: JournalStore) -> int:
     """See `Journals.copy_snapshots`."""
     found = await describe(parts.client, topic)
-    await parts.views.topics.verify(topic)
+    await parts.topics.verify(topic)
     positions = await StorePositions.read(source, topic, partition_count=found.partition_count)
     plans = [
         await _plan(parts, positions, TopicPartition(topic, number), history)
@@ -64,7 +64,7 @@ async def copy_snapshots(parts: Parts, topic: str, source: JournalStore) -> int:
     ]
     count, uncovered = 0, []
     for plan in plans:
-        await parts.views.topics.bind_store(plan.topic_partition, plan.shared_end)
+        await parts.topics.bind_store(plan.topic_partition, plan.shared_end)
         for shared in await _shared_journals(parts, plan):
             count += await _copy(parts, source, plan, shared)
             if await _is_uncovered(parts.store, shared.key, shared.state):

@@ -3,7 +3,7 @@
 from msgspec import Struct
 
 from exactlog.journal.projections.target import Handler
-from exactlog.journal.scans.subscription import Subscription
+from exactlog.journal.scans.event_feed import EventFeed
 
 
 class Definition(Struct, frozen=True, kw_only=True):
@@ -15,7 +15,7 @@ class Definition(Struct, frozen=True, kw_only=True):
 
     name: str
     topic: str
-    selection: Subscription
+    selection: EventFeed
     handle: Handler
     forget: Handler | None
     attempts: int

@@ -1,19 +1,9 @@
-"""Checks a projection's position against the log, and words the errors."""
+"""The errors of a projection whose log has changed."""
 
 from exactlog.core.journal.errors import CursorMismatch, HeadLost
-from exactlog.core.log.positions import ChangeKind, LogChange, PartitionHistory, ReadPosition, check_position
+from exactlog.core.log.positions import PartitionHistory
 from exactlog.core.model.ids import TopicPartition
 from exactlog.journal.store_ports import JournalStore
-
-
-def change_at(position: ReadPosition, history: PartitionHistory) -> LogChange | None:
-    """Apply `check_position`. An event journal needs every record, so compaction of unread offsets is a loss too."""
-    change = check_position(position, history)
-    if (change is not None and change.kind.is_other_log) or position.offset >= history.intact_from:
-        return change
-    start = max(history.start_offset, history.compacted_end)
-    reason = f"offsets {position.offset} to {start - 1} were deleted or compacted before they were read"
-    return LogChange(ChangeKind.TRIMMED, reason, history.begin(start))
 
 
 def other_log(name: str, source: object, reason: object) -> CursorMismatch:

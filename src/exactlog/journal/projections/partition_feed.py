@@ -1,45 +1,22 @@
 """Turns the records of one partition into the steps that a projection has yet to apply."""
 
 from collections import deque
-from collections.abc import AsyncIterator, Iterator
+from collections.abc import AsyncIterator
 from contextlib import AsyncExitStack
 from typing import Final
 
-from msgspec import Struct
-
 from exactlog.client.ports import Client, IsolationLevel
-from exactlog.core.journal.actions import ActionRecord
-from exactlog.core.journal.errors import UnreadableEventError
-from exactlog.core.journal.event_journal_format import decode_action
 from exactlog.core.journal.projection_format import Progress
 from exactlog.core.log.positions import PartitionHistory
-from exactlog.core.model.errors import DecodeError
 from exactlog.core.model.ids import Offset, TopicPartition
 from exactlog.core.record.record_format import Record
 from exactlog.journal.log.closing import closing
 from exactlog.journal.parts import Parts
-from exactlog.journal.scans.subscription import SubscribedEvent, Subscription
+from exactlog.journal.scans.event_feed import EventFeed, Step
 from exactlog.journal.scans.subscription_states import SubscriptionStates
 
 _RECORDS_MAX: Final = 1_000
 """The most records that are decoded at a time, and so the most that one transaction covers."""
-
-
-class Step(Struct):
-    """An event to apply.
-
-    Attributes:
-        event: the event, or None if it cannot be decoded.
-        error: the reason for that, or for the last failed attempt to apply it.
-        failures: the number of failed attempts.
-    """
-
-    offset: int
-    key_id: str
-    seq_nr: int
-    event: SubscribedEvent | None = None
-    error: Exception | None = None
-    failures: int = 0
 
 
 class PartitionFeed:
@@ -56,7 +33,7 @@ class PartitionFeed:
         parts: Parts,
         client: Client,
         topic_partition: TopicPartition,
-        selection: Subscription,
+        selection: EventFeed,
         start: Progress,
         *,
         accepts_loss: bool,
@@ -109,13 +86,7 @@ class PartitionFeed:
                 self._records.extend(fetched[1])
             record = self._records.popleft()
             self.offset = record.offset + 1
-            try:
-                action = decode_action(self._topic_partition, record)
-            except DecodeError as error:
-                self.steps.append(Step(record.offset, (record.key or b"").decode(errors="replace"), 0, error=error))
-                continue
-            if action is not None and (first := await self._states.apply(action)) is not None:
-                self.steps.extend(self._steps_of(action, first))
+            self.steps += await self._selection.steps(self._states, record, self._start)
 
     def progress_after(self, count: int) -> Progress:
         """Return the progress once the first `count` steps are applied. It passes the skipped records after them."""
@@ -130,20 +101,3 @@ class PartitionFeed:
     async def aclose(self) -> None:
         """End the read of the current range."""
         await self._stack.aclose()
-
-    def _steps_of(self, action: ActionRecord, first_seq_nr: int) -> Iterator[Step]:
-        offset, key_id = action.offset, action.key.id
-        if offset == self._start.position.offset:
-            first_seq_nr = max(first_seq_nr, self._start.seq_nr + 1)
-        while True:
-            try:
-                for event in self._selection.wanted_events(action, first_seq_nr, ""):
-                    yield Step(offset, key_id, event.record.seq_nr, event)
-            except UnreadableEventError as error:
-                yield Step(offset, key_id, error.seq_nr, error=error)
-                first_seq_nr = error.seq_nr + 1
-            except DecodeError as error:
-                yield Step(offset, key_id, 0, error=error)
-                return
-            else:
-                return

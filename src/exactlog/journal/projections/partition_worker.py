@@ -10,12 +10,13 @@ from msgspec.structs import replace
 from exactlog.core.journal.erasure import Erased
 from exactlog.core.journal.errors import ProjectionFailed
 from exactlog.core.journal.projection_format import FailedEvent, Progress
-from exactlog.core.log.positions import ChangeKind, PartitionHistory
+from exactlog.core.log.positions import ChangeKind, PartitionHistory, check_position
 from exactlog.core.model.ids import TopicPartition
 from exactlog.journal.projections.definition import Definition
-from exactlog.journal.projections.log_changes import change_at, other_log, records_lost
-from exactlog.journal.projections.partition_feed import PartitionFeed, Step
+from exactlog.journal.projections.log_changes import other_log, records_lost
+from exactlog.journal.projections.partition_feed import PartitionFeed
 from exactlog.journal.projections.target import Call, Claim, RejectedError, Target
+from exactlog.journal.scans.event_feed import Step
 
 _log = logging.getLogger(__name__)
 
@@ -124,7 +125,7 @@ class PartitionWorker:
     def checked_progress(self, history: PartitionHistory, *, accepts_loss: bool) -> tuple[Progress, list[str]]:
         """Return the progress to continue from, and the accepted losses. Raises `CursorMismatch` and `HeadLost`."""
         progress, losses = self._progress or Progress(history.begin(0)), []
-        while (change := change_at(progress.position, history)) is not None:
+        while (change := check_position(progress.position, history, needs_every_record=True)) is not None:
             if not accepts_loss:
                 error = other_log if change.kind.is_other_log else records_lost
                 raise error(self._definition.name, self.topic_partition, change.reason)
@@ -241,5 +242,5 @@ def _has_record(history: PartitionHistory, progress: Progress) -> bool:
     """Return whether a restored log still has the append of which a part is applied."""
     position = progress.position
     further = replace(position, offset=position.offset + 1)
-    change = change_at(further, history)
+    change = check_position(further, history, needs_every_record=True)
     return change is None or change.resume.offset == further.offset

@@ -21,7 +21,7 @@ from exactlog.journal.projections.status import PartitionStatus, status_of
 from exactlog.journal.projections.target import Handler, RejectedError, Reset, Target, checked_header
 from exactlog.journal.projections.topic_target import TopicTarget
 from exactlog.journal.projections.worker import Worker
-from exactlog.journal.scans.subscription import Subscription
+from exactlog.journal.scans.event_feed import EventFeed
 from exactlog.journal.stores.errors import StoreUrlError
 from exactlog.journal.stores.postgres_location import POSTGRES_SCHEMES
 from exactlog.journal.stores.store_url import sqlite_path
@@ -99,9 +99,7 @@ class Projection:
         self._definition = Definition(
             name=check_name(name),
             topic=check_topic(topic),
-            selection=Subscription(
-                parts, topic, from_position=0, after=None, types=types, tags=tags, erasures=True, is_strict=True
-            ),
+            selection=EventFeed(parts.codec, types, tags, is_strict=True),
             handle=handle,
             forget=forget,
             attempts=check_integer("attempts", attempts, lowest=1),
@@ -175,7 +173,7 @@ class Projection:
 
     async def _work(self, *, is_followed: bool, accepts_loss: bool) -> None:
         parts = self._parts
-        async with self._target() as target, parts.views.topics.ids.connect() as client:
+        async with self._target() as target, parts.topics.ids.connect() as client:
             if self._database is not None:
                 await target.names()  # a wrong URL or password fails now, instead of looking like an outage
             await Worker(

@@ -34,7 +34,7 @@ from exactlog.journal.projections.target import (
     checked_header,
     is_outage,
 )
-from exactlog.journal.scans.subscription import SubscribedEvent
+from exactlog.journal.scans.event_feed import SubscribedEvent
 from exactlog.journal.stores.errors import StoreAccessError, StoreRejectedError
 
 Result = TypeVar("Result")

@@ -13,11 +13,10 @@ from exactlog.core.journal.projection_format import (
     partitions_of,
     position_key,
 )
-from exactlog.core.log.positions import PartitionHistory, ReadPosition
+from exactlog.core.log.positions import PartitionHistory, ReadPosition, check_position
 from exactlog.core.model.errors import NotFoundError
 from exactlog.core.model.ids import TopicPartition
 from exactlog.core.model.lag import HasOffsetLag
-from exactlog.journal.projections.log_changes import change_at
 
 
 class PartitionStatus(HasOffsetLag, Struct, frozen=True, kw_only=True):
@@ -68,7 +67,7 @@ async def status_of(client: Client, topic: str, entries: Mapping[str, str]) -> l
 def _problem(progress: Progress, history: PartitionHistory | None) -> str | None:
     if history is None:
         return "the partition no longer exists"
-    if (change := change_at(progress.position, history)) is not None:
+    if (change := check_position(progress.position, history, needs_every_record=True)) is not None:
         return change.reason
     if (failed := progress.stopped_at) is not None:
         what = f"event {failed.seq_nr}" if failed.seq_nr else f"offset {failed.offset}"

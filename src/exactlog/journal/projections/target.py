@@ -11,7 +11,7 @@ from exactlog.client.transactions import TransactionFailedError
 from exactlog.core.journal.errors import JournalError, JournalInputError
 from exactlog.core.journal.projection_format import FailedEvent, Header, Progress, decode_header
 from exactlog.core.model.errors import ExactlogError, OutcomeUnknownError
-from exactlog.journal.scans.subscription import SubscribedEvent
+from exactlog.journal.scans.event_feed import SubscribedEvent
 
 Result = TypeVar("Result")
 

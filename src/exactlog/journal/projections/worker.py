@@ -170,7 +170,7 @@ class Worker:
         name, topic = self._definition.name, self._definition.topic
         is_repeated, self._was_out_of_range = self._was_out_of_range, False
         self._group = self._group or await self._target.open(topic)
-        if not await self._parts.views.topics.exists(topic):
+        if not await self._parts.topics.exists(topic):
             await self._wait_for_topic()
             return False
         await self._assign()
@@ -186,7 +186,7 @@ class Worker:
             if isinstance(error, LogTruncatedError) or error.kafka_error is ErrorCode.OFFSET_OUT_OF_RANGE:
                 raise other_log(name, f"topic {topic}", error) from error
             if isinstance(error, NotFoundError):
-                await self._parts.views.topics.verify(topic)  # the missing topic may also be one that it writes
+                await self._parts.topics.verify(topic)  # the missing topic may also be one that it writes
             raise
         self._show_lag(ends)
         return any(results)

@@ -303,16 +303,11 @@ class ViewLoader:
         marking, reading_store = asyncio.create_task(mark()), asyncio.create_task(read_store())
         await all_of((marking, reading_store))
         end, stored = marking.result(), reading_store.result()
-        await self.topics.confirm(topic_partition, end, seen_end=seen_end)
-        self.topics.check_intact(topic_partition, stored.offset + 1)
-        # The store can be past the barrier because the replicator was fast, but never past the end of the log.
-        if stored.offset >= end and stored.offset >= (log_end := await self._log.end(topic_partition)):
-            raise self.topics.rewound(topic_partition, stored.offset, log_end)
+        await self.topics.confirm(topic_partition, end, start=stored.offset + 1, seen_end=seen_end)
         view = await self._without_scan(stored, key, end=end)
         if view is None and self._cache is not None and not is_near(stored.offset, end):
-            stored = await self._stored(
-                key, topic_partition
-            )  # The store may have advanced, and the cache evicted the records that it now has
+            # The store may have advanced, and the cache evicted the records that it now has.
+            stored = await self._stored(key, topic_partition)
             view = await self._without_scan(stored, key, end=end)
         if view is None:
             summary, kept = await self._scan(

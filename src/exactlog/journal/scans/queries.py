@@ -32,7 +32,7 @@ class TaggedEvent(Struct, frozen=True):
 
 async def journal_ids(parts: Parts, topic: str) -> AsyncIterator[str]:
     """See `Journals.ids`."""
-    if not await parts.views.topics.exists(check_topic(topic)):
+    if not await parts.topics.exists(check_topic(topic)):
         return
     changed = await changed_journals(parts, topic)
     async with closing(parts.store.ids(topic)) as stored:
@@ -47,7 +47,7 @@ async def journal_ids(parts: Parts, topic: str) -> AsyncIterator[str]:
 async def tagged_events(parts: Parts, topic: str, tag: str) -> AsyncIterator[TaggedEvent]:
     """See `Journals.read_tagged`."""
     check_text("the tag", tag)
-    if not await parts.views.topics.exists(check_topic(topic)):
+    if not await parts.topics.exists(check_topic(topic)):
         return
     changed = await changed_journals(parts, topic, tag=tag)
     found = await _stored_rows(parts.store, topic, tag)

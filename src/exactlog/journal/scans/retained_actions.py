@@ -25,7 +25,7 @@ async def retained_actions(
 ) -> AsyncIterator[ActionRecord]:
     """Yield the retained actions of a view. Raise `HeadLost` if the offset `including` is no longer retained."""
     history = (await parts.client.describe_histories([view.topic_partition]))[view.topic_partition]
-    start = max(history.start_offset, history.compacted_end)
+    start = history.intact_start
     offsets = OffsetRange(start if including is None else min(start, including), _end_of(view))
     if offsets.start < offsets.end:
         async with closing(parts.log.actions(view.topic_partition, offsets, key.id)) as records:

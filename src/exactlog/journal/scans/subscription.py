@@ -1,66 +1,35 @@
 """Delivers the events of all journals of a single-partition topic in log order."""
 
 import asyncio
-import logging
 import re
-from collections.abc import AsyncIterator, Collection, Iterator
+from collections.abc import AsyncIterator
 from contextlib import aclosing
-from types import UnionType
-from typing import Final, Union, get_args, get_origin
-
-from msgspec import Struct
+from typing import Final
 
 from exactlog.client.ports import Client, IsolationLevel, LogTruncatedError
-from exactlog.core.journal.actions import ActionRecord, Append
-from exactlog.core.journal.erasure import Erased, erased_by
-from exactlog.core.journal.errors import CursorMismatch, HeadLost, JournalInputError, UnreadableEventError
-from exactlog.core.journal.event_journal_format import decode_action
-from exactlog.core.journal.event_rows import rows_of
-from exactlog.core.journal.events import EventRow
-from exactlog.core.journal.validation import check_integer, check_items, check_topic, names_of
+from exactlog.core.journal.errors import CursorMismatch, HeadLost, JournalInputError
+from exactlog.core.journal.projection_format import Progress
+from exactlog.core.journal.validation import check_integer, check_topic
 from exactlog.core.log.positions import (
+    MISSING_PARTITION,
     ORIGIN_PATTERN,
     PartitionHistory,
     ReadPosition,
     check_continuity,
+    check_position,
     parse_origin,
     print_origin,
 )
 from exactlog.core.model.errors import NotFoundError, OffsetOutOfRangeError
 from exactlog.core.model.ids import Offset, TopicPartition
-from exactlog.journal.encoding.typed_events import EventCodec, TypedEvents
-from exactlog.journal.event_record import EventRecord, event_record_of, resembled_class
 from exactlog.journal.log.closing import closing
 from exactlog.journal.log.commit_markers import CommitMarker, CommitMarkers
 from exactlog.journal.parts import Parts
+from exactlog.journal.scans.event_feed import EventFeed, SubscribedEvent
 from exactlog.journal.scans.subscription_states import SubscriptionStates
-
-_log = logging.getLogger(__name__)
 
 _CURSOR: Final = re.compile(r"([0-9]{1,19}):([0-9]{1,19})(" + ORIGIN_PATTERN + ")")
 _TOPIC_POLL_S: Final = 0.5
-_PLAIN_TYPES: Final = (dict, list, str, bytes, int, float, bool, type(None))
-
-
-class SubscribedEvent(Struct, frozen=True):
-    """An event that a subscription delivers.
-
-    Attributes:
-        position: the offset of its append, which all events of that append share. To resume, use `cursor`.
-        key_id: the id of its journal.
-        record: the event.
-        log_cursor: the cursor as a subscription sets it.
-    """
-
-    position: int
-    key_id: str
-    record: EventRecord
-    log_cursor: str = ""
-
-    @property
-    def cursor(self) -> str:
-        """A text that identifies this event and its log. `subscribe(after=cursor)` resumes with the next event."""
-        return self.log_cursor or f"{self.position}:{self.record.seq_nr}"
 
 
 class Subscription:
@@ -71,19 +40,9 @@ class Subscription:
     """
 
     def __init__(
-        self,
-        parts: Parts,
-        topic: str,
-        *,
-        from_position: int,
-        after: str | None,
-        types: Collection[type],
-        tags: Collection[str],
-        erasures: bool = False,
-        is_strict: bool = False,
+        self, parts: Parts, topic: str, feed: EventFeed, *, from_position: int, after: str | None, erasures: bool
     ) -> None:
-        self._is_strict = is_strict
-        self._warned_of: set[type] = set()
+        self._feed = feed
         self._reports_erasures = erasures
         self._parts = parts
         self._topic = check_topic(topic)
@@ -100,8 +59,6 @@ class Subscription:
                 )
             self._from_position, self._after_seq_nr = int(cursor[1]), int(cursor[2])
             self._cursor = parse_origin(cursor[3], offset=self._from_position + bool(self._after_seq_nr))
-        self._types = _check_types(types, parts.codec)
-        self._tags = frozenset(names_of(tags, what="tags"))
 
     async def events(self, *, is_followed: bool) -> AsyncIterator[SubscribedEvent]:
         """Yield the events up to the current end of the topic, or forever if `is_followed`.
@@ -113,9 +70,9 @@ class Subscription:
             DecodeError: an action at or after the position cannot be decoded.
         """
         parts, topic_partition = self._parts, self._topic_partition
-        if (self._cursor is not None or self._from_position) and not await parts.views.topics.exists(self._topic):
-            self._check_position(PartitionHistory(topic_id=None, start_offset=0, end_offset=0))
-        while not await parts.views.topics.exists(self._topic):
+        if (self._cursor is not None or self._from_position) and not await parts.topics.exists(self._topic):
+            self._check_position(MISSING_PARTITION)
+        while not await parts.topics.exists(self._topic):
             if not is_followed:
                 return
             await asyncio.sleep(_TOPIC_POLL_S)
@@ -128,7 +85,7 @@ class Subscription:
         end = await (parts.log.stable_end if is_followed else parts.log.end)(topic_partition)
         history = (await parts.client.describe_histories([topic_partition]))[topic_partition]
         self._check_position(history)
-        async with parts.views.topics.ids.connect() as client:  # its own, because its fetches block the connection
+        async with parts.topics.ids.connect() as client:  # its own, because its fetches block the connection
             try:
                 async with closing(self._events(client, history, end, is_followed=is_followed)) as events:
                     async for event in events:
@@ -150,21 +107,17 @@ class Subscription:
         )
 
     def _check_position(self, history: PartitionHistory) -> None:
-        if self._cursor is not None and (change := check_continuity(self._cursor, history)) is not None:
-            raise CursorMismatch(
-                f"cannot resume the subscription to topic {self._topic}: {change.reason}",
-                hint="rebuild what was derived from the events by subscribing from the start, or accept the loss with "
-                f"from_position={change.resume.offset}",
-            )
-        if self._from_position > history.end_offset:
-            raise CursorMismatch(
-                f"cannot subscribe to topic {self._topic} from position {self._from_position}: the topic ends at "
-                f"offset {history.end_offset}",
-                hint="the position is wrong, or the topic was recreated or restored; to get only new events, pass "
-                f"from_position={history.end_offset}",
-            )
-        if self._from_position < history.intact_from:
-            raise self._trimmed(max(history.start_offset, history.compacted_end))
+        change = self._cursor and check_continuity(self._cursor, history)
+        change = change or check_position(ReadPosition(self._from_position), history, needs_every_record=True)
+        if change is None:
+            return
+        if not change.kind.is_other_log:
+            raise self._trimmed(change.resume.offset)
+        raise CursorMismatch(
+            f"cannot subscribe to topic {self._topic} from position {self._from_position}: {change.reason}",
+            hint="if the position is right, rebuild what was derived from the events by subscribing from the start, or "
+            f"accept the loss with from_position={change.resume.offset}",
+        )
 
     async def _events(
         self, client: Client, history: PartitionHistory, end: int, *, is_followed: bool
@@ -183,6 +136,7 @@ class Subscription:
             ends=None if is_followed else {topic_partition: Offset(end)},
             isolation=IsolationLevel.READ_COMMITTED,
         )
+        start = Progress(ReadPosition(self._from_position), self._after_seq_nr)
         origin, origin_of = "", (-1, -1)  # the last origin, and its epoch and stable end
         last = CommitMarker(-1, -1)  # the last marker that an earlier record needs
         if self._cursor is not None and self._cursor.stable_end:
@@ -194,90 +148,14 @@ class Subscription:
                     last = max(last, await markers.of(found))
                 if last.offset > record.offset:
                     epoch, stable_end = last.epoch, last.offset + 1
-                action = decode_action(topic_partition, record) if record.offset >= self._from_position else None
-                if action is not None and (first := await states.apply(action)) is not None:
-                    if origin_of != (epoch, stable_end):
-                        known = epoch if history.epochs and epoch >= 0 else None
-                        position = ReadPosition(record.offset, history.topic_id, known, stable_end=stable_end)
-                        origin, origin_of = print_origin(position), (epoch, stable_end)
-                    for event in self.wanted_events(action, first, origin):
-                        yield event
-
-    def wanted_events(self, append: ActionRecord, first_seq_nr: int, origin: str) -> Iterator[SubscribedEvent]:
-        """Yield the events to deliver for an action for which `SubscriptionStates.apply` returned a number."""
-        if (erased := erased_by(append)) is not None:
-            yield _erasure_event(append, erased, origin)
-            return
-        if append.offset == self._from_position:
-            first_seq_nr = max(first_seq_nr, self._after_seq_nr + 1)
-        for row in rows_of(append):
-            if row.seq_nr < first_seq_nr or (self._tags and not self._tags & row.event.tags):
-                continue
-            cursor = _cursor_after(append, row.seq_nr) + origin
-            try:
-                record = event_record_of(
-                    append.key, row, self._parts.codec, is_strict=self._is_strict, wanted=self._types
-                )
-            except UnreadableEventError as error:
-                if self._is_of_another_type(row):
+                if record.offset < self._from_position:
                     continue
-                error.cursor = cursor
-                error.hint += f"; or skip it with after={error.cursor!r}"
-                raise
-            if not self._types or isinstance(record.event, self._types):
-                yield SubscribedEvent(append.offset, append.key.id, record, cursor)
-            else:
-                self._warn_if_renamed(record.event)
-
-    def _warn_if_renamed(self, skipped: object) -> None:
-        """Log a warning once. It cannot be an error, because a subscriber need not list the classes that it skips."""
-        kind = resembled_class(self._parts.codec, skipped, None, self._types)
-        if kind is not None and kind not in self._warned_of:
-            self._warned_of.add(kind)
-            _log.warning(
-                "the subscription to topic %s skips events of an unlisted class that has the fields of %s; if that "
-                "class was renamed, list its old name in __former_names__",
-                self._topic,
-                kind.__name__,
-            )
-
-    def _is_of_another_type(self, row: EventRow) -> bool:
-        """Return True if an unreadable event certainly does not have one of the wanted types."""
-        codec = self._parts.codec
-        kind = codec.class_of(row.event.payload) if self._types and isinstance(codec, TypedEvents) else None
-        return kind is not None and not issubclass(kind, self._types)
-
-
-def _check_types(types: object, codec: EventCodec) -> tuple[type, ...]:
-    """Return the classes to filter on. Reject one that the codec never returns, because it would match no event."""
-    checked: list[type] = []
-    for given in check_items(types, what="types"):
-        for kind in get_args(given) if get_origin(given) in {Union, UnionType} else (given,):
-            if not isinstance(kind, type):
-                raise JournalInputError(f"each of types must be a class, not {kind!r:.80}")
-            if type(codec) is TypedEvents and not any(issubclass(one, kind) for one in (*codec.classes, *_PLAIN_TYPES)):
-                raise JournalInputError(
-                    f"cannot subscribe to {kind.__name__} events: no event is decoded to that class",
-                    hint=f"list it, or its subclasses, in Journals.open(events=[{kind.__name__}, ...])",
-                )
-            checked.append(kind)
-    return tuple(checked)
-
-
-def _erasure_event(action: ActionRecord, erased: Erased, origin: str) -> SubscribedEvent:
-    record = EventRecord(
-        seq_nr=0,
-        event=erased,
-        timestamp=action.timestamp_ms,
-        partition=action.place.partition,
-        offset=action.offset,
-        origin=action.action.origin,
-        version=action.action.version,
-    )
-    return SubscribedEvent(action.offset, action.key.id, record, f"{action.offset + 1}:0{origin}")
-
-
-def _cursor_after(append: ActionRecord, seq_nr: int) -> str:
-    """Return `OFFSET:SEQ_NR`. The cursor of an append's last event names the next offset, so the append may expire."""
-    assert isinstance(append.action, Append)
-    return f"{append.offset + 1}:0" if seq_nr == append.action.range.last else f"{append.offset}:{seq_nr}"
+                if origin_of != (epoch, stable_end):
+                    known = epoch if history.epochs and epoch >= 0 else None
+                    origin = print_origin(ReadPosition(record.offset, history.topic_id, known, stable_end=stable_end))
+                    origin_of = (epoch, stable_end)
+                for step in await self._feed.steps(states, record, start, origin):
+                    if step.error is not None:
+                        raise step.error
+                    assert step.event is not None
+                    yield step.event

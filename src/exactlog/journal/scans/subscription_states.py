@@ -28,7 +28,6 @@ from exactlog.core.journal.rows import HeadRow
 from exactlog.core.journal.state import JournalState, next_free_seq_nr
 from exactlog.core.model.errors import DecodeError, ExactlogError, OffsetOutOfRangeError
 from exactlog.core.model.ids import Offset, TopicPartition
-from exactlog.core.record.record_format import Record
 from exactlog.journal.log.closing import closing
 from exactlog.journal.parts import Parts
 from exactlog.journal.scans.retained_actions import RetainedJournal
@@ -81,7 +80,7 @@ class SubscriptionStates:
         self._reports_erasures = erasures
         self._parts = parts
         self._client = client
-        self._topic_partition = topic_partition
+        self.topic_partition = topic_partition
         self._end = end
         self._intact_from = self._first_intact_from = intact_from
         self._states: dict[str, JournalState] = {}
@@ -123,16 +122,16 @@ class SubscriptionStates:
 
     async def _after_accepted_loss(self, record: ActionRecord, append: Append) -> int | None:
         """Return the first number of an append that seems to fail only because of events that `accept_log` gave up."""
-        intact_from = await self._parts.views.topics.trims.renew(self._topic_partition)
+        intact_from = await self._parts.topics.trims.renew(self.topic_partition)
         if not self._first_intact_from < intact_from <= record.offset:
             return None
-        pointer = await self._parts.store.pointer(self._topic_partition)
+        pointer = await self._parts.store.pointer(self.topic_partition)
         if pointer is None or pointer.offset + 1 < intact_from:
             return None
         self._intact_from = intact_from
         outcome = await self._look_up(record, append)
         if outcome is None:
-            raise OffsetOutOfRangeError(str(self._topic_partition), oldest=intact_from)
+            raise OffsetOutOfRangeError(str(self.topic_partition), oldest=intact_from)
         if outcome.after is not None:
             self._states[record.key.id] = outcome.after
         return outcome.first_seq_nr
@@ -225,7 +224,7 @@ class SubscriptionStates:
         """Report an append that may have lost a race against a trimmed one with the same sequence numbers."""
         doubt = (
             f"cannot determine whether the append to journal {record.key} at offset {record.offset} of "
-            f"{self._topic_partition} took effect, because its events were deleted from the store, and the records "
+            f"{self.topic_partition} took effect, because its events were deleted from the store, and the records "
             f"before offset {self._intact_from} from the log"
         )
         if not self._accepts_loss:
@@ -238,8 +237,8 @@ class SubscriptionStates:
 
     async def _read_ahead(self, start: int) -> None:
         """Note the deletes and purges from `start` up to the current end of the log."""
-        end = max(self._end, await self._parts.log.stable_end(self._topic_partition))
-        await self._parts.views.topics.confirm(self._topic_partition, end)  # the store may be ahead of a restored log
+        end = max(self._end, await self._parts.log.stable_end(self.topic_partition))
+        await self._parts.topics.confirm(self.topic_partition, end)  # the store may be ahead of a restored log
         async for record in self._actions(max(start, self._read_ahead_to), end):
             key_id, action = record.key.id, record.action
             if isinstance(action, Delete):
@@ -255,7 +254,7 @@ class SubscriptionStates:
     async def _replay(self, offset: int) -> None:
         """Compute the states before `offset`, and find the purges that take effect between it and `end`."""
         if self._intact_from:
-            raise OffsetOutOfRangeError(str(self._topic_partition), oldest=self._intact_from)
+            raise OffsetOutOfRangeError(str(self.topic_partition), oldest=self._intact_from)
         self._states = {}
         async for record in self._actions(0, offset):
             _apply(self._states, record)
@@ -267,34 +266,24 @@ class SubscriptionStates:
         self._is_replayed = True
 
     def _actions(self, start: int, end: int) -> AsyncIterator[ActionRecord]:
-        return committed_actions(self._client, self._topic_partition, start, end)
+        return committed_actions(self._client, self.topic_partition, start, end)
 
 
 async def committed_actions(
     client: Client, topic_partition: TopicPartition, start: int, end: int
 ) -> AsyncIterator[ActionRecord]:
     """Yield the actions of a range. A malformed one is skipped, because it only fails the readers of its journal."""
-    async for record in committed_records(client, topic_partition, start, end):
-        try:
-            action = decode_action(topic_partition, record)
-        except DecodeError:
-            continue
-        if action is not None:
-            yield action
-
-
-async def committed_records(
-    client: Client, topic_partition: TopicPartition, start: int, end: int | None
-) -> AsyncIterator[Record]:
-    """Yield the committed records from `start` up to `end`, or forever if it is None."""
     records = client.consume(
-        {topic_partition: Offset(start)},
-        ends=None if end is None else {topic_partition: Offset(end)},
-        isolation=IsolationLevel.READ_COMMITTED,
+        {topic_partition: Offset(start)}, ends={topic_partition: Offset(end)}, isolation=IsolationLevel.READ_COMMITTED
     )
     async with closing(records):
         async for found in records:
-            yield found.record
+            try:
+                action = decode_action(topic_partition, found.record)
+            except DecodeError:
+                continue
+            if action is not None:
+                yield action
 
 
 def _despite_delete(stored: _Outcome, append: Append, delete_to: int) -> _Outcome | None:

@@ -82,12 +82,10 @@ async def changed_journals(parts: Parts, topic: str, *, tag: str | None = None) 
 
 async def _unreplicated(parts: Parts, topic_partition: TopicPartition) -> OffsetRange:
     """Return the offsets after the store's pointer, once the transactions that have written there have ended."""
-    topics, wait_ms = parts.views.topics, parts.settings.no_progress_ms
+    wait_ms = parts.settings.no_progress_ms
     pointer = await parts.store.pointer(topic_partition)
-    start, end = 0 if pointer is None else pointer.offset + 1, await topics.confirmed_end(topic_partition)
-    topics.check_intact(topic_partition, start)
-    if start > end:
-        raise topics.rewound(topic_partition, start - 1, end)
+    start = 0 if pointer is None else pointer.offset + 1
+    end = await parts.topics.confirm(topic_partition, start=start)
     if start < end and not await parts.log.transactions.becomes_stable(topic_partition, end, wait_ms=wait_ms):
         raise Retriable(
             f"cannot query topic {topic_partition.topic}: a transaction on {topic_partition} is still open after "

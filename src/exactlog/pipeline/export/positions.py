@@ -12,7 +12,13 @@ from uuid import UUID
 
 from msgspec.structs import replace
 
-from exactlog.core.log.positions import ChangeKind, LogChange, PartitionHistory, ReadPosition, check_position
+from exactlog.core.log.positions import (
+    ChangeKind,
+    LogChange,
+    PartitionHistory,
+    ReadPosition,
+    check_tombstones,
+)
 from exactlog.core.model.ids import TopicPartition
 from exactlog.pipeline.export.plan import ExportedUpTo, LogPart, find_change, rejection, remaining_part
 from exactlog.pipeline.export.value_options import require_earlier_options
@@ -106,8 +112,8 @@ class ExportPositions:
             return
         for topic_partition, history in histories(topic_partitions).items():
             key, position, _, _ = self._planned[topic_partition]
-            change = check_position(replace(position, offset=self.stored[key] or position.offset), history)
-            if change is not None and change.kind is ChangeKind.TOMBSTONES_REMOVED:
+            change = check_tombstones(replace(position, offset=self.stored[key] or position.offset), history)
+            if change is not None:
                 raise rejection(f"{_named(topic_partition)} was being exported", change)
 
     def accept(self, lost: LostRange, description: str) -> None:

@@ -21,6 +21,7 @@ from exactlog.core.log.positions import (
     ReadPosition,
     check_continuity,
     check_position,
+    check_tombstones,
 )
 from exactlog.core.model.errors import NotFoundError, VersionExpiredError
 from exactlog.core.model.ids import TopicPartition
@@ -197,8 +198,8 @@ class BaseStreamReader(DataSourceStreamReader):
         end = task.end if task.end.offset <= history.end_offset else task.start
         change = check_continuity(end, replace(history, end_offset=max(history.end_offset, end.offset)))
         if change is None and self._options.fail_on_data_loss and task.start.offset <= history.end_offset:
-            change = check_position(task.start, history)
-        if change is not None and change.kind is not ChangeKind.TRIMMED:
+            change = check_tombstones(task.start, history)
+        if change is not None:
             raise rejection(topic_partition, Position(piece.start_offset, piece.version), change)
 
     def _offset(

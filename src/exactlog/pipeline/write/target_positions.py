@@ -15,7 +15,7 @@ import msgspec
 from msgspec import Struct
 
 from exactlog.client.ports import Client
-from exactlog.core.log.positions import ChangeKind, PartitionHistory, ReadPosition, check_continuity
+from exactlog.core.log.positions import MISSING_PARTITION, ChangeKind, PartitionHistory, ReadPosition, check_continuity
 from exactlog.core.model.errors import DamageError
 from exactlog.core.model.ids import TopicPartition
 from exactlog.pipeline.write.batch_record import TARGET_CHANGED_HINT, TargetChangedError, parse_records
@@ -25,7 +25,6 @@ from exactlog.pipeline.write.sink_transaction import CONTACT_SETTINGS
 from exactlog.pipeline.write.write_options import WriteOptions
 
 _FORMAT_VERSION: Final = 1
-_MISSING: Final = PartitionHistory(topic_id=None, start_offset=0, end_offset=0)
 
 
 class _Topic(Struct, frozen=True):
@@ -62,7 +61,9 @@ class TargetPositions:
                 if record is not None and record.version < known.batch:
                     raise self._changed(topic, known, f"it now has only the batches up to {record.version}")
                 for partition, position in known.positions.items():
-                    change = check_continuity(position, histories.get(TopicPartition(topic, partition), _MISSING))
+                    change = check_continuity(
+                        position, histories.get(TopicPartition(topic, partition), MISSING_PARTITION)
+                    )
                     # If the record has survived a restore, the lost offsets were those of other producers.
                     if change is not None and (record is None or change.kind is ChangeKind.RECREATED):
                         raise self._changed(topic, known, change.reason)

@@ -12,6 +12,7 @@ Writes block on a disk sync, so do not call them on the event loop.
 """
 
 import json
+import secrets
 import sqlite3
 import tempfile
 import threading
@@ -39,6 +40,8 @@ _FORMAT_VERSIONS = {(False, False): 1, (True, False): 2, (False, True): 3, (True
 The tables are always the same. The number makes a release without clusters, or without security, reject the catalog.
 """
 _MEMBER_FORMAT_VERSIONS = {version for (is_member, _), version in _FORMAT_VERSIONS.items() if is_member}
+_PRODUCER_ID_GAPS = range(2**32, 2**42)
+"""The gap is random, so that two restores of one cut do not assign the same ids either."""
 _SECURITY = "security"
 _STRICT_TABLES_SINCE = (3, 37)
 _HINTS = {
@@ -164,7 +167,7 @@ class Catalog:
         """Raise the owner epoch durably and return it. It distinguishes our writes from an earlier owner's.
 
         It jumps if the directory may have been restored from a copy (see `owner_epoch`). A catalog without a file
-        cannot detect that, so the caller must use `fork_owner_epoch` after it has rolled a cluster back.
+        cannot detect that, so the caller must use `begin_new_history` after it has rolled a cluster back.
         """
         with self._locked(), self._transaction():
             stored = self._number("owner_epoch", default=-1)
@@ -180,24 +183,20 @@ class Catalog:
             self._put("owner_epoch", str(epoch))
         return epoch
 
-    def fork_owner_epoch(self) -> None:
-        """Skip every epoch that another history of this directory may have used, so that readers notice the fork."""
-        with self._locked():
-            self._put("owner_epoch", str(forked_epoch(self._number("owner_epoch", default=-1))))
-
-    def note_restore(self) -> None:
-        """Record that acknowledged records may have been lost before the current owner epoch. Fork that epoch first."""
-        with self._locked():
-            self._put(_RESTORED_EPOCH, str(self._number("owner_epoch", default=0)))
+    def begin_new_history(self, *, after_epoch: int, may_lack_data: bool) -> int:
+        """Skip the epochs and ids that another history of this directory may have used, and return the new epoch."""
+        epoch = forked_epoch(after_epoch)
+        self.put("owner_epoch", str(epoch))
+        if may_lack_data:
+            self.put(_RESTORED_EPOCH, str(epoch))
+        self.put(_SCHEMA_IDS_FORKED, "1")
+        self.reserve_producer_ids(secrets.choice(_PRODUCER_ID_GAPS))
+        return epoch
 
     def restored_epoch(self) -> int:
-        """Return the owner epoch at the last `note_restore`, or 0 if there was none."""
+        """Return the owner epoch of the last new history that may lack data, or 0 if there was none."""
         with self._locked():
             return self._number(_RESTORED_EPOCH, default=0)
-
-    def fork_schema_ids(self) -> None:
-        """Make the next schema id skip those that a lost history of this directory may have assigned."""
-        self.put(_SCHEMA_IDS_FORKED, "1")
 
     def reserve_schema_id(self, *, above: int) -> int:
         """Return a schema id that was never returned or noted before, and store it durably.

@@ -8,9 +8,11 @@ from hypothesis import strategies as st
 
 from exactlog.core.log.positions import (
     ChangeKind,
+    EpochSource,
     EpochStart,
     PartitionHistory,
     ReadPosition,
+    check_continuity,
     check_position,
     parse_origin,
     print_origin,
@@ -108,3 +110,27 @@ def test_origin_text_round_trips(topic_id, epoch, compacted_end):
 def test_malformed_origin_is_rejected(text):
     with pytest.raises(DecodeError):
         parse_origin(text, offset=0)
+
+
+def test_compaction_is_a_loss_only_for_readers_that_need_what_it_removed():
+    compacted = history(compacted_end=70, removed_tombstones_end=60)
+    change = check_position(ReadPosition(65), compacted, needs_every_record=True)
+    assert (change.kind, change.resume.offset) == (ChangeKind.TRIMMED, 70)
+    assert check_position(ReadPosition(65), compacted) is None
+    assert check_position(ReadPosition(50), compacted, needs_tombstones=False) is None
+
+
+@pytest.mark.parametrize(
+    ("found", "restored_epoch", "accepting"),
+    [
+        (500, 0, set(EpochSource)),
+        (599, 0, {EpochSource.LEADER_BEFORE_WRITE, EpochSource.LEADER_AFTER_WRITE}),
+        (600, 0, set()),
+        (499, 0, {EpochSource.LEADER_AFTER_WRITE}),
+        (499, 900, set()),
+    ],
+)
+def test_writer_epoch_may_differ_by_an_election_but_not_by_a_restore(found, restored_epoch, accepting):
+    now = history((found, 0), restored_epoch=restored_epoch)
+    position = ReadPosition(50, TOPIC_ID, 500)
+    assert {source for source in EpochSource if check_continuity(position, now, source) is None} == accepting

@@ -45,5 +45,5 @@ def test_clock_beyond_the_range_of_epochs_is_ignored(tmp_path, monkeypatch):
     monkeypatch.setattr(time, "time", lambda: 2**33)
 
     with closing(Catalog(str(tmp_path / CATALOG_NAME))) as catalog:
-        catalog.fork_owner_epoch()
+        catalog.begin_new_history(after_epoch=int(catalog.get("owner_epoch")), may_lack_data=False)
         assert FORK_STEP_MIN <= catalog.advance_owner_epoch() < 2_000

@@ -1,0 +1,160 @@
+"""Computes an entity's state from its newest usable snapshot and the events after it.
+
+A snapshot is *outdated* if it has another revision than the caller's, or if the class of its state has changed shape
+since. Loading from it could give another state than the events do, so it is skipped.
+"""
+
+import logging
+from collections.abc import AsyncIterator, Iterator
+from typing import NamedTuple
+
+import msgspec
+
+from exactlog.core.journal.actions import Append
+from exactlog.core.journal.errors import HeadLost, JournalInputError, SnapshotMissing
+from exactlog.core.journal.keys import SEQ_NR_MAX, SEQ_NR_MIN, JournalKey, SeqNr, SeqRange, record_id_of
+from exactlog.core.journal.payload import JsonPayload
+from exactlog.core.journal.read_plan import OffsetRange
+from exactlog.core.journal.rows import SnapshotRow
+from exactlog.core.journal.snapshot_metadata_format import SnapshotMetadata, decode_snapshot_metadata
+from exactlog.core.journal.state import JournalState
+from exactlog.core.model.errors import DecodeError
+from exactlog.journal.encoding.state_shape import shape_of
+from exactlog.journal.encoding.typed_events import EventCodec
+from exactlog.journal.event_record import Snapshot, event_record_of
+from exactlog.journal.log.closing import closing
+from exactlog.journal.parts import Fold, Parts
+from exactlog.journal.read.view import JournalView
+
+_log = logging.getLogger(__name__)
+
+
+class StoredSnapshot(NamedTuple):
+    """A decoded snapshot, with what its writer recorded about the state."""
+
+    snapshot: Snapshot
+    recorded: SnapshotMetadata
+
+
+def decode_snapshot(row: SnapshotRow, codec: EventCodec) -> StoredSnapshot:
+    """Decode a row. Raises `DecodeError`."""
+    recorded = decode_snapshot_metadata(row.metadata)
+    snapshot = Snapshot(
+        seq_nr=row.seq_nr,
+        state=codec.decode(row.payload),
+        timestamp=row.timestamp_ms,
+        metadata=None if recorded.data is None else msgspec.json.decode(recorded.data),
+        revision=recorded.revision,
+    )
+    return StoredSnapshot(snapshot, recorded)
+
+
+async def current_snapshots(
+    parts: Parts,
+    key: JournalKey,
+    journal: JournalState,
+    *,
+    revision: int | None,
+    to_seq_nr: int,
+    to_timestamp_ms: int | None = None,
+) -> AsyncIterator[StoredSnapshot]:
+    """Yield a journal's snapshots up to an event, newest first, except outdated and unreadable ones."""
+    while to_seq_nr >= SEQ_NR_MIN:
+        row = await parts.store.latest_snapshot(
+            key, record_id=journal.record_id, to_seq_nr=to_seq_nr, to_timestamp_ms=to_timestamp_ms
+        )
+        if row is None:
+            return
+        to_seq_nr = row.seq_nr - 1
+        try:
+            stored = decode_snapshot(row, parts.codec)
+        except DecodeError as error:
+            _log.warning("journal %s: skipping snapshot %d, which cannot be decoded: %s", key, row.seq_nr, error)
+            continue
+        if stored.recorded.revision == revision and _has_same_shape(stored, row, parts.codec):
+            yield stored
+        else:
+            _log.info("journal %s: skipping snapshot %d, whose revision or class has changed", key, row.seq_nr)
+
+
+async def replay(key: JournalKey, parts: Parts, fold: Fold, view: JournalView) -> AsyncIterator[tuple[int, object]]:
+    """Yield (seq_nr, state) for the newest usable snapshot or the initial state, and then after each later event."""
+    found = view.state
+    assert found is not None
+    seq_nr, state = await _starting_point(key, parts, found, fold)
+    if seq_nr < found.delete_to and not fold.allow_deleted and not await _has_first_event(key, parts, view, found):
+        raise SnapshotMissing(
+            f"cannot load journal {key}: events {seq_nr + 1} to {found.delete_to} are deleted, and the store has no "
+            f"{type(state).__name__} snapshot of the current revision and shape that includes them",
+            hint="open the store that has the snapshot, or call copy_snapshots with it, and list the state's class in "
+            "events=[...]; after a change to the class or revision, convert latest_snapshot(include_outdated=True) "
+            "and save it again; or pass allow_deleted=True if the state does not depend on the deleted events",
+        )
+    yield seq_nr, state
+    if seq_nr < found.seq_nr:
+        async for row in parts.reader.read_view(key, view, SeqRange(SeqNr(seq_nr + 1), SEQ_NR_MAX)):
+            state = fold.evolve(state, event_record_of(key, row, parts.codec, is_strict=True, state=state).event)
+            yield row.seq_nr, state
+
+
+async def _has_first_event(key: JournalKey, parts: Parts, view: JournalView, found: JournalState) -> bool:
+    """Return True if the journal certainly still has the event that it started with.
+
+    A journal that starts at event N has the same `delete_to` as one whose events before N were deleted. Only the append
+    that created the incarnation shows the difference, so the result is False if the log no longer has that append.
+    """
+    async with closing(parts.reader.read_view(key, view, SeqRange(SEQ_NR_MIN, SEQ_NR_MAX))) as rows:
+        first = await anext(rows, None)
+    if first is None or record_id_of(view.topic_partition, first.place.offset) != found.record_id:
+        return False
+    offsets = OffsetRange(first.place.offset, first.place.offset + 1)
+    try:
+        actions = [record.action async for record in parts.log.actions(view.topic_partition, offsets, key.id)]
+    except HeadLost:
+        return False
+    return any(isinstance(action, Append) and action.range.first == first.seq_nr for action in actions)
+
+
+async def _starting_point(key: JournalKey, parts: Parts, found: JournalState, fold: Fold) -> tuple[int, object]:
+    """Return the number and state of the newest snapshot to load from, or 0 and the initial state."""
+    initial = fold.initial()
+    snapshots = current_snapshots(parts, key, found, revision=fold.revision, to_seq_nr=found.seq_nr)
+    async with closing(snapshots):
+        async for snapshot, recorded in snapshots:
+            state = snapshot.state
+            if not isinstance(state, type(initial)) or (recorded.shape is not None and isinstance(state, dict)):
+                continue
+            # An unchecked state may have changed when it was stored, and a dict may predate a key. The events are
+            # always right, so such a snapshot is used only if some of them are deleted.
+            is_doubtful = not recorded.is_checked or (isinstance(state, dict) and not state.keys() >= initial.keys())
+            if is_doubtful and not found.delete_to:
+                break
+            return snapshot.seq_nr, state
+    return 0, initial
+
+
+def _has_same_shape(stored: StoredSnapshot, row: SnapshotRow, codec: EventCodec) -> bool:
+    state = stored.snapshot.state
+    shape = shape_of(type(state))
+    if shape is None:  # the reader has no class for it, and gets the stored fields as they are
+        return True
+    if stored.recorded.shape is not None:
+        return stored.recorded.shape == shape
+    # An earlier release or the command line wrote it. A new field shows as a name that the stored JSON lacks.
+    try:
+        again = codec.encode(state)
+    except JournalInputError:
+        return False
+    if not (isinstance(again, JsonPayload) and isinstance(row.payload, JsonPayload)):
+        return True
+    return set(_field_paths(again.value())) <= set(_field_paths(row.payload.value()))
+
+
+def _field_paths(value: object, path: tuple[str, ...] = ()) -> Iterator[tuple[str, ...]]:
+    yield path
+    if isinstance(value, dict):
+        for name, member in value.items():
+            yield from _field_paths(member, (*path, name))
+    elif isinstance(value, list):
+        for item in value:
+            yield from _field_paths(item, path)
