@@ -9,11 +9,14 @@ import time
 from functools import cache, partial
 from pathlib import Path
 from typing import Final, NamedTuple
+from unittest.mock import patch
 
 from bench.loads import FIFTY_PRODUCERS, KIB, ONE_CLIENT, Transactions, loadgen, on
 from bench.rows import VALUE, Figures, Row, Run, Session, seconds_of
 from bench.systems import UNSYNCED, exactlog, new_broker, new_folder
+from tests.backup.aged_backup import count_requests
 from tests.peers import PROJECT
+from tests.support.memory_bucket import memory_bucket
 
 RECORD_BYTES = 64 * KIB
 PARTITIONS = 4
@@ -101,6 +104,22 @@ def _peaks(session: Session) -> Run:
     return lambda _: peaks_mb
 
 
+@cache
+def _requests(session: Session) -> Run:
+    figures: dict[str, float] = {}
+    others = {name: value for name, value in os.environ.items() if not name.startswith("AWS_")}
+    for age, cuts in (("young", 600), ("old", session.size(60_000, quick=6_000))):
+        with memory_bucket() as bucket, patch.dict(os.environ, others | bucket.s3.environment, clear=True):
+            figures[f"startup-{age}"], figures[f"pruning-{age}"] = count_requests(bucket, new_folder() / "data", cuts)
+    return lambda _: figures
+
+
+def _requests_row(step: str, work: str) -> Row:
+    figures = (f"{step}-old", f"{step}-young")
+    name = f"backup-requests-{step}"
+    return Row(name, f"{work}, 60,000 cuts", "requests", _requests, _requests, "600 cuts", figures, rounds_max=1)
+
+
 def _rate_row(name: str, producers: str, load: Transactions, *, is_default: bool) -> Row:
     ours, peer = on(_backed_up_broker, partial(_with_backup, load)), on(exactlog(), load)
     return Row(
@@ -119,4 +138,6 @@ ROWS: Final = (
     Row("backup-restore", "Restore 1 GiB from a directory", "s", _restoring, _copying, "`cp` and `sync`", rounds_max=2),
     _memory_row("create"),
     _memory_row("restore"),
+    _requests_row("startup", "Startup until the first cut"),
+    _requests_row("pruning", "A pruning pass"),
 )

@@ -77,6 +77,7 @@ class S3Settings(Struct, frozen=True):
             "AWS_SESSION_TOKEN": current.session_token,
             "certificate_path": self.ca_bundle,
             "max_retries": str(self.attempts_max - 1),
+            "init_backoff": "1s",
         }
         return {name: value for name, value in options.items() if value is not None}
 
@@ -98,7 +99,7 @@ class S3Settings(Struct, frozen=True):
             bucket,
             config=config,
             client_options=client,
-            retry_config={"max_retries": self.attempts_max - 1},
+            retry_config={"max_retries": self.attempts_max - 1, "backoff": {"init_backoff": timedelta(seconds=1)}},
             credential_provider=self._obstore_keys if self.has_keys else None,
         )
 

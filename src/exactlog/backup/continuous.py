@@ -72,7 +72,7 @@ async def check_new_directory(store: ObjectStore, data_dir: str) -> None:
     Call this before the catalog is created, because a restore needs an empty directory.
     """
     try:
-        numbers = await asyncio.wait_for(_in_thread(BackupReader(store).numbers), STARTUP_CHECK_S)
+        numbers, _ = await asyncio.wait_for(_in_thread(BackupReader(store).page), STARTUP_CHECK_S)
     except (TimeoutError, BackupUnavailableError):
         return  # the first cut checks the location again, and logs the error
     if numbers:

@@ -67,12 +67,14 @@ class DirectoryStore:
         with self._reporting("read", name):
             return (self._root / name).exists()
 
-    def sizes(self, folder: str) -> dict[str, int]:
-        found = {}
-        with self._reporting("list", folder), suppress(FileNotFoundError), os.scandir(self._root / folder) as entries:
-            for entry in entries:
+    def sizes(self, folder: str, after: str = "", limit: int | None = None) -> dict[str, int]:
+        found: dict[str, int] = {}
+        with self._reporting("list", folder), suppress(FileNotFoundError):
+            for name in sorted(name for name in _DISK.list_names(str(self._root / folder)) if name > after):
                 with suppress(FileNotFoundError):  # it was pruned after the listing
-                    found[entry.name] = entry.stat().st_size
+                    found[name] = (self._root / folder / name).stat().st_size
+                if len(found) == limit:
+                    break
         return found
 
     def is_empty(self) -> bool:
@@ -86,7 +88,7 @@ class DirectoryStore:
             for name in names:
                 (self._root / name).unlink(missing_ok=True)
             for folder in {(self._root / name).parent for name in names}:
-                for path in filter(_is_temporary, folder.iterdir()):
+                for path in filter(_is_temporary, folder.glob("*.tmp")):
                     with suppress(FileNotFoundError):
                         if time.time() - path.stat().st_mtime > _ABANDONED_AFTER_S:
                             path.unlink()

@@ -1,7 +1,10 @@
 """The interface to the directory or bucket that holds a backup."""
 
 from collections.abc import Sequence
-from typing import Protocol
+from typing import Final, Protocol
+
+PAGE: Final = 1_000
+"""The number of objects that S3 lists in one request."""
 
 
 class ObjectStore(Protocol):
@@ -22,8 +25,8 @@ class ObjectStore(Protocol):
     def exists(self, name: str) -> bool:
         """Return whether an object exists."""
 
-    def sizes(self, folder: str) -> dict[str, int]:
-        """Return the size of each object in a folder, by its name within the folder."""
+    def sizes(self, folder: str, after: str = "", limit: int | None = None) -> dict[str, int]:
+        """Return the sizes of a folder's objects by name: the first `limit` whose names sort after `after`."""
 
     def is_empty(self) -> bool:
         """Return whether the location holds nothing."""

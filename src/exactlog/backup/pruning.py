@@ -1,5 +1,6 @@
 """Deletes old cuts, and the objects that only they refer to. An object's age never decides."""
 
+from exactlog.backup.object_store import PAGE, ObjectStore
 from exactlog.backup.reader import BackupReader
 from exactlog.core.backup.backup_format import CUTS, DATA, print_cut_name
 from exactlog.core.backup.planning import find_unneeded
@@ -15,15 +16,30 @@ def prune(reader: BackupReader, *, before_ms: int) -> None:
     Raises:
         DamageError: a cut that is kept cannot be read, so its objects are unknown. Nothing was deleted.
     """
-    numbers = reader.numbers()
+    numbers, is_complete = reader.page()
+    while not is_complete and reader.manifest(numbers[-1]).time_ms <= before_ms:
+        following, is_complete = reader.page(numbers[-1])
+        numbers += following
     first_kept = max(0, reader.count_until(numbers, before_ms) - 1)
     # The second cut needs nothing that the first lacks, unless a stalled writer put the first into a pruned gap.
     oldest = [reader.manifest(number) for number in numbers[first_kept : first_kept + 2]]
     if not oldest:
         return
     needed = {extent.object for manifest in oldest for extent in reader.extents(manifest)}
-    unneeded = find_unneeded(reader.store.sizes(DATA), oldest_kept=oldest[0].number, needed=needed)
+    uploaded = _list_data_until(reader.store, oldest[0].number)
+    unneeded = find_unneeded(uploaded, oldest_kept=oldest[0].number, needed=needed)
     manifests = [f"{CUTS}/{print_cut_name(number)}" for number in numbers[:first_kept]]
     for names in (manifests, [f"{DATA}/{name}" for name in unneeded]):
         for start in range(0, len(names), _DELETED_PER_REQUEST):
             reader.store.delete(names[start : start + _DELETED_PER_REQUEST])
+
+
+def _list_data_until(store: ObjectStore, number: int) -> list[str]:
+    """List at least the objects that were uploaded up to this cut. Their names sort by cut."""
+    names: list[str] = []
+    while True:
+        limit = max(PAGE, len(names))  # It grows, because each call reads all names of a directory.
+        page = store.sizes(DATA, max(names, default=""), limit)
+        names += page
+        if len(page) < limit or max(page) > print_cut_name(number + 1):
+            return names

@@ -2,15 +2,17 @@
 
 from bisect import bisect_right
 from collections.abc import Callable, Iterator, Sequence
-from contextlib import contextmanager
+from contextlib import contextmanager, suppress
 from functools import partial
+from itertools import islice
 from typing import TypeVar
 
 import crc32c
 from msgspec import Struct
 
 from exactlog.backup.location import Location, open_store
-from exactlog.backup.object_store import ObjectStore
+from exactlog.backup.object_store import PAGE, ObjectStore
+from exactlog.backup.parallel import in_parallel
 from exactlog.core.backup.backup_format import (
     CUTS,
     DATA,
@@ -35,6 +37,7 @@ from exactlog.core.model.ids import TimestampMs
 T = TypeVar("T")
 
 _OTHER_CUTS = "Other cuts may be intact. `exactlog backup list` shows them, and --cut selects one."
+_FIRST_STEP = 64 * PAGE  # about a week of cuts at the default interval
 
 
 class CutSummary(Struct, frozen=True, kw_only=True):
@@ -75,13 +78,38 @@ class BackupReader:
     def __init__(self, store: ObjectStore) -> None:
         self.store = store
 
-    def numbers(self) -> list[int]:
-        """List the numbers of the stored cuts in ascending order."""
-        return sorted(number for number in map(parse_cut_name, self.store.sizes(CUTS)) if number is not None)
+    def page(self, after: int = 0) -> tuple[list[int], bool]:
+        """List the cuts after a number with one request. Also return whether the list includes the newest cut."""
+        names = self.store.sizes(CUTS, print_cut_name(after), PAGE)
+        numbers = sorted(number for number in map(parse_cut_name, names) if number is not None)
+        return numbers, len(names) < PAGE or not numbers
 
-    def require_numbers(self) -> list[int]:
-        """Like `numbers`, but raise `NotFoundError` if there is no cut."""
-        numbers = self.numbers()
+    def span(self) -> range:
+        """Return the numbers from the oldest cut to the newest, in a logarithmic number of requests.
+
+        S3 lists only forwards, so this searches for the last page. Unlike a test for single names, a listing cannot
+        mistake a lost manifest for the end.
+        """
+        numbers, is_complete = self.page()
+        if not numbers:
+            return range(0)
+        oldest = numbers[0]
+        newest = numbers[-1]
+        step = _FIRST_STEP
+        is_bounded = False
+        while not is_complete:
+            numbers, is_last = self.page(newest + step)
+            newest = max(numbers, default=newest)
+            is_complete = is_last and bool(numbers or step == 0)
+            is_bounded = is_bounded or not numbers
+            step = step // 2 if is_bounded else step * 2
+            if step < PAGE:
+                step = 0
+        return range(oldest, newest + 1)
+
+    def require_span(self) -> range:
+        """Like `span`, but raise `NotFoundError` if there is no cut."""
+        numbers = self.span()
         if numbers:
             return numbers
         if self.store.exists(LABEL_NAME):
@@ -100,7 +128,7 @@ class BackupReader:
         Raises:
             NotFoundError: there is no such cut.
         """
-        numbers = self.require_numbers()
+        numbers = self.require_span()
         if cut is not None and cut not in numbers:
             raise NotFoundError(f"{self.store.url} has no cut {cut}", hint=f"It has {numbers[0]} to {numbers[-1]}.")
         if cut is not None:
@@ -114,8 +142,9 @@ class BackupReader:
             raise NotFoundError(
                 f"{self.store.url} has no cut that is old enough", hint=f"Its oldest cut was taken at {oldest.time}."
             )
-        if count < len(numbers) and numbers[count] != numbers[count - 1] + 1:
-            raise self.damage(f"{CUTS}/{print_cut_name(numbers[count - 1] + 1)}", "it is missing")
+        following = f"{CUTS}/{print_cut_name(numbers.start + count)}"
+        if count < len(numbers) and not self.store.exists(following):
+            raise self.damage(following, "it is missing")
         return self.manifest(numbers[count - 1])
 
     def _check_one_series(self, numbers: Sequence[int]) -> None:
@@ -143,7 +172,26 @@ class BackupReader:
 
     def count_until(self, numbers: Sequence[int], time_ms: int) -> int:
         """Return how many of the cuts were taken at or before a time."""
-        return bisect_right(numbers, time_ms, key=lambda number: self.manifest(number).time_ms)
+        return bisect_right(numbers, time_ms, key=self._time_ms)
+
+    def _time_ms(self, number: int) -> int:
+        """Return the time of a cut, or that of the next one if it is missing."""
+        try:
+            return self.manifest(number).time_ms
+        except CutPrunedError:
+            following, _ = self.page(number)
+            return self.manifest(min(following, default=number)).time_ms
+
+    def manifests(self, numbers: Sequence[int]) -> Iterator[Manifest]:
+        """Yield the manifests that exist among these, reading ahead in parallel."""
+
+        def read(number: int) -> Manifest | None:
+            with suppress(CutPrunedError):
+                return self.manifest(number)
+            return None
+
+        with in_parallel(partial(read, number) for number in numbers) as found:
+            yield from filter(None, found)
 
     def manifest(self, number: int) -> Manifest:
         """Read a manifest. Raises `CutPrunedError` if it does not exist."""
@@ -173,7 +221,7 @@ class BackupReader:
     def read(self, extent: Extent) -> bytes:
         """Return the bytes of an extent."""
         name, span = f"{DATA}/{extent.object}", range(extent.position, extent.position + extent.size)
-        content = self.store.read(name, span)
+        content = self._download(name, span)
         if content is None:
             raise self.damage(name, "it is missing")
         if len(content) != extent.size:
@@ -181,6 +229,9 @@ class BackupReader:
         if crc32c.crc32c(content) != extent.crc:
             raise self.damage(name, f"the checksum of bytes {span.start} to {span.stop} does not match")
         return content
+
+    def _download(self, name: str, span: range) -> bytes | None:
+        return self.store.read(name, span)
 
     @contextmanager
     def reading(self, manifest: Manifest) -> Iterator[None]:
@@ -224,12 +275,5 @@ def list_cuts(location: Location, *, limit: int | None = None) -> list[CutSummar
         DamageError: a manifest is corrupt.
     """
     reader = BackupReader(open_store(location))
-    found: list[CutSummary] = []
-    for number in reversed(reader.require_numbers()):
-        if limit is not None and len(found) >= limit:
-            break
-        try:
-            found.append(CutSummary.of(reader.manifest(number)))
-        except CutPrunedError:  # and so have all older ones
-            break
-    return found[::-1]
+    newest_first = islice(reader.manifests(reader.require_span()[::-1]), limit)
+    return [CutSummary.of(manifest) for manifest in newest_first][::-1]

@@ -1,17 +1,37 @@
 """Keeps a backup's objects in an S3 bucket, through obstore."""
 
+import logging
+import random
 import re
-from collections.abc import Iterator, Sequence
-from contextlib import contextmanager, suppress
-from typing import Final
+from collections.abc import Callable, Sequence
+from time import sleep
+from typing import Final, TypeVar
 
+from msgspec.structs import replace
 from obstore.exceptions import AlreadyExistsError, BaseError
 
 from exactlog.backup.errors import BackupUnavailableError
+from exactlog.backup.object_store import PAGE
 from exactlog.core.model.errors import ConfigError
 from exactlog.s3 import S3_HINT, s3_settings
 
+_logger = logging.getLogger(__name__)
+
+T = TypeVar("T")
+
+_FIRST_PAUSE_S: Final = 0.25
+_PAUSE_S_MAX: Final = 10.0
+_ATTEMPTS_BEFORE_WARNING: Final = 3
+_ATTEMPTS_BEFORE_CONTACT: Final = 6
+"""A server that has never accepted a connection is probably the wrong one, so that error comes sooner."""
+
+# obstore has no attributes for these facts, so they are read from its messages.
 _S3_ERROR: Final = re.compile(r"<Code>(.*?)</Code>\s*<Message>(.*?)</Message>", re.DOTALL)
+_TRANSIENT: Final = re.compile(
+    r"status code: (408|409|429|5(?!01)\d\d)|HTTP error|RequestTimeout|SlowDown|InternalError"
+)
+_CERTIFICATE_ERROR: Final = re.compile(r"InvalidCertificate\(\s*(\w+)")
+_SYSTEM_ERROR: Final = re.compile(r'(?:message|error): "(.+)"|(TimedOut)')
 _REASON_LENGTH_MAX: Final = 400
 
 
@@ -28,66 +48,100 @@ class S3Store:
                 hint="Set AWS_PROFILE, or AWS_ACCESS_KEY_ID and AWS_SECRET_ACCESS_KEY. To use the role of an EC2 "
                 "instance, set AWS_EC2_METADATA_DISABLED=false.",
             )
+        self._attempts_max = settings.attempts_max
+        self._has_contact = False
         try:
-            self._store = settings.object_store(bucket)
+            self._store = replace(settings, attempts_max=1).object_store(bucket)
         except (BaseError, OSError, ValueError) as error:
             raise ConfigError(_reason(error), hint=S3_HINT) from error
 
     def create(self, name: str, content: bytes) -> bool:
-        with self._reporting("write", name), suppress(AlreadyExistsError):
-            self._store.put(self._prefix + name, content, mode="create", use_multipart=False)
+        def put() -> bool:
+            try:
+                self._store.put(self._prefix + name, content, mode="create", use_multipart=False)
+            except AlreadyExistsError as error:
+                # obstore also raises this for a 409, with which S3 rejects a write that may be repeated.
+                if "status code: 409" in str(error) and not self.exists(name):
+                    raise
+                return False
             return True
-        return False
+
+        return self._retry("write", name, put)
 
     def read(self, name: str, span: range | None = None) -> bytes | None:
-        key = self._prefix + name
-        with self._reporting("read", name), suppress(FileNotFoundError):
-            if span is None:
-                return bytes(self._store.get(key).bytes())
+        def get() -> bytes | None:
             try:
-                return bytes(self._store.get_range(key, start=span.start, end=span.stop))
+                if span is None:
+                    return bytes(self._store.get(self._prefix + name).bytes())
+                return bytes(self._store.get_range(self._prefix + name, start=span.start, end=span.stop))
+            except FileNotFoundError:
+                return None
             except BaseError as error:
                 if "InvalidRange" not in str(error):
                     raise
                 return b""
-        return None
+
+        return self._retry("read", name, get)
 
     def exists(self, name: str) -> bool:
-        with self._reporting("read", name), suppress(FileNotFoundError):
-            self._store.head(self._prefix + name)
-            return True
-        return False
+        return self.read(name, range(1)) is not None  # The response to a HEAD would not say why it failed.
 
-    def sizes(self, folder: str) -> dict[str, int]:
-        prefix = f"{self._prefix}{folder}/"
-        with self._reporting("list", folder):
-            pages = self._store.list(prefix, chunk_size=1_000)
-            return {found["path"].rpartition("/")[2]: found["size"] for page in pages for found in page}
+    def sizes(self, folder: str, after: str = "", limit: int | None = None) -> dict[str, int]:
+        return self._retry("list", folder, lambda: self._list(f"{self._prefix}{folder}/", after, limit))
 
     def is_empty(self) -> bool:
-        with self._reporting("list", ""):
-            # Some tools represent a folder as an empty object with its name.
-            folder = self._prefix.removesuffix("/")
-            return all(found["path"] == folder for page in self._store.list(self._prefix or None) for found in page)
+        names = self._retry("list", "", lambda: self._list(self._prefix, "", 2))
+        # Some tools represent a folder as an empty object with its name.
+        return names.keys() <= {self._prefix.removesuffix("/")}
 
     def delete(self, names: Sequence[str]) -> None:
         if names:
-            with self._reporting("delete from", ""):
-                self._store.delete([self._prefix + name for name in names])
+            self._retry("delete from", "", lambda: self._store.delete([self._prefix + name for name in names]))
 
-    @contextmanager
-    def _reporting(self, action: str, name: str) -> Iterator[None]:
-        try:
-            yield
-        except (BaseError, OSError, ValueError) as error:
-            raise BackupUnavailableError(
-                f"cannot {action} {self.url}/{name}: {_reason(error)}", hint=S3_HINT
-            ) from error
+    def _list(self, prefix: str, after: str, limit: int | None) -> dict[str, int]:
+        found: list[tuple[str, int]] = []
+        for page in self._store.list(prefix or None, offset=prefix + after if after else None, chunk_size=PAGE):
+            found += [(each["path"].removeprefix(prefix), each["size"]) for each in page]
+            if limit is not None and len(found) >= limit and found == sorted(found):  # S3 Express lists in no order.
+                break
+        return dict(sorted(found)[:limit])
+
+    def _retry(self, action: str, name: str, request: Callable[[], T]) -> T:
+        """Repeat a request after transient errors. obstore would repeat neither a 409 nor an interrupted write."""
+        attempts = 0
+        pause_s = _FIRST_PAUSE_S
+        while True:
+            attempts += 1
+            try:
+                result = request()
+            except (BaseError, OSError, ValueError) as error:
+                problem = f"cannot {action} {self.url}/{name}: {_reason(error)}"
+                if attempts >= self._attempts_for(str(error)):
+                    raise BackupUnavailableError(problem, hint=S3_HINT) from error
+                if attempts == _ATTEMPTS_BEFORE_WARNING:
+                    _logger.warning("%s; trying again", problem)
+            else:
+                self._has_contact = True
+                return result
+            sleep(pause_s * random.uniform(1, 1.5))  # noqa: S311  jitter
+            pause_s = min(2 * pause_s, _PAUSE_S_MAX)
+
+    def _attempts_for(self, error: str) -> int:
+        if _CERTIFICATE_ERROR.search(error) or not _TRANSIENT.search(error):
+            return 1
+        if "kind: Connect" in error and not self._has_contact:
+            return min(self._attempts_max, _ATTEMPTS_BEFORE_CONTACT)
+        return self._attempts_max
 
 
 def _reason(error: Exception) -> str:
-    """Return the server's error if there is one, and otherwise the client's without its debugging details."""
-    text = str(error)
+    """Return the server's error if there is one, and otherwise the client's with its innermost cause."""
+    text, _, details = str(error).partition("\n\nDebug source")
     if found := _S3_ERROR.search(text):
         return f"{found[1]}: {found[2]}"
-    return " ".join(text.partition("\n\nDebug source")[0].split())[:_REASON_LENGTH_MAX]
+    if found := _CERTIFICATE_ERROR.search(details):
+        return f"the server's certificate is not trusted ({found[1]}); AWS_CA_BUNDLE can name a private authority"
+    reason = " ".join(text.split())[:_REASON_LENGTH_MAX]
+    if found := _SYSTEM_ERROR.search(details):
+        return f"{reason}: {found[1] or found[2]}"
+    return reason

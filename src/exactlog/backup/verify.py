@@ -3,19 +3,20 @@
 import os
 import tempfile
 from collections.abc import Callable, Sequence
-from contextlib import suppress
 from functools import partial
-from itertools import pairwise
 from pathlib import Path
 
 from msgspec import Struct
 
+from exactlog.backup.checking_reader import CheckingReader
 from exactlog.backup.cut import Progress
 from exactlog.backup.location import Location, open_store
+from exactlog.backup.parallel import in_parallel
 from exactlog.backup.reader import BackupReader, CutPrunedError, CutSummary
 from exactlog.backup.restore import restore_cut
-from exactlog.core.backup.backup_format import CUTS, LABEL, LABEL_NAME, Extent, Manifest, print_cut_name
+from exactlog.core.backup.backup_format import CUTS, LABEL, LABEL_NAME, Manifest, print_cut_name
 from exactlog.core.model.errors import DamageError
+from exactlog.core.model.flags import check_flags
 from exactlog.storage.fs.filesystem import OsFilesystem
 from exactlog.storage.verify.data_directory import verify_data_directory, verify_partitions
 from exactlog.storage.verify.findings import Severity, TableReport
@@ -40,6 +41,7 @@ def verify_backup(
     *,
     time_ms: int | None = None,
     cut: int | None = None,
+    newest: bool = False,
     work_dir: str | os.PathLike[str] | None = None,
     progress: Callable[[str, int, int], None] = lambda _unit, _done, _total: None,
 ) -> VerifiedBackup:
@@ -48,17 +50,32 @@ def verify_backup(
     Without `time_ms` and `cut`, this restores the newest cut, and also checks the objects of all older ones.
 
     Args:
-        work_dir: where to create the temporary directory. It needs room for the whole cut.
+        newest: skip the older cuts.
+        work_dir: where to create the temporary directory. It needs room for the cut, and for its shared objects.
         progress: receives the unit of the current step (bytes, partitions or cuts), the finished amount and the total.
 
     Raises:
         DamageError: the backup is damaged. The other errors are those of `restore_backup`.
     """
-    if time_ms is not None and cut is not None:
-        raise ValueError("pass time_ms or cut, but not both")
-    reader = BackupReader(open_store(location))
-    manifest = reader.choose(cut=cut, time_ms=time_ms)
+    check_flags(newest=newest)
+    if sum((time_ms is not None, cut is not None, bool(newest))) > 1:
+        raise ValueError("pass only one of time_ms, cut and newest")
+    store = open_store(location)
     with tempfile.TemporaryDirectory(prefix="exactlog-verify-", dir=work_dir) as directory:
+        reader = CheckingReader(store, Path(directory))
+        manifest = reader.choose(cut=cut, time_ms=time_ms)
+        records = _verify_restore(reader, manifest, directory, progress)
+        checked = 1
+        if time_ms is None and cut is None and not newest:
+            checked += _check_older(reader, manifest, partial(progress, "cuts"))
+    return VerifiedBackup(restored=CutSummary.of(manifest), records=records, cuts_checked=checked)
+
+
+def _verify_restore(
+    reader: BackupReader, manifest: Manifest, work_dir: str, progress: Callable[[str, int, int], None]
+) -> int:
+    """Restore a cut and verify it like a data directory. Return the number of its records."""
+    with tempfile.TemporaryDirectory(dir=work_dir) as directory:
         restore_cut(reader, manifest, Path(directory), partial(progress, "bytes"))
         verify_tables = partial(_verify_tables, directory, partial(progress, "partitions"))
         report = verify_data_directory(OsFilesystem(), directory, verify_tables=verify_tables)
@@ -71,10 +88,7 @@ def verify_backup(
                 f"{finding.message}",
                 hint="The broker's own files were corrupt. Run `exactlog log verify` there, and try an older cut.",
             )
-    older = _check_older(reader, manifest, partial(progress, "cuts")) if time_ms is None and cut is None else 0
-    return VerifiedBackup(
-        restored=CutSummary.of(manifest), records=sum(table.records for table in report.tables), cuts_checked=1 + older
-    )
+    return sum(table.records for table in report.tables)
 
 
 def _verify_tables(directory: str, progress: Progress, names: Sequence[str]) -> dict[str, TableReport]:
@@ -85,43 +99,38 @@ def _verify_tables(directory: str, progress: Progress, names: Sequence[str]) -> 
     return reports
 
 
-def _check_older(reader: BackupReader, newest: Manifest, progress: Progress) -> int:
-    """Check the cuts before the newest, reading each extent once. Return their number."""
+def _check_older(reader: CheckingReader, newest: Manifest, progress: Progress) -> int:
+    """Check the cuts before the newest, from newer to older. Return their number."""
     if reader.store.read(LABEL_NAME) != LABEL:
         raise DamageError(
             f"the backup at {reader.store.url} is damaged: {LABEL_NAME} is missing or was changed",
             hint="A restore does not need it. Delete what is left of it; the broker's next startup writes it again.",
         )
-    numbers = [number for number in reader.numbers() if number <= newest.number]
+    numbers = range(_oldest(reader), newest.number)[::-1]
     checked = 0
-    with suppress(CutPrunedError):  # and so have all older ones
-        with reader.reading(newest):
-            known = _check_cut(reader, newest, {}, reads_files=False)
-        for later, number in pairwise(reversed(numbers)):
-            manifest = reader.manifest(number)
-            if number != later - 1:
-                raise reader.damage(f"{CUTS}/{print_cut_name(later - 1)}", "it is missing")
-            reader.check_same_series(manifest, newest)
-            try:
-                with reader.reading(manifest):
-                    known = _check_cut(reader, manifest, known, reads_files=True)
-            except DamageError as error:
-                raise DamageError(str(error), hint=f"Cuts {later} to {newest.number} are intact.") from error
-            checked += 1
-            progress(checked, len(numbers) - 1)
+    with in_parallel(partial(_check_cut, reader, number, newest) for number in numbers) as results:
+        try:
+            for number in results:
+                reader.forget_objects_of(number)
+                checked += 1
+                progress(checked, len(numbers))
+        except CutPrunedError as error:
+            if _oldest(reader) < numbers[checked]:  # Pruning would have deleted the older cuts first.
+                raise reader.damage(f"{CUTS}/{print_cut_name(numbers[checked])}", "it is missing") from error
     return checked
 
 
-def _check_cut(
-    reader: BackupReader, manifest: Manifest, known: dict[Extent, set[Extent]], *, reads_files: bool
-) -> dict[Extent, set[Extent]]:
-    """Read what a cut does not share with the next one. Both arguments and results map partitions to their extents."""
-    reader.catalog(manifest)
-    found = {
-        entry.extent: known.get(entry.extent) or set(reader.partition(entry).extents()) for entry in manifest.partitions
-    }
-    if reads_files:
-        new = set().union(*(found[key] for key in found.keys() - known.keys()))
-        for extent in new.difference(*(known[key] for key in known.keys() - found.keys())):
-            reader.read(extent)
-    return found
+def _oldest(reader: BackupReader) -> int:
+    numbers, _ = reader.page()
+    return min(numbers, default=1)
+
+
+def _check_cut(reader: CheckingReader, number: int, newest: Manifest) -> int:
+    manifest = reader.manifest(number)
+    reader.check_same_series(manifest, newest)
+    try:
+        with reader.reading(manifest):
+            reader.check(manifest)
+    except DamageError as error:  # The caller sees it only after all newer cuts have passed.
+        raise DamageError(str(error), hint=f"Cuts {number + 1} to {newest.number} are intact.") from error
+    return number

@@ -19,7 +19,7 @@ from msgspec.structs import replace
 
 from exactlog.backup.cut import Cut, CutOutdatedError, PartitionCut, Progress
 from exactlog.backup.errors import BackupConflictError, BackupUrlError
-from exactlog.backup.object_store import ObjectStore
+from exactlog.backup.object_store import PAGE, ObjectStore
 from exactlog.backup.partition_copy import PartitionCopy
 from exactlog.backup.pruning import prune
 from exactlog.backup.reader import BackupReader
@@ -46,6 +46,7 @@ _logger = logging.getLogger(__name__)
 
 _WRITERS_SETTING: Final = "backup_writers."
 _WRITERS_REMEMBERED: Final = 16
+_PAGES_PER_CHECK: Final = 3
 _COMPLETE_SETTING: Final = "backup_complete"
 _LOCAL_SETTINGS: Final = ("format_version", "owner_epoch", "startup", "boot_", _WRITERS_SETTING, _COMPLETE_SETTING)
 """The prefixes of the catalog's settings that describe one directory, and so are not restored."""
@@ -64,6 +65,7 @@ class BackupWriter:
 
     Attributes:
         newest: the newest cut that the writer has seen or written.
+        has_lost_cuts: whether the location has lost the backup that this directory wrote, and has not regained it.
 
     Args:
         takes_over: whether to continue a backup of the same cluster that another directory wrote.
@@ -73,6 +75,8 @@ class BackupWriter:
         self, store: ObjectStore, filesystem: Filesystem, catalog: Catalog, *, takes_over: bool = False
     ) -> None:
         self.newest: Manifest | None = None
+        self.has_lost_cuts = False
+        self._checked_until = ""
         self._store = store
         self._reader = BackupReader(store)
         self._filesystem = filesystem
@@ -105,12 +109,18 @@ class BackupWriter:
         """
         self._is_open, self._copies, self._stored_catalog = False, None, None
         self._uploader.discard()
-        numbers = self._reader.numbers()
+        numbers = self._reader.span()
         if not numbers and not self._store.is_empty() and not self._store.exists(LABEL_NAME):
             raise BackupConflictError(
                 f"{self._store.url} is not empty and holds no exactlog backup",
                 hint="Use a new or empty directory or prefix.",
             )
+        if not numbers and not self.has_lost_cuts and (self.newest or self.load_complete_ms()):
+            _logger.error(
+                "the backup at %s has disappeared, so a new one begins; is its disk mounted?", self._store.url
+            )
+            self.has_lost_cuts = True
+            self._series = secrets.token_hex(8)
         if not numbers and self.newest is not None:
             self.newest = None
             raise DamageError(
@@ -120,6 +130,8 @@ class BackupWriter:
         self.newest = self._read_newest(numbers)
         if self.newest is not None:
             self._check_owner(self.newest)
+            if self.newest.series != self._series:
+                self.has_lost_cuts = False
             self._series = self.newest.series
         self._check_cancelled()
         if self._store.create(LABEL_NAME, LABEL) and self._store.create(LABEL_NAME, LABEL):
@@ -141,13 +153,13 @@ class BackupWriter:
             self.open()
         if self._copies is None:
             self._copies = self._load_copies(cut)
-            self._forget_unusable(self._store.sizes(DATA))
+            self._check_some_objects()
         known = self._copies
         copies = self._copies = {_key(each): known.get(_key(each)) or PartitionCopy() for each in cut.partitions}
         if any(copies[_key(each)].has_erased_segment(each) for each in cut.partitions):
             # Any shared object may have a piece of that segment, and would keep it for as long as the rest is needed.
             self._uploader.flush()
-            self._forget_unusable(self._store.sizes(DATA), forgets_shared=True)
+            self._forget_unusable(self._extents(), self._store.sizes(DATA), forgets_shared=True)
         self._update_copies(cut, copies, progress)
         manifest = self._describe(cut, copies)
         newest = self.newest
@@ -163,7 +175,7 @@ class BackupWriter:
             self._check_cancelled()
             # Look first, because a lost object can make pruning fail until a newer cut replaces it.
             self._uploader.flush()
-            self._forget_unusable(self._store.sizes(DATA))
+            self._check_some_objects()
             if before_ms is not None:
                 prune(self._reader, before_ms=before_ms)
 
@@ -179,7 +191,7 @@ class BackupWriter:
 
     # --- ownership ---
 
-    def _read_newest(self, numbers: list[int]) -> Manifest | None:
+    def _read_newest(self, numbers: range) -> Manifest | None:
         try:
             return self._reader.manifest(numbers[-1]) if numbers else None
         except DamageError as error:
@@ -202,9 +214,12 @@ class BackupWriter:
 
     def _is_newest_current(self) -> bool:
         """Return whether the newest cut is still the one that we know. Otherwise its objects may be gone."""
-        if self.newest is not None:
-            return self._reader.is_newest(self.newest.number)
-        return self._store.exists(LABEL_NAME) and not self._reader.numbers()
+        if self.newest is None:
+            return self._store.exists(LABEL_NAME) and not self._reader.span()
+        if not self._reader.is_newest(self.newest.number):
+            return False
+        # A disk that is mounted late brings the earlier backup back, and that can end with the same number.
+        return not self.has_lost_cuts or self._reader.manifest(self.newest.number).series == self._series
 
     def _publish(self, manifest: Manifest) -> None:
         writers = self._known_writers(self._series)
@@ -265,10 +280,30 @@ class BackupWriter:
             _logger.error("%s; the catalog is uploaded again", error)
         return copies
 
-    def _forget_unusable(self, sizes: dict[str, int], *, forgets_shared: bool = False) -> None:
-        copies = list((self._copies or {}).values())
+    def _extents(self) -> list[Extent]:
         catalog = [] if self._stored_catalog is None else [self._stored_catalog[1]]
-        extents = [*catalog, *(each for copy in copies for each in copy.extents())]
+        return [*catalog, *(each for copy in (self._copies or {}).values() for each in copy.extents())]
+
+    def _check_some_objects(self) -> None:
+        """List a few pages of the objects in use. The next call continues there, so age does not add requests."""
+        extents = self._extents()
+        remaining = [each for each in extents if each.object > self._checked_until] or extents
+        for _ in range(_PAGES_PER_CHECK):
+            if not remaining:
+                break
+            just_before = min(each.object for each in remaining)[:-1]
+            sizes = self._store.sizes(DATA, just_before, PAGE)
+            self._checked_until = max(sizes) if len(sizes) == PAGE else "~"  # which sorts after every name
+            listed = [each for each in remaining if each.object <= self._checked_until]
+            remaining = [each for each in remaining if each.object > self._checked_until]
+            if not listed or any(each.object not in sizes for each in listed):  # Objects are rarely lost alone.
+                self._forget_unusable(extents, self._store.sizes(DATA))
+                break
+            self._forget_unusable(listed, sizes)
+        if not remaining:
+            self._checked_until = ""
+
+    def _forget_unusable(self, extents: list[Extent], sizes: dict[str, int], *, forgets_shared: bool = False) -> None:
         missing, sparse = find_unusable(extents, sizes)
         if missing:
             _logger.error(
@@ -281,9 +316,9 @@ class BackupWriter:
         unusable = missing | sparse
         if forgets_shared:
             unusable |= {each.object for each in extents if each.size != sizes.get(each.object)}
-        for copy in copies:
+        for copy in (self._copies or {}).values():
             copy.forget_objects(unusable)
-        if any(extent.object in unusable for extent in catalog):
+        if self._stored_catalog is not None and self._stored_catalog[1].object in unusable:
             self._stored_catalog = None
 
     def _update_copies(self, cut: Cut, copies: dict[tuple[UUID, int], PartitionCopy], progress: Progress) -> None:

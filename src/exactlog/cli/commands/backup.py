@@ -98,18 +98,23 @@ def list_(settings: Settings, /, *, url: str, lists_all: bool) -> None:
 @_url
 @_time
 @_cut
+@click.option("--newest", is_flag=True, help="Check only the newest cut.")
 @click.option(
     "--work-dir",
     type=click.Path(path_type=Path, exists=True, file_okay=False),
     help="Directory with room for the restored copy. Default: the system's temporary directory.",
 )
 @click.pass_obj
-def verify(settings: Settings, /, *, url: str, time_text: str | None, cut: int | None, work_dir: Path | None) -> None:
+def verify(
+    settings: Settings, /, *, url: str, time_text: str | None, cut: int | None, newest: bool, work_dir: Path | None
+) -> None:
     """Restore a backup into a temporary directory and verify the result. Exits with 7 if the backup is damaged.
 
-    Without --time and --cut, the newest cut is restored, and the checksums of all older cuts are checked too.
+    By default, the newest cut is restored, and the checksums of all older cuts are checked too.
     """
     time_ms = _parse_choice(time_text, cut)
+    if newest and (time_text or cut):
+        raise InvalidUsageError("--newest cannot be used with --time or --cut", hint="Use only one of them.")
     bars: dict[str, Progress] = {}
     with ExitStack() as shown:
 
@@ -119,7 +124,7 @@ def verify(settings: Settings, /, *, url: str, time_text: str | None, cut: int |
                 bars[unit] = shown.enter_context(Progress.of(settings, unit))
             _update(bars[unit], done, total)
 
-        result = verify_backup(url, time_ms=time_ms, cut=cut, work_dir=work_dir, progress=show)
+        result = verify_backup(url, time_ms=time_ms, cut=cut, newest=newest, work_dir=work_dir, progress=show)
     row = {**_row(result.restored), "records": result.records, "cuts_checked": result.cuts_checked, "damage": 0}
     write_object(row, output=settings.output_of_list())
 
