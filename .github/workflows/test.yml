@@ -15,6 +15,8 @@ jobs:
     if: github.event_name == 'push' || github.event_name == 'pull_request'
     runs-on: ${{ matrix.os }}
     timeout-minutes: 25
+    # Some pinned test dependencies have no wheel for 3.15 yet.
+    continue-on-error: ${{ matrix.python == '3.15' }}
     strategy:
       fail-fast: false
       matrix:

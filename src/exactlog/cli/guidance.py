@@ -7,12 +7,13 @@ import click
 
 EXAMPLES: Final = {
     "": (
-        "serve --data-dir ./data",
+        "dev",
         "topic create orders -p 3",
         "produce orders hello",
         "consume orders",
         "help consume",
     ),
+    "dev": ("", "--port 19092 --set num.partitions=3"),
     "serve": ("--data-dir ./data", "--config server.properties --http-port 8080"),
     "produce": ("orders hello -k alice", "orders --file orders.csv --format csv --key-field id"),
     "consume": ("orders", "orders --from latest --follow", "orders --from @-1h -o raw", "orders -g billing"),

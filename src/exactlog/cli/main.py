@@ -23,6 +23,7 @@ from exactlog.cli.settings import LazyGroup, Settings
 from exactlog.core.model.errors import ExactlogError
 
 COMMANDS: Final = {
+    "dev": ("exactlog.cli.commands.dev", "Run a throwaway broker, with the console and the schema registry."),
     "serve": ("exactlog.cli.commands.serve", "Run a broker."),
     "topic": ("exactlog.cli.commands.topic", "Create, list, describe, alter, trim and delete topics."),
     "produce": ("exactlog.cli.commands.produce", "Write records from arguments, standard input or a file."),

@@ -262,6 +262,7 @@ def nodes(monkeypatch):
 
     monkeypatch.setitem(sys.modules, "exactlog.node.node", types.SimpleNamespace(Node=make))
     monkeypatch.setattr(serve_module, "_serve", serve_at_once)
+    monkeypatch.setattr(serve_module, "shared_port_warnings", lambda config: ())  # a fake node has no port
     for name in [name for name in os.environ if name.startswith("EXACTLOG_")]:
         monkeypatch.delenv(name)
     return made

@@ -15,6 +15,12 @@ def test_reference_lists_commands_that_are_imported_on_demand():
     assert "\n- `pipeline load " in cli_page.render(cli_page.MARKER)
 
 
+def test_options_that_commands_share_are_listed_once():
+    [line] = [line for line in cli_page.render(cli_page.MARKER).splitlines() if "--principal" in line]
+
+    assert line.startswith("`add`, `delete` and `list` also take ")
+
+
 def test_reference_lists_own_options_but_not_global_or_hidden_ones():
     lines = cli_page.render(cli_page.MARKER).splitlines()
 

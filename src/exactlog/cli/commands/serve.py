@@ -11,11 +11,13 @@ from typing import Any, Final, Protocol
 import click
 
 from exactlog import __version__, compiled
+from exactlog.cli.arguments.configuration import split_setting
 from exactlog.cli.errors import InvalidUsageError
 from exactlog.cli.exit_codes import ExitCode
 from exactlog.cli.formats.output import encode_json, flush_output, write_line
+from exactlog.cli.ports import shared_port_warnings
 from exactlog.cli.process_memory import collect_rarely, permanent_objects, reuse_buffers, short_collections
-from exactlog.cli.settings import Command, Settings, split_assignment
+from exactlog.cli.settings import Command, Settings
 from exactlog.core.config.broker_configs import BrokerConfig
 from exactlog.core.model.errors import ConfigError, ExactlogError
 from exactlog.node.config import load_config
@@ -98,32 +100,46 @@ def serve(
 
     For crash tests, EXACTLOG_KILL_AT=POINT[:N] kills the broker with SIGKILL the Nth time it reaches a fault point.
     """
-    compiled.prefer_broker_build()
-    with permanent_objects():
-        from exactlog.node.node import Node  # noqa: PLC0415  slow to import, so load it after the options are parsed
-
     if data_dir is not None and in_memory:
         raise InvalidUsageError("--data-dir and --in-memory cannot be used together", hint="Use only one of them.")
+    overrides = [(name.replace("_", "."), str(value)) for name, value in flags.items() if value is not None]
+    if in_memory:
+        overrides.append(("in.memory", "true"))
+    if data_dir is not None:
+        overrides += [("data.dir", str(data_dir)), ("in.memory", "false")]
+    overrides += [split_setting(assignment) for assignment in assignments]
+    config = load_config(file, overrides=overrides, environment=os.environ)
+    return run_broker(config, settings, is_ready_printed=print_ready is not None)
+
+
+def run_broker(
+    config: BrokerConfig,
+    settings: Settings,
+    *,
+    is_ready_printed: bool = False,
+    after_announcing: Callable[[RunningNode], None] = lambda _: None,
+) -> ExitCode:
+    """Run a broker in this process until a signal stops it. Import no storage or broker module before this call."""
     if settings.assignments:
         raise InvalidUsageError("-X sets a client property, which a broker does not use", hint="Use --set KEY=VALUE.")
     if settings.has_command_config:  # the variable may be set for the clients in the same shell
         raise InvalidUsageError(
             "--command-config sets client properties, which a broker does not use", hint="Use --config FILE."
         )
-    overrides = [(name.replace("_", "."), str(value)) for name, value in flags.items() if value is not None]
-    if in_memory:
-        overrides.append(("in.memory", "true"))
-    if data_dir is not None:
-        overrides += [("data.dir", str(data_dir)), ("in.memory", "false")]
-    overrides += [split_assignment(assignment) for assignment in assignments]
-    config = load_config(file, overrides=overrides, environment=os.environ)
+    compiled.prefer_broker_build()
+    with permanent_objects():
+        from exactlog.node.node import Node  # noqa: PLC0415  slow to import, so load it after the options are parsed
 
     arm_kill(os.environ.get(KILL_AT, ""), settings)
+    port_warnings = list(shared_port_warnings(config))  # printed later, because a failed bind has its own error
 
     def on_ready(node: RunningNode) -> None:
         collect_rarely()
         reuse_buffers()
-        announce(node, config, settings, is_ready_printed=print_ready is not None)
+        for warning in port_warnings:
+            settings.say(warning)
+        announce(node, config, settings, is_ready_printed=is_ready_printed)
+        after_announcing(node)
 
     with short_collections(), asyncio.Runner(loop_factory=new_event_loop) as runner:
         if config.cluster_etcd:

@@ -1,0 +1,79 @@
+"""`exactlog dev`: runs a throwaway broker with every installed feature."""
+
+from collections.abc import Iterator
+from importlib.util import find_spec
+from typing import Final
+
+import click
+
+from exactlog.cli.arguments.configuration import split_setting
+from exactlog.cli.commands.serve import RunningNode, run_broker
+from exactlog.cli.errors import InvalidUsageError
+from exactlog.cli.ports import is_taken
+from exactlog.cli.settings import BOOTSTRAP_DEFAULT, Command, Settings
+from exactlog.core.config.broker_configs import BrokerConfig
+from exactlog.extras import install_hint
+from exactlog.node.config import load_config
+
+HTTP_PORT: Final = 8080
+
+_PACKAGES_BY_EXTRA: Final = {
+    "http": ("starlette", "uvicorn", "httptools", "jinja2", "prometheus_client"),
+    "registry": ("jsonschema", "grpc_tools"),
+}
+
+
+@click.command(cls=Command)
+@click.option("--port", type=int, envvar="EXACTLOG_PORT", help="Port to listen on; 0 picks a free one. Default: 9092.")
+@click.option(
+    "--http-port", type=int, help=f"Port of the console and the registry. Default: {HTTP_PORT} if it is free."
+)
+@click.option("--set", "assignments", metavar="KEY=VALUE", multiple=True, help="Set a configuration key. Repeatable.")
+@click.pass_obj
+def dev(settings: Settings, /, *, port: int | None, http_port: int | None, assignments: tuple[str, ...]) -> int:
+    """Run a throwaway broker in memory, with the console and the schema registry if they are installed.
+
+    Its records are lost when it stops; use `exactlog serve` to keep them. Of the EXACTLOG_* variables that configure a
+    broker, only EXACTLOG_PORT applies, so it does not touch your data directory, backup or cluster.
+    """
+    values = {"in.memory": "true"}
+    if port is not None:
+        values["port"] = str(port)
+    if http_port is not None:
+        values["http.port"] = str(http_port)
+    values.update(map(split_setting, assignments))
+    if "data.dir" in values:
+        raise InvalidUsageError("dev keeps its records in memory", hint="Use `exactlog serve --data-dir DIR`.")
+    if "http.port" not in values and _is_installed("http"):
+        values["http.port"] = "0" if is_taken("127.0.0.1", HTTP_PORT) else str(HTTP_PORT)
+    if values.get("http.port", "-1") != "-1" and _is_installed("registry"):
+        values.setdefault("schema.registry.enable", "true")
+    config = load_config(overrides=values.items())
+
+    def welcome(node: RunningNode) -> None:
+        for line in _next_steps(node, config, settings):
+            settings.say(line)
+
+    return run_broker(config, settings, after_announcing=welcome)
+
+
+def _is_installed(extra: str) -> bool:
+    return all(find_spec(package) is not None for package in _PACKAGES_BY_EXTRA[extra])
+
+
+def _next_steps(node: RunningNode, config: BrokerConfig, settings: Settings) -> Iterator[str]:
+    command = "exactlog"
+    if node.bootstrap_servers != BOOTSTRAP_DEFAULT or settings.bootstrap != BOOTSTRAP_DEFAULT:
+        command += f" -b {node.bootstrap_servers}"
+    yield ""
+    yield "Try this in another terminal:"
+    yield f"  {command} produce orders hello"
+    yield f"  {command} consume orders"
+    yield "Configure your application with:"
+    yield f"  bootstrap.servers={node.bootstrap_servers}"
+    if config.schema_registry_enable:
+        yield f"  schema.registry.url={node.http_url}"
+    if not _is_installed("http"):
+        yield f"The console and the schema registry are off. {install_hint('http')}"
+    elif not _is_installed("registry"):
+        yield f"The schema registry is off. {install_hint('registry')}"
