@@ -146,7 +146,9 @@ class Life:
                 marker = TransactionMarker(is_commit=is_commit, coordinator_epoch=0)
                 identity = ProducerIdentity(producer_id, 0)
                 told = partial(_tell, waiter)
-                if self.runner.write_marker(marker, identity, transaction_version=1, rejected=told):
+                if self.runner.write_marker(
+                    marker, identity, transaction_version=1, time_ms=self.disk.clock.now_ms(), rejected=told
+                ):
                     self.runner.when_committed(told)
             case group_id, None:
                 self.runner.decide(

@@ -206,7 +206,13 @@ class OffsetsMachine(RuleBasedStateMachine):
         told = []
         self.decided.append(("end", producer, is_commit))
         marker = TransactionMarker(is_commit=is_commit, coordinator_epoch=0)
-        if self.runner.write_marker(marker, ProducerIdentity(producer, 0), transaction_version=1, rejected=told.append):
+        if self.runner.write_marker(
+            marker,
+            ProducerIdentity(producer, 0),
+            transaction_version=1,
+            time_ms=self.directory.clock.now_ms(),
+            rejected=told.append,
+        ):
             self.runner.when_committed(told.append)
         assert told in ([], [ErrorCode.NONE])
 

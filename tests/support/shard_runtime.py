@@ -181,6 +181,8 @@ class Shard:
         told = []
         marker = TransactionMarker(is_commit=is_commit, coordinator_epoch=coordinator_epoch)
         identity = ProducerIdentity(producer, epoch)
-        if self.runner.write_marker(marker, identity, transaction_version=version, rejected=told.append):
+        if self.runner.write_marker(
+            marker, identity, transaction_version=version, time_ms=self.clock.now_ms(), rejected=told.append
+        ):
             self.runner.when_committed(told.append)
         return told

@@ -315,7 +315,7 @@ class Node:
         config = self.config
         is_synced = config.data_dir is not None and FlushMode(config.flush_mode) is FlushMode.COMMIT
         return Durability(
-            self.filesystem, root, open_files, is_journaled=is_synced and config.commit_engine == "journal"
+            self.filesystem, root, open_files, self.clock, is_journaled=is_synced and config.commit_engine == "journal"
         )
 
     def frame_handler(self, dispatcher: Dispatcher) -> FrameHandler:
@@ -434,7 +434,8 @@ class _Parts:
     def _make_scheduler(self) -> CommitScheduler:
         node = self._node
         return CommitScheduler(
-            self.engine,
+            self.engine if node.config.data_dir is None else self.durability.engine_that_stores_times(),
+            commit_clock=self.durability.commit_clock,
             flush_mode=self._flush_mode,
             publishes_in_round=self._flush_mode is FlushMode.COMMIT and not self.durability.is_journaled,
             may_sync_on_loop=isinstance(self.engine, CommitJournalEngine) and isinstance(node.filesystem, OsFilesystem),
@@ -546,6 +547,7 @@ class _Parts:
             mark_dirty=self.scheduler.mark_dirty,
             metrics=self._node.metrics_registry,
             journal=self.durability.redone,
+            commit_clock=self.durability.commit_clock,
         )
         topics = self._node.registry_class(
             catalog=self.catalog,
@@ -557,6 +559,7 @@ class _Parts:
         )
         topics.on_sync_failed = self._node.on_sync_failed
         topics.load()
+        self.durability.watch_versions(topics)
         return topics
 
     def _assemble_services(self, leader_epoch: int) -> BrokerServices:

@@ -6,7 +6,7 @@ call them from a worker thread.
 """
 
 import logging
-from collections.abc import Callable
+from collections.abc import Callable, Sequence
 from contextlib import suppress
 from uuid import UUID
 
@@ -15,6 +15,7 @@ from msgspec.structs import replace
 
 from exactlog.core.config.topic_configs import TopicConfig
 from exactlog.core.deltalog.commit_format import FORMAT_VERSION, TableMetadata
+from exactlog.core.deltalog.commit_times import TimedRange, resolve_times
 from exactlog.core.deltalog.log_path import (
     CREATING_DIRECTORY,
     DELETED_DIRECTORY,
@@ -22,13 +23,14 @@ from exactlog.core.deltalog.log_path import (
     print_partition_directory_name,
 )
 from exactlog.core.deltalog.table_state import TableState
-from exactlog.core.deltalog.timestamps import format_timestamp
+from exactlog.core.deltalog.timestamps import format_timestamp, parse_timestamp
 from exactlog.core.deltalog.version_cleanup import PACK_VERSIONS
 from exactlog.core.model.clock import Clock
 from exactlog.core.model.errors import DamageError
 from exactlog.core.model.ids import LeaderEpoch, TimestampMs, TopicPartition
 from exactlog.core.model.metrics import Registry
 from exactlog.core.model.restore_advice import RESTORE_WHOLE_BACKUP
+from exactlog.storage.commit_clock import CommitClock
 from exactlog.storage.deltalog.checkpointer import Checkpointer
 from exactlog.storage.deltalog.packing import PackingProgress, finish_packing
 from exactlog.storage.deltalog.table_owner import find_owner
@@ -94,8 +96,12 @@ class PartitionStore:
         mark_dirty: Callable[[PartitionLog, int], None],
         metrics: Registry,
         journal: ReplayedCommitJournal | None = None,
+        commit_clock: CommitClock | None = None,
     ) -> None:
-        self._journaled = {} if journal is None else journal.tails
+        journal = journal or ReplayedCommitJournal()
+        self._journaled = journal.tails
+        self._times = journal.times
+        self._commit_clock = commit_clock or CommitClock(clock, journal.latest_ms)
         self._filesystem = filesystem
         self._root = root
         self._open_files = open_files
@@ -145,7 +151,8 @@ class PartitionStore:
             config={**settings.topic_config, FLUSH_MODE_KEY: settings.flush_mode},
         )
         chain = VersionChain(TableState(table=str(topic_partition)), settings)
-        write, _ = chain.close([], data_crc=0, now_ms=created_ms, change=TableChange(metadata=metadata))
+        version_ms = self._commit_clock.advance_to(created_ms)
+        write, _ = chain.close([], data_crc=0, now_ms=version_ms, change=TableChange(metadata=metadata))
         publish_new(self._filesystem, delta_log, write.name, write.content, durable=True)
         self._filesystem.sync_directory(staging)
         CREATE_BEFORE_RENAME.reach()
@@ -215,7 +222,11 @@ class PartitionStore:
         metadata = _check_belongs(
             log, f"{topic_partition}: {directory}", topic_id=topic_id, leader_epoch=settings.leader_epoch
         )
-        _publish_recovered(self._filesystem, directory, log, settings, metadata, now_ms=self._clock.now_ms())
+        self._commit_clock.advance_to(parse_timestamp(log.table.timestamp))
+        times = self._times.get((name, str(topic_id)), [])
+        now_ms = self._commit_clock.now_ms()
+        _publish_recovered(self._filesystem, directory, log, settings, metadata, times=times, now_ms=now_ms)
+        self._times.pop((name, str(topic_id)), None)
         finish_packing(self._filesystem, directory, log.delta_log)
         self._journaled.pop(name, None)
         self._replayed.inc(log.replayed_versions)
@@ -319,6 +330,7 @@ def _publish_recovered(
     settings: LogSettings,
     metadata: TableMetadata,
     *,
+    times: Sequence[TimedRange],
     now_ms: int,
 ) -> None:
     """Publish versions for the batches that recovery adopted and for changed settings, before any new append."""
@@ -333,8 +345,9 @@ def _publish_recovered(
         sync_names(filesystem, directory)
         # Use the leader epoch of the adopted batches, because an earlier incarnation wrote them.
         as_written = replace(settings, leader_epoch=max(log.adopted_leader_epoch, log.table.leader_epoch))
-        chain = VersionChain(log.table, as_written, is_recovery=True)
-        _publish(filesystem, directory, log, chain, log.adopted, data_crc=log.adopted_crc, now_ms=now_ms)
+        chain = VersionChain(log.table, as_written)
+        times = resolve_times(times, log.table.next_offset, log.adopted[-1].end_offset)
+        _publish(filesystem, directory, log, chain, log.adopted, data_crc=log.adopted_crc, now_ms=now_ms, times=times)
     if not settings.are_recorded_in(metadata):
         chain, change = VersionChain(log.table, settings), TableChange(metadata=settings.record_in(metadata))
         _publish(filesystem, directory, log, chain, [], data_crc=0, now_ms=now_ms, change=change)
@@ -350,8 +363,9 @@ def _publish(
     data_crc: int,
     now_ms: int,
     change: TableChange = NO_CHANGE,
+    times: Sequence[TimedRange] = (),
 ) -> None:
-    write, decoded = chain.close(groups, data_crc=data_crc, now_ms=now_ms, change=change)
+    write, decoded = chain.close(groups, data_crc=data_crc, now_ms=now_ms, change=change, times=times)
     RECOVERY_BEFORE_PUBLISH.reach()
     publish_new(filesystem, f"{directory}/{DELTA_LOG_DIRECTORY}", write.name, write.content, durable=True)
     log.table.replay(decoded)

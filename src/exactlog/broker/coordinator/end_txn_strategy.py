@@ -97,7 +97,7 @@ class SyncedFilesEnd(EndTxnStrategy):
 
     def prepare(self, runner: TransactionRunner, end: End) -> None:
         """Decide the outcome now. The shard runner starts the markers when it is committed."""
-        _decide(runner, [end])
+        _decide(runner, [end], self._scheduler.outcome_ms())
 
 
 class OrderedEnd(EndTxnStrategy):
@@ -125,7 +125,7 @@ class OrderedEnd(EndTxnStrategy):
             write_markers = partial(self._coordinator.write_markers, in_round_of=runner)
             deferring = runner.machine.ids_with_deferred_requests
             for together in _split(ends, deferring) if deferring else [ends]:
-                _decide(runner, together, write_markers, self._append_markers)
+                _decide(runner, together, self._scheduler.outcome_ms(), write_markers, self._append_markers)
 
 
 class AtomicEnd(OrderedEnd):
@@ -156,6 +156,7 @@ def _split(ends: Sequence[End], deferring: Collection[str]) -> list[list[End]]:
 def _decide(
     runner: TransactionRunner,
     ends: Sequence[End],
+    outcome_ms: int,
     on_effect_now: Callable[[Struct], None] | None = None,
     append_markers: AppendMarkers | None = None,
 ) -> None:
@@ -164,7 +165,7 @@ def _decide(
     def end_all(shard: TransactionShard, now_ms: int) -> Decision:
         for _ in ends:
             END_BEFORE_PREPARE.reach()
-        return shard.end(ends, append_markers=append_markers, now_ms=now_ms)
+        return shard.end(ends, append_markers=append_markers, now_ms=now_ms, outcome_ms=outcome_ms)
 
     runner.decide(end_all, waiters=(waiter for _, waiter in ends), on_effect_now=on_effect_now)
 

@@ -249,6 +249,7 @@ class ShardRunner(Generic[AnyMachine]):
         *,
         transaction_version: int,
         rejected: Callable[[ErrorCode], None],
+        time_ms: int,
     ) -> bool:
         """End a producer's transaction in this shard, which applies or discards its pending records.
 
@@ -257,6 +258,7 @@ class ShardRunner(Generic[AnyMachine]):
             identity: the producer id, and the epoch that the marker carries.
             transaction_version: 2 if that epoch is above the transaction's own epoch (KIP-890).
             rejected: called once with the error if the marker is not appended.
+            time_ms: the time of the transaction's outcome.
 
         Returns:
             Whether the marker was appended. Use `when_committed` to wait for its commit.
@@ -264,7 +266,7 @@ class ShardRunner(Generic[AnyMachine]):
         rejection = ErrorCode.NOT_COORDINATOR
         try:
             if not self._is_resigned:
-                rejection = self._append_marker(marker, identity, transaction_version=transaction_version)
+                rejection = self._append_marker(marker, identity, time_ms, transaction_version=transaction_version)
         except Exception:
             _logger.critical(_STOPPED, self._partition.topic_partition, exc_info=True)
             self._stop_after_error()
@@ -349,7 +351,7 @@ class ShardRunner(Generic[AnyMachine]):
         return NO_ERROR if self._rewrite_if_due() else ErrorCode.NOT_COORDINATOR
 
     def _append_marker(
-        self, marker: TransactionMarker, identity: ProducerIdentity, *, transaction_version: int
+        self, marker: TransactionMarker, identity: ProducerIdentity, time_ms: int, *, transaction_version: int
     ) -> ErrorCode:
         if not self._append_buffered():
             return ErrorCode.NOT_COORDINATOR
@@ -358,7 +360,7 @@ class ShardRunner(Generic[AnyMachine]):
             producer_id=identity.producer_id,
             producer_epoch=identity.producer_epoch,
             transaction_version=transaction_version,
-            now_ms=self._clock.now_ms(),
+            now_ms=time_ms,
         )
         if isinstance(outcome, AppendRejected):
             return self._reason(outcome)

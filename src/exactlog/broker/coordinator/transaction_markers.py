@@ -170,7 +170,7 @@ class MarkerWriter:
         target: _Target,
         marker: TransactionMarker,
         identity: ProducerIdentity,
-        now_ms: int,
+        time_ms: int,
         *,
         transaction_version: int,
         rejected: Callable[[ErrorCode], None],
@@ -180,14 +180,16 @@ class MarkerWriter:
             if isinstance(target, ErrorCode):
                 rejected(target)
                 return None
-            is_taken = target.write_marker(marker, identity, transaction_version=transaction_version, rejected=rejected)
+            is_taken = target.write_marker(
+                marker, identity, transaction_version=transaction_version, rejected=rejected, time_ms=time_ms
+            )
             return target if is_taken else None
         outcome = target.append_marker(
             marker,
             producer_id=identity.producer_id,
             producer_epoch=identity.producer_epoch,
             transaction_version=transaction_version,
-            now_ms=now_ms,
+            now_ms=time_ms,
         )
         if self._opening and (opening := self._opening.get(target.topic_partition)) is not None:
             opening.changed.set()
@@ -232,12 +234,12 @@ class MarkerWriter:
             targets.append(target)
         marker = TransactionMarker(effect.is_commit, effect.coordinator_epoch)
         identity, version = ProducerIdentity(effect.producer_id, effect.producer_epoch), effect.transaction_version
-        now_ms = self._clock.now_ms()  # One time for all markers, so that a read as of a time sees all or none.
+        time_ms = effect.outcome_ms
         try:
             END_AFTER_PREPARE.reach()
             for position, target in enumerate(targets):
                 _before_marker(position)
-                log = self._append_to(target, marker, identity, now_ms, transaction_version=version, rejected=_ignore)
+                log = self._append_to(target, marker, identity, time_ms, transaction_version=version, rejected=_ignore)
                 if log is None:
                     return False
             MARKER_AFTER_ALL.reach()
@@ -315,7 +317,9 @@ class MarkerWriter:
         return True
 
     def _append_all(self, job: _Job, targets: Sequence[_Target]) -> None:
-        effect, attempt, now_ms = job.effect, job.attempt, self._clock.now_ms()
+        effect = job.effect
+        attempt = job.attempt
+        time_ms = effect.outcome_ms
         marker = TransactionMarker(is_commit=effect.is_commit, coordinator_epoch=effect.coordinator_epoch)
         identity, version = job.identity, effect.transaction_version
         appended: list[tuple[PartitionLog | GroupRunner, Callable[[ErrorCode], None]]] = []
@@ -324,7 +328,7 @@ class MarkerWriter:
             for position, (partition, target) in enumerate(zip(job.partitions, targets, strict=True)):
                 _before_marker(position)
                 on_done = partial(self._on_marker_done, job, attempt, partition)
-                log = self._append_to(target, marker, identity, now_ms, transaction_version=version, rejected=on_done)
+                log = self._append_to(target, marker, identity, time_ms, transaction_version=version, rejected=on_done)
                 if log is not None:
                     appended.append((log, on_done))
             MARKER_AFTER_ALL.reach()

@@ -96,7 +96,7 @@ class FollowerNode(Node):
 
     def make_durability(self, root: str, open_files: OpenFiles) -> Durability:
         """Return an engine that is never used."""
-        return Durability(MemoryFilesystem(), root, open_files, is_journaled=False)
+        return Durability(MemoryFilesystem(), root, open_files, self.clock, is_journaled=False)
 
     def frame_handler(self, dispatcher: Dispatcher) -> FrameHandler:
         names = {listener.name for listener in self.listeners if listener.protocol.has_sasl}

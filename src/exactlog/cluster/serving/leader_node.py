@@ -73,7 +73,7 @@ class LeaderNode(Node):
         return ReplicatedCatalog(self._replicated, self._leader.replica.root, self.runtime)
 
     def make_durability(self, root: str, open_files: OpenFiles) -> Durability:
-        return _ReplicatedDurability(self._replicated, root, open_files, self._leader)
+        return _ReplicatedDurability(self._replicated, root, open_files, self.clock, self._leader)
 
     def frame_handler(self, dispatcher: Dispatcher) -> FrameHandler:
         requests = LocalRequests(dispatcher)
@@ -99,8 +99,10 @@ class LeaderNode(Node):
 class _ReplicatedDurability(Durability):
     """Uses the replication log in place of a commit journal."""
 
-    def __init__(self, filesystem: ReplicatedFilesystem, root: str, open_files: OpenFiles, leader: Leader) -> None:
-        super().__init__(filesystem, root, open_files, is_journaled=False)
+    def __init__(
+        self, filesystem: ReplicatedFilesystem, root: str, open_files: OpenFiles, clock: Clock, leader: Leader
+    ) -> None:
+        super().__init__(filesystem, root, open_files, clock, is_journaled=False)
         self.engine.close()
         self.engine = ClusterEngine(filesystem)
         self.is_journaled = True  # so versions are published after their group commit

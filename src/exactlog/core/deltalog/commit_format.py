@@ -24,15 +24,12 @@ from exactlog.core.deltalog.canonical_json import (
     encode_document,
     print_crc,
 )
+from exactlog.core.deltalog.commit_times import TimedRange, unpack_times
 from exactlog.core.deltalog.log_path import CommitName, parse_delta_log_name
 from exactlog.core.deltalog.timestamps import parse_timestamp
 from exactlog.core.model.errors import DamageError, DecodeError
 from exactlog.core.model.ids import BrokerId, DeltaVersion, LeaderEpoch, Offset, TimestampMs
 
-DEFERRED: Final = "deferred"
-"""The `publication` of a version that a running broker wrote shortly after its records."""
-RECOVERED: Final = "recovered"
-"""The `publication` of a version that recovery wrote, at any time after its records."""
 FORMAT_VERSION: Final = 2
 """Format 2 adds compressed packs and checkpoints, and lets compaction rewrite the last segment."""
 
@@ -110,7 +107,8 @@ class DeltaCommit(JsonObject, frozen=True, kw_only=True, gc=False):
         deleted_records_end: set if this version moves the log start, and the offsets from here to the new log start
             held only transaction markers and aborted records.
         removed_tombstones_end: the offset after the last tombstone that this version's compaction removes, if any.
-        publication: `DEFERRED` or `RECOVERED`, if the added records may have been acknowledged before `timestamp`.
+        publication: written only by release 0.2.0. It is kept because the checksums cover it.
+        times: when the added records were committed. See `timed_ranges`. Releases up to 0.2.0 did not store it.
     """
 
     nested: ClassVar[Mapping[str, type[JsonObject]]] = {"operations": Operation, "metadata": TableMetadata}
@@ -131,6 +129,7 @@ class DeltaCommit(JsonObject, frozen=True, kw_only=True, gc=False):
     deleted_records_end: OffsetField | UnsetType = UNSET
     removed_tombstones_end: OffsetField | UnsetType = UNSET
     publication: str | UnsetType = UNSET
+    times: tuple[Count, ...] | UnsetType = UNSET
 
     @property
     def is_rewriting(self) -> bool:
@@ -152,6 +151,14 @@ class DeltaCommit(JsonObject, frozen=True, kw_only=True, gc=False):
         if self.is_rewriting:
             return ()
         return tuple(operation for operation in self.operations if operation.type == "add")
+
+    @property
+    def timed_ranges(self) -> list[TimedRange]:
+        """The times of the appended records. Those after the last range have no stored time."""
+        appends = self.appends
+        if self.times is UNSET or not appends:
+            return []
+        return unpack_times(self.times, appends[0].offset_start)
 
 
 class EncodedCommit(msgspec.Struct, frozen=True):
@@ -188,6 +195,8 @@ def decode_commit(document: bytes, *, path_hint: str) -> DecodedCommit:
     if isinstance(name, CommitName) and name.version != commit.version:
         raise DamageError(f"{path_hint}: the file contains version {commit.version}, but its name says {name.version}")
     check_timestamp(commit.timestamp, path_hint=path_hint)
+    if commit.times is not UNSET and len(commit.times) % 2:
+        raise DamageError(f"{path_hint}: times must hold pairs of numbers")
     if commit.metadata is not UNSET:
         check_metadata(commit.metadata, path_hint=path_hint)
     return DecodedCommit(commit=commit, chain_crc=compute_chain_crc(commit))
@@ -224,6 +233,7 @@ def compute_chain_crc(commit: DeltaCommit) -> str:
         commit.deleted_records_end,
         commit.removed_tombstones_end,
         commit.publication,
+        commit.times,
         unknown=commit.unknown,
     )
     return print_crc(compute_crc(logical))
@@ -281,6 +291,7 @@ class _LogicalCommit(JsonObject, frozen=True, gc=False):
     deleted_records_end: int | UnsetType
     removed_tombstones_end: int | UnsetType
     publication: str | UnsetType
+    times: tuple[int, ...] | UnsetType
 
 
 _decoder: Final = msgspec.json.Decoder(DeltaCommit)

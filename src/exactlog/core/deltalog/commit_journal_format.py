@@ -31,6 +31,7 @@ import crc32c
 import msgspec
 
 from exactlog.core.codec.wire_types import Buffer
+from exactlog.core.deltalog.commit_times import TimedRange
 from exactlog.core.model.errors import DamageError, DecodeError
 from exactlog.core.model.restore_advice import RESTORE_WHOLE_BACKUP
 
@@ -100,18 +101,20 @@ class JournaledCommit(msgspec.Struct, frozen=True, array_like=True, gc=False):
     size: int
 
 
-class JournaledPartition(msgspec.Struct, frozen=True, array_like=True, gc=False):
+class JournaledPartition(msgspec.Struct, frozen=True, array_like=True, omit_defaults=True, gc=False):
     """One partition's part of a group commit. Its content holds the segment bytes, then the commit files.
 
     Attributes:
         directory: the name of the partition's directory.
         topic_id: distinguishes the topic from a later one with the same name.
+        timed: the offsets of the records and the time of the group commit. Releases up to 0.2.0 ignore it.
     """
 
     directory: str
     topic_id: str
     bytes: tuple[JournaledBytes, ...]
     commits: tuple[JournaledCommit, ...]
+    timed: TimedRange | None = None
 
 
 class JournaledRound(msgspec.Struct, frozen=True, array_like=True):

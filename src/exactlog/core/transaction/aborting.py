@@ -85,6 +85,7 @@ def abort_orphan(
             is_commit=False,
             coordinator_epoch=draft.coordinator_epoch,
             partitions=(partition,),
+            outcome_ms=draft.now_ms,
             transaction_version=draft.limits.transaction_version,
         )
     )

@@ -76,6 +76,7 @@ class Draft(Struct, eq=False):
             coordinator_epoch=self.coordinator_epoch,
             partitions=entry.partitions,
             transaction_version=entry.client_transaction_version,
+            outcome_ms=entry.last_update_ms,
         )
 
     def effect(self, effect: WriteMarkers) -> None:

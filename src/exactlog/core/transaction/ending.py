@@ -25,7 +25,7 @@ _CONCURRENT = EndOutcome(error_code=ErrorCode.CONCURRENT_TRANSACTIONS)
 _OTHER_PRODUCER = EndOutcome(error_code=ErrorCode.INVALID_PRODUCER_ID_MAPPING)
 
 
-def end_transaction(request: EndRequest, draft: Draft) -> EndOutcome:
+def end_transaction(request: EndRequest, draft: Draft, outcome_ms: int) -> EndOutcome:
     """Decide the outcome of a transaction, or repeat the result for a retry."""
     if not request.transactional_id:
         return EndOutcome(error_code=ErrorCode.INVALID_REQUEST)
@@ -33,25 +33,25 @@ def end_transaction(request: EndRequest, draft: Draft) -> EndOutcome:
     if entry is None:
         return _OTHER_PRODUCER
     if request.transaction_version >= EPOCH_PER_TRANSACTION_VERSION:
-        return _end_with_next_epoch(request, entry, draft)
-    return _end_at_same_epoch(request, entry, draft)
+        return _end_with_next_epoch(request, entry, draft, outcome_ms)
+    return _end_at_same_epoch(request, entry, draft, outcome_ms)
 
 
-def _end_at_same_epoch(request: EndRequest, entry: TransactionEntry, draft: Draft) -> EndOutcome:
+def _end_at_same_epoch(request: EndRequest, entry: TransactionEntry, draft: Draft, outcome_ms: int) -> EndOutcome:
     if request.producer_id != entry.producer_id:
         return _OTHER_PRODUCER
     if not is_current_epoch(request.producer_epoch, entry.producer_epoch):
         return _FENCED
     if entry.state is ONGOING:
         version = request.transaction_version
-        draft.put(prepare(entry, is_commit=request.is_commit, transaction_version=version, now_ms=draft.now_ms))
+        draft.put(prepare(entry, is_commit=request.is_commit, transaction_version=version, now_ms=outcome_ms))
         return EndOutcome()
     if not _is_outcome(request, entry):
         return _INVALID_STATE
     return _CONCURRENT if entry.state.is_prepared else EndOutcome()
 
 
-def _end_with_next_epoch(request: EndRequest, entry: TransactionEntry, draft: Draft) -> EndOutcome:
+def _end_with_next_epoch(request: EndRequest, entry: TransactionEntry, draft: Draft, outcome_ms: int) -> EndOutcome:
     is_before_rotation = (
         request.producer_id == entry.previous_producer_id
         and request.producer_epoch == LAST_USABLE_EPOCH
@@ -76,7 +76,7 @@ def _end_with_next_epoch(request: EndRequest, entry: TransactionEntry, draft: Dr
         is_commit=request.is_commit,
         transaction_version=request.transaction_version,
         next_producer_id=next_producer_id,
-        now_ms=draft.now_ms,
+        now_ms=outcome_ms,
     )
     draft.put(prepared)
     producer_id, producer_epoch = prepared.next_identity

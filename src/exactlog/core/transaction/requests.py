@@ -85,6 +85,8 @@ class WriteMarkers(Struct, frozen=True, kw_only=True, gc=False):
     coordinator_epoch: int
     partitions: tuple[TopicPartition, ...]
     transaction_version: int
+    outcome_ms: int
+    """The timestamp of every marker, however late it is written, so that a read as of a time sees all or none."""
 
 
 class TransactionDescription(Struct, frozen=True, kw_only=True):

@@ -123,6 +123,7 @@ class TransactionShard:
         *,
         append_markers: Callable[[WriteMarkers], bool] | None = None,
         now_ms: int,
+        outcome_ms: int | None = None,
     ) -> Decision:
         """Handle EndTxn requests in order, each of which `expect_end` has announced. Each waiter gets an `EndOutcome`.
 
@@ -132,11 +133,14 @@ class TransactionShard:
         Args:
             append_markers: tries to append all markers of one transaction to the atomic group commit that will hold
                 this decision, and returns whether it did. That transaction then needs no Prepare record.
+            outcome_ms: the time of the outcomes, which the Prepare record and the markers store. Defaults to `now_ms`.
         """
+        if outcome_ms is None:
+            outcome_ms = now_ms
         draft = Draft(self._limits, self._head, self._coordinator_epoch, self._new_producer_id, now_ms, append_markers)
         ending, deferred = self._ending, self._deferred.by_id
         for request, waiter in ends:
-            draft.respond(waiter, end_transaction(request, draft))
+            draft.respond(waiter, end_transaction(request, draft, outcome_ms))
             transactional_id = request.transactional_id
             announced = ending.pop(transactional_id)
             if announced > 1:

@@ -309,7 +309,7 @@ class CommitJournalEngine:
                 direct_by_directory[write.directory] = direct
             content += commit_files
             name = write.directory.rpartition("/")[2]
-            partitions.append(JournaledPartition(name, write.topic_id, tuple(described), tuple(commits)))
+            partitions.append(JournaledPartition(name, write.topic_id, tuple(described), tuple(commits), write.timed))
         return partitions, content, direct_by_directory
 
     def _sync_directly(self, segments_by_directory: Mapping[str, Collection[str]]) -> None:

@@ -27,6 +27,8 @@ from exactlog.core.deltalog.commit_journal_format import (
     parse_journal_name,
     print_journal_name,
 )
+from exactlog.core.deltalog.commit_times import TimedRange
+from exactlog.core.deltalog.commit_times_format import StoredTimes
 from exactlog.core.deltalog.log_path import DELTA_LOG_DIRECTORY, parse_segment_file_name, print_commit_name
 from exactlog.core.model.errors import DamageError, DecodeError
 from exactlog.core.model.ids import DeltaVersion
@@ -34,6 +36,7 @@ from exactlog.core.model.restore_advice import RESTORE_WHOLE_BACKUP
 from exactlog.storage.deltalog.files import DeltaLogFiles
 from exactlog.storage.deltalog.table_owner import find_owner
 from exactlog.storage.engines.commit_journal_reader import count_torn_bytes, read_rounds
+from exactlog.storage.engines.commit_times_file import read_commit_times
 from exactlog.storage.fault_points import JOURNAL_BEFORE_REDO_SYNC
 from exactlog.storage.fs.atomic_write import publish_new, replace, sync_file, sync_names
 from exactlog.storage.fs.filesystem import Filesystem
@@ -62,12 +65,22 @@ class ReplayedCommitJournal(Struct):
         files: the numbers of the replayed files, in order.
         next_number: the number of the next file.
         next_sequence: the sequence number of the next round.
+        times_file: the contents of `commit.times`.
+        times: the ranges in that file and in the commit journal, by partition directory name and topic id.
+        latest_ms: the latest time in either of them.
     """
 
     tails: dict[str, JournaledTail] = field(default_factory=dict)
     files: list[int] = field(default_factory=list)
     next_number: int = 1
     next_sequence: int = 1
+    times_file: StoredTimes = field(default_factory=StoredTimes)
+    times: dict[tuple[str, str], list[TimedRange]] = field(default_factory=dict)
+    latest_ms: int = 0
+
+    def add_time(self, directory: str, topic_id: str, timed: TimedRange) -> None:
+        self.times.setdefault((directory, topic_id), []).append(timed)
+        self.latest_ms = max(self.latest_ms, timed[2])
 
 
 def replay_commit_journal(filesystem: Filesystem, root: str) -> ReplayedCommitJournal:
@@ -139,7 +152,10 @@ class _ReplayTarget:
 
 class _Replay:
     def __init__(self, filesystem: Filesystem, root: str, *, is_preview: bool = False) -> None:
-        self.journal = ReplayedCommitJournal()
+        stored = read_commit_times(filesystem, root)
+        self.journal = ReplayedCommitJournal(times_file=stored, latest_ms=stored.latest_ms)
+        for row in stored.rows:
+            self.journal.add_time(*row)
         self._is_preview = is_preview
         self._filesystem = filesystem
         self._root = root
@@ -213,6 +229,8 @@ class _Replay:
     def apply(self, found: FoundRound) -> None:
         """Restore one round in those of its partitions that still exist."""
         for partition, content in found.parts():
+            if partition.timed is not None:
+                self.journal.add_time(partition.directory, partition.topic_id, partition.timed)
             target = self._target_of(partition)
             if target is not None:
                 self._apply_partition(target, partition, content)

@@ -14,6 +14,7 @@ from typing import Protocol
 
 from msgspec import Struct
 
+from exactlog.core.deltalog.commit_times import TimedRange
 from exactlog.storage.fs.filesystem import Buffer
 
 
@@ -91,6 +92,8 @@ class PartitionWrite(Struct, frozen=True, kw_only=True, gc=False):
     """
     is_publish_retry: bool = False
     """Whether the commit files are already durable after a `PublishFailed`, and only need to be published durably."""
+    timed: TimedRange | None = None
+    """The offsets of the records and the time of the round, or None if the write has no records."""
 
     @property
     def has_commit_files(self) -> bool:

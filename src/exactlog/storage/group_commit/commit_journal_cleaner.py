@@ -31,6 +31,7 @@ class CommitJournalCleaner:
     Args:
         root: the data directory.
         unopened: returns the directory names of partitions that have replayed data but are not open.
+        save_time: stores the broker's latest time elsewhere. It is called on a thread before a file is deleted.
         on_sync_failed: called with the reason when a sync fails. Durability can no longer be guaranteed after that.
     """
 
@@ -42,6 +43,7 @@ class CommitJournalCleaner:
         filesystem: Filesystem,
         root: str,
         unopened: Callable[[], Collection[str]],
+        save_time: Callable[[], None] = lambda: None,
         executor: Executor,
         clock: Clock,
         on_sync_failed: Callable[[str], None],
@@ -50,6 +52,7 @@ class CommitJournalCleaner:
         self._filesystem = filesystem
         self._root = root
         self._unopened = unopened
+        self._save_time = save_time
         self._scheduler = scheduler
         self._executor = executor
         self._clock = clock
@@ -134,6 +137,7 @@ class CommitJournalCleaner:
             assert part.number is not None
             names = {partition.directory.rpartition("/")[2] for partition in stalled}
             await self.keep(part.number, names.union(self._unopened()))
+            await loop.run_in_executor(self._executor, self._save_time)
             await loop.run_in_executor(self._executor, self._engine.settle, part)
             self._ended.popleft()
             self._carried.pop(part.number, None)

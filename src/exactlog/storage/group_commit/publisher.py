@@ -12,6 +12,7 @@ from functools import partial
 from typing import Final
 
 from exactlog.core.model.clock import Clock
+from exactlog.storage.commit_clock import CommitClock
 from exactlog.storage.engines.port import PartitionWrite, PublishFailed, WriteFailed, WriteOutcome
 from exactlog.storage.group_commit.metrics import RoundMetrics
 from exactlog.storage.group_commit.publication_queue import PublicationQueue
@@ -44,6 +45,7 @@ class Publisher:
         *,
         loop: asyncio.AbstractEventLoop,
         clock: Clock,
+        commit_clock: CommitClock,
         metrics: RoundMetrics,
         versions_per_second: int,
         on_partition_failed: Callable[[], None],
@@ -52,6 +54,7 @@ class Publisher:
         self._writer = writer
         self._loop = loop
         self._clock = clock
+        self._commit_clock = commit_clock
         self._metrics = metrics
         self._on_partition_failed = on_partition_failed
         self._on_finished = on_finished
@@ -137,7 +140,7 @@ class Publisher:
         writes: dict[PartitionLog, PartitionWrite] = {}
         while len(writes) < PARTITIONS_PER_PUBLICATION_MAX and (partition := self._queued.take(now_s=now_s)):
             try:
-                write = partition.take_publication(now_ms=now_ms)
+                write = partition.take_publication(now_ms=now_ms, commit_ms=self._commit_clock.advance_to(now_ms))
             except Exception as error:  # noqa: BLE001  it is logged, and the other partitions must still be published
                 fail_partition(partition, "preparing a delta version", error)
                 continue

@@ -19,6 +19,7 @@ from typing import Final, TypeVar
 
 from exactlog.core.model.clock import Clock
 from exactlog.core.model.metrics import Registry
+from exactlog.storage.commit_clock import CommitClock
 from exactlog.storage.engines.port import (
     DurabilityEngine,
     PartitionWrite,
@@ -83,6 +84,7 @@ class CommitScheduler:
         versions_per_second: int = VERSIONS_PER_SECOND,
         loop: asyncio.AbstractEventLoop,
         clock: Clock,
+        commit_clock: CommitClock | None = None,
         metrics: Registry,
         on_sync_failed: Callable[[str], None],
         runtime: Runtime = SYSTEM,
@@ -94,6 +96,8 @@ class CommitScheduler:
         self._may_sync_on_loop = may_sync_on_loop
         self._loop = loop
         self._clock = clock
+        self._commit_clock = commit_clock or CommitClock(clock)
+        self._round_ms = 0
         self._metrics = RoundMetrics(metrics)
         self._writer = RoundWriter(
             engine, loop=loop, metrics=self._metrics, on_sync_failed=on_sync_failed, runtime=runtime
@@ -103,6 +107,7 @@ class CommitScheduler:
             self._writer,
             loop=loop,
             clock=clock,
+            commit_clock=self._commit_clock,
             metrics=self._metrics,
             versions_per_second=versions_per_second,
             on_partition_failed=self._on_publication_failed_partition,
@@ -145,6 +150,13 @@ class CommitScheduler:
         if self._engine.is_atomic_across_partitions:
             return RoundGuarantee.ATOMIC
         return RoundGuarantee.ORDERED if self._is_inline else RoundGuarantee.PER_PARTITION
+
+    def outcome_ms(self) -> int:
+        """Return the time for a transaction's outcome. While a round is gathered, that is the time of the round.
+
+        It is not before the time of any record of the transaction, and not after that of any of its markers.
+        """
+        return self._round_ms if self._state is _GATHERING else self._commit_clock.now_ms()
 
     def bound_uncommitted(self, bytes_max: int, *, pause: Callable[[], None], resume: Callable[[], None]) -> None:
         """Set up backpressure: call `pause` above `bytes_max` uncommitted bytes, and `resume` at half of that."""
@@ -323,6 +335,7 @@ class CommitScheduler:
     def _gather(self) -> None:
         """Run the callbacks that append to this round."""
         self._enter(_GATHERING)
+        self._round_ms = self._commit_clock.now_ms()
         if self._gatherers:
             gatherers, self._gatherers = self._gatherers, []
             _call_all(gatherers)
@@ -342,13 +355,12 @@ class CommitScheduler:
     def _take_writes(self) -> tuple[list[PartitionLog], list[PartitionWrite]]:
         """Collect the partitions of the round and their writes, leading partitions first."""
         dirty, self._dirty = self._dirty, {}
-        now_ms = self._clock.now_ms()
         partitions: list[PartitionLog] = []
         writes: list[PartitionWrite] = []
         without_write: list[PartitionLog] = []
         for partition in sorted(dirty, key=_IS_LEADING, reverse=True):
             try:
-                write = partition.take_write(now_ms=now_ms)
+                write = partition.take_write(now_ms=self._round_ms)
             except Exception as error:  # noqa: BLE001  it is logged, and the partition's waiters get an error
                 fail_partition(partition, "preparing a group commit", error)
                 self._is_incomplete = True

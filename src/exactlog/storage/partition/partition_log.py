@@ -35,6 +35,7 @@ from exactlog.core.deltalog.append_conditions import (
     Superseded,
 )
 from exactlog.core.deltalog.commit_format import FORMAT_VERSION
+from exactlog.core.deltalog.commit_times import TimedRange, clip_times
 from exactlog.core.deltalog.log_path import CloseMarker
 from exactlog.core.deltalog.table_state import TableState
 from exactlog.core.log.producer_state import Duplicate, Fresh, ProducerEntry, Rejected
@@ -152,6 +153,7 @@ class PartitionLog:
     def _reset_pending(self) -> None:
         """Reset the pending state to the committed state."""
         self._publication.rewind()
+        self._publication.keep_times(self.committed.end_offset)
         self._ids = DecidedIds(self.table, node_id=self.settings.node_id)
         self._head = PendingLog(
             self.committed, self._versions, self.settings, files=self.files, directory=self.directory
@@ -193,6 +195,11 @@ class PartitionLog:
     def last_stable_offset(self) -> Offset:
         """The first offset that a read_committed consumer must not see. No transaction is open below it."""
         return self.committed.last_stable_offset
+
+    @property
+    def unpublished_times(self) -> list[TimedRange]:
+        """When the committed records that have no version yet were written."""
+        return clip_times(self._publication.times, self.table.next_offset, self.committed.end_offset)
 
     @property
     def storage_error(self) -> str | None:
@@ -470,6 +477,7 @@ class PartitionLog:
         if not (self._versions if publishes else self._head.is_forming) or self._in_flight:
             return None
         size_bytes = self._head.forming_bytes
+        timed = self._publication.stamp(self._head.offset, now_ms)
         if publishes:
             for pending in self._versions.take_all():
                 version = self._publication.close(pending, now_ms=now_ms)
@@ -487,6 +495,7 @@ class PartitionLog:
             topic_id=self._topic_id,
             is_tied=is_tied,
             is_leading=self.is_leading,
+            timed=timed,
         )
 
     def complete_write(self, outcome: WriteOutcome, *, now_ms: int) -> None:
@@ -512,13 +521,17 @@ class PartitionLog:
                 raise InvariantError(reason)
         self._fail_version_waiters_if_stalled()
 
-    def take_publication(self, *, now_ms: int) -> PartitionWrite | None:
-        """Return the commit files for the data that is committed but not published, or None if there is none."""
+    def take_publication(self, *, now_ms: int, commit_ms: int = 0) -> PartitionWrite | None:
+        """Return the commit files for the data that is committed but not published, or None if there is none.
+
+        `commit_ms` is the time on the `CommitClock`, which is ahead of `now_ms` after the wall clock has gone back.
+        """
         publication = self._publication
         if self.failure is not None or publication.is_running:
             return None
         if not publication.awaits_retry and not self._waiting_for_version:
-            closed = [publication.close(pending, now_ms=now_ms) for pending in self._versions.take_committed()]
+            version_ms = max(now_ms, commit_ms)
+            closed = [publication.close(pending, now_ms=version_ms) for pending in self._versions.take_committed()]
             publication.begin(closed, now_ms=now_ms)
         if not publication.versions:
             return None
@@ -614,6 +627,7 @@ class PartitionLog:
         for version in versions:
             self.committed.publish(version, now_ms=now_ms, is_in_round=is_in_round)
             self._changes.publish(version.pending.change)
+        self._publication.keep_times(self._head.offset)
         self._ids.forget_published()
         self._waiting_for_version.reach(self.table.version)
 

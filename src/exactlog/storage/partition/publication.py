@@ -7,6 +7,8 @@ only its commit file could not be published, it is retried byte for byte, becaus
 import logging
 from collections.abc import Sequence
 
+from exactlog.core.deltalog.commit_times import TimedRange, clip_times
+from exactlog.core.deltalog.timestamps import parse_timestamp
 from exactlog.core.model.errors import InvariantError
 from exactlog.core.model.limits import UNPUBLISHABLE_BYTES_MAX, UNPUBLISHED_BYTES_MAX
 from exactlog.storage.engines.port import (
@@ -34,9 +36,20 @@ class Publication:
         awaits_retry: whether they are durable and waiting for another attempt.
         unpublished_reason: why durable versions could not be published, or None. It stays set during the retry.
         last_error: why the last attempt failed, whether or not its versions were durable, or None.
+        times: when the records after the newest published version were written, including those of a running round.
     """
 
-    __slots__ = ("_chain", "_committed", "_settings", "awaits_retry", "last_error", "unpublished_reason", "versions")
+    __slots__ = (
+        "_chain",
+        "_committed",
+        "_latest_ms",
+        "_settings",
+        "awaits_retry",
+        "last_error",
+        "times",
+        "unpublished_reason",
+        "versions",
+    )
 
     def __init__(self, committed: CommittedLog, settings: LogSettings) -> None:
         self._committed = committed
@@ -46,6 +59,8 @@ class Publication:
         self.awaits_retry = False
         self.unpublished_reason: str | None = None
         self.last_error: str | None = None
+        self.times: list[TimedRange] = []
+        self._latest_ms: int = parse_timestamp(committed.table.timestamp)
 
     @property
     def is_running(self) -> bool:
@@ -67,11 +82,30 @@ class Publication:
         """Whether publishing is failing and so much data is unpublished that client appends must be rejected."""
         return self.last_error is not None and self._committed.unpublished_bytes > UNPUBLISHABLE_BYTES_MAX
 
+    def stamp(self, end_offset: int, now_ms: int) -> TimedRange | None:
+        """Note the time of a round that writes the records up to an offset. Return None if there are none."""
+        start_offset: int = self._committed.end_offset
+        if start_offset == end_offset:
+            return None
+        time_ms = self._latest_ms = max(self._latest_ms, now_ms)
+        times = self.times
+        if times and times[-1][2] == time_ms:
+            times[-1] = (times[-1][0], end_offset, time_ms)
+        else:
+            times.append((start_offset, end_offset, time_ms))
+        return start_offset, end_offset, time_ms
+
+    def keep_times(self, end_offset: int) -> None:
+        """Forget the times of published records, and of those from an offset on."""
+        self.times = clip_times(self.times, self._committed.table.next_offset, end_offset)
+
     def close(self, pending: PendingVersion, *, now_ms: int) -> ClosedVersion:
         """Encode the commit file of the next version, for a publication or a round."""
         pending.is_closed = True
+        groups = pending.groups
+        times = clip_times(self.times, groups[0].base_offset, groups[-1].end_offset) if groups else []
         write, decoded = self._chain.close(
-            pending.groups, data_crc=pending.data_crc, now_ms=now_ms, change=pending.change or NO_CHANGE
+            groups, data_crc=pending.data_crc, now_ms=now_ms, change=pending.change or NO_CHANGE, times=times
         )
         if write.version != pending.number:
             raise InvariantError(f"pending version {pending.number} was encoded as version {write.version}")

@@ -9,14 +9,13 @@ from exactlog.core.deltalog.append_conditions import AppendConditions
 from exactlog.core.deltalog.canonical_json import print_crc
 from exactlog.core.deltalog.checkpoint_policy import is_checkpoint_due
 from exactlog.core.deltalog.commit_format import (
-    DEFERRED,
-    RECOVERED,
     DecodedCommit,
     DeltaCommit,
     Operation,
     encode_commit,
     print_round_txn_id,
 )
+from exactlog.core.deltalog.commit_times import TimedRange, pack_times
 from exactlog.core.deltalog.log_path import print_commit_name
 from exactlog.core.deltalog.table_state import TableSegment, TableState
 from exactlog.core.deltalog.timestamps import format_timestamp, parse_timestamp
@@ -33,9 +32,8 @@ NO_CONDITIONS: Final = AppendConditions()
 class VersionChain:
     """Builds the versions that follow a table state. It is replaced when versions that it built are discarded."""
 
-    def __init__(self, table: TableState, settings: LogSettings, *, is_recovery: bool = False) -> None:
+    def __init__(self, table: TableState, settings: LogSettings) -> None:
         self._settings = settings
-        self._publication = RECOVERED if is_recovery else UNSET if settings.publishes_in_round else DEFERRED
         self._version = table.version
         self._chain_crc = table.chain_crc
         self._timestamp_ms = parse_timestamp(table.timestamp) if table.timestamp else TimestampMs(0)
@@ -46,15 +44,24 @@ class VersionChain:
         self._origin_seq = origin.last_seq if origin is not None else 0
 
     def close(
-        self, groups: Sequence[WriteGroup], *, data_crc: int, now_ms: int, change: TableChange = NO_CHANGE
+        self,
+        groups: Sequence[WriteGroup],
+        *,
+        data_crc: int,
+        now_ms: int,
+        change: TableChange = NO_CHANGE,
+        times: Sequence[TimedRange] = (),
     ) -> tuple[CommitWrite, DecodedCommit]:
         """Build the next version from consecutive write groups or from a table change.
 
         Args:
             data_crc: the CRC-32C of the groups' data.
+            times: when the groups were committed.
         """
         version = DeltaVersion(self._version + 1)
         timestamp_ms = TimestampMs(max(now_ms, self._timestamp_ms))
+        if times:
+            timestamp_ms = TimestampMs(max(timestamp_ms, times[-1][2]))
         end_offset = groups[-1].end_offset if groups else self._next_offset
         if change.log_start_offset is not None:
             self._log_start_offset = Offset(change.log_start_offset)
@@ -83,7 +90,7 @@ class VersionChain:
             prev_crc=self._chain_crc,
             deleted_records_end=UNSET if change.deleted_records_end is None else Offset(change.deleted_records_end),
             removed_tombstones_end=Offset(change.removed_tombstones_end or 0) or UNSET,
-            publication=self._publication if groups else UNSET,
+            times=pack_times(times) or UNSET,
         )
         encoded = encode_commit(commit)
         self._version = version

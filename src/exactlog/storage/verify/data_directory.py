@@ -15,12 +15,14 @@ from uuid import UUID
 from msgspec.structs import replace
 
 from exactlog.core.deltalog.commit_journal_format import JOURNAL_DIRECTORY, parse_journal_name
+from exactlog.core.deltalog.commit_times_format import COMMIT_TIMES_NAME
 from exactlog.core.deltalog.log_path import (
     CREATING_DIRECTORY,
     DELETED_DIRECTORY,
     is_temporary_name,
     parse_partition_directory_name,
     print_partition_directory_name,
+    print_temporary_name,
 )
 from exactlog.core.model.errors import DamageError, UnavailableError
 from exactlog.core.model.limits import PARTITIONS_PER_TOPIC_MAX
@@ -54,6 +56,8 @@ _KNOWN_NAMES: Final = frozenset(
         _CATALOG_JOURNAL_NAME,
         LOCK_NAME,
         STAMP_NAME,
+        COMMIT_TIMES_NAME,
+        print_temporary_name(COMMIT_TIMES_NAME),
         JOURNAL_DIRECTORY,
         _EXPORT_DIRECTORY,
         *_UNFINISHED_DIRECTORIES,
