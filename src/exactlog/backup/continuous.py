@@ -319,6 +319,7 @@ class ContinuousBackup:
                     log.segments,
                     checkpoint=log.committed.checkpoint_version,
                     removed=log.committed.removed_after_checkpoint(),
+                    times=log.unpublished_times,
                 )
                 for key, log in logs.items()
                 if key.topic != TRANSACTION_STATE

@@ -16,6 +16,7 @@ from uuid import UUID
 from msgspec import Struct
 
 from exactlog.core.backup.backup_format import StoredTopic, TailRange
+from exactlog.core.deltalog.commit_times import TimedRange, resolve_times
 from exactlog.core.deltalog.log_path import parse_partition_directory_name
 from exactlog.core.deltalog.table_state import TableState
 from exactlog.core.log.producer_state import KnownProducers
@@ -55,13 +56,14 @@ class PartitionCut(Struct, frozen=True, kw_only=True):
     segments: Mapping[str, int]
     removed: tuple[str, ...]
     tail: tuple[TailRange, ...]
+    times: tuple[TimedRange, ...]
 
 
 class Cut(Struct, frozen=True, kw_only=True):
     """The state of a broker.
 
     Attributes:
-        committing: see `PartitionEntry.committing`.
+        committing: see `find_committing`.
         is_intact: whether a partition's directory still belongs to it. Call it after reading the files, because a
             topic can be deleted and created again under the same name.
     """
@@ -70,7 +72,7 @@ class Cut(Struct, frozen=True, kw_only=True):
     leader_epoch: int
     topics: tuple[StoredTopic, ...]
     partitions: tuple[PartitionCut, ...]
-    committing: Mapping[TopicPartition, Sequence[int]]
+    committing: Mapping[TopicPartition, Mapping[int, int]]
     is_intact: Callable[[TopicPartition], bool]
 
 
@@ -79,7 +81,13 @@ class CutOutdatedError(Exception):
 
 
 def cut_partition(
-    directory: str, table: TableState, segments: Sequence[Segment], *, checkpoint: int | None, removed: Iterable[str]
+    directory: str,
+    table: TableState,
+    segments: Sequence[Segment],
+    *,
+    checkpoint: int | None,
+    removed: Iterable[str],
+    times: Iterable[TimedRange],
 ) -> PartitionCut:
     """Note a partition's state, given its published table and its committed segments."""
     metadata = table.metadata
@@ -87,18 +95,20 @@ def cut_partition(
     published = {entry.name: entry.size for entry in table.segments}
     sizes = {segment.name: segment.size for segment in segments}
     starts = ((name, published.get(name, 0), size) for name, size in sizes.items())
+    end_offset = segments[-1].next_offset if segments else table.next_offset
     return PartitionCut(
         topic_partition=TopicPartition(metadata.topic, metadata.partition),
         topic_id=metadata.topic_id,
         directory=directory,
         version=table.version,
         chain_crc=table.chain_crc,
-        end_offset=segments[-1].next_offset if segments else table.next_offset,
+        end_offset=end_offset,
         is_synced=recorded_flush_mode(metadata) is FlushMode.COMMIT,
         checkpoint=checkpoint,
         segments=sizes,
         removed=tuple(removed),
         tail=tuple(TailRange(name, start, end) for name, start, end in starts if start < end),
+        times=tuple(resolve_times(times, table.next_offset, end_offset)),
     )
 
 
@@ -115,9 +125,9 @@ def read_transactions(segments: Sequence[Segment], *, start_offset: int) -> Iter
 
 def find_committing(
     entries: Iterable[TransactionEntry], producers: Mapping[TopicPartition, KnownProducers]
-) -> dict[TopicPartition, list[int]]:
-    """Return, for each partition, the producers whose committed transaction is still open there."""
-    found: dict[TopicPartition, list[int]] = {}
+) -> dict[TopicPartition, dict[int, int]]:
+    """Return, for each partition, the producers whose committed transaction is still open there, and its time."""
+    found: dict[TopicPartition, dict[int, int]] = {}
     for entry in entries:
         for topic_partition in entry.partitions if entry.state is PREPARE_COMMIT else ():
             known = producers.get(topic_partition)
@@ -125,7 +135,7 @@ def find_committing(
             if producer is None or producer.txn_start_offset is None:
                 continue
             if entry.ends(topic_partition, producer.producer_epoch):
-                found.setdefault(topic_partition, []).append(entry.producer_id)
+                found.setdefault(topic_partition, {})[entry.producer_id] = entry.last_update_ms
     return found
 
 

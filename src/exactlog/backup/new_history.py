@@ -5,11 +5,11 @@ leader epoch, producer ids and schema ids jump ahead, no transactional id is kno
 """
 
 import time
-from collections.abc import Collection, Mapping
+from collections.abc import Mapping
 from contextlib import closing
 from typing import Final, NoReturn
 
-from exactlog.core.backup.backup_format import Manifest, StoredCatalog, StoredTopic, TailRange
+from exactlog.core.backup.backup_format import Manifest, StoredCatalog, StoredTopic
 from exactlog.core.config.broker_configs import BrokerConfig
 from exactlog.core.config.definition import InvalidConfig
 from exactlog.core.config.topic_configs import TopicConfig, validate_topic_config
@@ -19,7 +19,7 @@ from exactlog.core.model.metrics import Registry
 from exactlog.core.record.control_record_format import TransactionMarker
 from exactlog.core.transaction.entry import EPOCH_MAX
 from exactlog.storage.catalog.catalog import CATALOG_NAME, Catalog, CatalogTopic, TopicState
-from exactlog.storage.engines.commit_journal_replay import JournaledTail, ReplayedCommitJournal
+from exactlog.storage.engines.commit_journal_replay import ReplayedCommitJournal
 from exactlog.storage.engines.files_engine import FilesEngine
 from exactlog.storage.engines.port import Stored
 from exactlog.storage.fs.atomic_write import SyncFailedError
@@ -42,9 +42,7 @@ class _Clock:
         return time.monotonic_ns() // 1_000_000
 
 
-def begin_new_history(
-    root: str, manifest: Manifest, stored: StoredCatalog, tails: Mapping[str, Collection[TailRange]]
-) -> None:
+def begin_new_history(root: str, manifest: Manifest, stored: StoredCatalog, journal: ReplayedCommitJournal) -> None:
     """Write the catalog, then recover every partition and end its open transactions.
 
     Raises:
@@ -54,9 +52,6 @@ def begin_new_history(
     epoch = _write_catalog(root, manifest, stored)
     filesystem, clock = OsFilesystem(), _Clock()
     open_files = OpenFiles(filesystem, files_max=_OPEN_FILES_MAX)
-    journal = ReplayedCommitJournal(
-        {name: JournaledTail({each.segment: each.end for each in tail}) for name, tail in tails.items()}
-    )
     store = PartitionStore(
         filesystem,
         root,
@@ -80,7 +75,7 @@ def begin_new_history(
         for entry in manifest.partitions:
             topic = topics[entry.topic]
             log = store.open(TopicPartition(entry.topic, entry.partition), topic.topic_id, _config_of(topic))
-            _end_transactions(log, engine, committing=entry.committing, now_ms=clock.now_ms())
+            _end_transactions(log, engine, committing=entry.outcome_times(manifest.time_ms), now_ms=clock.now_ms())
 
 
 def _write_catalog(root: str, manifest: Manifest, stored: StoredCatalog) -> int:
@@ -101,7 +96,7 @@ def _write_catalog(root: str, manifest: Manifest, stored: StoredCatalog) -> int:
     return epoch
 
 
-def _end_transactions(log: PartitionLog, engine: FilesEngine, *, committing: Collection[int], now_ms: int) -> None:
+def _end_transactions(log: PartitionLog, engine: FilesEngine, *, committing: Mapping[int, int], now_ms: int) -> None:
     """Commit the transactions that were committed at the cut, and abort the others."""
     for producer in log.open_transactions():
         appended = log.append_marker(
@@ -111,7 +106,7 @@ def _end_transactions(log: PartitionLog, engine: FilesEngine, *, committing: Col
             producer_id=producer.producer_id,
             producer_epoch=ProducerEpoch(min(producer.producer_epoch + 1, EPOCH_MAX)),
             transaction_version=1,
-            now_ms=now_ms,
+            now_ms=committing.get(producer.producer_id, now_ms),
         )
         if isinstance(appended, AppendRejected):
             raise DamageError(f"{log.topic_partition}: cannot end an open transaction: {appended.message}")

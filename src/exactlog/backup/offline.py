@@ -89,7 +89,7 @@ def create_backup(
 
 
 def _cut_directory(filesystem: Filesystem, root: str, catalog: Catalog) -> Cut:
-    tails = replay_commit_journal(filesystem, root).tails
+    journal = replay_commit_journal(filesystem, root)
     files = SegmentFiles(filesystem, OpenFiles(filesystem, files_max=_OPEN_FILES_MAX))
     topics = [topic for topic in catalog.topics() if topic.state is TopicState.LIVE]
     partitions: list[PartitionCut] = []
@@ -98,13 +98,16 @@ def _cut_directory(filesystem: Filesystem, root: str, catalog: Catalog) -> Cut:
     for topic in topics:
         for index in range(topic.partition_count):
             name = print_partition_directory_name(topic.name, index)
-            log = _recover(files, f"{root}/{name}", topic, index, tails.get(name, JournaledTail()))
+            log = _recover(files, f"{root}/{name}", topic, index, journal.tails.get(name, JournaledTail()))
             if topic.name == TRANSACTION_STATE:
                 entries += read_transactions(log.segments, start_offset=log.table.log_start_offset)
                 continue
             checkpoint, removed = log.checkpoint_version, log.removed_files
+            times = journal.times.get((name, str(topic.topic_id)), ())
             partitions.append(
-                cut_partition(f"{root}/{name}", log.table, log.segments, checkpoint=checkpoint, removed=removed)
+                cut_partition(
+                    f"{root}/{name}", log.table, log.segments, checkpoint=checkpoint, removed=removed, times=times
+                )
             )
             if log.producers.first_undecided_offset is not None:
                 with_open_transactions[TopicPartition(topic.name, index)] = log.producers

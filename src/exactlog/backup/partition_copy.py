@@ -138,6 +138,7 @@ class PartitionCopy:
             end_offset=cut.end_offset,
             is_synced=cut.is_synced,
             tail=cut.tail,
+            times=cut.times,
             files={name: tuple(extents) for name, extents in self._files.items()},
             commits=tuple(self._runs),
         )

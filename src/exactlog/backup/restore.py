@@ -21,9 +21,10 @@ from exactlog.backup.errors import DirectoryNotEmptyError
 from exactlog.backup.location import Location, open_store
 from exactlog.backup.new_history import begin_new_history
 from exactlog.backup.reader import BackupReader, CutSummary
-from exactlog.core.backup.backup_format import CommitRun, Extent, Manifest, TailRange
+from exactlog.core.backup.backup_format import CommitRun, Extent, Manifest
 from exactlog.core.deltalog.log_path import DELTA_LOG_DIRECTORY, print_commit_name
 from exactlog.core.model.ids import DeltaVersion
+from exactlog.storage.engines.commit_journal_replay import JournaledTail, ReplayedCommitJournal
 from exactlog.storage.fs.directory_lock import LOCK_NAME, RESTORING_DIRECTORY, DirectoryLock
 from exactlog.storage.fs.filesystem import OsFilesystem
 
@@ -77,8 +78,8 @@ def restore_cut(reader: BackupReader, manifest: Manifest, root: Path, progress: 
             _require_room(root, manifest)
             with reader.reading(manifest):
                 catalog = reader.catalog(manifest)
-                tails = _download(reader, manifest, staging, progress)
-            begin_new_history(str(staging), manifest, catalog, tails)
+                journal = _download(reader, manifest, staging, progress)
+            begin_new_history(str(staging), manifest, catalog, journal)
             tree.sync_all()
         except BaseException:
             shutil.rmtree(staging, ignore_errors=True)
@@ -114,16 +115,16 @@ def _require_room(root: Path, manifest: Manifest) -> None:
         raise OSError(errno.ENOSPC, reason, str(root))
 
 
-def _download(
-    reader: BackupReader, manifest: Manifest, staging: Path, progress: Progress
-) -> dict[str, tuple[TailRange, ...]]:
-    """Write the files of all partitions, and return their tails by directory name."""
-    tails = {}
+def _download(reader: BackupReader, manifest: Manifest, staging: Path, progress: Progress) -> ReplayedCommitJournal:
+    """Write the files of all partitions, and return their tails as a commit journal would describe them."""
+    journal = ReplayedCommitJournal()
 
     def tasks() -> Iterator[Callable[[], int]]:
         for entry in manifest.partitions:
             stored, directory = reader.partition(entry), staging / entry.directory
-            tails[entry.directory] = stored.tail
+            journal.tails[entry.directory] = JournaledTail({each.segment: each.end for each in stored.tail})
+            for timed in stored.times:
+                journal.add_time(entry.directory, str(stored.topic_id), timed)
             (directory / DELTA_LOG_DIRECTORY).mkdir(parents=True)
             for name, extents in stored.files.items():
                 _DISK.open(str(directory / name), create=True)
@@ -148,7 +149,7 @@ def _download(
                 progress(done, manifest.size_bytes)
         finally:
             threads.shutdown(cancel_futures=True)
-    return tails
+    return journal
 
 
 def _write_extent(reader: BackupReader, extent: Extent, path: Path, position: int) -> int:

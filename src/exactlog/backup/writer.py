@@ -358,8 +358,8 @@ class BackupWriter:
         for partition in cut.partitions:
             copy, (topic, index) = copies[_key(partition)], partition.topic_partition
             assert copy.extent is not None
-            committing = tuple(sorted(cut.committing.get(partition.topic_partition, ())))
-            entries.append(PartitionEntry(topic, index, copy.extent, committing))
+            committing = dict(sorted(cut.committing.get(partition.topic_partition, {}).items()))
+            entries.append(PartitionEntry(topic, index, copy.extent, tuple(committing), tuple(committing.values())))
             size_bytes += copy.size_bytes
         return Manifest(
             series=self._series,

@@ -23,12 +23,10 @@ from exactlog.log.errors import InvalidArgumentError, PartitionClosedError, Read
 from exactlog.log.new_records import RecordLike, build_stamped_batch, copy_records
 from exactlog.log.table_location import parse_directory_name, parse_new_partition_name, to_path
 from exactlog.log.table_writer import Outcome, TableWriter
-from exactlog.storage.deltalog.table_reader import TableReader
-from exactlog.storage.engines.read_end import find_read_end, needs_tail
-from exactlog.storage.engines.unpublished_tail import journaled_ends, last_write_ms, with_tail, written_end
 from exactlog.storage.fs.filesystem import Filesystem, OsFilesystem
 from exactlog.storage.fs.partition_links import is_outside_link
 from exactlog.storage.member_advice import correct_advice, correcting_advice
+from exactlog.storage.offline.directory_reader import DirectoryReader
 
 Isolation = Literal["read_committed", "read_uncommitted"]
 
@@ -104,13 +102,12 @@ class Partition:
         self._claim = claim
         self._is_closed = False
         self._reading = threading.Lock()
-        self._table: TableReader | None = None
-        self._has_read_journal = False
+        self._reader = DirectoryReader(filesystem)
         if claim is None:
             if not filesystem.exists(directory):
                 raise NotFoundError(f"{directory} does not exist")
             with correcting_advice(directory):
-                self._table = TableReader(filesystem, directory)
+                self._reader.table(Path(directory))
         _handles.add(self)
 
     @property
@@ -130,7 +127,8 @@ class Partition:
         if self._claim is not None:
             return self._claim.writer.snapshot()
         with self._reading, correcting_advice(self.directory):
-            return self._newest_table().snapshot()
+            self._reader.refresh()
+            return self._reader.table(Path(self.directory)).snapshot()
 
     def read(
         self,
@@ -150,7 +148,8 @@ class Partition:
             as_of_version: read the table as of this delta version.
             as_of_timestamp: read the table as of this time, in milliseconds since the Unix epoch.
             isolation: `read_committed` skips aborted transactions and stops at the version's last stable offset, even
-                if the open transaction has ended since. `read_uncommitted` returns everything.
+                if the open transaction has ended since. As of a time, it returns every transaction that had committed
+                by then. `read_uncommitted` returns everything.
             include_control: whether to return transaction markers too.
 
         Raises:
@@ -158,7 +157,6 @@ class Partition:
             OffsetOutOfRangeError: records of that version have since been deleted. The error names the oldest offset.
             InvalidArgumentError: a number is negative, the isolation is unknown, or both a version and a time are
                 given.
-            AmbiguousTimeError: it is unknown which records had been written at that time. The hint names usable times.
             DamageError: the stored data is corrupt.
         """
         check_flags(include_control=include_control)
@@ -177,43 +175,13 @@ class Partition:
         if self._claim is not None:
             self._claim.writer.check()
         with self._reading, correcting_advice(self.directory):
-            table = extended = self._newest_table()
-            if as_of_version is None:
-                extended = self._with_tail(table) if needs_tail(table, as_of_timestamp) else table
-                written_ms = last_write_ms(self.directory, extended, filesystem=self._filesystem)
-                end = find_read_end(table, extended, level, as_of_timestamp, tail_written_ms=written_ms)
-                as_of_version, to_offset = None if as_of_timestamp is None else end.version, end.limit(to_offset)
-            records = extended.read(
-                from_offset,
-                to_offset,
-                as_of_version=as_of_version,
-                isolation=level,
-                include_control=include_control,
-            )
+            self._reader.refresh()
+            directory = Path(self.directory)
+            if self._claim is not None and as_of_version is None and as_of_timestamp is None:
+                as_of_version = self._reader.table(directory).snapshot().version  # A writer leaves nothing unpublished.
+            view = self._reader.view(directory, level, version=as_of_version, time_ms=as_of_timestamp)
+            records = view.read(from_offset, to_offset, include_control=include_control)
         return self._iterate_locked(records, self._reading)
-
-    def _newest_table(self) -> TableReader:
-        """Return the reader, refreshed to the newest published version. The caller holds the read lock."""
-        if self._table is None:
-            self._table = TableReader(self._filesystem, self.directory)
-        else:
-            self._table.refresh()
-        return self._table
-
-    def _with_tail(self, table: TableReader) -> TableReader:
-        """Include the records that a broker has acknowledged but not published. The caller holds the read lock."""
-        if self._claim is not None:
-            return table  # Opening for writing has published them.
-        directory, filesystem, snapshot = Path(self.directory), self._filesystem, table.snapshot()
-        # The first call always reads the commit journal: after a power failure the segments may show no tail.
-        if self._has_read_journal and written_end(directory, snapshot, filesystem=filesystem) == snapshot.next_offset:
-            return table
-        journaled = journaled_ends(directory.parent, filesystem=filesystem)
-        table.refresh()
-        ends = journaled.get((directory.name, str(table.metadata.topic_id)), {})
-        extended = with_tail(self.directory, table, ends, filesystem=filesystem)
-        self._has_read_journal = True
-        return extended
 
     def _iterate_locked(self, records: Iterator[Record], lock: AbstractContextManager[bool]) -> Iterator[Record]:
         """Yield the records, holding the read lock while each one is read. A fork replaces the lock."""
@@ -359,7 +327,7 @@ class Partition:
     def _reset_reader(self) -> None:
         """Drop the reader and its lock in a forked child. Another thread of the parent may have been using them."""
         self._reading = threading.Lock()
-        self._table = None
+        self._reader = DirectoryReader(self._filesystem)
 
 
 _handles: WeakSet[Partition] = WeakSet()

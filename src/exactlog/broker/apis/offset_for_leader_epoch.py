@@ -79,11 +79,12 @@ async def _with_spans(
     assert not isinstance(partition, ErrorCode), "the result has no error, and nothing was awaited since"
     name, newest, end_offset = f"{topic.topic}-{part.partition}", partition.table.version, partition.high_watermark
     now_ms = context.broker.clock.now_ms()
+    unpublished = partition.unpublished_times
 
     def read() -> tuple[OffsetSpan, ...]:
         files = DeltaLogFiles(partition.files.filesystem, partition.directory)
         versions = TableVersions(files, table=name, newest=newest)
-        spans = versions.commit_spans(part.span_offsets, end_offset=end_offset, now_ms=now_ms)
+        spans = versions.commit_spans(part.span_offsets, end_offset=end_offset, now_ms=now_ms, unpublished=unpublished)
         return tuple(OffsetSpan(after_ms=each.after_ms, until_ms=each.until_ms) for each in spans)
 
     try:

@@ -24,12 +24,11 @@ from exactlog.core.model.ids import TopicPartition
 from exactlog.core.model.isolation_level import IsolationLevel
 from exactlog.storage.deltalog.table_reader import TableReader, find_tables, open_table
 from exactlog.storage.engines.commit_journal_replay import replay_commit_journal
-from exactlog.storage.engines.read_end import find_read_end, needs_tail
-from exactlog.storage.engines.unpublished_tail import journaled_ends, last_write_ms, with_tail
 from exactlog.storage.fs.directory_lock import DirectoryLock
 from exactlog.storage.fs.filesystem import OsFilesystem
 from exactlog.storage.fs.partition_links import resolve_log_path
 from exactlog.storage.maintenance.vacuum import vacuum as vacuum_table
+from exactlog.storage.offline.directory_reader import DirectoryReader
 
 _TABLE_COLUMNS = (
     "topic",
@@ -70,32 +69,6 @@ class ReadRange(Struct, frozen=True):
     to_offset: int | None
     isolation: IsolationLevel
     has_control: bool
-
-
-class Tails:
-    """The acknowledged records of a data directory that have no version yet. Create it before opening the tables.
-
-    Attributes:
-        damage: why some of them may be missing. Every valid batch is then read, so that a user can save it.
-    """
-
-    def __init__(self, data_dir: Path) -> None:
-        self.damage: DamageError | None = None
-        self._ends = None
-        try:
-            self._ends = journaled_ends(data_dir)
-        except DamageError as error:
-            self.damage = error
-
-    def extend(self, directory: Path, table: TableReader) -> TableReader:
-        """Return a reader that includes a table's tail."""
-        if self._ends is not None:
-            ends = self._ends.get((resolve_log_path(directory).name, str(table.metadata.topic_id)), {})
-            try:
-                return with_tail(directory, table, ends)
-            except DamageError as error:
-                self.damage = error
-        return with_tail(directory, table, None)
 
 
 @click.group(cls=Group)
@@ -160,9 +133,9 @@ def read(
 ) -> None:
     """Print the records of a partition, or of every partition in a data directory.
 
-    With read_committed, aborted records are skipped and reading stops at the first open transaction. With --as-of, a
-    transaction that was open at that version stays hidden, even if it committed later. A time selects the records
-    written by then, whether they had a version or not. Without --as-of, all acknowledged records are read.
+    With read_committed, aborted records are skipped and reading stops at the first transaction that is open, or that
+    was open at the --as-of version. An --as-of time selects the records and whole transactions that had been committed
+    by then. Without --as-of, all acknowledged records are read.
     """
     read_range = ReadRange(
         moment=None if as_of is None else parse_as_of(as_of),
@@ -171,13 +144,14 @@ def read(
         isolation=ISOLATION_LEVELS[isolation],
         has_control=control,
     )
-    paths = table_paths(path)
-    tails = None if isinstance(read_range.moment, AsOfVersion) else Tails(data_dir_of(path))
-    tables = {each: open_table(each) for each in paths}
-    moment = read_range.moment
-    if isinstance(moment, AsOfTime) and not any(needs_tail(table, moment.timestamp_ms) for table in tables.values()):
-        tails = None
-    rows = (row for each, table in tables.items() for row in read_table(each, table, read_range, tails))
+    damage: list[DamageError] = []
+    reader = DirectoryReader(on_damage=damage.append)
+    tables = {each: reader.table(each) for each in table_paths(path)}
+    if isinstance(read_range.moment, AsOfTime):
+        time_ms = read_range.moment.timestamp_ms
+        # If no partition existed at that time, the first one reports it.
+        tables = {each: table for each, table in tables.items() if not table.was_created_after(time_ms)} or tables
+    rows = (row for each in tables for row in read_table(reader, each, read_range))
     with (
         record_output(settings, template, topics={table.metadata.topic for table in tables.values()}) as write,
         Progress.of(settings, "records", is_wanted=is_output_stored()) as progress,
@@ -185,8 +159,8 @@ def read(
         for count, row in enumerate(rows, 1):
             write(row)
             progress.update(count)
-    if tails is not None and tails.damage is not None:
-        raise DamageError(f"the newest records may be missing: {tails.damage}", hint=tails.damage.hint)
+    if damage:
+        raise DamageError(f"the newest records may be missing: {damage[0]}", hint=damage[0].hint)
 
 
 @log.command()
@@ -319,27 +293,17 @@ def vacuum_row(path: Path, *, versions_keep: int, dry_run: bool) -> dict[str, ob
     }
 
 
-def read_table(
-    directory: Path, table: TableReader, read_range: ReadRange, tails: Tails | None
-) -> Iterator[dict[str, object]]:
+def read_table(reader: DirectoryReader, directory: Path, read_range: ReadRange) -> Iterator[dict[str, object]]:
     """Yield an output row for each selected record of a table."""
-    topic_partition = TopicPartition(table.metadata.topic, table.metadata.partition)
-    moment, to_offset = read_range.moment, read_range.to_offset
-    extended = table if tails is None else tails.extend(directory, table)
-    published = table.snapshot()
-    if isinstance(moment, AsOfVersion):
-        as_of_version: int | None = moment.version
-    else:
-        time_ms, written_ms = None if moment is None else moment.timestamp_ms, last_write_ms(directory, extended)
-        end = find_read_end(table, extended, read_range.isolation, time_ms, tail_written_ms=written_ms)
-        as_of_version, to_offset = None if moment is None else end.version, end.limit(to_offset)
-    stored = extended.read_stored(
-        read_range.from_offset,
-        to_offset,
-        as_of_version=as_of_version,
-        isolation=read_range.isolation,
-        include_control=read_range.has_control,
+    moment = read_range.moment
+    view = reader.view(
+        directory,
+        read_range.isolation,
+        version=moment.version if isinstance(moment, AsOfVersion) else None,
+        time_ms=moment.timestamp_ms if isinstance(moment, AsOfTime) else None,
     )
-    for found in stored:
+    published = reader.table(directory).snapshot()
+    topic_partition = TopicPartition(published.metadata.topic, published.metadata.partition)
+    for found in view.read_stored(read_range.from_offset, read_range.to_offset, include_control=read_range.has_control):
         version = found.delta_version if found.record.offset < published.next_offset else None
         yield record_row(topic_partition, found.record, batch=found.batch, delta_version=version)

@@ -25,6 +25,7 @@ import msgspec
 from msgspec import Meta, Struct
 
 from exactlog.core.codec.compression import Compression, compress, decompress
+from exactlog.core.deltalog.commit_times import TimedRange
 from exactlog.core.deltalog.log_path import BACKUP_LABEL_NAME, DELTA_LOG_DIRECTORY, print_partition_directory_name
 from exactlog.core.model.errors import DecodeError
 
@@ -80,7 +81,7 @@ class TailRange(Struct, frozen=True, array_like=True, gc=False):
     end: _Count
 
 
-class StoredPartition(Struct, frozen=True, kw_only=True):
+class StoredPartition(Struct, frozen=True, kw_only=True, omit_defaults=True):
     """The files of one partition.
 
     Attributes:
@@ -89,6 +90,7 @@ class StoredPartition(Struct, frozen=True, kw_only=True):
         end_offset: the high watermark, including the tail.
         is_synced: whether the flush mode was `commit`, so that no crash can take this data from the broker.
         files: the extents of each file in order, by path in the partition's directory. Commit files are in `commits`.
+        times: when the records of the tail were committed. Releases up to 0.2.0 ignore it.
     """
 
     topic_id: UUID
@@ -99,6 +101,7 @@ class StoredPartition(Struct, frozen=True, kw_only=True):
     tail: tuple[TailRange, ...]
     files: dict[_FileName, tuple[Extent, ...]]
     commits: tuple[CommitRun, ...]
+    times: tuple[TimedRange, ...] = ()
 
     def extents(self) -> Iterator[Extent]:
         """Yield every extent that a restore of the partition reads."""
@@ -129,12 +132,18 @@ class PartitionEntry(Struct, frozen=True, array_like=True, gc=False):
 
     Attributes:
         committing: the producers whose transaction is committed, but has no marker in this partition yet.
+        committed_ms: the time of each of those outcomes. Releases up to 0.2.0 ignore it.
     """
 
     topic: _TopicName
     partition: _Count
     extent: Extent
     committing: tuple[int, ...]
+    committed_ms: tuple[int, ...] = ()
+
+    def outcome_times(self, cut_ms: int) -> dict[int, int]:
+        """Return the time of each committing producer's outcome, or the time of the cut if it was not stored."""
+        return dict.fromkeys(self.committing, cut_ms) | dict(zip(self.committing, self.committed_ms, strict=False))
 
     @property
     def directory(self) -> str:

@@ -101,7 +101,7 @@ class JournaledCommit(msgspec.Struct, frozen=True, array_like=True, gc=False):
     size: int
 
 
-class JournaledPartition(msgspec.Struct, frozen=True, array_like=True, omit_defaults=True, gc=False):
+class JournaledPartition(msgspec.Struct, frozen=True, array_like=True, gc=False):
     """One partition's part of a group commit. Its content holds the segment bytes, then the commit files.
 
     Attributes:

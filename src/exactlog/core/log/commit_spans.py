@@ -1,7 +1,7 @@
-"""When the broker accepted a record, as far as the times of its partition's delta versions show.
+"""When the broker committed a record.
 
-A version is published some time after its records were accepted, so that time is known only as a span. Two records of
-different partitions have a known order only if their spans do not overlap.
+The span is the millisecond of its group commit. Releases up to 0.2.0 did not store that, so their records have the span
+between two versions. Two records of different partitions have a known order only if their spans do not overlap.
 """
 
 from collections.abc import Callable, Sequence

@@ -161,7 +161,7 @@ class VersionUnknownError(ExactlogError):
 
 
 class AmbiguousTimeError(ExactlogError):
-    """The stored data does not show whether some records were written before the requested time."""
+    """No longer raised, because the log stores the time of each write. It remains for programs that catch it."""
 
     code = "usage"
 

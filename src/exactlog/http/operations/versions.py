@@ -22,8 +22,8 @@ from exactlog.http.problems import ProblemError
 from exactlog.storage.deltalog.files import DeltaLogFiles
 from exactlog.storage.deltalog.table_reader import TableReader
 from exactlog.storage.deltalog.table_versions import TableVersions
-from exactlog.storage.engines.read_end import find_read_end
 from exactlog.storage.member_advice import correcting_advice
+from exactlog.storage.offline.time_travel import find_cutoff
 from exactlog.storage.partition.partition_log import PartitionLog
 
 
@@ -76,8 +76,9 @@ async def read_as_of(
         level, number, at_time = IsolationLevel[isolation.upper()], version, None
         try:
             if number is None:
-                at_time = find_read_end(table, table, level, timestamp_ms or 0)
-                number = min(newest, at_time.version)
+                time_ms = timestamp_ms or 0
+                number, at_time, _ = find_cutoff(table, table.bounds(as_of_timestamp=time_ms), time_ms, level)
+                number = min(newest, number)
         except VersionExpiredError as error:
             detail = f"as_of is before version {error.oldest}, the oldest readable version of {log.topic_partition}"
             hint = "Use a later time. A number is in milliseconds since 1970, not in seconds."
@@ -85,8 +86,8 @@ async def read_as_of(
         bounds = table.bounds(number)
         end: int = bounds.last_stable_offset if isolation == "read_committed" else bounds.end_offset
         whole = number  # A conditional append must not succeed with a version that the caller saw only in part.
-        if at_time is not None and at_time.offset < end:
-            end, whole = at_time.offset, number - 1
+        if at_time is not None and at_time.stable_offset < end:
+            end, whole = at_time.stable_offset, number - 1
         first = bounds.log_start_offset if start == "start" else end if start == "end" else int(start)
         found: list[Found] = []
         size = 0

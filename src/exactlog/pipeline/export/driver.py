@@ -462,6 +462,8 @@ class Export:
 
     def _plan(self) -> list[LogPart]:
         extents = dict(self._source.extents())
+        if not self._settings.is_newest:  # A later run resumes from the end, so it must not skip an open transaction.
+            extents = {name: replace(extent, end_offset=extent.stable_offset) for name, extent in extents.items()}
         histories = self._source.histories(extents)
         self._partition_counts = Counter(name.topic for name in extents)
         if "records-lost" in self._settings.accepted_losses:  # A past version can start at deleted records.

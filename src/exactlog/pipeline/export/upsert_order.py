@@ -163,8 +163,7 @@ def _require_order(unordered: pa.Table) -> None:
         f"the key {key[:100]!r} of topic {topic} is in {places}, and the log does not say which record is the latest; "
         f"this applies to {count} key(s), and nothing of this step was added",
         hint="If the records' timestamps are the order that you want, pass --order-by-timestamp or "
-        "order_by_timestamp=True. To avoid this, give all producers one partitioner, or set the topic's "
-        "message.timestamp.type=LogAppendTime.",
+        "order_by_timestamp=True. To avoid this, give all producers one partitioner.",
     )
 
 

@@ -7,24 +7,23 @@ would otherwise skip a transaction that commits in a later cut.
 """
 
 from collections.abc import Collection
-
-from msgspec.structs import replace
+from pathlib import Path
 
 from exactlog.backup.cut_filesystem import CutFilesystem
 from exactlog.backup.location import open_store
 from exactlog.backup.reader import BackupReader
 from exactlog.core.config.definition import nearest_name_hint
-from exactlog.core.deltalog.log_path import print_partition_directory_name, print_segment_file_name
+from exactlog.core.deltalog.log_path import print_partition_directory_name
+from exactlog.core.deltalog.timestamps import TIMESTAMP_MS_MAX
+from exactlog.core.log.cutoff import OpenTransaction
 from exactlog.core.model.errors import NotFoundError
-from exactlog.core.model.ids import LeaderEpoch, Offset, ProducerEpoch, ProducerId, TimestampMs, TopicPartition
-from exactlog.core.record.control_record_format import TransactionMarker, build_marker_batch
+from exactlog.core.model.ids import TopicPartition
 from exactlog.pipeline.read.path_source import PathSource
 from exactlog.pipeline.read.read_options import ReadOptions
-from exactlog.pipeline.read.source import Extent
 from exactlog.pipeline.schema import COLUMN_NAMES
 from exactlog.storage.deltalog.table_reader import TableReader
-from exactlog.storage.engines.unpublished_tail import open_transactions, with_tail
-from exactlog.storage.fs.overlay_filesystem import OverlayFilesystem
+from exactlog.storage.offline.directory_reader import DirectoryReader
+from exactlog.storage.offline.unpublished_tail import with_tail
 
 
 def choose_cut(options: ReadOptions) -> int:
@@ -39,7 +38,9 @@ class BackupSource(PathSource):
     def __init__(self, options: ReadOptions, columns: Collection[str] = COLUMN_NAMES) -> None:
         super().__init__(options, columns)
         self._is_fixed = options.backup_cut is not None or options.backup_time_ms is not None
-        self._reader: BackupReader | None = None
+        if self._is_fixed and self._reads_tails and self._time_ms is None:
+            self._time_ms = TIMESTAMP_MS_MAX
+        self._backup: BackupReader | None = None
         self._files: CutFilesystem | None = None
 
     def close(self) -> None:
@@ -48,7 +49,7 @@ class BackupSource(PathSource):
 
     def _cut(self, *, refreshes: bool = False) -> CutFilesystem:
         options, before = self._options, self._files
-        reader = self._reader = self._reader or BackupReader(open_store(options.path or ""))
+        reader = self._backup = self._backup or BackupReader(open_store(options.path or ""))
         if before is not None and (not refreshes or self._is_fixed or reader.is_newest(before.manifest.number)):
             return before
         if options.backup_cut is not None:
@@ -56,8 +57,7 @@ class BackupSource(PathSource):
         else:
             manifest = reader.choose(time_ms=options.backup_time_ms)
         files = self._files = CutFilesystem(reader, manifest)
-        self._tables.clear()
-        self._with_tails.clear()
+        self._reader = _CutReader(files)
         return files
 
     def _find_tables(self) -> None:
@@ -69,56 +69,47 @@ class BackupSource(PathSource):
                     f"cut {files.manifest.number} of {files.root} holds no topic {topic}",
                     hint=nearest_name_hint(topic, existing),
                 )
-        for entry in files.manifest.partitions:
-            if self._options.selects_topic(entry.topic):
-                self._open(TopicPartition(entry.topic, entry.partition))
-        self.topic_ids = {key.topic: str(table.metadata.topic_id) for key, table in self._tables.items()}
+        self._partitions = {
+            Path(name): TopicPartition(entry.topic, entry.partition)
+            for name, entry in files.entries.items()
+            if self._options.selects_topic(entry.topic)
+        }
 
-    def _find_tails(self) -> None:
-        for topic_partition, table in self._tables.items():
-            if topic_partition not in self._with_tails:
-                self._with_tails[topic_partition] = self._extend(topic_partition, table)
+    def _directory_of(self, topic_partition: TopicPartition) -> Path:
+        return Path(print_partition_directory_name(*topic_partition))
 
     def _open(self, topic_partition: TopicPartition) -> TableReader:
         files = self._cut()
-        if topic_partition not in self._tables:
-            name = print_partition_directory_name(*topic_partition)
-            if name not in files.entries:
-                raise NotFoundError(
-                    f"cut {files.manifest.number} of {files.root} holds no partition {topic_partition}",
-                    hint="Check that the topic was not deleted.",
-                )
-            self._tables[topic_partition] = TableReader(files, f"{files.root}/{name}")
-        return self._tables[topic_partition]
-
-    def _extend(self, topic_partition: TopicPartition, table: TableReader) -> TableReader:
-        """Add the cut's unpublished tail. For a fixed cut, also add in memory the markers that a restore appends."""
-        files, name = self._cut(), print_partition_directory_name(*topic_partition)
-        directory, overlay = f"{files.root}/{name}", OverlayFilesystem(files)
-        extended = with_tail(directory, table, None, filesystem=files) if files.partition(name).tail else table
-        producer_ids = open_transactions(extended, table.snapshot()) if self._is_fixed else {}
-        if not producer_ids:
-            return extended
-        end_offset, manifest = extended.snapshot().next_offset, files.manifest
-        markers = [
-            build_marker_batch(
-                TransactionMarker(is_commit=producer_id in files.entries[name].committing, coordinator_epoch=0),
-                producer_id=ProducerId(producer_id),
-                producer_epoch=ProducerEpoch(0),
-                timestamp_ms=TimestampMs(manifest.time_ms),
-                base_offset=Offset(offset),
-                leader_epoch=LeaderEpoch(manifest.leader_epoch),
+        directory = self._directory_of(topic_partition)
+        if directory.name not in files.entries:
+            raise NotFoundError(
+                f"cut {files.manifest.number} of {files.root} holds no partition {topic_partition}",
+                hint="Check that the topic was not deleted.",
             )
-            for offset, producer_id in enumerate(producer_ids, start=end_offset)
-        ]
-        overlay.open(f"{directory}/{print_segment_file_name(end_offset)}", create=True).write_at(markers, 0)
-        return with_tail(directory, table, None, filesystem=overlay)
+        return self._reader.table(directory)
 
-    def _last_write_ms(self, topic_partition: TopicPartition, table: TableReader) -> int:  # noqa: ARG002
-        return self._cut().manifest.time_ms
 
-    def _extent(self, topic_partition: TopicPartition, table: TableReader) -> Extent | None:
-        """Leave out the markers that `_extend` has added."""
-        extent = super()._extent(topic_partition, table)
-        end_offset = self._cut().partition(print_partition_directory_name(*topic_partition)).end_offset
-        return None if extent is None else replace(extent, end_offset=min(extent.end_offset, end_offset))
+class _CutReader(DirectoryReader):
+    """Reads one cut, which has neither a commit journal nor a coordinator's log, but stores what they would show."""
+
+    def __init__(self, files: CutFilesystem) -> None:
+        super().__init__(files)
+        self._files = files
+
+    def table(self, directory: Path) -> TableReader:
+        if directory not in self._tables:
+            self._tables[directory] = TableReader(self._files, f"{self._files.root}/{directory}")
+        return self._tables[directory]
+
+    def _with_acknowledged_tail(self, directory: Path) -> TableReader:
+        stored = self._files.partition(directory.name)
+        if not stored.tail:
+            return self.table(directory)
+        return with_tail(self.table(directory), None, stored.times, version_ms=self._files.manifest.time_ms)
+
+    def _load_committing(self, directory: Path) -> bool:  # noqa: ARG002
+        return False
+
+    def _had_committed(self, directory: Path, transaction: OpenTransaction, time_ms: int) -> bool:
+        outcomes = self._files.entries[directory.name].outcome_times(self._files.manifest.time_ms)
+        return transaction.producer_id in outcomes and outcomes[transaction.producer_id] <= time_ms

@@ -136,4 +136,4 @@ class BatchReader(DataSourceReader):
             start, end = extent.start_offset, extent.end_offset
             if start < end:
                 first_row = 0 if self._counts_rows else None
-                yield Slice(*topic_partition, start, end, extent.version, first_row, extent.size_bytes)
+                yield Slice(*topic_partition, start, end, extent.version, first_row, extent.size_bytes, extent.cutoff)

@@ -1,6 +1,6 @@
 """Reads partition directories at any version, whether a broker is running on them or not.
 
-The reader takes no lock and writes nothing. `storage.deltalog.table_reader` decides what a version contains.
+The reader takes no lock and writes nothing. `DirectoryReader` decides what a version or a time contains.
 """
 
 import time
@@ -22,6 +22,7 @@ from exactlog.core.deltalog.log_path import (
 )
 from exactlog.core.deltalog.table_history import table_history
 from exactlog.core.log.commit_spans import CommitSpan
+from exactlog.core.log.cutoff import Cutoff
 from exactlog.core.log.positions import PartitionHistory
 from exactlog.core.model.errors import (
     DamageError,
@@ -39,18 +40,15 @@ from exactlog.pipeline.read.read_options import ReadOptions
 from exactlog.pipeline.read.source import Extent, Slice, VisibleBatch
 from exactlog.pipeline.schema import COLUMN_NAMES, COLUMNS, VERSION_COLUMNS
 from exactlog.storage.catalog.catalog import CATALOG_NAME
-from exactlog.storage.deltalog.table_reader import TableReader, find_tables, open_table
+from exactlog.storage.deltalog.table_reader import TableReader, find_tables
 from exactlog.storage.deltalog.table_versions import VersionBounds
-from exactlog.storage.engines.read_end import find_read_end, needs_tail
-from exactlog.storage.engines.unpublished_tail import journaled_ends, last_write_ms, with_tail, written_end
-from exactlog.storage.fs.partition_links import resolve_log_path
 from exactlog.storage.member_advice import correcting_advice
+from exactlog.storage.offline.directory_reader import DirectoryReader
 
 _IN_RECORDS: Final = frozenset(column.name for column in COLUMNS if column.is_in_records)
 
 PUBLICATION_WAIT_S: Final = 0.5
 """The timeout for a running broker to publish written records, so that they have a `delta_version`."""
-_POLL_INTERVAL_S: Final = 0.01
 
 
 class PathSource:
@@ -72,12 +70,11 @@ class PathSource:
         self._path = Path(options.path or "")
         self._needs_records = not _IN_RECORDS.isdisjoint(columns)
         self._needs_versions = not VERSION_COLUMNS.isdisjoint(columns)
-        self._tables: dict[TopicPartition, TableReader] = {}
-        self._partitions: dict[Path, TopicPartition] = {}  # The directory of each entry in `_tables`.
+        self._reader = DirectoryReader()
+        self._partitions: dict[Path, TopicPartition] = {}  # The requested partitions that `extents` found.
         self.topic_ids: dict[str, str] = {}
         self._reads_tails = options.version_as_of is None and options.ending_version is None
-        self._with_tails: dict[TopicPartition, TableReader] = {}
-        self._has_read_journal = False
+        self._time_ms = options.timestamp_as_of_ms
 
     def extents(self) -> Mapping[TopicPartition, Extent]:
         """List the readable range of each requested partition.
@@ -89,14 +86,10 @@ class PathSource:
         """
         with correcting_advice(self._path):
             self._find_tables()
-            self._options.require_assigned(self._tables)
-            time_ms = self._options.timestamp_as_of_ms
-            if self._reads_tails and any(needs_tail(table, time_ms) for table in self._tables.values()):
-                self._find_tails()
-            found = {
-                topic_partition: self._extent(topic_partition, self._tables[topic_partition])
-                for topic_partition in sorted(filter(self._options.selects, self._tables))
-            }
+            names = sorted(self._partitions.values())
+            self._options.require_assigned(names)
+            self.topic_ids = {name.topic: str(self._open(name).metadata.topic_id) for name in names}
+            found = {name: self._extent(name) for name in filter(self._options.selects, names)}
         extents = {topic_partition: extent for topic_partition, extent in found.items() if extent is not None}
         if found and not extents:
             topic_partition, created = min(
@@ -110,17 +103,15 @@ class PathSource:
 
     def histories(self, topic_partitions: Collection[TopicPartition]) -> Mapping[TopicPartition, PartitionHistory]:
         with correcting_advice(self._path):
-            return {
-                name: table_history((self._with_tails.get(name) or self._open(name)).snapshot())
-                for name in topic_partitions
-            }
+            return {name: table_history(self._newest(name).snapshot()) for name in topic_partitions}
 
     def commit_spans(self, topic_partition: TopicPartition, offsets: Sequence[int]) -> list[CommitSpan]:
-        """Return when the broker accepted each offset. The table is opened again, because it may have new versions."""
+        """Return when the broker committed each offset."""
         with correcting_advice(self._path):
-            planned = (self._with_tails.get(topic_partition) or self._open(topic_partition)).snapshot()
-            table = open_table(self._directory_of(topic_partition))
-            return table.commit_spans(offsets, end_offset=planned.next_offset, now_ms=time.time_ns() // 10**6)
+            table = self._open(topic_partition)
+            if max(offsets, default=-1) >= table.snapshot().next_offset:
+                table = self._reader.acknowledged(self._directory_of(topic_partition))
+            return table.commit_spans(offsets, end_offset=table.snapshot().next_offset, now_ms=time.time_ns() // 10**6)
 
     def split(self, piece: Slice, *, bytes_max: int) -> list[Slice]:
         """Halve a slice repeatedly, until each part is small enough or is a single batch."""
@@ -129,23 +120,25 @@ class PathSource:
 
     def count_rows(self, piece: Slice) -> int:
         with correcting_advice(self._path), _naming(piece):
-            table, version = self._locate(piece)
+            table, version, cutoff = self._locate(piece)
             return table.count_records(
                 piece.start_offset,
                 piece.end_offset,
                 as_of_version=version,
+                cutoff=cutoff,
                 isolation=self._options.isolation,
                 include_control=self._options.include_control,
             )
 
     def batches(self, piece: Slice) -> Iterator[VisibleBatch]:
         with correcting_advice(self._path), _naming(piece) as reached:
-            table, as_of_version = self._locate(piece)
+            table, as_of_version, cutoff = self._locate(piece)
             adds = _Adds(table, newest=piece.version) if self._needs_versions else None
             found = table.read_batches(
                 piece.start_offset,
                 piece.end_offset,
                 as_of_version=as_of_version,
+                cutoff=cutoff,
                 isolation=self._options.isolation,
                 include_control=self._options.include_control,
             )
@@ -167,66 +160,33 @@ class PathSource:
             return self._open(topic_partition).first_added(version)
 
     def close(self) -> None:
-        self._tables.clear()  # A table's files close when its last reader is released.
+        self._reader = DirectoryReader()  # A table's files close when its last reader is released.
         self._partitions.clear()
-        self._with_tails.clear()
 
     def _find_tables(self) -> None:
         """Open new tables, refresh known ones, and drop deleted ones."""
         directories = self._directories()
         for deleted in self._partitions.keys() - directories:
-            self._tables.pop(self._partitions.pop(deleted))
+            self._forget(deleted)
+        self._reader.refresh()
         for directory in directories:
-            if directory in self._partitions:
-                self._tables[self._partitions[directory]].refresh()
-                continue
-            table = _open_if_exists(directory)
-            if table is None:
-                continue
-            topic_partition = TopicPartition(table.metadata.topic, table.metadata.partition)
-            if self._is_wanted(topic_partition.topic):
-                self._tables[topic_partition] = table
-                self._partitions[directory] = topic_partition
-        self.topic_ids = {
-            topic_partition.topic: str(table.metadata.topic_id) for topic_partition, table in self._tables.items()
-        }
-        existing = {topic_partition.topic for topic_partition in self._tables}
+            table = self._open_if_exists(directory)
+            if table is not None and self._is_wanted(table.metadata.topic):
+                self._partitions[directory] = TopicPartition(table.metadata.topic, table.metadata.partition)
+            else:
+                self._forget(directory)
+        existing = {topic_partition.topic for topic_partition in self._partitions.values()}
         for topic in self._options.topics:
             if topic not in existing:
                 raise NotFoundError(
                     f"{self._path} holds no topic {topic}", hint=nearest_name_hint(topic, self._all_topics())
                 )
+        if self._reads_tails:
+            self._reader.await_publication(self._partitions, timeout_s=PUBLICATION_WAIT_S)
 
-    def _find_tails(self) -> None:
-        """Include the acknowledged records that have no delta version yet (see `unpublished_tail`)."""
-        self._with_tails = {}
-        is_published = self._await_publication()
-        # The first call always reads the commit journal: after a power failure the segments may show no tail.
-        if is_published and self._has_read_journal:
-            return
-        data_directory = resolve_log_path(self._path).parent if _is_partition(self._path) else self._path
-        journaled = journaled_ends(data_directory)
-        for directory, topic_partition in self._partitions.items():
-            table = self._tables[topic_partition]
-            table.refresh()
-            ends = journaled.get((resolve_log_path(directory).name, str(table.metadata.topic_id)), {})
-            extended = with_tail(directory, table, ends)
-            if extended is not table and not is_published:
-                self._with_tails[topic_partition] = extended
-        self._has_read_journal = True
-
-    def _await_publication(self) -> bool:
-        """Wait until every batch now in the segments has a delta version. Return False after a timeout."""
-        tables = {directory: self._tables[topic_partition] for directory, topic_partition in self._partitions.items()}
-        pending = [(table, written_end(directory, table.snapshot())) for directory, table in tables.items()]
-        deadline = time.monotonic() + PUBLICATION_WAIT_S
-        while pending := [(table, end) for table, end in pending if table.snapshot().next_offset < end]:
-            if time.monotonic() >= deadline:
-                return False
-            time.sleep(_POLL_INTERVAL_S)
-            for table, _ in pending:
-                table.refresh()
-        return True
+    def _forget(self, directory: Path) -> None:
+        self._partitions.pop(directory, None)
+        self._reader.forget(directory)
 
     def _directories(self) -> list[Path]:
         """List the partition directories that may belong to requested topics. Raises `NotFoundError`."""
@@ -258,40 +218,40 @@ class PathSource:
     def _all_topics(self) -> set[str]:
         """List the topic names that the directory names reveal."""
         if _is_partition(self._path):
-            return {topic_partition.topic for topic_partition in self._tables}
+            return {topic_partition.topic for topic_partition in self._partitions.values()}
         parsed = (parse_partition_directory_name(path.name) for path in find_tables(self._path))
         return {name.topic for name in parsed if name is not None and name.topic is not None}
 
-    def _table(self, piece: Slice) -> TableReader:
-        topic_partition = TopicPartition(piece.topic, piece.partition)
-        return self._with_tails.get(topic_partition) or self._open(topic_partition)
+    def _newest(self, topic_partition: TopicPartition) -> TableReader:
+        self._open(topic_partition)
+        return self._reader.newest(self._directory_of(topic_partition))
 
-    def _locate(self, piece: Slice) -> tuple[TableReader, int | None]:
-        """Return the table and version that hold a slice. The version is None if the slice extends past its own."""
+    def _locate(self, piece: Slice) -> tuple[TableReader, int | None, Cutoff | None]:
+        """Return the table, version and cutoff of a slice. The version is None if the slice extends past its own."""
         topic_partition = TopicPartition(piece.topic, piece.partition)
         table = self._open(topic_partition)
+        directory = self._directory_of(topic_partition)
+        cutoff = piece.cutoff
+        if cutoff is None and self._time_ms is not None:
+            view = self._reader.view(directory, self._options.isolation, time_ms=self._time_ms)
+            return view.table, view.version, view.cutoff
         if not self._reads_tails or piece.version is None:
-            return table, piece.version
-        if piece.end_offset <= self._visible_end(table.bounds(piece.version)):
-            return table, piece.version
+            return table, piece.version, cutoff
+        if piece.version > table.snapshot().version and self._reader.replay(directory):
+            table = self._open(topic_partition)
+        bounds = table.bounds(piece.version)
+        end_offset = piece.end_offset if cutoff is None else cutoff.end_offset
+        if end_offset <= (self._visible_end(bounds) if cutoff is None else bounds.end_offset):
+            return table, piece.version, cutoff
         # The slice was planned over an unpublished tail, which may have been published since.
-        if topic_partition not in self._with_tails:
-            self._with_tails[topic_partition] = self._extend(topic_partition, table)
-        table = self._with_tails[topic_partition]
-        if table.snapshot().next_offset < piece.end_offset:
+        table = self._reader.reaching(directory, end_offset)
+        if table.snapshot().next_offset < end_offset:
             raise DamageError(
                 f"the partition now ends at offset {table.snapshot().next_offset}, before the planned end",
                 hint="Load the DataFrame again. A crash lost unflushed records, or the topic was recreated.",
             )
-        return table, None
-
-    def _extend(self, topic_partition: TopicPartition, table: TableReader) -> TableReader:
-        """Return a reader that includes every valid batch after the table's version."""
-        return with_tail(self._directory_of(topic_partition), table, None)
-
-    def _last_write_ms(self, topic_partition: TopicPartition, table: TableReader) -> int:
-        """Return a time by which the unpublished tail had been written."""
-        return last_write_ms(self._directory_of(topic_partition), table)
+        last = None if cutoff is None else table.version_of(end_offset - 1)  # A later version may be compacted.
+        return table, None if last is None else last.version, cutoff
 
     def _visible_end(self, bounds: VersionBounds) -> int:
         is_committed_only = self._options.isolation is IsolationLevel.READ_COMMITTED
@@ -303,52 +263,48 @@ class PathSource:
         return self._path / print_partition_directory_name(topic_partition.topic, topic_partition.partition)
 
     def _open(self, topic_partition: TopicPartition) -> TableReader:
-        table = self._tables.get(topic_partition)
+        directory = self._directory_of(topic_partition)
+        table = self._open_if_exists(directory)
         if table is None:
-            directory = self._directory_of(topic_partition)
-            table = _open_if_exists(directory)
-            if table is None:
-                raise NotFoundError(
-                    f"cannot read {_named(topic_partition)}: the directory {directory} does not exist on this machine",
-                    hint="Mount the data directory on all machines of the cluster, and check that the topic was not "
-                    "deleted.",
-                )
-            self._tables[topic_partition] = table
+            raise NotFoundError(
+                f"cannot read {_named(topic_partition)}: the directory {directory} does not exist on this machine",
+                hint="Mount the data directory on all machines of the cluster, and check that the topic was not "
+                "deleted.",
+            )
         return table
 
-    def _extent(self, topic_partition: TopicPartition, table: TableReader) -> Extent | None:
+    def _open_if_exists(self, directory: Path) -> TableReader | None:
+        """Open a table, or return None if its directory is missing. A topic can be deleted concurrently."""
+        try:
+            return self._reader.table(directory)
+        except DamageError:
+            if directory.is_dir():
+                raise
+            return None
+
+    def _extent(self, topic_partition: TopicPartition) -> Extent | None:
         """Return a table's readable range, or None if it did not exist at the requested time."""
         options = self._options
-        version: int = table.snapshot().version
-        start = 0
-        if options.timestamp_as_of_ms is not None:
-            try:
-                version = table.version_at(options.timestamp_as_of_ms)
-            except VersionExpiredError as error:
-                if table.oldest_version == 0:
-                    return None
-                raise VersionExpiredError(
-                    f"{_named(topic_partition)} at the time of timestampAsOf", oldest=error.oldest
-                ) from error
+        if options.timestamp_as_of_ms is not None and self._open(topic_partition).was_created_after(
+            options.timestamp_as_of_ms
+        ):
+            return None
+        is_one_of_many = len(self._partitions) > 1
         requested = options.version_as_of if options.ending_version is None else options.ending_version
-        with _naming_version(topic_partition, requested, is_one_of_many=len(self._tables) > 1):
-            version = version if requested is None else requested
-            bounds = table.bounds(None if version == table.snapshot().version else version)
+        with _naming_version(topic_partition, requested, is_one_of_many=is_one_of_many):
+            directory = self._directory_of(topic_partition)
+            view = self._reader.view(directory, options.isolation, version=requested, time_ms=self._time_ms)
+        published = self._open(topic_partition)
+        start = view.start_offset
         if isinstance(options.starting_version, int):
-            with _naming_version(topic_partition, options.starting_version, is_one_of_many=len(self._tables) > 1):
-                start = table.first_added(options.starting_version)
-        end = self._visible_end(bounds)
-        if self._reads_tails:
-            published, table = table, self._with_tails.get(topic_partition, table)
-            time_ms, written_ms = options.timestamp_as_of_ms, self._last_write_ms(topic_partition, table)
-            version, end = find_read_end(published, table, options.isolation, time_ms, tail_written_ms=written_ms)
-            version = min(version, published.snapshot().version)
-        start = min(max(start, bounds.log_start_offset), end)
-        size = table.size_between(max(start, table.snapshot().log_start_offset), end)  # Deleted offsets have no size.
-        return Extent(start, end, version, size)
+            with _naming_version(topic_partition, options.starting_version, is_one_of_many=is_one_of_many):
+                start = max(start, published.first_added(options.starting_version))
+        start = min(start, view.end_offset)
+        size = view.table.size_between(max(start, view.table.snapshot().log_start_offset), view.end_offset)
+        return Extent(start, view.end_offset, min(view.version, published.snapshot().version), size, view.cutoff)
 
     def _created(self, topic_partition: TopicPartition) -> str:
-        return self._tables[topic_partition].bounds(0).timestamp
+        return self._open(topic_partition).bounds(0).timestamp
 
     def _records(self, header: BatchHeader, content: bytes) -> bytes:
         """Decompress a batch's records, or return empty bytes if they are not needed."""
@@ -393,6 +349,8 @@ def _naming_version(
 ) -> Iterator[None]:
     """Add the partition and the requested version to a table's errors."""
     named = f"{_named(topic_partition)}, version {version}"
+    if version is None:
+        named = f"{_named(topic_partition)} at the time of timestampAsOf"
     try:
         yield
     except VersionExpiredError as error:
@@ -444,16 +402,6 @@ def _halve(table: TableReader, piece: Slice, bytes_max: int) -> Iterator[Slice]:
 
 def _is_partition(path: Path) -> bool:
     return (path / DELTA_LOG_DIRECTORY).is_dir()
-
-
-def _open_if_exists(directory: Path) -> TableReader | None:
-    """Open a table, or return None if its directory is missing. A topic can be deleted concurrently."""
-    try:
-        return open_table(directory)
-    except DamageError:
-        if directory.is_dir():
-            raise
-        return None
 
 
 def _named(topic_partition: TopicPartition | Slice) -> str:

@@ -8,6 +8,7 @@ from typing import Protocol
 
 from msgspec import Struct
 
+from exactlog.core.log.cutoff import Cutoff
 from exactlog.core.log.positions import PartitionHistory
 from exactlog.core.model.ids import TopicPartition
 from exactlog.core.record.batch_format import BatchHeader
@@ -21,12 +22,19 @@ class Extent(Struct, frozen=True):
         end_offset: exclusive. The last stable offset for read_committed, otherwise the high watermark.
         version: the delta version, or None for a broker. The range may also include records that have no version yet.
         size_bytes: the size of the range, for planning, or 0 if unknown.
+        cutoff: set for a read as of a time. Its range continues past the transactions that were open then.
     """
 
     start_offset: int
     end_offset: int
     version: int | None = None
     size_bytes: int = 0
+    cutoff: Cutoff | None = None
+
+    @property
+    def stable_offset(self) -> int:
+        """The end for a reader that later resumes from it: the start of the oldest open transaction, if any."""
+        return self.end_offset if self.cutoff is None else max(self.start_offset, self.cutoff.stable_offset)
 
 
 class Slice(Struct, frozen=True):
@@ -37,6 +45,7 @@ class Slice(Struct, frozen=True):
         version: the delta version at which it is read. None means the newest, or a source without versions.
         first_row: the `row_seq` of its first row, or None if that column is not requested.
         size_bytes: its size, for planning.
+        cutoff: that of its extent. If it is None, a read as of a time searches for it again.
     """
 
     topic: str
@@ -46,6 +55,7 @@ class Slice(Struct, frozen=True):
     version: int | None = None
     first_row: int | None = None
     size_bytes: int = 0
+    cutoff: Cutoff | None = None
 
 
 class VisibleBatch(Struct, frozen=True):

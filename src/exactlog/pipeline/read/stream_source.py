@@ -86,7 +86,7 @@ class StreamedDirectory(PathSource):
         # new data until it had more versions than the old one.
         for directory in self._partitions.keys() & self._newest_commits.keys():
             if self._newest_commit(directory) != self._newest_commits[directory]:
-                del self._tables[self._partitions.pop(directory)]
+                self._forget(directory)
         found = super().extents()
         self._newest_commits = {directory: self._newest_commit(directory) for directory in self._partitions}
         return found
@@ -137,12 +137,15 @@ class StreamedDirectory(PathSource):
 
     def _newest_commit(self, directory: Path) -> "_FileIdentity | None":
         """Identify the commit file of the newest known version, or return None if it has none."""
-        version = self._tables[self._partitions[directory]].snapshot().version
+        version = self._reader.table(directory).snapshot().version
         try:
             found = (directory / DELTA_LOG_DIRECTORY / print_commit_name(version)).stat()
         except FileNotFoundError:
             return None
         return _FileIdentity(found.st_ino, found.st_mtime_ns, found.st_size)
+
+    def _table(self, piece: Slice) -> TableReader:
+        return self._newest(TopicPartition(piece.topic, piece.partition))
 
     def size(self, piece: Slice) -> int:
         """Return a slice's size, including the whole of any batch that its ends cut."""
@@ -166,6 +169,9 @@ class StreamedDirectory(PathSource):
 
 class StreamedBackup(BackupSource, StreamedDirectory):
     """A backup as a stream source. Each poll moves to the newest cut."""
+
+    def _newest_commit(self, directory: Path) -> None:
+        """Identify no file, because each cut is opened afresh."""
 
 
 def _size_of(table: TableReader, start_offset: int, end_offset: int) -> int:

@@ -19,7 +19,9 @@ from exactlog.core.deltalog.checkpoint_format import SegmentEntry
 from exactlog.core.deltalog.commit_format import DeltaCommit, TableMetadata
 from exactlog.core.deltalog.log_path import parse_partition_directory_name
 from exactlog.core.deltalog.table_state import TableSegment, TableSnapshot, TableState
+from exactlog.core.deltalog.timestamps import parse_timestamp
 from exactlog.core.log.commit_spans import CommitSpan
+from exactlog.core.log.cutoff import Cutoff, OpenTransaction
 from exactlog.core.model.errors import DamageError, OffsetOutOfRangeError, VersionExpiredError
 from exactlog.core.model.ids import DeltaVersion, Offset, TimestampMs
 from exactlog.core.model.isolation_level import IsolationLevel
@@ -81,14 +83,15 @@ class TableReader:
     """Reads a table at its newest published version or at any earlier version that still exists."""
 
     def __init__(self, filesystem: Filesystem, directory: str) -> None:
-        self._directory = directory.rstrip("/")
-        self.name = self._directory.rpartition("/")[2]
-        marker = find_close_marker(filesystem, self._directory)
-        self._delta_log = DeltaLogFiles(filesystem, self._directory)
+        self.filesystem = filesystem
+        self.directory = directory.rstrip("/")
+        self.name = self.directory.rpartition("/")[2]
+        marker = find_close_marker(filesystem, self.directory)
+        self._delta_log = DeltaLogFiles(filesystem, self.directory)
         require_newest_commits(marker, self._delta_log.newest_version, name=self.name)
         open_files = OpenFiles(filesystem, files_max=_OPEN_FILES_MAX, read_only=True)
         self._files = SegmentFiles(filesystem, open_files, is_read_only=True)
-        self._past = PastSegments(self._files, self._directory, self._delta_log, table=self.name)
+        self._past = PastSegments(self._files, self.directory, self._delta_log, table=self.name)
         self._known_rows: Mapping[str, SegmentEntry] = {}
         self._segments: list[Segment] = []
         self._state: TableState | None = self._load()
@@ -109,6 +112,16 @@ class TableReader:
     def snapshot(self) -> TableSnapshot:
         """Return the table state at the newest version."""
         return self._snapshot
+
+    def lacks_bytes(self) -> bool:
+        """Return whether a segment file is missing or shorter than the newest version says."""
+        try:
+            return any(
+                self.filesystem.file_size(f"{self.directory}/{each.name}") < each.size
+                for each in self._snapshot.segments
+            )
+        except OSError:
+            return True
 
     def refresh(self) -> None:
         """Advance to the newest published version, reading only the new delta commits.
@@ -140,6 +153,10 @@ class TableReader:
         """
         return self._versions.at(timestamp_ms)
 
+    def was_created_after(self, timestamp_ms: int) -> bool:
+        """Return whether the table is known not to have existed at a time."""
+        return self.oldest_version == 0 and parse_timestamp(self.bounds(0).timestamp) > timestamp_ms
+
     def commit(self, version: int) -> DeltaCommit:
         """Return the delta commit of a version. Raises `VersionExpiredError`."""
         return self._versions.commit(DeltaVersion(version))
@@ -155,6 +172,7 @@ class TableReader:
         *,
         as_of_version: int | None = None,
         as_of_timestamp: int | None = None,
+        cutoff: Cutoff | None = None,
         isolation: IsolationLevel = IsolationLevel.READ_COMMITTED,
         include_control: bool = False,
     ) -> Iterator[Record]:
@@ -163,6 +181,7 @@ class TableReader:
         Args:
             as_of_version: defaults to the newest version.
             as_of_timestamp: in milliseconds since the Unix epoch.
+            cutoff: replaces the version's bounds, and decides the transactions that are open at its end.
             isolation: READ_COMMITTED skips aborted transactions and stops at the version's last stable offset, even if
                 the open transaction has ended since.
             include_control: whether to return transaction markers too.
@@ -173,7 +192,7 @@ class TableReader:
             DamageError: the stored data is corrupt.
         """
         bounds = self.bounds(as_of_version, as_of_timestamp)
-        extent = self._extent(bounds, from_offset, to_offset, isolation, include_control=include_control)
+        extent = self._extent(bounds, from_offset, to_offset, isolation, cutoff, include_control=include_control)
         return (record for record, _ in self._records(extent))
 
     def read_stored(
@@ -183,12 +202,13 @@ class TableReader:
         *,
         as_of_version: int | None = None,
         as_of_timestamp: int | None = None,
+        cutoff: Cutoff | None = None,
         isolation: IsolationLevel = IsolationLevel.READ_COMMITTED,
         include_control: bool = False,
     ) -> Iterator["StoredRecord"]:
         """Iterate like `read`, adding each record's batch header and version. This also reads the delta commits."""
         bounds = self.bounds(as_of_version, as_of_timestamp)
-        extent = self._extent(bounds, from_offset, to_offset, isolation, include_control=include_control)
+        extent = self._extent(bounds, from_offset, to_offset, isolation, cutoff, include_control=include_control)
         found = self._records(extent)
         adding = AddingVersions(self._versions)
         return (
@@ -204,12 +224,13 @@ class TableReader:
         to_offset: int | None = None,
         *,
         as_of_version: int | None = None,
+        cutoff: Cutoff | None = None,
         isolation: IsolationLevel = IsolationLevel.READ_COMMITTED,
         include_control: bool = False,
     ) -> Iterator[TableBatch]:
         """Iterate over the whole stored batches that `read` would decode. Raises as `read` does."""
         bounds = self.bounds(as_of_version)
-        extent = self._extent(bounds, from_offset, to_offset, isolation, include_control=include_control)
+        extent = self._extent(bounds, from_offset, to_offset, isolation, cutoff, include_control=include_control)
         return self._read(extent)
 
     def headers(self, from_offset: int, to_offset: int | None, *, as_of_version: int) -> Iterator[BatchHeader]:
@@ -225,6 +246,7 @@ class TableReader:
         to_offset: int | None = None,
         *,
         as_of_version: int | None = None,
+        cutoff: Cutoff | None = None,
         isolation: IsolationLevel = IsolationLevel.READ_COMMITTED,
         include_control: bool = False,
     ) -> int:
@@ -234,7 +256,7 @@ class TableReader:
             DecodeError: such a batch is malformed. The other errors are those of `read`.
         """
         bounds = self.bounds(as_of_version)
-        extent = self._extent(bounds, from_offset, to_offset, isolation, include_control=include_control)
+        extent = self._extent(bounds, from_offset, to_offset, isolation, cutoff, include_control=include_control)
         count, start = 0, extent.start
         try:
             for batch in _visible(extent):
@@ -257,7 +279,7 @@ class TableReader:
         """
         if as_of_timestamp is not None:
             as_of_version = self.version_at(as_of_timestamp)
-        if as_of_version is not None:
+        if as_of_version is not None and as_of_version != self._snapshot.version:
             return self._versions.bounds(as_of_version)
         newest = self._snapshot
         return VersionBounds(
@@ -316,19 +338,24 @@ class TableReader:
         from_offset: int,
         to_offset: int | None,
         isolation: IsolationLevel,
+        cutoff: Cutoff | None = None,
         *,
         include_control: bool,
     ) -> "_Extent":
         """Resolve the offsets and segments of a read, and check that its records have not been deleted."""
         is_committed_only = isolation is IsolationLevel.READ_COMMITTED
-        end = bounds.last_stable_offset if is_committed_only else bounds.end_offset
-        with self._explaining_missing(max(from_offset, bounds.log_start_offset)):
+        if cutoff is None:
+            end = bounds.last_stable_offset if is_committed_only else bounds.end_offset
+            cutoff = Cutoff(bounds.log_start_offset, end)
+        start = max(from_offset, cutoff.start_offset)
+        with self._explaining_missing(start):
             segments, entries = self._past.of(bounds.version, self._snapshot, self._segments)
         extent = _Extent(
             segments=segments,
             entries=entries,
-            start=max(from_offset, bounds.log_start_offset),
-            end=end if to_offset is None else min(end, to_offset),
+            start=start,
+            end=cutoff.end_offset if to_offset is None else min(cutoff.end_offset, to_offset),
+            open_transactions={each.producer_id: each for each in cutoff.open_transactions},
             version_end=bounds.end_offset,
             is_committed_only=is_committed_only,
             include_control=include_control,
@@ -363,7 +390,7 @@ class TableReader:
         before = {segment.name: segment for segment in self._segments}
         self._segments = [
             before.get(segment.name)
-            or self._files.attach(self._directory, _entry(segment, self._known_rows.get(segment.name)))
+            or self._files.attach(self.directory, _entry(segment, self._known_rows.get(segment.name)))
             for segment in self._snapshot.segments
         ]
 
@@ -409,7 +436,7 @@ class TableReader:
             OffsetOutOfRangeError: its records have been deleted.
             VersionExpiredError: compaction has replaced the segment.
         """
-        now = TableReader(self._files.filesystem, self._directory)
+        now = TableReader(self._files.filesystem, self.directory)
         now._check_not_deleted(offset)
         if error.filename.rpartition("/")[2] not in {segment.name for segment in now.snapshot().segments}:
             raise VersionExpiredError(self.name, oldest=now.snapshot().version)  # compacted since
@@ -423,6 +450,7 @@ class _Extent(Struct, frozen=True):
         segments, entries: the segments to read; see `Layout`.
         start: the first offset.
         end: the exclusive end offset.
+        open_transactions: those of the cutoff, by producer id.
         version_end: the version's end offset. Every transaction that had ended by then has its marker below it.
         is_committed_only: whether to skip aborted transactions.
         include_control: whether to return transaction markers too.
@@ -432,6 +460,7 @@ class _Extent(Struct, frozen=True):
     entries: Sequence[TableSegment]
     start: int
     end: int
+    open_transactions: Mapping[int, OpenTransaction]
     version_end: int
     is_committed_only: bool
     include_control: bool
@@ -446,8 +475,13 @@ def _visible(extent: _Extent) -> Iterator[StoredBatch]:
         if header.is_control:
             if not extent.include_control:
                 continue
-        elif extent.is_committed_only and header.is_transactional and outcomes.is_aborted(batch):
-            continue
+        elif extent.is_committed_only and header.is_transactional:
+            still_open = extent.open_transactions.get(header.producer_id)
+            if still_open is not None and header.base_offset >= still_open.first_offset:
+                if not still_open.is_committed:
+                    continue
+            elif outcomes.is_aborted(batch):
+                continue
         yield batch
 
 

@@ -4,8 +4,10 @@ A search reads O(log n) commits. Vacuum may run concurrently: a search that hits
 remaining ones, and a direct lookup raises an error that names the oldest remaining version.
 """
 
+from bisect import bisect_right
 from collections.abc import Callable, Iterable, Iterator, Sequence
 from functools import cache, partial
+from operator import itemgetter
 from typing import TypeVar
 
 from msgspec import Struct
@@ -19,6 +21,7 @@ from exactlog.core.deltalog.as_of import (
     find_version_at,
 )
 from exactlog.core.deltalog.commit_format import DeltaCommit
+from exactlog.core.deltalog.commit_times import TimedRange
 from exactlog.core.deltalog.timestamps import parse_timestamp
 from exactlog.core.log.commit_spans import UNKNOWN_SPAN, CommitSpan
 from exactlog.core.model.errors import DamageError, VersionExpiredError, VersionUnknownError
@@ -159,27 +162,43 @@ class TableVersions:
             )
         )
 
-    def commit_spans(self, offsets: Sequence[int], *, end_offset: int, now_ms: int) -> list[CommitSpan]:
-        """Return when each offset was accepted. Ascending offsets are the fastest.
+    def commit_spans(
+        self, offsets: Sequence[int], *, end_offset: int, now_ms: int, unpublished: Sequence[TimedRange] = ()
+    ) -> list[CommitSpan]:
+        """Return when each offset was committed. Ascending offsets are the fastest.
 
         Args:
             end_offset: the end of the log, including records without a version. Later offsets get `UNKNOWN_SPAN`.
-            now_ms: the current time, which ends the span of a record without a version.
+            now_ms: the current time, which ends the span of a record with neither a time nor a version.
+            unpublished: the times of the records without a version.
         """
-        bounds, spans = cache(self._bounds), []
-        same, span = range(0), UNKNOWN_SPAN
+        bounds = cache(self._bounds)
+
+        def find(offset: int) -> tuple[int, Sequence[TimedRange], CommitSpan]:
+            version, span = self._version_span(offset, bounds, now_ms)
+            if version is None:
+                return end_offset, unpublished, span
+            times = self.commit(version).timed_ranges if self.has_commit(version) else []
+            return bounds(version).end_offset, times, span
+
+        spans = []
+        same_version = range(0)
+        times: Sequence[TimedRange] = ()
+        version_span = UNKNOWN_SPAN
         for offset in offsets:
-            is_in_log = 0 <= offset < end_offset
-            if is_in_log and offset not in same:
-                end, span = self._search(partial(self._span_of, offset, bounds, now_ms))
-                same = range(offset, end or end_offset)
-            spans.append(span if is_in_log else UNKNOWN_SPAN)
+            if not 0 <= offset < end_offset:
+                spans.append(UNKNOWN_SPAN)
+                continue
+            if offset not in same_version:
+                version_end, times, version_span = self._search(partial(find, offset))
+                same_version = range(offset, version_end)
+            spans.append(_stored_span(times, offset) or version_span)
         return spans
 
-    def _span_of(
+    def _version_span(
         self, offset: int, bounds: Callable[[DeltaVersion], VersionBounds], now_ms: int
-    ) -> tuple[int | None, CommitSpan]:
-        """Return the end offset of the version that added an offset, or None if it has none yet, and its span.
+    ) -> tuple[DeltaVersion | None, CommitSpan]:
+        """Return the version that added an offset, or None if it has none yet, and the span of all its records.
 
         If that version has expired, the oldest one takes its place, and the span has no start.
         """
@@ -190,7 +209,7 @@ class TableVersions:
         earlier = range(newest if version is None else version - 1, oldest - 1, -1)
         times = (parse_timestamp(bounds(DeltaVersion(each)).timestamp) for each in earlier)
         after_ms = next((each for each in times if each < until_ms), UNKNOWN_SPAN.after_ms)
-        return None if version is None else bounds(version).end_offset, CommitSpan(after_ms, until_ms)
+        return version, CommitSpan(after_ms, until_ms)
 
     def _search(self, search: Callable[[], T]) -> T:
         while True:
@@ -258,6 +277,15 @@ class AddingVersions:
         except VersionExpiredError:
             return None
         return commit
+
+
+def _stored_span(times: Sequence[TimedRange], offset: int) -> CommitSpan | None:
+    """Return the millisecond of an offset's group commit, or None if the ranges do not have it."""
+    index = bisect_right(times, offset, key=itemgetter(1))
+    if index == len(times):
+        return None
+    start_offset, _, time_ms = times[index]
+    return CommitSpan(time_ms - 1, time_ms) if start_offset <= offset else None
 
 
 def _first_added(commit: DeltaCommit) -> Offset:

@@ -8,10 +8,9 @@ A reader sees the tail through a provisional version that exists only in its own
 """
 
 import time
-from collections.abc import Iterable, Iterator, Mapping
-from contextlib import suppress
+from collections import defaultdict
+from collections.abc import Iterator, Mapping, Sequence
 from pathlib import Path
-from typing import Final
 
 from exactlog.core.deltalog.canonical_json import NO_CRC
 from exactlog.core.deltalog.commit_format import DeltaCommit, Operation, encode_commit
@@ -19,9 +18,11 @@ from exactlog.core.deltalog.commit_journal_format import (
     HEADER_BYTES,
     JOURNAL_DIRECTORY,
     FoundRound,
+    JournaledPartition,
     decode_file_header,
     parse_journal_name,
 )
+from exactlog.core.deltalog.commit_times import TimedRange, pack_times, resolve_times
 from exactlog.core.deltalog.log_path import (
     DELTA_LOG_DIRECTORY,
     parse_segment_file_name,
@@ -29,83 +30,92 @@ from exactlog.core.deltalog.log_path import (
     print_segment_file_name,
 )
 from exactlog.core.deltalog.table_state import TableSnapshot
+from exactlog.core.deltalog.timestamps import format_timestamp
 from exactlog.core.model.errors import DamageError, DecodeError
-from exactlog.core.model.ids import DeltaVersion, LeaderEpoch, Offset
-from exactlog.core.model.isolation_level import IsolationLevel
+from exactlog.core.model.ids import DeltaVersion, LeaderEpoch, Offset, TimestampMs
 from exactlog.core.model.restore_advice import RESTORE_WHOLE_BACKUP
-from exactlog.core.record.batch_format import BATCH_OVERHEAD, BatchHeader, decode_header
+from exactlog.core.record.batch_format import BATCH_OVERHEAD, decode_header
 from exactlog.storage.deltalog.table_reader import TableReader
 from exactlog.storage.engines.commit_journal_reader import read_rounds
-from exactlog.storage.fs.filesystem import Filesystem, OsFilesystem
+from exactlog.storage.engines.commit_times_file import read_commit_times
+from exactlog.storage.fs.directory_lock import MEMBER_FILE
+from exactlog.storage.fs.filesystem import Filesystem
 from exactlog.storage.fs.overlay_filesystem import OverlayFilesystem
-from exactlog.storage.fs.partition_links import outside_links
 from exactlog.storage.segments.batch_scan import find_valid_tail
 from exactlog.storage.settings import FlushMode, recorded_flush_mode
-
-_DISK: Final = OsFilesystem()
 
 SegmentEnds = Mapping[str, int]
 """The byte position where the acknowledged data ends, by segment file name."""
 
 
-def journaled_ends(data_directory: Path, *, filesystem: Filesystem = _DISK) -> dict[tuple[str, str], dict[str, int]]:
-    """Read the commit journal and return the `SegmentEnds` of each (partition directory name, topic id).
+class Acknowledged:
+    """How far the partitions of a data directory were acknowledged, and when, as of this object's creation."""
 
-    Refresh the tables afterwards: a broker deletes a commit journal file only after it has published its contents.
-    """
-    ends: dict[tuple[str, str], dict[str, int]] = {}
-    links = outside_links(data_directory) if isinstance(filesystem, OsFilesystem) else []
-    roots = {data_directory, *(link.resolve().parent for link in links)}
-    journals = [root / JOURNAL_DIRECTORY for root in roots if filesystem.exists(str(root / JOURNAL_DIRECTORY))]
-    for path in sorted(journal / name for journal in journals for name in filesystem.list_names(str(journal))):
-        for group_commit in _group_commits(filesystem, path):
-            for partition in group_commit.round.partitions:
-                segments = ends.setdefault((partition.directory, partition.topic_id), {})
-                for added in partition.bytes:
-                    segments[added.segment] = max(added.position + added.size, segments.get(added.segment, 0))
-    return ends
+    def __init__(self, filesystem: Filesystem, root: Path) -> None:
+        self._is_member = filesystem.exists(str(root / MEMBER_FILE))
+        self._ends: defaultdict[tuple[str, str], dict[str, int]] = defaultdict(dict)
+        self._times: defaultdict[tuple[str, str], list[TimedRange]] = defaultdict(list)
+        for name, topic_id, timed in read_commit_times(filesystem, str(root)).rows:
+            self._times[name, topic_id].append(timed)
+        journal = root / JOURNAL_DIRECTORY
+        for name in sorted(filesystem.list_names(str(journal))) if filesystem.exists(str(journal)) else ():
+            for group_commit in _group_commits(filesystem, journal / name):
+                for partition in group_commit.round.partitions:
+                    self._add(partition)
+
+    def _add(self, partition: JournaledPartition) -> None:
+        key = partition.directory, partition.topic_id
+        ends = self._ends[key]
+        for added in partition.bytes:
+            ends[added.segment] = max(added.position + added.size, ends.get(added.segment, 0))
+        if partition.timed is not None:
+            self._times[key].append(partition.timed)
+
+    def extend(self, table: TableReader, name: str) -> TableReader:
+        """Call `with_tail` for the partition with this directory name."""
+        table.refresh()  # A broker deletes a commit journal file only after it has published its contents.
+        key = name, str(table.metadata.topic_id)
+        ends = None if self._is_member else self._ends[key]  # A cluster member's files hold only committed entries.
+        return with_tail(table, ends, self._times[key])
 
 
-def written_end(directory: Path, snapshot: TableSnapshot, *, filesystem: Filesystem = _DISK) -> int:
+def written_end(table: TableReader) -> int:
     """Return the offset after the last valid batch in the segment files, whether acknowledged or not."""
-    adds = _tail_adds(filesystem, directory, snapshot, None)
-    return adds[-1].offset_end + 1 if adds else snapshot.next_offset
-
-
-def last_write_ms(directory: Path | str, table: TableReader, *, filesystem: Filesystem = _DISK) -> int:
-    """Return a time by which all batches of a table had been written: its last segment's modification time, or now."""
-    now_ns, segments = time.time_ns(), table.snapshot().segments
-    if segments and isinstance(filesystem, OsFilesystem):
-        with suppress(FileNotFoundError):
-            return min(now_ns, Path(directory, segments[-1].name).stat().st_mtime_ns) // 10**6
-    return now_ns // 10**6
+    adds = _tail_adds(table.filesystem, table.directory, table.snapshot(), None)
+    return adds[-1].offset_end + 1 if adds else table.snapshot().next_offset
 
 
 def with_tail(
-    directory: Path | str, table: TableReader, journaled: SegmentEnds | None, *, filesystem: Filesystem = _DISK
+    table: TableReader,
+    journaled: SegmentEnds | None,
+    times: Sequence[TimedRange] = (),
+    *,
+    version_ms: int | None = None,
 ) -> TableReader:
     """Return a reader that includes the unpublished tail, or `table` itself if there is no tail.
 
-    The last stable offset of the provisional version is its end. Use `last_stable_offset` for the real one.
+    The last stable offset of the provisional version is its end, even if transactions are open.
 
     Args:
-        directory: the partition directory.
         table: the published table. It is refreshed if a broker publishes a version concurrently.
         journaled: what the commit journal has acknowledged. None includes every valid batch, for a caller that already
             knows which offsets are acknowledged.
-        filesystem: the one that `table` reads.
+        times: the recorded times of group commits.
+        version_ms: the time of the provisional version. Defaults to now, because the real one cannot be earlier.
 
     Raises:
         DamageError: acknowledged records are only in the commit journal, as after a power failure.
     """
+    if version_ms is None:
+        version_ms = time.time_ns() // 10**6
     while True:
         snapshot = table.snapshot()
         # The other flush modes have no commit journal, and recovery keeps every valid batch.
         limits = journaled if recorded_flush_mode(snapshot.metadata) is FlushMode.COMMIT else None
-        adds = _tail_adds(filesystem, directory, snapshot, limits)
+        adds = _tail_adds(table.filesystem, table.directory, snapshot, limits)
         try:
-            _require_in_segments(directory, snapshot, adds, limits or {})
-            extended = _open_provisional(filesystem, directory, snapshot, adds) if adds else table
+            _require_in_segments(table.directory, snapshot, adds, limits or {})
+            extended = _open_provisional(table, adds, times, version_ms) if adds else table
         except (DamageError, FileExistsError):
             table.refresh()
             if table.snapshot().version == snapshot.version:
@@ -114,29 +124,6 @@ def with_tail(
         if extended is table or extended.snapshot().version == snapshot.version + 1:
             return extended
         table.refresh()  # The broker wrote a newer checkpoint, which hid the provisional version.
-
-
-def last_stable_offset(extended: TableReader, published: TableSnapshot) -> int:
-    """Return the first offset of the oldest open transaction, or the end of the tail if none is open."""
-    return min(open_transactions(extended, published).values(), default=extended.snapshot().next_offset)
-
-
-def open_transactions(extended: TableReader, published: TableSnapshot) -> dict[int, int]:
-    """Return the first offset of each transaction that is open at the end of the tail, by producer id."""
-    start = published.last_stable_offset
-    batches = extended.read_batches(start, isolation=IsolationLevel.READ_UNCOMMITTED, include_control=True)
-    return open_among(batch.header for batch in batches)
-
-
-def open_among(headers: Iterable[BatchHeader]) -> dict[int, int]:
-    """Return the first offset of each transaction that has no marker among these batches, by producer id."""
-    first_offsets: dict[int, int] = {}
-    for header in headers:
-        if header.is_control:
-            first_offsets.pop(header.producer_id, None)
-        elif header.is_transactional:
-            first_offsets.setdefault(header.producer_id, header.base_offset)
-    return first_offsets
 
 
 def _group_commits(filesystem: Filesystem, path: Path) -> Iterator[FoundRound]:
@@ -172,7 +159,7 @@ def _group_commits(filesystem: Filesystem, path: Path) -> Iterator[FoundRound]:
 
 
 def _tail_adds(
-    filesystem: Filesystem, directory: Path | str, snapshot: TableSnapshot, limits: SegmentEnds | None
+    filesystem: Filesystem, directory: str, snapshot: TableSnapshot, limits: SegmentEnds | None
 ) -> list[Operation]:
     """Describe the valid batches after a version, as one add operation for each segment."""
     adds: list[Operation] = []
@@ -208,9 +195,7 @@ def _tail_adds(
         name, start = print_segment_file_name(offset), 0
 
 
-def _require_in_segments(
-    directory: Path | str, snapshot: TableSnapshot, adds: list[Operation], limits: SegmentEnds
-) -> None:
+def _require_in_segments(directory: str, snapshot: TableSnapshot, adds: list[Operation], limits: SegmentEnds) -> None:
     sizes = {segment.name: segment.size for segment in snapshot.segments}
     sizes |= {add.segment: add.position + add.size for add in adds}
     for name, end in limits.items():
@@ -219,24 +204,26 @@ def _require_in_segments(
         if not was_deleted and sizes.get(name, 0) < end:
             raise DamageError(
                 f"{directory}/{name} has {sizes.get(name, 0)} valid bytes, but {end} were acknowledged",
-                hint="Start a broker on the data directory, or run `exactlog log repair`. Both restore the records "
-                "from the commit journal.",
+                hint="Run `exactlog log verify` on the data directory.",
             )
 
 
-def _leader_epoch(filesystem: Filesystem, directory: Path | str, add: Operation) -> LeaderEpoch:
+def _leader_epoch(filesystem: Filesystem, directory: str, add: Operation) -> LeaderEpoch:
     """Return the epoch under which the tail was written. Its real version will have the same one."""
     file = filesystem.open(f"{directory}/{add.segment}", read_only=True)
     return decode_header(file.read_at(BATCH_OVERHEAD, add.position)).leader_epoch
 
 
 def _open_provisional(
-    filesystem: Filesystem, directory: Path | str, snapshot: TableSnapshot, adds: list[Operation]
+    table: TableReader, adds: list[Operation], times: Sequence[TimedRange], version_ms: int
 ) -> TableReader:
+    filesystem = table.filesystem
+    directory = table.directory
+    snapshot = table.snapshot()
     end_offset = Offset(adds[-1].offset_end + 1)
     commit = DeltaCommit(
         version=DeltaVersion(snapshot.version + 1),
-        timestamp=snapshot.timestamp,
+        timestamp=max(snapshot.timestamp, format_timestamp(TimestampMs(version_ms))),
         txn_id="provisional",
         operations=tuple(adds),
         checkpoint_hint=False,
@@ -246,8 +233,9 @@ def _open_provisional(
         leader_epoch=max(snapshot.leader_epoch, _leader_epoch(filesystem, directory, adds[0])),
         data_crc=NO_CRC,
         prev_crc=snapshot.chain_crc,
+        times=pack_times(resolve_times(times, snapshot.next_offset, end_offset)),
     )
     overlay = OverlayFilesystem(filesystem)
     path = f"{directory}/{DELTA_LOG_DIRECTORY}/{print_commit_name(commit.version)}"
     overlay.open(path, create=True, exclusive=True).write_at((encode_commit(commit).document,), 0)
-    return TableReader(overlay, str(directory))
+    return TableReader(overlay, directory)

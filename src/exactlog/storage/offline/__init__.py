@@ -1,0 +1,1 @@
+"""Reads and opens a data directory without a broker."""
