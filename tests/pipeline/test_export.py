@@ -120,7 +120,7 @@ def test_export_as_of_a_time_has_the_records_of_that_time(spark, kind, log, targ
     kind.run(spark, target=target, path=log, timestamp_as_of=moment)
 
     tables = [NaiveTable(log / f"topic=orders-part={number}") for number in (0, 1)]
-    rows = [row for each in tables for row in each.rows_at(moment)]
+    rows = [row for each in tables for row in each.rows_at(moment, stops_at_open=True)]
     assert exported(kind) == expected(rows)
 
 

@@ -6,6 +6,7 @@ It shares only the decoding of records with the readers that it checks.
 import json
 import struct
 from datetime import datetime
+from itertools import accumulate
 from pathlib import Path
 
 from exactlog.core.record.record_format import decode_records
@@ -63,27 +64,25 @@ class NaiveTable:
         """Return the highest version committed at or before this time."""
         return max(version for version in self.commits if self.time_of(version) <= timestamp_ms)
 
-    def rows_at(self, timestamp_ms):
-        """Return the committed rows written by this time, in a table whose versions are less than 10 s apart."""
-        version = self.version_at(timestamp_ms)
-        commit, since = self.commits[version], self.time_of(version)
-        end = commit["end_offset"]
-        later = sorted({self.time_of(each) for each in self.commits if each > version})
+    def rows_at(self, timestamp_ms, *, stops_at_open=False):
+        """Return the rows that had been committed by this time, or those before the first open transaction."""
+        start = self.commits[self.version_at(timestamp_ms)]["log_start_offset"]
+        times = [commit.get("times", []) for commit in self.commits.values()]
+        pairs = [pair for each in times for pair in zip(accumulate(each[::2]), accumulate(each[1::2]), strict=True)]
+        end = max((offset for offset, time_ms in pairs if time_ms <= timestamp_ms), default=0)
+        rows = []
         for batch in self.batches:
-            is_deferred = timestamp_ms > since and "publication" in self.commits[batch["version"]]
-            publications = later[:2] if batch["attributes"] & 0x28 else later[:1] if is_deferred else []
-            if (
-                self.time_of(batch["version"]) in publications
-                and since - 10_000 <= batch["max_timestamp"] <= timestamp_ms
-            ):
-                version, end = batch["version"], batch["last_offset"] + 1
-        still_open = {}
-        for batch in (each for each in self.batches if each["base_offset"] < end):
-            if batch["attributes"] & 0x20:
-                still_open.pop(batch["producer_id"], None)
-            elif batch["attributes"] & 0x10:
-                still_open.setdefault(batch["producer_id"], batch["base_offset"])
-        return [row for row in self.rows(version=version) if row["offset"] < min(still_open.values(), default=end)]
+            if batch["base_offset"] >= end or batch["attributes"] & 0x20:
+                continue
+            if batch["attributes"] & 0x10:
+                marker = self._marker_of(batch)
+                is_open = marker is None or marker.timestamp_ms > timestamp_ms
+                if is_open and stops_at_open:
+                    break
+                if is_open or self._is_aborted(batch):
+                    continue
+            rows += [self._row(batch, record) for record in decode_records(batch["bytes"]) if record.offset >= start]
+        return [row | {"row_seq": number} for number, row in enumerate(rows)]
 
     def time_of(self, version):
         """Return the commit time of a version, in milliseconds since 1970."""
@@ -110,12 +109,16 @@ class NaiveTable:
 
     def _is_aborted(self, batch):
         """Return whether the producer's next marker is an abort."""
+        marker = self._marker_of(batch)
+        return marker is not None and marker.key[3] == 0
+
+    def _marker_of(self, batch):
         for other in self.batches:
             is_marker = other["attributes"] & 0x20 and other["producer_id"] == batch["producer_id"]
             if is_marker and other["base_offset"] > batch["base_offset"]:
                 (marker,) = decode_records(other["bytes"])
-                return marker.key[3] == 0
-        return False  # still open, so it is past the last stable offset
+                return marker
+        return None
 
     def _row(self, batch, record):
         has_producer = batch["producer_id"] >= 0

@@ -8,12 +8,12 @@ import pytest
 
 from exactlog.client import NewRecord, connect
 from exactlog.core.deltalog.timestamps import format_timestamp
-from exactlog.errors import AmbiguousTimeError, DamageError, VersionExpiredError
+from exactlog.errors import VersionExpiredError
 from exactlog.log import open_partition
+from exactlog.pipeline.read.path_source import PathSource
+from exactlog.pipeline.read.read_options import ReadOptions
 from exactlog.storage.deltalog.table_reader import open_table
-from exactlog.storage.engines import read_end
 from exactlog.storage.group_commit import publisher
-from exactlog.storage.group_commit.publication_queue import WAIT_S_MAX
 from exactlog.testing import Broker
 from tests.contract.positions.logs import settled
 from tests.unit.cli.test_log_repair_from import PARTITION
@@ -23,7 +23,7 @@ pytestmark = pytest.mark.same_on_either
 
 
 def moment():
-    """Return a time that is clear of the neighbouring writes, even on the file system's coarse clock."""
+    """Return a time that is clear of the neighbouring writes."""
     time.sleep(0.02)
     now_ms = time.time_ns() // 10**6
     time.sleep(0.02)
@@ -80,11 +80,10 @@ def test_read_only_partition_includes_the_tail(crashed):
     assert offsets(path, as_of_version=0) == []
 
 
-def test_read_only_partition_fails_if_only_the_commit_journal_has_the_records(crashed):
+def test_read_only_partition_reads_records_that_only_the_commit_journal_has(crashed):
     path, _ = crashed
     (path / f"{0:020d}.log").write_bytes(b"")
-    with pytest.raises(DamageError, match="were acknowledged"):
-        offsets(path)
+    assert offsets(path) == [0, 4, 6]
 
 
 def test_read_only_partition_without_a_tail_scans_the_commit_journal_once(crashed, monkeypatch):
@@ -92,7 +91,7 @@ def test_read_only_partition_without_a_tail_scans_the_commit_journal_once(crashe
     restart(path)
     with open_partition(path, read_only=True) as partition:
         partition.read()
-        monkeypatch.delattr("exactlog.log.partition.journaled_ends")
+        monkeypatch.delattr("exactlog.storage.offline.directory_reader.Acknowledged")
         assert [record.offset for record in partition.read()] == [0, 4, 6]
 
 
@@ -117,20 +116,25 @@ def test_time_selects_the_records_written_by_then(run, crashed, is_restarted):
     assert offsets(path, as_of_timestamp=times["second open"], isolation="read_uncommitted") == [0, 2, 4]
 
 
-def test_long_outage_keeps_transactions_exact_and_rejects_an_ambiguous_time(run, crashed, monkeypatch):
-    path, times = crashed
-    assert read_end.PUBLICATION_LAG_MS_MAX == WAIT_S_MAX * 1000
-    monkeypatch.setattr(read_end, "PUBLICATION_LAG_MS_MAX", 1)
-    assert offsets(path, as_of_timestamp=times["down"]) == [0, 4, 6]
-    restart(path)
-    assert offsets(path, as_of_timestamp=times["second open"]) == [0]
-    assert offsets(path, as_of_timestamp=times["second"]) == [0, 4]
-
-    created, recovered = (open_table(path).bounds(version).timestamp for version in (0, 1))
-    failed = run("log", "read", path, "--json", "--as-of", format_timestamp(times["down"]))
-    assert failed.code == 2
-    assert failed.error["hint"] == f"Request {recovered} or later to include them, or {created} to exclude them."
-    assert [row["offset"] for row in run("log", "read", path, "--json", "--as-of", recovered).value] == [0, 4, 6]
+async def test_log_read_has_the_transactions_after_an_open_one_and_skips_newer_topics(run, tmp_path):
+    with Broker(data_dir=tmp_path) as broker:
+        broker.create_topic("orders")
+        async with (
+            connect(f"kafka://{broker.bootstrap_servers}") as client,
+            client.transactional_producer("slow") as slow,
+            client.transactional_producer("quick") as quick,
+        ):
+            for producer in (slow, quick):
+                await producer.begin()
+                await producer.produce("orders", [NewRecord(b"value")], partition=0)
+            await quick.commit()
+            between = moment()
+            await slow.commit()
+        broker.create_topic("newer")
+    printed = run("log", "read", tmp_path, "--json", "--as-of", format_timestamp(between))
+    assert [row["offset"] for row in printed.value if row["topic"] == "orders"] == [1]
+    (extent,) = PathSource(ReadOptions(path=str(tmp_path), timestamp_as_of_ms=between)).extents().values()
+    assert extent.stable_offset == 0
 
 
 def test_backfilled_record_is_not_visible_before_its_version(tmp_path):
@@ -140,17 +144,14 @@ def test_backfilled_record_is_not_visible_before_its_version(tmp_path):
     assert offsets(tmp_path / PARTITION, as_of_timestamp=before) == []
 
 
-@pytest.mark.parametrize("lag_ms", [1, 10_000])
-def test_table_api_append_counts_from_its_version_whatever_its_timestamp(tmp_path, monkeypatch, lag_ms):
-    monkeypatch.setattr(read_end, "PUBLICATION_LAG_MS_MAX", lag_ms)
+def test_table_api_append_counts_from_its_version_whatever_its_timestamp(tmp_path):
     with open_partition(tmp_path / PARTITION) as partition:
         before = moment()
         partition.append([NewRecord(b"late", timestamp_ms=before - 1)])
     assert offsets(tmp_path / PARTITION, as_of_timestamp=before) == []
 
 
-async def test_late_record_is_not_ambiguous_without_a_crash(tmp_path, monkeypatch):
-    monkeypatch.setattr(read_end, "PUBLICATION_LAG_MS_MAX", 1)
+async def test_late_record_is_not_visible_before_its_write(tmp_path):
     with Broker(data_dir=tmp_path) as broker:
         broker.create_topic("orders")
         before = moment()
@@ -159,7 +160,7 @@ async def test_late_record_is_not_ambiguous_without_a_crash(tmp_path, monkeypatc
     assert offsets(tmp_path / PARTITION, as_of_timestamp=before) == []
 
 
-async def test_backfilled_record_is_ambiguous_after_a_crash(tmp_path, monkeypatch):
+async def test_backfilled_record_keeps_its_time_after_a_crash(tmp_path, monkeypatch):
     monkeypatch.setattr(publisher, "PUBLICATION_DELAY_MS", 60_000)
     with Broker(data_dir=tmp_path, config={"flush.mode": "commit", "commit.engine": "journal"}) as broker:
         broker.create_topic("orders")
@@ -168,8 +169,7 @@ async def test_backfilled_record_is_ambiguous_after_a_crash(tmp_path, monkeypatc
         broker.kill()
         down = moment()
         broker.start()
-    with pytest.raises(AmbiguousTimeError, match="records from offset 0"):
-        offsets(tmp_path / PARTITION, as_of_timestamp=down)
+    assert offsets(tmp_path / PARTITION, as_of_timestamp=down) == [0]
 
 
 async def test_markers_of_a_transaction_have_one_timestamp(tmp_path):

@@ -118,7 +118,7 @@ def test_format_page_example_matches_the_encoder() -> None:
         bytes.fromhex(re.sub(r"\s", "", block)) for block in page_blocks("commit_journal_format.md", "text")
     )
     runs = (JournaledBytes("00000000000000000000.log", 0, 5, True),)
-    partition = JournaledPartition("topic=orders-part=0", TOPIC_ID, runs, (JournaledCommit(1, 3),))
+    partition = JournaledPartition("topic=orders-part=0", TOPIC_ID, runs, (JournaledCommit(1, 3),), (0, 1, 100))
     example = Round(JournaledRound((partition,)), [b"bytes", b"{}\n"])
 
     assert encode_file_header(HEADER) == header

@@ -13,6 +13,7 @@ from exactlog.pipeline.read.limited_stream_reader import StreamReader
 from exactlog.storage.group_commit import publisher
 from exactlog.testing import Broker
 from tests.support.partitions import batch_of
+from tests.support.waiting import wait_until
 
 SCHEMA = StructType().add("value", BinaryType()).add("delta_version", LongType()).add("row_seq", LongType())
 
@@ -92,7 +93,7 @@ def test_tail_excludes_aborted_and_open_transactions(broker, tmp_path):
 
 
 @pytest.mark.usefixtures("unpublished")
-def test_tail_excludes_unacknowledged_bytes_and_fails_if_acknowledged_ones_are_missing(broker, tmp_path):
+def test_tail_excludes_unacknowledged_bytes_and_takes_lost_ones_from_the_commit_journal(broker, tmp_path):
     send(producer_of(broker), b"acknowledged")
     broker.kill()
     (segment,) = (tmp_path / "topic=t-part=0").glob("*.log")
@@ -103,8 +104,33 @@ def test_tail_excludes_unacknowledged_bytes_and_fails_if_acknowledged_ones_are_m
     segment.write_bytes(stored + following)
     assert values_in(tmp_path) == [b"acknowledged"]
     segment.write_bytes(b"")
+    assert values_in(tmp_path) == [b"acknowledged"]
+    assert segment.read_bytes() == b""
+
+
+@pytest.mark.usefixtures("unpublished")
+def test_tail_fails_if_no_file_has_the_acknowledged_bytes(broker, tmp_path):
+    broker.create_topic("large")
+    producer = producer_of(broker)
+    producer.produce("large", bytes(100_000))  # The commit journal has only the checksum of a large write.
+    assert producer.flush(60) == 0
+    broker.kill()
+    (segment,) = (tmp_path / "topic=large-part=0").glob("*.log")
+    segment.write_bytes(b"")
+
     with pytest.raises(DamageError, match=segment.name):
         values_in(tmp_path)
+
+
+@pytest.mark.parametrize("lost", ["*.log", "_delta_log/*1.json"])
+def test_published_files_that_a_power_cut_emptied_are_read_from_the_commit_journal(broker, tmp_path, lost):
+    send(producer_of(broker), b"acknowledged")
+    directory = tmp_path / "topic=t-part=0"
+    wait_until(lambda: list(directory.glob("_delta_log/*1.json")))
+    broker.kill()
+    next(directory.glob(lost)).write_bytes(b"")
+
+    assert values_in(tmp_path) == [b"acknowledged"]
 
 
 @pytest.mark.usefixtures("unpublished")
