@@ -7,7 +7,7 @@ leader epoch, producer ids and schema ids jump ahead, no transactional id is kno
 import time
 from collections.abc import Mapping
 from contextlib import closing
-from typing import Final, NoReturn
+from typing import Final
 
 from exactlog.core.backup.backup_format import Manifest, StoredCatalog, StoredTopic
 from exactlog.core.config.broker_configs import BrokerConfig
@@ -15,20 +15,16 @@ from exactlog.core.config.definition import InvalidConfig
 from exactlog.core.config.topic_configs import TopicConfig, validate_topic_config
 from exactlog.core.model.errors import DamageError
 from exactlog.core.model.ids import LeaderEpoch, ProducerEpoch, TimestampMs, TopicPartition
-from exactlog.core.model.metrics import Registry
 from exactlog.core.record.control_record_format import TransactionMarker
 from exactlog.core.transaction.entry import EPOCH_MAX
 from exactlog.storage.catalog.catalog import CATALOG_NAME, Catalog, CatalogTopic, TopicState
 from exactlog.storage.engines.commit_journal_replay import ReplayedCommitJournal
 from exactlog.storage.engines.files_engine import FilesEngine
 from exactlog.storage.engines.port import Stored
-from exactlog.storage.fs.atomic_write import SyncFailedError
 from exactlog.storage.fs.filesystem import OsFilesystem
-from exactlog.storage.fs.inline_background import InlineBackground
 from exactlog.storage.fs.open_files import OpenFiles
+from exactlog.storage.offline.store import offline_store
 from exactlog.storage.partition.partition_log import AppendRejected, PartitionLog
-from exactlog.storage.partition_store import NodeSettings, PartitionStore
-from exactlog.storage.settings import FlushMode
 
 _DEFAULTS: Final = BrokerConfig()
 _OPEN_FILES_MAX: Final = 64
@@ -52,23 +48,10 @@ def begin_new_history(root: str, manifest: Manifest, stored: StoredCatalog, jour
     epoch = _write_catalog(root, manifest, stored)
     filesystem, clock = OsFilesystem(), _Clock()
     open_files = OpenFiles(filesystem, files_max=_OPEN_FILES_MAX)
-    store = PartitionStore(
-        filesystem,
-        root,
-        open_files=open_files,
-        clock=clock,
-        settings=NodeSettings(
-            node_id=int(stored.settings["node_id"]),
-            leader_epoch=epoch,
-            flush_mode=FlushMode.COMMIT,
-            checkpoint_interval=_DEFAULTS.delta_checkpoint_interval,
-            checkpoint_min_interval_ms=_DEFAULTS.delta_checkpoint_min_interval_ms,
-            boot_epoch=LeaderEpoch(0),  # every byte has just passed its checksum
-        ),
-        background=InlineBackground(on_sync_failed=_raise_sync_failed),
-        mark_dirty=lambda _partition, _size: None,
-        metrics=Registry(),
-        journal=journal,
+    node_id = int(stored.settings["node_id"])
+    boot_epoch = LeaderEpoch(0)  # every byte has just passed its checksum
+    store = offline_store(
+        filesystem, root, open_files, clock, journal, node_id=node_id, leader_epoch=epoch, boot_epoch=boot_epoch
     )
     topics = {topic.name: topic for topic in stored.topics}
     with closing(FilesEngine(filesystem, open_files)) as engine:
@@ -125,7 +108,3 @@ def _config_of(topic: StoredTopic) -> TopicConfig:
             hint="Use the release of exactlog that wrote the backup.",
         )
     return config
-
-
-def _raise_sync_failed(reason: str) -> NoReturn:
-    raise SyncFailedError(reason)

@@ -7,7 +7,6 @@ import sqlite3
 import time
 import uuid
 from collections.abc import Callable
-from concurrent.futures import ThreadPoolExecutor
 from contextlib import closing, suppress
 from pathlib import Path
 from typing import Final
@@ -40,13 +39,11 @@ from exactlog.core.model.metrics import Registry
 from exactlog.node.clock import SystemClock
 from exactlog.storage.catalog.catalog import CATALOG_NAME, Catalog, open_catalog_copy
 from exactlog.storage.engines.commit_journal_replay import remove_replayed_files, replay_commit_journal
-from exactlog.storage.fs.atomic_write import SyncFailedError, remove_tree
-from exactlog.storage.fs.background import BackgroundWork
+from exactlog.storage.fs.atomic_write import remove_tree
 from exactlog.storage.fs.directory_lock import MEMBER_FILE, DirectoryLock
 from exactlog.storage.fs.filesystem import OsFilesystem
 from exactlog.storage.fs.open_files import OpenFiles
-from exactlog.storage.partition_store import NodeSettings, PartitionStore
-from exactlog.storage.settings import FlushMode
+from exactlog.storage.offline.store import offline_store
 
 _ATTEMPTS_MAX: Final = 20
 _POLL_S: Final = 0.05
@@ -194,38 +191,18 @@ async def _recover_partitions(root: str, catalog: Catalog, *, is_member: bool) -
     if is_member:
         replayed.tails = committed_tails(_DISK, root)
     defaults, clock, metrics = BrokerConfig(), SystemClock(), Registry()
-    failures: list[str] = []
-    with ThreadPoolExecutor(1) as executor:
-        background = BackgroundWork(asyncio.get_running_loop(), executor, on_sync_failed=failures.append)
-        store = PartitionStore(
-            _DISK,
-            root,
-            open_files=OpenFiles(_DISK, files_max=64),
-            clock=clock,
-            settings=NodeSettings(
-                node_id=int(catalog.get("node_id") or defaults.node_id),
-                leader_epoch=catalog.advance_owner_epoch(),
-                flush_mode=FlushMode.COMMIT,
-                checkpoint_interval=defaults.delta_checkpoint_interval,
-                checkpoint_min_interval_ms=defaults.delta_checkpoint_min_interval_ms,
-                is_journaled=True,
-            ),
-            background=background,
-            mark_dirty=lambda _partition, _size: None,  # nothing is appended
-            metrics=metrics,
-            journal=replayed,
-        )
-        registry = TopicRegistry(
-            catalog=catalog, store=store, topic_defaults=defaults.topic_defaults, clock=clock, metrics=metrics
-        )
-        with closing(registry):
-            registry.load()
-            for topic in registry.topics():
-                for index in range(topic.partition_count):
-                    store.open(TopicPartition(topic.name, index), topic.topic_id, topic.config)
-        await background.wait()
-    if failures:
-        raise SyncFailedError(failures[0])
+    node_id = int(catalog.get("node_id") or defaults.node_id)
+    epoch = catalog.advance_owner_epoch()
+    open_files = OpenFiles(_DISK, files_max=64)
+    store = offline_store(_DISK, root, open_files, clock, replayed, node_id=node_id, leader_epoch=epoch)
+    registry = TopicRegistry(
+        catalog=catalog, store=store, topic_defaults=defaults.topic_defaults, clock=clock, metrics=metrics
+    )
+    with closing(registry):
+        registry.load()
+        for topic in registry.topics():
+            for index in range(topic.partition_count):
+                store.open(TopicPartition(topic.name, index), topic.topic_id, topic.config)
     remove_replayed_files(_DISK, root, replayed)
 
 

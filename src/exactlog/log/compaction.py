@@ -22,7 +22,6 @@ from exactlog.core.model.errors import ConfigError, ExactlogError, NotFoundError
 from exactlog.core.model.flags import check_flags
 from exactlog.core.model.ids import LeaderEpoch, TopicPartition
 from exactlog.core.model.limits import COMPACTION_KEYS_MAX, OPEN_FILES_MAX
-from exactlog.core.model.metrics import Registry
 from exactlog.core.model.topic_name import is_internal
 from exactlog.log.errors import InvalidArgumentError
 from exactlog.log.partition_hold import DirectoryHolder, PartitionHold, holder_of
@@ -34,15 +33,12 @@ from exactlog.storage.engines.commit_journal_replay import JournaledTail, Replay
 from exactlog.storage.engines.files_engine import FilesEngine
 from exactlog.storage.fs.directory_lock import DirectoryLock
 from exactlog.storage.fs.filesystem import Filesystem, OsFilesystem
-from exactlog.storage.fs.inline_background import InlineBackground
 from exactlog.storage.fs.open_files import OpenFiles
 from exactlog.storage.fs.overlay_filesystem import OverlayFilesystem
 from exactlog.storage.fs.partition_links import resolve_log_path
 from exactlog.storage.maintenance.compaction import Compaction, CompactionRules
-from exactlog.storage.partition.partition_log import PartitionLog
-from exactlog.storage.partition_store import NodeSettings, PartitionStore
+from exactlog.storage.offline.store import offline_store
 from exactlog.storage.segments.segment import SegmentFiles
-from exactlog.storage.settings import FlushMode
 
 _COMPACT = "compact"
 
@@ -291,24 +287,16 @@ class _OpenPartition:
         self._clock = clock
         self._open_files = OpenFiles(filesystem, files_max=OPEN_FILES_MAX)
         self._engine = FilesEngine(filesystem, self._open_files)
-        store = PartitionStore(
+        store = offline_store(
             filesystem,
             partition.root,
-            open_files=self._open_files,
-            clock=self._clock,
-            settings=NodeSettings(
-                node_id=partition.node_id,
-                leader_epoch=partition.leader_epoch,
-                flush_mode=FlushMode.COMMIT,
-                checkpoint_interval=DEFAULTS.delta_checkpoint_interval,
-                checkpoint_min_interval_ms=DEFAULTS.delta_checkpoint_min_interval_ms,
-                versions_keep=DEFAULTS.delta_versions_keep,
-                boot_epoch=partition.boot_epoch,
-            ),
-            background=InlineBackground(on_sync_failed=self._ownership.fail),
-            mark_dirty=_ignore_dirty,
-            metrics=Registry(),
-            journal=journal,
+            self._open_files,
+            clock,
+            journal,
+            node_id=partition.node_id,
+            leader_epoch=partition.leader_epoch,
+            boot_epoch=partition.boot_epoch,
+            on_sync_failed=self._ownership.fail,
         )
         try:
             log = store.open(TopicPartition(partition.topic, partition.partition), partition.topic_id, partition.config)
@@ -379,7 +367,3 @@ def _check_topics(topics: object) -> None:
 
 def _size_of(table: TableSnapshot) -> int:
     return sum(segment.size for segment in table.segments)
-
-
-def _ignore_dirty(partition: PartitionLog, size_bytes: int) -> None:
-    """Ignore the dirty notification: there is no group commit, and the compacting thread commits directly."""

@@ -16,7 +16,6 @@ from weakref import WeakSet, WeakValueDictionary
 from exactlog.core.config.topic_configs import TopicConfig
 from exactlog.core.model.errors import NotFoundError
 from exactlog.core.model.limits import OPEN_FILES_MAX
-from exactlog.core.model.metrics import Registry
 from exactlog.log.errors import InvalidArgumentError
 from exactlog.log.table_location import (
     DEFAULTS,
@@ -34,11 +33,9 @@ from exactlog.storage.engines.commit_journal_replay import replay_commit_journal
 from exactlog.storage.engines.files_engine import FilesEngine
 from exactlog.storage.fs.directory_lock import DirectoryLock
 from exactlog.storage.fs.filesystem import Filesystem, OsFilesystem
-from exactlog.storage.fs.inline_background import InlineBackground
 from exactlog.storage.fs.open_files import OpenFiles
-from exactlog.storage.partition.partition_log import PartitionLog
-from exactlog.storage.partition_store import NodeSettings, PartitionStore
-from exactlog.storage.settings import FlushMode
+from exactlog.storage.offline.store import offline_store
+from exactlog.storage.partition_store import PartitionStore
 
 _FIRST_EPOCH: Final = 0
 
@@ -182,24 +179,16 @@ class DirectoryOwner:
         store.sync_root()
 
     def _store(self, leader_epoch: int, catalog: CatalogSnapshot | None) -> PartitionStore:
-        return PartitionStore(
+        return offline_store(
             self._filesystem,
             self._root,
-            open_files=self._open_files,
-            clock=self._clock,
-            settings=NodeSettings(
-                node_id=DEFAULTS.node_id if catalog is None else catalog.node_id,
-                leader_epoch=leader_epoch,
-                flush_mode=FlushMode.COMMIT,
-                checkpoint_interval=DEFAULTS.delta_checkpoint_interval,
-                checkpoint_min_interval_ms=DEFAULTS.delta_checkpoint_min_interval_ms,
-                versions_keep=DEFAULTS.delta_versions_keep,
-                boot_epoch=None if catalog is None else catalog.boot_epoch,
-            ),
-            background=InlineBackground(on_sync_failed=self.ownership.fail),
-            mark_dirty=_ignore_dirty,
-            metrics=Registry(),
-            journal=self._journal,
+            self._open_files,
+            self._clock,
+            self._journal,
+            node_id=DEFAULTS.node_id if catalog is None else catalog.node_id,
+            leader_epoch=leader_epoch,
+            boot_epoch=None if catalog is None else catalog.boot_epoch,
+            on_sync_failed=self.ownership.fail,
         )
 
 
@@ -236,10 +225,6 @@ def claim_partition(root: str, name: str, filesystem: Filesystem | None) -> Clai
     """Claim a partition of a data directory. Raises as `DirectoryOwner` and its `claim` do."""
     with _owned.lock:
         return _owned.owner_of(root, filesystem).claim(name)
-
-
-def _ignore_dirty(partition: PartitionLog, size_bytes: int) -> None:
-    """Ignore the dirty notification: there is no group commit, and the appending thread commits directly."""
 
 
 def _make_directories_durably(filesystem: Filesystem, path: str) -> None:
