@@ -8,7 +8,7 @@ from pathlib import Path
 
 from exactlog.core.config.broker_keys import BROKER_CONFIG_KEYS
 from exactlog.core.config.definition import ConfigKey, format_config_value
-from exactlog.core.config.topic_configs import SCHEMA_VALIDATION_KEYS, TOPIC_CONFIG_KEYS
+from exactlog.core.config.topic_configs import EXTENSION_KEYS, TOPIC_CONFIG_KEYS
 
 PAGE = Path(__file__).parent.parent / "docs" / "reference" / "configuration.md"
 
@@ -71,7 +71,7 @@ def render() -> str:
         topic_table="\n".join(
             _table(
                 ("key", "type", "default", "broker key", "valid", "description"),
-                map(_topic_row, (*TOPIC_CONFIG_KEYS, *SCHEMA_VALIDATION_KEYS)),
+                map(_topic_row, (*TOPIC_CONFIG_KEYS, *EXTENSION_KEYS)),
             )
         ),
     )

@@ -293,6 +293,7 @@ class PartitionStore:
             log_append_time=config.message_timestamp_type == "LogAppendTime",
             index_interval_bytes=config.index_interval_bytes,
             topic_config=config.overrides,
+            publishes_before_ack=config.delta_publish_before_ack,
         )
 
     def apply(self, partition: PartitionLog, config: TopicConfig) -> None:

@@ -43,6 +43,8 @@ class LogSettings(Struct, frozen=True):
     index_interval_bytes: int = INDEX_INTERVAL_BYTES
     topic_config: Mapping[str, str] = {}
     """The topic's explicit overrides. They are stored in the table's metadata, together with the flush mode."""
+    publishes_before_ack: bool = False
+    """Whether a produce waits for its version (`delta.publish.before.ack`)."""
 
     @property
     def publishes_in_round(self) -> bool:

@@ -128,7 +128,7 @@ class ProducedBatch(Struct, eq=False):
         """Append a batch that is neither transactional nor conditional, and set its result after the commit."""
         lowest = self.produce.context.broker.first_sequences.lowest(self.sender)
         outcome = self.partition.append(self.header, self.records, now_ms=now_ms, first_sequence_max=lowest)
-        self.partition.when_committed(
+        self.partition.when_acknowledgeable(
             lambda error: self.produce.set_result(self.result_index, self.result_of(outcome, error))
         )
 

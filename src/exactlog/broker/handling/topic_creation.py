@@ -5,7 +5,7 @@ from collections.abc import Mapping, Sequence
 from exactlog.broker.services import BrokerServices, allows_current_format
 from exactlog.broker.topics.topic_registry import Topic
 from exactlog.core.config.definition import InvalidConfig
-from exactlog.core.config.topic_configs import SCHEMA_VALIDATION_KEYS, TopicConfig, validate_topic_config
+from exactlog.core.config.topic_configs import EXTENSION_KEYS, TopicConfig, validate_topic_config
 from exactlog.core.model.error_code import ErrorCode
 from exactlog.core.model.errors import KafkaError
 from exactlog.core.model.topic_name import (
@@ -83,10 +83,9 @@ def check_can_validate(broker: BrokerServices, config: TopicConfig) -> None:
     """
     if broker.schemas is None and (config.confluent_key_schema_validation or config.confluent_value_schema_validation):
         raise KafkaError(ErrorCode.INVALID_CONFIG, "Schema validation needs a broker with schema.registry.enable=true.")
-    if not allows_current_format(broker.cluster) and any(
-        key.name in config.overrides for key in SCHEMA_VALIDATION_KEYS
-    ):
-        raise KafkaError(ErrorCode.INVALID_CONFIG, "Schema validation needs this release on all members.")
+    for key in EXTENSION_KEYS:
+        if key.name in config.overrides and not allows_current_format(broker.cluster):
+            raise KafkaError(ErrorCode.INVALID_CONFIG, f"{key.name} needs this release on all members.")
 
 
 async def create_topic(

@@ -132,7 +132,7 @@ class TransactionalBatch(ProducedBatch, eq=False):
                 is_verified=True,
                 first_sequence_max=0 if self.may_add else broker.first_sequences.lowest(self.sender),
             )
-            self.partition.when_committed(self._on_committed)
+            self.partition.when_acknowledgeable(self._on_committed)
             if self.is_deferred:
                 self.produce.release_deferred(len(self.records))
         except Exception:  # The request would never get a response, so close its connection.

@@ -121,11 +121,12 @@ class DirectAppends:
                 then(DirectResult(base_offset, rejection, outcome))
                 return
             self._windows.pop(partition.lifetime, None)  # the offsets of the failed writes will be assigned again
-            # An offline partition may have stored the batch before it failed.
-            code = ErrorCode.REQUEST_TIMED_OUT if rejection is None and partition.failure is not None else error
+            # A partition may have stored the batch before it went offline, or failed to publish its version.
+            may_be_stored = partition.failure is not None or partition.high_watermark > base_offset
+            code = ErrorCode.REQUEST_TIMED_OUT if rejection is None and may_be_stored else error
             then(DirectResult(NO_OFFSET, AppendRejected(code, partition.storage_error or error.name), None))
 
-        partition.when_committed(on_committed)
+        partition.when_acknowledgeable(on_committed)
 
     def _window(self, topic: Topic, partition: PartitionLog, *, has_keys: bool = False) -> Window:
         window, partition_count, log_start = self._windows.get(partition.lifetime, (None, 0, 0))

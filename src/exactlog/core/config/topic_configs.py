@@ -206,6 +206,9 @@ class TopicConfig(Struct, metaclass=SettingsMeta, frozen=True, kw_only=True):
         broker_key="log.roll.ms",
     )
     unclean_leader_election_enable: bool = setting(False, "Allow an out-of-sync replica to become leader.", acts=False)
+    delta_publish_before_ack: bool = setting(
+        False, "Acknowledge a produce only after its version file exists. Each group commit then writes one."
+    )
     confluent_key_schema_validation: bool = setting(
         False, "Reject records whose key lacks the id of a schema that its subject has registered."
     )
@@ -222,9 +225,9 @@ class TopicConfig(Struct, metaclass=SettingsMeta, frozen=True, kw_only=True):
 
 _KEYS: Final = TopicConfig.declared_keys
 _KEYS_BY_NAME: Final = index_config_keys(_KEYS)
-SCHEMA_VALIDATION_KEYS: Final = tuple(key for key in _KEYS if key.name.startswith("confluent."))
-"""Confluent's keys. Apache Kafka lacks them, so a topic's description has only those that are set on it."""
-TOPIC_CONFIG_KEYS: Final = tuple(key for key in _KEYS if key not in SCHEMA_VALIDATION_KEYS)
+EXTENSION_KEYS: Final = tuple(key for key in _KEYS if key.name.startswith(("confluent.", "delta.")))
+"""Confluent's and exactlog's keys. Apache Kafka lacks them, so a topic describes only those that are set on it."""
+TOPIC_CONFIG_KEYS: Final = tuple(key for key in _KEYS if key not in EXTENSION_KEYS)
 KAFKA_TOPIC_DEFAULTS: Final = TopicConfig()
 
 
@@ -270,7 +273,7 @@ def find_topic_config_key(name: str) -> ConfigKey | None:
 def describe_topic_config(config: TopicConfig, *, broker: Iterable[ConfigEntry] = ()) -> tuple[ConfigEntry, ...]:
     """Return a topic's DescribeConfigs entries, sorted by name. `broker` holds the broker's entries."""
     broker_entries = {entry.name: entry for entry in broker}
-    keys = [*TOPIC_CONFIG_KEYS, *(key for key in SCHEMA_VALIDATION_KEYS if key.name in config.overrides)]
+    keys = [*TOPIC_CONFIG_KEYS, *(key for key in EXTENSION_KEYS if key.name in config.overrides)]
     return tuple(_describe(key, config, broker_entries) for key in sorted(keys, key=lambda key: key.name))
 
 

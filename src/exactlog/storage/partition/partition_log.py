@@ -239,6 +239,9 @@ class PartitionLog:
             first_sequence_max=first_sequence_max,
         )
         if isinstance(decision, Fresh):
+            stall = self._publication.unpublished_reason
+            if stall is not None and is_client and self.settings.publishes_before_ack:
+                return AppendRejected(ErrorCode.KAFKA_STORAGE_ERROR, stall)  # Each retry would be stored and then fail.
             if is_client and self._publication.is_backlog_full:
                 reason = (
                     f"too much data is waiting for a commit file that cannot be written: {self._publication.last_error}"
@@ -339,6 +342,13 @@ class PartitionLog:
             callback(NO_ERROR)
         else:
             self._waiting.add(self._head.offset, callback)
+
+    def when_acknowledgeable(self, callback: WaitCallback) -> None:
+        """Call back when a produce may get its response. After an error, its records may be committed all the same."""
+        if self.settings.publishes_before_ack:
+            self.when_published(callback)
+        else:
+            self.when_committed(callback)
 
     def is_settled(self, producer_id: ProducerId) -> bool:
         """Return whether the producer has no pending writes. Entries are immutable, so identity is enough."""

@@ -13,8 +13,8 @@ from exactlog.core.config.definition import (
     parse_config_value,
 )
 from exactlog.core.config.topic_configs import (
+    EXTENSION_KEYS,
     KAFKA_TOPIC_DEFAULTS,
-    SCHEMA_VALIDATION_KEYS,
     TOPIC_CONFIG_KEYS,
     TopicConfig,
     describe_topic_config,
@@ -41,7 +41,7 @@ def test_every_key_has_an_attribute_and_a_valid_default(key):
 def test_every_attribute_has_a_key():
     attributes = set(TopicConfig.__struct_fields__) - {"overrides"}
 
-    assert attributes == {key.attribute for key in (*TOPIC_CONFIG_KEYS, *SCHEMA_VALIDATION_KEYS)}
+    assert attributes == {key.attribute for key in (*TOPIC_CONFIG_KEYS, *EXTENSION_KEYS)}
 
 
 def test_overrides_are_typed_and_kept_as_given():
