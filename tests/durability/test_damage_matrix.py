@@ -14,10 +14,11 @@ import json
 import re
 
 import pytest
+from msgspec import UNSET
 from msgspec.structs import replace
 
 from exactlog.core.config.topic_configs import TopicConfig
-from exactlog.core.deltalog.commit_format import RECOVERED, compute_chain_crc, decode_commit
+from exactlog.core.deltalog.commit_format import compute_chain_crc, decode_commit
 from exactlog.core.model.errors import DamageError
 from exactlog.core.model.ids import TopicPartition
 from exactlog.storage.settings import FlushMode
@@ -269,7 +270,7 @@ def check(written, target, damage, caplog):
         return
     if not is_synced and (target, damage) == ("last commit", "missing"):
         lost = decode_commit(written.files.read_file(changed[0]), path_hint=changed[0]).commit
-        chain_crc = compute_chain_crc(replace(lost, publication=RECOVERED))
+        chain_crc = compute_chain_crc(replace(lost, times=UNSET))
         assert found == (replace(written.state[0], chain_crc=chain_crc), *written.state[1:])
         return
     assert "dropping" in caplog.text or "truncating" in caplog.text

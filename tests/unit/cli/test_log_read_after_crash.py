@@ -66,13 +66,15 @@ def test_corrupt_commit_journal_is_reported_after_the_readable_records(run, data
     assert read(run, data) == (7, ["first", "second"])
 
 
-def test_records_that_only_the_commit_journal_has_need_a_repair(run, data):
+def test_records_that_only_the_commit_journal_has_are_read_before_a_repair(run, data):
     segment = data / PARTITION / f"{0:020d}.log"
     segment.write_bytes(segment.read_bytes().partition(b"second")[0])
     (data / "catalog.db").write_bytes(b"corrupt" * 1000)
 
-    assert read(run, data) == (7, ["first"])
+    assert read(run, data) == (0, ["first", "second"])
+    assert b"second" not in segment.read_bytes()
     run("log", "repair", data)
+    assert b"second" in segment.read_bytes()
     assert read(run, data) == (0, ["first", "second"])
 
 
