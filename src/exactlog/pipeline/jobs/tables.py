@@ -267,7 +267,7 @@ def _plan(options: ReadOptions) -> tuple[list[tuple[object, ...]], list[CountedS
     rows: list[tuple[object, ...]] = []
     counted: list[CountedSlice] = []
     with closing(open_source(committed)) as stable, closing(open_source(everything)) as source:
-        stable_ends = {topic_partition: extent.end_offset for topic_partition, extent in stable.extents().items()}
+        stable_ends = {topic_partition: extent.stable_offset for topic_partition, extent in stable.extents().items()}
         for topic_partition, extent in source.extents().items():
             stable_end = min(stable_ends.get(topic_partition, extent.start_offset), extent.end_offset)
             stable_end = max(stable_end, extent.start_offset)
