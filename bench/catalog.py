@@ -20,6 +20,7 @@ from bench import (
     soak,
     spark,
     stalls,
+    updates,
     wal,
 )
 from bench.rows import Section
@@ -29,6 +30,7 @@ SECTIONS: Final = (
     Section("Broker", footprint.ROWS),
     Section("Broker", baseline.ROWS),
     Section("Libraries", saves.ROWS),
+    Section("Libraries", updates.ROWS),
     Section("Libraries", projections.ROWS),
     Section("Libraries", replication.ROWS),
     Section("Libraries", wal.ROWS),

@@ -3,13 +3,16 @@
 from collections.abc import Callable, Collection, Generator, Iterable, Iterator
 from contextlib import AbstractAsyncContextManager, ExitStack, contextmanager
 from typing import TypeVar, Unpack, cast
+from uuid import UUID
 
 from exactlog.client.blocking_loop import ITEMS_AT_A_TIME, BlockingLoop, BlockingWrapper, blocking_method
 from exactlog.core.journal.append_outcome import Appended
-from exactlog.core.journal.errors import JournalError
+from exactlog.core.journal.errors import JournalError, JournalInputError
 from exactlog.core.journal.expectation import ANY, Expectation
 from exactlog.core.journal.keys import LogPosition
+from exactlog.core.journal.validation import check_function
 from exactlog.journal.append.appender import AppendOptions
+from exactlog.journal.commit.open_blocks import transaction_block
 from exactlog.journal.commit.transactor import PendingAppend
 from exactlog.journal.entity import Entity
 from exactlog.journal.event_record import EventRecord
@@ -19,6 +22,7 @@ from exactlog.journal.projections.projection import Projection, ProjectionOption
 from exactlog.journal.projections.target import Handler
 from exactlog.journal.scans.event_feed import SubscribedEvent
 from exactlog.journal.scans.queries import TaggedEvent
+from exactlog.journal.update import Decision, UpdateOptions
 from exactlog.node.event_loop import new_event_loop
 
 State = TypeVar("State")
@@ -63,6 +67,24 @@ class BlockingJournal(BlockingWrapper[Journal]):
         with self.loop.within(block) as entity:
             yield entity
 
+    def update(
+        self,
+        initial: Callable[[], State],
+        evolve: Callable[[State, object], State],
+        decide: Callable[[State], Decision],
+        **options: Unpack[UpdateOptions],
+    ) -> Entity[State]:
+        """See `Journal.update`. `decide` runs in the caller's thread, so it may block."""
+        check_function(decide, what="decide", hint="pass a plain function of a state")
+        update = self.original.new_update(initial, evolve, decide, options)
+        with self.loop.within(update.turn()):
+            while True:
+                events = decide(self.loop.wait(update.load()))
+                if isinstance(events, Iterator):  # a generator must run in this thread too
+                    events = list(events)
+                if (entity := self.loop.wait(update.commit(events))) is not None:
+                    return entity
+
 
 class BlockingTransaction:
     """A `JournalTransaction` that accepts blocking journals."""
@@ -81,6 +103,25 @@ class BlockingTransaction:
         """See `JournalTransaction.append`."""
         original = cast("Journal", getattr(journal, "original", None))  # the transaction rejects anything else
         return self._transaction.append(original, events, expect, **options)
+
+    @contextmanager
+    def for_writing(
+        self,
+        journal: BlockingJournal,
+        initial: Callable[[], State],
+        evolve: Callable[[State, object], State],
+        *,
+        allow_deleted: bool = False,
+        revision: int | None = None,
+    ) -> Iterator[Entity[State]]:
+        """See `JournalTransaction.for_writing`."""
+        if not isinstance(cast("object", journal), BlockingJournal):
+            raise JournalInputError("the first argument must be a journal", hint='pass journals["topic", "id"]')
+        block = self._transaction.for_writing(
+            journal.original, initial, evolve, allow_deleted=allow_deleted, revision=revision
+        )
+        with journal.loop.within(block) as entity:
+            yield entity
 
 
 class BlockingProjection(BlockingWrapper[Projection]):
@@ -106,14 +147,17 @@ class BlockingJournals(BlockingWrapper[OpenJournals]):
         super().__init__(journals, loop)
         self.metrics = journals.metrics
 
-    def __getitem__(self, key: tuple[str, str]) -> BlockingJournal:
+    def __getitem__(self, key: tuple[str, str | UUID]) -> BlockingJournal:
         """Return the journal with this topic and id."""
         return BlockingJournal(self.original[key], self.loop)
 
     @contextmanager
     def transaction(self, transactional_id: str | None = None) -> Iterator[BlockingTransaction]:
         """See `Journals.transaction`."""
-        with self.loop.within(self.original.transaction(transactional_id)) as transaction:
+        with (
+            self.loop.within(self.original.transaction(transactional_id)) as transaction,
+            transaction_block(self.original.parts),
+        ):
             yield BlockingTransaction(transaction)
 
     def ids(self, topic: str) -> Iterator[str]:

@@ -1,6 +1,6 @@
 """`Entity`: the loaded state and the new events of a `for_writing` block."""
 
-from collections.abc import Callable, Iterator, Mapping
+from collections.abc import Callable, Iterator, Mapping, Sequence
 from datetime import timedelta
 from functools import partial
 from typing import Any, Generic, TypeVar
@@ -12,6 +12,8 @@ from exactlog.core.journal.expectation import NO_STREAM, Expectation
 from exactlog.core.journal.expiry import ExpireAfter
 from exactlog.core.journal.keys import JournalKey, SeqNr
 from exactlog.core.journal.new_actions import NewEvent
+from exactlog.journal.append.appender import AppendOptions
+from exactlog.journal.encoding.typed_events import EventCodec
 from exactlog.journal.entities.loading import replay
 from exactlog.journal.parts import Fold, Parts
 
@@ -24,7 +26,7 @@ class Entity(Generic[State]):
     Attributes:
         state: the state when it was loaded. `append` does not update it.
         seq_nr: the last event in `state`, or None if the journal does not exist.
-        appended: the result of the append. None until the block has ended, and if nothing was appended.
+        appended: the result of the append. None until the events are committed, and if nothing was appended.
         metadata: set it to give the append metadata.
         headers: set it to give the append record headers.
         expire_after: set it to give the journal a time to live. Like any append, one without it clears the expiry.
@@ -69,6 +71,10 @@ class Entity(Generic[State]):
             self._encoded += [self._encode(event) for event in events]
         self._events += events
 
+    def append_options(self) -> AppendOptions:
+        """Return the attributes that are options of the append."""
+        return AppendOptions(metadata=self.metadata, headers=self.headers, expire_after=self.expire_after)
+
     def close(self) -> list[NewEvent]:
         """Reject further appends, and return the encoded events. `for_writing` calls this when its block ends."""
         self._is_closed = True
@@ -96,3 +102,10 @@ async def load_entity(
         state = folded
     expect = Expectation(seq_nr=SeqNr(found.seq_nr), record_id=found.record_id)
     return Entity(state, found.seq_nr, partial(encode, state)), expect
+
+
+def advance(entity: Entity[Any], events: Sequence[NewEvent], fold: Fold, codec: EventCodec) -> None:
+    """Apply events that are not written yet to an entity, as a later load will."""
+    for event in events:
+        entity.state = fold.evolve(entity.state, codec.decode(event.payload))
+        entity.seq_nr = event.seq_nr or (entity.seq_nr or 0) + 1

@@ -1,11 +1,11 @@
 """`Journal`: the API for the events of one entity."""
 
 import logging
-from collections.abc import AsyncIterator, Callable, Iterable, Mapping, Sequence
+from collections.abc import AsyncIterator, Awaitable, Callable, Iterable, Mapping, Sequence
 from contextlib import asynccontextmanager
 from datetime import timedelta
 from functools import partial
-from typing import TypeVar
+from typing import Any, TypeVar, Unpack, cast
 from uuid import UUID
 
 from msgspec.structs import replace
@@ -17,7 +17,7 @@ from exactlog.core.journal.errors import CursorMismatch, JournalInputError, NotY
 from exactlog.core.journal.events import NO_HEADERS, RecordMetadata
 from exactlog.core.journal.expectation import ANY, Expectation, expectation_of
 from exactlog.core.journal.expiry import ExpireAfter
-from exactlog.core.journal.keys import SEQ_NR_MAX, SEQ_NR_MIN, JournalKey, LogPosition, check_range, check_seq_nr
+from exactlog.core.journal.keys import SEQ_NR_MAX, SEQ_NR_MIN, JournalKey, LogPosition, SeqNr, check_range, check_seq_nr
 from exactlog.core.journal.new_actions import NewEvent, check_event_ids, new_delete
 from exactlog.core.journal.rows import SnapshotRow
 from exactlog.core.journal.snapshot_metadata_format import SnapshotMetadata, encode_snapshot_metadata
@@ -37,12 +37,13 @@ from exactlog.core.model.errors import ExactlogError
 from exactlog.core.model.flags import check_flags
 from exactlog.core.model.ids import Offset, TopicPartition
 from exactlog.journal.append.appender import Draft, outcome_unknown
+from exactlog.journal.commit.open_blocks import warn_if_in_transaction
 from exactlog.journal.encoding.round_trip import event_payload, metadata_text, state_payload
 from exactlog.journal.encoding.state_shape import shape_of
 from exactlog.journal.encoding.typed_events import TypedEvents
 from exactlog.journal.entities.loading import current_snapshots, decode_snapshot
 from exactlog.journal.entities.snapshot_checks import SeenStates, check_not_erased, remove_if_overtaken
-from exactlog.journal.entity import Entity, load_entity
+from exactlog.journal.entity import Entity, advance, load_entity
 from exactlog.journal.event_record import (
     Envelope,
     EventRecord,
@@ -57,6 +58,7 @@ from exactlog.journal.parts import Fold, Parts
 from exactlog.journal.read.backwards import read_backwards
 from exactlog.journal.read.view import StateAtOffset
 from exactlog.journal.scans.subscription_states import committed_actions
+from exactlog.journal.update import Decision, Update, UpdateOptions
 
 _log = logging.getLogger(__name__)
 
@@ -117,6 +119,7 @@ class Journal:
         draft = self.draft(
             events, expect, event_ids=event_ids, metadata=metadata, headers=headers, expire_after=expire_after
         )
+        warn_if_in_transaction(self._parts)
         appended = await self._parts.appender.append(self.key, draft)
         if self._seen.seq_nr in {None, appended.seq_nr - len(draft.events)} or draft.expect.seq_nr is not None:
             self._seen.seq_nr = appended.seq_nr
@@ -179,8 +182,8 @@ class Journal:
                 if not order.state.is_paid:
                     order.append(Paid(by="card"))
 
-        Loading starts from the newest snapshot that has the type of the initial state, and is not outdated. If the
-        block raises, nothing is appended.
+        Loading starts from the newest snapshot of this kind of state that is not outdated. If the block raises,
+        nothing is appended.
 
         Args:
             initial: returns the state before the first event. A class will do.
@@ -192,20 +195,72 @@ class Journal:
             SnapshotMissing: early events are deleted, and no usable snapshot includes them.
             Conflict: at the end of the block, if another writer has appended to or purged the journal.
         """
-        check_flags(allow_deleted=allow_deleted)
-        check_function(initial, what="initial", hint="pass the state's class, or lambda: value")
-        check_function(evolve, what="evolve", hint="pass a plain function of a state and an event")
-        fold = Fold(initial, evolve, allow_deleted, _check_revision(revision))
-        entity, expect = await load_entity(self.key, self._parts, fold, self._encoded_for_entity)
-        self._seen.note_load(entity.state, expect)
+        entity, expect = await self.load_entity(Fold(initial, evolve, allow_deleted, revision))
         try:
             yield entity
         finally:
             events = entity.close()
         if events:
-            entity.appended = await self.append(
-                events, expect, metadata=entity.metadata, headers=entity.headers, expire_after=entity.expire_after
-            )
+            entity.appended = await self.append(events, expect, **entity.append_options())
+
+    async def update(
+        self,
+        initial: Callable[[], State],
+        evolve: Callable[[State, object], State],
+        decide: Callable[[State], Decision | Awaitable[Decision]],
+        **options: Unpack[UpdateOptions],
+    ) -> Entity[State]:
+        """Load the entity, append the events that `decide` returns, and start again after a conflict.
+
+        The updates of one entity through one `Journals` take turns, so `decide` must not update that entity.
+
+        Args:
+            initial: see `for_writing`.
+            evolve: see `for_writing`.
+            decide: returns a list of events, or None, and raises to reject the command. It may be async. It can run
+                several times, and must not change the state.
+            **options: the keyword arguments of `append` and `for_writing`, and `snapshot_every`, the number of events
+                between snapshots. A snapshot that fails is logged, because the events are written by then.
+
+        Returns:
+            The entity. Its `state` and `seq_nr` include the new events.
+
+        Raises:
+            Retriable: other writers were first in all attempts. Nothing was written.
+        """
+        update = self.new_update(initial, evolve, decide, options)
+        async with update.turn():
+            while True:
+                events = decide(await update.load())
+                if isinstance(events, Awaitable):
+                    events = await events
+                if (entity := await update.commit(events)) is not None:
+                    return entity
+
+    def new_update(
+        self,
+        initial: Callable[[], State],
+        evolve: Callable[[State, object], State],
+        decide: object,
+        options: UpdateOptions,
+    ) -> Update:
+        """Return the steps of `update`. This is internal to the library."""
+        if not callable(decide):
+            raise JournalInputError(f"decide must be a function, not a {type(decide).__name__} object")
+        return Update(self, self._parts, initial, evolve, **options)
+
+    async def load_entity(self, fold: Fold, queued: Sequence[NewEvent] = ()) -> tuple[Entity[Any], Expectation]:
+        """Return the entity after `queued` events, and its next append's expectation. This is internal too."""
+        check_flags(allow_deleted=fold.allow_deleted)
+        check_function(fold.initial, what="initial", hint="pass the state's class, or lambda: value")
+        check_function(fold.evolve, what="evolve", hint="pass a plain function of a state and an event")
+        fold = fold._replace(revision=_check_revision(fold.revision))
+        entity, expect = await load_entity(self.key, self._parts, fold, self._encoded_for_entity)
+        self._seen.note_load(entity.state, expect)
+        if queued:
+            advance(entity, queued, fold, self._parts.codec)
+            expect = Expectation(seq_nr=cast("SeqNr", entity.seq_nr), record_id=expect.record_id)
+        return entity, expect
 
     async def read(
         self, from_seq: int = 1, to_seq: int | None = None, *, backwards: bool = False
@@ -286,6 +341,7 @@ class Journal:
         Return the position of the delete in the log, or None if the journal does not exist.
         """
         parts = self._parts
+        warn_if_in_transaction(self._parts)
         to = check_seq_nr(to, what="the number to delete to")
         view = await parts.views.load(self.key)
         delete = new_delete(to, state=view.state, writer=parts.writer)
@@ -309,6 +365,7 @@ class Journal:
             Conflict: the expectation failed, and the journal is unchanged.
         """
         parts = self._parts
+        warn_if_in_transaction(self._parts)
         expected = expectation_of(expect)
         topic_partition = await self._partition_for_write()
         async with parts.appender.states.lock(self.key):
@@ -346,6 +403,7 @@ class Journal:
         """
         check_text("a journal id", self.key.id, bytes_max=NAME_BYTES_MAX)
         to = None if to is None else check_seq_nr(to, what="the number to erase to")
+        warn_if_in_transaction(self._parts)
         count = await erase(self.key, self._parts, to, allow_remnants=allow_remnants)
         if to is None:
             self._seen.seq_nr = None
@@ -385,17 +443,16 @@ class Journal:
         if revision is None and (fold := parts.folds.get(self.key)) is not None:
             revision = fold.revision
         payload = state_payload(parts.codec, state)
-        recorded = encode_snapshot_metadata(
-            SnapshotMetadata(
-                shape=shape_of(type(state)), revision=_check_revision(revision), data=metadata_text(metadata)
-            )
+        facts = SnapshotMetadata(
+            shape=shape_of(type(state)), revision=_check_revision(revision), data=metadata_text(metadata)
         )
-        check_row_sizes((payload,), (recorded,), row_bytes_max=parts.row_bytes_max)
         now_ms = parts.clock.now_ms()  # before the load, so that an erasure that the view misses deletes this snapshot
         view = await parts.views.load(self.key)
         found = view.state
         if found is None:
             raise JournalInputError(f"cannot take a snapshot of journal {self.key}: it does not exist")
+        recorded = encode_snapshot_metadata(replace(facts, fold=await self._seen.fold_of(state, view)))
+        check_row_sizes((payload,), (recorded,), row_bytes_max=parts.row_bytes_max)
         number = await self._seen.number_of(state, view, found.seq_nr) if seq_nr is None else check_seq_nr(seq_nr)
         if number > found.seq_nr:
             raise JournalInputError(

@@ -3,6 +3,7 @@
 import asyncio
 from collections.abc import AsyncIterator, Collection, Iterable
 from contextlib import AbstractContextManager, asynccontextmanager
+from types import UnionType
 from typing import Self
 
 from exactlog.client.ports import ClientSettings
@@ -45,7 +46,7 @@ class Journals(OpenJournals):
         log: str,
         *,
         store: str | JournalStore = "memory:",
-        events: Iterable[type] | EventCodec = (),
+        events: Iterable[type] | UnionType | EventCodec = (),
         settings: JournalSettings | None = None,
         client_settings: ClientSettings | None = None,
         writer: Writer = THIS_WRITER,
@@ -58,7 +59,7 @@ class Journals(OpenJournals):
             log: `kafka://HOST:PORT`, `embedded:DIRECTORY` or `memory:`.
             store: `sqlite:///FILE`, `postgresql://USER@HOST:PORT/DATABASE`, `cassandra://HOST:PORT/KEYSPACE`,
                 `memory:`, or an open store, which the caller closes.
-            events: the classes to decode events and snapshots into, or a custom codec.
+            events: the classes to decode events and snapshots into, as a list or a union, or a custom codec.
             settings: the journal's settings.
             client_settings: the settings of the Kafka clients.
             writer: the origin and version to record in actions. The default origin is the host name.
@@ -124,7 +125,7 @@ class Journals(OpenJournals):
         log: str,
         *,
         store: str | JournalStore = "memory:",
-        events: Iterable[type] | EventCodec = (),
+        events: Iterable[type] | UnionType | EventCodec = (),
         settings: JournalSettings | None = None,
         client_settings: ClientSettings | None = None,
         writer: Writer = THIS_WRITER,

@@ -5,10 +5,12 @@ from collections.abc import AsyncIterator, Collection, Iterable
 from contextlib import asynccontextmanager
 from datetime import date
 from typing import Unpack
+from uuid import UUID
 
 from exactlog.core.journal.errors import JournalInputError
 from exactlog.core.journal.validation import check_key, check_text, check_topic, names_of
 from exactlog.core.model.flags import check_flags
+from exactlog.journal.commit.open_blocks import transaction_block, warn_if_in_transaction
 from exactlog.journal.commit.transactor import Transaction, Transactor
 from exactlog.journal.journal import Journal
 from exactlog.journal.log.store_binding import LostOffsets
@@ -46,7 +48,7 @@ class OpenJournals:
         await self.parts.topics.close()
         await self._transactor.close()
 
-    def __getitem__(self, key: tuple[str, str]) -> Journal:
+    def __getitem__(self, key: tuple[str, str | UUID]) -> Journal:
         """Return the journal with this topic and id."""
         return Journal(check_key(key), self.parts)
 
@@ -54,7 +56,8 @@ class OpenJournals:
     async def transaction(self, transactional_id: str | None = None) -> AsyncIterator[JournalTransaction]:
         """Collect appends and consumer offsets, and commit them atomically when the block ends.
 
-        If the block raises, nothing is written.
+        If the block raises, nothing is written. A write in the block that bypasses the transaction commits on its own,
+        with a `RuntimeWarning`.
 
         Args:
             transactional_id: a Kafka transactional id, which fences its previous user. By default each `Journals` has a
@@ -70,9 +73,12 @@ class OpenJournals:
         _check_transactional_id(transactional_id)
         transaction = JournalTransaction(self.parts)
         try:
-            yield transaction
+            with transaction_block(self.parts):
+                yield transaction
         finally:
             transaction.close()
+        if transaction.appends:
+            warn_if_in_transaction(self.parts)
         await self._transactor.execute(transaction, transactional_id)
 
     async def commit(self, transaction: Transaction, transactional_id: str | None = None) -> None:

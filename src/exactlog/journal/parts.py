@@ -1,9 +1,11 @@
 """The components that all journals of one `Journals` share."""
 
+import asyncio
 from collections.abc import Callable
 from typing import Any, NamedTuple
+from weakref import WeakValueDictionary
 
-from msgspec import Struct
+from msgspec import Struct, field
 
 from exactlog.client.ports import Client
 from exactlog.core.journal.keys import JournalKey
@@ -28,6 +30,11 @@ class Fold(NamedTuple):
     allow_deleted: bool
     revision: int | None = None
 
+    def names(self) -> tuple[str, str]:
+        """Return the names of the initial state's class and of `evolve`, which a snapshot can record."""
+        function = self.evolve if hasattr(self.evolve, "__qualname__") else type(self.evolve)
+        return type(self.initial()).__name__, f"{getattr(function, '__module__', '')}.{function.__qualname__}"
+
 
 class Parts(Struct, frozen=True, kw_only=True):
     """The shared components. `Journals.open` creates them."""
@@ -46,6 +53,7 @@ class Parts(Struct, frozen=True, kw_only=True):
     settings: JournalSettings
     loses_snapshots: bool = False  # the store ends with this process, but the log does not
     folds: dict[JournalKey, Fold] = {}  # of the entities that were loaded last, oldest first
+    update_locks: WeakValueDictionary[JournalKey, asyncio.Lock] = field(default_factory=WeakValueDictionary)
 
     @property
     def row_bytes_max(self) -> int | None:

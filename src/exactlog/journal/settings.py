@@ -73,6 +73,8 @@ class JournalSettings(Struct, frozen=True, kw_only=True):
             raise JournalInputError(f"barrier must be ReadBarrier.END_OFFSET or ReadBarrier.MARK, not {self.barrier!r}")
         for name in self.__struct_fields__:
             value, lowest = getattr(self, name), int(name == "append_attempts_max")
+            if name == "abandoned_after_ms" and value is None:
+                continue
             if name.endswith(("_ms", "_max")) and not (isinstance(value, Real) and float(value) >= lowest):
                 raise JournalInputError(f"{name} must be a number of at least {lowest}, not {value!r}")
 

@@ -1,17 +1,22 @@
 """The transaction that an application fills with appends and consumer offsets."""
 
-from collections.abc import Iterable, Mapping
-from typing import Unpack, cast
+from collections.abc import AsyncIterator, Callable, Iterable, Mapping
+from contextlib import asynccontextmanager
+from typing import Any, TypeVar, Unpack, cast
 
 from exactlog.core.journal.errors import JournalInputError
 from exactlog.core.journal.expectation import ANY, Expectation
+from exactlog.core.journal.new_actions import NewEvent
 from exactlog.core.model.ids import TopicPartition
 from exactlog.journal.append.appender import AppendOptions
 from exactlog.journal.commit.transactor import PendingAppend, Transaction
+from exactlog.journal.entity import Entity
 from exactlog.journal.journal import Journal
-from exactlog.journal.parts import Parts
+from exactlog.journal.parts import Fold, Parts
 
 __all__ = ["JournalTransaction", "PendingAppend", "Transaction"]
+
+State = TypeVar("State")
 
 
 class JournalTransaction(Transaction):
@@ -21,6 +26,7 @@ class JournalTransaction(Transaction):
         super().__init__()
         self._parts = parts
         self._is_closed = False
+        self._entities: list[tuple[Entity[Any], PendingAppend]] = []
 
     @property
     def has_block(self) -> bool:
@@ -52,15 +58,60 @@ class JournalTransaction(Transaction):
         Raises:
             JournalInputError: an argument is invalid, or the transaction's block has ended.
         """
+        self._check_journal(journal)
+        return self.add(journal.key, journal.draft(events, expect, **options))
+
+    @asynccontextmanager
+    async def for_writing(
+        self,
+        journal: Journal,
+        initial: Callable[[], State],
+        evolve: Callable[[State, object], State],
+        *,
+        allow_deleted: bool = False,
+        revision: int | None = None,
+    ) -> AsyncIterator[Entity[State]]:
+        """Load an entity as `Journal.for_writing` does, and add its events to this transaction when the block ends.
+
+        The state includes the events that the transaction has queued. The commit raises `Conflict` if an entity that
+        gets events has changed since its load. An entity that gets none is not checked.
+
+        Raises:
+            JournalInputError: the transaction got other events for this journal while the block was open.
+        """
+        self._check_journal(journal)
+        queued = self._queued_events(journal)
+        entity, expect = await journal.load_entity(Fold(initial, evolve, allow_deleted, revision), queued)
+        try:
+            yield entity
+        finally:
+            events = entity.close()
+        if not events:
+            return
+        if len(self._queued_events(journal)) != len(queued):
+            raise JournalInputError(
+                f"cannot write entity {journal.key}: this transaction has appended to it since it was loaded",
+                hint="end one block for an entity before you begin the next",
+            )
+        self._entities.append((entity, self.append(journal, events, expect, **entity.append_options())))
+
+    def on_committed(self) -> None:
+        """Give each entity the result of its append."""
+        for entity, pending in self._entities:
+            entity.appended = pending.appended
+
+    def _queued_events(self, journal: Journal) -> list[NewEvent]:
+        return [event for pending in self.appends if pending.key == journal.key for event in pending.draft.events]
+
+    def _check_journal(self, journal: Journal) -> None:
         self._check_open()
         if not isinstance(cast("object", journal), Journal) or (
             self._parts is not None and not journal.belongs_to(self._parts)
         ):
             raise JournalInputError(
-                "the first argument of a transaction's append must be a journal of the Journals that began it",
+                "the first argument of a transaction's write must be a journal of the Journals that began it",
                 hint='pass journals["topic", "id"]; a transaction cannot span two Journals',
             )
-        return self.add(journal.key, journal.draft(events, expect, **options))
 
     def _check_open(self) -> None:
         if self._is_closed:

@@ -171,7 +171,7 @@ async def test_subscription_filters_on_a_base_class_a_union_or_a_plain_type(jour
     [
         {"events": Deposited},
         {"events": [Deposited(1)]},
-        {"events": [Deposited | Unlisted]},
+        {"events": [Deposited | int]},
         {"events": TypedEvents},
         {"replicate": True},
         {"replicate": ["orders*"]},

@@ -1,6 +1,6 @@
 """The `metadata` column of a snapshot. See `docs/formats/snapshot_metadata_format.md`.
 
-version 1   {"exactlog.snapshot": 1, "shape": "…", "revision": 2, "metadata": <the writer's JSON>}
+version 1   {"exactlog.snapshot": 1, "shape": "…", "revision": 2, "metadata": <the writer's JSON>, "fold": […]}
 version 0   the writer's JSON alone, or null
 """
 
@@ -24,12 +24,14 @@ class SnapshotMetadata(Struct, frozen=True, kw_only=True):
         shape: the shape of the state's class, or None if the class declares no fields.
         revision: the application's number for the code that computed the state, if it gave one.
         data: the writer's metadata, as JSON text.
+        fold: the names of the initial state's class and of `evolve`, if they led to a state of another class.
     """
 
     is_checked: bool = True
     shape: str | None = None
     revision: int | None = None
     data: str | None = None
+    fold: tuple[str, str] | None = None
 
 
 class _Stored(Struct, omit_defaults=True):
@@ -37,11 +39,13 @@ class _Stored(Struct, omit_defaults=True):
     shape: str | None = None
     revision: int | None = None
     metadata: msgspec.Raw | msgspec.UnsetType = msgspec.UNSET
+    fold: tuple[str, str] | None = None
 
 
 def encode_snapshot_metadata(metadata: SnapshotMetadata) -> str:
     """Return the text of the column."""
-    return msgspec.json.encode(_Stored(VERSION, metadata.shape, metadata.revision, raw_data(metadata.data))).decode()
+    stored = _Stored(VERSION, metadata.shape, metadata.revision, raw_data(metadata.data), metadata.fold)
+    return msgspec.json.encode(stored).decode()
 
 
 def decode_snapshot_metadata(text: str | None) -> SnapshotMetadata:
@@ -57,4 +61,6 @@ def decode_snapshot_metadata(text: str | None) -> SnapshotMetadata:
             f"a snapshot has format version {stored.version}, and this release reads versions up to {VERSION}",
             hint="upgrade exactlog",
         )
-    return SnapshotMetadata(shape=stored.shape, revision=stored.revision, data=data_of(stored.metadata))
+    return SnapshotMetadata(
+        shape=stored.shape, revision=stored.revision, data=data_of(stored.metadata), fold=stored.fold
+    )

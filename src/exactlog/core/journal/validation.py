@@ -132,6 +132,8 @@ def check_event_id_list(event_ids: object) -> tuple[str, ...]:
 def check_key(key: object) -> JournalKey:
     """Return the key for `journals[topic, id]`."""
     match key:
+        case (topic, UUID() as key_id):
+            return JournalKey(check_topic(topic), str(key_id))
         case (topic, key_id):
             return JournalKey(check_topic(topic), check_text("a journal id", key_id))
         case _:

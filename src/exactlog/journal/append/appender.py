@@ -162,6 +162,7 @@ class Appender:
                     if (original := await self.find_original(key, draft, view)) is not None:
                         return original
                     known = self.remember(key, view)
+                await self.reject_if_stale(key, draft, known.state)
                 append, known = await self._number_after(key, draft, known)
                 record = await self._views.write(key, known.topic_partition, append)
                 self._metrics.appends.inc()
@@ -185,6 +186,14 @@ class Appender:
     async def find_original(self, key: JournalKey, draft: Draft, view: JournalView) -> Appended | None:
         """Return the result of the earlier append that a draft repeats, if any. Raises `EventIdReused`."""
         return await self._event_ids.find(key, draft.events, draft.expect, view) if draft.has_ids else None
+
+    async def reject_if_stale(self, key: JournalKey, draft: Draft, state: JournalState | None) -> None:
+        """Raise `Conflict` without a write if an entity's incarnation has had events since the entity was loaded."""
+        expect = draft.expect
+        if state is None or state.is_reset or expect.seq_nr is None or expect.record_id is None:
+            return
+        if expect.record_id == state.record_id and expect.seq_nr < state.seq_nr:
+            raise await self.conflict(key, draft, state)
 
     def _has_new_ids(self, key: JournalKey, draft: Draft, known: StateAtOffset) -> bool:
         """Return True if the ids are new in the one state in which the append can take effect."""

@@ -68,6 +68,9 @@ class Transaction:
         """Whether it has neither consumer offsets nor plain records."""
         return not self.offsets and not self.records
 
+    def on_committed(self) -> None:
+        """Let a subclass pass on the results of the appends."""
+
     def add(self, key: JournalKey, draft: Draft) -> PendingAppend:
         """Queue an append for the commit."""
         pending = PendingAppend(key, draft)
@@ -147,6 +150,7 @@ class Transactor:
                 held.append(lock)
             if not await self._commit_directly(transaction, grouped, name):
                 await self._commit_with_retries(transaction, name)
+            transaction.on_committed()
         finally:
             for lock in held:
                 lock.release()
@@ -199,6 +203,7 @@ class Transactor:
                 else:
                     repeated.append((one, original))
             if new:
+                await self._appender.reject_if_stale(key, new[0].draft, view.state)
                 numbered.append(number(self._appender, key, new, self._appender.remember(key, view)))
         if repeated and (unidentified := [one for one in transaction.appends if not one.draft.has_ids]):
             raise EventIdReused(

@@ -7,6 +7,7 @@ renamed field, and a pydantic model forgets which of its fields were set. This m
 import dataclasses
 from collections import deque
 from collections.abc import Iterator, Mapping
+from datetime import date, time
 from functools import lru_cache
 from typing import Any, Final, NamedTuple
 
@@ -14,9 +15,12 @@ import msgspec
 
 from exactlog.core.model.errors import DecodeError
 from exactlog.journal.encoding.upcasting import UPCASTER_HINT
+from exactlog.journal.encoding.value_difference import first_difference
 
 TYPE_FIELD: Final = "type"
 """The JSON field that holds the class name."""
+CLASS_FIELD: Final = "exactlog.type"
+"""The JSON field that holds the name of a class which has its own field `type`."""
 UNSET_FIELD: Final = "exactlog.unset"
 """The JSON field that lists the unset fields of the event's pydantic models. See `event_payload_format.md`."""
 
@@ -66,12 +70,19 @@ def fields_of(kind: Any) -> Fields | None:  # noqa: ANN401  pydantic is optional
     return Fields(names, frozenset(others).union(*names.values()))
 
 
-def check_nothing_renamed(event: object, stored: dict[str, Any], *, is_upcast: bool = False) -> None:
-    """Raise `DecodeError` if an object ignores a stored field while another of its fields gets its default.
+def check_defaults(event: object, stored: dict[str, Any], *, is_upcast: bool = False) -> None:
+    """Raise `DecodeError` if a field gets a default that varies, or gets its default while a stored one is ignored.
 
     `is_upcast` says that `stored` is the result of upcasters.
     """
     for _, part, members, fields in _objects(event, stored, ""):
+        for name in _factories(part.__class__):
+            if members.keys().isdisjoint(fields.names[name]) and _got_varying_default(part, name):
+                raise DecodeError(
+                    f"a stored {type(part).__name__} lacks the field {name!r}, whose default_factory would give it "
+                    "another value at each read",
+                    hint=f"give the field a constant default, or {UPCASTER_HINT}",
+                )
         if fields.known.issuperset(members):
             continue
         # A model may keep extra members, and its validators may fill fields from them.
@@ -88,6 +99,31 @@ def check_nothing_renamed(event: object, stored: dict[str, Any], *, is_upcast: b
                 hint=f"if a field was renamed, {remedy}; if it was removed, add "
                 f"`__removed_fields__ = {tuple(sorted(ignored))}` to the class",
             )
+
+
+@lru_cache(maxsize=1_024)
+def _factories(kind: Any) -> dict[str, Any]:  # noqa: ANN401  pydantic is optional
+    """Return a class's default factories by field, except those that compute their value from other fields."""
+    declared = getattr(kind, "model_fields", None) or getattr(kind, "__pydantic_fields__", {})
+    if issubclass(kind, msgspec.Struct):
+        declared = {field.name: field for field in msgspec.structs.fields(kind)}
+    elif not declared and dataclasses.is_dataclass(kind):
+        declared = {field.name: field for field in dataclasses.fields(kind)}
+    return {
+        name: field.default_factory
+        for name, field in declared.items()
+        if callable(getattr(field, "default_factory", None))
+        and not getattr(field, "default_factory_takes_validated_data", False)
+    }
+
+
+def _got_varying_default(part: Any, name: str) -> bool:  # noqa: ANN401  a user's object
+    if name in getattr(part, "model_fields_set", ()):  # a validator has filled it
+        return False
+    factory = _factories(part.__class__)[name]
+    value = factory()
+    # Two calls of a clock can give the same value.
+    return isinstance(value, date | time) or first_difference(value, factory(), is_exact=False) is not None
 
 
 def unset_fields(event: object, stored: dict[str, Any]) -> dict[str, list[str]]:

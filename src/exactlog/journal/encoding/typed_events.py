@@ -18,7 +18,8 @@ import dataclasses
 import inspect
 from collections.abc import Iterable, Mapping
 from functools import lru_cache
-from typing import Any, Protocol, cast
+from types import UnionType
+from typing import Annotated, Any, Protocol, Union, cast, get_args, get_origin
 
 import msgspec
 
@@ -27,9 +28,10 @@ from exactlog.core.journal.payload import BinaryPayload, JsonPayload, Payload, T
 from exactlog.core.model.errors import DecodeError
 from exactlog.journal.encoding.state_shape import revised_class_within
 from exactlog.journal.encoding.stored_fields import (
+    CLASS_FIELD,
     TYPE_FIELD,
     UNSET_FIELD,
-    check_nothing_renamed,
+    check_defaults,
     declared_names,
     fields_of,
     is_model,
@@ -65,7 +67,7 @@ class TypedEvents:
 
     def __init__(self, types: Iterable[type] = ()) -> None:
         self._types: dict[str, dict[str | int, type]] = {}  # by tag field and tag
-        listed = list(types)
+        listed = [kind for declared in types for kind in classes_in(declared)]
         for kind in (kind for kind in listed if kind is not dict):
             field, current = _name_of(kind)
             check_upcasters(kind)
@@ -119,7 +121,7 @@ class TypedEvents:
         """Return the listed classes whose fields a `dict` event has. It may be one of them under a former name."""
         if type(event) is not dict or not self._by_shape:
             return []
-        return self._by_shape.get(frozenset(event) - {REVISION_FIELD}, [])
+        return self._by_shape.get(frozenset(event) - {REVISION_FIELD, CLASS_FIELD}, [])
 
     def upcast(self, payload: Payload | None) -> Payload | None:
         """Return a payload as its class's current revision would have written it, or unchanged if that is unknown."""
@@ -144,6 +146,8 @@ class TypedEvents:
 
     def _class_of(self, value: object) -> type | None:
         if isinstance(value, dict):
+            if CLASS_FIELD in value:
+                return self._types.get(TYPE_FIELD, {}).get(str(value[CLASS_FIELD]))
             for field, named in self._types.items():
                 name = value.get(field)
                 if type(name) in {str, int} and name in named:
@@ -170,8 +174,21 @@ def check_no_nested_revision(codec: EventCodec, event: object) -> None:
         )
 
 
+def classes_in(declared: Any) -> list[Any]:  # noqa: ANN401  unchecked input
+    """Return the members of a union, which may be annotated or have an alias. Anything else is its own only member."""
+    if get_origin(declared) is Annotated:
+        return classes_in(get_args(declared)[0])
+    if get_origin(declared) in {Union, UnionType}:
+        return [kind for member in get_args(declared) for kind in classes_in(member)]
+    if type(declared).__name__ == "TypeAliasType":
+        return classes_in(declared.__value__)
+    return [declared]
+
+
 def codec_of(events: object) -> EventCodec:
     """Return the codec for the `events` argument of `Journals.open`. Raises `JournalInputError`."""
+    if len(members := classes_in(events)) > 1:
+        return TypedEvents(members)
     if not isinstance(events, type | str | bytes):
         if isinstance(events, Iterable) and not is_model(type(events)):
             return TypedEvents(events)
@@ -230,13 +247,12 @@ def _with_type(event: Any) -> object:  # noqa: ANN401  any user value
         members = _dump_model(event) if is_model(kind) else msgspec.to_builtins(event)
     except (TypeError, ValueError, RecursionError) as error:
         raise JournalInputError(f"cannot encode this {kind.__name__} as JSON: {error}") from error
-    if not isinstance(members, Mapping) or TYPE_FIELD in members:
+    if not isinstance(members, Mapping):
         raise JournalInputError(
-            f"cannot encode {kind.__name__}: it must become a JSON object without a field {TYPE_FIELD!r}, "
-            "which holds the class name",
-            hint="use a tagged msgspec.Struct, or rename the field",
+            f"cannot encode {kind.__name__}: it must become a JSON object", hint="use a tagged msgspec.Struct"
         )
-    stored = {TYPE_FIELD: kind.__name__, **members, **revision}
+    name_field = CLASS_FIELD if TYPE_FIELD in members else TYPE_FIELD
+    stored = {name_field: kind.__name__, **members, **revision}
     if is_model(kind) and (unset := unset_fields(event, stored)):
         stored[UNSET_FIELD] = unset
     return stored
@@ -249,18 +265,17 @@ def _dump_model(model: Any) -> object:  # noqa: ANN401  pydantic is optional
     return model.model_dump(mode="json")
 
 
-def _object_of(kind: type, value: dict[str, object]) -> object:
-    """Convert a stored object of any revision. This may change `value`."""
-    unset, revision = value.pop(UNSET_FIELD, None), value.pop(REVISION_FIELD, 1)
+def _object_of(kind: type, members: dict[str, object]) -> object:
+    """Convert a stored object of any revision. This may change `members`."""
+    unset = members.pop(UNSET_FIELD, None)
+    revision = members.pop(REVISION_FIELD, 1)
     is_old = revision != revision_of(kind)
+    tag_field, tag = _name_of(kind)
+    members.pop(CLASS_FIELD if CLASS_FIELD in members else tag_field, None)
     if is_old:
-        value, unset = _upcast_object(kind, value, revision, unset)
-    if not _is_tagged(kind):
-        members = {name: member for name, member in value.items() if name != TYPE_FIELD}
-    elif hasattr(kind, "__former_names__"):
-        members = value | dict([_name_of(kind)])
-    else:
-        members = value
+        members, unset = _upcast_object(kind, members, revision, unset)
+    if _is_tagged(kind):
+        members[tag_field] = tag  # it may have been stored under a former name
     try:
         event = _model_of(kind, members) if is_model(kind) else msgspec.convert(members, kind, str_keys=True)
         if unset is not None:
@@ -275,18 +290,19 @@ def _object_of(kind: type, value: dict[str, object]) -> object:
             f"a payload does not match the class {kind.__name__}: {error}",
             hint=f"{UPCASTER_HINT}; `exactlog journal read` shows the stored event",
         ) from error
-    check_nothing_renamed(event, value, is_upcast=is_old)
+    check_defaults(event, members, is_upcast=is_old)
     return event
 
 
 def _upcast_object(
-    kind: type, value: dict[str, object], revision: object, unset: object
+    kind: type, before: dict[str, object], revision: object, unset: object
 ) -> tuple[dict[str, object], object]:
     """Return a stored object and its unset fields in the current revision. A field that an upcaster changes is set."""
-    tag_field, tag = _name_of(kind)
-    before = {name: member for name, member in value.items() if name != tag_field}
+    tag_field, _ = _name_of(kind)
+    fields = fields_of(kind)
+    assert fields is not None, "it is an event class"
     after = upcast(kind, before if unset is None else copy.deepcopy(before), revision)
-    if tag_field in after:
+    if tag_field in after and not any(tag_field in names for names in fields.names.values()):
         raise DecodeError(
             f"an upcaster of {kind.__name__} returned the field {tag_field!r}, which holds the class name",
             hint="an upcaster cannot change an event's class; declare __former_names__ to rename one",
@@ -295,7 +311,7 @@ def _upcast_object(
         same = {name for name in before if name in after and after[name] == before[name]}
         nested = {path: names for path, names in unset.items() if path[1:].partition("/")[0] in same}
         unset = {**nested, "": [name for name in unset.get("", ()) if name in same]}
-    return {tag_field: tag, **after}, unset
+    return after, unset
 
 
 def _model_of(kind: Any, members: dict[str, object]) -> object:  # noqa: ANN401  pydantic is optional

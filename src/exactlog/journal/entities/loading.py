@@ -122,7 +122,11 @@ async def _starting_point(key: JournalKey, parts: Parts, found: JournalState, fo
     async with closing(snapshots):
         async for snapshot, recorded in snapshots:
             state = snapshot.state
-            if not isinstance(state, type(initial)) or (recorded.shape is not None and isinstance(state, dict)):
+            if recorded.shape is not None and isinstance(state, dict):  # its class is not listed
+                continue
+            if not isinstance(state, type(initial)):
+                if _is_of_fold(recorded, fold, found):
+                    return snapshot.seq_nr, state
                 continue
             # An unchecked state may have changed when it was stored, and a dict may predate a key. The events are
             # always right, so such a snapshot is used only if some of them are deleted.
@@ -131,6 +135,15 @@ async def _starting_point(key: JournalKey, parts: Parts, found: JournalState, fo
                 break
             return snapshot.seq_nr, state
     return 0, initial
+
+
+def _is_of_fold(recorded: SnapshotMetadata, fold: Fold, journal: JournalState) -> bool:
+    """Return whether a state of another class than the initial one was computed by this fold."""
+    if recorded.fold is None:
+        return False
+    if journal.delete_to and not fold.allow_deleted:  # a renamed `evolve` must not make the entity unloadable
+        return recorded.fold[0] == fold.names()[0]
+    return recorded.fold == fold.names()
 
 
 def _has_same_shape(stored: StoredSnapshot, row: SnapshotRow, codec: EventCodec) -> bool:

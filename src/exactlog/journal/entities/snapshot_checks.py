@@ -72,6 +72,15 @@ class SeenStates:
             )
         return last_seq_nr
 
+    async def fold_of(self, state: object, view: JournalView) -> tuple[str, str] | None:
+        """Return the names of the last load's fold, if it turns its initial state into one of this other class."""
+        fold = self._parts.folds.get(self._key)
+        if fold is None or isinstance(state, type(fold.initial())):
+            return None
+        classes = {type(folded) async for _, folded in self._replay(view)}
+        # There are none if the load has failed, and the caller is replacing the missing snapshot.
+        return fold.names() if not classes or type(state) in classes else None
+
     async def check_number(self, state: object, view: JournalView, seq_nr: int) -> None:
         """Reject the state that this object loaded last if it is saved under the number of another event."""
         if self._last_loaded is None or view.state is None:

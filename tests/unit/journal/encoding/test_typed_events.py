@@ -104,7 +104,7 @@ class Typed:
     type: str
 
 
-@pytest.mark.parametrize("event", [object(), {1, object()}, Typed("a"), {"a": object()}])
+@pytest.mark.parametrize("event", [object(), {1, object()}, {"a": object()}])
 def test_unencodable_event_is_rejected(event):
     with pytest.raises(JournalInputError):
         CODEC.encode(event)
@@ -122,3 +122,10 @@ def test_duplicate_or_unsupported_event_type_is_rejected():
         TypedEvents([Point, other])
     with pytest.raises(JournalInputError, match="int"):
         TypedEvents([int])
+
+
+def test_own_type_field_is_kept_even_if_it_names_another_class():
+    codec = TypedEvents([Typed | Point])
+    stored = JsonPayload('{"exactlog.type":"Typed","type":"Point"}')
+    assert codec.encode(Typed("Point")) == stored
+    assert codec.decode(stored) == Typed("Point")

@@ -1,0 +1,41 @@
+"""Tracks the transaction blocks around the running code, to warn of a write that only seems to be part of one."""
+
+import warnings
+from collections.abc import Iterator
+from contextlib import contextmanager
+from contextvars import ContextVar
+from typing import Final
+
+from msgspec import Struct
+
+from exactlog.journal.parts import Parts
+
+
+class _Block(Struct):
+    parts: Parts | None  # None after its end, which a task that has inherited the block must see too
+
+
+_blocks: Final[ContextVar[tuple[_Block, ...]]] = ContextVar("exactlog_transaction_blocks", default=())
+
+
+@contextmanager
+def transaction_block(parts: Parts) -> Iterator[None]:
+    """Note that the current task or thread is in a transaction block. The block may end in another context."""
+    block = _Block(parts)
+    enclosing = [each for each in _blocks.get() if each.parts is not None]
+    _blocks.set((*enclosing, block))
+    try:
+        yield
+    finally:
+        block.parts = None
+
+
+def warn_if_in_transaction(parts: Parts) -> None:
+    """Issue a `RuntimeWarning` if the caller is about to write on its own inside a block of the same `Journals`."""
+    if any(block.parts is parts for block in _blocks.get()):
+        warnings.warn(
+            "this write is inside a journals.transaction() block but is not part of it, so it stays if the transaction "
+            "fails; use transaction.for_writing or transaction.append, or move the write out of the block",
+            RuntimeWarning,
+            stacklevel=3,
+        )
