@@ -8,6 +8,8 @@ from collections.abc import Iterator
 from contextlib import contextmanager
 from typing import Final
 
+from exactlog.storage.partition.lifetime import DELETED_IN_MEMORY
+
 COLLECTION_THRESHOLD: Final = 10_000
 """The garbage collector's threshold for the youngest generation.
 
@@ -21,10 +23,12 @@ FROZEN_MAX = 1_500_000  # twice the objects of 5,000 partitions and 2,000 groups
 
 _M_TRIM_THRESHOLD: Final = -1
 _M_MMAP_THRESHOLD: Final = -3
+_M_ARENA_MAX: Final = -8
 _REUSED_BUFFER_BYTES_MAX: Final = 32 * 1024 * 1024  # the most that glibc accepts
 _FREE_BYTES_KEPT: Final = 64 * 1024 * 1024  # the default of fetch.bytes.in.flight.max
 _IDLE_CHECK_S: Final = 5.0
 _IDLE_PROCESSOR_S: Final = 0.05
+_DELETED_PARTITIONS_MIN: Final = 200  # about 3 MB; fewer are not worth the pause of a full collection
 
 
 @contextmanager
@@ -83,23 +87,37 @@ class _SurvivorFreezer:
 
 
 def reuse_buffers() -> None:
-    """Make glibc keep freed buffers until the broker is idle. This does nothing with another C library.
+    """Make glibc keep freed buffers, in one heap for all threads. Call it before any thread starts.
 
     By default, glibc returns each large buffer to the kernel. The next fetch then takes a page fault for every page
-    that it reads, which costs more than the read itself.
+    that it reads, which costs more than the read itself. It also gives each thread its own heap, whose free end
+    `malloc_trim` never returns. Python's threads gain little from those, because they allocate under one lock.
     """
-    libc = ctypes.CDLL(None)
-    if not hasattr(libc, "gnu_get_libc_version"):
-        return
-    libc.mallopt(_M_MMAP_THRESHOLD, _REUSED_BUFFER_BYTES_MAX)
-    libc.mallopt(_M_TRIM_THRESHOLD, _FREE_BYTES_KEPT)
+    if (libc := _glibc()) is not None:
+        libc.mallopt(_M_ARENA_MAX, 1)
+        libc.mallopt(_M_MMAP_THRESHOLD, _REUSED_BUFFER_BYTES_MAX)
+        libc.mallopt(_M_TRIM_THRESHOLD, _FREE_BYTES_KEPT)
+
+
+def release_when_idle() -> None:
+    """Free deleted partitions, and return free memory to the kernel, whenever the broker is idle."""
     loop = asyncio.get_running_loop()
+    libc = _glibc()
 
-    def trim_if_idle(used_before_s: float, *, is_trimmed: bool) -> None:
-        is_idle = time.process_time() - used_before_s < _IDLE_PROCESSOR_S
-        if is_idle and not is_trimmed:
-            libc.malloc_trim(0)
-        used_s = time.process_time()
-        loop.call_later(_IDLE_CHECK_S, lambda: trim_if_idle(used_s, is_trimmed=is_idle))
+    def check(used_before_s: float, survivors: int) -> None:
+        survivors = min(survivors, len(DELETED_IN_MEMORY))  # those that are still in use must not repeat the pause
+        if time.process_time() - used_before_s < _IDLE_PROCESSOR_S:
+            if len(DELETED_IN_MEMORY) - survivors >= _DELETED_PARTITIONS_MIN:
+                gc.unfreeze()
+                gc.collect()
+                survivors = len(DELETED_IN_MEMORY)
+            if libc is not None:
+                libc.malloc_trim(0)
+        loop.call_later(_IDLE_CHECK_S, check, time.process_time(), survivors)
 
-    trim_if_idle(0, is_trimmed=False)
+    loop.call_later(_IDLE_CHECK_S, check, time.process_time(), 0)
+
+
+def _glibc() -> ctypes.CDLL | None:
+    libc = ctypes.CDLL(None)
+    return libc if hasattr(libc, "gnu_get_libc_version") else None

@@ -296,9 +296,10 @@ class _Fetch:
         reads = CachedReads()
         bytes_read = 0
         for number, (partition, part) in enumerate(unread, 1):
-            bytes_read += await self._read_one_ahead(partition, part, reads, bytes_read)
+            size = await self._read_one_ahead(partition, part, reads, bytes_read)
+            bytes_read += size
             if bytes_read >= self.bytes_max and bytes_read:
-                self.bytes_max = min(bytes_read, self.request.max_bytes)
+                self.bytes_max = min(bytes_read, self.request.max_bytes)  # so `_read` keeps an oversized first batch
                 break
             if number % READS_PER_TURN == 0 or not self.batches_left:
                 await asyncio.sleep(TURN_PAUSE_S)

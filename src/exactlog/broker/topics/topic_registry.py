@@ -31,6 +31,7 @@ from exactlog.core.model.metrics import Registry
 from exactlog.core.model.topic_name import collision_key, is_internal
 from exactlog.storage.catalog.catalog import Catalog, CatalogTopic, TopicState
 from exactlog.storage.fs.atomic_write import SyncFailedError
+from exactlog.storage.partition.lifetime import DELETED_IN_MEMORY
 from exactlog.storage.partition.partition_log import PartitionLog
 from exactlog.storage.partition.waiters import await_callback
 from exactlog.storage.partition_store import PartitionStore
@@ -401,6 +402,7 @@ class TopicRegistry:
                 partition = self._partitions.pop(key, None)
                 if partition is not None:
                     await partition.retire()
+                    DELETED_IN_MEMORY.add(partition.lifetime)
             for callback in self._on_deleted:
                 callback(topic)
             await self._on_catalog_thread(

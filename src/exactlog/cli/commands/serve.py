@@ -16,7 +16,13 @@ from exactlog.cli.errors import InvalidUsageError
 from exactlog.cli.exit_codes import ExitCode
 from exactlog.cli.formats.output import encode_json, flush_output, write_line
 from exactlog.cli.ports import shared_port_warnings
-from exactlog.cli.process_memory import collect_rarely, permanent_objects, reuse_buffers, short_collections
+from exactlog.cli.process_memory import (
+    collect_rarely,
+    permanent_objects,
+    release_when_idle,
+    reuse_buffers,
+    short_collections,
+)
 from exactlog.cli.settings import Command, Settings
 from exactlog.core.config.broker_configs import BrokerConfig
 from exactlog.core.model.errors import ConfigError, ExactlogError
@@ -135,12 +141,13 @@ def run_broker(
 
     def on_ready(node: RunningNode) -> None:
         collect_rarely()
-        reuse_buffers()
+        release_when_idle()
         for warning in port_warnings:
             settings.say(warning)
         announce(node, config, settings, is_ready_printed=is_ready_printed)
         after_announcing(node)
 
+    reuse_buffers()
     with short_collections(), asyncio.Runner(loop_factory=new_event_loop) as runner:
         if config.cluster_etcd:
             from exactlog.cluster.node import ClusterNode  # noqa: PLC0415  a single node never loads it
