@@ -29,6 +29,7 @@ class TopicMaintenance:
 
     def __init__(self, services: BrokerServices, *, on_sync_failed: Callable[[str], None]) -> None:
         self._topics = services.topics
+        self._topics.when_deleted(lambda _: services.scheduler.forget_deleted())
         self._clock = services.clock
         self._cluster = services.cluster
         self._versions_retention_ms = services.config.delta_versions_retention_ms

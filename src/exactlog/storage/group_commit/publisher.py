@@ -110,6 +110,11 @@ class Publisher:
         self._queued.discard(partition)
         self._loop.call_later(RETRY_DELAY_MS / 1000, self._retry, partition)
 
+    def forget_deleted(self) -> None:
+        """Release deleted partitions. Without a commit journal, no call of `wait_published` would do so."""
+        for partition in [each for each in self._unconfirmed if each.failure == DELETED]:
+            del self._unconfirmed[partition]
+
     async def wait_published(self) -> list[PartitionLog] | None:
         """See `CommitScheduler.published`."""
         unconfirmed, self._unconfirmed = self._unconfirmed, {}

@@ -258,6 +258,10 @@ class CommitScheduler:
         """
         return await self._publisher.wait_published()
 
+    def forget_deleted(self) -> None:
+        """Release the partitions of deleted topics, so that their memory can be freed."""
+        self._publisher.forget_deleted()
+
     def sync(self) -> None:
         """Start the periodic sync of flush mode `interval`, unless the previous one is still running."""
         self._syncer.sync()
