@@ -44,6 +44,16 @@ groups:
         for: 20m
         labels: {severity: warning}
         annotations: {summary: Cuts or pruning of the backup keep failing. The broker's log has the reason.}
+      - alert: ExactlogBackupLost
+        expr: exactlog_backup_lost > 0
+        labels: {severity: critical}
+        annotations: {summary: The earlier cuts of the backup have disappeared. Its disk may not be mounted.}
+      - alert: ExactlogBackupStopped
+        # Only a leader with backup.url has this metric. If one job scrapes several clusters, add their label to `by`.
+        expr: count by (job) (last_over_time(exactlog_backup_age_seconds[1d])) unless count by (job) (exactlog_backup_age_seconds)
+        for: 10m
+        labels: {severity: warning}
+        annotations: {summary: No broker writes the backup any more.}
       - alert: ExactlogCertificateExpires
         expr: exactlog_tls_certificate_expiry_timestamp_seconds - time() < 14 * 86400
         labels: {severity: warning}

@@ -25,7 +25,11 @@ def add_cuts(bucket: MemoryBucket, count: int) -> None:
 
 def count_requests(bucket: MemoryBucket, data_dir: Path, cuts: int) -> tuple[int, int]:
     """Return the number of requests from a startup to its first cut, and that of a later pruning pass."""
-    config = {"backup.url": URL, "backup.interval.ms": PRUNING_INTERVAL_MS, "backup.retention.ms": cuts * INTERVAL_MS}
+    config: dict[str, int | str] = {
+        "backup.url": URL,
+        "backup.interval.ms": PRUNING_INTERVAL_MS,
+        "backup.retention.ms": cuts * INTERVAL_MS,
+    }
     with Broker(data_dir, config=config) as broker:
         broker.create_topic("orders", partitions=4)
     add_cuts(bucket, cuts)

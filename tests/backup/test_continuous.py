@@ -149,7 +149,7 @@ def test_age_ignores_the_cuts_of_another_broker(tmp_path, url, monkeypatch):
         assert age_s(broker) > 1e9
 
 
-def test_commands_that_startup_advises_after_a_loss_restore_the_broker(tmp_path, url, monkeypatch, restored):
+def test_command_that_startup_advises_after_a_loss_restores_the_broker(tmp_path, url, monkeypatch, restored):
     monkeypatch.setattr(continuous, "STARTUP_CHECK_S", 60)
     data_dir = tmp_path / "my data"
     with backed_up_broker(data_dir, url) as broker:
@@ -159,7 +159,7 @@ def test_commands_that_startup_advises_after_a_loss_restore_the_broker(tmp_path,
     for _ in range(2):  # a container engine starts it again
         with pytest.raises(BackupConflictError) as raised:
             backed_up_broker(data_dir, url).start()
-    assert [main(shlex.split(each)) for each in re.findall(r"`exactlog (.*?)`", raised.value.hint)] == [0, 0]
+    assert [main(shlex.split(each)) for each in re.findall(r"`exactlog (.*?)`", raised.value.hint)] == [0]
 
     with backed_up_broker(data_dir, url) as broker:
         write(broker, b"b")

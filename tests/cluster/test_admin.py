@@ -40,6 +40,7 @@ from exactlog.storage.fs.filesystem import OsFilesystem
 from exactlog.storage.verify.data_directory import verify_partitions
 from exactlog.testing import Broker
 from exactlog.testing.loop_thread import LoopThread
+from tests.backup.support import values
 from tests.cluster.support import new_producer, numbered, produce, replicated_files, values_of
 
 FIXTURE = Path(__file__).parent.parent / "compatibility" / "cluster_member_1.tar.gz"
@@ -188,6 +189,13 @@ def test_members_of_a_cluster_that_etcd_has_lost_keep_their_data_after_another_i
     assert_advises_force_leader(lambda: join_cluster(old, emptied, node_id=2, replaces=False, discards=True))
     assert_advises_force_leader(lambda: force_leader(old, lambda _: emptied))
     assert replicated_files(old) == before
+
+    detach_directory(old, None)
+    with pytest.raises(ConfigError) as raised:
+        join_cluster(old, emptied, node_id=2, replaces=False, discards=False)
+    assert "--discard" not in raised.value.hint
+    assert [each.node_id for each in init_cluster(old, emptied, node_id=2, replaces=True).members] == [2]
+    assert values(old, "orders") == [b"x"]
 
 
 def test_directory_with_a_corrupt_member_file_joins_again_with_discard(tmp_path, store):

@@ -49,3 +49,16 @@ tests:
       - expr: count(ALERTS{alertname="ExactlogBackupOld", alertstate="firing"})
         eval_time: 40m
         exp_samples: [{labels: '{}', value: 1}]
+  # Failovers to a member with and without backup.url, and a backup that disappears.
+  - interval: 1m
+    input_series:
+      - {series: 'exactlog_backup_age_seconds{job="stops", instance="1"}', values: 5x9 stale}
+      - {series: 'exactlog_backup_age_seconds{job="continues", instance="1"}', values: 5x9 stale}
+      - {series: 'exactlog_backup_age_seconds{job="continues", instance="2"}', values: _x11 5x20}
+      - {series: 'exactlog_backup_lost{job="unmounted"}', values: 0x9 1x20}
+    promql_expr_test:
+      - expr: count by (alertname, job) (ALERTS{alertstate="firing"})
+        eval_time: 25m
+        exp_samples:
+          - {labels: '{alertname="ExactlogBackupStopped", job="stops"}', value: 1}
+          - {labels: '{alertname="ExactlogBackupLost", job="unmounted"}', value: 1}

@@ -66,13 +66,14 @@ class S3Server:
 
 
 @contextmanager
-def running_s3_server(*certificate_and_key: os.PathLike) -> Iterator[S3Server]:
+def running_s3_server(*certificate_and_key: os.PathLike[str]) -> Iterator[S3Server]:
     """Run a server. It takes a few seconds to start, so share one among the tests of a module."""
     environment = {name: value for name, value in os.environ.items() if not name.startswith("AWS_")}
     environment |= {"AWS_EC2_METADATA_DISABLED": "true"}
-    command = [sys.executable, "-c", _PROGRAM, *certificate_and_key]
+    command = [sys.executable, "-c", _PROGRAM, *map(str, certificate_and_key)]
     with subprocess.Popen(command, stdin=subprocess.PIPE, stdout=subprocess.PIPE, env=environment) as process:
         try:
+            assert process.stdout is not None
             port = process.stdout.readline()
             if not port:
                 raise RuntimeError(f"the S3 server exited with code {process.wait()} before it listened")

@@ -61,6 +61,7 @@ _REPEAT_ERROR_MS: Final = 300_000
 _SAVE_INTERVAL_MS: Final = 60_000
 """Limits the catalog writes that carry the age across a restart, because a cluster replicates the whole catalog."""
 _TICKETS_PER_EPOCH: Final = 2**32
+_LOST_CUTS_HINT: Final = "Mount its disk, or restart the broker to accept the new backup."
 _MEMBER_CONFLICT_HINT: Final = (
     "That is harmless if another member has just become the leader. If it lasts, give the cluster a new backup.url."
 )
@@ -80,8 +81,7 @@ async def check_new_directory(store: ObjectStore, data_dir: str) -> None:
         raise BackupConflictError(
             f"{store.url} already holds a backup, but data directory {data_dir} has no {CATALOG_NAME}",
             hint="Check that the data disk is mounted, and that no other broker uses this URL. If the data is lost, "
-            f"run `exactlog backup restore {arguments}` and then `exactlog backup create {arguments} --take-over`, "
-            "both as the broker's user.",
+            f"run `exactlog backup restore {arguments} --take-over` as the broker's user.",
         )
 
 
@@ -133,11 +133,17 @@ class ContinuousBackup:
         """
         self._prune_due_ms = 0
         self._is_pruning_paused = False
+        self._has_pruning_failed = False
         self._cuts = metrics.counter("exactlog_backup_cuts_total", "Cuts that were stored in the backup.")
         self._failures = metrics.counter("exactlog_backup_failures_total", "Cuts and prunings that failed.")
         self._uploaded = metrics.counter("exactlog_backup_uploaded_bytes_total", "Bytes uploaded to the backup.")
         metrics.gauge(
             "exactlog_backup_age_seconds", "Time since the backup last held all acknowledged data.", read=self._age_s
+        )
+        metrics.gauge(
+            "exactlog_backup_lost",
+            "1 if the earlier cuts have disappeared.",
+            read=lambda: int(self._writer.has_lost_cuts),
         )
 
     async def check(self) -> None:
@@ -155,7 +161,15 @@ class ContinuousBackup:
 
     def summary(self) -> BackupSummary:
         """See `Backups`."""
-        return BackupSummary(self._current_ms, self._error)
+        error = self._error
+        if self._writer.has_lost_cuts:
+            error = error or f"the backup at {self._url} has disappeared, and a new one has begun. {_LOST_CUTS_HINT}"
+        warning = ""
+        if self._age_s() * 1_000 > 2 * self._config.backup_interval_ms + _SAVE_INTERVAL_MS:
+            warning = "the upload has not finished"
+        elif self._has_pruning_failed:
+            warning = "old cuts cannot be pruned"
+        return BackupSummary(self._current_ms, error, warning)
 
     async def status(self, ticket: int) -> BackupStatus:
         """See `Backups`."""
@@ -273,7 +287,9 @@ class ContinuousBackup:
         try:
             await _in_thread(partial(self._writer.prune, before_ms=before_ms))
             self._is_pruning_paused = False
+            self._has_pruning_failed = False
         except DamageError as error:
+            self._has_pruning_failed = True
             if not self._is_pruning_paused:
                 self._is_pruning_paused = True
                 self._failures.inc()
@@ -283,6 +299,7 @@ class ContinuousBackup:
                     error,
                 )
         except Exception as error:
+            self._has_pruning_failed = True
             self._failures.inc()
             is_expected = isinstance(error, ExactlogError | OSError)
             _logger.error("cannot prune the backup: %s", error, exc_info=None if is_expected else error)

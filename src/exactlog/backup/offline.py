@@ -83,6 +83,8 @@ def create_backup(
                 f"cannot back up {root}: {error}",
                 hint="Check that no other process writes the directory or the backup, and run `exactlog log verify`.",
             ) from error
+        if take_over:  # The broker then notices if this backup disappears before its own first cut.
+            writer.save_complete_ms(cut.time_ms)
         if retention_ms is not None:
             writer.prune(before_ms=cut.time_ms - retention_ms)
     return CutSummary.of(manifest)

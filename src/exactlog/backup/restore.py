@@ -5,13 +5,13 @@ else can lock the directory, so a broker never starts on half of a restore.
 """
 
 import errno
+import logging
 import os
 import shutil
-from collections import deque
 from collections.abc import Callable, Iterator
-from concurrent.futures import Future, ThreadPoolExecutor
 from contextlib import suppress
 from functools import partial
+from itertools import accumulate
 from pathlib import Path
 from typing import Final
 
@@ -20,17 +20,24 @@ from exactlog.backup.directory_store import LOST_AND_FOUND
 from exactlog.backup.errors import DirectoryNotEmptyError
 from exactlog.backup.location import Location, open_store
 from exactlog.backup.new_history import begin_new_history
+from exactlog.backup.offline import create_backup
+from exactlog.backup.parallel import in_parallel
 from exactlog.backup.reader import BackupReader, CutSummary
 from exactlog.core.backup.backup_format import CommitRun, Extent, Manifest
+from exactlog.core.config.broker_configs import BrokerConfig
 from exactlog.core.deltalog.log_path import DELTA_LOG_DIRECTORY, print_commit_name
+from exactlog.core.model.errors import ConfigError
+from exactlog.core.model.flags import check_flags
 from exactlog.core.model.ids import DeltaVersion
+from exactlog.storage.catalog.catalog import CATALOG_NAME
 from exactlog.storage.engines.commit_journal_replay import JournaledTail, ReplayedCommitJournal
 from exactlog.storage.fs.directory_lock import LOCK_NAME, RESTORING_DIRECTORY, DirectoryLock
 from exactlog.storage.fs.filesystem import OsFilesystem
 
+_logger = logging.getLogger(__name__)
+
 _DISK: Final = OsFilesystem()
 _THREADS: Final = 4
-_QUEUED_MAX: Final = 4 * _THREADS
 
 
 def restore_backup(
@@ -39,6 +46,7 @@ def restore_backup(
     *,
     time_ms: int | None = None,
     cut: int | None = None,
+    take_over: bool = False,
     progress: Progress = lambda _done, _total: None,
 ) -> CutSummary:
     """Restore a backup into a new or empty directory, as a single node. After an error the directory is as before.
@@ -46,6 +54,7 @@ def restore_backup(
     Args:
         time_ms: restore the newest cut that was taken by this time, in milliseconds since 1970.
         cut: restore the cut with this number. Without either, the newest cut is restored.
+        take_over: let the new directory continue the backup. The one that wrote it can then add no cut.
         progress: receives the number of restored bytes and the total.
 
     Raises:
@@ -55,17 +64,44 @@ def restore_backup(
         BackupUrlError, BackupUnavailableError: the location cannot be read.
         OSError: the directory cannot be written.
     """
+    check_flags(take_over=take_over)
     if time_ms is not None and cut is not None:
         raise ValueError("pass time_ms or cut, but not both")
     root = Path(data_dir).absolute()
     reader = BackupReader(open_store(location, data_dir=root))
     _require_empty(root)
     manifest = reader.choose(cut=cut, time_ms=time_ms)
-    restore_cut(reader, manifest, root, progress)
+    restore_cut(reader, manifest, root, progress, takes_over=take_over)
     return CutSummary.of(manifest)
 
 
-def restore_cut(reader: BackupReader, manifest: Manifest, root: Path, progress: Progress) -> None:
+def restore_missing_directory(config: BrokerConfig) -> None:
+    """Restore a single node's directory and take over its backup, unless it has data or the backup has no cut yet.
+
+    An unreachable backup raises, because the broker would otherwise start empty.
+    """
+    if not config.backup_url or config.data_dir is None:
+        raise ConfigError("--restore-if-missing needs a data directory and a backup", hint="Add --set backup.url=URL.")
+    if config.cluster_etcd:
+        raise ConfigError(
+            "--restore-if-missing is only for a single node",
+            hint="A member gets its data from the leader. See docs/cluster-recovery.md.",
+        )
+    if (config.data_dir / CATALOG_NAME).exists():
+        return
+    store = open_store(config.backup_url, data_dir=config.data_dir)
+    numbers, _ = BackupReader(store).page()
+    if not numbers:
+        _logger.warning("%s holds no backup, so the broker starts empty", store.url)
+        return
+    _logger.warning("data directory %s has no data, so it is restored from %s", config.data_dir, store.url)
+    restored = restore_backup(store.url, config.data_dir, take_over=True)
+    _logger.warning("restored cut %d of %s; later writes are lost", restored.cut, restored.time)
+
+
+def restore_cut(
+    reader: BackupReader, manifest: Manifest, root: Path, progress: Progress, *, takes_over: bool = False
+) -> None:
     """Restore a cut into the directory `root`, which must be new or empty."""
     created = [path for path in (root, *root.parents) if not path.exists()]
     staging = root / RESTORING_DIRECTORY
@@ -80,6 +116,9 @@ def restore_cut(reader: BackupReader, manifest: Manifest, root: Path, progress: 
                 catalog = reader.catalog(manifest)
                 journal = _download(reader, manifest, staging, progress)
             begin_new_history(str(staging), manifest, catalog, journal)
+            if takes_over:  # before the move, so that a crash leaves no directory that its own backup rejects
+                create_backup(reader.store.url, staging, take_over=True)
+                (staging / LOCK_NAME).unlink()
             tree.sync_all()
         except BaseException:
             shutil.rmtree(staging, ignore_errors=True)
@@ -135,20 +174,9 @@ def _download(reader: BackupReader, manifest: Manifest, staging: Path, progress:
             for run in stored.commits:
                 yield partial(_write_commits, reader, run, directory / DELTA_LOG_DIRECTORY)
 
-    done = 0
-    queued: deque[Future[int]] = deque()
-    with ThreadPoolExecutor(_THREADS, thread_name_prefix="exactlog-restore") as threads:
-        try:
-            for task in tasks():
-                queued.append(threads.submit(task))
-                if len(queued) >= _QUEUED_MAX:
-                    done += queued.popleft().result()
-                    progress(done, manifest.size_bytes)
-            while queued:
-                done += queued.popleft().result()
-                progress(done, manifest.size_bytes)
-        finally:
-            threads.shutdown(cancel_futures=True)
+    with in_parallel(tasks(), threads=_THREADS) as sizes:
+        for done in accumulate(sizes):
+            progress(done, manifest.size_bytes)
     return journal
 
 

@@ -24,6 +24,7 @@ from exactlog.backup.partition_copy import PartitionCopy
 from exactlog.backup.pruning import prune
 from exactlog.backup.reader import BackupReader
 from exactlog.backup.uploader import Uploader
+from exactlog.broker.backups import COMPLETE_SETTING
 from exactlog.core.backup.backup_format import (
     CUTS,
     DATA,
@@ -47,8 +48,7 @@ _logger = logging.getLogger(__name__)
 _WRITERS_SETTING: Final = "backup_writers."
 _WRITERS_REMEMBERED: Final = 16
 _PAGES_PER_CHECK: Final = 3
-_COMPLETE_SETTING: Final = "backup_complete"
-_LOCAL_SETTINGS: Final = ("format_version", "owner_epoch", "startup", "boot_", _WRITERS_SETTING, _COMPLETE_SETTING)
+_LOCAL_SETTINGS: Final = ("format_version", "owner_epoch", "startup", "boot_", _WRITERS_SETTING, COMPLETE_SETTING)
 """The prefixes of the catalog's settings that describe one directory, and so are not restored."""
 _TAKE_OVER: Final = (
     "Use another URL. If this directory replaces the one that wrote the backup, stop both brokers and run "
@@ -182,11 +182,11 @@ class BackupWriter:
     def save_complete_ms(self, time_ms: int) -> None:
         """Record in the catalog that the backup has everything that was acknowledged before this time."""
         self._check_cancelled()
-        self._catalog.put(_COMPLETE_SETTING, f"{time_ms} {self._store.url}")
+        self._catalog.put(COMPLETE_SETTING, f"{time_ms} {self._store.url}")
 
     def load_complete_ms(self) -> int | None:
         """Return the saved time without reading the backup, or None if none was saved for this location."""
-        time_ms, _, url = (self._catalog.get(_COMPLETE_SETTING) or "").partition(" ")
+        time_ms, _, url = (self._catalog.get(COMPLETE_SETTING) or "").partition(" ")
         return int(time_ms) if url == self._store.url else None
 
     # --- ownership ---

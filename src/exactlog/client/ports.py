@@ -50,6 +50,7 @@ from exactlog.core.model.ids import (
     TopicPartition,
 )
 from exactlog.core.model.isolation_level import IsolationLevel as IsolationLevel  # noqa: PLC0414  part of these ports
+from exactlog.core.protocol.messages.describe_log_dirs import BackupHealth
 from exactlog.core.record.batch_builder import NewRecord
 from exactlog.core.record.batch_format import BatchHeader
 from exactlog.core.record.record_format import Record
@@ -221,6 +222,7 @@ class LogDirectory(msgspec.Struct, frozen=True):
     """A broker's log directory, with the size in bytes of each partition in it.
 
     `bytes_total` and `bytes_usable` describe the volume. They are None if the broker does not report them.
+    `backup` has the `age_ms`, `error` and `warning` of an exactlog broker's backup, if there is one.
     """
 
     broker_id: BrokerId
@@ -228,6 +230,7 @@ class LogDirectory(msgspec.Struct, frozen=True):
     bytes_total: int | None
     bytes_usable: int | None
     partitions: Mapping[TopicPartition, int]
+    backup: BackupHealth | None = None
 
 
 ConfigsWanted = Literal["required", "optional", "none"]

@@ -29,7 +29,7 @@ from exactlog.cluster.disk.replica import Replica
 from exactlog.cluster.disk.replication_log import create_log
 from exactlog.cluster.errors import LOST_STATE_HINT, EtcdUnavailableError
 from exactlog.cluster.protocol.state_store import StateStore, StoredState
-from exactlog.core.cluster.cluster_state_format import FORMAT_VERSION, ClusterState, MemberEntry, state_key
+from exactlog.core.cluster.cluster_state_format import FORMAT_VERSION, ClusterState, MemberEntry
 from exactlog.core.cluster.replication_log_format import parse_log_name
 from exactlog.core.config.broker_configs import BrokerConfig, parse_host_port
 from exactlog.core.deltalog.log_path import is_temporary_name
@@ -87,23 +87,32 @@ def update_state(store: StateStore, change: Callable[[ClusterState], ClusterStat
     raise EtcdUnavailableError(f"cannot confirm a change to the state of cluster {store.name!r}", hint="Try again.")
 
 
-def init_cluster(data_dir: Path, store: StateStore, *, node_id: int | None) -> ClusterState:
+def init_cluster(data_dir: Path, store: StateStore, *, node_id: int | None, replaces: bool = False) -> ClusterState:
     """Create a cluster whose only member is an empty directory or that of a stopped single node.
 
     The cluster state is written last. If that fails, running this again finishes the job.
 
     Args:
         node_id: defaults to the directory's node id, or to 1.
+        replaces: whether to replace a stopped cluster of this name. Its members must then join again.
 
     Raises:
         ConfigError: the cluster exists, or the directory belongs to one.
     """
     root = str(data_dir.absolute())
-    if store.read() is not None:
+    stored = store.read()
+    if stored is not None and not replaces:
         raise ConfigError(
             f"etcd already has a cluster named {store.name!r}",
-            hint="Add a member with `exactlog cluster join`, or choose another --name.",
+            hint="To rebuild it from this directory after all its members were lost, add --accept-loss. Otherwise "
+            "choose another --name, or add a member with `exactlog cluster join` on an empty directory.",
         )
+    epoch = 1
+    revision = 0
+    if stored is not None:
+        _check_is_stopped(stored.cluster, hint="Keep that cluster, or stop all its members first.")
+        epoch = stored.cluster.epoch + _DETACH_EPOCHS
+        revision = stored.revision
     with DirectoryLock(root, allow_member=True):
         member = read_member_file(_DISK, root)
         if member is None:
@@ -113,10 +122,10 @@ def init_cluster(data_dir: Path, store: StateStore, *, node_id: int | None) -> C
                 f"data directory {root} already belongs to cluster {member.cluster_name!r}",
                 hint=f"{LOST_STATE_HINT} To create another cluster from its data, run `exactlog cluster detach` first.",
             )
-        cluster = _first_state(root, member, epoch=1)
-        if store.compare_and_set(0, cluster) is None:
+        cluster = _first_state(root, member, epoch=epoch)
+        if store.compare_and_set(revision, cluster) is None:
             raise ConfigError(
-                f"a cluster named {store.name!r} was created concurrently",
+                f"a cluster named {store.name!r} was created or changed concurrently",
                 hint=f"Run `exactlog cluster detach --accept-loss` on {root}. It has lost nothing.",
             )
         return cluster
@@ -256,6 +265,11 @@ def _check_discardable(root: str, name: str, cluster: ClusterState, node_id: int
     is_member = _DISK.exists(f"{root}/{MEMBER_FILE}")
     if not is_member and not _DISK.exists(f"{root}/{CATALOG_NAME}"):
         raise ConfigError(f"{root} is neither empty nor a broker's data directory", hint="Use an empty directory.")
+    if not discards and not is_member:
+        raise ConfigError(
+            f"data directory {root} holds a single node's data or a restore, which joining would delete",
+            hint="Join with an empty directory. To build the cluster from this data, run `exactlog cluster init`.",
+        )
     if not discards:
         raise ConfigError(
             f"data directory {root} is not empty, and joining replaces its data with the cluster's",
@@ -375,9 +389,10 @@ def force_leader(data_dir: Path, open_store: Callable[[str], StateStore]) -> Clu
         store = open_store(old.cluster_name)
         stored = store.read()
         if stored is not None:
-            _check_is_abandoned(root, old, stored.cluster)
+            _check_same_cluster(root, old.cluster_name, stored.cluster)
+            _check_is_stopped(stored.cluster, hint="Stop it, and run this command on its directory instead.")
         _detach(root, old, may_lack_data=True)
-        # The directory is now a single node's. If the rest fails, `init` under another name keeps its data.
+        # The directory is now a single node's. If the rest fails, `init --accept-loss` keeps its data.
         epoch = max(old.epoch, 0 if stored is None else stored.cluster.epoch) + _DETACH_EPOCHS
         cluster = _first_state(root, _convert(root, old.cluster_name, old.node_id), epoch=epoch)
         if store.compare_and_set(0 if stored is None else stored.revision, cluster) is None:
@@ -396,21 +411,19 @@ def _check_same_cluster(root: str, name: str, cluster: ClusterState) -> None:
         raise ConfigError(
             f"data directory {root} belongs to another cluster than the one that etcd has as {name!r}, and that "
             "cluster has none of its data",
-            hint="Check --etcd. If `cluster init` created that cluster by mistake, stop its members, run `etcdctl del "
-            f"{state_key(name)}`, and run `exactlog cluster force-leader` on this directory. If you do not need "
-            "this directory's data, delete it yourself.",
+            hint="Check --etcd. If that cluster was created by mistake, stop its members. Then, in place of "
+            "force-leader, run `exactlog cluster detach` and `exactlog cluster init` on this directory, both with "
+            "--accept-loss. They keep its data.",
         )
 
 
-def _check_is_abandoned(root: str, member: MemberFile, cluster: ClusterState) -> None:
-    _check_same_cluster(root, member.cluster_name, cluster)
+def _check_is_stopped(cluster: ClusterState, *, hint: str) -> None:
     for other in cluster.members:
         address = parse_host_port(other.link_address)
         if other.directory_id in cluster.in_sync and address is not None:
             with suppress(OSError), socket.create_connection(address, _PROBE_TIMEOUT_S):
                 raise ConfigError(
-                    f"node {other.node_id} is running and in sync, so it has all acknowledged records",
-                    hint="Stop it, and run this command on its directory instead.",
+                    f"node {other.node_id} is running and in sync, so it has all acknowledged records", hint=hint
                 )
 
 

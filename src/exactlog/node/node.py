@@ -18,6 +18,7 @@ from typing import TYPE_CHECKING, NamedTuple
 from msgspec.structs import replace
 
 from exactlog.broker.api_table import ADVERTISED_VERSIONS, Handler
+from exactlog.broker.backups import StoppedBackup, find_stopped_backup
 from exactlog.broker.coordinator.groups import GroupCoordinator
 from exactlog.broker.coordinator.transaction_export import TransactionExport
 from exactlog.broker.coordinator.transactions import TransactionCoordinator
@@ -371,6 +372,7 @@ class _Parts:
         self.topics = self._load_topics(leader_epoch)
         self.running.when_changed(lambda config: self.topics.set_defaults(config.topic_defaults))
         self.groups = GroupCoordinator(
+            restored_epoch=self.catalog.restored_epoch(),
             config=config,
             topics=self.topics,
             scheduler=self.scheduler,
@@ -461,6 +463,11 @@ class _Parts:
             read=self.transactions.descriptions,
             mark=self.transactions.committed_offsets,
         )
+
+    def _stopped_backup(self) -> StoppedBackup | None:
+        if self._node.config.backup_url or self._node.is_follower:
+            return None
+        return find_stopped_backup(self.catalog, now_ms=self._node.clock.now_ms())
 
     def _make_backup(self, store: "ObjectStore | None", leader_epoch: int) -> "ContinuousBackup | None":
         node = self._node
@@ -594,7 +601,7 @@ class _Parts:
             api_versions=ADVERTISED_VERSIONS,
             authorizer=self.access.authorizer or node.authorizer,
             cluster=node.membership,
-            backups=self.backup,
+            backups=self.backup or self._stopped_backup(),
             erasures=None if node.is_follower else self.eraser,
             schemas=self._make_schemas() if config.schema_registry_enable else None,
         )

@@ -23,6 +23,7 @@ from exactlog.core.model.error_code import ErrorCode
 from exactlog.core.model.ids import TopicPartition
 from exactlog.core.protocol.messages.describe_log_dirs import (
     NO_TICKET,
+    BackupHealth,
     DescribeLogDirsPartition,
     DescribeLogDirsRequest,
     DescribeLogDirsResponse,
@@ -80,13 +81,27 @@ def _respond(requested: Iterable[TopicPartition], context: RequestContext) -> De
     topics = tuple(
         DescribeLogDirsTopic(name=name, partitions=tuple(partitions)) for name, partitions in by_topic.items()
     )
-    return DescribeLogDirsResponse(results=(_directory(context.broker.config.data_dir, topics),))
+    directory = _directory(context.broker.config.data_dir, topics, _backup_health(context))
+    return DescribeLogDirsResponse(results=(directory,))
 
 
-def _directory(path: Path | None, topics: tuple[DescribeLogDirsTopic, ...]) -> DescribeLogDirsResult:
+def _backup_health(context: RequestContext) -> BackupHealth | None:
+    if context.broker.backups is None:
+        return None
+    summary = context.broker.backups.summary()
+    age_ms = -1 if summary.complete_ms is None else max(0, context.broker.clock.now_ms() - summary.complete_ms)
+    error = summary.error
+    if error and not context.allows(Operation.ALTER, ResourceType.CLUSTER, CLUSTER_NAME):  # It names the location.
+        error = "the broker's log has the reason"
+    return BackupHealth(age_ms=age_ms, error=error, warning=summary.warning)
+
+
+def _directory(
+    path: Path | None, topics: tuple[DescribeLogDirsTopic, ...], backup: BackupHealth | None
+) -> DescribeLogDirsResult:
     if path is None:
         return DescribeLogDirsResult(
-            log_dir=MEMORY, topics=topics, total_bytes=UNKNOWN_BYTES, usable_bytes=UNKNOWN_BYTES
+            log_dir=MEMORY, topics=topics, total_bytes=UNKNOWN_BYTES, usable_bytes=UNKNOWN_BYTES, backup=backup
         )
     try:
         disk = shutil.disk_usage(path)
@@ -94,5 +109,5 @@ def _directory(path: Path | None, topics: tuple[DescribeLogDirsTopic, ...]) -> D
         log_rejection("DescribeLogDirs", ErrorCode.KAFKA_STORAGE_ERROR, f"cannot read the disk usage: {error}")
         return DescribeLogDirsResult(error_code=ErrorCode.KAFKA_STORAGE_ERROR, log_dir=str(path.absolute()))
     return DescribeLogDirsResult(
-        log_dir=str(path.absolute()), topics=topics, total_bytes=disk.total, usable_bytes=disk.free
+        log_dir=str(path.absolute()), topics=topics, total_bytes=disk.total, usable_bytes=disk.free, backup=backup
     )

@@ -55,6 +55,7 @@ class GroupCoordinator(Shards[GroupShard]):
         metrics: Registry,
         new_topic_id: Callable[[], UUID],
         new_id: Callable[[], str] = lambda: str(uuid.uuid4()),
+        restored_epoch: int = 0,
     ) -> None:
         limits = _limits(config)
         super().__init__(
@@ -67,10 +68,11 @@ class GroupCoordinator(Shards[GroupShard]):
             timers=timers,
             clock=clock,
             new_topic_id=new_topic_id,
-            on_loaded=self._expire_regularly,
+            on_loaded=self._start_shard,
             on_dismissed=lambda runner: timers.cancel((_EXPIRY, runner)),
             trim_delay_ms=READER_GRACE_MS,
         )
+        self._restored_epoch = restored_epoch
         self.regex_matches = RegexMatches(topics)
         self._expiry_interval_ms = config.offsets_retention_check_interval_ms
         self._tasks: set[asyncio.Task[None]] = set()
@@ -89,6 +91,18 @@ class GroupCoordinator(Shards[GroupShard]):
         """Stop all shards, and the matching of regex subscriptions."""
         super().resign()
         self.regex_matches.stop()
+
+    def _start_shard(self, runner: Runner) -> None:
+        """Forget the members from before a restore, because one that is still running could commit a lost offset.
+
+        That writes records in a newer epoch, so it happens only once.
+        """
+        table = runner.partition.table
+        has_tail = runner.partition.high_watermark > table.next_offset
+        has_newer_records = has_tail or any(entry.epoch > self._restored_epoch for entry in table.leader_epochs)
+        if self._restored_epoch and not has_newer_records:
+            runner.decide(lambda shard, now_ms: shard.forget_members(now_ms=now_ms))
+        self._expire_regularly(runner)
 
     def _expire_regularly(self, runner: Runner) -> None:
         def expire() -> None:

@@ -13,6 +13,9 @@ import msgspec
 
 from exactlog.backup import CutSummary, create_backup, list_cuts, restore_backup, verify_backup
 from exactlog.backup.cut import Progress as ProgressCallback
+from exactlog.backup.location import open_store
+from exactlog.backup.reader import BackupReader
+from exactlog.backup.topic_restore import create_for_restore, downloaded_topic, find_cut_with, write_records
 from exactlog.cli.arguments.positions import parse_time
 from exactlog.cli.client import run_with_client
 from exactlog.cli.errors import InvalidUsageError
@@ -22,8 +25,10 @@ from exactlog.cli.progress import Progress
 from exactlog.cli.settings import Command, Group, Settings
 from exactlog.client.ports import Client, StoredCut
 from exactlog.core.deltalog.timestamps import format_timestamp
-from exactlog.core.model.errors import UnavailableError
+from exactlog.core.model.error_code import ErrorCode
+from exactlog.core.model.errors import KafkaError, UnavailableError
 from exactlog.core.model.ids import TimestampMs
+from exactlog.core.model.topic_name import is_internal, reason_name_is_invalid
 
 _COLUMNS: Final = ("cut", "time", "topics", "partitions", "size_bytes")
 _LISTED_BY_DEFAULT: Final = 100
@@ -33,6 +38,11 @@ _time = click.option(
     "--time", "time_text", metavar="TIME", help="Use the newest cut at or before this time: RFC 3339, or -1h."
 )
 _cut = click.option("--cut", type=click.IntRange(min=1), metavar="N", help="Use the cut with this number.")
+_work_dir = click.option(
+    "--work-dir",
+    type=click.Path(path_type=Path, exists=True, file_okay=False),
+    help="Directory with room for the restored copy. Default: the system's temporary directory.",
+)
 
 
 @click.group(cls=Group)
@@ -99,11 +109,7 @@ def list_(settings: Settings, /, *, url: str, lists_all: bool) -> None:
 @_time
 @_cut
 @click.option("--newest", is_flag=True, help="Check only the newest cut.")
-@click.option(
-    "--work-dir",
-    type=click.Path(path_type=Path, exists=True, file_okay=False),
-    help="Directory with room for the restored copy. Default: the system's temporary directory.",
-)
+@_work_dir
 @click.pass_obj
 def verify(
     settings: Settings, /, *, url: str, time_text: str | None, cut: int | None, newest: bool, work_dir: Path | None
@@ -131,16 +137,82 @@ def verify(
 
 @backup.command(cls=Command)
 @_url
-@click.option("--data-dir", required=True, type=click.Path(path_type=Path), help="New or empty data directory.")
+@click.option("--data-dir", type=click.Path(path_type=Path), help="New or empty data directory.")
+@click.option("--take-over", is_flag=True, help="Let the new directory continue the backup, in place of the old one.")
+@click.option("--topic", metavar="NAME", help="Write this topic's committed records into the broker at -b.")
+@click.option("--as", "new_name", metavar="NAME", help="Name of the restored topic. Default: its old name.")
 @_time
 @_cut
+@_work_dir
 @click.pass_obj
-def restore(settings: Settings, /, *, url: str, data_dir: Path, time_text: str | None, cut: int | None) -> None:
-    """Restore the newest cut of a backup, or an earlier one, as the data directory of a single node."""
+def restore(
+    settings: Settings,
+    /,
+    *,
+    url: str,
+    data_dir: Path | None,
+    take_over: bool,
+    topic: str | None,
+    new_name: str | None,
+    time_text: str | None,
+    cut: int | None,
+    work_dir: Path | None,
+) -> None:
+    """Restore a backup as the data directory of a single node, or one of its topics into a running broker.
+
+    By default it uses the newest cut, or the newest one that has the topic. That topic must not exist in the broker.
+    """
     time_ms = _parse_choice(time_text, cut)
-    with _progress(settings, "bytes") as progress:
-        restored = restore_backup(url, data_dir, time_ms=time_ms, cut=cut, progress=progress)
-    write_object({**_row(restored), "data_dir": str(data_dir.absolute())}, output=settings.output_of_list())
+    if data_dir is not None and not (topic or new_name or work_dir):
+        with _progress(settings, "bytes") as progress:
+            restored = restore_backup(url, data_dir, time_ms=time_ms, cut=cut, take_over=take_over, progress=progress)
+        row: Row = {**_row(restored), "data_dir": str(data_dir.absolute())}
+    elif topic and not (data_dir or take_over):
+        row = _restore_topic(settings, url, topic, name=new_name or topic, time_ms=time_ms, cut=cut, work_dir=work_dir)
+    else:
+        raise InvalidUsageError(
+            "restore needs either --data-dir or --topic",
+            hint="--take-over belongs to --data-dir. --as and --work-dir belong to --topic.",
+        )
+    write_object(row, output=settings.output_of_list())
+
+
+def _restore_topic(
+    settings: Settings, url: str, topic: str, *, name: str, time_ms: int | None, cut: int | None, work_dir: Path | None
+) -> Row:
+    reader = BackupReader(open_store(url))
+    run_with_client(settings, lambda client: _require_new_topic(client, name))
+    is_chosen = cut is not None or time_ms is not None
+    numbers = [reader.choose(cut=cut, time_ms=time_ms).number] if is_chosen else reader.require_span()
+    with _progress(settings, "cuts") as progress:
+        manifest = find_cut_with(reader, topic, numbers, progress)
+    with ExitStack() as files:
+        with _progress(settings, "bytes") as progress:
+            found = files.enter_context(downloaded_topic(reader, manifest, topic, work_dir=work_dir, progress=progress))
+        run_with_client(settings, lambda client: create_for_restore(client, found, name))
+        try:
+            with _progress(settings, "partitions") as progress:
+                count = run_with_client(settings, lambda client: write_records(client, found, name, progress))
+        except BaseException:
+            # Newer cuts hold the incomplete topic, so the next attempt must name this cut.
+            settings.say(f"topic {name} may be incomplete; delete it, and restore again with --cut {manifest.number}")
+            raise
+    summary = CutSummary.of(manifest)
+    return {"cut": summary.cut, "time": summary.time, "topic": name, "partitions": len(found.tables), "records": count}
+
+
+async def _require_new_topic(client: Client, name: str) -> None:
+    """Reject a name before the download, which can take long."""
+    if is_internal(name):
+        raise InvalidUsageError(f"topic {name} is internal", hint="Restore the whole backup with --data-dir.")
+    if reason := reason_name_is_invalid(name):
+        raise InvalidUsageError(reason)
+    if any(each.name == name for each in await client.list_topics()):
+        raise KafkaError(
+            ErrorCode.TOPIC_ALREADY_EXISTS,
+            f"cannot restore topic {name}, because it exists",
+            hint="Give another name with --as. If a client has created it again, add a --time before its deletion.",
+        )
 
 
 def _parse_choice(time_text: str | None, cut: int | None) -> int | None:

@@ -138,10 +138,13 @@ cluster.add_command(copy_settings)
 @_etcd()
 @_name
 @click.option("--node-id", type=_NODE_ID, help="Id of this member. Default: the directory's node id, or 1.")
+@click.option("--accept-loss", is_flag=True, help="Replace a stopped cluster of this name, and give up its records.")
 @click.pass_obj
-def init(settings: Settings, /, *, data_dir: Path, etcd: _Etcd, name: str, node_id: int | None) -> None:
+def init(
+    settings: Settings, /, *, data_dir: Path, etcd: _Etcd, name: str, node_id: int | None, accept_loss: bool
+) -> None:
     """Create a cluster from an empty directory, or from that of a stopped single node, whose data it keeps."""
-    _show(init_cluster(data_dir, etcd.store(name), node_id=node_id), settings)
+    _show(init_cluster(data_dir, etcd.store(name), node_id=node_id, replaces=accept_loss), settings)
     _say_how_to_serve(settings, data_dir, etcd, name)
 
 

@@ -64,6 +64,7 @@ class CannotStartError(ExactlogError):
 
 @click.command(cls=Command)
 @click.option("--data-dir", type=click.Path(path_type=Path), help="Data directory. Default: ./exactlog-data.")
+@click.option("--restore-if-missing", is_flag=True, help="Restore an empty data directory from backup.url first.")
 @click.option("--in-memory", is_flag=True, help="Keep all data in memory; it is lost on exit.")
 @click.option("--host", help="Address to listen on. Default: 127.0.0.1.")
 @click.option("--port", type=int, help="Port to listen on; 0 picks a free one. Default: 9092.")
@@ -94,6 +95,7 @@ def serve(
     /,
     *,
     data_dir: Path | None,
+    restore_if_missing: bool,
     in_memory: bool,
     file: Path | None,
     assignments: tuple[str, ...],
@@ -115,7 +117,7 @@ def serve(
         overrides += [("data.dir", str(data_dir)), ("in.memory", "false")]
     overrides += [split_setting(assignment) for assignment in assignments]
     config = load_config(file, overrides=overrides, environment=os.environ)
-    return run_broker(config, settings, is_ready_printed=print_ready is not None)
+    return run_broker(config, settings, is_ready_printed=print_ready is not None, restores=restore_if_missing)
 
 
 def run_broker(
@@ -123,6 +125,7 @@ def run_broker(
     settings: Settings,
     *,
     is_ready_printed: bool = False,
+    restores: bool = False,
     after_announcing: Callable[[RunningNode], None] = lambda _: None,
 ) -> ExitCode:
     """Run a broker in this process until a signal stops it. Import no storage or broker module before this call."""
@@ -136,6 +139,10 @@ def run_broker(
     with permanent_objects():
         from exactlog.node.node import Node  # noqa: PLC0415  slow to import, so load it after the options are parsed
 
+    if restores:
+        from exactlog.backup.restore import restore_missing_directory  # noqa: PLC0415  most brokers do not need it
+
+        restore_missing_directory(config)
     arm_kill(os.environ.get(KILL_AT, ""), settings)
     port_warnings = list(shared_port_warnings(config))  # printed later, because a failed bind has its own error
 

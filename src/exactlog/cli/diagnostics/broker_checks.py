@@ -12,6 +12,7 @@ from exactlog.client.wire.broker_versions import BrokerVersions
 from exactlog.client.wire.connection import WireConnection
 from exactlog.core.model.errors import DecodeError, ExactlogError, UnavailableError
 from exactlog.core.protocol.api_keys import APIS
+from exactlog.core.protocol.messages.describe_log_dirs import BackupHealth
 
 _DISK_FREE_MIN: Final = 0.05
 _LOOPBACK: Final = frozenset({"127.0.0.1", "::1", "localhost", "0.0.0.0"})  # noqa: S104  compared, not bound
@@ -36,7 +37,7 @@ async def check_address(address: Address, settings: ClientSettings) -> AsyncIter
 
 
 async def check_cluster(client: Client, bootstrap: Iterable[Address]) -> AsyncIterator[Finding]:
-    """Check the cluster's metadata, its advertised addresses and its free disk space."""
+    """Check the cluster's metadata, its advertised addresses, its backup and its free disk space."""
     described = await client.describe_cluster()
     yield ok("cluster", _cluster_text(described))
     reached = set(bootstrap)
@@ -50,7 +51,10 @@ async def check_cluster(client: Client, bootstrap: Iterable[Address]) -> AsyncIt
                 hint="Start the broker with --advertised HOST:PORT, using an address that this machine can reach.",
             )
     try:
-        for directory in await client.describe_log_dirs():
+        directories = await client.describe_log_dirs()
+        if backups := [each.backup for each in directories if each.backup is not None]:
+            yield _backup(backups[0])  # Every member reports the leader's.
+        for directory in directories:
             if directory.bytes_total and directory.bytes_usable is not None:
                 yield _disk(directory.path, directory.bytes_usable, directory.bytes_total)
     except ExactlogError as error:  # the broker may not support the request, or may not authorize it
@@ -104,6 +108,17 @@ def _protocol(versions: BrokerVersions) -> Finding:
 def _cluster_text(described: ClusterDescription) -> str:
     brokers = ", ".join(f"{broker.id} at {Address(broker.host, broker.port)}" for broker in described.brokers)
     return f"cluster {described.cluster_id or 'without an id'}; brokers: {brokers}"
+
+
+def _backup(health: BackupHealth) -> Finding:
+    age = "no cut is known" if health.age_ms < 0 else f"the last good cut was {health.age_ms // 1_000:,} s ago"
+    why = "a restore brings back only what the backup holds"
+    hint = "Read the broker's log, fix the cause, and run `exactlog backup now`."
+    if health.error:
+        return fail("backup", f"{age}; {health.error}", why=why, hint=hint)
+    if health.warning:
+        return warn("backup", f"{age}; {health.warning}", why=why, hint=hint)
+    return ok("backup", age)
 
 
 def _disk(path: str, usable: int, total: int) -> Finding:

@@ -483,6 +483,7 @@ def _log_directory(broker_id: BrokerId, result: DescribeLogDirsResult) -> LogDir
     return LogDirectory(
         broker_id=broker_id,
         path=result.log_dir,
+        backup=result.backup,
         bytes_total=None if result.total_bytes < 0 else result.total_bytes,
         bytes_usable=None if result.usable_bytes < 0 else result.usable_bytes,
         partitions={

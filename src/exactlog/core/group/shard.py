@@ -45,7 +45,9 @@ from exactlog.core.group.joining import join
 from exactlog.core.group.limits import GroupLimits
 from exactlog.core.group.membership import heartbeat, leave, sync
 from exactlog.core.group.rebalancing import (
+    advance_rebalance,
     join_timed_out,
+    remove_member,
     restart_session,
     session_timed_out,
     start_rebalance,
@@ -399,6 +401,19 @@ class GroupShard:
                 start_rebalance(group, draft)
         for consumer_group in self._consumer_groups.values():
             start_timers(consumer_group, draft)
+        return draft.decision()
+
+    def forget_members(self, *, now_ms: int) -> Decision:
+        """Remove the members of all groups. They must join again, and then resume from the committed offsets."""
+        draft = Draft(self._limits, now_ms=now_ms)
+        for group in self._groups.values():
+            if group.members:
+                for member_id in list(group.members):
+                    remove_member(group, member_id, draft)
+                advance_rebalance(group, draft)
+        for consumer_group in self._consumer_groups.values():
+            if consumer_group.members:
+                remove_consumers(consumer_group, list(consumer_group.members), draft)
         return draft.decision()
 
     def reset(self, *, now_ms: int) -> Decision:

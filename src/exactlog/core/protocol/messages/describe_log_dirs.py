@@ -48,6 +48,14 @@ class DescribeLogDirsTopic(Structure):
     partitions: tuple[DescribeLogDirsPartition, ...] = ()
 
 
+class BackupHealth(Structure):
+    """The state of a broker's backup. `age_ms` is -1 if no cut is known, and the texts are empty if all is well."""
+
+    age_ms: Int64 = -1
+    error: String = ""
+    warning: String = ""
+
+
 class DescribeLogDirsResult(Structure):
     error_code: Int16 = 0
     log_dir: String = ""
@@ -55,6 +63,7 @@ class DescribeLogDirsResult(Structure):
     total_bytes: Annotated[Int64, Field("4+", ignorable=True)] = -1
     usable_bytes: Annotated[Int64, Field("4+", ignorable=True)] = -1
     is_cordoned: Annotated[Bool, Field("5+", ignorable=True)] = False
+    backup: Annotated[BackupHealth | None, Field("3+", tag=FIRST_TAG_OF_OUR_OWN, ignorable=True)] = None
 
 
 class BackupStatus(Structure):

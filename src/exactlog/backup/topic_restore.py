@@ -1,0 +1,114 @@
+"""Restores one topic into a running broker, by restoring its partitions locally and producing their records."""
+
+import tempfile
+from collections.abc import Iterator, Sequence
+from contextlib import contextmanager
+from pathlib import Path
+from typing import Final
+
+from msgspec import Struct
+from msgspec.structs import replace
+
+from exactlog.backup.cut import Progress
+from exactlog.backup.reader import BackupReader
+from exactlog.backup.restore import restore_cut
+from exactlog.client import NewRecord
+from exactlog.client.ports import Client
+from exactlog.core.backup.backup_format import Manifest, StoredTopic
+from exactlog.core.config.definition import nearest_name_hint
+from exactlog.core.journal.event_journal_format import ACTION_HEADER
+from exactlog.core.model.errors import NotFoundError, UnsupportedError
+from exactlog.storage.deltalog.table_reader import TableReader, open_table
+
+_BYTES_PER_WRITE: Final = 4 * 1024 * 1024
+_RECORD_OVERHEAD_BYTES: Final = 100
+_WHILE_WRITING: Final = {
+    "cleanup.policy": "delete",
+    "confluent.key.schema.validation": "false",
+    "confluent.value.schema.validation": "false",
+    "max.message.bytes": str(2**31 - 1),
+    "message.timestamp.after.max.ms": str(2**63 - 1),
+    "message.timestamp.before.max.ms": str(2**63 - 1),
+    "message.timestamp.type": "CreateTime",
+    "retention.bytes": "-1",
+    "retention.ms": "-1",
+}
+"""The topic's own settings could reject its old records or replace their timestamps, so they apply only afterwards."""
+
+
+class DownloadedTopic(Struct, frozen=True):
+    """A topic of a cut, with a table for each partition."""
+
+    stored: StoredTopic
+    tables: dict[int, TableReader]
+
+
+def find_cut_with(reader: BackupReader, topic: str, numbers: Sequence[int], progress: Progress) -> Manifest:
+    """Return the newest of these cuts that has the topic. Raises `NotFoundError`."""
+    names: set[str] = set()
+    for done, manifest in enumerate(reader.manifests(numbers[::-1])):
+        names.update(entry.topic for entry in manifest.partitions)
+        if topic in names:
+            return manifest
+        progress(done, len(numbers))
+    raise NotFoundError(
+        f"{reader.store.url} has no topic {topic} in cuts {numbers[0]} to {numbers[-1]}",
+        hint=nearest_name_hint(topic, names),
+    )
+
+
+@contextmanager
+def downloaded_topic(
+    reader: BackupReader, manifest: Manifest, topic: str, *, work_dir: Path | None, progress: Progress
+) -> Iterator[DownloadedTopic]:
+    """Restore a topic into a temporary directory. Raises as `restore_backup`, or `UnsupportedError` for a journal."""
+    entries = tuple(entry for entry in manifest.partitions if entry.topic == topic)
+    with reader.reading(manifest):
+        stored = next(each for each in reader.catalog(manifest).topics if each.name == topic)
+        size_bytes = sum(extent.size for entry in entries for extent in reader.partition(entry).extents())
+    with tempfile.TemporaryDirectory(prefix="exactlog-restore-", dir=work_dir) as directory:
+        restore_cut(reader, replace(manifest, partitions=entries, size_bytes=size_bytes), Path(directory), progress)
+        tables = {entry.partition: open_table(Path(directory, entry.directory)) for entry in entries}
+        if any(map(_is_event_journal, tables.values())):
+            raise UnsupportedError(
+                f"topic {topic} holds an event journal, which refers to offsets that this restore would change",
+                hint=f"Restore cut {manifest.number} with --data-dir, serve it, and run `exactlog journal copy`.",
+            )
+        yield DownloadedTopic(stored, tables)
+
+
+async def create_for_restore(client: Client, topic: DownloadedTopic, name: str) -> None:
+    """Create the empty topic. Raises `KafkaError` if it exists."""
+    configs = {**topic.stored.config, **_WHILE_WRITING}
+    await client.create_topic(name, partition_count=topic.stored.partition_count, configs=configs)
+
+
+async def write_records(client: Client, topic: DownloadedTopic, name: str, progress: Progress) -> int:
+    """Write the committed records, apply the topic's own settings, and return the number of records."""
+    count = 0
+    for done, (partition, table) in enumerate(topic.tables.items(), start=1):
+        for records in _record_lists(table):
+            await client.produce(name, records, partition=partition)
+            count += len(records)
+        progress(done, len(topic.tables))
+    await client.alter_topic_configs(name, {key: topic.stored.config.get(key) for key in _WHILE_WRITING})
+    return count
+
+
+def _is_event_journal(table: TableReader) -> bool:
+    first = next(table.read(table.snapshot().log_start_offset), None)
+    return first is not None and ACTION_HEADER in dict(first.headers)
+
+
+def _record_lists(table: TableReader) -> Iterator[list[NewRecord]]:
+    records: list[NewRecord] = []
+    size_bytes = 0
+    for record in table.read(table.snapshot().log_start_offset):
+        records.append(NewRecord(record.value, record.key, record.headers, record.timestamp_ms))
+        size_bytes += len(record.value or b"") + len(record.key or b"") + _RECORD_OVERHEAD_BYTES
+        if size_bytes >= _BYTES_PER_WRITE:
+            yield records
+            records = []
+            size_bytes = 0
+    if records:
+        yield records

@@ -1,0 +1,167 @@
+"""Recovery in one step, and the reports of a backup that has stopped."""
+
+import json
+import shutil
+
+import pytest
+from confluent_kafka import Consumer
+
+from exactlog.backup import BackupUnavailableError, restore_backup
+from exactlog.backup.directory_store import DirectoryStore
+from exactlog.backup.location import open_store
+from exactlog.backup.reader import BackupReader
+from exactlog.cli.main import main
+from exactlog.cluster.admin import detach_directory, init_cluster
+from exactlog.cluster.protocol.state_store import MemoryStateStore
+from exactlog.errors import UnavailableError
+from exactlog.journal import NO_STREAM, Journals
+from exactlog.testing import Broker
+from tests.backup.support import back_up_now, backed_up_broker, delete_topic, producer_of, records, values
+from tests.support.raw_client import RawClient, batch_of
+from tests.support.raw_transactions import ABORT
+from tests.support.waiting import wait_until
+
+
+@pytest.fixture
+def url(tmp_path):
+    return tmp_path / "backup"
+
+
+@pytest.fixture
+def run(capfd):
+    def run(broker, *arguments):
+        capfd.readouterr()
+        code = main([*map(str, arguments), "-b", broker.bootstrap_servers, "--json"])
+        return code, json.loads(capfd.readouterr().out or "null")
+
+    return run
+
+
+def deny(*_):
+    raise BackupUnavailableError("AccessDenied")
+
+
+def test_take_over_fences_the_old_broker_and_a_failed_one_leaves_no_directory(tmp_path, url, monkeypatch):
+    with backed_up_broker(tmp_path / "old", url) as old:
+        back_up_now(old.bootstrap_servers)
+        monkeypatch.setattr(DirectoryStore, "create", deny)
+        with pytest.raises(BackupUnavailableError):
+            restore_backup(url, tmp_path / "new", take_over=True)
+        assert not (tmp_path / "new").exists()
+        monkeypatch.undo()
+
+        restore_backup(url, tmp_path / "new", take_over=True)
+
+        with pytest.raises(UnavailableError, match="another data directory"):
+            back_up_now(old.bootstrap_servers)
+    with backed_up_broker(tmp_path / "new", url) as new:
+        assert back_up_now(new.bootstrap_servers) == 3
+
+
+def test_deleted_topic_returns_with_its_committed_records_timestamps_and_settings(tmp_path, url, run):
+    large = bytes(1_500_000)
+    with backed_up_broker(tmp_path / "data", url) as broker, RawClient(broker.port) as raw:
+        settings = {"max_message_bytes": 2_000_000, "message_timestamp_type": "LogAppendTime"}
+        topic = raw.create_topic("orders", partitions=2, **settings)
+        raw.produce(topic, batch_of(b"trimmed", large))
+        raw.delete_records(topic, 1)
+        producer_of(raw, "unfinished").produce((topic, 1, b"open"))
+        finished = producer_of(raw, "finished")
+        finished.produce((topic, 1, b"aborted"))
+        finished.end(ABORT)
+        finished.produce((topic, 1, b"committed"))
+        finished.end()
+        cut = back_up_now(broker.bootstrap_servers)
+        assert run(broker, "backup", "restore", url, "--topic", "orders")[0] == 4
+        delete_topic(raw, "orders")
+        back_up_now(broker.bootstrap_servers)
+
+        assert run(broker, "backup", "restore", url, "--topic", "order")[0] == 3
+        assert run(broker, "backup", "restore", url, "--topic", "orders", "--take-over")[0] == 2
+        for naming in ([], ["--as", "copy"]):
+            code, report = run(broker, "backup", "restore", url, "--topic", "orders", *naming)
+            assert (code, report["cut"], report["records"]) == (0, cut, 2)
+
+    restore_backup(url, tmp_path / "before", cut=cut)
+    (original,) = records(tmp_path / "before", "orders", 1)
+    reader = BackupReader(open_store(url))
+    configs = {each.name: each.config for each in reader.catalog(reader.choose()).topics}
+    for name in ("orders", "copy"):
+        assert values(tmp_path / "data", name) == [large]
+        (restored,) = records(tmp_path / "data", name, 1)
+        assert (restored.value, restored.timestamp_ms) == (b"committed", original.timestamp_ms)
+        assert configs[name] == {"max.message.bytes": "2000000", "message.timestamp.type": "LogAppendTime"}
+
+
+@pytest.mark.slow
+def test_topic_of_an_event_journal_is_not_restored_with_other_offsets(tmp_path, url, run):
+    with backed_up_broker(tmp_path / "data", url) as broker:
+        with Journals.open_sync(f"kafka://{broker.bootstrap_servers}") as journals:
+            journals["accounts", "a"].append([{"opened": True}], NO_STREAM)
+        back_up_now(broker.bootstrap_servers)
+
+        assert run(broker, "backup", "restore", url, "--topic", "accounts", "--as", "copy")[0] != 0
+        assert run(broker, "topic", "describe", "copy")[0] == 3
+
+
+@pytest.mark.parametrize("protocol", ["classic", pytest.param("consumer", marks=pytest.mark.slow)])
+@pytest.mark.parametrize("source", ["backup", pytest.param("member", marks=pytest.mark.slow)])
+def test_restore_forgets_group_members_but_a_later_restart_does_not(tmp_path, url, run, protocol, source):
+    def join_and_stay(broker):
+        """A static member does not leave its group when it closes."""
+        config = {"group.id": "billing", "group.instance.id": "one", "group.protocol": protocol}
+        consumer = Consumer(config | {"bootstrap.servers": broker.bootstrap_servers})
+        consumer.subscribe(["orders"])
+        wait_until(lambda: consumer.poll(0.01) or consumer.assignment())
+        consumer.close()
+
+    def count_members(broker):
+        return len(run(broker, "group", "describe", "billing")[1]["members"])
+
+    data_dir = tmp_path / "data"
+    with backed_up_broker(data_dir, url) as broker:
+        broker.create_topic("orders")
+        join_and_stay(broker)
+    if source == "backup":
+        shutil.rmtree(data_dir)
+        restore_backup(url, data_dir)
+    else:
+        init_cluster(data_dir, MemoryStateStore(), node_id=None)
+        detach_directory(data_dir, None)
+
+    with Broker(data_dir) as broker:
+        broker.restart()
+        assert count_members(broker) == 0
+        join_and_stay(broker)
+        broker.kill()
+        broker.restart()
+        assert count_members(broker) == 1
+
+
+@pytest.mark.slow
+def test_doctor_reports_each_way_in_which_a_backup_stops(tmp_path, url, run, monkeypatch):
+    def verdict(broker):
+        _, findings = run(broker, "doctor", "--data-dir", tmp_path / "probe")
+        (finding,) = (each for each in findings if each["check"] == "backup")
+        return finding["verdict"]
+
+    with backed_up_broker(tmp_path / "data", url) as broker:
+        back_up_now(broker.bootstrap_servers)
+        assert verdict(broker) == "ok"
+        with monkeypatch.context() as patch:
+            patch.setattr(DirectoryStore, "exists", deny)
+            assert run(broker, "backup", "now")[0] == 6
+            assert verdict(broker) == "fail"
+
+    url.rename(tmp_path / "unmounted")
+    with backed_up_broker(tmp_path / "data", url) as broker:
+        assert back_up_now(broker.bootstrap_servers) == 1
+        assert (verdict(broker), broker.metrics()["exactlog_backup_lost"]) == ("fail", 1)
+        shutil.rmtree(url)
+        (tmp_path / "unmounted").rename(url)
+        assert back_up_now(broker.bootstrap_servers) == 2
+        assert (verdict(broker), broker.metrics()["exactlog_backup_lost"]) == ("ok", 0)
+
+    with Broker(tmp_path / "data") as broker:
+        assert verdict(broker) == "warn"
+        assert run(broker, "backup", "now")[0] == 2
