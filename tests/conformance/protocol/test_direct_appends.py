@@ -16,6 +16,7 @@ from exactlog.core.protocol.messages.produce import (
     ProduceConditions,
 )
 from exactlog.core.record.batch_builder import build_batch
+from exactlog.testing import Broker
 from tests.support.denying_authorizer import DenyingAuthorizer, broker_with
 
 RECORD = NewRecord(b"not an action", b"k", timestamp_ms=1)
@@ -89,3 +90,21 @@ async def test_append_needs_the_write_permission(owner, resource, code):
     owner.authorizer.deny(Operation.WRITE, resource)
     response = await owner.send()
     assert (response.error_code, response.direct) == (code, None)
+
+
+@pytest.mark.parametrize(("ids_max", "code"), [(2, ErrorCode.INVALID_TXN_STATE), (3, ErrorCode.NONE)])
+async def test_id_must_be_renewed_hourly_only_near_the_limit_on_ids(ids_max, code):
+    with Broker(
+        config={
+            "in.memory": True,
+            "transactional.ids.max": ids_max,
+            "connections.max.idle.ms": 10**9,
+            "log.retention.ms": -1,
+        }
+    ) as broker:
+        async with connect(f"kafka://{broker.bootstrap_servers}") as client:
+            owner = Owner()
+            await owner.start(client, None)
+            broker.clock.advance_ms(3_600_000)
+
+            assert (await owner.send()).error_code == code

@@ -80,7 +80,7 @@ class DirectAppends:
 
     def __init__(self, transactions: TransactionCoordinator, *, id_expiration_ms: int) -> None:
         self._transactions = transactions
-        self._renewal_ms = min(id_expiration_ms // 2, _RENEWAL_MS_MAX)
+        self._id_expiration_ms = id_expiration_ms
         self._keys = KeyWindows()
         self._windows: WeakKeyDictionary[Lifetime, tuple[Window, int, int]] = WeakKeyDictionary()
         """Each partition's window, with its topic's partition count and its log start when the window was created."""
@@ -168,11 +168,14 @@ class DirectAppends:
         runner = self._transactions.find(name)
         if runner is None:
             return False
+        renewal_ms = self._id_expiration_ms // 2
+        if runner.machine.is_near_id_limit:
+            renewal_ms = min(renewal_ms, _RENEWAL_MS_MAX)
         entry = runner.machine.entry(name)
         return (
             entry is not None
             and runner.machine.is_idle_under(name, ProducerId(conditions.producer_id), conditions.producer_epoch)
-            and now_ms - entry.last_update_ms < self._renewal_ms
+            and now_ms - entry.last_update_ms < renewal_ms
         )
 
 

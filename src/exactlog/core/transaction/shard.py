@@ -349,6 +349,11 @@ class TransactionShard:
         return len(self._head)
 
     @property
+    def is_near_id_limit(self) -> bool:
+        """Whether half of `transactional.ids.max` is used, so that idle ids may soon expire early."""
+        return 2 * len(self._head) >= self._limits.transactional_ids_max
+
+    @property
     def open_count(self) -> int:
         """The number of ongoing or prepared transactions in the head state."""
         return len(self._head.open_ids)
