@@ -1,11 +1,12 @@
 """Spark SQL views of a log, and the profile of its partitions."""
 
 import pytest
+from confluent_kafka import Producer
 from pyspark.errors import PySparkException
 
 from exactlog.core.model.errors import NotFoundError, VersionUnknownError
 from exactlog.core.model.ids import TopicPartition
-from exactlog.pipeline import explain, profile, register_tables
+from exactlog.pipeline import explain, export_parquet, profile, register_tables
 from exactlog.pipeline.jobs.partition_profile import COUNTS
 from exactlog.testing import Broker
 from tests.support.generated_logs import write_log
@@ -129,6 +130,24 @@ def test_view_as_of_a_time_omits_later_records(spark, broker):
 
     register_tables(spark, path=broker.data_dir, prefix="t4_", options={"timestampAsOf": str(then)})
     assert [bytes(row[0]) for row in spark.sql("SELECT value FROM t4_orders").collect()] == [b"a"]
+
+
+def test_view_as_of_a_time_passes_an_open_transaction_but_an_export_stops_there(spark, broker, tmp_path):
+    producers = {name: Producer({**broker.client_config(), "transactional.id": name}) for name in ("slow", "quick")}
+    for name, producer in producers.items():
+        producer.init_transactions()
+        producer.begin_transaction()
+        producer.produce("orders", name, partition=0)
+        assert producer.flush(60) == 0
+    producers["quick"].commit_transaction()
+    then = broker.clock.now_ms()
+    broker.clock.advance_ms(10)
+    producers["slow"].commit_transaction()
+
+    register_tables(spark, path=broker.data_dir, prefix="whole_", options={"timestampAsOf": str(then)})
+    assert [bytes(row[0]) for row in spark.sql("SELECT value FROM whole_orders").collect()] == [b"quick"]
+    assert export_parquet(spark, path=broker.data_dir, target=tmp_path / "out", timestamp_as_of=then).rows == 0
+    assert export_parquet(spark, path=broker.data_dir, target=tmp_path / "out").rows == 2
 
 
 def test_broker_topics_can_be_registered(spark, broker):
