@@ -18,6 +18,7 @@ from tests.peers.gate import fail_skip_in_ci, in_ci, skip_without_peer
 from tests.peers.go_programs import build_go_program
 from tests.peers.java_options import QUICK_START, start_spark_quickly
 from tests.peers.postgresql import PostgreSQL, postgresql_programs
+from tests.support.broker_fixtures import CHECKS_REPLICAS
 from tests.support.commit_engine import ENGINES, use_engine
 from tests.support.parts import PARTS_BY_NAME, is_outside, select_part
 from tests.support.scheduling import GroupScheduling, offer_groups_file, write_groups
@@ -130,6 +131,11 @@ def pytest_runtest_makereport(
             if in_ci() and isinstance(report.longrepr, ExceptionChainRepr) and report.longrepr.reprcrash is not None:
                 report.longrepr.reprcrash.message += f"\n{standstill}"  # CI keeps only the last lines of a run
     return report
+
+
+@pytest.fixture(scope="session")
+def exactlog_options() -> dict[str, Any]:
+    return {"config": CHECKS_REPLICAS}
 
 
 @pytest.fixture

@@ -7,12 +7,14 @@ from tests.support.raw_client import RawClient
 
 NO_RETENTION = {"retention.check.interval.ms": 2**31 - 1}
 """Disables retention, which could otherwise delete a test's old records when time passes or a test moves the clock."""
+CHECKS_REPLICAS = {"replication.factor.check.enable": True}
+"""Makes a test broker reject too many replicas, as a server and Apache Kafka do."""
 
 
 @pytest.fixture(scope="session")
 def broker():
     """A shared broker. It runs in memory, because the many tests that use it check only its responses."""
-    with Broker(config={"in.memory": True, **NO_RETENTION}) as running:
+    with Broker(config={"in.memory": True, **NO_RETENTION, **CHECKS_REPLICAS}) as running:
         yield running
 
 
@@ -45,5 +47,5 @@ def topic(raw):
 @pytest.fixture(scope="session")
 def exactlog_broker():
     """Overrides the plugin's broker with one that has no retention, for tests that advance its clock."""
-    with Broker(config=NO_RETENTION) as running:
+    with Broker(config=NO_RETENTION | CHECKS_REPLICAS) as running:
         yield running

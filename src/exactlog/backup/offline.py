@@ -6,7 +6,6 @@ Recovery runs on an overlay, so the cut is what the next startup would find, and
 import os
 import time
 from contextlib import closing
-from pathlib import Path
 
 from exactlog.backup.cut import (
     Cut,
@@ -37,6 +36,7 @@ from exactlog.storage.fs.open_files import OpenFiles
 from exactlog.storage.fs.overlay_filesystem import OverlayFilesystem
 from exactlog.storage.recovery.log_recovery import RecoveredLog, recover
 from exactlog.storage.segments.segment import SegmentFiles
+from exactlog.user_paths import user_path
 
 _OPEN_FILES_MAX = 16
 
@@ -63,7 +63,7 @@ def create_backup(
         BackupUrlError, BackupConflictError, BackupUnavailableError: the location cannot be used.
     """
     check_flags(take_over=take_over)
-    root = Path(data_dir).absolute()
+    root = user_path(data_dir)
     store = open_store(location, data_dir=root)
     if not (root / CATALOG_NAME).is_file():
         raise NotFoundError(

@@ -33,6 +33,7 @@ from exactlog.storage.catalog.catalog import CATALOG_NAME
 from exactlog.storage.engines.commit_journal_replay import JournaledTail, ReplayedCommitJournal
 from exactlog.storage.fs.directory_lock import LOCK_NAME, RESTORING_DIRECTORY, DirectoryLock
 from exactlog.storage.fs.filesystem import OsFilesystem
+from exactlog.user_paths import user_path
 
 _logger = logging.getLogger(__name__)
 
@@ -67,7 +68,7 @@ def restore_backup(
     check_flags(take_over=take_over)
     if time_ms is not None and cut is not None:
         raise ValueError("pass time_ms or cut, but not both")
-    root = Path(data_dir).absolute()
+    root = user_path(data_dir)
     reader = BackupReader(open_store(location, data_dir=root))
     _require_empty(root)
     manifest = reader.choose(cut=cut, time_ms=time_ms)

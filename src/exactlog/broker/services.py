@@ -174,6 +174,10 @@ class BrokerServices(Struct, frozen=True, kw_only=True):
     access: AccessControl
     api_versions: tuple[ApiVersion, ...]
     """The version ranges in the ApiVersions response."""
+    client_clock: Clock | None = None
+    """In a test broker, the clock of clients in its process. A test may set it to the future, and still produce."""
+    first_producer_id: int = 0
+    """Lower ids date from before a test broker's reset, so they may continue their sequences in an empty partition."""
     restored_epoch: int = 0
     """See `PartitionHistory`."""
     cluster: Membership | None = None

@@ -3,10 +3,14 @@
 from typing import Final
 from urllib.parse import SplitResult, urlsplit
 
+from msgspec.structs import replace
+
 from exactlog.client.ports import Client, ClientSettings
 from exactlog.client.wire.addresses import Address
 from exactlog.client.wire.client import WireClient
 from exactlog.core.model.errors import ExactlogError
+from exactlog.core.security.client_properties import ClientProperties
+from exactlog.user_paths import user_path
 
 _DEFAULT_PORT: Final = 9092
 _UNSUPPORTED_SCHEMES: Final = {"embedded", "memory"}
@@ -38,7 +42,19 @@ def connect(url: str, settings: ClientSettings | None = None) -> Client:
     servers = settings.properties.get("bootstrap.servers")
     if servers and set(addresses).isdisjoint(bootstrap_addresses(servers)):
         raise ClientUrlError(f"{url}: the property bootstrap.servers is {servers}", hint="remove the property")
-    return WireClient(addresses, settings)
+    return WireClient(addresses, with_absolute_files(settings))
+
+
+def with_absolute_files(settings: ClientSettings) -> ClientSettings:
+    """Resolve the paths of the TLS files, which are read only when a client connects."""
+    files = {
+        name: str(user_path(path))
+        for name, path in settings.properties.items()
+        if name.endswith(".location") and path not in ("", "probe")
+    }
+    if not files:
+        return settings
+    return replace(settings, properties=ClientProperties({**settings.properties, **files}))
 
 
 def bootstrap_addresses(url: str) -> tuple[Address, ...]:

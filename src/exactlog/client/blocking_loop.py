@@ -10,6 +10,7 @@ from contextlib import AbstractAsyncContextManager, contextmanager
 from functools import wraps
 from typing import Any, Concatenate, Final, Generic, ParamSpec, TypeVar
 
+from exactlog.client.host_process import RealTimeLoop, run_forever
 from exactlog.core.model.errors import ExactlogError
 
 P = ParamSpec("P")
@@ -41,15 +42,20 @@ class BlockingLoop:
         name: str,
         *,
         closed: Callable[[], Exception],
-        new_loop: Callable[[], asyncio.AbstractEventLoop] = asyncio.new_event_loop,
+        new_loop: Callable[[], asyncio.AbstractEventLoop] = RealTimeLoop,
     ) -> None:
+        self.owner: object = None
+        """The handle that uses the loop. The thread keeps it from being garbage collected while open, even at exit."""
         self._closed = closed
         self._pid = os.getpid()
         self._is_closed = False
         self._submitting = threading.RLock()  # reentrant, because a finalizer may submit work
         self._loop = new_loop()
-        self._thread = threading.Thread(target=self._loop.run_forever, name=name, daemon=True)
+        self._thread = threading.Thread(target=self._run, name=name, daemon=True)
         self._thread.start()
+
+    def _run(self) -> None:
+        run_forever(self._loop)
 
     @property
     def is_inherited(self) -> bool:

@@ -1,8 +1,8 @@
 """The blocking API that `Journals.open_sync` returns. It runs the asyncio API on an event loop in its own thread."""
 
 from collections.abc import Callable, Collection, Generator, Iterable, Iterator
-from contextlib import AbstractAsyncContextManager, ExitStack, contextmanager
-from typing import TypeVar, Unpack, cast
+from contextlib import AbstractAsyncContextManager, AsyncExitStack, ExitStack, contextmanager
+from typing import Self, TypeVar, Unpack, cast
 from uuid import UUID
 
 from exactlog.client.blocking_loop import ITEMS_AT_A_TIME, BlockingLoop, BlockingWrapper, blocking_method
@@ -146,6 +146,18 @@ class BlockingJournals(BlockingWrapper[OpenJournals]):
     def __init__(self, journals: OpenJournals, loop: BlockingLoop) -> None:
         super().__init__(journals, loop)
         self.metrics = journals.metrics
+        self._closing = ExitStack()
+
+    def __enter__(self) -> Self:
+        return self
+
+    def __exit__(self, *exception: object) -> None:
+        self.close()
+
+    def close(self) -> None:
+        """Close the log and the store. A second call does nothing, and neither does a call in a forked child."""
+        if not self.loop.is_inherited:
+            self._closing.close()
 
     def __getitem__(self, key: tuple[str, str | UUID]) -> BlockingJournal:
         """Return the journal with this topic and id."""
@@ -196,18 +208,18 @@ class BlockingJournals(BlockingWrapper[OpenJournals]):
 WaitingJournal, WaitingJournals, WaitingTransaction = BlockingJournal, BlockingJournals, BlockingTransaction
 
 
-@contextmanager
-def open_blocking(opening: AbstractAsyncContextManager[OpenJournals]) -> Iterator[BlockingJournals]:
-    """Open the journals on a new event loop thread. Leaving the context closes both."""
+def open_blocking(opening: AbstractAsyncContextManager[OpenJournals]) -> BlockingJournals:
+    """Open the journals on a new event loop thread. Closing them also ends the thread."""
     loop = BlockingLoop("exactlog-journals", closed=_closed, new_loop=new_event_loop)
-    with ExitStack() as opened:
-        opened.callback(loop.close)
-        try:
-            yield BlockingJournals(opened.enter_context(loop.within(opening)), loop)
-        finally:
-            if loop.is_inherited:  # a forked child leaves the block; the connections belong to the parent
-                opened.pop_all()
+    with ExitStack() as closing:
+        closing.callback(loop.close)
+        opened = AsyncExitStack()
+        closing.callback(lambda: loop.wait(opened.aclose()))
+        journals = BlockingJournals(loop.wait(opened.enter_async_context(opening)), loop)
+        journals._closing = closing.pop_all()  # noqa: SLF001  this function is its constructor
+    loop.owner = journals
+    return journals
 
 
 def _closed() -> JournalError:
-    return JournalError("the journals are closed", hint="use them only inside the `with Journals.open_sync(...)` block")
+    return JournalError("the journals are closed", hint="open them again with Journals.open_sync")

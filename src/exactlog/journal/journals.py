@@ -2,10 +2,11 @@
 
 import asyncio
 from collections.abc import AsyncIterator, Collection, Iterable
-from contextlib import AbstractContextManager, asynccontextmanager
+from contextlib import asynccontextmanager
 from types import UnionType
 from typing import Self
 
+from exactlog.client.adapters import with_absolute_files
 from exactlog.client.ports import ClientSettings
 from exactlog.client.tasks import stop_task
 from exactlog.core.journal.errors import JournalInputError
@@ -77,6 +78,8 @@ class Journals(OpenJournals):
         for text in (writer.origin, writer.version):
             check_text("the writer's origin and version", "" if text is None else text)
         _check_open_arguments(log, store, settings, client_settings)
+        if client_settings is not None:
+            client_settings = with_absolute_files(client_settings)
         codec = codec_of(events)
         replicate = check_topic_prefixes(replicate, what="replicate") if replicate else ()
         settings, clock, metrics = settings or JournalSettings(), clock or SystemClock(), JournalMetrics()
@@ -131,8 +134,8 @@ class Journals(OpenJournals):
         writer: Writer = THIS_WRITER,
         clock: Clock | None = None,
         replicate: Collection[str] = (),
-    ) -> AbstractContextManager[BlockingJournals]:
-        """Open the blocking API: `with Journals.open_sync(...) as journals`. Takes the arguments of `open`."""
+    ) -> BlockingJournals:
+        """Open the blocking API until `close()`, or the end of its `with` block. Takes the arguments of `open`."""
         opening = cls.open(
             log,
             store=store,

@@ -39,6 +39,7 @@ from exactlog.storage.fs.partition_links import resolve_log_path
 from exactlog.storage.maintenance.compaction import Compaction, CompactionRules
 from exactlog.storage.offline.store import offline_store
 from exactlog.storage.segments.segment import SegmentFiles
+from exactlog.user_paths import user_path
 
 _COMPACT = "compact"
 
@@ -245,7 +246,7 @@ def compact_topics(
     """
     check_flags(dry_run=dry_run)
     _check_topics(topics)
-    root, names = partitions_at(to_path(path))
+    root, names = partitions_at(user_path(to_path(path)))
     done, failure = list[CompactedPartition](), None
     with CompactionRun(root, names, topics=topics, is_dry_run=dry_run) as run:
         for partition in run.partitions:

@@ -27,6 +27,7 @@ from exactlog.storage.fs.filesystem import Filesystem, OsFilesystem
 from exactlog.storage.fs.partition_links import is_outside_link
 from exactlog.storage.member_advice import correct_advice, correcting_advice
 from exactlog.storage.offline.directory_reader import DirectoryReader
+from exactlog.user_paths import user_path
 
 Isolation = Literal["read_committed", "read_uncommitted"]
 
@@ -76,6 +77,8 @@ def open_partition(
     parse_directory_name(location.name)
     if type(filesystem) is OsFilesystem:
         filesystem = None  # an explicit OsFilesystem must take the lock too
+    if filesystem is None:
+        location = user_path(location)
     if filesystem is None and is_outside_link(location):
         location = location.resolve()
     root = os.path.realpath(location.parent) if filesystem is None else str(location.parent)

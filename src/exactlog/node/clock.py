@@ -1,7 +1,8 @@
 """The real clock."""
 
-from time import monotonic_ns, time_ns
+from time import clock_gettime_ns, time_ns
 
+from exactlog.client.host_process import MONOTONIC_CLOCK
 from exactlog.core.model.ids import TimestampMs
 
 
@@ -14,4 +15,4 @@ class SystemClock:
 
     def monotonic_ms(self) -> int:
         """Return a monotonic time in milliseconds."""
-        return monotonic_ns() // 1_000_000
+        return clock_gettime_ns(MONOTONIC_CLOCK) // 1_000_000

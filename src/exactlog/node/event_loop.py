@@ -2,12 +2,16 @@
 
 import asyncio
 
+from exactlog.client.host_process import RealTimeLoop, has_green_threads
+
 
 def new_event_loop() -> asyncio.AbstractEventLoop:
     """Create an event loop without starting it or making it current."""
+    if has_green_threads():  # uvloop waits in C code, so no other greenlet would run
+        return RealTimeLoop()
     try:
         import uvloop  # noqa: PLC0415  optional, and slow to import
     except ImportError:
-        return asyncio.new_event_loop()
+        return RealTimeLoop()
     loop: asyncio.AbstractEventLoop = uvloop.new_event_loop()
     return loop

@@ -1,10 +1,13 @@
 """Log URLs, which name running brokers, the directory of an embedded broker, or an in-memory broker."""
 
+import os
 from typing import TYPE_CHECKING, TypeAlias
 
 from msgspec import Struct
 
 from exactlog.client.adapters import ClientUrlError
+from exactlog.core.model.errors import DirectoryLockedError
+from exactlog.user_paths import user_path
 
 if TYPE_CHECKING:
     from exactlog.node.node import Node
@@ -40,7 +43,7 @@ def parse_log_url(url: str, *, what: str) -> LogLocation:
         case "memory" if separator and not rest:
             return InMemory()
         case "embedded" if rest:
-            return InDirectory(rest)
+            return InDirectory(str(user_path(rest)))
         case "kafka":
             return AtBrokers(url)
         case _:
@@ -64,5 +67,10 @@ async def start_own_broker(location: InDirectory | InMemory, *, config_source: s
 
     storage = ("data.dir", location.directory) if isinstance(location, InDirectory) else ("in.memory", "true")
     node = Node(load_config(overrides=[storage, ("port", "0")], overrides_from=config_source))
-    await node.start()
+    try:
+        await node.start()
+    except DirectoryLockedError as error:
+        if error.owner_pid == os.getpid():  # as when a notebook's cell runs twice
+            error.hint = "this process has it open: use that handle, or close() it first"
+        raise
     return node

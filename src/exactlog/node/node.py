@@ -132,6 +132,8 @@ class Node:
         self.stop_reason: str | None = None
         self.clock: Clock = clock or SystemClock()
         self.filesystem: Filesystem = filesystem or (MemoryFilesystem() if config.data_dir is None else OsFilesystem())
+        self.first_producer_id = 0
+        self.client_clock: Clock | None = None
         self._lock: DirectoryLock | None = None
         self._parts: _Parts | None = None
         self._inherited: _Clients | None = None
@@ -596,6 +598,8 @@ class _Parts:
             metrics=node.metrics_registry,
             runtime=node.runtime,
             new_topic_id=self._new_topic_id,
+            first_producer_id=node.first_producer_id,
+            client_clock=node.client_clock,
             listeners=node.listeners,
             access=self.access,
             api_versions=ADVERTISED_VERSIONS,

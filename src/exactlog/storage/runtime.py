@@ -4,32 +4,41 @@ Components take a `Runtime` as an argument, so that a simulation can run a whole
 A test may move a broker's `Clock` by days. It never moves this time, which measures waits and leases.
 """
 
+import queue
 import threading
 import time
 from collections.abc import Callable
 from concurrent.futures import Executor, ThreadPoolExecutor
+from functools import partial
 from queue import SimpleQueue
 from random import Random, SystemRandom
 from typing import Any, Final
 
 from msgspec import Struct
 
+from exactlog.client.host_process import MONOTONIC_CLOCK
+
+
+def _when_called(module: object, name: str) -> Callable[..., Any]:
+    """Look a function up at each call, because gevent may replace it after this module is imported."""
+    return lambda *arguments, **options: getattr(module, name)(*arguments, **options)  # noqa: PLW0108  late lookup
+
 
 class Runtime(Struct, frozen=True, kw_only=True):
     """Each attribute behaves like its default, which comes from the standard library."""
 
-    monotonic: Callable[[], float] = time.monotonic
+    monotonic: Callable[[], float] = partial(time.clock_gettime, MONOTONIC_CLOCK)
     wall_time: Callable[[], float] = time.time
-    sleep: Callable[[float], None] = time.sleep
+    sleep: Callable[[float], None] = _when_called(time, "sleep")
     random: Random = SystemRandom()
-    thread: Callable[..., threading.Thread] = threading.Thread
+    thread: Callable[..., threading.Thread] = _when_called(threading, "Thread")
     thread_pool: Callable[..., Executor] = ThreadPoolExecutor
-    lock: Callable[[], threading.Lock] = threading.Lock
+    lock: Callable[[], threading.Lock] = _when_called(threading, "Lock")
     reentrant_lock: Callable[[], threading.RLock] = threading.RLock
     condition: Callable[[], threading.Condition] = threading.Condition
     semaphore: Callable[[int], threading.Semaphore] = threading.Semaphore
-    event: Callable[[], threading.Event] = threading.Event
-    queue: Callable[[], SimpleQueue[Any]] = SimpleQueue
+    event: Callable[[], threading.Event] = _when_called(threading, "Event")
+    queue: Callable[[], "SimpleQueue[Any]"] = _when_called(queue, "SimpleQueue")
 
 
 SYSTEM: Final = Runtime()

@@ -15,6 +15,7 @@ from exactlog.testing.broker import Broker, HostedNode
 from exactlog.testing.clock import MovableClock
 from exactlog.testing.faults import Faults
 from exactlog.testing.security import Security
+from exactlog.testing.topic_records import TopicRecord
 
 P = ParamSpec("P")
 Result = TypeVar("Result")
@@ -79,10 +80,18 @@ class AsyncBroker:
     stop = _awaited(Broker.stop)
     kill = _awaited(Broker.kill)
     restart = _awaited(Broker.restart)
+    reset = _awaited(Broker.reset)
+    produce = _awaited(Broker.produce)
     create_topic = _awaited(Broker.create_topic)
     metrics = _awaited(Broker.metrics)
     describe = _awaited(Broker.describe)
     client_config = _awaited(Broker.client_config)
+
+    async def records(self, topic: str, count: int = 0, *, timeout_s: float = 10) -> list[TopicRecord]:
+        # It takes no lock, so that other calls, such as `produce`, can run while it waits.
+        return await asyncio.to_thread(self._broker.records, topic, count, timeout_s=timeout_s)
+
+    records.__doc__ = Broker.records.__doc__
 
     @property
     def bootstrap_servers(self) -> str:

@@ -1,7 +1,7 @@
 """A real broker, with sockets and files, that runs in a thread of the test process."""
 
 import tempfile
-from collections.abc import Callable, Coroutine, Mapping
+from collections.abc import Callable, Coroutine, Iterable, Mapping
 from contextlib import suppress
 from pathlib import Path
 from types import TracebackType
@@ -9,22 +9,29 @@ from typing import Any, Protocol, Self, TypeVar
 
 from msgspec.structs import replace
 
+from exactlog.broker.faults.response_faults import EXEMPT_CLIENT_ID
 from exactlog.broker.handling.topic_creation import check_is_not_internal, config_of_new_topic, create_topic
 from exactlog.broker.services import BrokerServices
 from exactlog.client.adapters import connect
+from exactlog.client.ports import ACKS_LEADER, Client, ClientSettings
 from exactlog.core.config.broker_configs import BrokerConfig
 from exactlog.core.config.definition import ConfigValue, format_config_value
 from exactlog.core.model.clock import Clock
 from exactlog.core.model.error_code import ErrorCode
 from exactlog.core.model.errors import ConfigError, ExactlogError, KafkaError
+from exactlog.core.record.batch_builder import NewRecord
 from exactlog.node.clock import SystemClock
 from exactlog.node.config import load_config
+from exactlog.node.config_paths import with_absolute_paths
 from exactlog.node.node import Node
 from exactlog.testing.broker_description import describe
-from exactlog.testing.clock import MovableClock
+from exactlog.testing.clock import MovableClock, RealClock
 from exactlog.testing.faults import Faults
 from exactlog.testing.loop_thread import LoopDiedError, LoopThread, StalledError
 from exactlog.testing.security import Security
+from exactlog.testing.throwaway_node import Identity, ThrowawayNode
+from exactlog.testing.topic_records import TopicRecord, to_bytes, wait_for_records
+from exactlog.user_paths import user_path
 
 Result = TypeVar("Result")
 
@@ -71,11 +78,11 @@ class Broker:
     block and must be called from one thread at a time. Use `AsyncBroker` in asyncio code.
 
     Args:
-        data_dir: the data directory. The default is a temporary directory, which survives `kill` and `restart` and is
-            deleted by `stop`.
+        data_dir: the data directory. The default is a temporary directory, which survives `kill` and `restart`, is
+            never synced, and is deleted by `stop`.
         port: 0 picks a free port, which `restart` keeps.
         config: broker configuration, such as `{"flush.mode": "none", "segment.bytes": 1024}`. Environment variables are
-            ignored.
+            ignored, and `replication.factor.check.enable` is false by default.
         http: also serve the HTTP API and the console, at `http_url`. This needs the `http` extra.
         registry: also serve a schema registry, at `registry_url`. This implies `http`, and needs the `registry` extra.
         security: TLS and users. True is `Security()`: SASL_SSL with one user. Clients connect with `client_config`.
@@ -107,17 +114,22 @@ class Broker:
         settings = {"schema.registry.enable": True, "http.port": 0, **settings} if registry else settings
         overrides = [(name, format_config_value(value)) for name, value in settings.items()]
         self._config = load_config(overrides=[("port", str(port)), *overrides], overrides_from="Broker(config=...)")
+        self._config = with_absolute_paths(self._config)
+        if "replication.factor.check.enable" not in settings:
+            self._config = replace(self._config, replication_factor_check_enable=False)
         if http and not self._config.has_http:
             self._config = replace(self._config, http_port=0)
         self._http_url: str | None = None
-        self._given_data_dir = None if data_dir is None else Path(data_dir)
+        self._given_data_dir = None if data_dir is None else user_path(data_dir)
         self._make_node = make_node or self._make_default_node
         self._temporary: tempfile.TemporaryDirectory[str] | None = None
         self._thread: LoopThread | None = None
         self._node: HostedNode | None = None
+        self._identity: Identity | None = None
+        self._predecessor: Identity | None = None
         self._port = port
         self._bootstrap_servers: str | None = None
-        self.clock = MovableClock(SystemClock(), look=self._run_due_timers)
+        self.clock = MovableClock(RealClock(), look=self._run_due_timers)
         self.faults = Faults(lambda work: self._query_node(lambda node: work(node.services)))
 
     # Lifecycle
@@ -144,6 +156,8 @@ class Broker:
             self._remove_temporary()
             raise
         self._port, self._bootstrap_servers = self._node.port, self._node.bootstrap_servers
+        if isinstance(self._node, ThrowawayNode):
+            self._identity = Identity(self._node.cluster_id, self._node.services.leader_epoch)
         if config.listeners:
             self._config = replace(self._config, listeners=self._node.pinned_config.listeners)
         if config.has_http:
@@ -175,6 +189,28 @@ class Broker:
             self._stop_node()
         finally:
             self._close_thread()
+        self.start()
+
+    def reset(self) -> None:
+        """Delete all topics, groups, transactions, schemas and faults, and return the clock to real time.
+
+        The broker then runs at the same address, even if it was killed. Its clients have to reconnect.
+
+        Raises:
+            ConfigError: the broker has a `data_dir`, which is never deleted.
+        """
+        if self._given_data_dir is not None:
+            raise ConfigError(
+                f"reset() does not delete the data directory {self._given_data_dir}",
+                hint="Create the broker without data_dir, so that it uses a temporary directory.",
+            )
+        self.faults.clear()
+        with suppress(BrokerNotRunningError, LoopDiedError):
+            self.kill()
+        self._close_thread()
+        self._remove_temporary()
+        self.clock._rewind()  # noqa: SLF001  not for tests, because it is safe only here
+        self._predecessor = self._identity
         self.start()
 
     # Access to the running broker
@@ -237,6 +273,52 @@ class Broker:
                 await client.create_topic(name, partition_count=partitions, configs=configs)
 
         self._call(create)
+
+    def produce(
+        self,
+        topic: str,
+        value: object,
+        *,
+        key: object = None,
+        headers: Mapping[str, object] | Iterable[tuple[str, object]] = (),
+        partition: int | None = None,
+    ) -> None:
+        """Write one record and wait until it is acknowledged. A missing topic is created, and faults do not apply.
+
+        The value, the key and the headers' values may be bytes, text, None, or anything else, which is written as JSON.
+        Without `partition`, the key selects it as in Kafka's Java client.
+        """
+        pairs = headers.items() if isinstance(headers, Mapping) else headers
+        encoded_headers = tuple((name, to_bytes(content)) for name, content in pairs)
+        record = NewRecord(to_bytes(value), to_bytes(key), encoded_headers, self.clock.now_ms())
+
+        async def write() -> None:
+            async with self._connect() as client:
+                await client.produce(topic, [record], partition=partition, acks=ACKS_LEADER)
+
+        self._call(write)
+
+    def records(self, topic: str, count: int = 0, *, timeout_s: float = 10) -> list[TopicRecord]:
+        """Return all records that a `read_committed` consumer would get, by partition and offset.
+
+        A missing topic has no records. Faults do not apply.
+
+        Args:
+            count: wait until there are at least this many.
+
+        Raises:
+            TimeoutError: there are fewer after `timeout_s`. The message shows them.
+        """
+
+        async def read() -> list[TopicRecord]:
+            async with self._connect() as client:
+                return await wait_for_records(client, topic, count=count, timeout_s=timeout_s)
+
+        __tracebackhide__ = True  # pytest then shows the test's line
+        try:
+            return self._call(read)
+        except TimeoutError as error:
+            raise error.with_traceback(None) from None
 
     def metrics(self) -> dict[str, float]:
         """Return the broker's metrics, keyed in Prometheus style: `name{label="value"}`."""
@@ -304,7 +386,17 @@ class Broker:
         self._kill_node()
 
     def _make_default_node(self, config: BrokerConfig, clock: Clock) -> HostedNode:
-        return Node(config, clock=clock, faults=self.faults)
+        node: Node
+        if self._given_data_dir is None:
+            node = ThrowawayNode(config, clock=clock, faults=self.faults, predecessor=self._predecessor)
+        else:
+            node = Node(config, clock=clock, faults=self.faults)
+        node.client_clock = SystemClock()
+        return node
+
+    def _connect(self) -> Client:
+        settings = ClientSettings(client_id=EXEMPT_CLIENT_ID, properties=self.client_config())
+        return connect(f"kafka://{self._running_node().bootstrap_servers}", settings)
 
     def _close_thread(self) -> None:
         if self._thread is not None:

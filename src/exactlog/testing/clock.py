@@ -1,10 +1,28 @@
-"""A clock a test can move forward."""
+"""The clock of a test broker: real time, which only the test's explicit calls move."""
 
+import ctypes
 import threading
+import time
 from collections.abc import Callable
 
 from exactlog.core.model.clock import Clock
 from exactlog.core.model.ids import TimestampMs
+from exactlog.node.clock import SystemClock
+
+_clock_gettime = ctypes.PyDLL(None).clock_gettime  # PyDLL keeps the GIL, which is cheaper for so short a call
+_Timespec = ctypes.c_long * 2
+
+
+class RealClock:
+    """The time as the C library reports it, which is also librdkafka's. time-machine patches all of Python's ways."""
+
+    def __init__(self) -> None:
+        self.monotonic_ms = SystemClock().monotonic_ms
+
+    def now_ms(self) -> TimestampMs:
+        now = _Timespec()
+        _clock_gettime(time.CLOCK_REALTIME, now)
+        return TimestampMs(now[0] * 1000 + now[1] // 1_000_000)
 
 
 class MovableClock:
@@ -37,6 +55,10 @@ class MovableClock:
         with self._moving:
             self._offset_ms += duration_ms
         self._look()
+
+    def _rewind(self) -> None:
+        """Return to real time. No broker may be running, because its timers need a monotonic clock."""
+        self._offset_ms = 0
 
     def now_ms(self) -> TimestampMs:
         """Return the wall-clock time in epoch milliseconds."""

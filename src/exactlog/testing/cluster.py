@@ -29,6 +29,7 @@ from exactlog.core.config.definition import format_config_value
 from exactlog.core.model.errors import ConfigError, NotFoundError, UnavailableError
 from exactlog.core.security.security_state_format import SECRET_BYTES, SecurityState
 from exactlog.node.config import load_config
+from exactlog.node.config_paths import with_absolute_paths
 from exactlog.storage.catalog.catalog import CATALOG_NAME, Catalog
 from exactlog.testing.loop_thread import LoopThread
 from exactlog.testing.security import Security
@@ -289,7 +290,11 @@ class _IsolatableStore:
 
 def _member_config(settings: Mapping[str, str | int | bool], *, http: bool) -> BrokerConfig:
     overrides = [(key, format_config_value(value)) for key, value in settings.items()]
-    config = replace(load_config(overrides=overrides, overrides_from="config"), port=0, cluster_listen="127.0.0.1:0")
+    config = replace(
+        with_absolute_paths(load_config(overrides=overrides, overrides_from="config")),
+        port=0,
+        cluster_listen="127.0.0.1:0",
+    )
     if http and not config.has_http:
         config = replace(config, http_port=0)
     check_cluster_config(config)

@@ -31,6 +31,7 @@ from exactlog.testing.history_format import (
     decode_event,
     encode_event,
 )
+from exactlog.user_paths import user_path
 
 __all__ = ["NEVER", "HistoryError", "Operation", "Recorder", "load"]
 
@@ -43,7 +44,7 @@ class Recorder:
 
     def __init__(self, path: str | Path) -> None:
         """Start a new history at `path`, overwriting any existing file."""
-        self._file = Path(path).open("wb", buffering=0)  # noqa: SIM115  closed by close
+        self._file = user_path(path).open("wb", buffering=0)
         self._writing = threading.Lock()
         self._ops = itertools.count(1)
         self._write(Header(format=FORMAT))
@@ -137,7 +138,7 @@ def load(path: str | Path) -> History:
         HistoryError: the file is malformed or inconsistent.
         OSError: the file cannot be read.
     """
-    return join(_events(Path(path).read_bytes()))
+    return join(_events(user_path(path).read_bytes()))
 
 
 def join(events: Iterator[tuple[int, Event]]) -> History:

@@ -11,6 +11,7 @@ from typing import Any, TypeVar
 
 from exactlog.core.model.errors import ExactlogError, InvariantError
 from exactlog.node.event_loop import new_event_loop
+from exactlog.testing.native_thread import start_native_thread
 
 Result = TypeVar("Result")
 
@@ -47,8 +48,8 @@ class LoopThread:
         self._waiting: set[Future[Any]] = set()
         self._guard = threading.Lock()
         self._running = threading.Event()
-        self._thread = threading.Thread(target=self._run, name=name, daemon=True)
-        self._thread.start()
+        self._ident = 0
+        self._thread = start_native_thread(self._run, name=name)
         self._running.wait()
 
     def call(self, work: Callable[[], Coroutine[Any, Any, Result]], *, timeout_s: float | None = None) -> Result:
@@ -59,7 +60,7 @@ class LoopThread:
             StalledError: the coroutine did not finish within `timeout_s`.
             InvariantError: the caller is the loop's own thread, which would deadlock.
         """
-        if threading.current_thread() is self._thread:
+        if threading.get_ident() == self._ident and not self._ending.is_set():
             raise InvariantError(f"the thread {self._name} called itself, which would deadlock")
         with self._guard:
             if self._ending.is_set() or self._loop is None:
@@ -82,7 +83,7 @@ class LoopThread:
     def describe(self) -> str:
         """Return stack traces of the thread and its tasks. This works even if the loop is blocked."""
         text = io.StringIO()
-        frame = sys._current_frames().get(self._thread.ident or 0)  # noqa: SLF001  its documented name
+        frame = sys._current_frames().get(self._ident)  # noqa: SLF001  its documented name
         text.write("the thread is at:\n")
         traceback.print_stack(frame, file=text)
         for task in asyncio.all_tasks(self._loop) if self._loop is not None else ():
@@ -100,6 +101,7 @@ class LoopThread:
         self._thread.join(_END_WAIT_S)
 
     def _run(self) -> None:
+        self._ident = threading.get_ident()
         try:
             with asyncio.Runner(loop_factory=new_event_loop) as runner:
                 runner.run(self._wait_for_end())

@@ -23,15 +23,21 @@ _running = pytest.StashKey["dict[str, Broker]"]()  # keyed by fixture name
 
 
 @pytest.fixture(scope="session")
-def exactlog_broker(request: pytest.FixtureRequest) -> "Iterator[Broker]":
+def exactlog_options() -> dict[str, Any]:
+    """The arguments of `Broker` for both broker fixtures. Override it in the top `conftest.py`."""
+    return {}
+
+
+@pytest.fixture(scope="session")
+def exactlog_broker(request: pytest.FixtureRequest, exactlog_options: dict[str, Any]) -> "Iterator[Broker]":
     """A broker on a free port, shared by the session (one per xdist worker)."""
-    yield from _broker(request)
+    yield from _broker(request, exactlog_options)
 
 
 @pytest.fixture
-def exactlog_own_broker(request: pytest.FixtureRequest) -> "Iterator[Broker]":
+def exactlog_own_broker(request: pytest.FixtureRequest, exactlog_options: dict[str, Any]) -> "Iterator[Broker]":
     """A broker for this test only. Use it to kill the broker, move its clock or count its contents."""
-    yield from _broker(request)
+    yield from _broker(request, exactlog_options)
 
 
 @pytest.fixture
@@ -72,10 +78,10 @@ def pytest_runtest_makereport(item: pytest.Item) -> "Generator[None, Any, None]"
         report.sections += [(name, _description(broker)) for name, broker in running.items() if name in requested]
 
 
-def _broker(request: pytest.FixtureRequest) -> "Iterator[Broker]":
+def _broker(request: pytest.FixtureRequest, options: dict[str, Any]) -> "Iterator[Broker]":
     from exactlog.testing.broker import Broker  # noqa: PLC0415  slow to import
 
-    with Broker() as broker:
+    with Broker(**options) as broker:
         running = request.config.stash.setdefault(_running, {})
         running[str(request.fixturename)] = broker
         yield broker

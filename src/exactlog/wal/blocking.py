@@ -107,17 +107,24 @@ class SyncWal:
     """A `Wal` with blocking methods, returned by `Wal.open_sync`."""
 
     def __init__(self, wal: AsyncWal) -> None:
-        """Wrap a WAL that is not open yet."""
+        """Open a WAL."""
         self._wal = wal
         self._loop: BlockingLoop | None = None
+        self._open()
+
+    def _open(self) -> None:
+        loop = BlockingLoop("exactlog-wal", closed=_closed, new_loop=new_event_loop)
+        try:
+            loop.wait(self._wal.__aenter__())
+        except BaseException:
+            loop.close()
+            raise
+        self._loop = loop
+        loop.owner = self
 
     def __enter__(self) -> Self:
-        self._loop = BlockingLoop("exactlog-wal", closed=_closed, new_loop=new_event_loop)
-        try:
-            self._loop.wait(self._wal.__aenter__())
-        except BaseException:
-            self._loop.close()
-            raise
+        if self._loop is None:
+            self._open()
         return self
 
     def __exit__(self, *exception: object) -> None:
@@ -168,7 +175,7 @@ class SyncWal:
 
     def _running(self) -> BlockingLoop:
         if self._loop is None:
-            raise RegionClosedError("the write-ahead log is not open", hint="open it in a `with` block")
+            raise RegionClosedError("the write-ahead log is not open", hint="open it again with Wal.open_sync")
         return self._loop
 
 

@@ -122,7 +122,7 @@ class Wal(Generic[Payload]):
 
     @staticmethod
     def open_sync(where: str | WalBackend, **options: Any) -> SyncWal:  # noqa: ANN401  the options of `open`
-        """Return a blocking WAL, for use as `with Wal.open_sync(url) as wal: ...`. It takes the options of `open`."""
+        """Open a blocking WAL until `close()`, or the end of its `with` block. It takes the options of `open`."""
         return SyncWal(Wal.open(where, **options))
 
     async def __aenter__(self) -> Self:

@@ -9,7 +9,7 @@ from tests.conformance.differential.held_markers import overtake_markers, stop_m
 from tests.conformance.differential.peer import Broker
 from tests.peers.apache_kafka import ApacheKafka, kafka_jars
 from tests.peers.gate import skip_without_peer
-from tests.support.broker_fixtures import NO_RETENTION
+from tests.support.broker_fixtures import CHECKS_REPLICAS, NO_RETENTION
 
 KEEP_EMPTY_GROUPS = {"offsets.retention.check.interval.ms": "86400000"}
 """By default, each broker deletes its empty groups every ten minutes, which can be in the middle of a scenario."""
@@ -34,7 +34,7 @@ def two_brokers(directory):
         kafka_jars()
     with (
         ApacheKafka(properties=THEIR_SETTINGS) as apache_kafka,
-        Exactlog(config={"data.dir": str(directory), **OUR_SETTINGS}) as exactlog,
+        Exactlog(config={"data.dir": str(directory), **OUR_SETTINGS, **CHECKS_REPLICAS}) as exactlog,
     ):
 
         def kill_and_restart():

@@ -12,12 +12,13 @@ from eventsourcing.persistence import DatabaseError, DataError, InterfaceError, 
 
 from exactlog.client import connect
 from exactlog.testing import Broker
+from tests.support.broker_fixtures import CHECKS_REPLICAS
 from tests.support.waiting import async_wait_until
 
 
 @pytest.fixture(scope="module")
 def own_broker():
-    with Broker(config={"in.memory": True}) as broker:
+    with Broker(config={"in.memory": True, **CHECKS_REPLICAS}) as broker:
         yield broker
 
 

@@ -6,7 +6,7 @@ import pytest
 
 from exactlog.journal import Journals, JournalSettings
 from exactlog.journal.stores.memory_store import MemoryJournalStore
-from tests.support.broker_fixtures import NO_RETENTION
+from tests.support.broker_fixtures import CHECKS_REPLICAS, NO_RETENTION
 
 _numbers = itertools.count()
 
@@ -15,7 +15,7 @@ _numbers = itertools.count()
 def broker():
     from exactlog.testing import Broker
 
-    with Broker(config={"in.memory": True, **NO_RETENTION}) as broker:
+    with Broker(config={"in.memory": True, **NO_RETENTION, **CHECKS_REPLICAS}) as broker:
         yield broker
 
 

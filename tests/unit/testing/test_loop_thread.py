@@ -148,5 +148,5 @@ def test_event_loop_falls_back_to_asyncio_without_uvloop(monkeypatch):
 
     loop = new_event_loop()
 
-    assert type(loop).__module__.startswith("asyncio.")
+    assert isinstance(loop, asyncio.SelectorEventLoop)
     loop.close()

@@ -139,7 +139,7 @@ def _requested_count(topic: CreatableTopic, context: RequestContext) -> int:
             "Replication factor must be larger than 0, or -1 to use the default value.",
         )
     broker_count = len(context.broker.view().replicas)
-    if topic.replication_factor > broker_count:
+    if topic.replication_factor > broker_count and context.broker.config.replication_factor_check_enable:
         reason = "this broker is the only one" if broker_count == 1 else f"the cluster has {broker_count} members"
         raise KafkaError(
             ErrorCode.INVALID_REPLICATION_FACTOR,

@@ -52,6 +52,7 @@ from exactlog.core.codec.wire_types import Buffer
 from exactlog.core.config.definition import LONG_MAX
 from exactlog.core.config.topic_configs import TopicConfig
 from exactlog.core.model.authorization import Operation, ResourceType
+from exactlog.core.model.clock import Clock
 from exactlog.core.model.error_code import ErrorCode
 from exactlog.core.model.errors import DecodeError
 from exactlog.core.model.ids import TopicPartition
@@ -207,7 +208,7 @@ def _check_batch(
     header = validate_header(batch, batch_bytes_max=config.max_message_bytes, is_zstd_known=is_zstd_known)
     if not isinstance(header, BatchHeader):
         return header
-    rules = _rules_of(config, validation.now_ms)
+    rules = _rules_of(config, validation.now_ms, produce.context.broker.client_clock)
     if config.confluent_value_schema_validation or config.confluent_key_schema_validation:
         schemas = produce.context.broker.schemas
         if schemas is None:
@@ -222,10 +223,12 @@ def _check_batch(
     return verdict
 
 
-def _rules_of(config: TopicConfig, now_ms: int) -> RecordRules:
+def _rules_of(config: TopicConfig, now_ms: int, client_clock: Clock | None) -> RecordRules:
     earliest, latest = _TIMESTAMP_MIN, LONG_MAX
     if config.message_timestamp_type != "LogAppendTime":
         earliest = now_ms - config.message_timestamp_before_max_ms
+        if client_clock is not None:
+            now_ms = max(now_ms, client_clock.now_ms())
         if config.message_timestamp_after_max_ms < LONG_MAX - now_ms:
             latest = now_ms + config.message_timestamp_after_max_ms
     codec = _CODECS[config.compression_type]

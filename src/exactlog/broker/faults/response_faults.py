@@ -9,7 +9,7 @@ import threading
 from collections.abc import Callable
 from contextlib import suppress
 from types import TracebackType
-from typing import Any, Final, Self, TypeAlias, TypedDict, Unpack, assert_never
+from typing import Any, Final, Self, TypeAlias, TypedDict, Unpack, assert_never, get_origin, get_type_hints
 
 from msgspec import Struct
 from msgspec.structs import replace
@@ -32,6 +32,8 @@ from exactlog.core.protocol.messages.produce import ProduceRequest
 from exactlog.network import RequestSource
 
 _MESSAGE: Final = "A test injected this error."
+EXEMPT_CLIENT_ID: Final = "exactlog-testing"
+"""The client of `Broker.produce` and `Broker.records`. It must not use up the faults meant for the application."""
 
 # --- fault actions ---
 
@@ -146,6 +148,7 @@ class Fault:
         return (
             self.api == call.header.api_key
             and not self.is_done
+            and call.header.client_id != EXEMPT_CLIENT_ID
             and ("client_id" not in wanted or wanted["client_id"] == call.header.client_id)
             and _matches_resources(call, wanted)
             and ("when" not in wanted or wanted["when"](call.request))
@@ -180,7 +183,7 @@ class ResponseFaults:
 
     # --- for tests ----------------------------------------------------------------------------------------------
 
-    def fail(self, api: str | ApiKey, error_code: ErrorCode, **only: Unpack[Selection]) -> Fault:
+    def fail(self, api: str | ApiKey, error_code: ErrorCode | str, **only: Unpack[Selection]) -> Fault:
         """Make requests of an API fail with an error, without executing them.
 
         The error is set in every error field of the response: at the top level, and for each topic, partition, group or
@@ -188,17 +191,17 @@ class ResponseFaults:
 
         Args:
             api: Kafka's name for the API, such as `"Produce"`, or its key.
-            error_code: for example `ErrorCode.NOT_LEADER_OR_FOLLOWER`.
+            error_code: for example `ErrorCode.NOT_LEADER_OR_FOLLOWER`, or its name.
             only: filters (see `Selection`). A matching request fails as a whole, even if it includes other topics.
 
         Raises:
-            ConfigError: the API is unknown, or `times` is less than 1.
+            ConfigError: the API, the error or a filter is unknown, or a filter has an invalid value.
         """
-        return self._add(api, Fail(error_code), only)
+        return self._add(api, Fail(_find_error(error_code)), only)
 
-    def fail_after(self, api: str | ApiKey, error_code: ErrorCode, **only: Unpack[Selection]) -> Fault:
+    def fail_after(self, api: str | ApiKey, error_code: ErrorCode | str, **only: Unpack[Selection]) -> Fault:
         """Execute requests of an API, then respond with an error. See `fail` for the arguments."""
-        return self._add(api, FailAfter(error_code), only)
+        return self._add(api, FailAfter(_find_error(error_code)), only)
 
     def drop(self, api: str | ApiKey, **only: Unpack[Selection]) -> Fault:
         """Close the connection instead of executing requests of an API. See `fail` for the arguments."""
@@ -232,8 +235,7 @@ class ResponseFaults:
         self._release_soon(fault)
 
     def _add(self, api: str | ApiKey, action: Outcome | Delay, only: Selection) -> Fault:
-        if only.get("times", 1) < 1:
-            raise ConfigError(f"a fault must apply at least once, not {only['times']} times")
+        _check_selection(only)
         fault = Fault(self, _find_api(api), action, only)
         with self._guard:
             self.orders = (*self.orders, fault)
@@ -340,11 +342,32 @@ def _matches_resources(call: Call, wanted: Selection) -> bool:
     )
 
 
+def _check_selection(only: Selection) -> None:
+    """Reject a mistyped filter, because the fault would match other requests than the test means."""
+    kinds = get_type_hints(Selection)
+    for name, value in only.items():
+        if name not in kinds:
+            raise ConfigError(f"a fault has no argument {name}", hint=f"The arguments are {', '.join(kinds)}.")
+        kind = get_origin(kinds[name]) or kinds[name]
+        if not isinstance(value, kind):
+            raise ConfigError(f"the fault argument {name} must be of type {kind.__name__}, not {value!r}")
+    if only.get("times", 1) < 1:
+        raise ConfigError(f"a fault must apply at least once, not {only['times']} times")
+
+
+def _find_error(error: object) -> ErrorCode:
+    for code in ErrorCode:
+        if error in (code, code.name):
+            return code
+    hint = nearest_name_hint(str(error), ErrorCode.__members__) or "Pass a member of exactlog.testing.ErrorCode."
+    raise ConfigError(f"{error!r} is not an error code that a broker sends", hint=hint)
+
+
 def _find_api(api: str | ApiKey) -> ApiKey:
     names = {served.name: served.key for served in API_TABLE.values()}
     if isinstance(api, ApiKey) and api in API_TABLE:
         return api
     if isinstance(api, str) and api in names:
         return names[api]
-    name = api if isinstance(api, str) else APIS[api].name
+    name = APIS[api].name if isinstance(api, ApiKey) else str(api)
     raise ConfigError(f"this broker serves no API {name}", hint=nearest_name_hint(name, names))

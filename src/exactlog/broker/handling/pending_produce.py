@@ -126,8 +126,12 @@ class ProducedBatch(Struct, eq=False):
 
     def append_plain(self, *, now_ms: int) -> None:
         """Append a batch that is neither transactional nor conditional, and set its result after the commit."""
-        lowest = self.produce.context.broker.first_sequences.lowest(self.sender)
-        outcome = self.partition.append(self.header, self.records, now_ms=now_ms, first_sequence_max=lowest)
+        broker = self.produce.context.broker
+        predates_log = self.header.producer_id < broker.first_producer_id
+        lowest = broker.first_sequences.lowest(self.sender)
+        outcome = self.partition.append(
+            self.header, self.records, now_ms=now_ms, first_sequence_max=lowest, predates_log=predates_log
+        )
         self.partition.when_acknowledgeable(
             lambda error: self.produce.set_result(self.result_index, self.result_of(outcome, error))
         )

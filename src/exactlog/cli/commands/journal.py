@@ -4,7 +4,6 @@ import asyncio
 import logging
 from collections.abc import Awaitable, Callable
 from contextlib import AsyncExitStack
-from pathlib import Path
 from typing import BinaryIO, Final, TypeVar
 
 import click
@@ -40,6 +39,7 @@ from exactlog.journal.settings import JournalSettings
 from exactlog.journal.store_ports import JournalStore
 from exactlog.journal.stores.store_url import journal_store, redacted_url, sqlite_path
 from exactlog.node.clock import SystemClock
+from exactlog.user_paths import user_path
 
 _log = logging.getLogger(__name__)
 
@@ -293,7 +293,7 @@ def erase(
     what = "all events" if to is None else f"the events up to {to}"
     _check_yes(yes=yes, what=f"this erases {what} of journal {topic}/{key_id}")
     scheme, _, rest = store.partition(":")
-    if scheme == "sqlite" and not (path := Path(sqlite_path(store, rest)).absolute()).exists():
+    if scheme == "sqlite" and not (path := user_path(sqlite_path(store, rest))).exists():
         raise InvalidUsageError(
             f"the store {path} does not exist, so the application's store would keep the events",
             hint="name the store that the application uses, or pass --store memory: if it has none",

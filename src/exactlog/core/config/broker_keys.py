@@ -135,6 +135,10 @@ class BrokerSettings(Struct, metaclass=SettingsMeta, frozen=True, kw_only=True):
         1, "The default number of partitions of a new topic.", Between(1, limits.PARTITIONS_PER_TOPIC_MAX)
     )
     auto_create_topics_enable: bool = setting(True, "Create an unknown topic on first use, if the client allows it.")
+    replication_factor_check_enable: bool = setting(
+        True,
+        "Reject a new topic with more replicas than there are brokers. If false, as in a test broker, it gets fewer.",
+    )
     delete_topic_enable: bool = setting(
         True, "Allow clients to delete topics. If false, they get TOPIC_DELETION_DISABLED."
     )

@@ -260,10 +260,11 @@ class LogReference:
             if isinstance(location, InMemory):
                 shared = _Shared(url, store_url, client_settings)
             else:
-                named = str(Path(location.directory).resolve()) if isinstance(location, InDirectory) else url
+                if isinstance(location, InDirectory):
+                    url = f"embedded:{Path(location.directory).resolve()}"
                 with _lock:
                     shared = _shared.setdefault(
-                        (named, store_url, client_settings), _Shared(url, store_url, client_settings)
+                        (url, store_url, client_settings), _Shared(url, store_url, client_settings)
                     )
             self._log = shared.acquire()
         self._shared = shared

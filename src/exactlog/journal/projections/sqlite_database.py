@@ -3,11 +3,11 @@
 import sqlite3
 from collections.abc import Iterator, Sequence
 from contextlib import contextmanager
-from pathlib import Path
 from typing import Final
 
 from exactlog.journal.projections.sql_target import TABLE
 from exactlog.journal.projections.target import RejectedError
+from exactlog.user_paths import user_path
 
 _BUSY_TIMEOUT_S: Final = 5.0
 _PRAGMAS: Final = ("journal_mode = WAL", "synchronous = FULL", "foreign_keys = ON", "secure_delete = ON")
@@ -39,7 +39,7 @@ class SqliteDatabase:
 
     def __init__(self, path: str) -> None:
         self.label = f"the SQLite database {path}"
-        self._path = Path(path).absolute()
+        self._path = user_path(path)
         self._connection: sqlite3.Connection | None = None
         self._is_configured = False
         self._is_lent = False

@@ -1,10 +1,10 @@
 """Runs the jobs of a PostgreSQL store on a few connections, each in a thread of its own, on behalf of coroutines."""
 
 import asyncio
+import queue
 import threading
 from collections.abc import Callable
 from concurrent.futures import Future
-from queue import SimpleQueue
 from typing import Any, Final, TypeVar
 
 from exactlog.core.journal.errors import Retriable
@@ -69,7 +69,7 @@ class _Worker:
 
     def __init__(self, location: PostgresLocation) -> None:
         self._location = location
-        self._jobs: SimpleQueue[_Job | None] = SimpleQueue()
+        self._jobs: queue.SimpleQueue[_Job | None] = queue.SimpleQueue()
         self._connection: PostgresConnection | None = None
         self._is_interrupted = False
         self._stopped: Future[None] = Future()

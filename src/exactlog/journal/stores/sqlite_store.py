@@ -20,6 +20,7 @@ from exactlog.journal.stores.sqlite_connection import SqliteConnection
 from exactlog.journal.stores.sqlite_schema import migrate_schema, schema_version
 from exactlog.journal.stores.sqlite_scrub import scrub_file
 from exactlog.journal.stores.sqlite_thread import SqliteThread
+from exactlog.user_paths import user_path
 
 BUSY_MS_MAX: Final = 10_000
 """How long a writer waits for another process's write lock before it raises `Retriable`."""
@@ -39,7 +40,7 @@ class SqliteJournalStore(SqlJournalStore):
         self, path: str | Path, *, segment_size: int = SEGMENT_SIZE_DEFAULT, busy_ms_max: int = BUSY_MS_MAX
     ) -> None:
         super().__init__(segment_size=segment_size)
-        self._path = Path(path).absolute()
+        self._path = user_path(path)
         self._busy_ms_max = busy_ms_max
         self._threads: tuple[SqliteThread, SqliteThread] | None = None
         self._scrubbing = asyncio.Lock()

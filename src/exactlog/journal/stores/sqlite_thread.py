@@ -6,11 +6,11 @@ does not affect the others. Callers get their results after the commit.
 
 import asyncio
 import os
+import queue
 import sqlite3
 import threading
 from collections.abc import Callable
 from concurrent.futures import Future
-from queue import SimpleQueue
 from typing import Any, Final, Generic, NamedTuple, TypeVar, cast
 
 from exactlog.core.journal.errors import Retriable
@@ -46,7 +46,7 @@ class SqliteThread:
         self._path = path
         self._open_connection = open_connection
         self._is_writer = is_writer
-        self._queue: SimpleQueue[_Job[Any] | None] = SimpleQueue()
+        self._queue: queue.SimpleQueue[_Job[Any] | None] = queue.SimpleQueue()
         self._slots = asyncio.Semaphore(WAITING_MAX)
         self._is_closed = False
         self._connection: sqlite3.Connection | None = None  # None until it is opened, and again after a fork

@@ -24,6 +24,7 @@ from exactlog.core.model.errors import ExactlogError
 from exactlog.core.model.ids import TopicPartition
 from exactlog.pipeline.capabilities import checkpoint_package
 from exactlog.pipeline.read.stream_offsets import OtherLogError, parse_offset
+from exactlog.user_paths import user_path
 
 if TYPE_CHECKING:
     from pyspark.sql import SparkSession
@@ -71,7 +72,7 @@ class JournalCheckpoint:
 
     def __init__(self, spark: "SparkSession", location: str | Path, *, source: str) -> None:
         text = str(location)
-        self.location = text if _HAS_SCHEME.match(text) else Path(text).absolute().as_uri()
+        self.location = text if _HAS_SCHEME.match(text) else user_path(text).as_uri()
         self._source = source
         self._state = _JobState(source=source)
         jvm: Any = spark._jvm  # noqa: SLF001  no public API exposes Spark's checkpoint file manager

@@ -7,7 +7,6 @@ stores, see `sql_scan.py`.
 """
 
 from collections.abc import Sequence
-from pathlib import Path
 from typing import TYPE_CHECKING, Final
 
 from msgspec import Struct
@@ -20,6 +19,7 @@ from exactlog.journal.stores.errors import StoreUrlError
 from exactlog.journal.stores.postgres_location import POSTGRES_SCHEMES, postgres_location
 from exactlog.journal.stores.store_url import cassandra_place, journal_store
 from exactlog.pipeline.event_journal.sql_scan import SqliteKeyRange
+from exactlog.user_paths import user_path
 
 if TYPE_CHECKING:
     from pyspark.sql import SparkSession
@@ -85,7 +85,7 @@ def reachable_url(url: str, *, master: str | None, must_exist: bool = True) -> s
             hint="run the job with a local master, or keep the journals in PostgreSQL or Apache Cassandra",
         )
     named = rest[2:].partition("/")[2] if rest.startswith("//") else rest
-    path = Path(named).absolute()
+    path = user_path(named)
     if must_exist and not path.is_file():
         raise NotFoundError(
             f"there is no event journal store {path}", hint="Create it with `exactlog journal replicate`."

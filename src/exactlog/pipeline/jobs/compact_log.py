@@ -17,6 +17,7 @@ from exactlog.core.model.flags import check_flags
 from exactlog.log.compaction import CompactionRun, PartitionToCompact, compact_partition, partitions_at
 from exactlog.pipeline.jobs.runner import Progress, run_in_waves
 from exactlog.pipeline.write.task_writer import check_attempt
+from exactlog.user_paths import user_path
 
 if TYPE_CHECKING:
     from pyspark.sql import SparkSession
@@ -96,7 +97,7 @@ def compact_log(
     check_flags(dry_run=dry_run)
     speculation = str(spark.conf.get("spark.speculation", "false"))
     check_attempt(attempt_number=0, is_speculative=speculation.lower() == "true")
-    root, names = partitions_at(Path(str(path).removeprefix("file://")))
+    root, names = partitions_at(user_path(str(path).removeprefix("file://")))
     outcomes: list[CompactedLogPartition] = []
     with CompactionRun(root, names, topics=topics, is_dry_run=dry_run) as run:
         partitions = sorted(

@@ -28,6 +28,7 @@ from exactlog.storage.fs.filesystem import OsFilesystem
 from exactlog.storage.fs.partition_links import resolve_log_path
 from exactlog.storage.verify.data_directory import verify_data_directory, verify_partitions
 from exactlog.storage.verify.findings import TableReport, VerificationReport, summarise
+from exactlog.user_paths import user_path
 
 if TYPE_CHECKING:
     from pyspark.sql import SparkSession
@@ -90,7 +91,7 @@ def verify_log(
         ExactlogError: any other failure, as `explain` reports it.
     """
     check_flags(deep=deep)
-    where = resolve_log_path(Path(str(path).removeprefix("file://")))
+    where = resolve_log_path(user_path(str(path).removeprefix("file://")))
     run = _Run(spark, where, topics=frozenset(topics), is_deep=deep, progress=progress, is_stopping=is_stopping)
     if _is_partition(where):
         run = _Run(spark, where.parent, topics=frozenset(), is_deep=deep, progress=progress, is_stopping=is_stopping)

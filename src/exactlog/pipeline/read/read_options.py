@@ -42,6 +42,7 @@ from exactlog.pipeline.typed.value_conventions import (
     registry_url,
 )
 from exactlog.pipeline.typed.value_schema import is_from_registry, is_inferred
+from exactlog.user_paths import user_path
 
 T = TypeVar("T")
 
@@ -224,7 +225,7 @@ def options_of_log(
 
 def absolute_path(path: str | Path) -> str:
     """Make a path absolute, because workers may have another working directory. A URL stays as it is."""
-    return path if isinstance(path, str) and "://" in path else str(Path(path).absolute())
+    return path if isinstance(path, str) and "://" in path else str(user_path(path))
 
 
 def join_topics(topics: Iterable[str]) -> str | None:

@@ -14,6 +14,7 @@ from typing import Final, TypeVar
 
 import msgspec
 
+from exactlog.client.host_process import standard_popen
 from exactlog.core.schemas.limits import CHECK_CPU_S_MAX
 from exactlog.core.schemas.rejections import Code, RejectedError, too_large
 from exactlog.core.schemas.state import Source
@@ -94,7 +95,7 @@ class SchemaChecker:
 
 def _start() -> subprocess.Popen[bytes]:
     try:
-        return subprocess.Popen(
+        return standard_popen()(
             [sys.executable, "-P", "-m", "exactlog.schemas.checks.worker"],
             stdin=subprocess.PIPE,
             stdout=subprocess.PIPE,

@@ -107,6 +107,10 @@ class Catalog:
         DamageError: the file cannot be opened, is corrupt, or was written by a newer version.
     """
 
+    # EXTRA is FULL plus a directory sync after SQLite unlinks its rollback journal. That unlink is the commit point,
+    # so without the sync a power cut could roll back an acknowledged change.
+    synchronous = "EXTRA"
+
     def __init__(self, path: str | None, *, allow_member: bool = False) -> None:
         self._allow_member = allow_member
         self._lock = threading.Lock()
@@ -357,9 +361,7 @@ class Catalog:
         _tolerate_strict_tables(self._connection)
         self._connection.execute("PRAGMA fullfsync = ON")  # only macOS needs it: see `storage.fs.sync`
         self._connection.execute("PRAGMA journal_mode = DELETE")
-        # EXTRA is FULL plus a directory sync after SQLite unlinks its rollback journal. That unlink is the commit
-        # point, so without the sync a power cut could roll back an acknowledged change.
-        self._connection.execute("PRAGMA synchronous = EXTRA")
+        self._connection.execute(f"PRAGMA synchronous = {self.synchronous}")
         self._connection.executescript(_SCHEMA)
         self._check_format()
 

@@ -175,13 +175,15 @@ class OsFile:
 class OsFilesystem:
     """The `Filesystem` of the operating system."""
 
+    file_class = OsFile
+
     def open(self, path: str, *, create: bool = False, exclusive: bool = False, read_only: bool = False) -> OsFile:
         flags = os.O_RDONLY if read_only else os.O_RDWR
         if create:
             flags |= os.O_CREAT
         if exclusive:
             flags |= os.O_EXCL
-        return OsFile(path, os.open(path, flags | os.O_CLOEXEC, 0o644))
+        return self.file_class(path, os.open(path, flags | os.O_CLOEXEC, 0o644))
 
     def read_file(self, path: str) -> bytes:
         file = self.open(path, read_only=True)

@@ -222,18 +222,20 @@ class PartitionLog:
         is_client: bool = True,
         is_verified: bool = False,
         first_sequence_max: int | None = None,
+        predates_log: bool = False,
     ) -> Appended | AppendRejected:
         """Assign offsets to a validated batch, return the original offsets of a duplicate, or reject the batch.
 
         `batch` must be writable, and the caller must not modify it afterwards. Do not report any result, including a
         rejection, until `when_committed` calls back, because it may depend on pending writes that fail. See
-        `ProducerStates.decide` for the rules and the last three arguments.
+        `ProducerStates.decide` for the rules and their arguments. A producer that `predates_log` may start an empty log
+        at any sequence.
         """
         if self.failure is not None:
             return AppendRejected(ErrorCode.KAFKA_STORAGE_ERROR, self.failure)
         decision = self._head.producers.decide(
             header,
-            log_is_empty_forever=self._head.offset == 0,
+            log_is_empty_forever=self._head.offset == 0 and not predates_log,
             is_client=is_client,
             is_verified=is_verified,
             first_sequence_max=first_sequence_max,

@@ -1,0 +1,32 @@
+import logging
+from concurrent.futures import ThreadPoolExecutor
+
+import pytest
+from billing import Billing, create_topics
+
+
+@pytest.fixture
+def broker(exactlog_broker):
+    exactlog_broker.reset()
+    create_topics(exactlog_broker.client_config())
+    return exactlog_broker
+
+
+@pytest.fixture
+def start_worker(broker):
+    """Return a function that starts a worker in a thread. A worker's exception fails the test."""
+    kafka = {**broker.client_config(), "logger": logging.getLogger("kafka")}
+    running = {}
+
+    def start():
+        worker = Billing(kafka, name=f"billing-{len(running)}")
+        running[worker] = threads.submit(worker.run)
+        assert worker.is_ready.wait(30)
+        return worker
+
+    with ThreadPoolExecutor() as threads:
+        yield start
+        for worker in running:
+            worker.stop()
+    for outcome in running.values():
+        outcome.result()

@@ -1,0 +1,82 @@
+"""Encodes the records of `Broker.produce`, and reads those of `Broker.records`."""
+
+import asyncio
+from datetime import date
+from typing import Final
+
+import msgspec
+
+from exactlog.client.ports import EARLIEST, LATEST, Client, IsolationLevel
+from exactlog.core.model.ids import Offset, TopicPartition
+
+_POLL_S: Final = 0.01
+_SHOWN_RECORDS_MAX: Final = 10
+_SHOWN_CHARACTERS_MAX: Final = 300
+
+
+class TopicRecord(msgspec.Struct, frozen=True):
+    """A committed record. `timestamp_ms` is in milliseconds since 1970."""
+
+    partition: int
+    offset: int
+    key: bytes | None
+    value: bytes | None
+    headers: tuple[tuple[str, bytes | None], ...]
+    timestamp_ms: int
+
+
+def to_bytes(value: object) -> bytes | None:
+    """Keep bytes and None, encode text as UTF-8, and encode anything else as JSON."""
+    if value is None:
+        return None
+    if isinstance(value, bytes | bytearray | memoryview):
+        return bytes(value)
+    if isinstance(value, str):
+        return value.encode()
+    return msgspec.json.encode(value, enc_hook=_to_json_value)
+
+
+def _to_json_value(value: object) -> object:
+    if hasattr(value, "model_dump"):  # a pydantic model
+        return value.model_dump(mode="json")
+    if isinstance(value, date):  # a subclass, such as freezegun's
+        return value.isoformat()
+    raise TypeError(f"cannot encode {type(value).__name__} as JSON; encode it yourself and pass the bytes")
+
+
+async def wait_for_records(client: Client, topic: str, *, count: int, timeout_s: float) -> list[TopicRecord]:
+    """Return a topic's committed records once there are at least `count`. Raises `TimeoutError`."""
+    loop = asyncio.get_running_loop()
+    deadline = loop.time() + timeout_s
+    records: list[TopicRecord] = []
+    positions: dict[TopicPartition, Offset] = {}
+    while True:
+        counts = {listed.name: listed.partition_count for listed in await client.list_topics(include_internal=True)}
+        if topic in counts:
+            partitions = [TopicPartition(topic, index) for index in range(counts[topic])]
+            records += await _read_new(client, partitions, positions)
+        if len(records) >= count:
+            return sorted(records, key=lambda record: (record.partition, record.offset))
+        if loop.time() >= deadline:
+            lines = [f"topic {topic} has {len(records)} committed records after {timeout_s:g} s; expected {count}"]
+            lines += [repr(record)[:_SHOWN_CHARACTERS_MAX] for record in records[:_SHOWN_RECORDS_MAX]]
+            if topic not in counts:
+                lines.append(f"It does not exist. The topics are {list(counts)}.")
+            raise TimeoutError("\n  ".join(lines))
+        await asyncio.sleep(_POLL_S)
+
+
+async def _read_new(
+    client: Client, partitions: list[TopicPartition], positions: dict[TopicPartition, Offset]
+) -> list[TopicRecord]:
+    """Read from `positions` up to the last stable offsets, and advance `positions` to those."""
+    committed = IsolationLevel.READ_COMMITTED
+    first = await client.list_offsets(dict.fromkeys(partitions, EARLIEST))
+    last = await client.list_offsets(dict.fromkeys(partitions, LATEST), isolation=committed)
+    starts = {each: Offset(max(first[each].offset or 0, positions.get(each, 0))) for each in partitions}
+    positions.update({each: Offset(last[each].offset or 0) for each in partitions})
+    return [
+        TopicRecord(source.partition, record.offset, record.key, record.value, record.headers, record.timestamp_ms)
+        async for source, records in client.consume_lists(starts, ends=positions, isolation=committed)
+        for record in records
+    ]
