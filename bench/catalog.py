@@ -3,6 +3,7 @@
 from typing import Final
 
 from bench import (
+    application_test,
     backup,
     baseline,
     broker,
@@ -29,6 +30,7 @@ SECTIONS: Final = (
     Section("Broker", broker.ROWS),
     Section("Broker", footprint.ROWS),
     Section("Broker", baseline.ROWS),
+    Section("Libraries", application_test.ROWS),
     Section("Libraries", saves.ROWS),
     Section("Libraries", updates.ROWS),
     Section("Libraries", projections.ROWS),
