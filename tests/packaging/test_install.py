@@ -9,6 +9,7 @@ import sysconfig
 
 import pytest
 
+from tests.architecture.snippets import blocks
 from tests.architecture.tree import PROJECT, project_files
 
 pytestmark = [pytest.mark.slow, pytest.mark.timeout(900)]
@@ -75,3 +76,23 @@ def test_installed_package_runs_a_transaction_through_a_restart(tmp_path, clone,
     assert location.startswith(str(tmp_path / "venv"))
     assert values == ["UA1545", "AA1141"]
     assert scanner == ("ok" if has_compiler else "warn")
+
+
+def test_example_suite_and_readme_run_from_a_wheel_with_only_the_kafka_extra(tmp_path, clone):
+    python = tmp_path / "venv" / "bin" / "python"
+    pip = (sys.executable, "-m", "pip")
+    run(sys.executable, "-m", "venv", "--without-pip", tmp_path / "venv", cwd=tmp_path)
+    run(*pip, "wheel", "--no-deps", "-w", tmp_path, clone, cwd=tmp_path, CC=str(tmp_path / "no-such-compiler"))
+    (wheel,) = tmp_path.glob("exactlog-*.whl")
+    run(*pip, "--python", python, "install", "--no-compile", f"{wheel}[kafka]", "pytest-xdist", cwd=tmp_path)
+    service = shutil.copytree(clone / "examples" / "billing", tmp_path / "service")
+    readme = blocks((clone / "README.md").read_text())
+    test, *programs = [block.text for block in readme if block.language == "python" and not block.reason_not_to_run]
+    (service / "test_orders.py").write_text(test)
+    shutil.rmtree(clone)
+
+    assert " 6 passed " in run(python, "-m", "pytest", "-n", "2", cwd=service)
+    for program, result in 2 * list(zip(programs, ["b'bob +10']", "[{'placed': 3}, {'paid': True}]"], strict=True)):
+        done = subprocess.run([python, "-c", program], cwd=service, capture_output=True, text=True, check=False)
+        assert (done.returncode, done.stderr) == (0, "")
+        assert result in done.stdout
